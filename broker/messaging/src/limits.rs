@@ -121,6 +121,21 @@ pub const HOST_RETRY_PAUSE_MAX: std::time::Duration = std::time::Duration::from_
 pub(crate) const SUBSCRIPTION_BYTES: usize = 1 << 10;
 /// How long an unused queue is kept after a failover, so that its consumers can subscribe again.
 pub const RESUBSCRIPTION_GRACE: std::time::Duration = std::time::Duration::from_secs(5);
+/// How long a host serves no other consumer after it has lost contact with an exclusive or single active one, in
+/// addition to `controller.quorum.fetch.timeout.ms`. By then its gateway has canceled it, after [`SESSION_TIMEOUT`], or
+/// has closed its connection, after [`TEMPORARY_ISOLATION_TIMEOUT`].
+pub(crate) const SOLE_CONSUMER_LEASE: Duration = Duration::from_secs(7);
+/// How long a gateway stays in the roster of a queue after its last subscription.
+pub(crate) const ROSTER_LINGER: Duration = Duration::from_secs(10);
+/// How long a node that is shutting down waits for hosts to remove it from their rosters.
+pub(crate) const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a gateway collects settlements before it asks their host whether they are committed.
+pub(crate) const SETTLEMENT_COMMIT_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of settled ranges at which a gateway asks without that delay.
+pub(crate) const SETTLEMENTS_PER_COMMIT: usize = 8 << 10;
+/// The number of settled ranges that a gateway keeps for a queue whose state cannot be written. Beyond it, a failover
+/// redelivers their messages.
+pub(crate) const UNCOMMITTED_SETTLEMENTS_MAX: usize = 128 << 10;
 /// The number of loading hosts from which a shard delays the hosts that no client is waiting for.
 pub const HOSTS_LOADING_MAX: usize = 64;
 

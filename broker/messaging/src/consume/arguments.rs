@@ -36,6 +36,15 @@ pub(super) fn check_consumer(queue: &QueueDefinition, options: &ConsumeOptions) 
     Ok(())
 }
 
+/// Returns whether a consumer is *sole*: it must never work at the same time as another consumer of its queue.
+pub(crate) fn is_sole(queue: &QueueDefinition, is_exclusive: bool) -> bool {
+    match queue.kind {
+        QueueType::Classic => is_exclusive || queue.settings.has_single_active_consumer,
+        QueueType::Quorum => queue.settings.has_single_active_consumer,
+        QueueType::Stream => false,
+    }
+}
+
 /// Checks that a queue supports `basic.get`.
 pub(super) fn check_get(queue: &QueueDefinition) -> Result<(), Exception> {
     if queue.kind == QueueType::Stream {

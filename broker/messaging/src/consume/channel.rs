@@ -8,14 +8,17 @@ use std::sync::Arc;
 
 use broker_ledger::{Budget, Charge};
 use broker_metadata::messaging::queue::QueueDefinition;
+use broker_queue::RangeSet;
 use futures_util::future::join_all;
 use reactor::Task;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use wire::kafka::Uuid;
 
+use super::attachment::Attachment;
 use super::prefetch::Prefetch;
-use super::protocol::{Command, Reply, SubscriptionId, weight};
+use super::protocol::{Command, SubscriptionId, weight};
 use super::session::{PendingReply, Route};
+use super::settlement_log::Round;
 use super::{ConsumeOptions, ConsumerId, Delivery, DeliverySink, Receipt};
 use crate::Messaging;
 use crate::auth::Client;
@@ -45,9 +48,9 @@ pub(super) struct State {
     /// The settlements since the last flush.
     settlements: Runs,
     /// The hosts that were sent settlements since the last synchronization.
-    pub(super) unsynchronized: BTreeMap<QueuePart, Recipient>,
+    pub(super) unsynchronized: BTreeMap<QueuePart, Rc<Attachment>>,
     /// The hosts that were sent settlements since the last commit.
-    uncommitted: BTreeMap<QueuePart, Recipient>,
+    uncommitted: BTreeMap<QueuePart, Uncommitted>,
     /// Whether one of the client's settlements since the last commit may not have taken effect.
     has_lost_settlements: bool,
 }
@@ -69,22 +72,35 @@ pub(super) struct Consumer {
 
 /// A subscription exists while its consumer uses it, a request is pending, or it has unsettled deliveries.
 pub(super) struct Subscription {
+    pub(super) attachment: Rc<Attachment>,
+    /// The route to its last host.
     pub(super) route: Route,
     pub(super) consumer: Option<ConsumerId>,
     pub(super) unsettled: u32,
+    /// The offsets of the unsettled deliveries, until the subscription is lost.
+    pub(super) held: RangeSet,
+    /// Whether its first host has accepted it.
+    pub(super) is_confirmed: bool,
     /// The number of operations that are waiting for a reply about it.
     pub(super) pins: u32,
     /// Whether the host has confirmed it, and its consumer has not been canceled.
     pub(super) is_consuming: bool,
-    /// Whether the host no longer has it.
+    /// Whether it has ended at its host, which requeues its messages.
     pub(super) is_lost: bool,
 }
 
-/// A host that was sent settlements.
-pub(super) struct Recipient {
-    pub(super) route: Route,
-    /// Whether the client has made any of them. The loss of the others, as for `no_ack`, fails no transaction.
-    has_explicit: bool,
+/// The settlements of a channel for one part since its last commit.
+struct Uncommitted {
+    attachment: Rc<Attachment>,
+    /// The round of the first one that the client has made. The loss of others, as for `no_ack`, fails no transaction.
+    first_explicit: Option<Round>,
+    last: Round,
+}
+
+impl Uncommitted {
+    fn has_lost_explicit(&self) -> bool {
+        self.first_explicit.is_some_and(|round| self.attachment.log.borrow().has_lost_since(round))
+    }
 }
 
 /// Settlements in order, with consecutive offsets merged.
@@ -130,7 +146,7 @@ impl Channel {
         let no_ack = consumer.as_ref().is_some_and(|consumer| consumer.options.no_ack);
         let room = state.prefetch.room(id);
         let (mut count, mut bytes, mut next_offset, mut is_returning) = (0, 0, None, false);
-        let mut runs = Runs::default();
+        let (mut runs, mut held) = (Runs::default(), 0..0);
         for StoredMessage { offset, is_redelivered, message } in messages {
             let (receipt, weight) = (Receipt { subscription: id, offset }, weight(&message));
             is_returning = is_returning || count == room || !self.sink_admits(weight);
@@ -144,10 +160,16 @@ impl Channel {
             );
             if no_ack {
                 runs.push(receipt, Settlement::Acknowledge);
+            } else if held.end == offset {
+                held.end += 1;
+            } else {
+                subscription.held.insert(std::mem::replace(&mut held, offset..offset + 1), ());
             }
             (count, bytes, next_offset) = (count + 1, bytes + weight, Some(offset + 1));
         }
-        let partition = subscription.route.part.partition;
+        subscription.held.insert(held, ());
+        subscription.attachment.delivery_epoch.set(subscription.route.epoch());
+        let partition = subscription.attachment.part.partition;
         if let Some(position) = consumer.and_then(|consumer| consumer.positions.get_mut(&partition)) {
             *position = next_offset.unwrap_or(*position);
         }
@@ -219,13 +241,18 @@ impl Channel {
             let count = subscription.unsettled.min((offsets.end - offsets.start) as u32);
             subscription.unsettled -= count;
             state.prefetch.settled(subscription.consumer, count);
-            let part = subscription.route.part;
+            subscription.held.remove(offsets.clone());
+            let Attachment { part, is_stream, .. } = *subscription.attachment;
             if subscription.is_lost {
                 // The host has requeued the messages, so only other settlements are lost.
-                state.has_lost_settlements |= settlement != Settlement::Requeue && self.has_queue(part);
+                state.has_lost_settlements |=
+                    settlement != Settlement::Requeue && !is_stream && self.has_queue(part);
             } else {
                 self.send_settlement(state, id, offsets, settlement);
-                state.uncommitted.entry(part).and_modify(|recipient| recipient.has_explicit = true);
+                state
+                    .uncommitted
+                    .entry(part)
+                    .and_modify(|it| it.first_explicit = it.first_explicit.or(Some(it.last)));
             }
             state.release_if_unused(id);
         }
@@ -238,24 +265,29 @@ impl Channel {
         offsets: Range<i64>,
         settlement: Settlement,
     ) {
-        let Some(Subscription { route, is_lost: false, .. }) = state.subscriptions.get(&id) else { return };
+        let Some(Subscription { attachment, route, is_lost: false, .. }) = state.subscriptions.get(&id)
+        else {
+            return;
+        };
         route.send(Command::Settle { subscription: id, start: offsets.start, end: offsets.end, settlement });
-        self.record_route(&mut state.unsynchronized, route);
-        state.has_lost_settlements |= self.record_route(&mut state.uncommitted, route);
+        let attachment = Rc::clone(attachment);
+        self.record_settlement(state, &attachment, offsets, settlement);
+        self.insert_part(&mut state.unsynchronized, attachment.part, attachment);
     }
 
     pub(super) async fn commit(&self) -> bool {
         self.flush();
-        let (routes, has_lost) = {
+        let (parts, has_lost) = {
             let mut state = self.state.borrow_mut();
             (std::mem::take(&mut state.uncommitted), std::mem::take(&mut state.has_lost_settlements))
         };
-        let commits = routes.into_values().map(async |Recipient { route, has_explicit }| {
-            let (part, instance) = (route.part, route.instance);
-            let commit = |request| Command::Commit { request, part, instance };
-            let is_committed =
-                route.is_current(&self.messaging) && matches!(route.request(commit).await, Reply::Done);
-            is_committed || !has_explicit || !self.has_queue(part)
+        let commits = parts.into_iter().map(async |(part, uncommitted)| {
+            let Uncommitted { attachment, first_explicit, last } = &uncommitted;
+            // Only the client's own settlements are worth waiting for the next host.
+            if first_explicit.is_some() || attachment.current_route(&self.messaging).is_some() {
+                attachment.commit(*last).await;
+            }
+            !uncommitted.has_lost_explicit() || !self.has_queue(part)
         });
         join_all(commits).await.into_iter().all(|is_committed| is_committed)
             && (!has_lost || is_injected(InjectedBug::CommitIgnoresLostAcks))
@@ -271,9 +303,12 @@ impl Channel {
         let consumers = std::mem::take(&mut state.consumers);
         consumers.into_values().filter_map(|consumer| consumer.source_watcher).for_each(Task::cancel);
         let mut replies = Vec::new();
-        for (id, Subscription { route, unsettled, is_lost, .. }) in std::mem::take(&mut state.subscriptions) {
+        for (id, Subscription { attachment, route, held, is_lost, .. }) in
+            std::mem::take(&mut state.subscriptions)
+        {
             if !is_lost {
                 route.unregister(id);
+                attachment.remove(id);
                 replies.push(route.request(|request| {
                     if self.messaging.is_shutting_down() {
                         Command::Disconnect(request, id)
@@ -281,8 +316,8 @@ impl Channel {
                         Command::Close(Some(request), id)
                     }
                 }));
-                if unsettled > 0 {
-                    self.record_route(&mut state.uncommitted, &route);
+                for offsets in ranges(&held) {
+                    self.record_settlement(state, &attachment, offsets, Settlement::Requeue);
                 }
             }
         }
@@ -307,17 +342,31 @@ impl Channel {
         fits
     }
 
-    /// Adds a route to a set. Returns whether it replaces one with explicit settlements.
-    fn record_route(&self, routes: &mut BTreeMap<QueuePart, Recipient>, route: &Route) -> bool {
-        if routes.get(&route.part).is_some_and(|known| known.route.is_same(route)) {
-            return false;
+    /// Keeps a settlement for the next host, and makes the channel's next commit wait for it.
+    fn record_settlement(
+        &self,
+        state: &mut State,
+        attachment: &Rc<Attachment>,
+        offsets: Range<i64>,
+        settlement: Settlement,
+    ) {
+        let Some(last) = attachment.record(offsets, settlement) else { return };
+        match state.uncommitted.get_mut(&attachment.part) {
+            Some(known) if Rc::ptr_eq(&known.attachment, attachment) => known.last = last,
+            ended => {
+                state.has_lost_settlements |= ended.is_some_and(|ended| ended.has_lost_explicit());
+                let uncommitted =
+                    Uncommitted { attachment: Rc::clone(attachment), first_explicit: None, last };
+                self.insert_part(&mut state.uncommitted, attachment.part, uncommitted);
+            }
         }
-        // A channel that never commits must not collect deleted queues.
-        if routes.len() >= 16 && routes.len().is_power_of_two() {
-            routes.retain(|part, _| self.has_queue(*part));
+    }
+
+    /// Sets the entry of a part. A channel that never commits must not collect deleted queues, so this removes those.
+    fn insert_part<T>(&self, parts: &mut BTreeMap<QueuePart, T>, part: QueuePart, entry: T) {
+        if parts.insert(part, entry).is_none() && parts.len() >= 16 && parts.len().is_power_of_two() {
+            parts.retain(|part, _| self.has_queue(*part));
         }
-        let recipient = Recipient { route: route.clone(), has_explicit: false };
-        routes.insert(route.part, recipient).is_some_and(|replaced| replaced.has_explicit)
     }
 
     fn has_queue(&self, part: QueuePart) -> bool {
@@ -332,16 +381,18 @@ impl State {
         if self.subscriptions.get(&id).is_none_or(is_used) {
             return;
         }
-        if let Some(subscription) = self.subscriptions.get(&id).filter(|subscription| !subscription.is_lost) {
-            subscription.route.send(Command::Close(None, id));
-            self.detach(id);
-        }
+        self.end_subscription(id);
         self.subscriptions.remove(&id);
     }
 
-    /// Stops using a subscription that its host no longer has. It remains only to count settlements.
-    pub(super) fn detach(&mut self, id: SubscriptionId) {
-        let Some(subscription) = self.subscriptions.get_mut(&id) else { return };
+    /// Closes a subscription at its host, if that still has it. It remains only to count settlements.
+    pub(super) fn end_subscription(&mut self, id: SubscriptionId) {
+        let Some(subscription) = self.subscriptions.get_mut(&id).filter(|it| !it.is_lost) else { return };
+        subscription.route.send(Command::Close(None, id));
+        subscription.attachment.remove(id);
+        for offsets in ranges(&std::mem::take(&mut subscription.held)) {
+            subscription.attachment.record(offsets, Settlement::Requeue);
+        }
         (subscription.is_lost, subscription.is_consuming) = (true, false);
         subscription.route.unregister(id);
         self.prefetch.close(id);
@@ -351,10 +402,15 @@ impl State {
         if let Some(consumer) = subscription.consumer.and_then(|consumer| self.consumers.get_mut(&consumer)) {
             consumer.subscriptions.remove(&id);
         }
-        if self.getters.get(&subscription.route.part) == Some(&id) {
-            self.getters.remove(&subscription.route.part);
+        if self.getters.get(&subscription.attachment.part) == Some(&id) {
+            self.getters.remove(&subscription.attachment.part);
         }
     }
+}
+
+/// Returns the offsets of a set as ascending ranges.
+pub(super) fn ranges(offsets: &RangeSet) -> impl Iterator<Item = Range<i64>> {
+    offsets.within(i64::MIN..i64::MAX).map(|(range, ())| range)
 }
 
 #[cfg(test)]

@@ -30,6 +30,7 @@ pub(crate) struct Endpoint<T> {
     is_sending: Cell<bool>,
     received_batches: Cell<u64>,
     is_ended: Cell<bool>,
+    has_timed_out: Cell<bool>,
 }
 
 impl<T: Clone> Endpoint<T> {
@@ -42,6 +43,7 @@ impl<T: Clone> Endpoint<T> {
             is_sending: Cell::new(false),
             received_batches: Cell::new(0),
             is_ended: Cell::new(false),
+            has_timed_out: Cell::new(false),
         }
     }
 
@@ -72,6 +74,11 @@ impl<T: Clone> Endpoint<T> {
 
     pub(crate) fn is_ended(&self) -> bool {
         self.is_ended.get()
+    }
+
+    /// Returns whether the peer has not responded within the session timeout.
+    pub(crate) fn has_timed_out(&self) -> bool {
+        self.has_timed_out.get()
     }
 
     /// Discards the unsent items, and makes [`Self::run`] return. Returns `false` if the endpoint had ended before.
@@ -134,7 +141,11 @@ impl<T: Clone> Endpoint<T> {
             }
             None
         };
-        reactor::timeout(SESSION_TIMEOUT, attempts).await.ok().flatten()
+        reactor::timeout(SESSION_TIMEOUT, attempts)
+            .await
+            .inspect_err(|_| self.has_timed_out.set(true))
+            .ok()
+            .flatten()
     }
 
     fn next_batch(&self, permits: &mut Vec<Permit>) -> Vec<T> {

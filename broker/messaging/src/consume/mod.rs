@@ -3,20 +3,23 @@
 //!
 //! A consumer has one *subscription* for each part of its queue, and a channel has one for each part on which it uses
 //! `basic.get`. A subscription holds its unsettled messages at one host, and travels in the *session* between this
-//! shard and the host's. If the host or the session ends, the subscription is lost: its messages are requeued, and
-//! the consumer subscribes again without its client noticing.
+//! shard and the host's. If the host ends, the subscription continues at the next one with its unsettled messages. If
+//! a host loses contact with this shard, the subscription is lost: its messages are requeued, and the consumer
+//! subscribes again without its client noticing. An exclusive or single active consumer is canceled instead.
 #![allow(missing_docs, reason = "the rkyv derives generate undocumented types")]
 
-mod arguments;
+pub(crate) mod arguments;
+pub(crate) mod attachment;
 mod channel;
 pub(crate) mod endpoint;
 mod prefetch;
 pub(crate) mod protocol;
 pub(crate) mod retry;
 mod session;
+mod settlement_log;
 mod subscribe;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::{Rc, Weak};
 
@@ -29,12 +32,14 @@ use reactor::sync::Notify;
 use wire::amqp::{Exception, Table};
 use wire::kafka::Str;
 
+use self::attachment::Attachment;
 use self::channel::Channel;
-use self::protocol::{Batch, Command, Event, SubscriptionId};
+use self::protocol::{Batch, Command, Event, ProcessId, SubscriptionId};
 use self::session::Session;
 use crate::auth::{Client, Resource};
 use crate::limits::{CLOSE_WAIT_MAX, HOST_WAIT_MAX};
 pub use crate::store::Settlement;
+use crate::topology::QueuePart;
 use crate::{Message, Messaging};
 
 /// The consuming state of one shard.
@@ -42,6 +47,8 @@ use crate::{Message, Messaging};
 pub(crate) struct Consuming {
     /// The sessions, by the shard of their hosts.
     sessions: RefCell<BTreeMap<ShardAddress, Weak<Session>>>,
+    attachments: RefCell<BTreeMap<QueuePart, Weak<Attachment>>>,
+    process: OnceCell<ProcessId>,
     /// The channels that may have settlements or credit to send.
     unflushed: RefCell<VecDeque<Weak<Channel>>>,
     has_unflushed: Notify,
@@ -49,6 +56,10 @@ pub(crate) struct Consuming {
 }
 
 impl Consuming {
+    fn process(&self) -> ProcessId {
+        *self.process.get_or_init(|| SubscriptionId(reactor::random_u64()).process())
+    }
+
     fn next_id(&self) -> u64 {
         self.last_id.set(self.last_id.get() + 1);
         self.last_id.get()
@@ -146,7 +157,7 @@ impl Inbox {
         self.channel.get(&queue, no_ack).await
     }
 
-    /// Settles a delivery. Settlements are sent in batches. They are ignored if the host has since been replaced.
+    /// Settles a delivery. Settlements are sent in batches. They are ignored if the subscription was lost.
     pub fn settle(&self, receipt: Receipt, settlement: Settlement) {
         self.channel.settle(receipt, settlement);
     }
@@ -174,12 +185,15 @@ impl Inbox {
         self.channel.flush();
         let hosts = std::mem::take(&mut self.channel.state.borrow_mut().unsynchronized);
         if !hosts.is_empty() {
-            let replies = hosts.values().map(|host| host.route.request(Command::Synchronize));
+            // A new host applies the settlements before it serves any request.
+            let routes =
+                hosts.values().filter_map(|attachment| attachment.current_route(&self.channel.messaging));
+            let replies = routes.map(|route| route.request(Command::Synchronize));
             let _ = reactor::timeout(HOST_WAIT_MAX, join_all(replies)).await;
         }
     }
 
-    /// Waits until all settlements so far are committed. Returns `false` if any may have been lost in a failover.
+    /// Waits until all settlements so far are committed. Returns `false` if any may not have taken effect.
     pub async fn commit(&self) -> bool {
         reactor::timeout(HOST_WAIT_MAX, self.channel.commit()).await.unwrap_or(false)
     }

@@ -1,7 +1,9 @@
 //! The commands and events of a session between a gateway and its hosts.
 //!
 //! Each direction is an ordered stream without loss or repetition, until the session ends. The end of a session
-//! closes all of its subscriptions on both sides.
+//! closes all of its subscriptions at their hosts.
+
+use std::ops::Range;
 
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -11,9 +13,26 @@ use crate::limits::ITEM_OVERHEAD_BYTES;
 use crate::store::{Settlement, StoredMessage};
 use crate::topology::QueuePart;
 
-/// Identifies a subscription on its gateway.
+/// The bits of a [`SubscriptionId`] that count the subscriptions of one process.
+const SUBSCRIPTION_NUMBER_BITS: u32 = 40;
+
+/// Identifies a subscription on its gateway. Its high bits are the gateway's [`ProcessId`].
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SubscriptionId(pub(crate) u64);
+
+/// A random number that distinguishes a gateway from its earlier and later runs.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ProcessId(pub(crate) u32);
+
+impl SubscriptionId {
+    pub(crate) fn new(process: ProcessId, number: u64) -> Self {
+        Self((u64::from(process.0) << SUBSCRIPTION_NUMBER_BITS) | (number % (1 << SUBSCRIPTION_NUMBER_BITS)))
+    }
+
+    pub(crate) fn process(self) -> ProcessId {
+        ProcessId((self.0 >> SUBSCRIPTION_NUMBER_BITS) as u32)
+    }
+}
 
 /// Matches an [`Event::Reply`] with its command.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -63,6 +82,50 @@ pub(crate) enum Command {
         part: QueuePart,
         instance: u64,
     },
+    /// Continues the subscriptions of a previous host, without credit. Since cluster version 15.
+    Resume(RequestId, Box<Resume>),
+}
+
+/// The state of a gateway for one part, as it passes it to a new host.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) struct Resume {
+    pub(crate) part: QueuePart,
+    /// The leader epoch to whose log the offsets refer.
+    pub(crate) epoch: i32,
+    /// The settlements that no host is known to have committed.
+    pub(crate) settlements: Vec<Settled>,
+    /// Each subscription with the offsets of its unsettled deliveries.
+    pub(crate) subscriptions: Vec<(Subscribe, Vec<Range<i64>>)>,
+}
+
+/// Consecutive messages with the same settlement.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Settled {
+    pub(crate) offsets: Range<i64>,
+    pub(crate) settlement: Settlement,
+}
+
+/// The request of a new host that a gateway resume there. It is sent outside any session.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy)]
+pub(crate) struct Recall {
+    pub(crate) part: QueuePart,
+    /// The leader epoch of the host.
+    pub(crate) epoch: i32,
+    /// The instance number of the host.
+    pub(crate) instance: u64,
+    /// The run of the gateway that the previous host has served.
+    pub(crate) process: ProcessId,
+}
+
+/// The response to a [`Recall`].
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Recalled {
+    /// The gateway has resumed, or has nothing to resume. It accepts no more deliveries from earlier hosts.
+    Complete,
+    /// The gateway has not resumed yet.
+    Pending,
+    /// The process has ended, so its clients are disconnected and its deliveries are unknown.
+    Restarted,
 }
 
 /// The parameters of a subscription.
@@ -102,6 +165,8 @@ pub(crate) enum Event {
     Lost(SubscriptionId),
     /// The host has closed the subscription, because a delivery has exceeded the consumer timeout.
     TimedOut(SubscriptionId),
+    /// The host has closed a resumed subscription, because it has lost its messages or its role.
+    Revoked(SubscriptionId),
 }
 
 /// The result of a command.
@@ -120,6 +185,11 @@ pub(crate) enum Reply {
     Unavailable,
     /// The code and the reason of an exception for the client.
     Rejected(u16, String),
+    Resumed {
+        /// Whether the host was still recovering. Otherwise it has ignored the command.
+        is_accepted: bool,
+        instance: u64,
+    },
 }
 
 /// Returns the bytes that a message counts for in credit and in the window of a session.

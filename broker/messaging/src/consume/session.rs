@@ -8,11 +8,11 @@ use std::rc::{Rc, Weak};
 use broker_config::ids::ShardAddress;
 use broker_server::route::Leader;
 use futures_util::future::select;
-use reactor::sync::{self, oneshot};
+use reactor::sync::{self, Notify, oneshot};
 
 use super::channel::Channel;
 use super::endpoint::{self, Endpoint};
-use super::protocol::{Batch, Command, Event, Reply, RequestId, SubscriptionId};
+use super::protocol::{Batch, Command, Event, Reply, RequestId, Resume, SubscriptionId};
 use crate::limits::SESSION_KEEP_ALIVE_INTERVAL;
 use crate::topology::QueuePart;
 use crate::{Messaging, host};
@@ -22,29 +22,58 @@ pub(super) struct Session {
     pub(super) endpoint: Endpoint<Command>,
     /// The ID that the other end has assigned. Only it creates IDs, so a late batch cannot revive a session.
     id: Cell<Option<u64>>,
-    subscriptions: RefCell<BTreeMap<SubscriptionId, (Target, Weak<Channel>)>>,
-    requests: RefCell<BTreeMap<RequestId, (Target, sync::Sender<Reply>)>>,
+    subscriptions: RefCell<BTreeMap<SubscriptionId, (Rc<Target>, Weak<Channel>)>>,
+    requests: RefCell<BTreeMap<RequestId, (Rc<Target>, sync::Sender<Reply>)>>,
     last_request: Cell<u64>,
 }
 
-/// A part, and where it was hosted when a subscription or request was made.
-type Target = (QueuePart, Leader);
+/// The host to which a route and its clones lead.
+struct Target {
+    part: QueuePart,
+    location: Leader,
+    phase: Cell<Phase>,
+    abandoned: Notify,
+}
+
+/// The phase of a route. Its subscriptions receive events only while it is open.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// Until the reply to this request, events may come from an earlier host on the same shard.
+    Resuming(RequestId),
+    Open,
+    Abandoned,
+}
+
+impl Target {
+    fn abandon(&self) {
+        self.phase.set(Phase::Abandoned);
+        self.abandoned.notify_all();
+    }
+
+    fn has_moved(&self, messaging: &Messaging) -> bool {
+        messaging.topology().host_of(self.part) != Some(self.location)
+    }
+}
 
 /// The way to one host. Its session stays open for as long as this value exists, unless it fails.
 #[derive(Clone)]
 pub(super) struct Route {
     pub(super) session: Rc<Session>,
-    pub(super) part: QueuePart,
-    location: Leader,
-    /// The instance number of the host, once it has accepted a subscription.
-    pub(super) instance: u64,
+    target: Rc<Target>,
 }
 
 impl Route {
     /// Returns the route to the current host of a part, if it has one. Opens a session if necessary.
     pub(super) fn find(messaging: &Rc<Messaging>, part: QueuePart) -> Option<Self> {
         let location = messaging.topology().host_of(part)?;
-        Some(Self { session: Session::with(messaging, location.address), part, location, instance: 0 })
+        let target =
+            Rc::new(Target { part, location, phase: Cell::new(Phase::Open), abandoned: Notify::new() });
+        Some(Self { session: Session::with(messaging, location.address), target })
+    }
+
+    /// Returns the leader epoch of the host.
+    pub(super) fn epoch(&self) -> i32 {
+        self.target.location.epoch.0
     }
 
     pub(super) fn send(&self, command: Command) {
@@ -54,35 +83,52 @@ impl Route {
     /// Sends a command at once. The future returns [`Reply::Unavailable`] if the session ends or the host is replaced.
     pub(super) fn request<F: FnOnce(RequestId) -> Command>(&self, command: F) -> PendingReply {
         let (session, (sender, receiver)) = (&self.session, oneshot());
-        if !session.endpoint.is_ended() {
-            let id = RequestId(session.last_request.get() + 1);
-            session.last_request.set(id.0);
-            session.requests.borrow_mut().insert(id, ((self.part, self.location), sender));
-            self.send(command(id));
+        let id = RequestId(session.last_request.get() + 1);
+        session.last_request.set(id.0);
+        if !self.is_abandoned() {
+            session.requests.borrow_mut().insert(id, (Rc::clone(&self.target), sender));
         }
+        self.send(command(id));
         futures_util::FutureExt::map(receiver, |reply| reply.unwrap_or(Reply::Unavailable))
+    }
+
+    /// Sends [`Command::Resume`], which must be the first command of this route.
+    pub(super) fn resume(&self, resume: Resume) -> PendingReply {
+        self.request(|request| {
+            self.target.phase.set(Phase::Resuming(request));
+            Command::Resume(request, Box::new(resume))
+        })
     }
 
     /// Passes the events of a subscription to a channel.
     pub(super) fn register(&self, id: SubscriptionId, channel: &Rc<Channel>) {
-        self.session
-            .subscriptions
-            .borrow_mut()
-            .insert(id, ((self.part, self.location), Rc::downgrade(channel)));
+        self.session.subscriptions.borrow_mut().insert(id, (Rc::clone(&self.target), Rc::downgrade(channel)));
     }
 
     pub(super) fn unregister(&self, id: SubscriptionId) {
         self.session.subscriptions.borrow_mut().remove(&id);
     }
 
-    /// Returns whether both routes lead to the same host through the same session.
-    pub(super) fn is_same(&self, other: &Self) -> bool {
-        Rc::ptr_eq(&self.session, &other.session) && self.instance == other.instance
+    /// Ignores all further events of the host. No message from it may reach a client afterwards.
+    pub(super) fn abandon(&self) {
+        self.target.abandon();
     }
 
-    /// Returns whether the session is open and the part has not moved.
+    /// Returns whether the host has closed or is known to be replaced, or the session has ended.
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.target.phase.get() == Phase::Abandoned || self.session.endpoint.is_ended()
+    }
+
+    /// Waits until the route is abandoned. Without a subscription, it may not notice the end of its host.
+    pub(super) async fn abandoned(&self) {
+        while !self.is_abandoned() {
+            self.target.abandoned.notified().await;
+        }
+    }
+
+    /// Returns whether the route is not abandoned and the part has not moved.
     pub(super) fn is_current(&self, messaging: &Messaging) -> bool {
-        !self.session.endpoint.is_ended() && messaging.topology().host_of(self.part) == Some(self.location)
+        !self.is_abandoned() && !self.target.has_moved(messaging)
     }
 }
 
@@ -123,7 +169,10 @@ impl Session {
         match event {
             Event::Reply(id, reply) => {
                 let request = self.requests.borrow_mut().remove(&id);
-                if let Some((_, sender)) = request {
+                if let Some((target, sender)) = request {
+                    if target.phase.get() == Phase::Resuming(id) {
+                        target.phase.set(Phase::Open);
+                    }
                     // The caller may have stopped waiting.
                     let _ = sender.send(reply);
                 }
@@ -131,13 +180,22 @@ impl Session {
             Event::Deliver(id, messages) => self.notify(id, |channel| channel.on_messages(id, messages)),
             Event::Idle(id) => self.notify(id, |channel| channel.on_idle(id)),
             Event::Paused(id) => self.notify(id, |channel| channel.on_paused(id)),
-            Event::Lost(id) => self.notify(id, |channel| channel.on_lost(id)),
+            Event::Lost(id) => {
+                if let Some((target, _)) = self.open_subscription(id) {
+                    target.abandon();
+                }
+            }
+            Event::Revoked(id) => self.notify(id, |channel| channel.on_revoked(id)),
             Event::TimedOut(id) => self.notify(id, |channel| channel.on_timed_out(id)),
         }
     }
 
+    fn open_subscription(&self, id: SubscriptionId) -> Option<(Rc<Target>, Weak<Channel>)> {
+        self.subscriptions.borrow().get(&id).filter(|(target, _)| target.phase.get() == Phase::Open).cloned()
+    }
+
     fn notify(&self, id: SubscriptionId, notify: impl FnOnce(&Rc<Channel>)) {
-        let channel = self.subscriptions.borrow().get(&id).and_then(|(_, channel)| channel.upgrade());
+        let channel = self.open_subscription(id).and_then(|(_, channel)| channel.upgrade());
         if let Some(channel) = channel {
             notify(&channel);
         }
@@ -152,10 +210,8 @@ impl Session {
         self.endpoint.end();
         messaging.consuming.sessions.borrow_mut().remove(&self.endpoint.peer);
         self.requests.take();
-        for (id, (_, channel)) in self.subscriptions.take() {
-            if let Some(channel) = channel.upgrade() {
-                channel.on_lost(id);
-            }
+        for (target, _) in self.subscriptions.take().into_values() {
+            target.abandon();
             reactor::yield_if_needed().await;
         }
     }
@@ -190,14 +246,12 @@ impl Session {
 
     /// Stops waiting for hosts that have been replaced. A host reports this itself, unless its node is down or paused.
     async fn abandon_replaced_hosts(&self, messaging: &Messaging) {
-        let is_current = |(part, location): Target| messaging.topology().host_of(part) == Some(location);
-        self.requests.borrow_mut().retain(|_, (target, _)| is_current(*target));
-        let subscriptions: Vec<_> =
-            self.subscriptions.borrow().iter().map(|(id, entry)| (*id, entry.0)).collect();
-        for (id, target) in subscriptions {
-            if !is_current(target) {
-                self.endpoint.send(Command::Close(None, id));
-                self.notify(id, |channel| channel.on_lost(id));
+        self.requests.borrow_mut().retain(|_, (target, _)| !target.has_moved(messaging));
+        let targets: Vec<_> =
+            self.subscriptions.borrow().values().map(|(target, _)| Rc::clone(target)).collect();
+        for target in targets {
+            if target.has_moved(messaging) {
+                target.abandon();
             }
             reactor::yield_if_needed().await;
         }

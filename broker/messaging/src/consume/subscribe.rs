@@ -1,6 +1,7 @@
-//! Creates and ends the subscriptions of a channel, and replaces the ones that are lost.
+//! Creates and ends the subscriptions of a channel, moves them to new hosts, and replaces the ones that are lost.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -8,14 +9,16 @@ use broker_ledger::{Budget, Charge};
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
 use broker_metadata::messaging::vhost::Permission;
 use broker_metadata::view::Operation;
+use broker_queue::RangeSet;
 use broker_server::join::join_all;
 use wire::amqp::{Exception, ReplyCode, Value};
 
-use super::channel::{Channel, Consumer, Subscription};
+use super::attachment::Attachment;
+use super::channel::{Channel, Consumer, Subscription, ranges};
 use super::protocol::{Command, Reply, Subscribe, SubscriptionId};
 use super::retry::{self, Backoff};
 use super::session::{PendingReply, Route};
-use super::{ConsumeOptions, ConsumerId, Delivery, Receipt, endpoint};
+use super::{ConsumeOptions, ConsumerId, Delivery, Receipt, arguments, endpoint};
 use crate::auth::Resource;
 use crate::host::{self, ConsumerStatus};
 use crate::limits::{CHANNEL_UNSETTLED_MAX, HOST_WAIT_MAX, SUBSCRIPTION_BYTES};
@@ -93,7 +96,11 @@ impl Channel {
         };
         consumer.is_started = true;
         for subscription in &consumer.subscriptions {
-            if state.subscriptions.get(subscription).is_some_and(|subscription| subscription.is_consuming) {
+            if state
+                .subscriptions
+                .get(subscription)
+                .is_some_and(|it| it.is_consuming && !it.route.is_abandoned())
+            {
                 state.prefetch.open(*subscription, id);
             }
         }
@@ -147,15 +154,59 @@ impl Channel {
         reactor::timeout(HOST_WAIT_MAX, found).await.unwrap_or_else(|_| Err(retry::timed_out(queue)))
     }
 
-    /// Replaces a subscription whose host or session has ended.
-    pub(super) fn on_lost(self: &Rc<Self>, id: SubscriptionId) {
+    /// Takes back the credit of a subscription whose route was abandoned. If the session has timed out, the host may
+    /// still be running, and the lease of a sole consumer is about to expire there.
+    pub(super) fn suspend(self: &Rc<Self>, id: SubscriptionId, has_timed_out: bool) {
+        if has_timed_out {
+            self.cancel_if_sole(id);
+        }
+        let mut state = self.state.borrow_mut();
+        state.prefetch.close(id);
+        if state.subscriptions.get(&id).is_some_and(|subscription| !subscription.is_confirmed) {
+            state.end_subscription(id);
+        }
+        self.schedule_flush();
+    }
+
+    /// Moves a suspended subscription to a new host. Returns its parameters and the offsets that it holds.
+    pub(super) fn resume(
+        self: &Rc<Self>,
+        id: SubscriptionId,
+        route: &Route,
+    ) -> Option<(Subscribe, Vec<Range<i64>>)> {
+        let state = &mut *self.state.borrow_mut();
+        let subscription = state.subscriptions.get_mut(&id)?;
+        std::mem::replace(&mut subscription.route, route.clone()).unregister(id);
+        route.register(id, self);
+        let consumer = subscription.consumer.and_then(|consumer| state.consumers.get_key_value(&consumer));
+        if let Some((consumer, Consumer { is_started: true, .. })) = consumer {
+            state.prefetch.open(id, *consumer);
+            self.schedule_flush();
+        }
+        let parameters = self.parameters(id, subscription.attachment.part, consumer.map(|(_, it)| it));
+        Some((parameters, ranges(&subscription.held).collect()))
+    }
+
+    pub(super) fn on_revoked(self: &Rc<Self>, id: SubscriptionId) {
+        if let Some(subscription) = self.state.borrow().subscriptions.get(&id) {
+            subscription.attachment.mark_lost();
+        }
+        self.forfeit(id);
+    }
+
+    /// Replaces a subscription that no host has any more.
+    pub(super) fn forfeit(self: &Rc<Self>, id: SubscriptionId) {
+        self.cancel_if_sole(id);
         let mut state = self.state.borrow_mut();
         let Some(subscription) = state.subscriptions.get(&id) else { return };
         if let Some(consumer) = subscription.consumer.filter(|_| subscription.is_consuming) {
-            endpoint::spawn("consume-resume", Rc::clone(self).resubscribe(consumer, subscription.route.part))
-                .detach();
+            endpoint::spawn(
+                "consume-resume",
+                Rc::clone(self).resubscribe(consumer, subscription.attachment.part),
+            )
+            .detach();
         }
-        state.detach(id);
+        state.end_subscription(id);
         state.release_if_unused(id);
         self.schedule_flush();
     }
@@ -166,7 +217,7 @@ impl Channel {
         if let Some(consumer) = consumer {
             self.cancel_and_notify(consumer);
         }
-        self.on_lost(id);
+        self.forfeit(id);
     }
 
     /// Cancels the consumer of a subscription if its user may no longer read the queue.
@@ -177,6 +228,19 @@ impl Channel {
         if self.client.authorize(&self.messaging, Permission::Read, Resource::Queue, &queue.name).is_err() {
             drop(state);
             self.cancel_and_notify(consumer);
+        }
+    }
+
+    /// Cancels the consumer of a subscription if it is exclusive or single active, because another may take its place.
+    fn cancel_if_sole(self: &Rc<Self>, id: SubscriptionId) {
+        let state = self.state.borrow();
+        let Some(id) = state.subscriptions.get(&id).and_then(|it| it.consumer) else { return };
+        let Some(Consumer { queue, options, is_started: true, .. }) = state.consumers.get(&id) else {
+            return;
+        };
+        if arguments::is_sole(queue, options.is_exclusive) && self.messaging.topology().has_resumption() {
+            drop(state);
+            self.cancel_and_notify(id);
         }
     }
 
@@ -223,33 +287,56 @@ impl Channel {
         part: QueuePart,
         consumer: Option<ConsumerId>,
     ) -> Result<Option<(Pin<'_>, Option<i64>)>, Exception> {
-        let Some(route) = Route::find(&self.messaging, part) else { return Ok(None) };
-        let id = SubscriptionId(self.messaging.consuming.next_id());
-        let client = self.client.user.key.to_bits();
-        let mut subscribe =
-            Box::new(Subscribe { subscription: id, part, consumer: None, is_resumed: false, client });
-        {
+        let Some((attachment, route)) = Attachment::open(&self.messaging, part) else { return Ok(None) };
+        let id = SubscriptionId::new(self.messaging.consuming.process(), self.messaging.consuming.next_id());
+        let subscribe = {
             let mut state = self.state.borrow_mut();
             if let Some(consumer) = consumer {
                 let Some(consumer) = state.consumers.get_mut(&consumer) else { return Ok(None) };
                 consumer.subscriptions.insert(id);
-                (subscribe.consumer, subscribe.is_resumed) =
-                    (Some(self.describe(consumer, part)), consumer.is_started);
             }
-            let route = route.clone();
-            let subscription =
-                Subscription { route, consumer, unsettled: 0, pins: 1, is_consuming: false, is_lost: false };
+            let subscription = Subscription {
+                attachment: Rc::clone(&attachment),
+                route: route.clone(),
+                consumer,
+                unsettled: 0,
+                held: RangeSet::default(),
+                is_confirmed: false,
+                pins: 1,
+                is_consuming: false,
+                is_lost: false,
+            };
             state.subscriptions.insert(id, subscription);
-        }
+            Box::new(self.parameters(id, part, consumer.and_then(|consumer| state.consumers.get(&consumer))))
+        };
+        attachment.add(id, self);
         route.register(id, self);
         let pin = Pin { channel: self, id, route };
         let reply = check(pin.route.request(|request| Command::Subscribe(request, subscribe)).await)?;
         let Reply::Subscribed { instance, position } = reply else { return Ok(None) };
         match self.state.borrow_mut().subscriptions.get_mut(&id) {
-            Some(subscription) if !subscription.is_lost => subscription.route.instance = instance,
+            Some(subscription) if !subscription.is_lost && !pin.route.is_abandoned() => {
+                subscription.is_confirmed = true
+            }
             _ => return Ok(None),
         }
+        attachment.set_instance(instance);
         Ok(Some((pin, position)))
+    }
+
+    fn parameters(
+        &self,
+        subscription: SubscriptionId,
+        part: QueuePart,
+        consumer: Option<&Consumer>,
+    ) -> Subscribe {
+        Subscribe {
+            subscription,
+            part,
+            consumer: consumer.map(|consumer| self.describe(consumer, part)),
+            is_resumed: consumer.is_some_and(|consumer| consumer.is_started),
+            client: self.client.user.key.to_bits(),
+        }
     }
 
     fn describe(&self, consumer: &Consumer, part: QueuePart) -> ConsumerStatus {
@@ -361,11 +448,15 @@ impl Channel {
         let Some(message) = message else { return Ok(Some((None, ready))) };
         let StoredMessage { offset, is_redelivered, message } = *message;
         let state = &mut *self.state.borrow_mut();
-        let Some(subscription) = state.subscriptions.get_mut(&pin.id) else { return Ok(None) };
+        // The next host may already have been told that the subscription does not hold this message.
+        let subscription = state.subscriptions.get_mut(&pin.id).filter(|_| !pin.route.is_abandoned());
+        let Some(subscription) = subscription else { return Ok(None) };
+        subscription.attachment.delivery_epoch.set(pin.route.epoch());
         if no_ack {
             self.send_settlement(state, pin.id, offset..offset + 1, Settlement::Acknowledge);
         } else {
             subscription.unsettled += 1;
+            subscription.held.insert(offset..offset + 1, ());
             state.prefetch.got();
         }
         let receipt = (!no_ack).then_some(Receipt { subscription: pin.id, offset });

@@ -1,7 +1,6 @@
 //! The task of a host. It runs the jobs of subscriptions and serves consumers, one at a time, so reads from the store
 //! never overlap. While the queue is idle, it sleeps without a timer.
 
-use std::collections::BTreeMap;
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
@@ -9,11 +8,9 @@ use std::time::Duration;
 use broker_metadata::messaging::queue::QueueType;
 use futures_util::future::select;
 use reactor::Instant;
-use reactor::resource::ClientKey;
 use reactor::sync::Permit;
-use wire::amqp::{ReplyCode, Table, Value};
+use wire::amqp::{ReplyCode, Table};
 
-use super::lifetime::after_ms;
 use super::queue::{Host, Job, Subscriber};
 use super::session::Responder;
 use super::store_failure;
@@ -56,6 +53,8 @@ pub(super) async fn run(messaging: &Rc<Messaging>, host: &Rc<Host>, store: &dyn 
     while !host.is_closed() {
         dispatcher.run_jobs().await;
         dispatcher.close_timed_out();
+        host.state.borrow_mut().expire_leases();
+        host.save_roster(messaging, store);
         dispatcher.delete_if_unused().await;
         dispatcher.departures.drain(..).for_each(|responder| responder.respond(Reply::Done));
         host.update_demand();
@@ -98,14 +97,12 @@ impl Dispatcher<'_> {
                     self.departures.extend(responder);
                 }
                 Job::Disconnect(responder) => {
+                    if responder.is_none() {
+                        self.wait_for_lease(holder);
+                    }
                     self.remove(holder);
                     self.departures.extend(responder);
-                    let mut state = self.host.state.borrow_mut();
-                    state.lifetime.expect_resubscriptions(reactor::now());
-                    // The loss of a node must not delete confirmed messages.
-                    if state.queue.topic().is_some() {
-                        state.lifetime.keep_for_next_consumer();
-                    }
+                    self.host.state.borrow_mut().lifetime.expect_resubscriptions(reactor::now());
                 }
                 Job::Unblock(permit) => {
                     self.host.state.borrow_mut().schedule.set_blocked(holder, false);
@@ -117,8 +114,7 @@ impl Dispatcher<'_> {
     }
 
     async fn subscribe(&self, holder: HolderId, subscribe: Subscribe, responder: Responder) {
-        let Subscribe { subscription: id, consumer, is_resumed, client, .. } = subscribe;
-        let queue = self.host.queue();
+        let (consumer, queue) = (&subscribe.consumer, self.host.queue());
         let (is_classic, is_single) =
             (queue.kind == QueueType::Classic, queue.settings.has_single_active_consumer);
         // As in RabbitMQ, only classic queues have exclusive consumers.
@@ -141,26 +137,50 @@ impl Dispatcher<'_> {
         if let Err(exception) = added {
             return responder.reject(exception);
         }
-        let mut state = self.host.state.borrow_mut();
-        if consumer.is_some() {
-            // A classic queue chooses its single active consumer without regard to priorities.
-            let priority = arguments.get("x-priority").filter(|_| !(is_classic && is_single));
-            state.schedule.add(holder, priority.and_then(Value::as_integer).unwrap_or(0));
-            state.exclusive_consumer = is_exclusive.then_some(holder);
+        {
+            let mut state = self.host.state.borrow_mut();
+            if subscribe.is_resumed {
+                state.lifetime.expect_resubscriptions(self.started);
+            }
+            state.add_subscriber(holder, &responder.session, subscribe);
+            state.claim_exclusive_use(holder);
             assert!(!is_exclusive || state.schedule.consumer_count() == 1, "an exclusive consumer is alone");
         }
-        if is_resumed {
-            state.lifetime.expect_resubscriptions(self.started);
+        self.confirm(holder, responder);
+    }
+
+    /// Confirms a subscription once the next host would know of it. Its gateway requests no message before that.
+    fn confirm(&self, holder: HolderId, responder: Responder) {
+        let reply = Reply::Subscribed { instance: self.host.instance, position: self.store.position(holder) };
+        self.host.save_roster(self.messaging, self.store);
+        let version = self.host.state.borrow().roster.saved_version;
+        if self.host.state.borrow().roster.committed_version == version {
+            return responder.respond(reply);
         }
-        let (session, client) = (Rc::clone(&responder.session), ClientKey::from_bits(client));
-        state.subscribers.insert(
-            holder,
-            Subscriber { session, id, client, consumer, is_new: true, deadlines: BTreeMap::new() },
-        );
-        responder.respond(Reply::Subscribed {
-            instance: self.host.instance,
-            position: self.store.position(holder),
-        });
+        let host = Rc::clone(self.host);
+        endpoint::spawn("host-roster", async move {
+            if let Some(store) = host.store()
+                && store.commit().await.is_ok()
+            {
+                let roster = &mut host.state.borrow_mut().roster;
+                roster.committed_version = roster.committed_version.max(version);
+                responder.respond(reply);
+            }
+        })
+        .detach();
+    }
+
+    /// Suspends the deliveries if a subscription whose session has ended has the active sole consumer, which may still
+    /// be working.
+    fn wait_for_lease(&self, holder: HolderId) {
+        let mut state = self.host.state.borrow_mut();
+        let active = state
+            .subscribers
+            .get(&holder)
+            .filter(|it| it.is_sole(&state.queue) && state.schedule.is_active(holder));
+        if let Some(renewed) = active.map(|it| it.session.last_contact.get()) {
+            state.suspend(self.messaging, renewed);
+        }
     }
 
     async fn get(&self, holder: HolderId, responder: Responder) {
@@ -182,11 +202,7 @@ impl Dispatcher<'_> {
 
     /// Ends a subscription, and requeues its messages.
     fn remove(&self, holder: HolderId) -> Option<Subscriber> {
-        let subscriber = {
-            let mut state = self.host.state.borrow_mut();
-            state.cancel(holder);
-            state.subscribers.remove(&holder)?
-        };
+        let subscriber = self.host.state.borrow_mut().remove_subscriber(holder)?;
         self.host.update_demand();
         self.store.remove_holder(holder);
         Some(subscriber)
@@ -283,14 +299,13 @@ impl Dispatcher<'_> {
         bytes_max: usize,
     ) -> Result<Vec<StoredMessage>, StoreError> {
         let client = self.host.state.borrow().subscribers.get(&holder).ok_or(StoreError::Unavailable)?.client;
-        let messages = self.store.take(holder, TakeLimits { messages_max, bytes_max, client }).await?;
-        let state = &mut *self.host.state.borrow_mut();
-        let subscriber = state.subscribers.get_mut(&holder).ok_or(StoreError::Unavailable)?;
-        if let Some(timeout_ms) = state.queue.settings.consumer_timeout_ms {
-            let deadline = after_ms(reactor::now(), timeout_ms);
-            subscriber.deadlines.extend(messages.iter().map(|message| (message.offset, deadline)));
-            state.timeout_check = Some(state.timeout_check.map_or(deadline, |check| check.min(deadline)));
+        let mut messages = self.store.take(holder, TakeLimits { messages_max, bytes_max, client }).await?;
+        let mut state = self.host.state.borrow_mut();
+        if !state.subscribers.contains_key(&holder) {
+            return Err(StoreError::Unavailable);
         }
+        state.mark_uncertain(&mut messages);
+        state.start_timeouts(holder, messages.iter().map(|message| message.offset));
         Ok(messages)
     }
 
@@ -351,7 +366,16 @@ impl Dispatcher<'_> {
             if self.host.is_closed() || !state.jobs.is_empty() {
                 return;
             }
-            [until, state.timeout_check, state.deletion_deadline()].into_iter().flatten().min()
+            [
+                until,
+                state.timeout_check,
+                state.deletion_deadline(),
+                state.suspended_until,
+                state.roster.next_removal,
+            ]
+            .into_iter()
+            .flatten()
+            .min()
         };
         let woken = select(self.host.wake.notified(), self.store.changed());
         match deadline {

@@ -6,8 +6,7 @@ use reactor::Instant;
 
 use crate::limits::RESUBSCRIPTION_GRACE;
 
-/// The use of a queue, as seen by one host. It is not stored, so a new host keeps an auto-delete
-/// queue until a consumer has come and gone.
+/// The use of a queue, as seen by one host. The next host learns only whether it has had a consumer.
 pub(super) struct Lifetime {
     last_used: Instant,
     kept_until: Instant,
@@ -28,9 +27,8 @@ impl Lifetime {
         (self.last_used, self.has_had_consumer) = (now, true);
     }
 
-    /// Keeps an auto-delete queue until another consumer has left.
-    pub(super) fn keep_for_next_consumer(&mut self) {
-        self.has_had_consumer = false;
+    pub(super) fn has_had_consumer(&self) -> bool {
+        self.has_had_consumer
     }
 
     /// Keeps the queue for consumers that may have lost their subscriptions at `since`.

@@ -8,13 +8,15 @@ mod dispatch;
 mod lifetime;
 pub(crate) mod metrics;
 mod queue;
+mod recovery;
 mod registry;
+mod roster;
 mod schedule;
 mod session;
 
 use std::rc::Rc;
 
-use broker_config::ids::ShardAddress;
+use broker_config::ids::{NodeId, ShardAddress};
 use broker_metadata::messaging::queue::{QueueDefinition, QueueType};
 use broker_server::rpc;
 use bytes::Bytes;
@@ -25,9 +27,11 @@ use wire::amqp::{Exception, ReplyCode};
 use wire::kafka::ErrorCode;
 use wire::kafka::record_batch::single_batch;
 
+pub use self::recovery::leave;
 pub(crate) use self::registry::{Hosts, start};
 use crate::Messaging;
-use crate::consume::protocol::{Batch, Command};
+use crate::consume::attachment;
+use crate::consume::protocol::{Batch, Command, Recall, Recalled};
 use crate::consume::retry::{self, describe};
 use crate::limits::HOST_WAIT_MAX;
 use crate::store::{self, StoreError};
@@ -176,6 +180,10 @@ pub(crate) enum Request {
     Open(ShardAddress),
     Commands(Batch<Command>),
     Query(QueuePart, Query),
+    /// Sent by a host to a gateway. Since cluster version 15.
+    Recall(Box<Recall>),
+    /// Reports that a node is shutting down. Since cluster version 15.
+    Leave(Box<NodeId>),
 }
 
 /// An operation on a part that needs no session.
@@ -197,12 +205,18 @@ pub(crate) enum Response {
     Purged(u64),
     Peeked(Vec<StoredMessage>),
     Failed(StoreError),
+    Recalled(Recalled),
 }
 
 pub(crate) async fn serve(messaging: Rc<Messaging>, request: Request) -> Response {
     match request {
         Request::Open(gateway) => Response::Opened(session::open(&messaging, gateway)),
         Request::Commands(batch) => session::receive(&messaging, batch),
+        Request::Recall(recall) => Response::Recalled(attachment::serve_recall(&messaging, *recall)),
+        Request::Leave(node) => {
+            Box::pin(recovery::serve_leave(&messaging, *node)).await;
+            Response::Accepted
+        }
         Request::Query(part, query) => {
             Box::pin(serve_query(&messaging, part, query)).await.unwrap_or_else(Response::Failed)
         }
@@ -224,7 +238,11 @@ async fn serve_query(
             host.status().map(Response::Status).ok_or(StoreError::Unavailable)
         }
         Query::Purge => store.purge().await.map(Response::Purged),
-        Query::Peek { count } => store.peek(count).await.map(Response::Peeked),
+        Query::Peek { count } => {
+            let mut messages = store.peek(count).await?;
+            host.state.borrow().mark_uncertain(&mut messages);
+            Ok(Response::Peeked(messages))
+        }
     }
 }
 

@@ -8,16 +8,22 @@ use std::sync::Arc;
 
 use broker_metadata::messaging::queue::{QueueDefinition, QueueType};
 use broker_metrics::queues::QueueEvents;
+use broker_server::rpc::Message as _;
 use reactor::Instant;
 use reactor::resource::ClientKey;
 use reactor::sync::{Notify, Permit};
+use wire::amqp::{Table, Value};
 
-use super::lifetime::Lifetime;
+use super::lifetime::{Lifetime, after_ms};
+use super::roster::{Gateway, Roster, RosterTracker, SoleConsumer};
 use super::schedule::{Schedule, Sharing};
 use super::session::{Responder, Session};
 use super::{ConsumerStatus, QueueStatus};
-use crate::consume::protocol::{Credit, Event, Subscribe, SubscriptionId};
-use crate::store::{HolderId, Settlement, Store, StoreError};
+use crate::Messaging;
+use crate::consume::arguments;
+use crate::consume::protocol::{Credit, Event, Settled, Subscribe, SubscriptionId};
+use crate::limits::SOLE_CONSUMER_LEASE;
+use crate::store::{HolderId, Settlement, Store, StoreError, StoredMessage};
 use crate::topology::QueuePart;
 
 /// One part of a queue on this shard, for one leader epoch and one store.
@@ -30,6 +36,8 @@ pub(super) struct Host {
     /// Wakes the host's task.
     pub(super) wake: Notify,
     store: OnceCell<Rc<dyn Store>>,
+    /// Whether the store is recovered, so that requests may use it.
+    is_loaded: Cell<bool>,
     /// The error for requests, once the host has closed.
     closed: Cell<Option<StoreError>>,
     /// Notified when the host has loaded or closed.
@@ -52,6 +60,24 @@ pub(super) struct State {
     /// The earliest time at which a delivery may exceed the consumer timeout.
     pub(super) timeout_check: Option<Instant>,
     pub(super) is_deleting: bool,
+    pub(super) roster: RosterTracker,
+    /// The gateways that have resumed, or `None` once the host accepts no more of them.
+    pub(super) resumptions: Option<Vec<Resumption>>,
+    /// The settlements of resumed subscriptions that arrived before the host had loaded.
+    early_settlements: Vec<(HolderId, Settled)>,
+    /// The messages below this offset may have been delivered, whatever the store has recorded.
+    pub(super) uncertain_end: i64,
+    /// The end of the lease of an unreachable sole consumer. No consumer is served before it.
+    pub(super) suspended_until: Option<Instant>,
+}
+
+/// The part of a gateway's resumption that waits for the store.
+pub(super) struct Resumption {
+    /// The leader epoch to whose log the offsets refer.
+    pub(super) epoch: i32,
+    pub(super) settlements: Vec<Settled>,
+    /// Each subscription with the offsets of its unsettled deliveries.
+    pub(super) holders: Vec<(HolderId, Vec<Range<i64>>)>,
 }
 
 /// The host's side of a subscription.
@@ -65,6 +91,17 @@ pub(super) struct Subscriber {
     pub(super) is_new: bool,
     /// When each unsettled offset times out. It is empty unless the queue has a consumer timeout.
     pub(super) deadlines: BTreeMap<i64, Instant>,
+}
+
+impl Subscriber {
+    pub(super) fn gateway(&self) -> Gateway {
+        Gateway { address: self.session.endpoint.peer, process: self.id.process() }
+    }
+
+    /// Returns whether it has an exclusive consumer, or a candidate for the single active one.
+    pub(super) fn is_sole(&self, queue: &QueueDefinition) -> bool {
+        self.consumer.as_ref().is_some_and(|consumer| arguments::is_sole(queue, consumer.is_exclusive))
+    }
 }
 
 /// Work for the host's task on behalf of one subscription.
@@ -100,6 +137,11 @@ impl Host {
             exclusive_consumer: None,
             timeout_check: None,
             is_deleting: false,
+            roster: RosterTracker::default(),
+            resumptions: Some(Vec::new()),
+            early_settlements: Vec::new(),
+            uncertain_end: i64::MIN,
+            suspended_until: None,
         };
         Self {
             part,
@@ -108,6 +150,7 @@ impl Host {
             state: RefCell::new(state),
             wake: Notify::new(),
             store: OnceCell::new(),
+            is_loaded: Cell::new(false),
             closed: Cell::new(None),
             phase_changed: Notify::new(),
             has_demand: Cell::new(false),
@@ -122,27 +165,53 @@ impl Host {
 
     /// Returns the store, if it is loaded and open.
     pub(super) fn store(&self) -> Option<Rc<dyn Store>> {
-        self.store.get().filter(|_| !self.is_closed()).cloned()
+        self.store.get().filter(|_| self.is_loaded.get() && !self.is_closed()).cloned()
     }
 
     /// Waits until the store is loaded.
     pub(super) async fn loaded(&self) -> Result<Rc<dyn Store>, StoreError> {
-        while self.store.get().is_none() && !self.is_closed() {
+        while !self.is_loaded.get() && !self.is_closed() {
             self.phase_changed.notified().await;
         }
         self.store().ok_or(self.closed.get().unwrap_or(StoreError::Unavailable))
     }
 
-    pub(super) fn set_store(&self, store: &Rc<dyn Store>) {
+    /// Takes ownership of a store that is yet to be recovered. Fails, and closes it, if the host has closed.
+    pub(super) fn set_store(&self, store: &Rc<dyn Store>) -> Result<(), StoreError> {
         assert!(self.store.set(Rc::clone(store)).is_ok(), "a host loads one store");
+        self.closed.get().inspect(|_| store.close()).map_or(Ok(()), Err)
+    }
+
+    /// Opens the recovered store to requests.
+    pub(super) fn finish_loading(&self) {
+        self.is_loaded.set(true);
+        let settlements = std::mem::take(&mut self.state.borrow_mut().early_settlements);
+        for (holder, Settled { offsets, settlement }) in settlements {
+            self.settle(holder, offsets, settlement);
+        }
         self.phase_changed.notify_all();
+    }
+
+    /// Passes the roster to the store, if it has changed and can be stored.
+    pub(super) fn save_roster(&self, messaging: &Messaging, store: &dyn Store) {
+        let mut state = self.state.borrow_mut();
+        // A closed host has forgotten its consumers, and must not erase them.
+        if !state.roster.is_saved()
+            && let Some(stored) = store.recoverable()
+            && !self.is_closed()
+            && messaging.topology().has_resumption()
+            && let Some(archive) = state.to_roster().to_archive()
+        {
+            stored.set_roster(archive.to_vec());
+            state.roster.saved_version = state.roster.version;
+        }
     }
 
     pub(super) fn is_closed(&self) -> bool {
         self.closed.get().is_some() || self.store.get().is_some_and(|store| store.is_closed())
     }
 
-    /// Closes the store, fails the pending jobs, and reports to the gateways that their subscriptions are lost.
+    /// Closes the store, fails the pending jobs, and tells the gateways to look for the next host.
     pub(super) fn close(&self, reason: StoreError) {
         if self.closed.get().is_some() {
             return;
@@ -205,11 +274,18 @@ impl Host {
 
     pub(super) fn add_credit(&self, holder: HolderId, credit: Credit) {
         self.state.borrow_mut().schedule.add_credit(holder, credit);
+        // A queue that cannot load must not keep the prefetch that its consumer shares with other queues.
+        if credit.is_reserved && !self.is_loaded.get() {
+            self.state.borrow().send(holder, Event::Idle);
+        }
         self.update_demand();
         self.wake.notify_one();
     }
 
     pub(super) fn settle(&self, holder: HolderId, offsets: Range<i64>, settlement: Settlement) {
+        if !self.is_loaded.get() {
+            return self.state.borrow_mut().early_settlements.push((holder, Settled { offsets, settlement }));
+        }
         let Some(store) = self.store().filter(|_| !offsets.is_empty()) else { return };
         {
             let state = &mut *self.state.borrow_mut();
@@ -232,7 +308,8 @@ impl Host {
 
     pub(super) fn update_demand(&self) {
         let has_demand = self.state.borrow().schedule.has_demand();
-        if self.has_demand.replace(has_demand) != has_demand
+        if self.is_loaded.get()
+            && self.has_demand.replace(has_demand) != has_demand
             && let Some(store) = self.store()
         {
             store.set_has_demand(has_demand);
@@ -248,10 +325,105 @@ impl State {
         }
     }
 
+    /// Adds a subscription without credit.
+    pub(super) fn add_subscriber(&mut self, holder: HolderId, session: &Rc<Session>, subscribe: Subscribe) {
+        let Subscribe { subscription: id, consumer, client, .. } = subscribe;
+        if let Some(consumer) = &consumer {
+            // A classic queue chooses its single active consumer without regard to priorities.
+            let has_priorities =
+                self.queue.kind != QueueType::Classic || !self.queue.settings.has_single_active_consumer;
+            let arguments = Table::decode(&consumer.arguments).unwrap_or_default();
+            let priority = arguments.get("x-priority").filter(|_| has_priorities);
+            self.schedule.add(holder, priority.and_then(Value::as_integer).unwrap_or(0));
+            if self.queue.is_auto_delete || arguments::is_sole(&self.queue, consumer.is_exclusive) {
+                self.roster.mark_changed();
+            }
+        }
+        let (session, client) = (Rc::clone(session), ClientKey::from_bits(client));
+        let subscriber =
+            Subscriber { session, id, client, consumer, is_new: true, deadlines: BTreeMap::new() };
+        self.roster.add_subscription(subscriber.gateway());
+        self.subscribers.insert(holder, subscriber);
+    }
+
+    /// Rejects further consumers if the consumer of a subscription is exclusive.
+    pub(super) fn claim_exclusive_use(&mut self, holder: HolderId) {
+        let consumer = self.subscribers.get(&holder).and_then(|subscriber| subscriber.consumer.as_ref());
+        if self.queue.kind == QueueType::Classic && consumer.is_some_and(|consumer| consumer.is_exclusive) {
+            self.exclusive_consumer = Some(holder);
+        }
+    }
+
+    /// Removes a subscription. The caller must remove its holder from the store.
+    pub(super) fn remove_subscriber(&mut self, holder: HolderId) -> Option<Subscriber> {
+        self.cancel(holder);
+        let subscriber = self.subscribers.remove(&holder)?;
+        self.roster.remove_subscription(subscriber.gateway(), reactor::now());
+        Some(subscriber)
+    }
+
+    /// Starts the consumer timeout of deliveries, if the queue has one.
+    pub(super) fn start_timeouts(&mut self, holder: HolderId, offsets: impl Iterator<Item = i64>) {
+        if let Some(timeout_ms) = self.queue.settings.consumer_timeout_ms
+            && let Some(subscriber) = self.subscribers.get_mut(&holder)
+        {
+            let deadline = after_ms(reactor::now(), timeout_ms);
+            subscriber.deadlines.extend(offsets.map(|offset| (offset, deadline)));
+            self.timeout_check = Some(self.timeout_check.map_or(deadline, |check| check.min(deadline)));
+        }
+    }
+
+    /// Marks the messages that a failed gateway may have delivered.
+    pub(super) fn mark_uncertain(&self, messages: &mut [StoredMessage]) {
+        for message in messages {
+            message.is_redelivered |= message.offset < self.uncertain_end;
+        }
+    }
+
+    /// Serves no consumer until the lease of a sole consumer, which was last renewed at `renewed`, has expired.
+    pub(super) fn suspend(&mut self, messaging: &Messaging, renewed: Instant) {
+        // An isolated node needs this long to notice that it has no controller.
+        let detection_ms = messaging.context.config.server.quorum_fetch_timeout_ms;
+        let end = after_ms(renewed + SOLE_CONSUMER_LEASE, detection_ms.into());
+        self.suspended_until = self.suspended_until.max(Some(end));
+        self.schedule.set_suspended(true);
+        self.roster.mark_changed();
+    }
+
+    /// Ends the suspension and removes idle gateways from the roster, if that is due.
+    pub(super) fn expire_leases(&mut self) {
+        if self.suspended_until.take_if(|end| *end <= reactor::now()).is_some() {
+            self.schedule.set_suspended(false);
+            self.roster.mark_changed();
+        }
+        if self.roster.next_removal.is_some_and(|due| due <= reactor::now()) {
+            self.roster.remove_idle(|_, due| due <= reactor::now());
+        }
+    }
+
+    fn to_roster(&self) -> Roster {
+        let sole_consumer = |holder| {
+            let subscriber = self.subscribers.get(&holder).filter(|it| it.is_sole(&self.queue))?;
+            let is_elected = self.schedule.is_elected(holder);
+            Some(SoleConsumer { gateway: subscriber.gateway(), subscription: subscriber.id, is_elected })
+        };
+        Roster {
+            gateways: self.roster.gateways(),
+            sole_consumers: self.schedule.by_seniority().into_iter().filter_map(sole_consumer).collect(),
+            uncertain_end: self.uncertain_end,
+            is_suspended: self.suspended_until.is_some(),
+            has_had_consumer: self.queue.is_auto_delete
+                && (self.lifetime.has_had_consumer() || self.schedule.consumer_count() > 0),
+        }
+    }
+
     /// Ends the consumer of a subscription, and returns whether it had one.
     pub(super) fn cancel(&mut self, holder: HolderId) -> bool {
-        if self.subscribers.get_mut(&holder).and_then(|subscriber| subscriber.consumer.take()).is_none() {
+        let Some(consumer) = self.subscribers.get_mut(&holder).and_then(|it| it.consumer.take()) else {
             return false;
+        };
+        if arguments::is_sole(&self.queue, consumer.is_exclusive) {
+            self.roster.mark_changed();
         }
         let was_scheduled = self.schedule.remove(holder);
         assert!(was_scheduled, "every consumer is in the schedule");

@@ -13,12 +13,12 @@ use broker_metadata::messaging::queue::QueueDefinition;
 use reactor::sync::Notify;
 use wire::kafka::Uuid;
 
-use super::dispatch;
 use super::queue::Host;
 use super::session::Session;
+use super::{dispatch, recovery};
 use crate::consume::endpoint;
 use crate::limits::{HOST_RETRY_PAUSE_MAX, HOSTS_LOADING_MAX};
-use crate::store::{self, StoreError};
+use crate::store::{self, Store, StoreError};
 use crate::topology::{QueuePart, Topology};
 use crate::{Messaging, publish};
 
@@ -107,16 +107,15 @@ fn assignment<'a>(
 /// Loads and serves a host. Afterwards, another one is started if this shard should still have one.
 async fn run(messaging: Rc<Messaging>, host: Rc<Host>) {
     let (hosts, queue) = (&messaging.hosts, host.queue());
-    let opened = Box::pin(store::open(&messaging, Arc::clone(&queue), host.part.partition)).await;
+    let opened = Box::pin(load(&messaging, &host)).await;
     hosts.loading_count.update(|count| count - 1);
     hosts.may_start.notify_one();
     match opened {
-        Ok(store) if host.is_closed() => store.close(),
         Ok(store) => {
             if !Arc::ptr_eq(&queue, &host.queue()) {
                 store.set_definition(host.queue());
             }
-            host.set_store(&store);
+            host.finish_loading();
             if queue.is_delay_queue {
                 let forward = publish::forward_delayed(Rc::clone(&messaging), host.part, Rc::clone(&store));
                 endpoint::spawn("host-delayed", forward).detach();
@@ -135,6 +134,15 @@ async fn run(messaging: Rc<Messaging>, host: Rc<Host>) {
         reactor::sleep(HOST_RETRY_PAUSE_MAX).await;
         hosts.start_later(part);
     }
+}
+
+/// Opens and recovers the store of a host.
+async fn load(messaging: &Rc<Messaging>, host: &Host) -> Result<Rc<dyn Store>, StoreError> {
+    let store = store::open(messaging, host.queue(), host.part.partition).await?;
+    host.set_store(&store)?;
+    recovery::recover(messaging, host, &*store).await?;
+    Rc::clone(&store).start(Rc::clone(messaging)).await;
+    if host.is_closed() { Err(StoreError::Unavailable) } else { Ok(store) }
 }
 
 async fn follow_topology(messaging: Rc<Messaging>) {
@@ -162,6 +170,10 @@ async fn scan(messaging: &Rc<Messaging>, topology: &Topology, has_new_image: boo
         if has_new_image || running.state.borrow().queue.topic().is_none() {
             // The call closes a host that no longer belongs here.
             let _ = host(messaging, running.part);
+            // The cluster version may have been raised.
+            if let Some(store) = running.store() {
+                running.save_roster(messaging, &*store);
+            }
         }
         visited += 1;
         reactor::yield_if_needed().await;

@@ -35,6 +35,8 @@ pub(super) struct Schedule {
     active: Option<HolderId>,
     /// The consumer that should be active. It takes over once the active one has settled its messages.
     preferred: Option<HolderId>,
+    /// Whether no consumer may be served.
+    is_suspended: bool,
     /// The number of turns so far.
     turns: u64,
     /// The size of each turn in the current round, and the turn at which the round ends.
@@ -46,6 +48,8 @@ pub(super) struct Schedule {
 #[derive(Default)]
 struct Member {
     priority: i64,
+    /// The order of its subscription among the consumers of the previous host, or `u64::MAX` for a later consumer.
+    rank: u64,
     messages: u32,
     bytes: i64,
     unsettled: u64,
@@ -62,6 +66,7 @@ impl Schedule {
             blocked: BTreeSet::new(),
             active: None,
             preferred: None,
+            is_suspended: false,
             turns: 0,
             round: (1, 0),
             reservations: VecDeque::new(),
@@ -70,9 +75,42 @@ impl Schedule {
 
     /// Adds a consumer without credit. A later consumer must have a higher ID.
     pub(super) fn add(&mut self, id: HolderId, priority: i64) {
-        let replaced = self.members.insert(id, Member { priority, ..Member::default() });
+        let replaced = self.members.insert(id, Member { priority, rank: u64::MAX, ..Member::default() });
         assert!(replaced.is_none(), "a consumer joins once");
         self.elect();
+    }
+
+    /// Gives a consumer the seniority and the unsettled messages that it had at the previous host.
+    pub(super) fn restore(&mut self, id: HolderId, rank: Option<u64>, unsettled: u64) {
+        let Some(member) = self.members.get_mut(&id) else { return };
+        (member.rank, member.unsettled) = (rank.unwrap_or(u64::MAX), unsettled);
+        if self.sharing == Sharing::SingleActive
+            && unsettled > 0
+            && let Some(previous) = self.active.replace(id)
+        {
+            self.update_place(previous);
+        }
+        self.elect();
+    }
+
+    /// Returns the consumers from the oldest to the newest.
+    pub(super) fn by_seniority(&self) -> Vec<HolderId> {
+        let mut ids: Vec<_> = self.members.keys().copied().collect();
+        ids.sort_by_key(|id| self.members[id].rank);
+        ids
+    }
+
+    /// Returns whether a consumer is active, or about to take over from the active one.
+    pub(super) fn is_elected(&self, id: HolderId) -> bool {
+        self.is_active(id) || self.preferred == Some(id)
+    }
+
+    /// Stops or continues serving all consumers.
+    pub(super) fn set_suspended(&mut self, is_suspended: bool) {
+        self.is_suspended = is_suspended;
+        for id in self.by_seniority() {
+            self.update_place(id);
+        }
     }
 
     /// Removes a consumer, and returns whether it existed.
@@ -210,12 +248,18 @@ impl Schedule {
 
     /// Returns whether a consumer may be served if it has credit.
     fn is_allowed(&self, id: HolderId) -> bool {
-        self.is_active(id) && self.active == self.preferred && !self.blocked.contains(&id)
+        !self.is_suspended
+            && self.is_active(id)
+            && self.active == self.preferred
+            && !self.blocked.contains(&id)
     }
 
     fn elect(&mut self) {
         if self.sharing == Sharing::SingleActive {
-            let best = self.members.iter().max_by_key(|(id, member)| (member.priority, Reverse(**id)));
+            let best = self
+                .members
+                .iter()
+                .max_by_key(|(id, member)| (member.priority, Reverse((member.rank, **id))));
             self.preferred = best.map(|(id, _)| *id);
             self.hand_over();
             if let Some(active) = self.active {
@@ -324,6 +368,30 @@ mod tests {
         dispatch(&mut schedule, 2);
         schedule.add(HolderId(1), 5);
         schedule.add_credit(HolderId(1), credit(10, false));
+        assert_eq!(dispatch(&mut schedule, 1), []);
+        schedule.settled(HolderId(0), 2);
+        assert_eq!(dispatch(&mut schedule, 1), [(1, 1)]);
+    }
+
+    #[test]
+    fn restored_consumers_keep_their_seniority() {
+        let mut schedule = schedule(Sharing::SingleActive, &[(0, 5), (0, 5), (0, 5)]);
+        for (id, rank) in [(0, 2), (1, 1), (2, 0)] {
+            schedule.restore(HolderId(id), Some(rank), 0);
+        }
+        assert_eq!(dispatch(&mut schedule, 1), [(2, 1)]);
+        schedule.set_suspended(true);
+        schedule.remove(HolderId(2));
+        assert_eq!(dispatch(&mut schedule, 1), []);
+        schedule.set_suspended(false);
+        assert_eq!(dispatch(&mut schedule, 1), [(1, 1)]);
+    }
+
+    #[test]
+    fn restored_consumer_finishes_its_messages_before_a_higher_priority_starts() {
+        let mut schedule = schedule(Sharing::SingleActive, &[(0, 5), (1, 5)]);
+        schedule.restore(HolderId(0), Some(0), 2);
+        schedule.restore(HolderId(1), Some(1), 0);
         assert_eq!(dispatch(&mut schedule, 1), []);
         schedule.settled(HolderId(0), 2);
         assert_eq!(dispatch(&mut schedule, 1), [(1, 1)]);

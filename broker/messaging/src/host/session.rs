@@ -11,10 +11,10 @@ use reactor::Instant;
 use reactor::sync::Semaphore;
 use wire::amqp::Exception;
 
-use super::queue::{Host, Job};
+use super::queue::{Host, Job, Resumption};
 use super::{Response, registry};
 use crate::consume::endpoint::{self, Endpoint};
-use crate::consume::protocol::{Batch, Command, Event, Reply, RequestId, SubscriptionId};
+use crate::consume::protocol::{Batch, Command, Event, Reply, RequestId, Resume, SubscriptionId};
 use crate::limits::{
     SESSION_FENCED_TIMEOUT, SESSION_KEEP_ALIVE_INTERVAL, SESSION_TIMEOUT, SESSION_WINDOW_BYTES,
 };
@@ -28,7 +28,7 @@ pub(super) struct Session {
     /// The bytes that hosts may still take from their stores for this session.
     pub(super) window: Semaphore,
     pub(super) subscriptions: RefCell<BTreeMap<SubscriptionId, (Weak<Host>, HolderId)>>,
-    last_contact: Cell<Instant>,
+    pub(super) last_contact: Cell<Instant>,
 }
 
 /// Sends the reply to a command. If it is dropped first, the reply is [`Reply::Unavailable`].
@@ -110,6 +110,13 @@ impl Session {
                     host.push(holder, Job::Subscribe(subscribe, responder));
                 }
             }
+            Command::Resume(request, resume) => {
+                let responder = responder(request);
+                if let Ok(host) = registry::host(messaging, resume.part) {
+                    let is_accepted = self.resume(messaging, &host, *resume);
+                    responder.respond(Reply::Resumed { is_accepted, instance: host.instance });
+                }
+            }
             Command::Credit(id, credit) => self.with_host(id, |host, holder| host.add_credit(holder, credit)),
             Command::Settle { subscription, start, end, settlement } => {
                 self.with_host(subscription, |host, holder| host.settle(holder, start..end, settlement));
@@ -133,6 +140,26 @@ impl Session {
                 commit(messaging, part, instance, responder(request));
             }
         }
+    }
+
+    /// Adds the subscriptions of a previous host, and returns `true`, if `host` is still waiting for them.
+    fn resume(self: &Rc<Self>, messaging: &Messaging, host: &Rc<Host>, resume: Resume) -> bool {
+        let (mut state, mut known) = (host.state.borrow_mut(), self.subscriptions.borrow_mut());
+        let Resume { epoch, settlements, subscriptions, .. } = resume;
+        if state.resumptions.is_none()
+            || subscriptions.iter().any(|(it, _)| known.contains_key(&it.subscription))
+        {
+            return false;
+        }
+        let mut holders = Vec::new();
+        for (subscribe, held) in subscriptions {
+            let holder = HolderId(messaging.hosts.next_id());
+            known.insert(subscribe.subscription, (Rc::downgrade(host), holder));
+            state.add_subscriber(holder, self, subscribe);
+            holders.push((holder, held));
+        }
+        state.resumptions.get_or_insert_default().push(Resumption { epoch, settlements, holders });
+        true
     }
 
     fn with_host(&self, id: SubscriptionId, apply: impl FnOnce(&Host, HolderId)) {
@@ -184,10 +211,11 @@ impl Session {
 }
 
 fn commit(messaging: &Messaging, part: QueuePart, instance: u64, responder: Responder) {
-    let host = messaging.hosts.running(part).filter(|host| host.instance == instance);
-    let Some(store) = host.and_then(|host| host.store()) else { return };
+    let Some(host) = messaging.hosts.running(part).filter(|host| host.instance == instance) else { return };
     endpoint::spawn("host-commit", async move {
-        if store.commit().await.is_ok() {
+        if let Ok(store) = host.loaded().await
+            && store.commit().await.is_ok()
+        {
             responder.respond(Reply::Done);
         }
     })

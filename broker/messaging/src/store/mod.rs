@@ -102,6 +102,16 @@ pub(crate) type StoreFuture<'a, T> = LocalBoxFuture<'a, Result<T, StoreError>>;
 
 /// The messages of one queue part, for one leader epoch.
 pub(crate) trait Store {
+    /// Returns the store's support for consumers that outlive a host, if it stores its delivery state.
+    fn recoverable(&self) -> Option<&dyn Recoverable> {
+        None
+    }
+
+    /// Starts to expire and drop messages, once the holders of the previous host are restored.
+    fn start(self: Rc<Self>, _messaging: Rc<Messaging>) -> LocalBoxFuture<'static, ()> {
+        Box::pin(std::future::ready(()))
+    }
+
     /// Appends a batch of records that [`Message::push_to`] has built, and waits until it is committed and ready
     /// for consumers. If the batch has a producer ID, a repetition succeeds without being appended.
     fn append(&self, batch: Bytes, client: ClientKey) -> StoreFuture<'_, ()>;
@@ -160,6 +170,27 @@ pub(crate) trait Store {
 
     /// Stops the store's tasks and frees its memory.
     fn close(&self);
+}
+
+/// A store that can take over the holders of its predecessor, before [`Store::start`].
+pub(crate) trait Recoverable {
+    /// Returns the last stored roster, which is empty if there is none.
+    fn roster(&self) -> Vec<u8>;
+
+    /// Replaces the roster. It is committed atomically with all earlier deliveries and settlements.
+    fn set_roster(&self, roster: Vec<u8>);
+
+    /// Returns an offset from which no earlier host can have delivered a message.
+    fn committed_end(&self) -> i64;
+
+    /// Returns the offset below which the log has the same records as it had in a leader epoch.
+    fn epoch_end(&self, epoch: i32) -> i64;
+
+    /// Applies settlements that may have been applied before, in any order. Call this before restoring any holder.
+    fn replay(&self, settlements: Vec<(Range<i64>, Settlement)>) -> StoreFuture<'_, ()>;
+
+    /// Registers a holder with its unsettled messages. Returns `false` if another holder has any of them.
+    fn restore_holder<'a>(&'a self, holder: HolderId, held: &'a [Range<i64>]) -> StoreFuture<'a, bool>;
 }
 
 /// Opens the store of a queue part that this shard hosts, and waits until its state is loaded.

@@ -182,6 +182,7 @@ pub(super) async fn run(setup: ShardSetup) {
         gateway.shut_down().await;
         mqtt.flush().await;
     }
+    broker_messaging::host::leave(&messaging).await;
     if let Some(replica_manager) = &context.replica_manager {
         replica_manager.hand_over().await;
     }

@@ -11,6 +11,7 @@ mod delivery;
 mod length_limit;
 mod maintenance;
 mod reading;
+mod recovery;
 mod tally;
 
 use std::cell::{Cell, RefCell};
@@ -35,7 +36,8 @@ use wire::amqp::{Exception, Table};
 use wire::kafka::ErrorCode;
 
 use super::{
-    Depth, HolderId, Settlement, Store, StoreCounters, StoreError, StoreFuture, StoredMessage, TakeLimits,
+    Depth, HolderId, Recoverable, Settlement, Store, StoreCounters, StoreError, StoreFuture, StoredMessage,
+    TakeLimits,
 };
 use crate::Messaging;
 pub(crate) use cache::ReadCache;
@@ -102,9 +104,6 @@ pub(super) async fn open(
         published: Cell::new(0),
         is_closed: Cell::new(false),
     });
-    store.catch_up_briefly().await;
-    let task = maintenance::run(Rc::clone(messaging), Rc::clone(&store));
-    reactor::spawn_in_group(SchedulingGroup::SYSTEM, Priority::Latency, "queue-store", task).detach();
     Ok(store)
 }
 
@@ -121,12 +120,24 @@ pub(crate) fn stateless_target(
 }
 
 impl Store for LogStore {
+    fn recoverable(&self) -> Option<&dyn Recoverable> {
+        Some(self)
+    }
+
+    fn start(self: Rc<Self>, messaging: Rc<Messaging>) -> LocalBoxFuture<'static, ()> {
+        Box::pin(async move {
+            self.catch_up_briefly().await;
+            let task = maintenance::run(messaging, self);
+            reactor::spawn_in_group(SchedulingGroup::SYSTEM, Priority::Latency, "queue-store", task).detach();
+        })
+    }
+
     fn append(&self, batch: Bytes, client: ClientKey) -> StoreFuture<'_, ()> {
         Box::pin(self.append_within_limits(batch, client))
     }
 
     fn add_holder<'a>(&'a self, holder: HolderId, _: &'a Table) -> LocalBoxFuture<'a, Result<(), Exception>> {
-        self.holders.borrow_mut().insert(holder, format!("{}.{}", self.id, holder.0).into());
+        self.register(holder);
         Box::pin(std::future::ready(Ok(())))
     }
 
@@ -237,11 +248,9 @@ impl Store for LogStore {
         if self.is_closed.replace(true) {
             return;
         }
-        self.share.update(|machine, now_ms| {
-            for name in self.holders.take().values() {
-                machine.remove_consumer(name, Departure::Closed, now_ms);
-            }
-        });
+        // The consumers may resume at the next host, so their deliveries have not failed.
+        self.holders.take();
+        self.share.update(|machine, _| machine.unlock_all());
         self.tally.borrow_mut().reset();
         self.cache.remove_below(self.id, i64::MAX);
         self.share.check_existence();
@@ -251,6 +260,13 @@ impl Store for LogStore {
 impl LogStore {
     fn definition(&self) -> Arc<QueueDefinition> {
         Arc::clone(&self.definition.borrow())
+    }
+
+    /// Adds a holder, and returns its name in the state machine.
+    fn register(&self, holder: HolderId) -> Rc<str> {
+        let name: Rc<str> = format!("{}.{}", self.id, holder.0).into();
+        self.holders.borrow_mut().insert(holder, Rc::clone(&name));
+        name
     }
 
     fn check_open(&self) -> Result<(), StoreError> {

@@ -1,0 +1,187 @@
+//! Takes over the consumers of the previous host, before anything is delivered, expired or dropped (decision 0094).
+//!
+//! A planned move and a crash take the same steps, and need nothing from the previous host:
+//!
+//! 1. The host *recalls* each gateway in the stored [`Roster`], until it has resumed, is fenced or times out.
+//! 2. It applies the settlements of the gateways again, and locks the messages that their subscriptions hold.
+//! 3. If a gateway is missing, its deliveries are unknown, so every message in the queue counts as redelivered. If it
+//!    may still have the sole consumer, the other consumers wait until that consumer's lease has expired.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::pin::pin;
+
+use broker_config::ids::{NodeId, ShardId};
+use broker_server::join::join_all;
+use broker_server::rpc::{self, Message as _};
+use futures_util::future::{Either, select};
+use tracing::info;
+
+use super::queue::{Host, Resumption, Subscriber};
+use super::roster::{Gateway, Roster};
+use super::{Request, Response};
+use crate::Messaging;
+use crate::consume::protocol::{Event, Recall, Recalled, Settled};
+use crate::consume::retry::Backoff;
+use crate::limits::{LEAVE_TIMEOUT, SESSION_TIMEOUT};
+use crate::store::{HolderId, Recoverable, Store, StoreError};
+
+/// Removes this node from the rosters of all queues, so that their next hosts neither wait for it nor mark messages as
+/// redelivered. Every shard calls this during a shutdown, after the node's connections have closed.
+pub async fn leave(messaging: &Messaging) {
+    let (context, topology) = (&messaging.context, messaging.topology());
+    if !topology.has_queues() || !topology.has_resumption() {
+        return;
+    }
+    let local = context.address();
+    // Each shard waits for all hosts of this node, because it may be their share coordinator.
+    let targets = rpc::live_shards(context)
+        .into_iter()
+        .filter(|target| target.node == local.node || local.shard == ShardId(0));
+    let requests = targets.map(|target| (target, Request::Leave(Box::new(local.node))));
+    rpc::gather(context, requests.collect(), LEAVE_TIMEOUT).await;
+}
+
+/// Serves [`leave`] for the hosts of this shard.
+pub(super) async fn serve_leave(messaging: &Messaging, node: NodeId) {
+    let mut stores = Vec::new();
+    for host in messaging.hosts.all() {
+        if let Some(store) = host.store() {
+            host.state.borrow_mut().roster.remove_idle(|gateway, _| gateway.address.node == node);
+            host.save_roster(messaging, &*store);
+            stores.push(store);
+        }
+        reactor::yield_if_needed().await;
+    }
+    join_all(stores.iter().map(|store| store.commit())).await;
+}
+
+/// Recovers a host whose store is open but not started.
+pub(super) async fn recover(messaging: &Messaging, host: &Host, store: &dyn Store) -> Result<(), StoreError> {
+    let Some(stored) = store.recoverable() else { return Ok(()) };
+    let roster = Roster::from_archive(&stored.roster()).unwrap_or_default();
+    let recalls = join_all(roster.gateways.iter().map(|gateway| recall(messaging, host, *gateway)));
+    // The host can only close meanwhile, which ends the second wait.
+    let outcomes: BTreeMap<_, _> = match select(pin!(recalls), pin!(host.loaded())).await {
+        Either::Left((outcomes, _)) => roster.gateways.iter().copied().zip(outcomes).collect(),
+        Either::Right(_) => return Err(StoreError::Unavailable),
+    };
+    let resumptions = host.state.borrow_mut().resumptions.take().unwrap_or_default();
+    if !resumptions.is_empty() {
+        restore(host, store, stored, &roster, resumptions).await?;
+    }
+
+    let mut state = host.state.borrow_mut();
+    let is_complete = outcomes.values().all(|outcome| *outcome == Recalled::Complete);
+    state.uncertain_end =
+        stored.committed_end().min(if is_complete { roster.uncertain_end } else { i64::MAX });
+    if !is_complete && messaging.context.shard.log_limiter.allows() {
+        let (vhost, queue) = (&state.queue.vhost, &state.queue.name);
+        info!(%vhost, %queue, "a node with consumers of this queue has failed; marking the backlog as redelivered");
+    }
+    let resumed: BTreeSet<_> = state.subscribers.values().map(|it| (it.gateway(), it.id)).collect();
+    let missing =
+        || roster.sole_consumers.iter().filter(|it| !resumed.contains(&(it.gateway, it.subscription)));
+    // Once an elected consumer has left, any other may have become active since the roster was written.
+    let may_be_working = missing().any(|it| it.is_elected)
+        && missing().any(|it| outcomes.get(&it.gateway) == Some(&Recalled::Pending));
+    if roster.is_suspended || may_be_working {
+        state.suspend(messaging, reactor::now());
+    }
+    // As in RabbitMQ, an auto-delete queue survives if it fails together with its consumers.
+    if roster.has_had_consumer && is_complete {
+        state.lifetime.consumer_left(reactor::now());
+    }
+    if roster.has_had_consumer || !is_complete {
+        state.lifetime.expect_resubscriptions(reactor::now());
+    }
+    if !roster.gateways.is_empty() {
+        state.roster.mark_changed();
+    }
+    drop(state);
+    host.save_roster(messaging, store);
+    Ok(())
+}
+
+/// Waits until a gateway has resumed. Returns [`Recalled::Pending`] if it is fenced or does not do so in time.
+async fn recall(messaging: &Messaging, host: &Host, Gateway { address, process }: Gateway) -> Recalled {
+    let (context, shard) = (&messaging.context, &messaging.context.shard);
+    let recall = Recall { part: host.part, epoch: host.epoch, instance: host.instance, process };
+    let is_live = || rpc::live_shards(context).contains(&address);
+    let attempts = async {
+        let mut backoff = Backoff::default();
+        while is_live() {
+            let fenced = async {
+                while is_live() {
+                    shard.wait_for_image(shard.image_version() + 1).await;
+                }
+            };
+            match rpc::call_until(context, address, Request::Recall(Box::new(recall)), fenced).await {
+                Some(Response::Recalled(outcome)) if outcome != Recalled::Pending => return outcome,
+                _ => backoff.wait().await,
+            }
+        }
+        Recalled::Pending
+    };
+    reactor::timeout(SESSION_TIMEOUT, attempts).await.unwrap_or(Recalled::Pending)
+}
+
+/// Applies the settlements of all gateways, and then restores or revokes their subscriptions.
+async fn restore(
+    host: &Host,
+    store: &dyn Store,
+    stored: &dyn Recoverable,
+    roster: &Roster,
+    mut resumptions: Vec<Resumption>,
+) -> Result<(), StoreError> {
+    let mut settlements = Vec::new();
+    for resumption in &mut resumptions {
+        let end = stored.epoch_end(resumption.epoch);
+        let intact = |it: Settled| (it.offsets.start..it.offsets.end.min(end), it.settlement);
+        settlements.extend(resumption.settlements.drain(..).map(intact));
+    }
+    stored.replay(settlements).await?;
+
+    let ranks: BTreeMap<_, _> = roster
+        .sole_consumers
+        .iter()
+        .zip(0..)
+        .map(|(it, rank)| ((it.gateway, it.subscription), rank))
+        .collect();
+    for Resumption { epoch, holders, .. } in resumptions {
+        for (holder, held) in holders {
+            let (rank, is_listed) = {
+                let state = host.state.borrow();
+                let subscriber = state.subscribers.get(&holder).ok_or(StoreError::Unavailable)?;
+                let rank = ranks.get(&(subscriber.gateway(), subscriber.id)).copied();
+                let has_role = rank.is_some() || !subscriber.is_sole(&state.queue);
+                (rank, has_role && roster.gateways.contains(&subscriber.gateway()))
+            };
+            let is_intact = held.iter().all(|offsets| offsets.end <= stored.epoch_end(epoch));
+            // A revoked subscription takes its messages too, so that they return as redelivered.
+            if stored.restore_holder(holder, &held).await? && is_intact && is_listed {
+                accept(host, holder, rank, held);
+            } else {
+                revoke(host, store, holder);
+            }
+        }
+    }
+    Ok(())
+}
+
+fn accept(host: &Host, holder: HolderId, rank: Option<u64>, held: Vec<Range<i64>>) {
+    let mut state = host.state.borrow_mut();
+    state.schedule.restore(holder, rank, held.iter().map(|it| it.end.abs_diff(it.start)).sum());
+    state.claim_exclusive_use(holder);
+    state.start_timeouts(holder, held.into_iter().flatten());
+}
+
+/// Ends a subscription that an earlier host has already ended, or whose messages the log has lost.
+fn revoke(host: &Host, store: &dyn Store, holder: HolderId) {
+    let subscriber = host.state.borrow_mut().remove_subscriber(holder);
+    store.remove_holder(holder);
+    if let Some(Subscriber { session, id, .. }) = subscriber {
+        session.subscriptions.borrow_mut().remove(&id);
+        session.endpoint.send(Event::Revoked(id));
+    }
+}

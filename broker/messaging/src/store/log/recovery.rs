@@ -1,0 +1,88 @@
+//! Brings the stored state up to date with the deliveries and settlements that the gateways remember.
+
+use std::ops::Range;
+use std::rc::Rc;
+
+use broker_queue::{Horizon, Outcome, Queue};
+use storage::types::{LeaderEpoch, Offset};
+
+use super::LogStore;
+use super::reading::ReadHint;
+use crate::limits::RECORDS_PER_STEP;
+use crate::store::{HolderId, Recoverable, Settlement, StoreError, StoreFuture};
+
+impl Recoverable for LogStore {
+    fn roster(&self) -> Vec<u8> {
+        self.share.machine().driver_state().to_vec()
+    }
+
+    fn set_roster(&self, roster: Vec<u8>) {
+        self.share.update(|machine, _| machine.set_driver_state(roster));
+    }
+
+    fn committed_end(&self) -> i64 {
+        self.share.partition().high_watermark()
+    }
+
+    fn epoch_end(&self, epoch: i32) -> i64 {
+        let log = &self.share.partition().log;
+        let end = log.epoch_end(LeaderEpoch(epoch)).end;
+        if end == Offset::NONE { log.end_offset().0 } else { end.0.max(log.start_offset().0) }
+    }
+
+    fn replay(&self, settlements: Vec<(Range<i64>, Settlement)>) -> StoreFuture<'_, ()> {
+        Box::pin(async move {
+            let name = Rc::from("replay");
+            for (offsets, settlement) in settlements.into_iter().filter(|(offsets, _)| !offsets.is_empty()) {
+                self.restore_lock(&name, offsets.clone()).await?;
+                let outcome = match settlement {
+                    Settlement::Acknowledge => Outcome::Accept,
+                    Settlement::Reject => Outcome::Reject,
+                    // A requeue must not apply twice, and another consumer may have received the message since.
+                    Settlement::Requeue | Settlement::Undelivered => continue,
+                };
+                self.share.update(|machine, now_ms| machine.settle_held(&name, offsets, outcome, now_ms));
+            }
+            self.check_open()?;
+            self.share.update(|machine, _| machine.unlock_all());
+            Ok(())
+        })
+    }
+
+    fn restore_holder<'a>(&'a self, holder: HolderId, held: &'a [Range<i64>]) -> StoreFuture<'a, bool> {
+        Box::pin(async move {
+            let (name, mut is_complete) = (self.register(holder), true);
+            for offsets in held {
+                is_complete &= self.restore_lock(&name, offsets.clone()).await?;
+            }
+            Ok(is_complete)
+        })
+    }
+}
+
+impl LogStore {
+    /// Scans the log up to the end of `offsets`, and locks their messages. Returns `false` if any is not available.
+    async fn restore_lock(&self, name: &Rc<str>, offsets: Range<i64>) -> Result<bool, StoreError> {
+        reactor::yield_if_needed().await;
+        let end = offsets.end.min(self.share.horizon().visible_end);
+        let scan = |machine: &Queue, horizon| {
+            machine.next_step_ahead(Horizon { visible_end: end, admits_new: true, ..horizon }, u64::MAX)
+        };
+        self.find(ReadHint::BULK, scan).await?;
+        // A priority queue keeps the level of an undelivered message only in its record.
+        let mut next = offsets.start.max(self.share.machine().first_ready_offset());
+        while next < end && self.share.machine().needs_records() {
+            let chunk = self.chunk_at(next, ReadHint::own(end.abs_diff(next))).await?;
+            let slots = chunk.slots_from(next);
+            next = slots.get(RECORDS_PER_STEP).map_or(chunk.offsets.end, |slot| slot.offset).min(end);
+            self.share.update(|machine, _| {
+                for slot in slots.iter().take_while(|slot| slot.offset < next) {
+                    machine.prepare_lock(slot.offset, slot.level);
+                }
+            });
+            reactor::yield_if_needed().await;
+        }
+        self.check_open()?;
+        Ok(self.share.update(|machine, now_ms| machine.restore_lock(name, offsets, now_ms)))
+    }
+}
