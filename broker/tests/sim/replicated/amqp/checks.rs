@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use wire::amqp::{Table, Value};
 
-use super::history::{CopyId, History, Observation};
+use super::history::{CopyId, History, Observation, Process};
 use super::plan::Plan;
 use super::topology::{Queue, Route};
 use crate::checkers::Verdict;
@@ -43,6 +43,35 @@ pub(super) fn check_delivery(
         }
         _ => Ok(()),
     }
+}
+
+/// Records a delivery through `gateway`, and checks whether it may repeat an earlier one.
+pub(super) fn check_repetition(
+    plan: &Plan,
+    history: &mut History,
+    gateway: Process,
+    copy: CopyId,
+    is_redelivered: bool,
+) -> Verdict {
+    let is_connected = history.is_running(gateway);
+    let fate = history.copies.entry(copy).or_default();
+    if copy.is_dead_letter || copy.queue.is_forwarded_to() {
+        return Ok(());
+    }
+    // The first delivery can arrive after the second, through a slow node.
+    if !is_redelivered && std::mem::replace(&mut fate.has_unmarked_delivery, true) {
+        return Err(format!("{copy:?} is delivered twice without the flag redelivered"));
+    }
+    if plan.keeps_consumers
+        && is_connected
+        && let Some(owner) = fate.owner.replace(gateway)
+        && history.is_running(owner)
+    {
+        return Err(format!(
+            "{copy:?} is delivered again, although its consumer on {owner:?} stayed connected"
+        ));
+    }
+    Ok(())
 }
 
 /// Checks the history once the queues are empty.

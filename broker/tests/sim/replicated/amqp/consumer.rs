@@ -18,7 +18,7 @@ use super::super::faults::address;
 use super::super::inspect;
 use super::super::test_cluster::until;
 use super::connection::{Connection, Incoming};
-use super::history::{CopyId, Observation, number_of};
+use super::history::{CopyId, Observation, Process, number_of};
 use super::topology::Queue;
 use super::{Workload, checks};
 use crate::client::Disconnected;
@@ -59,6 +59,7 @@ struct Consumer<'a> {
     role: Role,
     prefetch: usize,
     subscription: Observation,
+    gateway: Process,
     /// The deliveries that it has not settled, by their tags.
     unsettled: BTreeMap<u64, Delivery>,
 }
@@ -110,6 +111,7 @@ impl<'a> Consumer<'a> {
         name: &'a str,
         role: Role,
     ) -> Result<Self, Disconnected> {
+        let gateway = workload.history.borrow().process_of(connection.node);
         let prefetch_count = match role.queue {
             Queue::Orders => *random.pick(&[1, 2, 5, 30]),
             Queue::Expiring => 1,
@@ -125,7 +127,7 @@ impl<'a> Consumer<'a> {
             Observation { channel, at: reactor::now(), image_version: oldest_image_version(connection.node) };
         connection.call(BasicConsume { queue: role.queue.name().into(), ..Default::default() }).await?;
         let (prefetch, unsettled) = (prefetch_count.into(), BTreeMap::new());
-        Ok(Self { workload, connection, random, name, role, prefetch, subscription, unsettled })
+        Ok(Self { workload, connection, random, name, role, prefetch, subscription, gateway, unsettled })
     }
 
     async fn run(mut self) -> Result<Departure, Disconnected> {
@@ -181,7 +183,13 @@ impl<'a> Consumer<'a> {
         if copy.queue == Queue::Backlog && !history.copies.contains_key(&copy) {
             history.first_deliveries.entry(self.subscription.channel).or_default().push(number);
         }
-        history.copies.entry(copy).or_default();
+        workload.verify(checks::check_repetition(
+            &workload.plan,
+            history,
+            self.gateway,
+            copy,
+            deliver.redelivered,
+        ));
         history.starved.remove(name);
         let is_held = history.messages[number].is_held && !workload.is_draining();
         self.unsettled.insert(deliver.delivery_tag, Delivery { copy, is_held });
@@ -202,11 +210,12 @@ impl<'a> Consumer<'a> {
     async fn settle(&mut self, is_calm: bool) -> Result<(), Disconnected> {
         let (mut acknowledged, count) = (Vec::new(), self.unsettled.len());
         for (delivery_tag, Delivery { copy, is_held }) in self.unsettled.clone() {
-            // After a failover, a held message is delivered again, and its earlier delivery is obsolete.
+            // After a lost subscription, a held message is delivered again, and its earlier delivery is obsolete.
             let is_obsolete = self.unsettled.range(delivery_tag + 1..).any(|(_, later)| later.copy == copy);
             let method: Method = match if is_calm { u64::MAX } else { self.random.below(12) } {
                 _ if is_held && !is_calm && !is_obsolete => continue,
                 choice if is_held || choice == 0 => {
+                    self.workload.history.borrow_mut().copies.entry(copy).or_default().owner = None;
                     BasicNack { delivery_tag, multiple: false, requeue: true }.into()
                 }
                 1 => continue,

@@ -23,8 +23,21 @@ pub(super) struct History {
     pub(super) starved: BTreeSet<String>,
     /// The connections of consumers that have fallen silent. Only missing heartbeats can end them.
     pub(super) abandoned: Vec<Connection>,
+    /// For each node, the number of times that a scenario has begun or finished stopping it.
+    stop_events: [u32; 3],
+    /// The node that a scenario has cut off from its peers.
+    pub(super) isolated_node: Option<usize>,
+    /// The gateway of the single active consumer, while that is working.
+    pub(super) active_consumer: Option<Process>,
     /// Makes all consumers leave.
     pub(super) is_finished: bool,
+}
+
+/// One run of a node.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(super) struct Process {
+    pub(super) node: usize,
+    stop_events: u32,
 }
 
 /// A message, which is published once.
@@ -51,6 +64,10 @@ pub(super) struct CopyId {
 pub(super) struct Fate {
     pub(super) is_acknowledged: bool,
     pub(super) is_rejected: bool,
+    /// Whether it was delivered without the flag `redelivered`.
+    pub(super) has_unmarked_delivery: bool,
+    /// The gateway of the consumer that has received it, and has not requeued it.
+    pub(super) owner: Option<Process>,
     /// The first acknowledgement that `tx.commit-ok` has followed.
     pub(super) commit: Option<Observation>,
 }
@@ -65,6 +82,19 @@ pub(super) struct Observation {
 }
 
 impl History {
+    /// Records that a node is about to stop, or has stopped.
+    pub(super) fn record_stop_event(&mut self, node: usize) {
+        self.stop_events[node] += 1;
+    }
+
+    pub(super) fn process_of(&self, node: usize) -> Process {
+        Process { node, stop_events: self.stop_events[node] }
+    }
+
+    pub(super) fn is_running(&self, process: Process) -> bool {
+        process == self.process_of(process.node) && process.stop_events.is_multiple_of(2)
+    }
+
     pub(super) fn new_channel(&mut self) -> usize {
         self.channels += 1;
         self.channels

@@ -19,6 +19,7 @@ mod logs;
 mod plan;
 mod publisher;
 pub(crate) mod scenarios;
+mod single_active;
 mod topology;
 
 use std::rc::Rc;
@@ -124,11 +125,17 @@ fn run_plan(
         if workload.plan.has_exclusive_queues {
             writers.push(Box::pin(exclusive::run(Rc::clone(workload))));
         }
+        if workload.plan.has_single_active_consumer {
+            writers.push(Box::pin(single_active::run(Rc::clone(workload))));
+        }
         if workload.plan.has_reassignments {
             writers.push(Box::pin(reassign_partitions(workload.shared.clone())));
         }
         let writers = spawn_all(writers);
 
+        if workload.plan.has_single_active_consumer {
+            workload.await_active_consumer().await;
+        }
         script(workload, faults).await;
 
         workload.start_draining(faults).await;
@@ -145,6 +152,18 @@ fn run_plan(
 }
 
 impl Workload {
+    /// Waits until a consumer on a running and connected node is the single active one, and returns that node.
+    async fn await_active_consumer(&self) -> usize {
+        let active = || {
+            let history = self.history.borrow();
+            history
+                .active_consumer
+                .filter(|it| history.is_running(*it) && history.isolated_node != Some(it.node))
+        };
+        self.within("a single active consumer", until(|| active().is_some())).await;
+        active().unwrap().node
+    }
+
     /// Waits until `retention.consumed` has deleted all records, which proves that none is ready or unacknowledged.
     async fn await_drained(&self) {
         self.within("the queues to drain", until(|| logs::nonempty_topics().is_empty())).await;

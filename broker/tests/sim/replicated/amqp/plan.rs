@@ -22,6 +22,10 @@ pub(super) struct Plan {
     pub(super) has_churn: bool,
     pub(super) has_exclusive_queues: bool,
     pub(super) has_reassignments: bool,
+    pub(super) has_single_active_consumer: bool,
+    /// Whether the only faults are stops and crashes that the history records. Consumers on other nodes then keep their
+    /// deliveries and their acknowledgements.
+    pub(super) keeps_consumers: bool,
 }
 
 impl Plan {
@@ -37,6 +41,8 @@ impl Plan {
             has_churn: false,
             has_exclusive_queues: false,
             has_reassignments: false,
+            has_single_active_consumer: false,
+            keeps_consumers: false,
         }
     }
 
@@ -52,6 +58,8 @@ impl Plan {
             has_churn: !random.one_in(4),
             has_exclusive_queues: !random.one_in(4),
             has_reassignments: nodes > 1 && random.one_in(4),
+            has_single_active_consumer: false,
+            keeps_consumers: false,
         }
     }
 }

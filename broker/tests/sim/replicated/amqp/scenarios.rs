@@ -6,23 +6,27 @@ use reactor::injected_bugs::InjectedBug;
 use reactor::sim::Link;
 use reactor::sleep;
 
+use super::super::fault_injector::Faults;
 use super::super::harness::{self, Scenario};
-use super::super::inspect::leader_of;
+use super::super::inspect::{is_healthy, leader_of, newest_image};
 use super::super::test_cluster::{SECOND, until};
 use super::plan::Plan;
 use super::topology::Queue;
-use super::{NACK_DELAY, logs, run_plan};
+use super::{NACK_DELAY, Workload, logs, run_plan, single_active};
 use crate::history::Counts;
 
 /// Every scenario, with the injected bugs that it detects.
-pub(crate) const SCENARIOS: [(Scenario, &[InjectedBug]); 7] = [
+pub(crate) const SCENARIOS: [(Scenario, &[InjectedBug]); 10] = [
     (node_loses_power, &[InjectedBug::PublishConfirmedBeforeCommit, InjectedBug::EarlyTimer]),
     (disk_stalls_until_nacks, &[InjectedBug::RetryWithNewSequence]),
     (dead_letters_wait_for_disk_space, &[InjectedBug::DeadLetterFinishedBeforeStored]),
     (node_restarts_after_reclaiming_space, &[InjectedBug::ReclaimsUnfinishedRecord]),
     (links_are_slow, &[InjectedBug::BindOkBeforePeersKnow]),
     (calls_between_nodes_are_lost, &[InjectedBug::SessionBatchNotRetried]),
-    (hosts_are_replaced, &[InjectedBug::LostDeliveriesFreePrefetch, InjectedBug::CommitIgnoresLostAcks]),
+    (sessions_time_out, &[InjectedBug::LostDeliveriesFreePrefetch, InjectedBug::CommitIgnoresLostAcks]),
+    (hosts_are_moved, &[]),
+    (hosts_crash, &[]),
+    (active_consumers_are_isolated, &[]),
 ];
 
 /// A standalone node loses power repeatedly while its disk is slow.
@@ -89,15 +93,86 @@ fn calls_between_nodes_are_lost(seed: u64, injected: Option<InjectedBug>) -> Cou
     })
 }
 
-/// The hosts of the queues stop one after the other, while consumers on other nodes have unsettled deliveries.
-fn hosts_are_replaced(seed: u64, injected: Option<InjectedBug>) -> Counts {
+/// Two nodes lose contact until their hosts have requeued each other's deliveries. Their clients stay connected unless
+/// one of them is the controller.
+fn sessions_time_out(seed: u64, injected: Option<InjectedBug>) -> Counts {
     run_plan(Plan { holds_messages: true, ..Plan::plain(seed, 3) }, injected, async |_, faults| {
-        for queue in [Queue::Orders, Queue::Pinned, Queue::Orders] {
+        for node in 0..3 {
             sleep(3 * SECOND).await;
-            faults.cluster.stop(leader_of(queue.name(), 0).unwrap_or(0)).await;
+            faults
+                .cluster
+                .apply(move |sim, all| sim.set_links(all[node], all[(node + 1) % 3], Link::Partitioned))
+                .await;
+            sleep(7 * SECOND).await;
             faults.heal().await;
         }
     })
+}
+
+/// A rolling restart, during which an operator reassigns partitions and elects preferred leaders.
+fn hosts_are_moved(seed: u64, injected: Option<InjectedBug>) -> Counts {
+    run_plan(
+        Plan { has_reassignments: true, ..steady_consumers(seed) },
+        injected,
+        async |workload, faults| {
+            for node in 0..3 {
+                sleep(3 * SECOND).await;
+                workload.history.borrow_mut().record_stop_event(node);
+                faults.cluster.stop(node).await;
+                workload.history.borrow_mut().record_stop_event(node);
+                recover(workload, faults).await;
+            }
+        },
+    )
+}
+
+/// The hosts of the queues are killed one after the other, while consumers on other nodes have unsettled deliveries.
+fn hosts_crash(seed: u64, injected: Option<InjectedBug>) -> Counts {
+    run_plan(steady_consumers(seed), injected, async |workload, faults| {
+        for queue in [Queue::Orders.name(), Queue::Pinned.name(), single_active::QUEUE] {
+            sleep(2 * SECOND).await;
+            let node = leader_of(queue, 0).unwrap_or(0);
+            workload.history.borrow_mut().record_stop_event(node);
+            faults.cluster.kill(node).await;
+            sleep(SECOND).await;
+            workload.history.borrow_mut().record_stop_event(node);
+            recover(workload, faults).await;
+        }
+    })
+}
+
+/// The node of the single active consumer is cut off, with or without the queue's host, until a standby has started.
+fn active_consumers_are_isolated(seed: u64, injected: Option<InjectedBug>) -> Counts {
+    let plan = Plan { has_single_active_consumer: true, ..Plan::plain(seed, 3) };
+    run_plan(plan, injected, async |workload, faults| {
+        for _ in 0..3 {
+            let node = workload.await_active_consumer().await;
+            workload.history.borrow_mut().isolated_node = Some(node);
+            faults.set_peer_links(node, Link::Partitioned).await;
+            workload.await_active_consumer().await;
+            recover(workload, faults).await;
+            sleep(2 * SECOND).await;
+        }
+    })
+}
+
+/// Returns a plan whose consumers must not notice that another node stops.
+fn steady_consumers(seed: u64) -> Plan {
+    Plan {
+        holds_messages: true,
+        has_single_active_consumer: true,
+        keeps_consumers: true,
+        ..Plan::plain(seed, 3)
+    }
+}
+
+async fn recover(workload: &Workload, faults: &mut Faults) {
+    faults.heal().await;
+    sleep(SECOND).await;
+    workload
+        .within("a healthy cluster", until(|| newest_image().is_some_and(|image| is_healthy(&image, 3))))
+        .await;
+    workload.await_active_consumer().await;
 }
 
 /// Set `AMQP_SCENARIO_SEEDS` to run each scenario with that many seeds, and `SCENARIO` to run only the one with that

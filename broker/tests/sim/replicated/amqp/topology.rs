@@ -155,7 +155,7 @@ pub(super) async fn delete(workload: &Workload) {
     call_all(workload, "deletions", queues.into_iter().chain([exchange.into()])).await;
 }
 
-async fn call_all(workload: &Workload, name: &str, methods: impl Iterator<Item = Method>) {
+pub(super) async fn call_all(workload: &Workload, name: &str, methods: impl Iterator<Item = Method>) {
     let random = Random::new(workload.plan.seed, name);
     for method in methods {
         while Connection::to_any_node(workload, &random).await.call(method.clone()).await.is_err() {}
