@@ -107,9 +107,7 @@ class Failover(StompTest):
         publisher.socket.sendall(b"".join(frames[300:]))
         for number in range(1, 600):
             self.assertEqual(publisher.expect("RECEIPT").headers["receipt-id"], str(number))
-        missing = set(range(600))
-        while missing:
-            missing.discard(int(subscriber.receive().body))
+        self.assertEqual(sorted(int(subscriber.receive().body) for _ in range(600)), list(range(600)))
         subscriber.disconnect()
         for index, queue in enumerate(queues):
             self.assertEqual(list(map(int, self.drain(queue))), list(range(index, 600, 6)))

@@ -182,8 +182,6 @@ class Run:
         print(f"{len(messages)} messages: {confirmed} confirmed, {nacked} nacked, the rest without a result")
         duplicates = collections.Counter(delivery.queue for _, delivery in history.duplicates())
         print(f"{len(history.deliveries)} deliveries, with these duplicates: {dict(duplicates)}")
-        unmarked = sum(not delivery.is_redelivered for _, delivery in history.duplicates())
-        print(f"{unmarked} of the duplicates were not marked as redelivered, which a failover can cause")
         print(f"closed: {dict(sum((client.close_reasons for client in self.clients), collections.Counter()))}")
         violations = history.violations()
         for kind, count in collections.Counter(line.split(":")[0] for line in violations).items():

@@ -114,6 +114,9 @@ class History:
         for earlier, delivery in self.duplicates():
             if not self.is_near_fault(earlier.at):
                 yield f"duplicate without a fault: {earlier}, then {delivery}"
+            # A dead letter can be written twice, and its second copy is a new message.
+            elif not (earlier.is_redelivered or delivery.is_redelivered or delivery.queue == "dead"):
+                yield f"duplicate without redelivered: {earlier}, then {delivery}"
 
     def is_near_fault(self, at):
         return any(fault.started_at - ACKNOWLEDGEMENT_SECONDS <= at <= fault.ended_at for fault in self.faults)

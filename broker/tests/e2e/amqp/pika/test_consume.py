@@ -3,9 +3,10 @@
 import time
 
 import pika
+from confluent_kafka.admin import AdminClient
 
 from testkit.cases import BrokerTest, corelane_only
-from testkit.environment import unique
+from testkit.environment import TIMEOUT, unique
 from testkit.polling import eventually
 
 
@@ -25,6 +26,11 @@ class Consumer:
     @property
     def numbers(self):
         return [int(body.strip()) for _, _, body in self.deliveries]
+
+    @property
+    def flags(self):
+        """The value of `redelivered` in each delivery."""
+        return [method.redelivered for method, _, _ in self.deliveries]
 
     def ack(self, index=-1, multiple=True):
         self.channel.basic_ack(self.deliveries[index][0].delivery_tag, multiple)
@@ -72,6 +78,12 @@ class ConsumerTest(BrokerTest):
                 publisher.tx_commit()
         publisher.tx_commit()
         publisher.close()
+
+    def host_of(self, queue):
+        """Returns the node that leads a stored queue, or None."""
+        topics = AdminClient(self.broker.kafka_config()).list_topics(queue, timeout=TIMEOUT)
+        leader = topics.brokers.get(topics.topics[queue].partitions[0].leader)
+        return next((node for node in self.broker.nodes if leader and node.port == leader.port), None)
 
     def ready(self, channel, queue):
         return channel.queue_declare(queue, passive=True).method.message_count

@@ -21,22 +21,18 @@ class Failover(ConsumerTest):
         channel = self.channel()
         queue = self.declare(channel, count, arguments, **options)
         channel.connection.close()
-        topics = AdminClient(self.broker.kafka_config()).list_topics(timeout=TIMEOUT)
-        port = topics.brokers[topics.topics[queue].partitions[0].leader].port
-        return queue, *sorted(self.broker.nodes, key=lambda node: node.port != port)
+        host = self.host_of(queue)
+        return queue, host, *(node for node in self.broker.nodes if node is not host)
 
     def check_host_failure(self, fail):
         queue, host, gateway, _ = self.declare_with_nodes(6, auto_delete=True)
         consumer = Consumer(self.channel(gateway), queue, prefetch=3, exclusive=True)
         receive(3, consumer)
         fail(host)
-        # The old deliveries occupy the prefetch until they are settled, although that no longer removes them.
         consumer.ack()
         receive(6, consumer)
-        consumer.ack()
-        receive(9, consumer)
-        self.assertEqual(consumer.numbers, [0, 1, 2, 0, 1, 2, 3, 4, 5])
-        self.assertTrue(all(method.redelivered for method, _, _ in consumer.deliveries[3:6]))
+        self.assertEqual(consumer.numbers, [0, 1, 2, 3, 4, 5])
+        self.assertFalse(any(consumer.flags))
         self.broker.start()
         consumer.ack()
         self.publish(consumer.channel, queue, [6])
@@ -78,15 +74,35 @@ class Failover(ConsumerTest):
         receive(1, waiting)
         self.assertEqual((started.numbers, waiting.numbers), ([0, 1, 2, 3, 4], [4]))
 
-    def test_transaction_fails_if_its_acknowledgement_was_lost(self):
+    def test_transaction_commits_its_acknowledgement_at_the_next_host(self):
         queue, host, gateway, _ = self.declare_with_nodes(1)
         consumer = Consumer(self.channel(gateway), queue)
         consumer.channel.tx_select()
         receive(1, consumer)
+        host.pause()
+        consumer.ack()
+        consumer.channel.tx_commit()
+        consumer.channel.close()
+        self.assertEqual(self.ready(self.channel(gateway), queue), 0)
+
+    def test_active_consumer_keeps_its_role_and_the_standbys_their_order(self):
+        queue, host, first, second = self.declare_with_nodes(0, {"x-single-active-consumer": True})
+        consumers = [Consumer(self.channel(node), queue) for node in (first, second, first, second)]
         host.kill()
-        receive(2, consumer)
-        consumer.ack(0)
-        self.assert_rejected(406, "PRECONDITION_FAILED", consumer.channel.tx_commit)
+        for number, consumer in enumerate(consumers):
+            self.publish(consumer.channel, queue, [number])
+            receive(number + 1, *consumers)
+            self.assertEqual(consumer.numbers, [number])
+            consumer.ack()
+            consumer.channel.basic_cancel(consumer.tag)
+
+    def test_standby_starts_after_the_active_consumer_fails_with_its_host(self):
+        queue, host, gateway, _ = self.declare_with_nodes(2, {"x-single-active-consumer": True})
+        receive(2, Consumer(self.channel(host), queue))
+        standby = Consumer(self.channel(gateway), queue)
+        host.kill()
+        receive(2, standby)
+        self.assertEqual(standby.flags, [True, True])
 
     def test_cancel_close_and_get_complete_while_the_host_is_paused(self):
         queue, host, gateway, _ = self.declare_with_nodes(2)
@@ -105,18 +121,14 @@ class Failover(ConsumerTest):
         eventually(lambda: self.request("GET", f"queues/%2F/{expiring}").status_code == 404, "the queue to expire")
         self.assertTrue(self.exists(self.connect(gateway), kept))
 
-    def test_durable_auto_delete_queue_survives_the_loss_of_its_consumers_node(self):
+    def test_durable_auto_delete_queue_is_deleted_after_the_loss_of_its_consumers_node(self):
         for fail in Node.stop, Node.kill:
             queue, host, gateway, _ = self.declare_with_nodes(3, auto_delete=True)
             receive(3, Consumer(self.channel(gateway), queue))
             fail(gateway)
             channel = self.channel(host)
             eventually(lambda: self.ready(channel, queue) == 3, "the messages to be requeued")
-            # The host waits five seconds for a lost consumer in any case.
-            channel.connection.sleep(6)
-            self.assertEqual(self.ready(channel, queue), 3)
-            channel.basic_cancel(Consumer(channel, queue).tag)
-            self.assertFalse(self.exists(channel.connection, queue))
+            eventually(lambda: not self.exists(channel.connection, queue), "the queue to be deleted")
             self.broker.start()
 
     def test_node_that_missed_a_declaration_confirms_no_message_that_it_drops(self):

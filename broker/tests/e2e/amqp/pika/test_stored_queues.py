@@ -7,7 +7,7 @@ import pika
 from confluent_kafka import KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic, OffsetSpec
 
-from testkit.cases import BrokerTest, ClusterTest, corelane_only
+from testkit.cases import BrokerTest, close_quietly, ClusterTest, corelane_only
 from testkit.environment import TIMEOUT
 
 
@@ -279,7 +279,9 @@ class Recovery(Helpers):
             self.publish(channel, queue, "f")
             self.assertEqual(self.count(channel, queue), 5)
             messages = [(body.decode(), method.redelivered) for method, _, body in self.drain(channel, queue)]
-            self.assertEqual(messages, [("a", True), ("c", True), ("d", False), ("e", False), ("f", False)])
+            self.assertEqual([body for body, _ in messages], list("acdef"))
+            # The others are marked too if the first channel was on the killed node.
+            self.assertEqual(messages[:2], [("a", True), ("c", True)])
             self.broker.start()
 
     def test_waiting_dead_letter_survives_the_loss_of_the_host(self):
@@ -303,6 +305,7 @@ class Recovery(Helpers):
         self.assertEqual(channel.basic_get(queue)[2], b"held")
         self.pass_data(queue)
         self.replace_host(queue)
+        close_quietly(channel.connection)
         messages = self.drain(self.channel(), queue)
         self.assertEqual([(body, method.redelivered) for method, _, body in messages], [(b"held", True)])
 
