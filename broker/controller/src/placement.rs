@@ -5,7 +5,7 @@
 //! are skipped where that balances the current shards: first within the topic, then by total load, which
 //! deletions change.
 //!
-//! Unreplicated coordinator partitions stay on a node's first disk, which the node cannot run without anyway. Another
+//! Unreplicated internal partitions stay on a node's first disk, which the node cannot run without anyway. Another
 //! disk would take groups, transactions and queues with it whose records are on healthy disks (decision 0061).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use broker_config::ids::{NodeId, ShardId, ShardSlot};
 use broker_metadata::image::{MetadataImage, Topic};
 use broker_metadata::records::Record;
-use broker_metadata::topic_name::COORDINATOR_TOPICS;
+use broker_metadata::topic_name::internal_topics;
 use wire::kafka::Uuid;
 
 use crate::limits::IMBALANCE_TOLERANCE_DIVISOR;
@@ -83,9 +83,9 @@ fn shard_loads(image: &MetadataImage, topic: Option<&Topic>, node: NodeId) -> Ve
     {
         loads[replica.slot.shard(shards as u32).index()].topic_partitions += 1;
     }
-    // Coordinator partitions are small, so they must not keep other topics off the first disk.
+    // Internal partitions are small, so they must not keep other topics off the first disk.
     if image.disks_of(node).count > 1 {
-        for (_, _, slot) in unreplicated_coordinators(image) {
+        for (_, _, slot) in unreplicated_internal_partitions(image) {
             let load = &mut loads[slot.shard(shards as u32).index()];
             load.total = load.total.saturating_sub(1);
         }
@@ -93,9 +93,9 @@ fn shard_loads(image: &MetadataImage, topic: Option<&Topic>, node: NodeId) -> Ve
     loads
 }
 
-/// Returns the topic, index and slot of each coordinator partition whose only replica is on the local node.
-fn unreplicated_coordinators(image: &MetadataImage) -> impl Iterator<Item = (Uuid, i32, ShardSlot)> {
-    let topics = COORDINATOR_TOPICS.into_iter().filter_map(|name| image.topic(name));
+/// Returns the topic, index and slot of each internal partition whose only replica is on the local node.
+fn unreplicated_internal_partitions(image: &MetadataImage) -> impl Iterator<Item = (Uuid, i32, ShardSlot)> {
+    let topics = internal_topics().filter_map(|name| image.topic(name));
     topics.flat_map(move |topic| {
         topic.partitions.iter().filter(|partition| partition.replicas.len() == 1).filter_map(
             move |partition| {
@@ -105,7 +105,7 @@ fn unreplicated_coordinators(image: &MetadataImage) -> impl Iterator<Item = (Uui
     })
 }
 
-/// Returns the records that keep the coordinator partitions of a standalone node on its first disk when the number of
+/// Returns the records that keep the internal partitions of a standalone node on its first disk when the number of
 /// disks changes to `disks`. A rebalance places the logs as if these records were applied, and the next start writes
 /// them together with the new number.
 pub(crate) fn rebalance_records(image: &MetadataImage, disks: u32) -> Vec<Record> {
@@ -119,7 +119,7 @@ pub(crate) fn rebalance_records(image: &MetadataImage, disks: u32) -> Vec<Record
         node: Some(local.0),
         slot: index as u64 * u64::from(disks),
     };
-    unreplicated_coordinators(image).map(to_first_disk).collect()
+    unreplicated_internal_partitions(image).map(to_first_disk).collect()
 }
 
 /// Returns the records that change the local node's shard count.

@@ -20,6 +20,11 @@ pub const HALF_CHECKS_TOPIC: &str = "__half_checks";
 pub const COORDINATOR_TOPICS: [&str; 5] =
     [OFFSETS_TOPIC, TRANSACTIONS_TOPIC, SHARE_TOPIC, MQTT_SESSIONS_TOPIC, MQTT_RETAINED_TOPIC];
 
+/// Returns the names of all [internal](is_internal) topics.
+pub fn internal_topics() -> impl Iterator<Item = &'static str> {
+    COORDINATOR_TOPICS.into_iter().chain([HALF_CHECKS_TOPIC])
+}
+
 /// Returns whether `name` is an internal topic, which the broker creates and which only the broker writes to.
 pub fn is_internal(name: &str) -> bool {
     has_coordinator(name) || name == HALF_CHECKS_TOPIC
@@ -32,8 +37,7 @@ pub fn has_coordinator(name: &str) -> bool {
 
 /// Returns the internal topic that `name` collides with but is not equal to, if any.
 pub fn colliding_internal(name: &str) -> Option<&'static str> {
-    let mut all = COORDINATOR_TOPICS.into_iter().chain([HALF_CHECKS_TOPIC]);
-    all.find(|internal| *internal != name && *internal == normalized(name))
+    internal_topics().find(|internal| *internal != name && *internal == normalized(name))
 }
 
 /// Validates a topic name.

@@ -267,6 +267,14 @@ fn standalone_coordinators_stay_on_the_first_disk() {
 }
 
 #[test]
+fn check_backs_of_a_standalone_node_are_on_the_first_disk() {
+    let (_root, dirs) = new_dirs::<2>();
+    let (broker, _) = start(&dirs, &[]);
+    Admin::new(&broker).create_named("__half_checks", 2);
+    assert_eq!(placement(&broker, "__half_checks")[0].len(), 2);
+}
+
+#[test]
 fn full_disk_does_not_block_a_publisher_that_stores_nothing_on_it() {
     let ((_root, dirs), port) = (new_dirs::<2>(), free_port());
     let (mut broker, _) = start(&dirs, &[]);

@@ -150,7 +150,7 @@ pub(super) fn partition_records<'a>(
 ) -> impl Iterator<Item = Record> + use<'a> {
     let (first_index, first_log) = (topic.map_or(0, |topic| topic.partitions.len()), image.next_log().0);
     let needs_first_disk =
-        topic_name::has_coordinator(name) && assignments.iter().all(|assignment| assignment.nodes.len() == 1);
+        topic_name::is_internal(name) && assignments.iter().all(|assignment| assignment.nodes.len() == 1);
     let (mut placer, count) = (Placer::new(image, topic, needs_first_disk), assignments.len());
     assignments.into_iter().enumerate().map(move |(index, assignment)| {
         let slot = placer.next(assignment.nodes[0], assignment.shard);
