@@ -328,14 +328,20 @@ groups:
           summary: 'Pending records of topic {{ $labels.topic }} keep expired segments on {{ $value | humanizePercentage }} of the disk of {{ $labels.instance }}'
           description: 'Retention stops at the oldest record that is still to be delivered. See "Pending records block retention" in docs/operations/troubleshooting.md.'
 
-      # With the default settings, this fires about 90 seconds before the broker rolls the half message back.
+      # With the default settings, this fires about 90 seconds before the broker parks the half message.
       - alert: CorelaneHalfMessagesUndecided
         expr: max by (job, topic) (corelane_half_oldest_undecided_age_seconds) > 60
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: 'A half message of topic {{ $labels.topic }} has been undecided for {{ $value | humanizeDuration }}'
-          description: 'Its check-backs are not being answered, so the broker will roll it back. See "Half messages stay undecided" in docs/operations/troubleshooting.md.'
+          description: 'No checker responds to its check-backs, so the broker will park it. See "Half messages stay undecided" in docs/operations/troubleshooting.md.'
+      - alert: CorelaneHalfMessagesParked
+        expr: increase(corelane_half_parked_total[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $labels.instance }} has parked half messages that stayed undecided'
+          description: 'Consumers do not get them until they are redriven and committed. See "Half messages stay undecided" in docs/operations/troubleshooting.md.'
 
   # A queue is reported by the node that hosts it, and a connection by the node that has accepted it.
   - name: corelane-amqp

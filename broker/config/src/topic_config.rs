@@ -191,7 +191,8 @@ settings! {
         /// The time between two check-backs of an undecided half message.
         "half.check.interval.ms" => half_check_interval_ms: i64 = Some("30000"), scope: Scope::Topic,
             check: Check::AtLeast(1);
-        /// The number of unanswered check-backs after which the broker rolls a half message back.
+        /// The number of check-backs after which the broker moves an undecided half message to the topic
+        /// TOPIC-half-parked, from which it can be redriven.
         "half.check.max" => half_check_max: i32 = Some("15"), scope: Scope::Topic, check: Check::AtLeast(1);
         /// How long a partition remembers the x-msg-id header of a record; 0 disables deduplication. A record that
         /// repeats an ID within this time is acknowledged but not delivered. Transactional records are exempt. It

@@ -15,6 +15,8 @@ pub const MQTT_SESSIONS_TOPIC: &str = "__mqtt_sessions";
 pub const MQTT_RETAINED_TOPIC: &str = "__mqtt_retained";
 /// The topic to which partition leaders write the check-backs of undecided half messages.
 pub const HALF_CHECKS_TOPIC: &str = "__half_checks";
+/// The end of the name of a [`parking_topic`].
+pub const PARKING_SUFFIX: &str = "-half-parked";
 
 /// The internal topics in which coordinators store their state.
 pub const COORDINATOR_TOPICS: [&str; 5] =
@@ -38,6 +40,12 @@ pub fn has_coordinator(name: &str) -> bool {
 /// Returns the internal topic that `name` collides with but is not equal to, if any.
 pub fn colliding_internal(name: &str) -> Option<&'static str> {
     internal_topics().find(|internal| *internal != name && *internal == normalized(name))
+}
+
+/// Returns the name of the topic in which the broker parks the undecided half messages of `topic` (decision 0092).
+/// Topics whose names differ only after the first 237 characters share one.
+pub fn parking_topic(topic: &str) -> String {
+    format!("{topic:.length$}{PARKING_SUFFIX}", length = TOPIC_NAME_BYTES_MAX - PARKING_SUFFIX.len())
 }
 
 /// Validates a topic name.
@@ -81,6 +89,7 @@ mod tests {
     fn validation_follows_kafka_rules() {
         for good in ["a", "A.b_c-9", "...", &"x".repeat(249)] {
             check(good).unwrap();
+            check(&parking_topic(good)).unwrap();
         }
         for bad in ["", ".", "..", "a b", "a/b", "ä", &"x".repeat(250)] {
             assert!(check(bad).unwrap_err().starts_with("Topic name is invalid: "), "{bad}");

@@ -196,10 +196,10 @@ reactor::metrics! {
         half_checks: Counter => Timers Summed "corelane_half_checks_total"
             "check-backs written to `__half_checks` for undecided half messages"
             "grows steadily: producers crash before they decide, or take longer than `half.check.after.ms`";
-        half_unanswered_rollbacks: Counter => Timers Summed "corelane_half_unanswered_rollbacks_total"
-            "half messages that the broker rolled back after `half.check.max` unanswered check-backs"
-            "above 0: no checker is running, and messages of committed local transactions may have been \
-             dropped ([half messages](../guides/half-messages.md#when-nobody-answers))";
+        half_parked: Counter => Timers Summed "corelane_half_parked_total"
+            "half messages that the broker parked because they were undecided after `half.check.max` check-backs"
+            "grows: no checker is running; start one and [redrive \
+             them](../guides/half-messages.md#redrive-parked-half-messages)";
         fetches_parked: Gauge => Requests Summed "corelane_fetches_parked"
             "fetch requests that are waiting for records"
             "";

@@ -138,9 +138,9 @@ pub const TRANSFER_RECORDS_MAX: Knob = Knob::new("TRANSFER_RECORDS_MAX", 2_000, 
 /// The maximum number of due timers that a replica has taken from its index. It also bounds the copies that a leader
 /// has appended but not committed.
 pub const DUE_TIMERS_MAX: Knob = Knob::new("DUE_TIMERS_MAX", 16_384, 1..8);
-/// The number of replicas on a shard that replay their log at the same time, and the number that deliver records.
+/// The number of replicas on a shard that replay their log at the same time, that deliver records, and that park them.
 pub const TIMER_READS_PER_SHARD_MAX: u64 = 8;
-/// The maximum number of check-backs, or of the broker's rollbacks, in one batch.
+/// The maximum number of check-backs, or of parked half messages, in one batch.
 pub const CHECKS_PER_BATCH_MAX: Knob = Knob::new("CHECKS_PER_BATCH_MAX", 1_024, 1..5);
 /// The maximum number of batches of check-backs that a shard builds or writes at a time.
 pub const CHECK_BATCHES_PER_SHARD_MAX: u64 = 8;

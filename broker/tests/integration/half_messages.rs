@@ -2,6 +2,7 @@
 
 mod checks;
 mod decisions;
+mod parking;
 
 use serde_json::Value;
 use testkit::client::Client;
@@ -15,6 +16,8 @@ use wire::kafka::produce::{PartitionProduceData, ProduceRequest, TopicProduceDat
 
 const TOPIC: &str = "paid-orders";
 const CHECKS: &str = "__half_checks";
+const PARKED: &str = "paid-orders-half-parked";
+const PARKED_METRIC: &str = "corelane_half_parked_total";
 const GROUP: &str = "shop";
 const COMMIT: &str = "x-half-commit";
 const ROLLBACK: &str = "x-half-rollback";
@@ -80,9 +83,9 @@ impl Shop {
     }
 
     /// Sends a command, and returns the error message if it is rejected.
-    fn decide(&self, command: &str, offset: i64) -> Result<(), String> {
-        let offset = offset.to_string();
-        let record = NewRecord { headers: &[(command, Some(offset.as_bytes()))], ..new_record(b"command") };
+    fn decide(&self, command: &str, target: impl std::fmt::Display + Copy) -> Result<(), String> {
+        let target = target.to_string();
+        let record = NewRecord { headers: &[(command, Some(target.as_bytes()))], ..new_record(b"command") };
         self.produce(TOPIC, &[record]).map(drop).map_err(|(code, message)| {
             assert_eq!(code, ErrorCode::InvalidRecord, "{message}");
             message

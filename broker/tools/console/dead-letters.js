@@ -1,4 +1,4 @@
-// The dead letters of a share group, and the actions that deliver them again.
+// The dead letters of a share group, the parked half messages of a topic, and the actions that deliver them again.
 
 import { action } from "./action.js";
 import { FILTER_FIELD, command, option } from "./call.js";
@@ -9,14 +9,26 @@ import { count, h, link, patch, route, sum, table } from "./view.js";
 const PAGE_RECORDS = 50;
 /** How long one command searches or redrives. */
 const STEP_MS = 2000;
-const REASONS = { rejected: "Rejected", "delivery-limit": "Delivery limit", expired: "Expired" };
+const REASONS = { rejected: "Rejected", "delivery-limit": "Delivery limit", expired: "Expired", undecided: "Undecided" };
 const OTHER_GROUPS_WARNING = "Every group that reads the original topic receives the redriven records as new ones.";
+const DEAD_LETTERS = {
+  title: "Dead letters",
+  columns: ["reason", "deliveries"],
+  targets: "their original topics, including those of other groups that use this dead-letter topic",
+  effect: OTHER_GROUPS_WARNING,
+};
+const PARKED = {
+  title: "Parked half messages",
+  columns: ["group"],
+  targets: "their topic",
+  effect: "Redriven half messages are undecided, and get check-backs again.",
+};
 const TOPIC_HINT = "The topic must exist and have errors.deadletterqueue.group.enable=true.";
 
 const records = (number) => `${count(number)} ${number === 1 ? "record" : "records"}`;
 const originText = ({ topic, partition, offset }) => `${topic}-${partition}, offset ${offset}`;
 
-function redriveAll(topic) {
+function redriveAll(topic, { title, targets, effect }) {
   function report(results) {
     const total = (key) => sum(results, (result) => result[key]);
     const [redriven, failed, unmatched] = ["redriven", "failed", "unmatched"].map(total);
@@ -31,11 +43,10 @@ function redriveAll(topic) {
       failed > 0 && failures,
     ].filter(Boolean);
   }
-  return action("Redrive all", `Redrive all dead letters in ${topic}`, {
+  return action("Redrive all", `Redrive all ${title.toLowerCase()} in ${topic}`, {
     warning:
-      "The dead letters that have not been redriven yet are sent back to their original topics, including those of " +
-      `other groups that use this dead-letter topic. ${OTHER_GROUPS_WARNING} Closing this dialog stops the redrive, ` +
-      "and the next one continues from there.",
+      `The ${title.toLowerCase()} that have not been redriven yet are sent back to ${targets}. ${effect} ` +
+      "Closing this dialog stops the redrive, and the next one continues from there.",
     fields: [
       { ...FILTER_FIELD, help: "With a filter, the dead letters that do not match remain for a later redrive." },
       { name: "rate", label: "Records per second", type: "number", min: 1, value: 100, placeholder: "unlimited" },
@@ -55,9 +66,9 @@ function redriveAll(topic) {
   });
 }
 
-function redriveOne({ topic, partition, offset, origin }) {
+function redriveOne({ topic, partition, offset, origin }, { effect }) {
   return action("Redrive", `Redrive offset ${offset} of partition ${partition}`, {
-    warning: `The record is sent back to ${origin.topic}. ${OTHER_GROUPS_WARNING}`,
+    warning: `The record is sent back to ${origin.topic}. ${effect}`,
     args: () => command("redrive", [], option("--from", topic), "--record", `${partition}/${offset}`),
     report: ([{ redriven }]) => (redriven ? [h("p", { class: "good" }, `Done. Redrove ${records(redriven)}.`)] : []),
   });
@@ -105,7 +116,7 @@ function showDeadLetter(letter) {
   showRecord(letter, "JSON", h("div", {}, lines));
 }
 
-function deadLetterTable(tools) {
+function deadLetterTable(kind, tools) {
   const actions = ({ letter }) => [
     h(
       "button",
@@ -115,7 +126,7 @@ function deadLetterTable(tools) {
       },
       "Open",
     ),
-    letter.redriven ? h("span", { class: "good" }, "Redriven") : letter.origin && redriveOne(letter),
+    letter.redriven ? h("span", { class: "good" }, "Redriven") : letter.origin && redriveOne(letter, kind),
   ];
   const content = (column) => ({
     ...column,
@@ -124,30 +135,27 @@ function deadLetterTable(tools) {
   const columns = [
     { title: "Actions", show: actions },
     { key: "time", title: "Time (UTC)" },
-    "reason",
-    "deliveries",
+    ...kind.columns,
     "origin",
     content(codeColumn("key", "null")),
     content(codeColumn("value", "tombstone")),
   ];
-  return table("Dead letters", columns, { empty: "No dead letters.", tools });
+  return table(kind.title, columns, { empty: `No ${kind.title.toLowerCase()}.`, tools });
 }
 
 const toRow = (letter) => ({
   letter,
   time: time(letter.timestamp),
   reason: Object.hasOwn(REASONS, letter.reason) ? REASONS[letter.reason] : letter.reason,
+  group: letter.group,
   deliveries: letter.delivery_count,
   origin: letter.origin && originText(letter.origin),
   key: formatField(letter, "key", "Text", PREVIEW_BYTES_MAX),
   value: formatField(letter, "value", "Text", PREVIEW_BYTES_MAX),
 });
 
-/**
- * Returns the tab for a group's dead letters. It follows the newest ones until the user pages back. Only a share group
- * has records that can be revived.
- */
-export function deadLetters(group, { isShareGroup = true } = {}) {
+/** Returns a table that follows the newest records until the user pages back. `load` runs the command `verb`. */
+function pagedTable(kind, verb, name) {
   let [cursor, olderCursor] = [null, null];
   const turnTo = (select) => () => {
     cursor = select();
@@ -158,18 +166,34 @@ export function deadLetters(group, { isShareGroup = true } = {}) {
     h("button", { type: "button", hidden: true, onclick: turnTo(() => olderCursor) }, "Older"),
   ];
   const topicTools = h("div", { class: "bar" });
-  const [list, revivable] = [deadLetterTable([topicTools, newest, older]), revivablePanel(group)];
+  const list = deadLetterTable(kind, [topicTools, newest, older]);
   list.hidden = true;
+  async function load(read, options = []) {
+    const limits = ["--count", PAGE_RECORDS, "--time-limit-ms", STEP_MS];
+    const [page] = await read(command(verb, [name], options, limits, option("--cursor", cursor)));
+    list.hidden = !page.topic;
+    if (page.topic) patch(topicTools, [link("topics", page.topic), redriveAll(page.topic, kind)]);
+    [olderCursor, older.hidden, newest.hidden] = [page.cursor, !page.cursor, !cursor];
+    list.show(page.dead_letters.map(toRow));
+  }
+  return { list, load, isPaused: () => cursor !== null };
+}
+
+/** Returns the tab for a group's dead letters. Only a share group has records that can be revived. */
+export function deadLetters(group, { isShareGroup = true } = {}) {
+  const { list, load, isPaused } = pagedTable(DEAD_LETTERS, "queue dead-letters", group);
+  const revivable = revivablePanel(group);
   async function refresh(read, description) {
     const topic = description.dead_letter_topic;
     if (isShareGroup) revivable.show(description);
     list.hidden = !topic;
-    if (!topic) return;
-    patch(topicTools, [link("topics", topic), redriveAll(topic)]);
-    const options = [...option("--topic", topic), "--count", PAGE_RECORDS, "--time-limit-ms", STEP_MS];
-    const [page] = await read(command("queue dead-letters", [group], options, option("--cursor", cursor)));
-    [olderCursor, older.hidden, newest.hidden] = [page.cursor, !page.cursor, !cursor];
-    list.show(page.dead_letters.map(toRow));
+    if (topic) await load(read, option("--topic", topic));
   }
-  return { parts: isShareGroup ? [revivable, list] : [list], refresh, isPaused: () => cursor !== null };
+  return { parts: isShareGroup ? [revivable, list] : [list], refresh, isPaused };
+}
+
+/** Returns the list of a topic's parked half messages, which is hidden until there are any. */
+export function parkedHalfMessages(topic) {
+  const { list, load, isPaused } = pagedTable(PARKED, "half parked", topic);
+  return { parts: [list], refresh: (read) => load(read), isPaused };
 }

@@ -10,7 +10,7 @@ const PAGE_RECORDS = 50;
 /** How long one command searches before the page shows its progress. */
 const STEP_MS = 1000;
 /** The states in which a record never reaches a consumer, or has failed in a group. */
-const BAD_STATES = ["aborted", "canceled", "rolled-back", "dead", "dead-lettered", "dead-letter-waiting"];
+const BAD_STATES = ["aborted", "canceled", "rolled-back", "parked", "dead", "dead-lettered", "dead-letter-waiting"];
 
 export const STATE_COLUMN = {
   key: "state",

@@ -1,7 +1,8 @@
-// The tabs of a topic for its pending delayed records and its undecided half messages.
+// The tabs of a topic for its pending delayed records and its undecided and parked half messages.
 
 import { action } from "./action.js";
 import { command, option } from "./call.js";
+import { parkedHalfMessages } from "./dead-letters.js";
 import { CONTENT_COLUMNS, ID_COLUMN, STATE_COLUMN, openButton, toRow } from "./query.js";
 import { time } from "./records.js";
 import { count, duration, h, size, table, tiles } from "./view.js";
@@ -43,15 +44,16 @@ function listing(verb, topic, { title, empty, columns, actions, figures }) {
   return { parts: [summary, list], refresh, isPaused: () => cursor !== null };
 }
 
-const decision = (name, verb, id, warning, dismiss) =>
-  action(name, `${name} ${id}`, { warning, dismiss, args: () => command(verb, [id]) });
+// The timestamp keeps a stale page from deciding about another record that has reused the offset.
+const decision = (name, verb, { id, record }, warning, dismiss) =>
+  action(name, `${name} ${id}`, { warning, dismiss, args: () => command(verb, [`${id}@${record.timestamp}`]) });
 
 export const timers = (topic) =>
   listing("timers", topic, {
     title: "Pending delayed records",
     empty: "No delayed record is pending.",
     columns: [{ key: "due", title: "Due (UTC)" }, STATE_COLUMN],
-    actions: ({ id }) => [decision("Cancel delivery", "timers cancel", id, "The record is never delivered.", "Keep")],
+    actions: (row) => [decision("Cancel delivery", "timers cancel", row, "The record is never delivered.", "Keep")],
     figures: (page) => ({
       Pending: count(page.pending),
       "Next due in": duration(page.next_due_timestamp && Math.max(0, page.next_due_timestamp - Date.now())),
@@ -59,14 +61,23 @@ export const timers = (topic) =>
     }),
   });
 
-export const halfMessages = (topic) =>
+const undecided = (topic) =>
   listing("half list", topic, {
     title: "Undecided half messages",
     empty: "No half message is undecided.",
     columns: [{ key: "appended", title: "Sent (UTC)" }, "group"],
-    actions: ({ id }) => [
-      decision("Commit", "half commit", id, "Consumers receive the message. The decision is final."),
-      decision("Roll back", "half rollback", id, "The message is never delivered. The decision is final."),
+    actions: (row) => [
+      decision("Commit", "half commit", row, "Consumers receive the message. The decision is final."),
+      decision("Roll back", "half rollback", row, "The message is never delivered. The decision is final."),
     ],
     figures: (page) => ({ Undecided: count(page.undecided) }),
   });
+
+export function halfMessages(topic) {
+  const lists = [undecided(topic), parkedHalfMessages(topic)];
+  return {
+    parts: lists.flatMap((list) => list.parts),
+    refresh: (read) => Promise.all(lists.map((list) => list.refresh(read))),
+    isPaused: () => lists.some((list) => list.isPaused()),
+  };
+}

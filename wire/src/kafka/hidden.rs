@@ -3,7 +3,7 @@
 //! Two spare bits of a batch's attributes make it a *flagged* batch. The broker clears them in the batches of
 //! clients, and again before it sends a batch to a consumer.
 //!
-//! * A batch [with hidden records](super::record_batch::Attributes::has_hidden_records) is a client's batch in
+//! * A batch [with hidden records](super::record_batch::Attributes::has_hidden_records) is a batch in
 //!   which the broker has set the attributes byte of each record: to 0 if it is visible, and otherwise to the kind
 //!   of its [`Mark`]. A hidden record ends with the header `__hidden`, which holds the mark's number as a big-endian
 //!   `i64`.
@@ -54,6 +54,17 @@ pub enum Mark {
         /// duplicate, for a record of the same batch, whose offset is not known yet.
         original: i64,
     },
+    /// The broker has begun to move an undecided half message to another topic (decision 0092). The record's value
+    /// is the producer ID and epoch of the batch with the copy, as a big-endian `i64` and `i16`.
+    Parking {
+        /// The offset of the half message.
+        target: i64,
+    },
+    /// The other topic has committed the copy that a [`Self::Parking`] record announced.
+    Parked {
+        /// The offset of the half message.
+        target: i64,
+    },
 }
 
 /// Returns whether a record of the batch with `header` is hidden.
@@ -84,6 +95,8 @@ impl Mark {
             4 => command(Decision::Commit),
             5 => command(Decision::Rollback),
             6 => Self::Duplicate { original: if number < 0 { record.offset + number } else { number } },
+            7 => Self::Parking { target: number },
+            8 => Self::Parked { target: number },
             _ => return None,
         })
     }
@@ -97,6 +110,8 @@ impl Mark {
             Self::Command { decision: Decision::Commit, target } => (4, target),
             Self::Command { decision: Decision::Rollback, target } => (5, target),
             Self::Duplicate { original } => (6, original),
+            Self::Parking { target } => (7, target),
+            Self::Parked { target } => (8, target),
         };
         let number = number.to_be_bytes();
         let mark = (MARK_HEADER.as_bytes(), Some(&number[..]));
@@ -139,6 +154,8 @@ mod tests {
             Mark::Delayed { due_ms: i64::MAX },
             Mark::Half { appended_ms: 1 },
             Mark::Duplicate { original: 0 },
+            Mark::Parking { target: 9 },
+            Mark::Parked { target: 9 },
         ];
         for mark in commands.into_iter().chain(others) {
             let (mut marked, mut visible) = (Vec::new(), Vec::new());

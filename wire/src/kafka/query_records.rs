@@ -80,6 +80,10 @@ coded_enum! {
         RollbackCommand = 12,
         /// The record is a transaction marker.
         Marker = 13,
+        /// The record is a half message that the broker has moved to another topic for lack of a decision.
+        Parked = 14,
+        /// The record is a command with which the broker parks a half message.
+        ParkCommand = 15,
     }
 }
 
@@ -178,5 +182,9 @@ messages! {
         lag_ms: i64 [0+],
         /// The bytes that retention cannot delete because of unresolved records.
         pinned_bytes: i64 [0+],
+        /// The offset of the oldest record that may still be delivered, or -1.
+        oldest_unresolved_offset: i64 [0+ tag 0] = -1,
+        /// The offset after the last record that the timers have not written themselves, or -1 if that is unknown.
+        produced_end_offset: i64 [0+ tag 1] = -1,
     }
 }

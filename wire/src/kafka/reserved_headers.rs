@@ -34,6 +34,9 @@ pub const CHECK_TOPIC: &str = "x-half-topic";
 pub const CHECK_PARTITION: &str = "x-half-partition";
 /// The offset of the half message that a check-back asks about.
 pub const CHECK_OFFSET: &str = "x-half-offset";
+/// The value with which a decision names the half message of a check-back. Unlike [`CHECK_OFFSET`], it never names
+/// another record that has reused the offset.
+pub const CHECK_ID: &str = "x-half-id";
 /// The number of a check-back, counted from 1 by each leader of the half message's partition.
 pub const CHECK_ATTEMPT: &str = "x-half-attempt";
 /// The key of the half message that a check-back asks about, unless that is null.

@@ -42,9 +42,9 @@ const FRAMING_BYTES_MAX: usize = 32;
 /// The delay before a failed transfer is retried.
 const RETRY_DELAY_MS: i64 = 500;
 /// The prefix of the headers that describe a dead letter.
-const HEADER_PREFIX: &str = "__dlq.errors.";
+pub(crate) const HEADER_PREFIX: &str = "__dlq.errors.";
 /// The topic setting that allows dead letters.
-const ENABLE_SETTING: &str = "errors.deadletterqueue.group.enable";
+pub(crate) const ENABLE_SETTING: &str = "errors.deadletterqueue.group.enable";
 
 /// The reason why a transfer cannot proceed at the moment.
 #[derive(Debug, thiserror::Error)]

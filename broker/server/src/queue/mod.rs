@@ -12,7 +12,7 @@
 pub mod amqp;
 pub mod commands;
 pub mod consumer;
-mod dead_letters;
+pub(crate) mod dead_letters;
 mod delivery;
 pub mod fetch;
 mod handle;

@@ -1,5 +1,5 @@
-//! Appends a batch that the broker has built to a partition on any node: dead letters, or the check-backs of
-//! half messages.
+//! Appends a batch that the broker has built to a partition on any node: dead letters, check-backs or parked half
+//! messages.
 //!
 //! If the batch has a producer ID, the target recognizes a repetition by its ordinary producer state. The batch
 //! comes from no client, so its contents are not compared with those of the original.

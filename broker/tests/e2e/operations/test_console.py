@@ -491,6 +491,13 @@ class Console(ConsoleTestCase):
         self.assert_tile("Undecided", "1")
         self.run_action("Roll back")
         self.assert_shows("No half message is undecided")
+        cli_json_lines(node, "topic alter cancel -c half.check.after.ms=1 -c half.check.interval.ms=1")
+        cli_json_lines(node, "produce cancel --half shop", "forgotten")
+        expect(rows.filter(has_text="forgotten")).to_contain_text("Redrive")
+        cli_json_lines(node, "topic alter cancel -c half.check.after.ms=600000")
+        check_both_widths("parked")
+        self.run_action("Redrive all", "Done. Redrove 1 record.")
+        self.assert_tile("Undecided", "1")
         self.page.get_by_role("link", name="Where", exact=True).click()
         for offset, text in ((170, "was canceled"), (173, "was rolled back"), (172, "delivered copy of cancel-0-172")):
             self.page.get_by_label("Record ID").fill(f"cancel-0-{offset}")

@@ -138,13 +138,15 @@ class Monitoring(BrokerTestCase):
         self.await_alerts("NamespaceNearQuota", "NamespaceFull")
 
     def prepare_timer_alerts(self, node, standalone):
-        """Leaves a half message undecided, and pins 6% of the standalone node's disk."""
+        """Leaves a half message undecided, has one parked, and pins 6% of the standalone node's disk."""
         for name in ("punctual", "undecided"):
             cli_json_lines(node, f"topic create {name} -p 1 -c delay.enable=true")
         cli_json_lines(node, "topic create late -p 1 -r 3 -c delay.enable=true -c min.insync.replicas=3")
         cli_json_lines(node, "produce punctual --delay 1s", "x")
         cli_json_lines(node, "produce punctual --delay 1d", "x")
         cli_json_lines(node, "produce undecided --half nobody", "x")
+        cli_json_lines(standalone, "topic create parked -p 1 -c delay.enable=true -c half.check.interval.ms=1")
+        cli_json_lines(standalone, "produce parked --half shop", "x")
         cli_json_lines(standalone, "topic create pinned -p 1 -c delay.enable=true -c retention.ms=1s")
         cli_json_lines(standalone, "produce pinned --delay 1d", "x")
         cli_json_lines(standalone, "produce pinned", ("x" * 100_000 + "\n") * 240)
@@ -223,7 +225,7 @@ class Monitoring(BrokerTestCase):
         run("fallocate", "-l", str(shutil.disk_usage(disk).free - (20 << 20)), disk / "filler")
         (WORK / "second-disk").rename(WORK / "detached-disk")
         self.await_alerts(*re.findall(r"alert: Corelane(?!Backup|Link|Mirror|Tier|Amqp)(\w+)", RULES))
-        timer_alerts = self.query('max_over_time(ALERTS{alertname=~"Corelane(Timers|Half).*"}[1h])')
+        timer_alerts = self.query('max_over_time(ALERTS{alertname=~"Corelane(Timers.*|Half.*Undecided)"}[1h])')
         self.assertEqual(
             {(item["metric"]["alertname"].removeprefix("Corelane"), item["metric"]["topic"]) for item in timer_alerts},
             {("TimersLate", "late"), ("TimersBlockRetention", "pinned"), ("HalfMessagesUndecided", "undecided")},

@@ -1,4 +1,4 @@
-//! Check-backs, the broker's rollbacks, and the rules for `__half_checks`.
+//! Check-backs, their end, and the rules for `__half_checks`.
 
 use std::time::Duration;
 
@@ -10,14 +10,13 @@ use wire::kafka::create_acls::{AclCreation, CreateAclsRequest};
 use super::*;
 
 const CHECKS_METRIC: &str = "corelane_half_checks_total";
-const ROLLBACKS_METRIC: &str = "corelane_half_unanswered_rollbacks_total";
 
 fn attempts(checks: &[Value]) -> Vec<i32> {
     checks.iter().map(|check| header(check, "x-half-attempt").unwrap().parse().unwrap()).collect()
 }
 
 #[test]
-fn unanswered_half_message_is_checked_on_schedule_and_then_rolled_back() {
+fn undecided_half_message_is_checked_on_schedule_and_then_parked() {
     let broker = Broker::spawn(&[]);
     let configs =
         [("half.check.after.ms", "500"), ("half.check.interval.ms", "300"), ("half.check.max", "3")];
@@ -32,8 +31,8 @@ fn unanswered_half_message_is_checked_on_schedule_and_then_rolled_back() {
     let record = NewRecord { key: Some(b"ann"), headers: &sent, ..new_record(b"two apples") };
     let offset = shop.produce(TOPIC, &[record]).unwrap();
 
-    broker.await_log("rolled back half messages whose check-backs were not answered");
-    let rolled_back_ms = now_ms();
+    broker.await_log("parked half messages that stayed undecided");
+    let parked_ms = now_ms();
     let checks = shop.checks(offset);
     assert_eq!(attempts(&checks), [1, 2, 3]);
     assert_eq!((&checks[0]["key"], &checks[0]["value"]), (&GROUP.into(), &"two apples".into()));
@@ -42,16 +41,17 @@ fn unanswered_half_message_is_checked_on_schedule_and_then_rolled_back() {
         ("x-half-topic", TOPIC),
         ("x-half-partition", "0"),
         ("x-half-offset", "0"),
+        ("x-half-id", header(&checks[2], "x-half-id").unwrap()),
         ("x-half-attempt", "1"),
         ("x-half-key", "ann"),
         ("x-sent-at", &record.timestamp.to_string()),
     ];
     assert_eq!(headers(&checks[0]).collect::<Vec<_>>(), expected);
     let times = checks.iter().map(|check| check["timestamp"].as_i64().unwrap());
-    let times: Vec<_> = times.chain([rolled_back_ms]).collect();
+    let times: Vec<_> = times.chain([parked_ms]).collect();
     assert!(times[0] >= record.timestamp + 500 && times.is_sorted_by(|a, b| a + 300 <= *b), "{times:?}");
-    assert_eq!([CHECKS_METRIC, ROLLBACKS_METRIC].map(|name| metrics::sum(&broker, name) as u64), [3, 1]);
-    assert_rejected(shop.decide(COMMIT, offset), "already rolled back");
+    assert_eq!([CHECKS_METRIC, PARKED_METRIC].map(|name| metrics::sum(&broker, name) as u64), [3, 1]);
+    assert_rejected(shop.decide(COMMIT, offset), "already parked");
     shop.configure(TOPIC, "half.check.after.ms", "600000");
     shop.assert_delivers(&[]);
 }
@@ -102,7 +102,7 @@ fn large_check_goes_without_its_value() {
 }
 
 #[test]
-fn commits_that_race_with_the_brokers_rollbacks_are_delivered_if_they_succeed() {
+fn half_messages_whose_commits_race_with_parking_are_delivered_or_parked() {
     const COUNT: i64 = 3_000;
     let broker = Broker::spawn(&[]);
     let shop = Shop::create(&broker, &[("half.check.after.ms", "600000"), ("half.check.interval.ms", "1")]);
@@ -119,12 +119,17 @@ fn commits_that_race_with_the_brokers_rollbacks_are_delivered_if_they_succeed() 
         TOPIC,
         &[("half.check.after.ms", "1"), ("half.check.max", "1")],
     );
-    let accepted = (1..COUNT).take_while(|offset| shop.decide(COMMIT, *offset).is_ok()).count() + 1;
+    let accepted = (1..COUNT - 1).take_while(|offset| shop.decide(COMMIT, *offset).is_ok()).count() + 1;
 
-    let rolled_back = COUNT as usize - accepted;
-    metrics::wait_for(&broker, ROLLBACKS_METRIC, rolled_back as f64);
-    assert_eq!(metrics::sum(&broker, ROLLBACKS_METRIC) as usize, rolled_back);
-    assert!(metrics::sum(&broker, CHECKS_METRIC) as usize >= rolled_back);
+    let parked = COUNT as usize - accepted;
+    metrics::wait_for(&broker, PARKED_METRIC, parked as f64);
+    assert_eq!(metrics::sum(&broker, PARKED_METRIC) as usize, parked);
+    let copies = shop.read(PARKED);
+    assert_eq!(
+        copies.iter().map(|copy| copy["value"].as_str().unwrap()).collect::<Vec<_>>(),
+        values[accepted..]
+    );
+    assert!(metrics::sum(&broker, CHECKS_METRIC) as usize >= parked);
     shop.configure(TOPIC, "half.check.after.ms", "600000");
     shop.assert_delivers(&values[..accepted].iter().map(String::as_str).collect::<Vec<_>>());
 }
@@ -196,13 +201,13 @@ fn new_leader_continues_the_checks_and_counts_only_written_ones() {
     let new_leader = nodes.iter().find(|node| node.bootstrap() == new_leader).unwrap();
     shop.configure(TOPIC, "half.check.max", "2");
     std::thread::sleep(Duration::from_millis(1_500));
-    assert_eq!([CHECKS_METRIC, ROLLBACKS_METRIC].map(|name| metrics::sum(new_leader, name) as u64), [0, 0]);
+    assert_eq!([CHECKS_METRIC, PARKED_METRIC].map(|name| metrics::sum(new_leader, name) as u64), [0, 0]);
     shop.decide(COMMIT, answered).unwrap();
     assert_rejected(shop.decide(COMMIT, rolled_back), "already rolled back");
     shop.assert_delivers(&["committed", "answered"]);
 
     shop.configure(CHECKS, "min.insync.replicas", "2");
-    metrics::wait_for(new_leader, ROLLBACKS_METRIC, 1.0);
+    metrics::wait_for(new_leader, PARKED_METRIC, 1.0);
     assert!(attempts(&shop.checks(unanswered)).ends_with(&[1, 2]));
-    assert_rejected(shop.decide(COMMIT, unanswered), "already rolled back");
+    assert_rejected(shop.decide(COMMIT, unanswered), "already parked");
 }

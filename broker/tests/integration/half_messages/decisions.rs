@@ -52,11 +52,17 @@ fn invalid_decisions_change_nothing() {
 
     let producer = producer(broker.bootstrap(), &[("transactional.id", "shop-1")]);
     producer.init_transactions(TIMEOUT).unwrap();
-    for (name, value) in [("x-half", GROUP), (COMMIT, "0")] {
+    for (name, value, error) in
+        [(COMMIT, "0", Some(RDKafkaErrorCode::InvalidRecord)), ("x-half", GROUP, None)]
+    {
         let headers = vec![(name.to_owned(), Some(value.into()))];
         producer.begin_transaction().unwrap();
         let outcomes = send_with(&producer, TOPIC, &mut [Record { headers, ..Record::new(0, b"no".into()) }]);
-        assert_eq!(outcomes, [Err(RDKafkaErrorCode::InvalidRecord)], "{name}");
+        assert_eq!(outcomes[0].err(), error, "{name}");
+        // The commit of a half message does not count if its transaction is aborted.
+        if let Ok(offset) = outcomes[0] {
+            shop.decide(COMMIT, offset).unwrap();
+        }
         producer.abort_transaction(TIMEOUT).unwrap();
     }
 
@@ -79,6 +85,33 @@ fn decision_about_a_duplicate_applies_to_its_original() {
 }
 
 #[test]
+fn stale_check_back_or_cancellation_does_not_decide_a_record_of_a_recreated_topic() {
+    let broker = Broker::spawn(&[]);
+    // The half messages of both topics are identical, even in their timestamps.
+    let half = NewRecord { headers: &[("x-half", Some(GROUP.as_bytes()))], ..new_record(b"half") };
+    let fill = |round: usize| {
+        let shop = Shop::create(&broker, &[("half.check.after.ms", "1")]);
+        let timestamp = half.timestamp + round as i64;
+        let delayed = NewRecord { headers: &[("x-delay", Some(b"600000"))], timestamp, ..half };
+        assert_eq!(shop.produce(TOPIC, &[half, delayed]), Ok(0));
+        let id = header(&shop.await_checks(0, round + 1)[round], "x-half-id").unwrap().to_owned();
+        (shop, id, format!("1@{timestamp}"))
+    };
+    let (shop, stale_half, stale_timer) = fill(0);
+    shop.cli(&format!("topic delete {TOPIC} --yes")).unwrap();
+    let (shop, half, timer) = fill(1);
+
+    for (command, target) in
+        [(COMMIT, &stale_half), (ROLLBACK, &stale_half), ("x-timer-cancel", &stale_timer)]
+    {
+        assert_rejected(shop.decide(command, target), "the offset was reused");
+    }
+    shop.decide("x-timer-cancel", &timer).unwrap();
+    shop.decide(COMMIT, &half).unwrap();
+    shop.assert_delivers(&["half"]);
+}
+
+#[test]
 fn cli_decides_and_shows_check_backs() {
     let broker = Broker::spawn(&[]);
     assert_eq!(Shop { bootstrap: broker.bootstrap().to_owned() }.cli("half checks shop").unwrap(), "");
@@ -87,10 +120,11 @@ fn cli_decides_and_shows_check_backs() {
     shop.await_checks(offsets[1], 1);
     let checks: Vec<Value> = serde_json::from_str(&shop.cli("half checks shop --json").unwrap()).unwrap();
     let records: Vec<_> = checks.iter().map(|check| check["record"].as_str().unwrap()).collect();
-    assert_eq!(records, ["paid-orders-0-1", "paid-orders-0-0"]);
+    let ids: Vec<_> = records.iter().map(|record| record.split_once('@').unwrap().0).collect();
+    assert_eq!(ids, ["paid-orders-0-1", "paid-orders-0-0"]);
     assert_eq!(shop.cli("half checks other").unwrap(), "");
 
-    assert_eq!(shop.cli("half commit paid-orders-0-0").unwrap(), "committed paid-orders-0-0\n");
+    assert_eq!(shop.cli(&format!("half commit {}", records[1])).unwrap(), "committed paid-orders-0-0\n");
     assert_eq!(shop.cli("half rollback paid-orders-0-1").unwrap(), "rolled back paid-orders-0-1\n");
     assert_rejected(shop.cli("half commit paid-orders-0-1"), "already rolled back");
     assert_rejected(shop.cli("half commit paid-orders-1-0"), "partition 1");

@@ -45,6 +45,32 @@ impl fmt::Display for RecordId {
     }
 }
 
+/// A [`RecordId`] that may end with `@` and a stamp. The broker then applies a decision only to a record that has the
+/// stamp, and not to another that has reused the offset.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StampedId {
+    /// The location of the record.
+    pub id: RecordId,
+    /// The value of a command header that names the record: its offset, and the stamp if there is one.
+    pub target: String,
+}
+
+impl FromStr for StampedId {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let (id, stamp) = text.split_at(text.find('@').unwrap_or(text.len()));
+        let id: RecordId = id.parse()?;
+        Ok(Self { target: format!("{}{stamp}", id.offset), id })
+    }
+}
+
+impl fmt::Display for StampedId {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&self.id, formatter)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -47,7 +47,7 @@ impl<'a> Key<'a> {
                 visit(Self::Original(id));
             }
         }
-        if let Some(Mark::Command { target, .. }) = mark {
+        if let Some(Mark::Command { target, .. } | Mark::Parking { target }) = mark {
             visit(Self::OutcomeOf(target));
         } else if let Some(origin) = origin_offset(header, record) {
             visit(Self::OutcomeOf(origin));

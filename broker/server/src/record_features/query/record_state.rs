@@ -51,7 +51,12 @@ impl<'a> StateReader<'a> {
             None => described.related_offset = origin_offset(&stored.header, &record).unwrap_or(-1),
             Some(Mark::Delayed { due_ms }) => described.due_ms = due_ms,
             Some(Mark::Half { appended_ms }) => described.appended_ms = appended_ms,
-            Some(Mark::Command { target: offset, .. } | Mark::Duplicate { original: offset }) => {
+            Some(
+                Mark::Command { target: offset, .. }
+                | Mark::Duplicate { original: offset }
+                | Mark::Parking { target: offset }
+                | Mark::Parked { target: offset },
+            ) => {
                 described.related_offset = offset;
             }
         }
@@ -89,13 +94,20 @@ impl<'a> StateReader<'a> {
     }
 
     pub(super) async fn summary(&self) -> Result<TimerSummary, ErrorCode> {
-        let stats = self.replayed_timers().await?.map(ReplicaTimers::stats).unwrap_or_default();
+        let timers = self.replayed_timers().await?;
+        let stats = timers.map(ReplicaTimers::stats).unwrap_or_default();
+        let offsets =
+            |state: &TimerState| (state.oldest_unresolved(), state.produced_end(stats.replayed_offset));
+        let (oldest_unresolved, produced_end_offset) =
+            timers.map_or((None, self.high_watermark), |timers| timers.with_state(offsets));
         Ok(TimerSummary {
             pending: stats.pending as i64,
             undecided: stats.undecided as i64,
             next_due_ms: stats.next_due_ms.unwrap_or(-1),
             lag_ms: stats.lag_ms as i64,
             pinned_bytes: self.partition.log.pinned_bytes() as i64,
+            oldest_unresolved_offset: oldest_unresolved.unwrap_or(-1),
+            produced_end_offset,
         })
     }
 
@@ -107,6 +119,7 @@ impl<'a> StateReader<'a> {
             Some(Mark::Command { decision: Decision::Cancel, .. }) => RecordState::CancelCommand,
             Some(Mark::Command { decision: Decision::Commit, .. }) => RecordState::CommitCommand,
             Some(Mark::Command { decision: Decision::Rollback, .. }) => RecordState::RollbackCommand,
+            Some(Mark::Parking { .. } | Mark::Parked { .. }) => RecordState::ParkCommand,
             Some(mark @ (Mark::Delayed { .. } | Mark::Half { .. })) => {
                 let timers = self.replayed_timers().await?.ok_or(ErrorCode::OffsetNotAvailable)?;
                 let inspect = |state: &TimerState| {
@@ -117,6 +130,7 @@ impl<'a> StateReader<'a> {
                     (Status::Delayed, false) => RecordState::Delayed,
                     (Status::Undecided, _) => RecordState::Undecided,
                     (Status::Committed, _) => RecordState::Committed,
+                    (Status::Parked, _) => RecordState::Parked,
                     (Status::Other, _) => RecordState::Delivered,
                     (Status::Canceled, _) if matches!(mark, Mark::Half { .. }) => RecordState::RolledBack,
                     (Status::Canceled, _) => match self.transaction_state(stored).await? {

@@ -6,16 +6,18 @@
 use bytes::Bytes;
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
 use wire::kafka::compression::Codec;
-use wire::kafka::hidden::MARK_HEADER;
+use wire::kafka::hidden::{MARK_HEADER, Mark};
 use wire::kafka::record_batch::{BatchError, HEADER_LEN};
-use wire::kafka::record_view::RecordView;
 use wire::kafka::reserved_headers::{
-    CHECK_ATTEMPT, CHECK_KEY, CHECK_OFFSET, CHECK_OMITTED, CHECK_PARTITION, CHECK_PREFIX, CHECK_TOPIC, DELAY,
-    DELAY_LEVEL, DELIVER_AT, HALF, SENT_AT,
+    CHECK_ATTEMPT, CHECK_ID, CHECK_KEY, CHECK_OFFSET, CHECK_OMITTED, CHECK_PARTITION, CHECK_PREFIX,
+    CHECK_TOPIC, DELAY, DELAY_LEVEL, DELIVER_AT, HALF, SENT_AT,
 };
 
+use super::records::StoredRecord;
+use super::requests::Stamp;
+
 /// The most that a check-back adds to the size of its half message, apart from the topic name.
-const GROWTH_BYTES_MAX: usize = 192;
+const GROWTH_BYTES_MAX: usize = 256;
 /// The headers of a half message that its check-backs do not have, besides those with [`CHECK_PREFIX`].
 const REMOVED_HEADERS: [&str; 6] = [MARK_HEADER, HALF, DELAY, DELAY_LEVEL, DELIVER_AT, SENT_AT];
 
@@ -36,7 +38,8 @@ impl<'a> CheckBatch<'a> {
     }
 
     /// Adds the check-back for a half message, unless the batch is full. The first one is always added.
-    pub(super) fn try_push(&mut self, half: &RecordView<'_>, now_ms: i64) -> bool {
+    pub(super) fn try_push(&mut self, stored: &StoredRecord, now_ms: i64) -> bool {
+        let half = stored.view();
         let full_bytes = half.encoded.len() + self.topic.len() + GROWTH_BYTES_MAX;
         let bytes_without_value = full_bytes - half.value.map_or(0, <[u8]>::len);
         let fits = |bytes: usize| HEADER_LEN + bytes <= self.bytes_max;
@@ -51,11 +54,17 @@ impl<'a> CheckBatch<'a> {
         let original =
             original.filter(|(name, _)| !name.starts_with(CHECK_PREFIX) && !REMOVED_HEADERS.contains(name));
         let (offset, sent_at) = (half.offset.to_string(), half.timestamp.to_string());
+        let stamp = match stored.mark() {
+            Some(Mark::Half { appended_ms }) => Stamp::Appended(appended_ms),
+            _ => Stamp::Timestamp(half.timestamp),
+        };
+        let id = format!("{offset}{stamp}");
         let omitted = (!has_value).then_some(if has_headers { "value" } else { "key,value,headers" });
         let description = [
             (CHECK_TOPIC, Some(self.topic.as_bytes())),
             (CHECK_PARTITION, Some(self.partition.as_bytes())),
             (CHECK_OFFSET, Some(offset.as_bytes())),
+            (CHECK_ID, Some(id.as_bytes())),
             (CHECK_ATTEMPT, Some(self.attempt.as_bytes())),
             (CHECK_KEY, half.key.filter(|_| has_headers)),
             (CHECK_OMITTED, omitted.map(str::as_bytes)),

@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-/// The approximate number of spans for a steady stream of half messages that nobody decides.
+/// The approximate number of spans for a steady stream of half messages that stay undecided.
 const SPANS_TARGET: i64 = 512;
 
 /// A range of offsets whose undecided half messages have the same history.
@@ -104,7 +104,7 @@ mod tests {
         const STEPS: usize = 5_000;
         let (mut schedule, slack_ms) = (CheckSchedule::default(), slack_ms(INTERVAL_MS, CHECKS_MAX));
         // For the half messages that arrive in each step: the number of check-backs, and the time of the last.
-        let (mut history, mut rolled_back) = (Vec::new(), 0);
+        let (mut history, mut parked) = (Vec::new(), 0);
         for now_ms in (0..1_000_000).step_by(STEP_MS as usize) {
             while let Some(span) = schedule.next_span().filter(|span| now_ms - span.checked_ms >= INTERVAL_MS)
             {
@@ -115,7 +115,7 @@ mod tests {
                 history[(offsets.start / PER_STEP) as usize] = (checks + 1, now_ms);
                 if checks == CHECKS_MAX {
                     schedule.remove(&offsets);
-                    rolled_back += PER_STEP;
+                    parked += PER_STEP;
                 } else {
                     schedule.record(offsets, checks + 1, now_ms, slack_ms);
                 }
@@ -127,6 +127,6 @@ mod tests {
             }
             assert!(schedule.spans.len() < 600, "{} spans", schedule.spans.len());
         }
-        assert_eq!((rolled_back, schedule.next_span()), (1_000_000, None));
+        assert_eq!((parked, schedule.next_span()), (1_000_000, None));
     }
 }

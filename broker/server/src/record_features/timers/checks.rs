@@ -1,11 +1,11 @@
-//! Asks applications about their undecided half messages, and rolls back those that nobody decides.
+//! Asks applications about their undecided half messages, and parks the ones that stay undecided.
 //!
 //! After `half.check.after.ms`, and then every `half.check.interval.ms`, the leader writes a *check-back* to
 //! `__half_checks`. The application consumes it and produces a command. One interval after `half.check.max`
-//! check-backs, the leader appends a rollback itself.
+//! check-backs, the leader [parks](super::parking) the half message, or keeps asking while it cannot.
 //!
 //! A check-back counts only once it is committed, and the counts are not stored. A failure can therefore cause more
-//! check-backs and a later rollback, but never fewer or an earlier one.
+//! check-backs and delay the parking, but never the reverse.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -14,26 +14,20 @@ use std::time::Duration;
 use broker_controller::command::Mode;
 use broker_controller::commands::ensure_topic::EnsureTopic;
 use broker_metadata::topic_name::HALF_CHECKS_TOPIC;
+use broker_shard::PartitionId;
 use broker_shard::batch_codec::RECORDS_PER_YIELD;
-use broker_shard::error_codes::AppendError;
-use broker_shard::partition::{AppendOptions, Leadership};
-use broker_shard::{Acks, PartitionId};
-use reactor::resource::ClientKey;
+use broker_shard::partition::{Leadership, Role};
 use reactor::sync::Semaphore;
 use reactor::{Instant, YieldBudget};
-use storage::{Purpose, Weight};
 use tracing::warn;
-use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
-use wire::kafka::compression::Codec;
 use wire::kafka::hidden::Mark;
-use wire::kafka::reserved_headers::HALF_ROLLBACK;
 use wire::kafka::{ErrorCode, Str};
 
 use super::ReplicaTimers;
 use super::check_batch::CheckBatch;
 use super::check_schedule::{CheckSchedule, Span, slack_ms};
+use super::parking::Producer;
 use super::records::{StoredRecord, read_record, read_records};
-use crate::append::{record_append_metrics, stage};
 use crate::context::Context;
 use crate::limits::{CHECK_BATCHES_PER_SHARD_MAX, CHECKS_PER_BATCH_MAX};
 use crate::queue::transfer;
@@ -65,8 +59,6 @@ enum CheckError {
     Create(String),
     #[error("{HALF_CHECKS_TOPIC} cannot be written: {0}")]
     Write(ErrorCode),
-    #[error("the rollback cannot be written: {0}")]
-    Rollback(ErrorCode),
 }
 
 /// The partition of `__half_checks` that receives the check-backs of a partition.
@@ -83,6 +75,8 @@ struct Checks<'a> {
     /// The origin of the times in `schedule`.
     started: Instant,
     schedule: CheckSchedule,
+    /// The producer of the batch that was parked last.
+    last_producer: Option<Producer>,
 }
 
 impl ReplicaTimers {
@@ -96,10 +90,20 @@ impl ReplicaTimers {
         loop {
             if self.is_leader() && self.has_undecided() {
                 let (leadership, schedule) = (self.partition.leadership(), CheckSchedule::default());
-                let checks = Checks { timers: self, context, leadership, started: reactor::now(), schedule };
+                let checks = Checks {
+                    timers: self,
+                    context,
+                    leadership,
+                    started: reactor::now(),
+                    schedule,
+                    last_producer: None,
+                };
                 // Boxed to keep the task small for partitions without half messages.
                 Box::pin(checks.run()).await;
-            } else if !has_target && self.is_leader() && self.expects_half_messages(context) {
+            } else if !has_target
+                && self.partition.leadership().role == Role::Leader
+                && self.expects_half_messages(context)
+            {
                 // A consumer that subscribes to a missing topic may take minutes to notice its creation.
                 has_target = Box::pin(self.ensure_target(context)).await.is_ok();
                 if !has_target {
@@ -184,7 +188,7 @@ impl Checks<'_> {
         Ok(repeat_in_ms.min(self.start_checks().await?))
     }
 
-    /// Checks or rolls back half messages whose interval has passed. Returns the time until more are due.
+    /// Checks or parks half messages whose interval has passed. Returns the time until more are due.
     async fn repeat_checks(&mut self) -> Result<i64, CheckError> {
         let Some(Span { offsets, checks, checked_ms, .. }) = self.schedule.next_span() else {
             return Ok(PAUSE_MS_MAX);
@@ -198,7 +202,7 @@ impl Checks<'_> {
         if checks < config.half_check_max {
             self.write_checks(offsets, checks, 0).await
         } else {
-            self.roll_back(offsets, checks).await.map(|()| 0)
+            self.park(offsets, checks).await
         }
     }
 
@@ -245,7 +249,7 @@ impl Checks<'_> {
         let (mut count, mut pause_ms, mut budget) = (0, 0, YieldBudget::every(RECORDS_PER_YIELD));
         for record in read.records.iter().take_while(|record| record.offset < readable_end) {
             pause_ms = time_until_age_ms(record, age_ms_min);
-            if pause_ms > 0 || !batch.try_push(&record.view(), reactor::wall_clock_ms()) {
+            if pause_ms > 0 || !batch.try_push(record, reactor::wall_clock_ms()) {
                 break;
             }
             count += 1;
@@ -260,41 +264,25 @@ impl Checks<'_> {
         Ok(pause_ms)
     }
 
-    /// Rolls back the first half messages in `offsets`. The commands take the same path as those of a client, so a
-    /// decision that arrives first wins.
-    async fn roll_back(&mut self, offsets: Range<i64>, checks: i32) -> Result<(), CheckError> {
-        let (context, partition) = (self.context, &self.timers.partition);
+    /// Begins to park the first half messages in `offsets`, or checks them once more if that is not possible. Returns
+    /// the time until there may be more to do.
+    async fn park(&mut self, offsets: Range<i64>, checks: i32) -> Result<i64, CheckError> {
         let wanted = self.next_batch(&offsets);
-        let (Some(&first_offset), Some(&last_offset)) = (wanted.first(), wanted.last()) else {
-            return Ok(());
-        };
-        let (mut builder, timestamp) = (BatchBuilder::new(Codec::None), reactor::wall_clock_ms());
-        for offset in wanted.iter().map(i64::to_string) {
-            let headers = &[(HALF_ROLLBACK, Some(offset.as_bytes()))];
-            builder.push(&NewRecord { timestamp, headers, ..NewRecord::default() });
+        if wanted.is_empty() {
+            return Ok(0);
         }
-        let batch = builder.build().map_err(|_| CheckError::Rollback(ErrorCode::InvalidRecord))?;
-        let batch = transfer::prepare(context, partition, batch).await;
-        let batch = batch.map_err(|rejection| CheckError::Rollback(rejection.code))?;
-        let (client_key, weight) = (ClientKey::UNKNOWN, Weight::Light);
-        let options = AppendOptions { client_key, weight, acks: Acks::All, purpose: Purpose::Data };
-        let failed = |error: AppendError| CheckError::Rollback(error.code());
-        let appended = stage::append(context, partition, &batch, options).await;
-        // A command was rejected because its half message has just been committed. The next batch leaves that out.
-        if matches!(appended, Err(AppendError::InvalidHeader(_)))
-            && self.undecided_in(&(first_offset..last_offset + 1)).count() < wanted.len()
+        match self.timers.begin_parking(self.context, self.leadership, &wanted, &mut self.last_producer).await
         {
-            return Ok(());
+            Ok(Some(last_offset)) => {
+                self.schedule.remove(&(offsets.start..last_offset + 1));
+                Ok(0)
+            }
+            Ok(None) => Ok(PAUSE_MS_MIN),
+            Err(cause) => {
+                self.timers.report_parking_failure(self.context, &cause);
+                self.write_checks(offsets, checks, 0).await
+            }
         }
-        let appended = appended.map_err(failed)?;
-        self.schedule.remove(&(offsets.start..last_offset + 1));
-        record_append_metrics(context, partition, &batch, appended);
-        context.shard.metrics.half_unanswered_rollbacks.add(wanted.len() as u64);
-        if context.shard.log_limiter.allows() {
-            let (partition, records) = (partition.log.name(), wanted.len());
-            warn!(%partition, records, first_offset, last_offset, checks, "rolled back half messages whose check-backs were not answered");
-        }
-        partition.wait_for_acks(appended).await.map_err(failed)
     }
 
     /// Returns whether the replayed state and the staged outcomes describe the log of this leadership.
@@ -321,8 +309,10 @@ impl Checks<'_> {
 
     fn record(&mut self, offsets: Range<i64>, checks: i32) {
         let config = self.timers.partition.config();
-        let slack_ms = slack_ms(config.half_check_interval_ms, config.half_check_max);
-        self.schedule.record(offsets, checks, self.now_ms(), slack_ms);
+        let (interval_ms, checks_max) = (config.half_check_interval_ms, config.half_check_max);
+        // The spans that cannot be parked are merged, or the schedule would grow for as long as that lasts.
+        let slack_ms = if checks > checks_max { interval_ms } else { slack_ms(interval_ms, checks_max) };
+        self.schedule.record(offsets, checks.min(checks_max), self.now_ms(), slack_ms);
     }
 
     fn now_ms(&self) -> i64 {

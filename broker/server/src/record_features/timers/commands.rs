@@ -15,20 +15,29 @@ use wire::kafka::reserved_headers::MESSAGE_ID_PREFIX;
 
 use super::ReplicaTimers;
 use super::leader::{DecisionLock, Outcome};
-use super::records::read_record;
-use super::requests::{Command, Target};
+use super::records::{read_record, read_records};
+use super::requests::{Command, Stamp, Target};
 use super::state::Status;
 use crate::context::Context;
 use crate::record_features::key_index::message_ids::OffsetsById;
 
 const ALREADY_DELIVERED: &str = "the record was already delivered";
+/// The size of the records that are read at once to compare their stamps.
+const READ_BYTES_MAX: usize = 512 << 10;
+
+/// The records that the commands of one batch name by more than an offset.
+#[derive(Default)]
+pub(super) struct Targets<'a> {
+    originals: OffsetsById<'a>,
+    /// The stamps of the records at the offsets that are named with a stamp.
+    stamps: BTreeSet<(i64, Stamp)>,
+}
 
 /// The checker of the commands of one batch.
 pub(super) struct CommandChecker<'a> {
     timers: &'a ReplicaTimers,
     lock: &'a DecisionLock<'a>,
-    /// The result of [`resolve_message_ids`] for the batch.
-    originals: &'a OffsetsById<'a>,
+    targets: &'a Targets<'a>,
     /// The decisions of the batch that are the first for their record, by its offset.
     decisions: BTreeMap<i64, Decision>,
 }
@@ -45,18 +54,23 @@ impl From<AppendError> for Failure {
     }
 }
 
-/// Finds the newest delayed record or half message for each message ID that `commands` name, among all records that
-/// were appended before this call. Each wait, for their commit and for the key index, is limited to `timeout`.
+/// Finds the newest delayed record or half message for each message ID that `commands` name, and the stamps for
+/// each stamped offset, among all records that were appended before this call. Each wait, for their commit, for the
+/// disk and for the key index, is limited to `timeout`.
 ///
 /// The caller should not hold the [`DecisionLock`] yet, because no record is delivered meanwhile.
-pub(super) async fn resolve_message_ids<'a>(
+pub(super) async fn resolve_targets<'a>(
     context: &Context,
     timers: &ReplicaTimers,
     commands: impl Iterator<Item = &'a Command>,
     timeout: Duration,
-) -> Result<OffsetsById<'a>, AppendError> {
-    let (partition, mut ids) = (&timers.partition, BTreeSet::new());
+) -> Result<Targets<'a>, AppendError> {
+    let (partition, mut ids, mut stamped) = (&timers.partition, BTreeSet::new(), BTreeSet::new());
     for command in commands {
+        reactor::yield_if_needed().await;
+        if let Target::Stamped(offset, _) = command.target {
+            stamped.insert(offset);
+        }
         let Target::MessageId(id) = &command.target else { continue };
         if !partition.config().index_keys {
             return Err(command.rejection(
@@ -64,15 +78,17 @@ pub(super) async fn resolve_message_ids<'a>(
             ));
         }
         ids.insert(&**id);
-        reactor::yield_if_needed().await;
     }
-    if ids.is_empty() {
-        return Ok(OffsetsById::new());
+    if ids.is_empty() && stamped.is_empty() {
+        return Ok(Targets::default());
     }
     let (leadership, end) = (partition.leadership(), partition.bounds().end.0);
     let is_leader = || timers.is_leader() && partition.leadership() == leadership;
+    let in_log = partition.bounds().log_start.0..end;
+    let stamped: Vec<i64> = stamped.range(in_log).copied().collect();
+    let needed_end = if ids.is_empty() { stamped.last().map_or(0, |last| last + 1) } else { end };
     let committed = async {
-        while is_leader() && partition.high_watermark() < end {
+        while is_leader() && partition.high_watermark() < needed_end {
             timers.changed.notified().await;
         }
     };
@@ -80,9 +96,41 @@ pub(super) async fn resolve_message_ids<'a>(
     if !is_leader() {
         return Err(AppendError::NotLeader);
     }
-    let index = context.key_indexes.of(partition).ok_or(AppendError::Loading)?;
-    let found = index.find_originals(&ids, end, timeout).await;
-    if is_leader() { found.map_err(read_error) } else { Err(AppendError::NotLeader) }
+    let stamps =
+        reactor::timeout(timeout, read_stamps(timers, &stamped)).await.map_err(|_| AppendError::Loading)?;
+    let originals = if ids.is_empty() {
+        Ok(OffsetsById::new())
+    } else {
+        let index = context.key_indexes.of(partition).ok_or(AppendError::Loading)?;
+        index.find_originals(&ids, end, timeout).await
+    };
+    if !is_leader() {
+        return Err(AppendError::NotLeader);
+    }
+    Ok(Targets { originals: originals.map_err(read_error)?, stamps: stamps.map_err(read_error)? })
+}
+
+/// Reads the stamps of the committed records at `offsets`, which must be strictly ascending.
+async fn read_stamps(
+    timers: &ReplicaTimers,
+    mut offsets: &[i64],
+) -> Result<BTreeSet<(i64, Stamp)>, ErrorCode> {
+    let mut stamps = BTreeSet::new();
+    while !offsets.is_empty() {
+        let read = read_records(&timers.partition, offsets, READ_BYTES_MAX).await;
+        if let Some((_, code)) = read.failed.first() {
+            return Err(*code);
+        }
+        for record in &read.records {
+            stamps.insert((record.offset, Stamp::Timestamp(record.view().timestamp)));
+            if let Some(Mark::Half { appended_ms }) = record.mark() {
+                stamps.insert((record.offset, Stamp::Appended(appended_ms)));
+            }
+            reactor::yield_if_needed().await;
+        }
+        offsets = &offsets[read.records.len() + read.missing.len()..];
+    }
+    Ok(stamps)
 }
 
 /// Converts the error of a read into one that the producer retries.
@@ -105,18 +153,21 @@ impl<'a> CommandChecker<'a> {
     pub(super) fn new(
         timers: &'a ReplicaTimers,
         lock: &'a DecisionLock<'a>,
-        originals: &'a OffsetsById<'a>,
+        targets: &'a Targets<'a>,
     ) -> Self {
-        Self { timers, lock, originals, decisions: BTreeMap::new() }
+        Self { timers, lock, targets, decisions: BTreeMap::new() }
     }
 
     /// Checks the next command of the batch, and returns the offset of its record. This may wait for the log to be
     /// committed, so the caller should limit the wait.
     pub(super) async fn check(&mut self, command: &Command) -> Result<i64, AppendError> {
-        let checked = async { self.check_at(self.resolve(&command.target)?, command.decision).await }.await;
-        // A newer leader may have a record with that message ID, or a newer one.
-        if matches!((&checked, &command.target), (Err(Failure::Rejected(_)), Target::MessageId(_)))
-            && !self.timers.partition.confirm_leadership(self.lock.leadership.epoch).await
+        let checked =
+            async { self.check_at(self.resolve(&command.target).await?, command.decision).await }.await;
+        // A newer leader may have a record with that message ID or stamp, or a newer one.
+        if matches!(
+            (&checked, &command.target),
+            (Err(Failure::Rejected(_)), Target::MessageId(_) | Target::Stamped(..))
+        ) && !self.timers.partition.confirm_leadership(self.lock.leadership.epoch).await
         {
             return Err(AppendError::NotLeader);
         }
@@ -135,10 +186,17 @@ impl<'a> CommandChecker<'a> {
         self.decisions.into_iter().map(|(offset, decision)| (offset, Outcome::Decided(decision))).collect()
     }
 
-    fn resolve(&self, target: &Target) -> Result<i64, Failure> {
+    async fn resolve(&self, target: &Target) -> Result<i64, Failure> {
         match target {
             Target::Offset(offset) => Ok(*offset),
-            Target::MessageId(id) => self.originals.get(&**id).copied().ok_or_else(|| {
+            Target::Stamped(offset, stamp) if self.targets.stamps.contains(&(*offset, *stamp)) => Ok(*offset),
+            Target::Stamped(offset, _) => {
+                self.check_in_log(*offset).await?;
+                Err(Failure::Rejected(format!(
+                    "the record at offset {offset} has another time, so the offset was reused"
+                )))
+            }
+            Target::MessageId(id) => self.targets.originals.get(&**id).copied().ok_or_else(|| {
                 let index = self.timers.partition.id.index;
                 Failure::Rejected(format!(
                     "partition {index} has no delayed record or half message with that x-msg-id"
@@ -219,6 +277,7 @@ impl<'a> CommandChecker<'a> {
 fn check_repeat(mark: Option<Mark>, status: Status, decision: Decision) -> Result<(), String> {
     let is_canceled = status == Status::Canceled;
     Err(match (mark, decision) {
+        _ if status == Status::Parked => "the half message was already parked; redrive it to decide it",
         (Some(Mark::Delayed { .. }), Decision::Cancel) | (Some(Mark::Half { .. }), Decision::Rollback)
             if is_canceled =>
         {

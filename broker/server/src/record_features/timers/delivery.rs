@@ -213,13 +213,20 @@ async fn build_copies(
         budget.step().await;
     }
     let codec = originals.first().map_or(Ok(Codec::None), |first| first.header.codec())?;
-    let (timestamp, record_count) = (reactor::wall_clock_ms(), originals.len() as i32);
-    let header = BatchHeader {
+    let attributes = Attributes::new(codec, timestamp_type).with_delivered_copies();
+    let batch = batch_codec::encode(new_header(attributes, originals.len() as i32), buffer).await?;
+    Ok(PreparedBatch::internal(batch.bytes, batch.header))
+}
+
+/// Returns the header for a batch that has the current time and no producer.
+pub(super) fn new_header(attributes: Attributes, record_count: i32) -> BatchHeader {
+    let timestamp = reactor::wall_clock_ms();
+    BatchHeader {
         base_offset: 0,
         size: 0,
         partition_leader_epoch: -1,
         crc: 0,
-        attributes: Attributes::new(codec, timestamp_type).with_delivered_copies(),
+        attributes,
         last_offset_delta: record_count - 1,
         base_timestamp: timestamp,
         max_timestamp: timestamp,
@@ -227,9 +234,7 @@ async fn build_copies(
         producer_epoch: -1,
         base_sequence: NO_SEQUENCE,
         record_count,
-    };
-    let batch = batch_codec::encode(header, buffer).await?;
-    Ok(PreparedBatch::internal(batch.bytes, batch.header))
+    }
 }
 
 /// Appends the copy of a record. Its delay becomes a time in the past, so that a mirror does not delay it again.

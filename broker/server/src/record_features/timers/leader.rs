@@ -22,11 +22,15 @@ pub(super) enum Outcome {
     Decided(Decision),
     /// It is the copy.
     Delivered,
+    /// It begins or completes the move to the parking topic.
+    Parked,
 }
 
 /// What a replica knows beyond its replayed state during one leadership.
 pub(super) struct Term {
     leadership: Leadership,
+    /// Whether the topic was a mirror. A link appends outcomes without staging them, so a promotion starts a new term.
+    is_mirror: bool,
     /// The log may have outcomes below this offset that are not in `staged`.
     replay_to: i64,
     /// The outcomes that were appended but are not replayed yet, by the offset of their hidden record.
@@ -60,9 +64,11 @@ impl ReplicaTimers {
     /// Calls `access` with the term of the current leadership, which it starts if necessary.
     fn with_term<T>(&self, access: impl FnOnce(&mut Term) -> T) -> T {
         let (leadership, mut term) = (self.partition.leadership(), self.term.borrow_mut());
-        term.take_if(|term| term.leadership != leadership);
+        let is_mirror = self.partition.is_mirror();
+        term.take_if(|term| (term.leadership, term.is_mirror) != (leadership, is_mirror));
         access(term.get_or_insert_with(|| Term {
             leadership,
+            is_mirror,
             replay_to: if is_injected(InjectedBug::FiresBeforeReplay) {
                 0
             } else {
@@ -73,8 +79,9 @@ impl ReplicaTimers {
         }))
     }
 
+    /// Returns whether this replica decides about the hidden records. For a mirror, only its source does.
     pub(super) fn is_leader(&self) -> bool {
-        self.partition.leadership().role == Role::Leader
+        self.partition.leadership().role == Role::Leader && !self.partition.is_mirror()
     }
 
     /// Returns whether this replica is the leader and knows every outcome in its log.
@@ -91,6 +98,11 @@ impl ReplicaTimers {
     /// Returns the outcome for a hidden record that this leader has appended but not replayed.
     pub(super) fn staged_outcome(&self, offset: i64) -> Option<Outcome> {
         self.with_term(|term| term.staged.get(&offset).copied())
+    }
+
+    /// Returns whether this leader has appended a step of parking that it has not replayed.
+    pub(super) fn has_staged_parking(&self) -> bool {
+        self.with_term(|term| term.staged.values().any(|outcome| *outcome == Outcome::Parked))
     }
 
     pub(super) fn forget_replayed_outcomes(&self) {
@@ -150,8 +162,9 @@ impl DecisionLock<'_> {
             timers.with_term(|term| {
                 term.batches.push_back((end, outcomes.iter().map(|(offset, _)| *offset).collect()));
                 let forgets_commands = is_injected(InjectedBug::StagedCommandsForgotten);
-                let is_kept =
-                    |(_, outcome): &(i64, Outcome)| !forgets_commands || *outcome == Outcome::Delivered;
+                let is_kept = |(_, outcome): &(i64, Outcome)| {
+                    !forgets_commands || !matches!(outcome, Outcome::Decided(_))
+                };
                 term.staged.extend(outcomes.into_iter().filter(is_kept));
             });
             timers.forget_replayed_outcomes();

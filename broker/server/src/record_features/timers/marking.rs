@@ -8,6 +8,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use broker_config::topic_config::TopicConfig;
+use broker_metadata::topic_name::PARKING_SUFFIX;
+use broker_metadata::version::WITH_QUEUE_GUARANTEES;
 use broker_shard::batch_codec::{self, RECORDS_PER_YIELD};
 use broker_shard::error_codes::AppendError;
 use broker_shard::partition::{AppendHandle, AppendOptions, Partition, Role};
@@ -17,16 +19,15 @@ use storage::StageError;
 use tracing::warn;
 use wire::kafka::hidden::{self, Mark};
 use wire::kafka::record_batch::{Batch, BatchError, BatchHeader};
-use wire::kafka::reserved_headers::{MESSAGE_ID, ReservedHeaders};
+use wire::kafka::reserved_headers::{HALF, MESSAGE_ID, ReservedHeaders};
 
 use super::ReplicaTimers;
-use super::commands::{CommandChecker, resolve_message_ids};
+use super::commands::{CommandChecker, Targets, resolve_targets};
 use super::leader::{DecisionLock, Outcome};
 use super::metrics::BatchCounts;
 use super::requests::{self, Command, Request, Rules, Target};
 use crate::context::Context;
 use crate::record_features::dedup::{self, MessageId};
-use crate::record_features::key_index::message_ids::OffsetsById;
 
 /// The maximum number of records in a batch that is inspected.
 const RECORDS_MAX: i32 = 131_072;
@@ -92,6 +93,9 @@ pub(crate) async fn inspect_and_append(
     if leadership.role != Role::Leader {
         return Err(AppendError::NotLeader);
     }
+    if partition.is_mirror() {
+        return Err(AppendError::Mirror);
+    }
     // A resent batch must succeed like its original, even if the records that it names have been deleted since.
     if partition.log.is_duplicate(&batch.header) {
         return partition.append_duplicate(batch, options).await;
@@ -99,11 +103,10 @@ pub(crate) async fn inspect_and_append(
     if batch.header.record_count > RECORDS_MAX {
         return Err(AppendError::TooManyReservedHeaders);
     }
-    let Inspection { mut marks, commands, message_ids } = inspect(partition, batch).await?;
+    let Inspection { mut marks, commands, message_ids } = inspect(context, partition, batch).await?;
     let timers = ReplicaTimers::start(context, partition);
-    let originals =
-        resolve_message_ids(context, &timers, commands.iter().map(|(_, command)| command), LOAD_TIMEOUT)
-            .await?;
+    let targets =
+        resolve_targets(context, &timers, commands.iter().map(|(_, command)| command), LOAD_TIMEOUT).await?;
     let mut window = None;
     if !message_ids.is_empty() {
         let locking = reactor::timeout(LOAD_TIMEOUT, dedup::lock(context, partition));
@@ -113,7 +116,7 @@ pub(crate) async fn inspect_and_append(
     let mut decisions = None;
     if !commands.is_empty() {
         let checking =
-            reactor::timeout(LOAD_TIMEOUT, check_commands(&timers, &commands, &originals, &mut marks));
+            reactor::timeout(LOAD_TIMEOUT, check_commands(&timers, &commands, &targets, &mut marks));
         decisions = Some(checking.await.unwrap_or(Err(AppendError::Loading))?);
     }
     let new_ids = match &window {
@@ -147,14 +150,28 @@ pub(crate) async fn inspect_and_append(
 }
 
 /// Parses the reserved headers of every record.
-async fn inspect(partition: &Partition, batch: &PreparedBatch) -> Result<Inspection, AppendError> {
+async fn inspect(
+    context: &Context,
+    partition: &Partition,
+    batch: &PreparedBatch,
+) -> Result<Inspection, AppendError> {
     let config = partition.config();
     let rules = Rules {
         now_ms: reactor::wall_clock_ms(),
         delay_ms_max: config.delay_enable.then_some(config.delay_ms_max),
         accepts_commands: config.delay_enable || partition.log.flagged_offsets().is_some(),
         is_transactional: batch.header.attributes.is_transactional(),
+        accepts_transactional_halves: context
+            .shard
+            .with_image(|image| image.cluster_version() >= WITH_QUEUE_GUARANTEES),
     };
+    // Parked half messages stay ordinary records when a file backup or MirrorMaker produces them again.
+    let is_parking_topic = config.accepts_dead_letters
+        && context
+            .shard
+            .image()
+            .topic_by_id(&partition.id.topic)
+            .is_some_and(|topic| topic.name.ends_with(PARKING_SUFFIX));
     let deduplicates = deduplicates(&config, batch);
     let decoded = partition.decode(&Batch { header: batch.header, bytes: batch.bytes.clone() }).await;
     let decoded = decoded.map_err(malformed)?;
@@ -166,7 +183,8 @@ async fn inspect(partition: &Partition, batch: &PreparedBatch) -> Result<Inspect
         budget.step().await;
         let record = record.map_err(malformed)?;
         let delta = record.head.offset_delta;
-        let request = requests::parse(record.headers(), &rules);
+        let headers = record.headers().filter(|(name, _)| !is_parking_topic || *name != HALF.as_bytes());
+        let request = requests::parse(headers, &rules);
         match request.map_err(|error| AppendError::InvalidHeader(error.to_string().into()))? {
             None => {}
             Some(Request::Delay { due_ms }) => found.marks.push((delta, Mark::Delayed { due_ms })),
@@ -197,12 +215,12 @@ async fn inspect(partition: &Partition, batch: &PreparedBatch) -> Result<Inspect
 async fn check_commands<'a>(
     timers: &'a ReplicaTimers,
     commands: &[(i32, Command)],
-    originals: &OffsetsById<'_>,
+    targets: &Targets<'_>,
     marks: &mut Vec<(i32, Mark)>,
 ) -> Result<(DecisionLock<'a>, Vec<(i64, Outcome)>), AppendError> {
     let lock = timers.lock().await;
     let (mut checker, mut budget) =
-        (CommandChecker::new(timers, &lock, originals), YieldBudget::every(RECORDS_PER_YIELD));
+        (CommandChecker::new(timers, &lock, targets), YieldBudget::every(RECORDS_PER_YIELD));
     for (delta, command) in commands {
         marks.push((
             *delta,
@@ -215,7 +233,7 @@ async fn check_commands<'a>(
 }
 
 /// Rewrites a batch with `marks`, which are keyed by offset delta. Of two marks for a record, the later one applies.
-async fn apply_marks(
+pub(super) async fn apply_marks(
     partition: &Partition,
     batch: &PreparedBatch,
     mut marks: Vec<(i32, Mark)>,

@@ -8,7 +8,7 @@
 //! Every replica derives its timers by replaying the committed records (`replay`), and caches the result on disk
 //! (`index`, `snapshot`). The leader also remembers the commands and copies that it has appended but not replayed
 //! yet (`leader`), so that it never decides twice about a record. It asks the application about half messages
-//! that stay undecided (`checks`).
+//! that stay undecided (`checks`), and eventually moves them to another topic (`parking`).
 
 mod check_batch;
 mod check_schedule;
@@ -19,6 +19,7 @@ mod index;
 mod leader;
 pub(crate) mod marking;
 pub mod metrics;
+mod parking;
 pub mod records;
 mod replay;
 mod requests;
@@ -59,6 +60,7 @@ pub struct Timers {
     gauges: RefCell<Arc<TimersByTopic>>,
     replay_permits: ReadPermits,
     delivery_permits: ReadPermits,
+    parking_permits: ReadPermits,
 }
 
 /// Limits how many replicas of a shard hold records in memory for one purpose, since thousands can be busy at once.
@@ -84,7 +86,9 @@ pub struct ReplicaTimers {
     term: RefCell<Option<Term>>,
     /// Held from the check that a record is pending until the decision about it is in `term`.
     decision_lock: Semaphore,
-    /// Notified after each step of the replay.
+    /// Whether the last attempt to write to the parking topic has failed.
+    is_parking_stalled: Cell<bool>,
+    /// Notified after each step of the replay, and when the topic changes.
     changed: Notify,
 }
 
@@ -122,7 +126,7 @@ pub async fn start_for_topic(context: &Rc<Context>, topic: &Topic) {
         if let Some(partition) =
             context.shard.partition_if_open(id).filter(|partition| needs_timers(partition))
         {
-            ReplicaTimers::start(context, &partition);
+            ReplicaTimers::start(context, &partition).changed.notify_all();
         }
         reactor::yield_if_needed().await;
     }
@@ -154,6 +158,7 @@ impl ReplicaTimers {
             next_due_ms: Cell::new(None),
             term: RefCell::new(None),
             decision_lock: Semaphore::new(1),
+            is_parking_stalled: Cell::new(false),
             changed: Notify::new(),
         });
         context.timers.replicas.borrow_mut().insert(partition.id, Rc::clone(&timers));
@@ -165,7 +170,8 @@ impl ReplicaTimers {
     async fn run(self: Rc<Self>, context: Rc<Context>) {
         let work = async {
             let (deliver, check_back) = (pin!(self.deliver(&context)), pin!(self.check_back(&context)));
-            select(pin!(self.replay(&context)), select(deliver, check_back)).await;
+            let (replay, park) = (pin!(self.replay(&context)), pin!(self.complete_parking(&context)));
+            select(select(replay, deliver), select(check_back, park)).await;
         };
         select(pin!(work), pin!(context.stopping.wait())).await;
         let mut replicas = context.timers.replicas.borrow_mut();

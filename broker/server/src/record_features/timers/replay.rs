@@ -229,7 +229,7 @@ impl Replay<'_> {
                     self.index.push(timer);
                 }
             } else if let Some(origin) = origin_offset(header, &record) {
-                state.borrow_mut().resolve(origin);
+                state.borrow_mut().apply_copy(record.offset, origin);
             }
             budget.step().await;
         }

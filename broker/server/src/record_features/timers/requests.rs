@@ -36,7 +36,29 @@ pub(super) struct Command {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Target {
     Offset(i64),
+    /// An offset, provided that its record has the stamp.
+    Stamped(i64, Stamp),
     MessageId(Box<[u8]>),
+}
+
+/// A time in milliseconds since the Unix epoch that distinguishes a record from others with the same offset. Offsets
+/// are reused after a topic is recreated or restored, and after an unclean election or the failover of a link.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Stamp {
+    /// The record's timestamp, which its producer knows. It is written as `@1700000000000`.
+    Timestamp(i64),
+    /// The time at which the leader appended a half message, which no producer can choose. It is written as
+    /// `@a1700000000000`.
+    Appended(i64),
+}
+
+impl fmt::Display for Stamp {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Timestamp(time_ms) => write!(formatter, "@{time_ms}"),
+            Self::Appended(time_ms) => write!(formatter, "@a{time_ms}"),
+        }
+    }
 }
 
 /// The properties of a batch and its topic that determine which headers are valid.
@@ -48,6 +70,8 @@ pub(super) struct Rules {
     /// Whether the partition may have records to which a command can refer.
     pub(super) accepts_commands: bool,
     pub(super) is_transactional: bool,
+    /// Whether all replicas roll back the half messages of an aborted transaction, which older versions do not.
+    pub(super) accepts_transactional_halves: bool,
 }
 
 /// The reason why a header is invalid.
@@ -76,6 +100,7 @@ impl Command {
         };
         let value = match &self.target {
             Target::Offset(offset) => offset.to_string().into_bytes(),
+            Target::Stamped(offset, stamp) => format!("{offset}{stamp}").into_bytes(),
             Target::MessageId(id) => id.to_vec(),
         };
         HeaderError::new((name.as_bytes(), Some(&value)), reason)
@@ -130,7 +155,7 @@ fn parse_header((name, value): HeaderView<'_>, rules: &Rules) -> Result<Option<R
     if !is_enabled {
         return Err("this header requires delay.enable=true on the topic".to_owned());
     }
-    if rules.is_transactional {
+    if rules.is_transactional && !(kind == ReservedHeaders::HALF && rules.accepts_transactional_halves) {
         return Err("this header is not allowed in a transaction".to_owned());
     }
     let is_valid = (1..=NAME_BYTES_MAX).contains(&value.len());
@@ -147,7 +172,17 @@ fn parse_header((name, value): HeaderView<'_>, rules: &Rules) -> Result<Option<R
         _ => Decision::Rollback,
     };
     let id = || Target::MessageId(value.strip_prefix(MESSAGE_ID_PREFIX.as_bytes()).unwrap_or(value).into());
-    Ok(Some(Request::Command(Command { decision, target: number(value).map_or_else(id, Target::Offset) })))
+    let target = number(value).map(Target::Offset).or_else(|| parse_stamped(value)).unwrap_or_else(id);
+    Ok(Some(Request::Command(Command { decision, target })))
+}
+
+fn parse_stamped(value: &[u8]) -> Option<Target> {
+    let (offset, stamp) = std::str::from_utf8(value.trim_ascii()).ok()?.split_once('@')?;
+    let stamp = match stamp.strip_prefix('a') {
+        Some(time_ms) => Stamp::Appended(time_ms.parse().ok()?),
+        None => Stamp::Timestamp(stamp.parse().ok()?),
+    };
+    Some(Target::Stamped(offset.parse().ok()?, stamp))
 }
 
 /// Returns the delay that a header asks for in milliseconds, which is negative for a time in the past.
@@ -190,6 +225,7 @@ mod tests {
         delay_ms_max: Some(7_200_000),
         accepts_commands: true,
         is_transactional: false,
+        accepts_transactional_halves: true,
     };
 
     fn parsed(headers: &str, rules: &Rules) -> Result<Option<Request>, String> {
@@ -239,7 +275,9 @@ mod tests {
         assert!(parsed("x-delay=-1", &RULES).unwrap_err().ends_with("cannot be negative"));
         assert!(parsed("x-deliver-at=1700000005", &RULES).unwrap_err().contains("looks like seconds"));
         let transactional = Rules { is_transactional: true, ..RULES };
-        assert!(parsed("x-half=g", &transactional).unwrap_err().contains("transaction"));
+        assert!(parsed("x-half-commit=1", &transactional).unwrap_err().contains("transaction"));
+        let upgrading = Rules { accepts_transactional_halves: false, ..transactional };
+        assert!(parsed("x-half=g", &upgrading).unwrap_err().contains("transaction"));
         let disabled = Rules { delay_ms_max: None, accepts_commands: false, ..RULES };
         assert!(parsed("x-half=g", &disabled).unwrap_err().contains("delay.enable"));
         assert_eq!(parsed("x-delay=soon", &disabled), Ok(None));
@@ -248,7 +286,15 @@ mod tests {
     #[test]
     fn target_is_an_offset_unless_it_is_no_number_or_has_the_prefix() {
         let id = |id: &str| Target::MessageId(id.as_bytes().into());
-        for (value, target) in [("7", Target::Offset(7)), ("order-7", id("order-7")), ("id:7", id("7"))] {
+        for (value, target) in [
+            ("7", Target::Offset(7)),
+            ("order-7", id("order-7")),
+            ("id:7", id("7")),
+            ("7@5", Target::Stamped(7, Stamp::Timestamp(5))),
+            ("7@a5", Target::Stamped(7, Stamp::Appended(5))),
+            ("7@acme", id("7@acme")),
+            ("id:7@5", id("7@5")),
+        ] {
             let command = Request::Command(Command { decision: Decision::Cancel, target });
             assert_eq!(parsed(&format!("x-timer-cancel={value}"), &RULES), Ok(Some(command)));
         }

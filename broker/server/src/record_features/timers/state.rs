@@ -1,7 +1,7 @@
 //! The state of a partition's hidden records, as a function of its log. This module does no I/O.
 
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use rkyv::{Archive, Deserialize, Serialize};
@@ -32,6 +32,8 @@ pub enum Status {
     Committed,
     /// It has a record that was canceled or rolled back, or whose transaction was aborted.
     Canceled,
+    /// It has a half message that the broker has moved, or is moving, to the parking topic.
+    Parked,
     /// It has a delayed record or half message that was delivered, or any other kind of record.
     Other,
 }
@@ -43,7 +45,14 @@ pub struct TimerState {
     undecided: RoaringTreemap,
     committed: RoaringTreemap,
     canceled: RoaringTreemap,
-    /// The open transactions that have delayed records, by producer ID.
+    parked: RoaringTreemap,
+    /// The part of `parked` whose copies the parking topic may not have yet.
+    parking: RoaringTreemap,
+    /// The offset of the latest [`Mark::Parking`].
+    parking_mark: i64,
+    /// The latest consecutive offsets that the timers have written themselves: copies, and the marks of parking.
+    own_writes: Range<i64>,
+    /// The open transactions that have delayed records or half messages, by producer ID.
     transactions: BTreeMap<i64, OpenTransaction>,
     /// The offsets of all `transactions`.
     transactional: RoaringTreemap,
@@ -59,6 +68,7 @@ struct OpenTransaction {
 /// A [`TimerState`] in a snapshot. Bitmaps are in the portable Roaring format.
 #[derive(Archive, Serialize, Deserialize)]
 pub(super) struct StoredState {
+    /// The last bitmap is followed by [`TimerState::encode_extension`], which earlier versions omit and ignore.
     bitmaps: [Vec<u8>; 4],
     transactions: Vec<(i64, Vec<u8>, Vec<Timer>)>,
 }
@@ -71,6 +81,7 @@ impl TimerState {
             (&self.undecided, Status::Undecided),
             (&self.committed, Status::Committed),
             (&self.canceled, Status::Canceled),
+            (&self.parked, Status::Parked),
         ];
         sets.into_iter()
             .find(|(set, _)| set.contains(offset as u64))
@@ -97,16 +108,27 @@ impl TimerState {
         first_from(&self.undecided, from)
     }
 
-    /// Returns whether an offset has a delayed record whose transaction is still open.
+    /// Returns whether an offset has a hidden record whose transaction is still open.
     pub fn is_in_open_transaction(&self, offset: i64) -> bool {
         self.transactional.contains(offset as u64)
     }
 
-    /// Returns the lowest offset of a record that may still be delivered.
+    /// Returns the lowest offset of a record that may still be delivered or parked.
     pub fn oldest_unresolved(&self) -> Option<i64> {
-        let sets = [&self.delayed, &self.undecided, &self.committed];
+        let sets = [&self.delayed, &self.undecided, &self.committed, &self.parking];
         let canceled = is_injected(InjectedBug::CanceledRecordPinsLog).then_some(&self.canceled);
         sets.into_iter().chain(canceled).filter_map(RoaringTreemap::min).min().map(|offset| offset as i64)
+    }
+
+    /// Returns the offset after the last record below `replayed_offset` that the timers have not written themselves.
+    pub fn produced_end(&self, replayed_offset: i64) -> i64 {
+        if self.own_writes.contains(&(replayed_offset - 1)) { self.own_writes.start } else { replayed_offset }
+    }
+
+    /// Returns the offsets of the half messages that are being parked, and that of a record which announced this.
+    pub(super) fn parking(&self) -> Option<(Vec<i64>, i64)> {
+        let offsets = || self.parking.iter().map(|offset| offset as i64).collect();
+        (!self.parking.is_empty()).then(|| (offsets(), self.parking_mark))
     }
 
     /// Returns whether the record at `offset` is to be delivered when its timer is due.
@@ -132,13 +154,13 @@ impl TimerState {
         mark: Mark,
         transaction: Option<i64>,
     ) -> Option<Timer> {
+        if let (Some(producer), Mark::Delayed { .. } | Mark::Half { .. }) = (transaction, mark) {
+            self.transactions.entry(producer).or_default().offsets.insert(offset as u64);
+            self.transactional.insert(offset as u64);
+        }
         match mark {
             Mark::Delayed { due_ms } => {
                 self.delayed.insert(offset as u64);
-                if let Some(producer) = transaction {
-                    self.transactions.entry(producer).or_default().offsets.insert(offset as u64);
-                    self.transactional.insert(offset as u64);
-                }
                 return Some(Timer { due_ms, offset });
             }
             Mark::Half { .. } => _ = self.undecided.insert(offset as u64),
@@ -154,13 +176,35 @@ impl TimerState {
                 }
             }
             Mark::Duplicate { .. } => {}
+            Mark::Parking { target } => {
+                if self.undecided.remove(target as u64) {
+                    self.parked.insert(target as u64);
+                    self.parking.insert(target as u64);
+                    self.parking_mark = offset;
+                }
+                self.add_own_write(offset);
+            }
+            Mark::Parked { target } => {
+                self.parking.remove(target as u64);
+                self.add_own_write(offset);
+            }
         }
         None
     }
 
+    /// Applies the copy at `offset`, which delivers the record at `origin`.
+    pub(super) fn apply_copy(&mut self, offset: i64, origin: i64) {
+        self.resolve(origin);
+        self.add_own_write(offset);
+    }
+
+    fn add_own_write(&mut self, offset: i64) {
+        self.own_writes = self.produced_end(offset)..offset + 1;
+    }
+
     /// Records that the record at `offset` was delivered, or that the log has lost it.
     pub(super) fn resolve(&mut self, offset: i64) {
-        for set in [&mut self.delayed, &mut self.committed, &mut self.undecided] {
+        for set in [&mut self.delayed, &mut self.committed, &mut self.undecided, &mut self.parking] {
             if set.remove(offset as u64) {
                 return;
             }
@@ -176,7 +220,9 @@ impl TimerState {
         if result == TransactionResult::Commit || is_injected(InjectedBug::AbortedTimerFires) {
             return overdue;
         }
-        self.delayed -= &offsets;
+        for set in [&mut self.delayed, &mut self.undecided, &mut self.committed] {
+            *set -= &offsets;
+        }
         self.canceled |= offsets;
         Vec::new()
     }
@@ -194,6 +240,7 @@ impl TimerState {
     pub(super) fn remove_below(&mut self, log_start: i64) -> u64 {
         let deleted = ..log_start as u64;
         self.canceled.remove_range(deleted);
+        self.parked.remove_range(deleted);
         // The marker of a transaction may have been deleted too, before it was replayed.
         if self.transactional.remove_range(deleted) > 0 {
             self.transactions.retain(|_, open| {
@@ -202,14 +249,17 @@ impl TimerState {
                 !open.offsets.is_empty()
             });
         }
-        let sets = [&mut self.delayed, &mut self.undecided, &mut self.committed];
+        let sets = [&mut self.delayed, &mut self.undecided, &mut self.committed, &mut self.parking];
         sets.into_iter().map(|set| set.remove_range(deleted)).sum()
     }
 
     pub(super) fn store(&self) -> StoredState {
         let transactions = self.transactions.iter();
+        let mut bitmaps =
+            [&self.delayed, &self.undecided, &self.committed, &self.canceled].map(encode_bitmap);
+        bitmaps[3].extend(self.encode_extension());
         StoredState {
-            bitmaps: [&self.delayed, &self.undecided, &self.committed, &self.canceled].map(encode_bitmap),
+            bitmaps,
             transactions: transactions
                 .map(|(producer, open)| (*producer, encode_bitmap(&open.offsets), open.overdue.clone()))
                 .collect(),
@@ -219,20 +269,38 @@ impl TimerState {
     /// Returns `None` if a bitmap is malformed.
     pub(super) fn restore(stored: StoredState) -> Option<Self> {
         let decode = |bytes: Vec<u8>| RoaringTreemap::deserialize_from(&bytes[..]).ok();
-        let [delayed, undecided, committed, canceled] = stored.bitmaps.map(decode);
+        let [delayed, undecided, committed, canceled] = stored.bitmaps;
+        let mut rest = &canceled[..];
         let mut state = Self {
-            delayed: delayed?,
-            undecided: undecided?,
-            committed: committed?,
-            canceled: canceled?,
+            delayed: decode(delayed)?,
+            undecided: decode(undecided)?,
+            committed: decode(committed)?,
+            canceled: RoaringTreemap::deserialize_from(&mut rest).ok()?,
             ..Self::default()
         };
+        if !rest.is_empty() {
+            state.decode_extension(rest)?;
+        }
         for (producer, offsets, overdue) in stored.transactions {
             let offsets = decode(offsets)?;
             state.transactional |= &offsets;
             state.transactions.insert(producer, OpenTransaction { offsets, overdue });
         }
         Some(state)
+    }
+
+    /// Encodes the fields that were added after the layout of [`StoredState`] was fixed.
+    fn encode_extension(&self) -> Vec<u8> {
+        let offsets = [self.parking_mark, self.own_writes.start, self.own_writes.end].map(i64::to_le_bytes);
+        [encode_bitmap(&self.parked), encode_bitmap(&self.parking), offsets.concat()].concat()
+    }
+
+    fn decode_extension(&mut self, mut bytes: &[u8]) -> Option<()> {
+        self.parked = RoaringTreemap::deserialize_from(&mut bytes).ok()?;
+        self.parking = RoaringTreemap::deserialize_from(&mut bytes).ok()?;
+        let [mark, start, end] = bytes.as_chunks::<8>().0.first_chunk::<3>()?.map(i64::from_le_bytes);
+        (self.parking_mark, self.own_writes) = (mark, start..end);
+        Some(())
     }
 }
 
@@ -274,6 +342,41 @@ mod tests {
         assert_eq!([1, 2].map(|offset| state.status(offset)), [Status::Committed, Status::Canceled]);
         state.resolve(1);
         assert_eq!((state.status(1), state.oldest_unresolved()), (Status::Other, None));
+    }
+
+    #[test]
+    fn parked_half_message_ignores_decisions_and_pins_the_log_until_it_is_copied() {
+        let mut state = TimerState::default();
+        state.apply_hidden(1, Mark::Half { appended_ms: 7 }, None);
+        state.apply_hidden(2, Mark::Parking { target: 1 }, None);
+        let mut state = TimerState::restore(state.store()).unwrap();
+        assert_eq!((state.parking(), state.oldest_unresolved()), (Some((vec![1], 2)), Some(1)));
+        state.apply_hidden(3, Mark::Parked { target: 1 }, None);
+        assert_eq!([4, 5].map(|replayed| state.produced_end(replayed)), [2, 5]);
+        assert_eq!(command(&mut state, Decision::Commit, 1), None);
+        assert_eq!(
+            (state.status(1), state.parking(), state.oldest_unresolved()),
+            (Status::Parked, None, None)
+        );
+    }
+
+    #[test]
+    fn snapshot_without_the_extension_is_restored() {
+        let bitmaps = [1_u64, 2, 3, 4].map(|offset| encode_bitmap(&RoaringTreemap::from([offset])));
+        let state = TimerState::restore(StoredState { bitmaps, transactions: Vec::new() }).unwrap();
+        assert_eq!((state.status(4), state.parking()), (Status::Canceled, None));
+    }
+
+    #[test]
+    fn aborted_transaction_cancels_its_half_messages_even_if_they_are_committed() {
+        let mut state = TimerState::default();
+        for offset in [1, 2] {
+            state.apply_hidden(offset, Mark::Half { appended_ms: 7 }, Some(10));
+        }
+        let timer = command(&mut state, Decision::Commit, 1).unwrap();
+        assert!(state.hold(timer));
+        assert_eq!(state.apply_marker(10, TransactionResult::Abort), []);
+        assert_eq!([1, 2].map(|offset| state.status(offset)), [Status::Canceled; 2]);
     }
 
     #[test]

@@ -26,6 +26,8 @@ struct Fate {
     deliveries: Vec<Visible>,
     /// The timestamps of its check-backs.
     check_backs_ms: Vec<i64>,
+    /// The number of its copies in the parking topic.
+    parked: usize,
 }
 
 struct Checker<'a> {
@@ -133,6 +135,9 @@ impl Checker<'_> {
             }
             self.fate_mut(check.number).check_backs_ms.push(check.timestamp_ms);
         }
+        for number in &history.parked {
+            self.fate_mut(*number).parked += 1;
+        }
         Ok(())
     }
 
@@ -155,6 +160,13 @@ impl Checker<'_> {
         )?;
         ensure(!(is_withdrawn && acknowledged(Decision::Commit)), "both a commit and a rollback succeeded")?;
         ensure(fate.deliveries.len() <= 1, "a record was delivered more than once")?;
+        // An unclean election can lose the records that say that a half message was parked.
+        if fate.parked > 0 && !self.plan.allows_unclean {
+            ensure(fate.parked == 1, "a half message was parked more than once")?;
+            ensure(self.may_be_parked(fate, i64::MAX), "a record was parked before its last check-back")?;
+            let is_decided = is_withdrawn || acknowledged(Decision::Commit) || !fate.deliveries.is_empty();
+            ensure(!is_decided, "a half message was both parked and decided")?;
+        }
         if let Some(record) = fate.deliveries.first() {
             ensure(!is_withdrawn, "a record was delivered although it was canceled or rolled back")?;
             return self.check_delivery(fate, record);
@@ -171,7 +183,11 @@ impl Checker<'_> {
             Kind::Half if self.may_be_sent(fate, Decision::Rollback, i64::MAX) => {
                 (true, "half messages rolled back")
             }
-            Kind::Half => (self.may_be_abandoned(fate, i64::MAX), "half messages rolled back by the broker"),
+            Kind::Half => {
+                let may_be_delivered = self.may_be_sent(fate, Decision::Commit, i64::MAX);
+                ensure(fate.parked > 0 || may_be_delivered, "an undecided half message was dropped")?;
+                (fate.parked > 0, "half messages parked")
+            }
             _ if batch.is_committed != Some(true) => (true, "delayed records aborted"),
             _ => (self.may_be_sent(fate, Decision::Cancel, i64::MAX), "delayed records canceled"),
         };
@@ -304,11 +320,11 @@ impl Checker<'_> {
         fate.numbers.iter().any(is_unknown) && self.history.messages.iter().enumerate().any(is_unnamed)
     }
 
-    /// Returns whether the broker can have rolled back a half message by `time_ms`.
-    fn may_be_abandoned(&self, fate: &Fate, time_ms: i64) -> bool {
+    /// Returns whether the broker can have parked a half message by `time_ms`.
+    fn may_be_parked(&self, fate: &Fate, time_ms: i64) -> bool {
         let checks =
             fate.check_backs_ms.iter().filter(|check_ms| **check_ms - self.plan.skew_ms_max <= time_ms);
-        self.plan.has_check_backs && (checks.count() >= CHECKS_MAX || self.plan.allows_unclean)
+        fate.parked > 0 && (checks.count() >= CHECKS_MAX || self.plan.allows_unclean)
     }
 
     /// Checks that a rejection has a cause, and that no command for a missing offset succeeds.
@@ -357,8 +373,8 @@ impl Checker<'_> {
             || delivery.is_some_and(|record| record.timestamp_ms - self.plan.skew_ms_max <= time_ms);
         let was_withdrawn = delivery.is_none()
             && (self.may_be_sent(fate, Decision::Cancel, time_ms)
-                || self.may_be_sent(fate, Decision::Rollback, time_ms)
-                || self.may_be_abandoned(fate, time_ms));
+                || self.may_be_sent(fate, Decision::Rollback, time_ms));
+        let was_parked = self.may_be_parked(fate, time_ms);
         let is_delayed = matches!(kind, Kind::Delayed { .. } | Kind::Scheduled { .. });
         let says = |words| reason.contains(words);
         let is_id_unknown = says("or half message with that x-msg-id");
@@ -371,6 +387,8 @@ impl Checker<'_> {
             self.may_be_sent(fate, Decision::Commit, time_ms) && (delivery.is_some() || is_unread)
         } else if says("already rolled back") {
             was_withdrawn
+        } else if says("already parked") {
+            was_parked
         } else if is_id_unknown && may_be_ordinary {
             true
         } else if says("no record at offset") || is_id_unknown {
@@ -378,7 +396,7 @@ impl Checker<'_> {
             let is_aborted = self.history.batch_of(fate.numbers[0]).is_committed != Some(true);
             let needs_decision = is_delayed || kind == Kind::Half;
             self.plan.retention != Retention::Forever
-                && (!needs_decision || was_delivered || was_withdrawn || is_aborted)
+                && (!needs_decision || was_delivered || was_withdrawn || was_parked || is_aborted)
         } else if says("is in the same batch") {
             let id = self.history.messages[fate.numbers[0]].id;
             batch.numbers.clone().any(|number| id.is_some() && self.history.messages[number].id == id)

@@ -17,9 +17,9 @@ use super::super::clients::{RoutingClient, TOPIC};
 use super::super::faults::address;
 use super::super::inspect::{self, leader_of, replicas};
 use super::super::test_cluster::SECOND;
-use super::history::{CheckBack, Visible, number_of, numeric_header};
+use super::history::{CheckBack, Visible, number_of, numeric_header, value_of};
 use super::plan::Retention;
-use super::{VIEW, Workload, log_end};
+use super::{PARKING_TOPIC, VIEW, Workload, log_end};
 use crate::client::Client;
 use crate::workload::consumer::concat_records;
 use crate::workload::pause;
@@ -52,7 +52,7 @@ pub(super) fn all(workload: &Rc<Workload>) -> Vec<LocalBoxFuture<'static, ()>> {
     all
 }
 
-/// Reads the final logs from every rack, and the check-backs.
+/// Reads the final logs from every rack, the check-backs and the parked half messages.
 pub(super) async fn read_results(workload: &Workload) {
     for partition in 0..workload.plan.partitions {
         for rack in &RACKS[..if workload.plan.nodes == 1 { 1 } else { RACKS.len() }] {
@@ -62,18 +62,30 @@ pub(super) async fn read_results(workload: &Workload) {
             }
         }
     }
-    let mut consumer = Consumer::new(workload, CHECKS_TOPIC, 0, false);
-    while replicas(CHECKS_TOPIC).iter().any(|replica| consumer.position < replica.high_watermark()) {
+    for record in read_all(workload, CHECKS_TOPIC).await {
+        let check = parse_check_back(&record)
+            .unwrap_or_else(|| workload.fail(&format!("a check-back is incomplete: {record:?}")));
+        workload.history.borrow_mut().check_backs.push(check);
+        workload.count("check-backs", 1);
+    }
+    for record in read_all(workload, PARKING_TOPIC).await {
+        let number = number_of(&record).filter(|number| record.value.as_deref() == Some(&value_of(*number)));
+        let number =
+            number.unwrap_or_else(|| workload.fail(&format!("a parked record is altered: {record:?}")));
+        workload.history.borrow_mut().parked.push(number);
+    }
+}
+
+/// Reads a topic with one partition, if it exists.
+async fn read_all(workload: &Workload, topic: &'static str) -> Vec<Record> {
+    let (mut consumer, mut records) = (Consumer::new(workload, topic, 0, false), Vec::new());
+    while replicas(topic).iter().any(|replica| consumer.position < replica.log.end_offset().0) {
         for batch in consumer.fetch(1 << 20).await.iter().flat_map(batches_of) {
             consumer.position = batch.header.next_offset();
-            for record in records_of(&batch) {
-                let check = parse_check_back(&record)
-                    .unwrap_or_else(|| workload.fail(&format!("a check-back is incomplete: {record:?}")));
-                workload.history.borrow_mut().check_backs.push(check);
-                workload.count("check-backs", 1);
-            }
+            records.extend(records_of(&batch));
         }
     }
+    records
 }
 
 /// Returns the records of a fetched batch, which must be well-formed and have no flag.

@@ -25,6 +25,8 @@ pub(super) struct History {
     /// The numbers of the records that `read_committed` consumers have fetched, each with whether it was aborted.
     pub(super) read_committed: BTreeSet<(usize, bool)>,
     pub(super) check_backs: Vec<CheckBack>,
+    /// The numbers of the records in the parking topic.
+    pub(super) parked: Vec<usize>,
     /// Whether the logs have their final contents.
     pub(super) is_finished: bool,
 }

@@ -22,7 +22,7 @@ mod share_consumer;
 use std::rc::Rc;
 
 use broker_node::start::simulated;
-use broker_server::record_features::timers::ReplicaTimers;
+use broker_server::record_features::timers::{ReplicaTimers, TimerState};
 use reactor::injected_bugs::InjectedBug;
 use reactor::sim::Simulation;
 use reactor::sleep;
@@ -42,6 +42,7 @@ use plan::{Deduplication, Plan, Retention};
 
 /// A view of the records with the tag `even`.
 const VIEW: &str = "even-orders";
+const PARKING_TOPIC: &str = "orders-half-parked";
 /// Events that must occur at least once in a batch of runs.
 const REQUIRED_EVENTS: [&str; 22] = [
     "delayed records delivered",
@@ -49,7 +50,7 @@ const REQUIRED_EVENTS: [&str; 22] = [
     "delayed records aborted",
     "half messages delivered",
     "half messages rolled back",
-    "half messages rolled back by the broker",
+    "half messages parked",
     "commands that came too late",
     "commands by message ID",
     "duplicates hidden",
@@ -153,12 +154,13 @@ impl Workload {
         sleep(SECOND / 5).await;
     }
 
-    /// Waits until every replica has the whole log, and has no hidden record left to deliver or to decide.
+    /// Waits until every replica has the whole log, and has no hidden record left to deliver, decide or park.
     async fn await_resolved(&self) {
         let is_idle = |timers: &Rc<ReplicaTimers>| {
             let (stats, replica) = (timers.stats(), &timers.partition);
             let end = log_end(replica.id.index);
             (stats.pending, stats.undecided) == (0, 0)
+                && timers.with_state(TimerState::oldest_unresolved).is_none()
                 && [stats.replayed_offset, replica.log.last_stable_offset().0] == [end; 2]
         };
         let is_resolved = || {

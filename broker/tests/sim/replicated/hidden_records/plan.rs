@@ -29,7 +29,7 @@ pub(super) struct Plan {
     pub(super) has_view: bool,
     /// The topic's `index.keys`, with which some commands name their record by its message ID.
     pub(super) has_key_index: bool,
-    /// Whether check-backs come within the run, so that the broker rolls back the undecided half messages.
+    /// Whether check-backs come within the run, so that the broker parks the undecided half messages.
     pub(super) has_check_backs: bool,
     pub(super) has_reassignments: bool,
     pub(super) uses_log_append_time: bool,

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use broker_node::start::simulated;
 use broker_server::limits::{DUE_TIMERS_MAX, TIMER_SNAPSHOT_AFTER_BYTES, TIMERS_PER_RUN};
 use futures_util::future::{join, join3};
 use reactor::injected_bugs::InjectedBug;
@@ -19,12 +20,12 @@ use super::faults::{Damage, cache_files, damage_cache_files};
 use super::history::{Kind, Outcome};
 use super::plan::{Deduplication, Plan, Retention};
 use super::producer::{Draft, new_producer, prepare, send_new, send_once, send_with_retry};
-use super::{Workload, log_end, run_plan};
+use super::{PARKING_TOPIC, Workload, log_end, run_plan, timers};
 use crate::client::Client;
 use crate::history::Counts;
 
 /// Every scenario, with the injected bugs that it detects.
-pub(crate) const SCENARIOS: [(Scenario, &[InjectedBug]); 14] = [
+pub(crate) const SCENARIOS: [(Scenario, &[InjectedBug]); 15] = [
     (
         nothing_fails,
         &[
@@ -50,6 +51,7 @@ pub(crate) const SCENARIOS: [(Scenario, &[InjectedBug]); 14] = [
     (command_is_resent_after_its_record_was_deleted, &[]),
     (clock_is_set_back_before_a_delivery, &[]),
     (snapshot_lists_a_deleted_record, &[]),
+    (node_fails_while_it_parks, &[]),
 ];
 
 /// Without faults, every timer fires on time.
@@ -243,6 +245,30 @@ fn snapshot_lists_a_deleted_record(seed: u64, injected: Option<InjectedBug>) -> 
         "seed {seed}: {log}"
     );
     counts
+}
+
+/// A node loses power before the parking topic has a half message, and again before its partition has recorded that.
+fn node_fails_while_it_parks(seed: u64, injected: Option<InjectedBug>) -> Counts {
+    run_plan(Plan { has_check_backs: true, ..scripted(seed, 1) }, injected, async |workload, faults| {
+        let target = store(workload, vec![Kind::Half.into()]).await;
+        let has_begun = || timers().iter().any(|each| each.stats().replayed_offset > target + 1);
+        let is_copied = || replicas(PARKING_TOPIC).iter().any(|each| each.high_watermark() > 0);
+        for has_reached in [&has_begun as &dyn Fn() -> bool, &is_copied] {
+            faults.delay_disk(0, SECOND / 10).await;
+            let reach = async {
+                while !has_reached() {
+                    sleep(Duration::from_millis(1)).await;
+                }
+            };
+            workload.within("the next step of parking", reach).await;
+            faults.cluster.power_cut(0).await;
+            faults.heal().await;
+        }
+        let has_resumed =
+            || simulated::contexts().iter().any(|each| each.shard.metrics.half_parked.get() > 0);
+        workload.within("the restarted node to complete the parking", until(has_resumed)).await;
+        decide(workload, Decision::Commit, target).await;
+    })
 }
 
 /// Returns a plan without random producers.

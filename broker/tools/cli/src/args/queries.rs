@@ -1,7 +1,7 @@
 //! Arguments of `corelane query`, `where`, `timers` and `half list`.
 
 use broker_client::args::ServerArgs;
-use broker_client::record_id::RecordId;
+use broker_client::record_id::{RecordId, StampedId};
 use clap::{Args, Subcommand};
 
 /// Options of `corelane query`.
@@ -120,9 +120,9 @@ pub enum TimersCommand {
     List(PendingListArgs),
     /// Cancel a delayed record, so that it is never delivered; requires write on the topic
     Cancel {
-        /// The delayed record
+        /// The delayed record, optionally followed by @TIMESTAMP, which it must then have
         #[arg(value_name = "TOPIC-PARTITION-OFFSET")]
-        record: RecordId,
+        record: StampedId,
     },
 }
 

@@ -7,7 +7,7 @@ use broker_client::error::CliError;
 use broker_client::fetch;
 use broker_client::position::{now_ms, partition_of};
 use broker_client::producing::VERSION_WITH_NAMES;
-use broker_client::record_id::RecordId;
+use broker_client::record_id::StampedId;
 use broker_client::retry::RETRY_TIMEOUT;
 use broker_client::router::{RESPONSE_TIMEOUT, Router};
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
@@ -17,10 +17,11 @@ use wire::kafka::produce::{PartitionProduceData, ProduceRequest, TopicProduceDat
 use super::topic::check_not_view;
 
 /// Produces the command `header` for a record to its partition. `verb` names the decision in an error.
-pub(crate) fn send(id: &RecordId, header: &str, verb: &str) -> Result<(), CliError> {
+pub(crate) fn send(record: &StampedId, header: &str, verb: &str) -> Result<(), CliError> {
+    let StampedId { id, target } = record;
     let (topic, index) = (id.topic.as_str(), id.partition);
-    let (mut batch, offset) = (BatchBuilder::new(Codec::None), id.offset.to_string());
-    let headers = &[(header, Some(offset.as_bytes()))];
+    let mut batch = BatchBuilder::new(Codec::None);
+    let headers = &[(header, Some(target.as_bytes()))];
     batch.push(&NewRecord { timestamp: now_ms(), headers, ..NewRecord::default() });
     let records = Some(batch.build().map_err(|error| CliError::Protocol(error.to_string()))?);
     let partition_data = vec![PartitionProduceData { index, records }];

@@ -20,7 +20,7 @@
 //! - For `queue dead-letters`, see [`dead_letters`].
 
 mod create;
-mod dead_letters;
+pub(super) mod dead_letters;
 
 use std::time::Duration;
 

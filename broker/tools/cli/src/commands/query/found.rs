@@ -125,6 +125,10 @@ impl FoundRecord {
             }
             RecordState::Canceled => format!("{id} is {kind} that was canceled."),
             RecordState::RolledBack => format!("{id} is a half message that was rolled back."),
+            RecordState::Parked => {
+                format!("{id} is a half message that was parked; see `corelane half parked {}`.", id.topic)
+            }
+            RecordState::ParkCommand => format!("{id} is a command with which the broker parks {related}."),
             RecordState::Delivered => format!("{id} is {kind} that was delivered."),
             RecordState::Duplicate => format!("{id} is a duplicate of {related}, and is never delivered."),
             RecordState::CancelCommand => format!("{id} is a command that cancels {related}."),
@@ -154,11 +158,13 @@ impl FoundRecord {
             RecordState::Committed => "committed",
             RecordState::Canceled => "canceled",
             RecordState::RolledBack => "rolled-back",
+            RecordState::Parked => "parked",
             RecordState::Delivered => "delivered",
             RecordState::Duplicate => "duplicate",
-            RecordState::CancelCommand | RecordState::CommitCommand | RecordState::RollbackCommand => {
-                "command"
-            }
+            RecordState::CancelCommand
+            | RecordState::CommitCommand
+            | RecordState::RollbackCommand
+            | RecordState::ParkCommand => "command",
             RecordState::Marker => "marker",
         }
     }

@@ -1,4 +1,5 @@
-//! `corelane queue dead-letters`: shows the latest dead letters of a topic, newest first.
+//! `corelane queue dead-letters`: shows the latest dead letters of a topic, newest first. `corelane half parked`
+//! does the same for a parking topic, and has a null `topic` if there is none.
 //!
 //! The JSON output is one object with `topic`, `cursor` (null unless there may be older dead letters) and
 //! `dead_letters`. Each of those is a record as in `consume --json`, without its `__dlq.errors.*` headers and
@@ -6,7 +7,7 @@
 //!
 //! - `group`, `delivery_count`, `message` and `origin` (`topic`, `partition`, `offset`), which come from those
 //!   headers and are null if the record lacks them.
-//! - `reason`: `rejected`, `delivery-limit`, `expired`, or else the same as `message`.
+//! - `reason`: `rejected`, `delivery-limit`, `expired`, `undecided`, or else the same as `message`.
 //! - `content`: `copied` if the dead letter holds the key, value and headers, `origin` if they were read from
 //!   the origin, or `missing` if that failed. In the last case, `error` says why.
 //! - `redriven`: whether a redrive has passed the dead letter, or null if the user may not see that.
@@ -24,6 +25,7 @@ use broker_client::position::now_ms;
 use broker_client::router::Router;
 use broker_client::share_group::ShareGroup;
 use broker_client::{json_record, queue_settings};
+use broker_metadata::topic_name::parking_topic;
 use broker_transfer::args::SearchArgs;
 use broker_transfer::redrive::checkpoint;
 use broker_transfer::search;
@@ -31,6 +33,7 @@ use serde_json::{Value, json};
 use wire::kafka::record::Record;
 
 use super::waiting_dead_letters;
+use crate::args::half::ParkedArgs;
 use crate::args::queues::DeadLettersArgs;
 
 /// How long an origin may be unreadable before its dead letter is shown without it.
@@ -40,8 +43,11 @@ const CONTENT_FIELDS: [&str; 5] = ["key", "key_base64", "value", "value_base64",
 
 pub(super) fn run(args: &DeadLettersArgs) -> Result<(), CliError> {
     let mut router = Router::connect(RETRY_TIMEOUT)?;
+    let mut columns =
+        vec!["record", "age_ms", "group", "origin", "reason", "deliveries", "redriven", "key", "value"];
+    columns.retain(|column| *column != "group" || args.group.is_none());
     if let Some(topic) = &args.topic {
-        return show_topic(args, &mut router, topic);
+        return show_topic(args, &mut router, topic, &columns);
     }
     let id = args.group.as_deref().unwrap_or_default();
     let settings = queue_settings::fetch(&mut router.cluster, id)?;
@@ -53,10 +59,34 @@ pub(super) fn run(args: &DeadLettersArgs) -> Result<(), CliError> {
     {
         waiting_dead_letters(&group).for_each(|problem| note(&output::sanitize(&problem)));
     }
-    show_topic(args, &mut router, topic)
+    show_topic(args, &mut router, topic, &columns)
 }
 
-fn show_topic(args: &DeadLettersArgs, router: &mut Router, topic: &str) -> Result<(), CliError> {
+/// Runs `corelane half parked`.
+pub(crate) fn show_parked(args: &ParkedArgs) -> Result<(), CliError> {
+    let (mut router, topic) = (Router::connect(RETRY_TIMEOUT)?, parking_topic(&args.topic));
+    if router.retry(|router| router.find_topic(&topic))?.is_none() {
+        router.retry(|router| router.topic(&args.topic))?;
+        let page = json!({ "topic": null, "cursor": null, "dead_letters": [] });
+        return output::print(&page, |_| format!("{} has no parked half messages\n", args.topic));
+    }
+    let ParkedArgs { count, time_limit_ms, .. } = *args;
+    let page =
+        DeadLettersArgs { group: None, topic: None, count, time_limit_ms, cursor: args.cursor.clone() };
+    show_topic(
+        &page,
+        &mut router,
+        &topic,
+        &["record", "age_ms", "group", "origin", "redriven", "key", "value"],
+    )
+}
+
+fn show_topic(
+    args: &DeadLettersArgs,
+    router: &mut Router,
+    topic: &str,
+    columns: &[&str],
+) -> Result<(), CliError> {
     let query = SearchArgs {
         topic: topic.to_owned(),
         headers: args.group.iter().map(|group| format!("{HEADER_PREFIX}group={group}")).collect(),
@@ -96,10 +126,7 @@ fn show_topic(args: &DeadLettersArgs, router: &mut Router, topic: &str) -> Resul
         let page = json!({ "topic": topic, "cursor": summary.cursor, "dead_letters": letters });
         return output::print(&page, |_| String::new());
     }
-    let mut columns =
-        vec!["record", "age_ms", "group", "origin", "reason", "deliveries", "redriven", "key", "value"];
-    columns.retain(|column| *column != "group" || args.group.is_none());
-    output::list(letters.iter().map(row).collect(), &columns)?;
+    output::list(letters.iter().map(row).collect(), columns)?;
     if let Some(cursor) = summary.cursor {
         note(&format!("for older dead letters, add --cursor {cursor}"));
     }
@@ -163,8 +190,12 @@ fn to_json_without_description(topic: &str, partition: i32, record: &Record) -> 
 
 /// Shortens the messages that Kafka and Corelane put into a dead letter.
 fn reason(message: &str) -> &str {
-    let reasons =
-        [("rejected", "rejected"), ("delivery count", "delivery-limit"), ("time to live", "expired")];
+    let reasons = [
+        ("rejected", "rejected"),
+        ("delivery count", "delivery-limit"),
+        ("time to live", "expired"),
+        ("stayed undecided", "undecided"),
+    ];
     reasons.into_iter().find(|(phrase, _)| message.contains(phrase)).map_or(message, |(_, reason)| reason)
 }
 
