@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::changes::{Change, find};
 use crate::control::topics::is_eligible;
-use crate::control::{Controllers, acls, groups};
+use crate::control::{Controllers, acls, groups, timers};
 use crate::copy::Copiers;
 use crate::error::LinkError;
 use crate::limits::{BOOTSTRAP_BYTES_MAX, NAME_BYTES_MAX, STATUS_WAIT};
@@ -65,6 +65,7 @@ impl Feature for Links {
                 "promote" => self.controllers.promote(name, selector(&request)?).await,
                 "probe" => Box::pin(probe(&request)).await.map_err(|error| invalid(error.to_string())),
                 "progress" => Ok(self.copiers.progress(context, name).await),
+                "hidden" => Ok(timers::serve_first_hidden(context, name).await),
                 "commit" => groups::serve_commit(&request).await.map(Value::from),
                 "applied" => {
                     self.copiers.cancel_if_outdated(context, name).await;

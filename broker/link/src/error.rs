@@ -16,6 +16,10 @@ pub(crate) enum LinkError {
     OtherCluster { expected: String, found: String },
     #[error("the source has too many committed offsets; select fewer groups with --groups")]
     TooManyOffsets,
+    #[error(
+        "pending delayed records and half messages are not copied; allow the link Describe on the source cluster"
+    )]
+    HiddenRecordsDenied,
     #[error(transparent)]
     Local(#[from] CommandError),
 }

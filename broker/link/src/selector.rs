@@ -5,6 +5,7 @@ use std::sync::Arc;
 use broker_controller::command::CommandError;
 use broker_filter::regex::NameRegex;
 use broker_metadata::records::link::LinkDefinition;
+use broker_metadata::topic_name::PARKING_SUFFIX;
 use broker_server::operations::invalid;
 
 /// A regular expression that must match a whole name, as in Kafka.
@@ -40,7 +41,9 @@ impl Selector {
         self.0.is_none()
     }
 
+    /// Returns whether `name` is selected. A topic's parked half messages are selected with it.
     pub(crate) fn matches(&self, name: &str) -> bool {
-        self.0.as_ref().is_none_or(|pattern| pattern.is_whole_match(name))
+        let mut names = std::iter::once(name).chain(name.strip_suffix(PARKING_SUFFIX));
+        self.0.as_ref().is_none_or(|pattern| names.any(|name| pattern.is_whole_match(name)))
     }
 }

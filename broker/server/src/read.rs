@@ -62,6 +62,8 @@ pub struct ReadRequest {
     pub reach: Reach,
     /// Whether records of open transactions are returned.
     pub isolation: Isolation,
+    /// Whether hidden records are returned too. The caller must have authorized that.
+    pub includes_hidden: bool,
     /// The client's rack, if a follower there should serve it.
     pub rack: Option<Rack>,
     /// The read waits until this many bytes are available.
@@ -194,6 +196,7 @@ fn resolve(
     let target = target.map(|(id, shard, rack_replica)| {
         let read = ReadSpec {
             isolation: request.isolation,
+            includes_hidden: request.includes_hidden,
             id,
             rack_replica,
             fetch_offset: partition.offset,

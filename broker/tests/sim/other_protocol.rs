@@ -133,6 +133,7 @@ async fn get(context: &Rc<Context>, caller: &Caller<'_>, frame: Frame) -> Outgoi
     let request = ReadRequest {
         reach: Reach::Node,
         isolation: Isolation::Committed,
+        includes_hidden: false,
         rack: None,
         bytes_min: 1,
         bytes_max: partition.bytes_max,

@@ -24,6 +24,8 @@ messages! {
         topics: Vec<FetchTopic> [0+],
         forgotten_topics_data: Vec<ForgottenTopic> [7+],
         rack_id: Str [11+ ignorable],
+        /// Corelane extension: asks for the batches as they are stored, with their [hidden records](super::hidden).
+        include_hidden: bool [12+ tag 10000 ignorable],
     }
 
     /// The identity of a fetching follower (KIP-903).
@@ -68,6 +70,8 @@ messages! {
         session_id: i32 [7+],
         responses: Vec<FetchableTopicResponse> [0+],
         node_endpoints: Vec<NodeEndpoint> [16+ tag 0],
+        /// Corelane extension: whether the broker has granted `include_hidden`.
+        includes_hidden: bool [12+ tag 10000 ignorable],
     }
 
     /// A topic, identified by name up to version 12 and by ID from version 13.

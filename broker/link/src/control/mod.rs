@@ -5,6 +5,7 @@ pub(crate) mod acls;
 pub(crate) mod groups;
 mod report;
 mod synchronizer;
+pub(crate) mod timers;
 pub(crate) mod topics;
 
 use std::cell::{Cell, RefCell};

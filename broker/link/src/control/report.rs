@@ -10,12 +10,13 @@ use serde_json::{Value, json};
 use wire::kafka::Str;
 
 use super::groups::Outcome;
+use super::timers::{SourceTimers, parks_for_writable_topic};
 use crate::changes::{mirrors, read_only};
 use crate::copy::CONNECTING;
 use crate::source::PartitionKey;
 
 /// The note for a topic that has state which no consumer can see.
-const NOT_COPIED: &str = "pending delayed records, undecided half messages and queue state are not copied";
+const NOT_COPIED: &str = "queue state is not copied";
 
 /// The latest observations of a link. They are not durable, and are rebuilt by the next synchronization.
 #[derive(Default)]
@@ -28,6 +29,10 @@ pub(super) struct Report {
     pub(super) contacted_at: Option<Instant>,
     /// The source's high watermarks, each with the time when it was first seen.
     pub(super) source_ends: BTreeMap<PartitionKey, (i64, Instant)>,
+    /// The timers of the source's partitions with `delay.enable`. They are kept current from a promotion on.
+    pub(super) timers: BTreeMap<PartitionKey, SourceTimers>,
+    /// Why the last attempt to read `timers` failed.
+    pub(super) timers_error: Option<String>,
     /// The high watermark of each mirror partition whose leader responded, and its problem if it has one.
     pub(super) progress: BTreeMap<PartitionKey, (i64, Option<String>)>,
     /// The source topics that could not be created or updated here, with the reasons.
@@ -59,9 +64,38 @@ impl Report {
         self.source_ends.range((topic.clone(), 0)..=(topic, i32::MAX))
     }
 
-    /// Returns the sum of the source's high watermarks of a topic.
+    /// Like [`Self::ends_of`], but without the records that the source's timers have appended at the end.
+    pub(super) fn produced_ends_of(
+        &self,
+        topic: &str,
+    ) -> impl Iterator<Item = (&PartitionKey, i64)> + use<'_> {
+        self.ends_of(topic)
+            .map(|(key, &(end, _))| (key, self.current_timers(key).map_or(end, |timers| timers.produced_end)))
+    }
+
+    /// Returns the sum of the [offsets that producers have reached](Self::produced_ends_of) in a topic of the source.
     pub(super) fn total_end(&self, topic: &str) -> i64 {
-        self.ends_of(topic).fold(0, |sum, (_, (end, _))| sum.saturating_add(*end))
+        self.produced_ends_of(topic).fold(0, |sum, (_, end)| sum.saturating_add(end))
+    }
+
+    /// Returns the timers of a partition of the source, unless its log is known to have grown since they were read.
+    pub(super) fn current_timers(&self, key: &PartitionKey) -> Option<&SourceTimers> {
+        let (end, _) = self.source_ends.get(key)?;
+        self.timers.get(key).filter(|timers| timers.high_watermark >= *end)
+    }
+
+    /// Stores timers that were just read, with the earliest time since which their producers are known to be idle.
+    pub(super) fn update_timers(&mut self, read: BTreeMap<PartitionKey, SourceTimers>) {
+        for (key, mut timers) in read {
+            let previous = self.timers.get(&key).map(|previous| (previous.produced_end, previous.idle_since));
+            for (end, since) in previous.into_iter().chain(self.source_ends.get(&key).copied()) {
+                if timers.produced_end <= end {
+                    timers.idle_since = timers.idle_since.min(since);
+                }
+            }
+            self.timers.insert(key, timers);
+        }
+        self.timers.retain(|key, _| self.source_ends.contains_key(key));
     }
 
     /// Returns whether a mirror partition has committed everything below `end`.
@@ -106,7 +140,7 @@ impl Report {
             ..Totals::default()
         };
         for (source, mirror, topic) in mirrors(image, link) {
-            totals.written_after_promotion += u64::from(self.growth(source, mirror) > 0);
+            totals.written_after_promotion += u64::from(self.growth(link, source, mirror) > 0);
             if mirror.state.is_read_only() {
                 let stopped =
                     topic.partitions.iter().filter(|partition| mirror.is_stopped(partition.index)).count();
@@ -155,16 +189,17 @@ impl Report {
     ) -> Value {
         let mirrored =
             mirrors(image, link).filter(|entry| is_selected(entry.0)).map(|(source, mirror, topic)| {
-                let growth = self.growth(source, mirror);
+                let growth = self.growth(link, source, mirror);
                 let written = (growth > 0).then(|| {
                     format!("the source's end offsets have advanced by {growth} since the promotion")
                 });
+                let timers_error = self.timers_error.as_deref().filter(|_| topic.config.delay_enable);
                 json!({
                     "topic": topic.name.as_str(),
                     "source_topic": source,
                     "state": if mirror.stopped.is_empty() { mirror.state.name() } else { "stopped" },
                     "partitions": topic.partitions.len(),
-                "note": (topic.config.delay_enable || topic.config.retention_consumed).then_some(NOT_COPIED),
+                    "note": timers_error.or(topic.config.retention_consumed.then_some(NOT_COPIED)),
                     "lag": self.lag(source).filter(|_| mirror.state.is_read_only()),
                     "reason": written.or_else(|| self.problem(source, mirror, topic)),
                 })
@@ -198,7 +233,11 @@ impl Report {
     }
 
     /// Returns the number of offsets that were written to a source topic after its promotion.
-    fn growth(&self, source: &str, mirror: &Mirror) -> i64 {
-        if mirror.state == LinkState::Promoted { self.total_end(source) - mirror.promoted_end } else { 0 }
+    fn growth(&self, link: &Link, source: &str, mirror: &Mirror) -> i64 {
+        if mirror.state == LinkState::Promoted && !parks_for_writable_topic(link, source) {
+            self.total_end(source) - mirror.promoted_end
+        } else {
+            0
+        }
     }
 }

@@ -20,7 +20,7 @@ use wire::kafka::Str;
 
 use super::groups::{self, Groups, Outcome};
 use super::report::Report;
-use super::{acls, topics};
+use super::{acls, timers, topics};
 use crate::changes::{Change, commit_all, find, has_source, mirrors, read_only};
 use crate::error::LinkError;
 use crate::limits::{QUIET_PERIOD, STALE_OFFSETS_ROUNDS, sync_interval, tombstone_window_ms};
@@ -77,6 +77,8 @@ impl Synchronizer {
         self.read_progress().await;
         let error = match surveyed {
             Ok((cut, error)) => {
+                let failure = Box::pin(self.read_timers(&cut.topics, None)).await.err();
+                self.report.borrow_mut().timers_error = failure.map(|failure| failure.to_string());
                 if self.pending.as_ref().is_none_or(|pending| pending.groups.is_empty())
                     || self.has_reached(&cut)
                 {
@@ -106,8 +108,10 @@ impl Synchronizer {
         let (context, image) = (&self.context, self.context.shard.image());
         let ends: BTreeMap<_, _> = {
             let report = self.report.borrow();
-            let checked =
-                read_only(&image, find(&image, &self.name)?).filter(|entry| report.lag(entry.0) == Some(0));
+            let checked = read_only(&image, find(&image, &self.name)?).filter(|(source, ..)| {
+                report.lag(source).is_some()
+                    && report.produced_ends_of(source).all(|(key, end)| report.has_reached(key, end))
+            });
             checked.map(|(source, mirror, _)| (mirror.topic, report.total_end(source))).collect()
         };
         let change = Change::transition(&self.name, selector, LinkState::Promoted, move |source, mirror| {
@@ -132,9 +136,13 @@ impl Synchronizer {
         let (mut cut, error) = self.survey(true).await?;
         error.map_or(Ok(()), Err)?;
         let stable = self.source.offsets(&cut.topics, Boundary::LastStable).await?;
+        self.read_timers(&cut.topics, Some(selector)).await?;
         self.read_progress().await;
         groups::retain_topics(&mut cut.groups, |topic| selector.matches(topic));
         let mut blockers = self.topic_blockers(selector, &stable)?;
+        if blockers.is_empty() {
+            blockers = self.timer_blockers(selector, &cut.groups).await;
+        }
         let active = cut.groups.iter().filter(|(_, group)| group.has_members);
         blockers.extend(active.map(|(id, _)| format!("group '{id}' has members in the source")));
         if blockers.is_empty() {
@@ -174,12 +182,23 @@ impl Synchronizer {
         let of_partition = |(key, &(end, since)): (&PartitionKey, &(i64, Instant))| {
             let (index, reached) = (key.1, report.progress.get(key).map_or(0, |entry| entry.0));
             let stable = stable.get(key).copied().unwrap_or(0);
-            if stable < end {
+            let has_open_transaction = stable < end;
+            // Timers are read after the last stable offsets, and a mirror needs none of the source's last deliveries.
+            let (end, is_idle, has_caught_up) =
+                match report.current_timers(key).filter(|timers| timers.high_watermark >= stable) {
+                    Some(timers) => (
+                        timers.produced_end,
+                        timers.idle_since.elapsed() >= QUIET_PERIOD,
+                        reached >= timers.produced_end,
+                    ),
+                    None => (end, stable == end && since.elapsed() >= QUIET_PERIOD, reached == end),
+                };
+            if has_open_transaction {
                 Some(format!("partition {index} has an open transaction in the source"))
-            } else if stable > end || since.elapsed() < QUIET_PERIOD {
+            } else if !is_idle {
                 Some(format!("the source has not been idle for {} s", QUIET_PERIOD.as_secs()))
             } else {
-                (reached != end)
+                (!has_caught_up)
                     .then(|| format!("partition {index} is at offset {reached}, and its source at {end}"))
             }
         };
@@ -194,6 +213,59 @@ impl Synchronizer {
         }
         let selected = reasons.iter().filter(|(source, _)| selector.matches(source));
         Ok(selected.map(|(source, reason)| format!("topic '{source}': {reason}")).collect())
+    }
+
+    /// Returns a reason for each selected partition that lacks pending records of its source, or deliveries that one
+    /// of `groups` has consumed there.
+    async fn timer_blockers(&self, selector: &Selector, groups: &Groups) -> Vec<String> {
+        let first_hidden = timers::first_hidden(&self.context, &self.name).await;
+        let (report, mut blockers) = (self.report.borrow(), Vec::new());
+        // Only read-only mirrors report their progress.
+        for key @ (topic, index) in report.progress.keys().filter(|(topic, _)| selector.matches(topic)) {
+            let Some(timers) = report.current_timers(key) else { continue };
+            if timers
+                .oldest_unresolved
+                .is_some_and(|oldest| first_hidden.get(key).is_none_or(|first| oldest < *first))
+            {
+                blockers.push(format!(
+                    "topic '{topic}': partition {index} was copied without some pending delayed records or half \
+                     messages; wait for their delivery, or upgrade both clusters and delete the mirror to copy it again"
+                ));
+            }
+        }
+        for (topic, offsets) in groups.values().flat_map(|group| &group.offsets) {
+            for (index, offset, _) in offsets {
+                let key = (topic.clone(), *index);
+                if report
+                    .current_timers(&key)
+                    .is_some_and(|timers| !report.has_reached(&key, timers.high_watermark.min(*offset)))
+                {
+                    blockers
+                        .push(format!("topic '{topic}': partition {index} has not reached offset {offset}"));
+                }
+            }
+        }
+        blockers
+    }
+
+    /// Reads the source's timers for the mirrors that are `promoting`. An ordinary round reads them for the promoted
+    /// topics that have grown there, and once for all others, to report a missing permission early.
+    async fn read_timers(&mut self, topics: &Topics, promoting: Option<&Selector>) -> Result<(), LinkError> {
+        let (image, mut keys) = (self.context.shard.image(), Vec::new());
+        for (source, mirror, topic) in mirrors(&image, find(&image, &self.name)?) {
+            let report = self.report.borrow();
+            let is_needed = |key: &&PartitionKey| match (promoting, mirror.state.is_read_only()) {
+                (Some(selector), true) => selector.matches(source),
+                (None, true) => !report.timers.contains_key(*key),
+                (_, false) => report.current_timers(key).is_none(),
+            };
+            if topic.config.delay_enable && topics.contains_key(source) {
+                keys.extend(report.ends_of(source).map(|(key, _)| key).filter(is_needed).cloned());
+            }
+        }
+        let read = timers::read(&mut self.source, topics, keys).await?;
+        self.report.borrow_mut().update_timers(read);
+        Ok(())
     }
 
     /// Reads a cut, and synchronizes ACLs and topics on the way. A failure to copy ACLs is returned with the cut,

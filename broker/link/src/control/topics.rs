@@ -19,6 +19,7 @@ use wire::kafka::describe_configs::{DescribeConfigsRequest, DescribeConfigsResou
 use wire::kafka::metadata::MetadataResponseTopic;
 use wire::kafka::{Str, Uuid};
 
+use super::timers::parks_for_writable_topic;
 use crate::changes::{Change, commit_all, find, has_source};
 use crate::error::{LinkError, check};
 use crate::limits::{ITEMS_PER_REQUEST, MIRRORS_MAX};
@@ -73,7 +74,7 @@ pub(super) async fn synchronize(
     let (link, mut problems) = (find(&image, name)?, BTreeMap::new());
     let is_wanted = |(name, topic): &(&Str, &MetadataResponseTopic)| match link.mirrors.get(name.as_str()) {
         Some(mirror) => mirror.state == LinkState::Active && has_source(mirror, topic.topic_id),
-        None => link.definition.state == LinkState::Active,
+        None => link.definition.state == LinkState::Active && !parks_for_writable_topic(link, name),
     };
     let wanted: Vec<_> = topics.iter().filter(is_wanted).map(|(name, _)| name).collect();
     for chunk in wanted.chunks(ITEMS_PER_REQUEST) {

@@ -69,6 +69,7 @@ pub(super) struct Scanned {
     batches: Vec<Batch>,
     /// The offset that the log reaches afterwards.
     end: i64,
+    includes_hidden: bool,
 }
 
 impl From<LinkError> for Interruption {
@@ -143,16 +144,25 @@ impl Cursor {
     }
 
     /// Advances past the batches of a response, and returns the batches to append to the mirror.
+    /// `includes_hidden` says that the source has sent them with their hidden records.
     pub(super) async fn scan(
         &mut self,
         context: &Context,
         link: &str,
         data: PartitionData,
+        includes_hidden: bool,
     ) -> Result<Scanned, Interruption> {
         self.was_out_of_range = data.error_code == ErrorCode::OffsetOutOfRange.code();
         check(data.error_code, || "fetch".to_owned())?;
         if data.diverging_epoch.end_offset >= 0 {
             return Err(diverged(&format!("it was truncated to offset {}", data.diverging_epoch.end_offset)));
+        }
+        // The mirror would miss the deliveries and cancellations of its pending records, and deliver them later.
+        if !includes_hidden && self.assignment.partition.log.flagged_offsets().is_some() {
+            return Err(Interruption::Retry(
+                "the source no longer sends hidden records; allow the link Describe on that cluster"
+                    .to_owned(),
+            ));
         }
         let transactions = data.aborted_transactions.iter().flatten();
         let mut aborted =
@@ -163,7 +173,16 @@ impl Cursor {
             let batch = batch.map_err(|error| interruption(self.next, error.into()))?;
             let header = batch.header;
             let is_aborted = aborted.is_aborted(&header) && !is_injected(InjectedBug::MirrorsAbortedBatches);
-            if self.unverified.take().is_some_and(|last| !may_be_copy(&last, &header, is_aborted)) {
+            // The mirror may have received this batch without its hidden records, and may then end inside it.
+            let was_filtered = includes_hidden
+                && header.attributes.has_hidden_records()
+                && header.base_offset < self.writer.end()
+                && self.assignment.partition.log.flagged_offsets().is_none();
+            if self
+                .unverified
+                .take()
+                .is_some_and(|last| !was_filtered && !may_be_copy(&last, &header, is_aborted))
+            {
                 return Err(diverged(&format!("it has another record at offset {}", self.next - 1)));
             }
             if header.next_offset() >= self.next {
@@ -172,7 +191,7 @@ impl Cursor {
             if header.next_offset() <= self.next {
                 continue;
             }
-            if is_aborted {
+            if is_aborted || was_filtered {
                 header.verify_crc(&batch.bytes).map_err(|error| interruption(self.next, error.into()))?;
             } else {
                 batches.push(batch);
@@ -198,7 +217,7 @@ impl Cursor {
         }
         // The source's log start offset can be inside a batch, so the mirror advances to it only if none follows.
         let is_boundary = self.next > from || self.next == data.high_watermark;
-        Ok(Scanned { batches, end: if is_boundary { self.next } else { 0 } })
+        Ok(Scanned { batches, end: if is_boundary { self.next } else { 0 }, includes_hidden })
     }
 
     /// Stages the batches, once those of the previous response are committed.
@@ -207,7 +226,10 @@ impl Cursor {
             self.writer.commit().await.map_err(|error| interruption(self.next, error))?;
         }
         for batch in &scanned.batches {
-            self.writer.append(batch).await.map_err(|error| interruption(batch.header.base_offset, error))?;
+            self.writer
+                .append(batch, scanned.includes_hidden)
+                .await
+                .map_err(|error| interruption(batch.header.base_offset, error))?;
             let (bytes_in, records_in) = (batch.bytes.len() as u64, batch.header.record_count.max(0) as u64);
             self.assignment.partition.traffic.add(Traffic { bytes_in, records_in, bytes_out: 0 });
         }
@@ -257,7 +279,9 @@ fn may_be_copy(last: &BatchHeader, source: &BatchHeader, is_aborted: bool) -> bo
     let is_original =
         |header: &BatchHeader| has_all_records(header) && !header.attributes.has_delete_horizon();
     (last.base_offset, last.last_offset_delta) == (source.base_offset, source.last_offset_delta)
-        && (!is_original(last) || !is_original(source) || last.crc == MirrorWriter::stored_header(source).crc)
+        && (!is_original(last)
+            || !is_original(source)
+            || last.crc == MirrorWriter::stored_header(source, last.attributes.is_flagged()).crc)
 }
 
 fn has_all_records(header: &BatchHeader) -> bool {

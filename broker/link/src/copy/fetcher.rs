@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use broker_metadata::version::WITH_QUEUE_GUARANTEES;
 use wire::kafka::fetch::{FetchRequest, FetchResponse, FetchTopic};
 use wire::kafka::{Str, Uuid};
 
@@ -113,6 +114,8 @@ impl Fetcher<'_> {
             min_bytes: 1,
             max_bytes,
             isolation_level: 1,
+            // An older node would act on the timers of a mirror.
+            include_hidden: self.copier.context.shard.image().cluster_version() >= WITH_QUEUE_GUARANTEES,
             topics: topics.collect(),
             ..Default::default()
         };
@@ -155,7 +158,10 @@ impl Fetcher<'_> {
             for data in topic.partitions {
                 let (key, start) = ((name.clone(), data.partition_index), data.log_start_offset);
                 let Some(cursor) = self.cursors.get_mut(&key) else { continue };
-                match cursor.scan(&self.copier.context, &self.copier.name, data).await {
+                match cursor
+                    .scan(&self.copier.context, &self.copier.name, data, response.includes_hidden)
+                    .await
+                {
                     Ok(scanned) => {
                         let partition = &cursor.assignment.partition;
                         if cursor.is_verified() && start > partition.log_start_offset() {

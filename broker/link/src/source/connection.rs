@@ -85,11 +85,18 @@ impl Connection {
         self.exchange(request, self.version::<R>(min, max)?).await
     }
 
+    /// Returns whether the broker has one of Corelane's own APIs, and makes that available to [`Self::call`].
+    pub(crate) async fn has_extension<R: Request>(&mut self) -> Result<bool, LinkError> {
+        if self.session.version::<R>(i16::MAX).is_none() {
+            let versions = self.call(&Session::extensions_request(), 0, 3).await?;
+            self.session.negotiate(&versions);
+        }
+        Ok(self.session.version::<R>(i16::MAX).is_some())
+    }
+
     /// Returns the summaries of the source's own links. Kafka has none.
     pub(crate) async fn links(&mut self) -> Result<Vec<serde_json::Value>, LinkError> {
-        let versions = self.call(&Session::extensions_request(), 0, 3).await?;
-        self.session.negotiate(&versions);
-        if self.session.version::<ManagementRequest>(i16::MAX).is_none() {
+        if !self.has_extension::<ManagementRequest>().await? {
             return Ok(Vec::new());
         }
         let request = ManagementRequest {

@@ -1,4 +1,4 @@
-//! A client for the cluster from which a link copies. It uses only Kafka's public APIs, and changes nothing there.
+//! A client for the cluster from which a link copies. It needs only Kafka's public APIs, and changes nothing there.
 
 mod connection;
 mod properties;

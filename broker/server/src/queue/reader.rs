@@ -95,6 +95,7 @@ impl<'a> Reader<'a> {
         }
         self.partition.wait_for_download(offset).await?;
         let spec = ReadSpec {
+            includes_hidden: false,
             id: self.partition.id,
             fetch_offset: offset,
             current_leader_epoch: -1,

@@ -28,6 +28,7 @@ impl Shard {
     ) -> Option<i64> {
         let (partition, filter) = self.partition_or_source(id)?;
         let mut spec = ReadSpec {
+            includes_hidden: false,
             id,
             fetch_offset: offset.max(partition.log_start_offset()),
             current_leader_epoch: -1,

@@ -66,7 +66,7 @@ impl Partition {
     /// that is not known before they are downloaded.
     pub(crate) fn must_filter(&self, spec: &ReadSpec, filter: Option<&Filter>) -> bool {
         (filter.is_some()
-            || self.has_flagged_batches_from(spec.fetch_offset)
+            || (self.has_flagged_batches_from(spec.fetch_offset) && !spec.includes_hidden)
             || self.is_remote(spec.fetch_offset))
             && spec.fetch_offset < self.visible_end(spec.isolation).0
     }
@@ -78,7 +78,8 @@ impl Partition {
         bytes_max: usize,
         filter: Option<&Filter>,
     ) -> ReadOutcome {
-        if filter.is_none() && self.cached_block(spec.fetch_offset).is_some_and(|block| !block.is_flagged) {
+        let is_plain = || self.cached_block(spec.fetch_offset).is_some_and(|block| !block.is_flagged);
+        if filter.is_none() && (spec.includes_hidden || is_plain()) {
             return self.read_stored(spec, spec.fetch_offset, bytes_max).await;
         }
         let (fingerprint, leadership) = (filter.map(Filter::fingerprint), self.leadership());

@@ -107,10 +107,13 @@ impl MirrorWriter {
     }
 
     /// Returns the header with which a mirror stores a batch of records.
-    pub fn stored_header(original: &BatchHeader) -> BatchHeader {
+    ///
+    /// `keeps_flags` says that the source has sent its [hidden records](wire::kafka::hidden). Otherwise the flags
+    /// mean nothing, because Kafka stores those bits as its producers set them.
+    pub fn stored_header(original: &BatchHeader, keeps_flags: bool) -> BatchHeader {
+        let attributes = original.attributes.without_transaction();
         let header = BatchHeader {
-            // Kafka stores the bits that flag hidden records as its producers set them.
-            attributes: original.attributes.without_transaction().without_flags(),
+            attributes: if keeps_flags { attributes } else { attributes.without_flags() },
             producer_id: NO_PRODUCER_ID,
             producer_epoch: -1,
             base_sequence: NO_SEQUENCE,
@@ -120,8 +123,9 @@ impl MirrorWriter {
     }
 
     /// Verifies the CRC of a batch and stages it at its own base offset. The caller leaves out aborted batches.
-    /// A batch without records, or one below the log end offset, is ignored.
-    pub async fn append(&mut self, batch: &Batch) -> Result<(), MirrorError> {
+    /// A batch without records, or one below the log end offset, is ignored. For `keeps_flags`, see
+    /// [`Self::stored_header`].
+    pub async fn append(&mut self, batch: &Batch, keeps_flags: bool) -> Result<(), MirrorError> {
         let original = &batch.header;
         let mut crc = IncrementalCrc::default();
         for chunk in batch.bytes[CRC_COVERS_FROM..].chunks(CRC_STEP_BYTES) {
@@ -140,7 +144,7 @@ impl MirrorWriter {
             return self.append_marker(original.last_offset(), original.max_timestamp).await;
         }
         self.append_hole(base_offset).await?;
-        self.stage(base_offset, batch.bytes.clone(), Self::stored_header(original)).await
+        self.stage(base_offset, batch.bytes.clone(), Self::stored_header(original, keeps_flags)).await
     }
 
     /// Advances the log end offset to `end` without adding records. The last offset gets a marker, because some

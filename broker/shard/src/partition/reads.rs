@@ -34,6 +34,8 @@ pub struct ReadSpec {
     pub rack_replica: RackReplica,
     /// The consumer's isolation level.
     pub isolation: Isolation,
+    /// Whether batches are returned as they are stored, with their hidden records. A view ignores this.
+    pub includes_hidden: bool,
 }
 
 /// A consumer's `isolation.level` (KIP-98).

@@ -52,6 +52,7 @@ async fn append(partition: &Partition, acks: Acks) -> Result<AppendHandle, Appen
 async fn read(partition: &Partition, current_leader_epoch: i32) -> ReadOutcome {
     let (id, reader) = (partition.id, ClientKey::UNKNOWN);
     let spec = ReadSpec {
+        includes_hidden: false,
         isolation: super::Isolation::Uncommitted,
         rack_replica: RackReplica::None,
         id,

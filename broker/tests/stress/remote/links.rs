@@ -1,6 +1,6 @@
-//! Links under long throttles and the loss of nodes.
+//! Links under long throttles and the loss of nodes, and the promotion of topics with timers.
 
-use testkit::links::{Pair, QUICK, dump};
+use testkit::links::{Pair, QUICK, contents, dump};
 use testkit::records::{self, Record};
 use testkit::{Cluster, LONG_TIMEOUT, eventually_within};
 
@@ -42,4 +42,82 @@ fn link_between_clusters_survives_the_loss_of_any_node() {
     pair.assert_identical("t", 300);
     pair.new.ok_with_input("produce t", "new");
     assert_eq!(pair.new.ok("consume t --group g --exit"), "new\n");
+}
+
+#[test]
+fn promotion_carries_over_timers_and_half_messages_while_the_source_keeps_delivering() {
+    const TIMERS: usize = 250;
+    let mut pair = Pair::of(Cluster::start(1, &QUICK), Cluster::start(3, &QUICK));
+    pair.old.ok("topic create t -c delay.enable=true -c half.check.after.ms=1 -c half.check.interval.ms=1");
+    pair.old.ok_with_input("produce t --half shop", "parked");
+    pair.source.nodes[0].await_log("parked half messages");
+    pair.old.ok("topic alter t -c half.check.interval.ms=600000");
+    pair.old.ok_with_input("produce t --half shop", "undecided");
+    pair.old.ok_with_input("produce t --delay 1d", "canceled before\ncanceled after");
+    pair.link("--topics t");
+    pair.catch_up();
+    pair.old.ok("timers cancel t-0-4");
+    let timer = |number| format!(r#"{{"value": "{number}", "headers": {{"x-delay": "{}"}}}}"#, 100 * number);
+    pair.old.ok_with_input("produce t --json-lines", &(1..=TIMERS).map(timer).collect::<Vec<_>>().join("\n"));
+    pair.target.kill_all();
+    pair.target.restart_all();
+    pair.new.ok("cluster wait");
+    assert_eq!(pair.new.ok("half checks shop"), "", "a mirror must not act on its timers");
+
+    pair.new.ok("link promote old");
+    assert!(
+        pair.old.json("timers t")["pending"].as_u64() > Some(1),
+        "the promotion has waited for the timers"
+    );
+    pair.new.ok("timers cancel t-0-5");
+    eventually_within(LONG_TIMEOUT, "the half message is checked", || {
+        pair.new.ok("half checks shop").contains("t-0-3@")
+    });
+    pair.new.ok("half commit t-0-3");
+    eventually_within(LONG_TIMEOUT, "all timers have fired", || pair.new.json("timers t")["pending"] == 0);
+    let delivered = pair.new.ok("consume t --exit");
+    let (halves, timers): (Vec<_>, Vec<_>) = delivered.lines().partition(|value| *value == "undecided");
+    assert_eq!(timers, (1..=TIMERS).map(|number| number.to_string()).collect::<Vec<_>>());
+    assert_eq!((halves.len(), contents(&pair.new, "t-half-parked").as_str()), (1, "0:parked"));
+
+    assert!(!pair.target.logs().contains("written to after the promotion"));
+    pair.old.ok_with_input("produce t --delay 1d", "stray");
+    pair.await_status(|status| status["topics"][0]["reason"].is_string());
+}
+
+#[test]
+fn promotion_waits_for_pending_records_that_the_link_was_not_allowed_to_copy() {
+    let directory = tempfile::tempdir().unwrap();
+    let setting = format!("link.config.dir={}", directory.path().display());
+    let pair =
+        Pair::of(Cluster::secure(1, &QUICK), Cluster::start(1, &[&QUICK[..], &[setting.as_str()]].concat()));
+    std::fs::write(directory.path().join("bob"), pair.source.client_properties("bob", "PLAIN")).unwrap();
+    pair.old.ok("topic create t -c delay.enable=true");
+    pair.old.ok_with_input("produce t --delay 1d", "missed");
+    let allow_topic = || pair.old.ok("acl allow bob read,describe-configs --topic t");
+    allow_topic();
+    pair.new.ok(&format!("link create old --from {} --config bob", pair.source.secure_bootstrap()));
+    let await_remark =
+        |field: &str| pair.await_status(|status| status["topics"][0][field].to_string().contains("Describe"));
+    await_remark("note");
+    pair.catch_up();
+    assert_eq!(pair.new.json("timers t")["pending"], 0);
+    assert!(pair.new.fails("link promote old --wait 0").contains("Describe"));
+
+    // After a pause, the link compares its last batch with one that now has its hidden record.
+    pair.new.ok("link pause old");
+    pair.old.ok("acl allow bob describe --cluster");
+    pair.new.ok("link resume old");
+    pair.old.ok_with_input("produce t --delay 1d", "copied");
+    eventually_within(LONG_TIMEOUT, "the promotion names the missing record", || {
+        pair.new.fails("link promote old --wait 0").contains("without some pending")
+    });
+
+    pair.old.ok("acl delete bob");
+    allow_topic();
+    await_remark("reason");
+    pair.old.ok("timers cancel t-0-0");
+    pair.old.ok("acl allow bob describe --cluster");
+    pair.new.ok("link promote old");
+    assert_eq!(pair.new.json("timers t")["records"][0]["value"], "copied");
 }

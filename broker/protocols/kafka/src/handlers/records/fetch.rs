@@ -10,7 +10,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use broker_metadata::client_quotas::Quota;
-use broker_metadata::view::TopicRef;
+use broker_metadata::version::WITH_QUEUE_GUARANTEES;
+use broker_metadata::view::{Access, TopicRef};
 use broker_server::net::outgoing::Records;
 use broker_server::read::{PartitionRead, Rack, ReadItem, ReadRequest, ReadResult, read};
 use broker_server::route::Leader;
@@ -55,6 +56,7 @@ pub async fn handle(
     let parameters = ReadRequest {
         reach: context.reach(),
         isolation: Isolation::from_wire(body.isolation_level),
+        includes_hidden: body.include_hidden && may_read_hidden(context, request),
         rack: Rack::lookup(context, &body.rack_id),
         bytes_min: body.min_bytes.max(0) as usize,
         bytes_max: body.max_bytes.max(0) as usize,
@@ -96,11 +98,19 @@ pub async fn handle(
     {
         Box::pin(reactor::sleep(OMITTED_FILLER_DELAY)).await;
     }
-    let mut response =
-        build_response(context, request, plan, parameters.isolation, throttle, &items, outcomes).await;
+    let mut response = build_response(context, request, plan, &parameters, throttle, &items, outcomes).await;
     drop_in_chunks(items).await;
     response.throttle = throttle;
     Ok(response)
+}
+
+/// Returns whether the client may copy hidden records, which takes the same permission as querying them. Every link
+/// asks for them in every fetch, so a denial is not audited.
+fn may_read_hidden(context: &Context, request: &IncomingRequest) -> bool {
+    let image = context.shard.image();
+    // A mirror that has received hidden records needs them from every later leader too.
+    image.cluster_version() >= WITH_QUEUE_GUARANTEES
+        && image.view_for(&request.session).unaudited().authorize_cluster(Access::Describe).is_ok()
 }
 
 /// Drops a request incrementally, because it can name tens of thousands of topics.
@@ -151,7 +161,7 @@ async fn build_response(
     context: &Context,
     request: &IncomingRequest,
     mut plan: FetchPlan,
-    isolation: Isolation,
+    parameters: &ReadRequest,
     throttle: Duration,
     items: &[ReadItem],
     outcomes: Vec<ReadOutcome>,
@@ -177,7 +187,7 @@ async fn build_response(
                     context.shard.image().broker_of_replica(&spec.id.topic, spec.id.index, node)
                 })
                 .unwrap_or(-1),
-            ..partition_data(key, item, outcome, isolation, &mut external)
+            ..partition_data(key, item, outcome, parameters.isolation, &mut external)
         });
         yield_budget.step().await;
     }
@@ -209,8 +219,14 @@ async fn build_response(
         }
     }
     let throttle_time_ms = throttle_ms(throttle);
-    let body =
-        FetchResponse { throttle_time_ms, session_id, responses, node_endpoints, ..Default::default() };
+    let body = FetchResponse {
+        throttle_time_ms,
+        session_id,
+        responses,
+        node_endpoints,
+        includes_hidden: parameters.includes_hidden,
+        ..Default::default()
+    };
     let response = Response::encode_yielding(request.key, &request.header, body, &mut external).await;
     if let Some(session) = session {
         sessions.borrow_mut().check_in(session_id, session);
