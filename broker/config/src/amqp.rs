@@ -5,18 +5,84 @@ use std::collections::BTreeSet;
 
 use crate::Settings;
 use crate::authorizer::{AuthorizerSettings, USER_PREFIX};
-use crate::definition::{InvalidValue, settings};
+use crate::definition::{Check, InvalidValue, settings};
 use crate::listener::{Listener, Service};
-use crate::security::ClientAuth;
+use crate::security::{ClientAuth, Password, SettingError};
+
+/// The name and the password of the development user, and of RabbitMQ's default user.
+pub const GUEST: &str = "guest";
 
 settings! {
     /// Settings for AMQP and management clients.
     pub struct AmqpSettings in AMQP {
+        /// A file of definitions in RabbitMQ's format, or a directory of such files, to import at every start
+        /// before AMQP, MQTT, STOMP and management clients are served. Invalid definitions stop the start. See
+        /// docs/guides/rabbitmq-deployments.md.
+        "amqp.definitions.path" => definitions_path: Option<String> = None;
+        /// Whether a start skips amqp.definitions.path if the cluster has last imported the same content.
+        "amqp.definitions.skip.if.unchanged" => skips_unchanged_definitions: bool = Some("false");
+        /// A user for AMQP, MQTT, STOMP and the management API that is created once, if the cluster has no user
+        /// other than the bootstrap user. Unlike that user, it is no superuser and cannot use a Kafka listener.
+        "amqp.default.user.name" => default_user: Option<String> = None;
+        /// The initial password of the default user.
+        "amqp.default.user.password" => default_password: Option<Password> = None;
+        /// The initial tags of the default user.
+        "amqp.default.user.tags" => default_tags: Vec<String> = Some("administrator");
+        /// The virtual host in which the default user gets permissions. It is created with the user.
+        "amqp.default.user.vhost" => default_vhost: String = Some("/"), check: Check::NotEmpty;
+        /// The initial pattern of the default user's configure permission.
+        "amqp.default.user.configure" => default_configure: String = Some(".*");
+        /// The initial pattern of the default user's write permission.
+        "amqp.default.user.write" => default_write: String = Some(".*");
+        /// The initial pattern of the default user's read permission.
+        "amqp.default.user.read" => default_read: String = Some(".*");
+        /// The users who can use AMQP, MQTT, STOMP and the management API only from loopback, or none. If not
+        /// set, this applies to a guest that was imported from RabbitMQ or created as the default user.
+        "amqp.loopback.users" => loopback_users: Option<Vec<String>> = None;
+        /// The default queue type to store in virtual hosts that have none, at startup and at their creation.
+        "amqp.default.queue.type" => default_queue_type: Option<String> = None,
+            check: Check::OneOf(&["classic", "quorum", "stream"]);
+        /// The cluster name for AMQP and management clients, which is stored at every start.
+        "amqp.cluster.name" => cluster_name: Option<String> = None;
+        /// The heartbeat interval that the broker proposes to AMQP clients. 0 proposes none.
+        "amqp.heartbeat.seconds" => heartbeat_seconds: u32 = Some("60"), check: Check::Between(0, 65_535);
+        /// The number of channels that an AMQP connection may have open.
+        "amqp.channel.max" => channel_max: u32 = Some("2047"), check: Check::Between(1, 65_535);
+        /// How long a consumer may leave a delivery unacknowledged, unless its queue or a policy sets a consumer
+        /// timeout. If not set, there is no limit.
+        "amqp.consumer.timeout.ms" => consumer_timeout_ms: Option<i64> = None, check: Check::AtLeast(1);
         /// Whether the user guest with the password guest is an administrator for AMQP, MQTT, STOMP and the
         /// management API, for development. MQTT and STOMP clients that send no credentials log in as this
         /// user. Even if true, this applies only while every listener is bound to loopback, no SASL,
-        /// client certificates or authorizer is configured, and no user named guest exists.
+        /// client certificates or authorizer is configured, and there is no default user and no user
+        /// named guest.
         "amqp.guest.enable" => guest_enable: bool = Some("true");
+    }
+}
+
+impl AmqpSettings {
+    /// Returns whether a user may connect only from loopback. `has_imported_hash` says whether its password is stored
+    /// as a RabbitMQ hash.
+    pub fn is_loopback_user(&self, name: &str, has_imported_hash: bool) -> bool {
+        match &self.loopback_users {
+            Some(users) => users != &["none"] && users.iter().any(|user| user == name),
+            // Most exports contain guest/guest as an administrator, which RabbitMQ accepts only from loopback.
+            None => name == GUEST && has_imported_hash,
+        }
+    }
+
+    /// Returns whether the node creates or imports any definitions when it starts.
+    pub fn has_startup_definitions(&self) -> bool {
+        [&self.definitions_path, &self.default_user, &self.default_queue_type, &self.cluster_name]
+            .into_iter()
+            .any(Option::is_some)
+    }
+
+    pub(crate) fn check(&self) -> Result<(), SettingError> {
+        if self.default_user.is_some() == self.default_password.is_some() {
+            return Ok(());
+        }
+        Err(("amqp.default.user.name", "must be set together with amqp.default.user.password".to_owned()))
     }
 }
 
@@ -41,6 +107,8 @@ impl Administrators {
         };
         let guest_disabled_reason = if !amqp.guest_enable {
             Some("amqp.guest.enable is false")
+        } else if amqp.default_user.is_some() {
+            Some("a default user is configured")
         } else if listeners.iter().any(|listener| !listener.address.ip().is_loopback()) {
             Some("a listener is not bound to loopback")
         } else if listeners.iter().any(|listener| listener.protocol.has_sasl()) {

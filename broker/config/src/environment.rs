@@ -13,8 +13,12 @@ use crate::{ConfigError, Entry, Source, jaas_file, properties, sections};
 /// The prefixes of variables, in increasing order of precedence. Bitnami's image adds `CFG_`.
 const PREFIXES: [&str; 4] = ["KAFKA_", "KAFKA_CFG_", "CORELANE_", "CORELANE_CFG_"];
 
+/// The variable that names RabbitMQ's configuration directory, in which every file is optional.
+pub(crate) const RABBITMQ_DIR: &str = "CORELANE_RABBITMQ_DIR";
+
 /// Environment variables that have the `CORELANE_` prefix but are not broker settings.
 const OTHER_VARIABLES: &[&str] = &[
+    RABBITMQ_DIR,
     "CORELANE_CONFIG",
     "CORELANE_LOG",
     "CORELANE_BOOTSTRAP",
@@ -137,7 +141,7 @@ fn resolve_secret_file(entry: Entry) -> Result<Entry, ConfigError> {
 
 /// Returns whether the variable looks like one that Kubernetes injects into every pod for each Service, named
 /// after that Service.
-fn is_kubernetes_service_variable(variable: &str, value: &str) -> bool {
+pub(crate) fn is_kubernetes_service_variable(variable: &str, value: &str) -> bool {
     let is_address = value.starts_with("tcp://") || value.starts_with("udp://");
     let is_port = |rest: &str| rest.starts_with(|first: char| first.is_ascii_digit());
     variable.ends_with("_SERVICE_HOST")

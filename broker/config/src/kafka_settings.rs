@@ -116,8 +116,15 @@ const NO_POLICIES: &str = "Java policy classes are not supported, and ignoring t
 const NO_DELEGATION_TOKENS: &str = "delegation tokens are not implemented";
 
 /// Parts of a name that mark an unknown key as a misspelled security setting.
-const SECURITY_WORDS: [&str; 5] =
-    ["client.auth", "authoriz", "security.", "cluster.secret", "bootstrap.user"];
+const SECURITY_WORDS: [&str; 7] = [
+    "amqp.default.user",
+    "amqp.loopback",
+    "client.auth",
+    "authoriz",
+    "security.",
+    "cluster.secret",
+    "bootstrap.user",
+];
 /// Parts of a name that mark an unknown key as a misspelled replication setting.
 const REPLICATION_WORDS: [&str; 4] = ["insync", "in.sync", "min.isr", "replication.factor"];
 /// Parts of a name that mark a key as one that decides when records are deleted.

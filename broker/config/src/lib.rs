@@ -1,9 +1,9 @@
 //! Broker configuration: Kafka's properties plus Corelane-specific ones.
 //!
-//! Sources in increasing order of precedence: defaults, the `--config` file, environment variables, `--set`,
-//! and dedicated flags such as `--cores`. As in Kafka, an unknown key only causes a warning, unless it looks
-//! like a security or durability setting ([`kafka_settings`]). An invalid value aborts startup with an error
-//! that names the key, the value, its source and the allowed values. Values that select an unimplemented
+//! Sources in increasing order of precedence: defaults, RabbitMQ's configuration, the `--config` file, environment
+//! variables, `--set`, and dedicated flags such as `--cores`. As in Kafka, an unknown key only causes a warning,
+//! unless it looks like a security or durability setting ([`kafka_settings`]). An invalid value aborts startup with
+//! an error that names the key, the value, its source and the allowed values. Values that select an unimplemented
 //! feature are rejected explicitly, so that operators never rely on a guarantee that the broker does not
 //! provide.
 //!
@@ -39,6 +39,7 @@ pub mod operation;
 mod properties;
 mod providers;
 pub mod queue;
+mod rabbitmq;
 pub mod remote_storage;
 pub mod resource;
 pub mod running;
@@ -76,6 +77,7 @@ use store::StoreSettings;
 use transaction::TransactionSettings;
 
 pub use load::{LoadedConfig, Sources};
+pub use properties::files_at;
 
 /// Returns the broker setting tables with their titles, in documentation order.
 pub fn sections() -> [(&'static str, &'static [Definition]); 15] {
@@ -231,6 +233,22 @@ impl Settings {
         }
         Ok(())
     }
+
+    /// Stores the value of `entry` as the setting `name`. An empty value is skipped if the setting has no default.
+    fn set_entry(&mut self, name: &str, entry: &Entry) -> Result<(), ConfigError> {
+        let value = entry.value.trim();
+        if value.is_empty() && find(name).is_some_and(|definition| definition.default.is_none()) {
+            return Ok(());
+        }
+        self.set(name, value, Some(entry.source.clone())).map_err(|invalid| {
+            let reason = format!("{}; allowed: {}", invalid.reason, invalid.allowed);
+            ConfigError::invalid(&entry.key, value, Some(&entry.source), &reason)
+        })
+    }
+
+    fn set_if_absent(&mut self, name: &str, entry: &Entry) -> Result<(), ConfigError> {
+        if self.explicit(name).is_some() { Ok(()) } else { self.set_entry(name, entry) }
+    }
 }
 
 /// A configuration error that prevents startup. The message names the key, the value, its source and the
@@ -280,6 +298,8 @@ pub struct BrokerConfig {
     pub group: GroupSettings,
     /// Queue and share group settings.
     pub queue: QueueSettings,
+    /// AMQP settings.
+    pub amqp: amqp::AmqpSettings,
     /// WebSocket settings.
     pub websocket: websocket::WebSocketSettings,
     /// Transaction settings.
@@ -384,6 +404,7 @@ impl BrokerConfig {
         Ok(Self {
             cluster,
             bootstrap_user,
+            amqp: amqp::AmqpSettings::read(lookup).map_err(to_error)?,
             administrators: Administrators::from_settings(&settings, &listeners).map_err(to_error)?,
             remote_storage: remote_storage::RemoteStorageSettings::from_settings(&settings)?,
             has_served: true,

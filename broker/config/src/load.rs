@@ -3,7 +3,8 @@
 //!
 //! Loading has three steps. The sources are read into a list of entries. Each entry is then stored as a
 //! setting, with its placeholders resolved, or classified as unused. Finally, the settings that Kafka
-//! expresses differently are derived: aliases, default listeners and the cluster.
+//! expresses differently are derived: aliases, default listeners and the cluster. RabbitMQ's configuration
+//! fills in the settings that are still unset.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -15,7 +16,9 @@ use crate::kafka_settings::{self, Unused};
 use crate::operation::OperationSettings;
 use crate::providers::{self, Providers};
 use crate::topology::{self, Topology};
-use crate::{BrokerConfig, ConfigError, Entry, Settings, Source, environment, find, properties, security};
+use crate::{
+    BrokerConfig, ConfigError, Entry, Settings, Source, environment, find, properties, rabbitmq, security,
+};
 
 /// Kafka's other names for settings. As in Kafka, the setting's own name wins regardless of order.
 const ALIASES: [(&str, &str); 3] = [
@@ -44,7 +47,7 @@ const INPUTS: [&str; 9] = [
 /// The sources that settings are loaded from.
 #[derive(Debug, Default, Clone)]
 pub struct Sources {
-    /// The properties file given with `--config`.
+    /// The properties file or the `rabbitmq.conf` given with `--config`.
     pub file: Option<PathBuf>,
     /// Environment variables as name-value pairs.
     pub environment: Vec<(String, String)>,
@@ -76,13 +79,15 @@ impl Sources {
         collector.apply_aliases()?;
         collector.derive_listeners()?;
         collector.derive_cluster()?;
-        let SettingsCollector { settings, mut warnings, ignored, .. } = collector;
+        let SettingsCollector { mut settings, mut warnings, ignored, .. } = collector;
+        warnings.extend(rabbitmq::apply(self.file.as_deref(), &self.environment, &mut settings)?);
         if !ignored.is_empty() {
             let keys = ignored.join(", ");
             warnings.push(format!("these Kafka settings do not apply to Corelane and are ignored: {keys}"));
         }
         warnings.extend(super::authorizer::warning(&settings).map(str::to_owned));
         let config = BrokerConfig::new(settings)?;
+        config.amqp.check().map_err(|(name, reason)| config.reject(name, &reason))?;
         warnings.extend(super::amqp::warning(&config.settings, &config.listeners));
         let transitional = config.cluster.iter().flat_map(|cluster| cluster.transition.active_settings());
         warnings.extend(transitional.map(|name| super::security_transition::reminder(name, "this node")));
@@ -138,7 +143,8 @@ impl Sources {
 
     /// Returns the entries of all sources, in increasing order of precedence.
     fn entries(&self, collector: &mut SettingsCollector) -> Vec<Entry> {
-        let file = collector.or_default(self.file.as_deref().map(read_file).transpose());
+        let file = self.file.as_deref().filter(|file| !rabbitmq::is_rabbitmq_file(file));
+        let file = collector.or_default(file.map(read_file).transpose());
         let environment = collector.or_default(environment::read(&self.environment));
         collector.warnings.extend(environment.warnings);
         let entry =
@@ -188,7 +194,7 @@ impl SettingsCollector {
         let key = entry.key.as_str();
         let is_remote_property = key.starts_with(super::remote_storage::PROPERTY_PREFIX);
         if find(key).is_some() || is_remote_property || security::parse_listener_override(key).is_some() {
-            return self.set(key, &providers.resolve(entry)?);
+            return self.settings.set_entry(key, &providers.resolve(entry)?);
         }
         if INPUTS.contains(&key) || ALIASES.iter().any(|(alias, _)| *alias == key) {
             let entry = providers.resolve(entry)?;
@@ -219,18 +225,6 @@ impl SettingsCollector {
         Ok(())
     }
 
-    /// Stores the value of `entry` as the setting `name`.
-    fn set(&mut self, name: &str, entry: &Entry) -> Result<(), ConfigError> {
-        let value = entry.value.trim();
-        if value.is_empty() && find(name).is_some_and(|definition| definition.default.is_none()) {
-            return Ok(());
-        }
-        self.settings.set(name, value, Some(entry.source.clone())).map_err(|invalid| {
-            let reason = format!("{}; allowed: {}", invalid.reason, invalid.allowed);
-            ConfigError::invalid(&entry.key, value, Some(&entry.source), &reason)
-        })
-    }
-
     /// Returns an input, and removes it from the settings that are reported as ignored.
     fn take(&mut self, key: &str) -> Option<Entry> {
         self.ignored.retain(|ignored| ignored != key);
@@ -245,7 +239,7 @@ impl SettingsCollector {
                 // These are Kafka's defaults. The first asks for a generated ID.
                 ("broker.id", _) if value == "-1" => {}
                 ("security.inter.broker.protocol", _) if value == "PLAINTEXT" => {}
-                (_, None) => self.set(name, &entry)?,
+                (_, None) => self.settings.set_entry(name, &entry)?,
                 (_, Some(winner)) if winner == value => {}
                 // Earlier versions used whichever of the two came last.
                 ("log.dir", Some(winner)) if has_data(value) && !has_data(winner) => {
@@ -284,11 +278,15 @@ impl SettingsCollector {
             };
             let value = endpoints.iter().map(listener).collect::<Vec<_>>().join(",");
             let entry = Entry { key: "advertised.listeners".to_owned(), value, source: source.clone() };
-            return if entry.value.is_empty() { Ok(()) } else { self.set("listeners", &entry) };
+            return if entry.value.is_empty() {
+                Ok(())
+            } else {
+                self.settings.set_entry("listeners", &entry)
+            };
         }
         let is_remote = endpoints.iter().any(|(_, (host, _))| !is_loopback(host));
         if let Some(entry) = self.take(DEFAULT_LISTENERS) {
-            self.set("listeners", &entry)?;
+            self.settings.set_entry("listeners", &entry)?;
         } else if is_remote {
             self.warnings.push(
                 "listeners is not set, so only local clients can connect; set listeners=PLAINTEXT://:9092 to \
@@ -309,9 +307,9 @@ impl SettingsCollector {
             value: format!("PLAINTEXT://{}:{}", host.trim(), port.trim()),
             ..entry.clone()
         };
-        self.set("advertised.listeners", &listener(&entry.value, &advertised_port))?;
+        self.settings.set_entry("advertised.listeners", &listener(&entry.value, &advertised_port))?;
         if self.settings.explicit("listeners").is_none() && entry.source.is_environment() {
-            self.set("listeners", &listener(&host, &port))?;
+            self.settings.set_entry("listeners", &listener(&host, &port))?;
         }
         Ok(())
     }
@@ -321,7 +319,7 @@ impl SettingsCollector {
         if let Some(roles) = self.inputs.get(topology::ROLES)
             && self.settings.explicit("controller.listener.names").is_none()
         {
-            self.set(
+            self.settings.set_entry(
                 "controller.listener.names",
                 &Entry { value: "CONTROLLER".to_owned(), ..roles.clone() },
             )?;

@@ -4,7 +4,7 @@
 
 use std::fs::File;
 use std::io::Read as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use wire_properties::{Property, parse};
 
@@ -20,6 +20,26 @@ pub(crate) fn read(path: &Path) -> Result<Vec<Property>, String> {
 /// without the path.
 pub(crate) fn read_secret(path: &Path) -> Result<String, String> {
     Ok(read_text(path)?.trim_end_matches(['\r', '\n']).to_owned())
+}
+
+/// Returns `path` itself, or the files in it in name order if it is a directory. Subdirectories and hidden files,
+/// which Kubernetes adds to a mounted volume, are left out.
+///
+/// # Errors
+/// Fails if `path` does not exist or cannot be listed.
+pub fn files_at(path: &Path) -> std::io::Result<Vec<PathBuf>> {
+    if !path.metadata()?.is_dir() {
+        return Ok(vec![path.to_owned()]);
+    }
+    let mut files = Vec::new();
+    for entry in path.read_dir()? {
+        let entry = entry?;
+        if !entry.file_name().to_string_lossy().starts_with('.') && !entry.path().is_dir() {
+            files.push(entry.path());
+        }
+    }
+    files.sort();
+    Ok(files)
 }
 
 fn read_text(path: &Path) -> Result<String, String> {
