@@ -154,6 +154,8 @@ pub const CONSOLE_OUTPUT_BYTES_MAX: u64 = 16 << 20;
 pub const CONSOLE_INPUT_BYTES_MAX: usize = 256 << 10;
 /// The number of admin port requests that can be queued at a shard.
 pub const ADMIN_SCRAPES_QUEUED_MAX: usize = 1;
+/// The number of global parameters.
+pub(crate) const GLOBAL_PARAMETERS_MAX: usize = 1_000;
 /// How long a shard may be unresponsive before the liveness check fails.
 pub const SHARD_LIVENESS_TIMEOUT: Duration = Duration::from_secs(30);
 /// The size that the metadata log must exceed before it is snapshotted.

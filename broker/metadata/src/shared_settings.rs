@@ -15,7 +15,8 @@ use crate::image::MetadataImage;
 use crate::min_isr::REPLICAS_MIN;
 
 /// Broker settings that are compared as they were configured.
-const STATIC: [&str; 8] = [
+const STATIC: [&str; 9] = [
+    "amqp.loopback.users",
     "auto.create.topics.enable",
     "delete.topic.enable",
     "leader.election.wait.ms",

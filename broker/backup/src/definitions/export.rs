@@ -146,6 +146,10 @@ fn messaging(record: MessagingRecord, purpose: Purpose<'_>) -> Option<Definition
     let is_backup = matches!(purpose, Purpose::Backup { .. });
     Some(match record {
         MessagingRecord::ClusterName { name } => Definition::ClusterName { name },
+        // An internal parameter describes the history of this cluster.
+        MessagingRecord::GlobalParameter { name, value } if is_backup || !name.starts_with("internal_") => {
+            Definition::GlobalParameter { name, value }
+        }
         MessagingRecord::Namespace { name, prefix, settings } => {
             Definition::Namespace { name, prefix, settings: settings.into_iter().collect() }
         }

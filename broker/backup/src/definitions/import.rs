@@ -154,6 +154,9 @@ fn plan(context: &mut CommandContext<'_>, definition: &Definition, origin: Origi
         }
         Definition::User(user) => add_user(image, user),
         Definition::ClusterName { name } => change(context, &ChangeDefinitions::SetClusterName(text(name))),
+        Definition::GlobalParameter { name, value } => {
+            change(context, &ChangeDefinitions::SetGlobalParameter(text(name), Some(value.clone())))
+        }
         Definition::Namespace { name, prefix, settings } => add_namespace(image, name, prefix, settings),
         Definition::Policy { vhost, name, pattern, apply_to, priority, definition } => {
             let (name, pattern, apply_to) = (text(name), pattern.clone(), apply_to.clone());
@@ -217,6 +220,7 @@ fn exists(image: &MetadataImage, definition: &Definition) -> bool {
             quotas.zip(Quota::from_name(name)).is_some_and(|(quotas, quota)| quotas.contains_key(&quota))
         }
         Definition::ClusterName { .. } => messaging.cluster_name().is_some(),
+        Definition::GlobalParameter { name, .. } => messaging.global_parameter(name).is_some(),
         Definition::Namespace { name, .. } => messaging.vhost(name).is_some_and(|vhost| {
             let initial = Vhost::new(DEFAULT_VHOST, "");
             vhost.to_record(&vhost.attributes) != initial.to_record(&initial.attributes)

@@ -39,6 +39,10 @@ pub(crate) enum Definition {
     ClusterName {
         name: String,
     },
+    GlobalParameter {
+        name: String,
+        value: String,
+    },
     /// A namespace, which is also a virtual host.
     Namespace {
         name: String,
@@ -187,6 +191,7 @@ impl Definition {
             Self::Quota { name, .. } => ("Quota", name),
             Self::User(user) => ("User", &user.name),
             Self::ClusterName { name } => ("Cluster name", name),
+            Self::GlobalParameter { name, .. } => ("Global parameter", name),
             Self::Namespace { name, .. } => ("Namespace", name),
             Self::Policy { name, .. } => ("Policy", name),
             Self::TopicPermissions { user, .. } => ("Topic permissions of", user),

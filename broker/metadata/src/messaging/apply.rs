@@ -83,6 +83,10 @@ impl Definitions {
                 }
             }
             MessagingRecord::ClusterName { name } => self.cluster_name = Some(name.as_str().into()),
+            MessagingRecord::GlobalParameter { name, value } => {
+                self.set_global_parameter(name, Some(value.clone()))
+            }
+            MessagingRecord::RemoveGlobalParameter { name } => self.set_global_parameter(name, None),
         }
         Ok(())
     }
@@ -94,7 +98,16 @@ impl Definitions {
             removed_default.then(|| MessagingRecord::RemoveNamespace { name: DEFAULT_VHOST.to_owned() });
         let name = self.cluster_name().map(|name| MessagingRecord::ClusterName { name: name.to_string() });
         let users = self.users().map(|(name, user)| user.to_record(name));
-        removal.into_iter().chain(name).chain(users).chain(self.vhosts().flat_map(|vhost| vhost.records()))
+        let parameters = self.global_parameters().map(|(name, value)| MessagingRecord::GlobalParameter {
+            name: name.to_owned(),
+            value: value.to_owned(),
+        });
+        removal
+            .into_iter()
+            .chain(name)
+            .chain(parameters)
+            .chain(users)
+            .chain(self.vhosts().flat_map(|vhost| vhost.records()))
     }
 
     fn vhost_mut(&mut self, name: &str) -> Applied<&mut Vhost> {
@@ -310,6 +323,15 @@ impl Definitions {
             self.release(&before.to_record(vhost, user));
         }
         Ok(())
+    }
+
+    fn set_global_parameter(&mut self, name: &str, value: Option<String>) {
+        if let Some(before) = replace(&mut self.global_parameters, name, value) {
+            self.release(&MessagingRecord::GlobalParameter {
+                name: name.to_owned(),
+                value: before.to_string(),
+            });
+        }
     }
 
     fn set_user(&mut self, name: &str, user: Option<UserAttributes>) {

@@ -39,6 +39,7 @@ pub struct Definitions {
     pub(super) topic_queues: RedBlackTreeSetSync<(Uuid, Uuid)>,
     pub(super) users: RedBlackTreeMapSync<Str, Arc<UserAttributes>>,
     pub(super) cluster_name: Option<Str>,
+    pub(super) global_parameters: RedBlackTreeMapSync<Str, Arc<String>>,
     pub(super) refused_patterns: usize,
     /// The virtual hosts that are namespaces.
     pub(crate) namespaces: Namespaces,
@@ -56,6 +57,7 @@ impl Default for Definitions {
             topic_queues: RedBlackTreeSetSync::new_sync(),
             users: RedBlackTreeMapSync::new_sync(),
             cluster_name: None,
+            global_parameters: RedBlackTreeMapSync::new_sync(),
             refused_patterns: 0,
             namespaces: Namespaces::default(),
             bytes: 0,
@@ -109,6 +111,16 @@ impl Definitions {
     /// Returns the name that an administrator has given to the cluster.
     pub fn cluster_name(&self) -> Option<&Str> {
         self.cluster_name.as_ref()
+    }
+
+    /// Returns the JSON text of a global parameter.
+    pub fn global_parameter(&self, name: &str) -> Option<&str> {
+        self.global_parameters.get(name).map(|value| value.as_str())
+    }
+
+    /// Returns the names and JSON texts of the global parameters, in name order.
+    pub fn global_parameters(&self) -> impl ExactSizeIterator<Item = (&str, &str)> {
+        self.global_parameters.iter().map(|(name, value)| (name.as_str(), value.as_str()))
     }
 
     /// Returns the number of patterns in policies and permissions that an earlier version stored and this one refuses.

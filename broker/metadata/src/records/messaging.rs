@@ -54,6 +54,10 @@ pub enum MessagingRecord {
     TopicPermissions { vhost: String, user: String, write: Vec<String>, read: Vec<String> },
     /// Removes the topic permissions of a user.
     RemoveTopicPermissions { vhost: String, user: String },
+    /// Sets a global parameter to a JSON text.
+    GlobalParameter { name: String, value: String },
+    /// Deletes a global parameter.
+    RemoveGlobalParameter { name: String },
 }
 
 /// The stored form of an [`Exchange`](crate::messaging::exchange::Exchange).
@@ -112,6 +116,7 @@ impl MessagingRecord {
                 | Self::RemovePermissions { .. }
                 | Self::RemoveTopicPermissions { .. }
                 | Self::RemoveUser { .. }
+                | Self::RemoveGlobalParameter { .. }
         )
     }
 
@@ -124,9 +129,10 @@ impl MessagingRecord {
                 let settings = settings.iter().map(|(name, value)| name.len() + value.len());
                 name.len() + prefix.len() + settings.sum::<usize>()
             }
-            Self::RemoveNamespace { name } | Self::RemoveUser { name } | Self::ClusterName { name } => {
-                name.len()
-            }
+            Self::RemoveNamespace { name }
+            | Self::RemoveUser { name }
+            | Self::RemoveGlobalParameter { name }
+            | Self::ClusterName { name } => name.len(),
             Self::Exchange(ExchangeRecord { vhost, name, arguments, .. })
             | Self::Queue(QueueRecord { vhost, name, arguments, .. }) => {
                 vhost.len() + name.len() + arguments.len()
@@ -143,6 +149,7 @@ impl MessagingRecord {
             Self::Policy { vhost, name, pattern, definition, .. } => {
                 vhost.len() + name.len() + pattern.len() + definition.len()
             }
+            Self::GlobalParameter { name, value } => name.len() + value.len(),
             Self::Permissions { vhost, user, patterns } => vhost.len() + user.len() + total(patterns),
             Self::TopicPermissions { vhost, user, write, read } => {
                 vhost.len() + user.len() + total(write) + total(read)
@@ -190,6 +197,9 @@ impl std::fmt::Debug for MessagingRecord {
             }
             Self::User { name, .. } | Self::RemoveUser { name } => {
                 write!(f, "{verb} the attributes of user {name:?}")
+            }
+            Self::GlobalParameter { name, .. } | Self::RemoveGlobalParameter { name } => {
+                write!(f, "{verb} the global parameter {name:?}")
             }
             Self::ClusterName { name } => write!(f, "set the cluster name to {name:?}"),
         }

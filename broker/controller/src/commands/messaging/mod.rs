@@ -3,6 +3,7 @@
 //! The sender checks the permissions in the virtual host. Kafka ACLs are checked here. Every change can be repeated
 //! after a timeout.
 
+mod global_parameters;
 mod routing;
 pub(super) mod topics;
 pub(super) mod users;
@@ -22,7 +23,7 @@ use wire::kafka::{Str, Uuid};
 
 use crate::command::{Command, CommandContext, CommandError, Decision, DecisionResult};
 pub(crate) use routing::transient_removals;
-pub use users::PasswordChange;
+pub use users::{DefaultUser, PasswordChange};
 
 /// One change to the definitions.
 #[derive(Clone)]
@@ -37,6 +38,10 @@ pub enum ChangeDefinitions {
     DeleteUser(Str),
     /// Sets the name of the cluster.
     SetClusterName(Str),
+    /// Sets the global parameter with this name to a JSON text, or deletes it.
+    SetGlobalParameter(Str, Option<String>),
+    /// Creates the first user with its virtual host and permissions, unless the cluster has had users before.
+    CreateDefaultUser(Box<DefaultUser>),
 }
 
 /// A change within one virtual host.
@@ -120,6 +125,8 @@ impl ChangeDefinitions {
             Self::InVhost(name, change) => change.plan(context, find_vhost(context.image, name)?),
             Self::PutUser(name, password, tags) => users::put(context, name, password, tags),
             Self::DeleteUser(name) => users::delete(context.image, name),
+            Self::SetGlobalParameter(name, value) => global_parameters::set(context, name, value.as_deref()),
+            Self::CreateDefaultUser(user) => users::create_default(context, user),
             Self::SetClusterName(name) => {
                 check_name("the cluster name", name)?;
                 Ok((vec![MessagingRecord::ClusterName { name: name.to_string() }.into()], Effect::Done))

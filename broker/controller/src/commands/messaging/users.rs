@@ -1,20 +1,50 @@
 //! Changes users and their permissions. A user exists while it has SCRAM credentials or attributes.
 
+use broker_config::BrokerConfig;
 use broker_metadata::image::MetadataImage;
 use broker_metadata::messaging::arguments::precondition_failed;
 use broker_metadata::messaging::topic_permissions::{OTHER_USERS, TopicPermissions};
-use broker_metadata::messaging::vhost::{Permissions, UserAttributes, Vhost};
+use broker_metadata::messaging::vhost::{Permissions, UserAttributes, Vhost, VhostAttributes};
 use broker_metadata::records::Record;
 use broker_metadata::records::messaging::MessagingRecord;
+use broker_metadata::version::WITH_QUEUE_GUARANTEES;
 use wire::amqp::{Exception, ReplyCode};
 use wire::kafka::Str;
 use wire::scram::Hash;
 
-use super::vhosts::check_attributes;
-use super::{Effect, Planned};
+use super::vhosts::{self, check_attributes};
+use super::{Effect, Planned, global_parameters};
 use crate::command::{Command as _, CommandContext};
 use crate::commands::alter_user::{AlterUser, SaltedPassword, check_user_name};
 use crate::limits::USERS_MAX;
+
+/// The global parameter that keeps a deleted default user from returning.
+const DEFAULT_USER_CREATED: &str = "internal_default_user_created";
+
+/// The user of a cluster's first start.
+#[derive(Clone)]
+pub struct DefaultUser {
+    /// The user name.
+    pub name: Str,
+    /// The initial password.
+    pub password: PasswordChange,
+    /// The tags for the management API.
+    pub tags: Vec<String>,
+    /// The virtual host in which the user gets permissions. It is created if necessary.
+    pub vhost: Str,
+    /// The `configure`, `write` and `read` patterns.
+    pub patterns: [String; 3],
+}
+
+impl DefaultUser {
+    /// Returns whether the cluster has no user other than the bootstrap user, and has never had a default user.
+    pub fn is_needed(&self, image: &MetadataImage, config: &BrokerConfig) -> bool {
+        let bootstrap_user = config.bootstrap_user.as_ref().map(|user| user.name.as_str());
+        image.messaging().global_parameter(DEFAULT_USER_CREATED).is_none()
+            && image.messaging().users().len() == 0
+            && image.users().names().all(|name| Some(name.as_str()) == bootstrap_user && *name != self.name)
+    }
+}
 
 /// How a user authenticates after a change.
 #[derive(Clone)]
@@ -83,6 +113,24 @@ pub(super) fn put(
     check_attributes(&attributes)?;
     records.push(attributes.into());
     Ok((records, if exists(image, name) { Effect::Done } else { Effect::Created }))
+}
+
+/// Plans one commit, so that neither a crash nor another starting node can leave the user without its permissions.
+pub(super) fn create_default(context: &mut CommandContext<'_>, user: &DefaultUser) -> Planned {
+    let image = context.image;
+    if !user.is_needed(image, context.config) {
+        return Ok((Vec::new(), Effect::Done));
+    }
+    let (mut records, effect) = put(context, &user.name, &user.password, &user.tags)?;
+    if image.messaging().vhost(&user.vhost).is_none() {
+        records.extend(vhosts::put(image, &user.vhost, &VhostAttributes::default())?.0);
+    }
+    let permissions = Permissions::new(&user.patterns).map_err(precondition_failed)?;
+    records.push(permissions.to_record(&user.vhost, &user.name).into());
+    if image.cluster_version() >= WITH_QUEUE_GUARANTEES {
+        records.extend(global_parameters::set(context, DEFAULT_USER_CREATED, Some("true"))?.0);
+    }
+    Ok((records, effect))
 }
 
 pub(super) fn delete(image: &MetadataImage, name: &str) -> Planned {

@@ -82,7 +82,7 @@ pub(super) fn delete_policy(context: &mut CommandContext<'_>, vhost: &Vhost, nam
     Ok((records, Effect::Done))
 }
 
-/// Checks the size of the record of a virtual host or a user.
+/// Checks the size of the record of a virtual host, a user or a global parameter.
 pub(super) fn check_attributes(record: &MessagingRecord) -> Result<(), Exception> {
     if record.bytes() > ATTRIBUTES_BYTES_MAX {
         return Err(precondition_failed(format!(
