@@ -7,14 +7,16 @@
 use std::rc::Rc;
 
 use broker_controller::commands::alter_user::SaltedPassword;
-use broker_controller::commands::messaging::{ChangeDefinitions, Effect, PasswordChange, VhostChange};
+use broker_controller::commands::messaging::{
+    ChangeDefinitions, DefaultUser, Effect, PasswordChange, VhostChange,
+};
 use broker_metadata::messaging::policy::Policy;
 use broker_metadata::messaging::topic_permissions::TopicPermissions;
 use broker_metadata::messaging::vhost::VhostAttributes;
 use wire::amqp::{Exception, ReplyCode};
 use wire::scram::{Hash, ITERATIONS_MIN, SALT_BYTES, to_alphanumeric};
 
-use crate::{Messaging, changes};
+use crate::{Messaging, auth, changes};
 
 type Result<T = ()> = std::result::Result<T, Exception>;
 
@@ -50,9 +52,7 @@ pub async fn put_user(
     let password = match password {
         Password::Unchanged => PasswordChange::Unchanged,
         Password::Plain(password) if !password.is_empty() => {
-            salt_password(messaging, password).await.map_err(|error| {
-                ReplyCode::InternalError.because(format!("failed to hash the password: {error}"))
-            })?
+            salt_password(messaging, password).await.map_err(|error| hashing_failed(&error))?
         }
         Password::Hash(algorithm, hash) if !hash.is_empty() => PasswordChange::Imported(algorithm, hash),
         Password::None | Password::Plain(_) | Password::Hash(..) => PasswordChange::Remove,
@@ -103,6 +103,40 @@ pub async fn delete_policy(messaging: &Rc<Messaging>, vhost: &str, name: &str) -
 /// Sets the name that the management API reports for the cluster.
 pub async fn set_cluster_name(messaging: &Rc<Messaging>, name: &str) -> Result {
     commit(messaging, ChangeDefinitions::SetClusterName(name.into())).await.map(drop)
+}
+
+/// Sets a global parameter to a JSON text, or deletes it. Returns whether it was created.
+pub async fn set_global_parameter(
+    messaging: &Rc<Messaging>,
+    name: &str,
+    value: Option<String>,
+) -> Result<bool> {
+    commit(messaging, ChangeDefinitions::SetGlobalParameter(name.into(), value)).await
+}
+
+/// Creates the user that `amqp.default.user.name` names, if this is the cluster's first start. Returns whether it did.
+///
+/// The user gets no SCRAM credentials, because a Kafka listener would accept them regardless of `amqp.loopback.users`.
+pub async fn create_default_user(messaging: &Rc<Messaging>) -> Result<bool> {
+    let config = &messaging.context.config;
+    let amqp = &config.amqp;
+    let (Some(name), Some(password)) = (&amqp.default_user, &amqp.default_password) else { return Ok(false) };
+    let (algorithm, hash) = auth::rabbitmq_hash(&password.0).map_err(|error| hashing_failed(&error))?;
+    let user = DefaultUser {
+        name: name.as_str().into(),
+        password: PasswordChange::Imported(algorithm, hash),
+        tags: amqp.default_tags.clone(),
+        vhost: amqp.default_vhost.as_str().into(),
+        patterns: [&amqp.default_configure, &amqp.default_write, &amqp.default_read].map(String::clone),
+    };
+    if !user.is_needed(&messaging.topology().image, config) {
+        return Ok(false);
+    }
+    commit(messaging, ChangeDefinitions::CreateDefaultUser(Box::new(user))).await
+}
+
+fn hashing_failed(error: &std::io::Error) -> Exception {
+    ReplyCode::InternalError.because(format!("failed to hash the password: {error}"))
 }
 
 async fn commit(messaging: &Rc<Messaging>, change: ChangeDefinitions) -> Result<bool> {

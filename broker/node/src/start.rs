@@ -37,9 +37,10 @@ use broker_config::BrokerConfig;
 use broker_config::broker_ids::IDS_PER_NODE;
 use broker_config::listener::{Addresses, Listener, ListenerId, Service, find_conflict};
 use broker_config::server::ListenMode;
-use broker_controller::admin::{AdminPort, Console, Phase};
+use broker_controller::admin::{AdminPort, Console, ConsoleClient, Phase};
 use broker_controller::{ControlPlane, ControlThread};
 use broker_kafka::net::port_probe;
+use broker_management::StartupDefinitions;
 use broker_security::auth::listener_security::ListenerSecurity;
 use broker_server::net::listener;
 use reactor::{Builder, JoinHandle, Priority};
@@ -113,6 +114,7 @@ impl Broker {
             cpus,
             spin,
             shards: Vec::new(),
+            console: admin.as_ref().and_then(AdminPort::console_client),
             admin,
             control: None,
             backups: Vec::new(),
@@ -138,6 +140,7 @@ impl Broker {
         let taken = check::addresses_in_use(&addresses, config.admin_address)?;
         let security = ListenerSecurity::for_all_listeners(config).map_err(StartError::Security)?;
         Console::new(config, &addresses, &security).map_err(StartError::Security)?;
+        StartupDefinitions::read(config).map_err(StartError::Definitions)?;
         let inspect = || check::check_contents(Arc::new(config.clone()));
         let check::Contents { holder, mut warnings } =
             Builder::new("check").run(inspect).map_err(StartError::Reactor)??;
@@ -238,6 +241,7 @@ struct SystemThreads {
     shards: Vec<JoinHandle<()>>,
     /// The admin port, until it is handed to the control thread.
     admin: Option<AdminPort>,
+    console: Option<ConsoleClient>,
     control: Option<ControlThread>,
     /// The channel for backup requests to each shard.
     backups: Vec<async_channel::Sender<backups::BackupBarrier>>,
@@ -245,15 +249,13 @@ struct SystemThreads {
     heartbeats: Vec<(Heartbeat, Arc<Disk>)>,
 }
 
-impl SystemThreads {
+impl Spawner for SystemThreads {
     fn set_phase(&self, phase: Phase) {
         if let Some(control) = &self.control {
             control.phase().set(phase);
         }
     }
-}
 
-impl Spawner for SystemThreads {
     fn check_free(&self, addresses: &[Addresses]) -> Result<(), StartError> {
         let free = listener::reserve(addresses, Duration::ZERO, port_probe::is_responsive);
         free.map(drop).map_err(|(address, error)| StartError::Listen { address, error })
@@ -276,6 +278,7 @@ impl Spawner for SystemThreads {
         let (sender, receiver) = async_channel::bounded(1);
         self.backups.push(sender);
         setup.backups = Some(receiver);
+        setup.console.clone_from(&self.console);
         let index = setup.index.0;
         let ShardAffinity { cpu, worker_cpus } =
             self.cpus.iter().cycle().nth(index as usize).cloned().unwrap_or_default();

@@ -23,6 +23,12 @@ export const session = {
   },
 };
 
+/** Returns the headers of a request. A management listener checks the session before it reads the body. */
+const headers = () => ({
+  "content-type": "application/json",
+  ...(session.login && { "x-console-session": session.login.token }),
+});
+
 /** Checks credentials and starts a session. Throws if they are rejected. */
 export async function logIn(login) {
   const { code, stderr, token } = await call({ login, remember: true });
@@ -31,14 +37,14 @@ export async function logIn(login) {
 }
 
 export async function logOut() {
-  const body = JSON.stringify({ session: session.login?.token });
+  const request = { method: "POST", headers: headers(), body: JSON.stringify({ session: session.login?.token }) };
   delete sessionStorage.login;
-  await fetch("console/logout", { method: "POST", headers: { "content-type": "application/json" }, body });
+  await fetch("console/logout", request);
 }
 
 /** Fetches a JSON document from the admin port. Returns null if that fails. */
 export const fetchJson = (path) =>
-  fetch(path)
+  fetch(path, { headers: headers() })
     .then((response) => response.json())
     .catch(() => null);
 
@@ -53,7 +59,7 @@ async function call(request, signal) {
   const body = JSON.stringify(request);
   const response = await fetch("console/call", {
     method: "POST",
-    headers: { "content-type": "application/json" },
+    headers: headers(),
     body,
     signal,
   }).catch(() => {

@@ -41,8 +41,8 @@ function showPage() {
     .slice(2)
     .split("/")
     .map((part) => new URLSearchParams(`part=${part}`).get("part"));
-  const name = Object.hasOwn(PAGES, requested) ? requested : "overview";
-  const needsLogin = session.about.mechanisms.length > 0 && !session.login;
+  const name = Object.hasOwn(PAGES, requested) ? requested : session.about.management ? "amqp" : "overview";
+  const needsLogin = (session.about.management || session.about.mechanisms.length > 0) && !session.login;
   const page = needsLogin ? login() : PAGES[name](...rest);
   const heading = h("h1", { tabindex: -1 }, page.title);
   current = { page, errorBox: h("p", { class: "error", role: "alert" }), noticeBox: h("p", { class: "notice" }) };
@@ -116,16 +116,17 @@ async function refresh() {
 }
 
 function login() {
+  const hasSasl = session.about.mechanisms.length > 0;
   const fields = [
     { name: "user", label: "User", autocomplete: "username", required: true },
     {
       name: "password",
-      label: "Password or token",
+      label: hasSasl ? "Password or token" : "Password",
       type: "password",
       autocomplete: "current-password",
       required: true,
     },
-    { name: "mechanism", label: "Mechanism", choices: session.about.mechanisms },
+    ...(hasSasl ? [{ name: "mechanism", label: "Mechanism", choices: session.about.mechanisms }] : []),
   ];
   const form = h("form", { class: "stack" }, fields.map(field), h("button", { type: "submit" }, "Log in"));
   form.onsubmit = (event) => {
@@ -133,7 +134,7 @@ function login() {
     logIn(formValues(form)).then(showPage, (error) => (current.errorBox.textContent = error.message));
   };
   const hint = h("p", {}, h("small", {}, "A user imported from RabbitMQ must first have its password set on Corelane."));
-  return { title: "Log in", parts: [h("section", { class: "login" }, form, hint)], isPaused: () => true };
+  return { title: "Log in", parts: [h("section", { class: "login" }, form, hasSasl ? hint : [])], isPaused: () => true };
 }
 
 const { style } = document.documentElement;

@@ -13,6 +13,8 @@
 //!
 //! `GET /console/health` and `GET /console/history` return what this node knows about the whole cluster. They
 //! need no login, because they reveal no more than `/metrics` does.
+//!
+//! A management listener serves the same paths through `console_client`, and requires a login for all data.
 
 use std::collections::VecDeque;
 use std::io;
@@ -20,7 +22,6 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::process::Stdio;
 use std::sync::Arc;
 
-use axum::Router;
 use axum::body::Bytes;
 use axum::extract::{ConnectInfo, DefaultBodyLimit, Request, State};
 use axum::http::uri::Authority;
@@ -28,10 +29,12 @@ use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
+use axum::{Extension, Router};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use broker_config::authorizer::Authorizer;
 use broker_config::listener::Addresses;
 use broker_config::operation::ConsoleAccess;
+use broker_config::security::{ADMIN_PORT, ClientAuth};
 use broker_config::{BrokerConfig, ConfigError};
 use broker_metrics::activity::{ClusterReport, HistorySample, Rates};
 use broker_security::auth::certificates::Certificates;
@@ -58,7 +61,7 @@ macro_rules! files {
 }
 
 const PAGE: &str = include_str!("../../../tools/console/index.html");
-const FILES: &[(&str, &str, &str)] = files! {
+pub(super) const FILES: &[(&str, &str, &str)] = files! {
     "image/svg+xml": "icon.svg";
     "text/css": "style.css";
     "text/javascript": "main.js", "call.js", "view.js", "action.js", "overview.js", "topics.js", "records.js", "query.js", "timers.js", "tiering.js", "groups.js", "queues.js", "dead-letters.js", "nodes.js", "settings.js", "health.js", "clients.js", "backups.js", "functions.js", "links.js", "namespaces.js", "mqtt.js", "amqp.js", "amqp-actions.js", "amqp-messages.js";
@@ -83,17 +86,25 @@ const OTHER_ENDPOINTS_HINT: &str = "This port also serves /metrics, /health/live
 #[derive(Debug)]
 pub struct Console {
     access: ConsoleAccess,
+    /// Whether management listeners serve the console too.
+    pub(super) is_forwarded: bool,
     /// Maps each advertised address to the address that is reachable locally. They differ in a container.
     address_map: Vec<(String, String)>,
     security: Arc<ListenerSecurity>,
-    mechanisms: Vec<String>,
-    has_authorizer: bool,
+    pub(super) mechanisms: Vec<String>,
+    pub(super) has_authorizer: bool,
     /// The `url` and the `config` file of the schema registry, or null.
     registry: Value,
-    sessions: Mutex<Sessions>,
+    pub(super) sessions: Mutex<Sessions>,
     permits: Arc<Semaphore>,
     /// The ids of recent calls, for deduplication: a browser resends a request when its connection breaks.
     recent_ids: Mutex<VecDeque<u64>>,
+}
+
+/// Marks a request that a management listener has received and authorized.
+#[derive(Clone)]
+pub(super) struct Forwarded {
+    pub(super) from: SocketAddr,
 }
 
 /// A response body. A large one holds its concurrency permit until it is sent. Unauthenticated clients can
@@ -142,8 +153,13 @@ impl Console {
             let host = if bound.ip().is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { bound.ip() };
             (format!("{}:{port}", listener.advertised_host), SocketAddr::new(host, bound.port()).to_string())
         };
+        // A management listener must not be a way around the client certificates that the admin port requires.
+        let admin_tls = config.settings.for_listener(ADMIN_PORT, None);
+        let requires_certificate = admin_tls.has_override("ssl.client.auth")
+            && admin_tls.read()?.client_auth == ClientAuth::Required;
         Ok(Self {
             access: config.operation.console,
+            is_forwarded: config.operation.console != ConsoleAccess::Off && !requires_certificate,
             address_map: (0..).zip([shared].into_iter().chain(of_shards)).map(mapping).collect(),
             mechanisms: security[index].mechanisms.iter().map(|enabled| enabled.name.clone()).collect(),
             security: Arc::clone(&security[index]),
@@ -155,7 +171,7 @@ impl Console {
         })
     }
 
-    pub(super) fn routes(self, node: Arc<AdminState>) -> Router {
+    pub(super) fn routes(self: Arc<Self>, node: Arc<AdminState>) -> Router {
         let about = json!({
             "server": self.address_map[0].0,
             "mechanisms": self.mechanisms,
@@ -168,19 +184,23 @@ impl Console {
                 cluster_report(&node.observe().await.shards).map_or(Value::Null, describe).to_string()
             })
         };
-        let (console, about) = (Arc::new(self), about.to_string());
+        let describe = move |forwarded: Option<Extension<Forwarded>>| {
+            let mut about = about.clone();
+            about["management"] = forwarded.is_some().into();
+            std::future::ready(about.to_string())
+        };
         let file = |router: Router<_>, &(path, kind, text): &(&'static str, &'static str, &'static str)| {
             router.route(path, get(async move || ([(header::CONTENT_TYPE, kind)], text)))
         };
         let files = FILES.iter().chain(&[("/", "text/html; charset=utf-8", PAGE)]).fold(Router::new(), file);
         files
-            .route("/console/about", get(move || std::future::ready(about.clone())))
+            .route("/console/about", get(describe))
             .route("/console/health", from_report(describe_health))
             .route("/console/history", from_report(describe_history))
             .route("/console/logout", post(log_out).layer(DefaultBodyLimit::max(SMALL_OUTPUT_BYTES)))
             .route("/console/call", post(call).layer(DefaultBodyLimit::max(CONSOLE_INPUT_BYTES_MAX)))
-            .route_layer(from_fn_with_state(Arc::clone(&console), guard))
-            .with_state(console)
+            .route_layer(from_fn_with_state(Arc::clone(&self), guard))
+            .with_state(self)
     }
 
     /// Runs a command and returns its exit code, or `None` if it printed too much.
@@ -234,20 +254,20 @@ fn registry_settings(config: &BrokerConfig) -> Result<Value, ConfigError> {
     }
 }
 
-async fn guard(
-    State(console): State<Arc<Console>>,
-    ConnectInfo(PeerInfo { from, .. }): ConnectInfo<PeerInfo>,
-    request: Request,
-    next: Next,
-) -> Response {
-    let headers = request.headers();
+async fn guard(State(console): State<Arc<Console>>, request: Request, next: Next) -> Response {
+    let (headers, forwarded) = (request.headers(), request.extensions().get::<Forwarded>());
+    let direct = request.extensions().get::<ConnectInfo<PeerInfo>>().map(|peer| peer.0.from);
+    let is_local = forwarded.map(|it| it.from).or(direct).is_some_and(|from| is_local_request(from, headers));
+    let is_direct = forwarded.is_none();
     let why = match console.access {
         ConsoleAccess::Off => "The console is disabled (console=off).",
-        ConsoleAccess::Loopback if !is_local_request(from, headers) => {
+        access @ (ConsoleAccess::Loopback | ConsoleAccess::Management)
+            if !is_local && (is_direct || access == ConsoleAccess::Loopback) =>
+        {
             "The console is available only to browsers on this machine, at localhost: use ssh -L \
              9644:localhost:9644, or see console=open in docs/guides/console.md."
         }
-        ConsoleAccess::Open if console.mechanisms.is_empty() && host_ip(headers).is_none() => {
+        ConsoleAccess::Open if is_direct && console.mechanisms.is_empty() && host_ip(headers).is_none() => {
             "Without authentication, the console accepts only localhost or an IP address as the host, \
              to prevent DNS rebinding."
         }
@@ -259,7 +279,8 @@ async fn guard(
         }
         _ => return (SECURITY_HEADERS, next.run(request).await).into_response(),
     };
-    (StatusCode::FORBIDDEN, format!("{why} {OTHER_ENDPOINTS_HINT}\n")).into_response()
+    let hint = if is_direct { OTHER_ENDPOINTS_HINT } else { "This port also serves /api/." };
+    (StatusCode::FORBIDDEN, format!("{why} {hint}\n")).into_response()
 }
 
 /// Returns whether a request is local: not forwarded by a proxy, and not addressed to a DNS name that
@@ -273,14 +294,18 @@ fn is_local_request(from: SocketAddr, headers: &HeaderMap) -> bool {
 }
 
 /// Returns the IP address in the `Host` header, or `None` if it is a DNS name other than localhost.
-fn host_ip(headers: &HeaderMap) -> Option<IpAddr> {
+pub(super) fn host_ip(headers: &HeaderMap) -> Option<IpAddr> {
     match Authority::try_from(headers.get(header::HOST)?.as_bytes()).ok()?.host() {
         "localhost" => Some(Ipv4Addr::LOCALHOST.into()),
         other => other.trim_matches(['[', ']']).parse().ok(),
     }
 }
 
-async fn call(State(console): State<Arc<Console>>, body: Bytes) -> Response {
+async fn call(
+    State(console): State<Arc<Console>>,
+    forwarded: Option<Extension<Forwarded>>,
+    body: Bytes,
+) -> Response {
     let deadline = Instant::now() + CONSOLE_CALL_TIMEOUT;
     let Ok(Ok(permit)) = timeout(CONSOLE_PERMIT_TIMEOUT, Arc::clone(&console.permits).acquire_owned()).await
     else {
@@ -299,6 +324,12 @@ async fn call(State(console): State<Arc<Console>>, body: Bytes) -> Response {
         };
         call["login"] = login;
     }
+    // The management listener has checked the login, which a Kafka listener without SASL would reject.
+    let login = if forwarded.is_some() && console.mechanisms.is_empty() {
+        call["login"].take()
+    } else {
+        call["login"].clone()
+    };
     if let Some(id) = call["id"].as_u64() {
         let mut recent_ids = console.recent_ids.lock().await;
         if recent_ids.contains(&id) {
@@ -317,9 +348,9 @@ async fn call(State(console): State<Arc<Console>>, body: Bytes) -> Response {
             stderr_bytes.truncate(SMALL_OUTPUT_BYTES);
             let permit = (bytes.len() > SMALL_OUTPUT_BYTES).then_some(permit);
             let mut header_line = json!({ "code": code, "said": String::from_utf8_lossy(&stderr_bytes) });
-            if starts_session && code == Some(0) && !console.mechanisms.is_empty() {
+            if starts_session && code == Some(0) && (forwarded.is_some() || !console.mechanisms.is_empty()) {
                 header_line["session"] =
-                    console.sessions.lock().await.start(&call["login"], Instant::now()).ok().into();
+                    console.sessions.lock().await.start(&login, Instant::now()).ok().into();
             }
             bytes.splice(..0, format!("{header_line}\n").into_bytes());
             Bytes::from_owner(ResponseBody { bytes, _permit: permit }).into_response()

@@ -10,19 +10,21 @@
 //!   [`OpenMetrics`](https://prometheus.io/docs/specs/om/open_metrics_spec/) if the client accepts it; see
 //!   `open_metrics`.
 //! * `/health/live`: 200 unless a shard has been unresponsive for so long that a restart is needed.
+//! * `/health/started`: like `/health/live`, but 503 until the start is complete. It lists the listeners.
 //! * `/health/ready`: 200 if clients are being served; otherwise 503 with one line per reason.
 
 mod amqp_families;
 mod backup_families;
 mod cluster_families;
 mod console;
+mod console_client;
 mod families;
 mod joining;
 mod listener;
 mod namespace_families;
 mod observer;
 mod open_metrics;
-mod process;
+pub mod process;
 mod queue_families;
 mod sessions;
 mod stream;
@@ -52,6 +54,8 @@ use tracing::warn;
 
 use super::limits::{ADMIN_CONNECTIONS_MAX, ADMIN_SHARD_TIMEOUT, SHARD_LIVENESS_TIMEOUT};
 pub use console::Console;
+pub use console_client::ConsoleClient;
+use console_client::ForwardedRequest;
 use listener::{BoundedListener, PeerInfo};
 use observer::{Observer, ShardView};
 pub use open_metrics::core_metrics;
@@ -68,6 +72,8 @@ pub enum Phase {
     Serving,
     /// The broker only completes requests in flight.
     Stopping,
+    /// The shards have recovered, and the node imports its definitions before it serves.
+    Importing,
 }
 
 /// The broker's current phase, set by the main thread.
@@ -85,7 +91,8 @@ impl PhaseCell {
         match self.0.load(Ordering::Acquire) {
             0 => Phase::Starting,
             1 => Phase::Serving,
-            _ => Phase::Stopping,
+            2 => Phase::Stopping,
+            _ => Phase::Importing,
         }
     }
 }
@@ -105,7 +112,7 @@ pub struct AdminPort {
     listener: std::net::TcpListener,
     address: SocketAddr,
     tls: Option<Arc<ListenerSecurity>>,
-    console: Option<Console>,
+    console: Option<(ConsoleClient, async_channel::Receiver<ForwardedRequest>)>,
     lag_series_max: usize,
     topic_series_max: usize,
     joining: Option<joining::PlaceholderGuard>,
@@ -140,7 +147,13 @@ impl AdminPort {
     /// Enables the console.
     #[must_use]
     pub fn with_console(self, console: Console) -> Self {
-        Self { console: Some(console), ..self }
+        let (requests, receiver) = async_channel::bounded(1);
+        Self { console: Some((ConsoleClient { console: Arc::new(console), requests }, receiver)), ..self }
+    }
+
+    /// Returns the handle through which management listeners serve the console, unless they must not.
+    pub fn console_client(&self) -> Option<ConsoleClient> {
+        self.console.as_ref().map(|(client, _)| client.clone()).filter(|client| client.console.is_forwarded)
     }
 
     /// Enables the metrics by group and by topic, up to the configured numbers of series.
@@ -208,12 +221,18 @@ impl AdminPort {
             lag_series_max: self.lag_series_max,
             topic_series_max: self.topic_series_max,
         });
+        let console = self.console.map(|(client, requests)| {
+            let routes = client.console.routes(Arc::clone(&node));
+            tokio::spawn(console_client::serve(requests, routes.clone()));
+            routes
+        });
         let router = Router::new()
             .route("/metrics", get(metrics))
             .route("/health/live", get(live))
             .route("/health/ready", get(ready))
-            .with_state(Arc::clone(&node))
-            .merge(self.console.map(|console| console.routes(node)).unwrap_or_default())
+            .route("/health/started", get(started))
+            .with_state(node)
+            .merge(console.unwrap_or_default())
             .layer(axum::middleware::from_fn(listener::abort_on_eviction));
         if let Err(error) =
             axum::serve(listener, router.into_make_service_with_connect_info::<PeerInfo>()).await
@@ -251,6 +270,7 @@ impl AdminState {
         let shards = if phase == Phase::Starting { Vec::new() } else { self.observer.observe().await };
         let published = self.published.borrow().clone();
         let problems = match phase {
+            Phase::Importing => vec!["starting: importing definitions".to_owned()],
             Phase::Starting if published.image.registrations().is_some() => {
                 vec![
                     "starting: waiting for a majority of the voters to admit this node, then replaying \
@@ -309,6 +329,20 @@ async fn live(State(node): State<Arc<AdminState>>) -> Response {
     health(silent.map(|shard| {
         format!("shard {} has not responded for {} s", shard.index, shard.unresponsive_for.as_secs())
     }))
+}
+
+async fn started(State(node): State<Arc<AdminState>>) -> Response {
+    if node.phase.get() != Phase::Serving {
+        return health(std::iter::once("the node is starting or stopping".to_owned()));
+    }
+    let config = Arc::clone(&node.published.borrow().config);
+    let liveness = live(State(node)).await;
+    if liveness.status() != StatusCode::OK {
+        return liveness;
+    }
+    let listeners =
+        config.listeners.iter().map(|it| format!("{} on port {}", it.protocol.word(), it.address.port()));
+    format!("ok\n{}\n", listeners.collect::<Vec<_>>().join("\n")).into_response()
 }
 
 async fn ready(State(node): State<Arc<AdminState>>) -> Response {

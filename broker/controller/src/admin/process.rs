@@ -8,19 +8,21 @@ const TICKS_PER_SECOND: f64 = 100.0;
 
 /// The resource usage of this process.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct ProcessStats {
+pub struct ProcessStats {
     pub(super) cpu_seconds: f64,
     pub(super) threads: u64,
-    pub(super) resident_bytes: u64,
+    /// The resident set size.
+    pub resident_bytes: u64,
     pub(super) virtual_bytes: u64,
-    pub(super) open_files: u64,
+    /// The number of open file descriptors.
+    pub open_files: u64,
     pub(super) open_files_max: u64,
     /// The start time in seconds since the Unix epoch.
     pub(super) started_at: f64,
 }
 
-/// Reads the current statistics. Values that cannot be read are 0.
-pub(super) fn read() -> ProcessStats {
+/// Reads the current statistics, with blocking calls. Values that cannot be read are 0.
+pub fn read() -> ProcessStats {
     let text = |name: &str| fs::read_to_string(format!("/proc/self/{name}")).unwrap_or_default();
     let open_files = fs::read_dir("/proc/self/fd").map_or(0, |entries| entries.count() as u64);
     let boot = fs::read_to_string("/proc/stat").unwrap_or_default();

@@ -9,6 +9,7 @@ mod topics;
 
 use std::net::SocketAddr;
 
+pub use broker_config::amqp::GUEST;
 use broker_config::listener::Service;
 use broker_metadata::image::MetadataImage;
 use broker_metadata::session::{Principal, Session};
@@ -20,11 +21,8 @@ use tracing::info;
 use wire::kafka::Str;
 
 pub use self::client::{Client, Resource};
-pub(crate) use self::password::PasswordCache;
+pub(crate) use self::password::{PasswordCache, rabbitmq_hash};
 use crate::Messaging;
-
-/// The name and the password of the development user.
-pub const GUEST: &str = "guest";
 
 /// An authenticated user.
 #[derive(Debug, Clone)]
@@ -103,6 +101,12 @@ pub fn is_guest_enabled(messaging: &Messaging) -> bool {
 impl User {
     fn new(messaging: &Messaging, peer: &Peer, name: &str, method: Method) -> Result<Self, String> {
         let context = &messaging.context;
+        let has_imported_hash = imported_hash(&messaging.topology().image, name).is_some();
+        if context.config.amqp.is_loopback_user(name, has_imported_hash)
+            && !peer.address().ip().to_canonical().is_loopback()
+        {
+            return Err(format!("the user {name} can connect only from loopback; see amqp.loopback.users"));
+        }
         Ok(Self {
             name: name.into(),
             session: Session { principal: Principal::from_user_name(name)?, ..peer.session.borrow().clone() },
@@ -192,10 +196,6 @@ async fn verify(messaging: &Messaging, peer: &Peer, name: &str, password: &[u8])
             && let Some((algorithm, hash)) = imported_hash(image, name)
             && password::matches_imported_hash(algorithm, hash, password)
         {
-            // Most exports contain guest/guest as an administrator, which RabbitMQ accepts only from loopback.
-            if name == GUEST && !peer.address().ip().is_loopback() {
-                return Err("the imported user guest can connect only from loopback".to_owned());
-            }
             return Ok(Method::Password);
         }
         // Hash the password even for an unknown user, so that all failures take the same time.

@@ -13,6 +13,7 @@ use crate::limits::VERIFIED_PASSWORDS_MAX;
 
 /// The length of the salt at the start of a RabbitMQ password hash.
 const IMPORTED_SALT_BYTES: usize = 4;
+const SHA256_ALGORITHM: &str = "rabbit_password_hashing_sha256";
 
 /// The passwords that a shard has verified. Verifying one takes milliseconds, and every management request has one.
 ///
@@ -68,11 +69,18 @@ impl PasswordCache {
     }
 }
 
+/// Hashes a password as RabbitMQ does, and returns the name of the algorithm with the hash.
+pub(crate) fn rabbitmq_hash(password: &str) -> io::Result<(String, Vec<u8>)> {
+    let salt = &reactor::blocking::random_bytes::<IMPORTED_SALT_BYTES>()?[..];
+    let hash = digest::digest(&digest::SHA256, &[salt, password.as_bytes()].concat());
+    Ok((SHA256_ALGORITHM.to_owned(), [salt, hash.as_ref()].concat()))
+}
+
 /// Returns whether `password` matches a RabbitMQ hash, which is a salt followed by the digest of the salt and the
 /// password. As in RabbitMQ, an empty password never matches. Neither does a hash of the obsolete MD5 algorithm.
 pub(super) fn matches_imported_hash(algorithm: &str, hash: &[u8], password: &[u8]) -> bool {
     let algorithm = match algorithm {
-        "rabbit_password_hashing_sha256" => &digest::SHA256,
+        SHA256_ALGORITHM => &digest::SHA256,
         "rabbit_password_hashing_sha512" => &digest::SHA512,
         _ => return false,
     };

@@ -7,9 +7,10 @@ use std::sync::Arc;
 
 use broker_config::ids::ShardAddress;
 use broker_metadata::messaging::queue::QueueDefinition;
+use broker_metadata::version::WITH_QUEUE_GUARANTEES;
 use broker_server::{rpc, yielding};
 
-use super::report::{ConnectionFilter, ConnectionReport, NodeReport, QueueReport, Totals};
+use super::report::{ConnectionFilter, ConnectionReport, NodeReport, QueueReport, ResourceReport, Totals};
 use super::{Count, Request, Response};
 use crate::{Messaging, limits};
 
@@ -19,6 +20,21 @@ pub async fn nodes(messaging: &Messaging) -> Vec<NodeReport> {
     let responses = call_each(messaging, first_shards.map(|address| (address, Request::Node))).await;
     responses
         .filter_map(|response| if let Response::Node(node) = response { Some(node) } else { None })
+        .collect()
+}
+
+/// Returns the resources of the nodes that respond, by node ID. Below cluster version 15, only this node is asked.
+pub async fn resources(messaging: &Messaging) -> BTreeMap<i32, ResourceReport> {
+    let (image, mut nodes) = (messaging.context.shard.image(), rpc::live_nodes(&messaging.context));
+    nodes.retain(|address| {
+        image.cluster_version() >= WITH_QUEUE_GUARANTEES || address.node == image.local_node()
+    });
+    let responses =
+        call_each(messaging, nodes.into_iter().map(|address| (address, Request::Resources))).await;
+    responses
+        .filter_map(
+            |response| if let Response::Resources(it) = response { Some((it.node, *it)) } else { None },
+        )
         .collect()
 }
 

@@ -6,7 +6,9 @@ use std::rc::Rc;
 
 use broker_config::ids::ShardAddress;
 use broker_config::listener::{Listener, Service};
+use broker_controller::admin::process;
 use futures_util::{StreamExt as _, stream};
+use reactor::BlockingThread;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::rates::queue_values;
@@ -113,6 +115,20 @@ pub struct NodeReport {
     pub listeners: Vec<ListenerReport>,
 }
 
+/// The use of a node's memory, file descriptors and disks.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Default)]
+pub struct ResourceReport {
+    pub node: i32,
+    pub resident_bytes: u64,
+    /// The effective `memory.bytes`.
+    pub memory_bytes_max: u64,
+    pub descriptors: u64,
+    /// The free space of the fullest data directory.
+    pub disk_free_bytes: u64,
+    /// The value of `free.bytes.min`.
+    pub disk_free_bytes_min: u64,
+}
+
 /// A listener for clients.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
 pub struct ListenerReport {
@@ -138,6 +154,8 @@ pub(crate) enum Request {
         name: String,
         reason: String,
     },
+    /// Requires cluster version 15.
+    Resources,
 }
 
 /// The response to a [`Request`].
@@ -150,6 +168,7 @@ pub(crate) enum Response {
     /// Omits the parts that the shard does not host, or could not load in time.
     Queues(Vec<(QueuePart, QueueReport)>),
     Closed,
+    Resources(Box<ResourceReport>),
 }
 
 impl Totals {
@@ -179,6 +198,7 @@ pub(crate) async fn serve(messaging: Rc<Messaging>, request: Request) -> Respons
     let registry = &messaging.stats;
     match request {
         Request::Node => Response::Node(local_node(&messaging)),
+        Request::Resources => Response::Resources(Box::new(local_resources(&messaging).await)),
         Request::Totals => Response::Totals(Box::new(local_totals(&messaging).await)),
         Request::Connections(filter) => Response::Connections(connections(&messaging, &filter).await),
         Request::ConnectionsById(ids) => {
@@ -223,6 +243,26 @@ pub fn local_node(messaging: &Messaging) -> NodeReport {
         descriptors_max: reactor::process::descriptors_max(),
         blocked_reason: publish::disk_alarm(messaging).map(|reason| reason.to_string()),
         listeners: listeners.collect(),
+    }
+}
+
+/// Measures this node's resources off the reactor thread. A value that cannot be read is 0.
+async fn local_resources(messaging: &Messaging) -> ResourceReport {
+    static THREAD: BlockingThread = BlockingThread::new("resources", limits::REPORT_LOADS_MAX);
+    let config = &messaging.context.config;
+    let dirs = config.data_dirs();
+    let measure = move || {
+        let free_bytes = dirs.iter().filter_map(|dir| Some(reactor::fs::space(dir).ok()?.free_bytes)).min();
+        Ok((process::read(), free_bytes.unwrap_or(0)))
+    };
+    let (process, disk_free_bytes) = THREAD.call(measure).await.unwrap_or_default();
+    ResourceReport {
+        node: messaging.context.address().node.0,
+        resident_bytes: process.resident_bytes,
+        memory_bytes_max: config.server.memory_bytes.unwrap_or(0),
+        descriptors: process.open_files,
+        disk_free_bytes,
+        disk_free_bytes_min: config.store.free_bytes_min,
     }
 }
 

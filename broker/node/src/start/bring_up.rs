@@ -12,9 +12,11 @@ use broker_config::BrokerConfig;
 use broker_config::broker_ids::BrokerIds;
 use broker_config::ids::ShardId;
 use broker_config::listener::{Addresses, ListenerId};
+use broker_controller::admin::Phase;
 use broker_controller::cluster;
 use broker_controller::{ControlClient, ControlOptions, ControlPlane};
 use broker_kafka::handlers::brokers::Brokers;
+use broker_management::StartupDefinitions;
 use broker_security::auth::listener_security::ListenerSecurity;
 use broker_server::append::call::ProduceCall;
 use broker_server::client_keys::ClientKeyHasher;
@@ -37,6 +39,9 @@ pub(super) trait Spawner {
 
     /// Starts a shard on its own reactor ([`shard_lifecycle::run`](super::shard_lifecycle::run)).
     fn start_shard(&mut self, setup: ShardSetup) -> Result<(), StartError>;
+
+    /// Reports the progress of the start to health checks.
+    fn set_phase(&self, _phase: Phase) {}
 
     /// Fails if another process has bound one of the addresses during startup, because it would otherwise
     /// share the port with the shards.
@@ -100,6 +105,7 @@ pub(super) async fn bring_up(
     spawner: &mut impl Spawner,
 ) -> Result<Started, StartError> {
     assert!(shards.is_multiple_of(config.disk_count()), "all disks must have equally many shards");
+    let definitions = StartupDefinitions::read(&config).map_err(StartError::Definitions)?;
     let mut disks = open_directories(&mut config).await?;
     let dir = config.data_dir().join("metadata");
     let (config, mut control, joined) = if config.cluster.is_some() {
@@ -117,6 +123,7 @@ pub(super) async fn bring_up(
     let (client, mut image, shards) = (control.client(), Arc::clone(control.image()), control.shards());
     let (mut setups, stops, channels) =
         shard_setups(&config, &disks, &mut control, &addresses, &security, shards, open_bucket)?;
+    setups[0].definitions.set(Some(definitions));
     spawner.start_control(control)?;
     if let Some(joined) = &joined {
         image = joined.wait_for_registration(&mut setups).await?;
@@ -138,6 +145,11 @@ pub(super) async fn bring_up(
     channels.open_listeners().await?;
     if let Some(joined) = joined {
         joined.cluster.hand_over_listener().await;
+    }
+    // The import needs the other nodes, which connect to a Kafka listener. The other listeners wait for it.
+    if config.amqp.has_startup_definitions() {
+        spawner.set_phase(Phase::Importing);
+        channels.open_listeners().await?;
     }
     Ok(Started { recovered, control: client, stops, disks })
 }
@@ -195,6 +207,8 @@ fn shard_setups(
             cluster: None,
             bucket: bucket.clone(),
             backups: None,
+            console: None,
+            definitions: Cell::new(None),
             image: Arc::clone(control.image()),
             updates: control.subscribe(ShardId(index)).ok_or(StartError::ShardExited)?,
             snapshot_requests: control.take_scrape_receiver(ShardId(index)).ok_or(StartError::ShardExited)?,
@@ -237,6 +251,7 @@ impl StartupChannels {
         Ok(results.into_iter().map(|(_, recovered)| recovered).collect())
     }
 
+    /// Lets each shard in turn open its next group of listeners.
     async fn open_listeners(&self) -> Result<(), StartError> {
         for listen in &self.listen {
             listen.send(()).await.map_err(|_| StartError::ShardExited)?;

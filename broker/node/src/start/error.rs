@@ -86,6 +86,9 @@ pub enum StartError {
     /// A certificate, key or SASL setting is unusable.
     #[error("{0}")]
     Security(broker_config::ConfigError),
+    /// The definitions to import at startup are unreadable or invalid.
+    #[error("{0}")]
+    Definitions(broker_config::ConfigError),
     /// `io_uring` is required but unavailable.
     #[error("io.backend=io_uring, but {0}; with io.backend=auto, the broker falls back to epoll")]
     IoUring(#[source] io::Error),
@@ -134,6 +137,7 @@ impl StartError {
             StartError::NoPorts { .. }
             | StartError::KafkaDataDir(_)
             | StartError::Security(_)
+            | StartError::Definitions(_)
             | StartError::ObjectStorage(_)
             | StartError::AddressConflict { .. }
             | StartError::Control(ControlError::OtherNode { .. } | ControlError::Cluster(_)) => true,

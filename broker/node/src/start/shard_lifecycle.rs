@@ -12,6 +12,7 @@ use broker_amqp::AmqpProtocol;
 use broker_config::BrokerConfig;
 use broker_config::ids::ShardId;
 use broker_config::listener::{ListenerId, Service};
+use broker_controller::admin::ConsoleClient;
 use broker_controller::cluster::{self, InboundConnection};
 use broker_controller::{ControlClient, ImageUpdate};
 use broker_coordinator::runtimes::{self, GroupRuntimes};
@@ -22,7 +23,7 @@ use broker_gateway::Gateway;
 use broker_kafka::handlers::KafkaProtocol;
 use broker_kafka::handlers::brokers::Brokers;
 use broker_ledger::Budget;
-use broker_management::Management;
+use broker_management::{Management, StartupDefinitions};
 use broker_messaging::Messaging;
 use broker_metadata::acls::audit;
 use broker_metadata::image::{MetadataImage, Owner};
@@ -85,6 +86,9 @@ pub(super) struct ShardSetup {
     pub(super) dir_listing: SharedDirListing,
     /// The logs of `image`, shared by all shards. Recovery takes it, so that it is freed afterwards.
     pub(super) catalog: Cell<Option<Arc<Catalog>>>,
+    /// The definitions to import, which only the first shard has.
+    pub(super) definitions: Cell<Option<StartupDefinitions>>,
+    pub(super) console: Option<ConsoleClient>,
     pub(super) client_key_hasher: ClientKeyHasher,
     pub(super) recovered: Sender<(ShardId, Result<ShardRecovery, StartError>)>,
     pub(super) listen: Receiver<()>,
@@ -151,31 +155,10 @@ pub(super) async fn run(setup: ShardSetup) {
             .detach();
     }
     let _ = listening.send(Ok(())).await;
-    let rate = context.config.network.max_connection_creation_rate;
-    let rate_limiter = Rc::new(AcceptRateLimiter::for_shard(rate, context.mesh.shards()));
     broker_server::tiering::start(&context);
     broker_link::start(&context, link_metrics);
     broker_backup::start(&context);
-    let management = Management::new(&messaging);
-    let kafka = Rc::new(KafkaProtocol::new(&context, setup.brokers.clone(), management.kafka_handler()));
-    let started_gateway = OnceCell::new();
-    let gateway = || started_gateway.get_or_init(|| Gateway::start(&messaging));
-    for (id, listener) in &listeners {
-        let (id, listener, rate_limiter) = (*id, listener.clone(), rate_limiter.clone());
-        match context.config.listeners[id.0].protocol.service() {
-            Service::Kafka => kafka.spawn_acceptor(context.clone(), id, listener, rate_limiter),
-            Service::Amqp => {
-                gateway().spawn_acceptor(id, listener, rate_limiter, AmqpProtocol::new(gateway()));
-            }
-            Service::Mqtt => {
-                gateway().spawn_acceptor(id, listener, rate_limiter, MqttProtocol::new(gateway(), &mqtt));
-            }
-            Service::Stomp => {
-                gateway().spawn_acceptor(id, listener, rate_limiter, StompProtocol::new(gateway()));
-            }
-            Service::Management => management.spawn_acceptor(id, listener, rate_limiter),
-        }
-    }
+    let Some(started_gateway) = accept_clients(&setup, &messaging, &mqtt, &listeners).await else { return };
     let _ = stop.recv().await;
     // These connections close first, because their confirms and acknowledgements need running queues.
     if let Some(gateway) = started_gateway.get() {
@@ -188,6 +171,54 @@ pub(super) async fn run(setup: ShardSetup) {
     }
     shut_down(&context, &mqtt, &listeners).await;
     audit::flush_period(reactor::yield_if_needed).await;
+}
+
+/// Starts the acceptors, and returns the gateway if any listener needs one. Returns `None` if the start has failed.
+///
+/// The Kafka listeners come first. Clients of the others wait in the backlog until the definitions are imported.
+async fn accept_clients(
+    setup: &ShardSetup,
+    messaging: &Rc<Messaging>,
+    mqtt: &Rc<Mqtt>,
+    listeners: &Listeners,
+) -> Option<OnceCell<Rc<Gateway>>> {
+    let context = &messaging.context;
+    let rate = context.config.network.max_connection_creation_rate;
+    let rate_limiter = Rc::new(AcceptRateLimiter::for_shard(rate, context.mesh.shards()));
+    let management = Management::new(messaging, setup.console.clone());
+    let kafka = Rc::new(KafkaProtocol::new(context, setup.brokers.clone(), management.kafka_handler()));
+    let started_gateway = OnceCell::new();
+    let gateway = || started_gateway.get_or_init(|| Gateway::start(messaging));
+    let accept = |(id, listener): &(ListenerId, Rc<TcpListener>)| {
+        let (id, listener, rate_limiter) = (*id, listener.clone(), rate_limiter.clone());
+        match context.config.listeners[id.0].protocol.service() {
+            Service::Kafka => kafka.spawn_acceptor(context.clone(), id, listener, rate_limiter),
+            Service::Amqp => {
+                gateway().spawn_acceptor(id, listener, rate_limiter, AmqpProtocol::new(gateway()));
+            }
+            Service::Mqtt => {
+                gateway().spawn_acceptor(id, listener, rate_limiter, MqttProtocol::new(gateway(), mqtt));
+            }
+            Service::Stomp => {
+                gateway().spawn_acceptor(id, listener, rate_limiter, StompProtocol::new(gateway()));
+            }
+            Service::Management => management.spawn_acceptor(id, listener, rate_limiter),
+        }
+    };
+    let kafka_count = listeners.partition_point(|(id, _)| id.0 < context.config.kafka_listeners().len());
+    listeners[..kafka_count].iter().for_each(accept);
+    if context.config.amqp.has_startup_definitions() {
+        setup.listen.recv().await.ok()?;
+        if let Some(definitions) = setup.definitions.take()
+            && let Err(error) = management.load(definitions).await
+        {
+            let _ = setup.listening.send(Err(StartError::Definitions(error))).await;
+            return None;
+        }
+        let _ = setup.listening.send(Ok(())).await;
+    }
+    listeners[kafka_count..].iter().for_each(accept);
+    Some(started_gateway)
 }
 
 fn spawn_background_tasks(context: &Rc<Context>, disk: &Arc<Disk>) {

@@ -97,12 +97,14 @@ impl<P: Protocol> Handshake<'_, P> {
         };
         let user = self.authenticate(&start_ok, certificate_user).await?;
 
-        let (channel_max, frame_max) = (limits::CHANNELS_MAX, limits::FRAME_BYTES_MAX as u32);
-        self.send(ConnectionTune { channel_max, frame_max, heartbeat: limits::HEARTBEAT_SECONDS }).await?;
+        let settings = &messaging.context.config.amqp;
+        let (channel_max, frame_max) = (settings.channel_max as u16, limits::FRAME_BYTES_MAX as u32);
+        self.send(ConnectionTune { channel_max, frame_max, heartbeat: settings.heartbeat_seconds as u16 })
+            .await?;
         let method = self.receive().await?;
         let Method::ConnectionTuneOk(tune_ok) = &method else { return Err(unexpected(&method, "tuning")) };
-        let tuning =
-            tuning(tune_ok).map_err(|reason| Failure::new(method.id(), ReplyCode::NotAllowed, reason))?;
+        let tuning = tuning(tune_ok, channel_max)
+            .map_err(|reason| Failure::new(method.id(), ReplyCode::NotAllowed, reason))?;
 
         let method = self.receive().await?;
         let Method::ConnectionOpen(open) = &method else { return Err(unexpected(&method, "opening")) };
@@ -218,10 +220,11 @@ impl<P: Protocol> Handshake<'_, P> {
 }
 
 fn start(messaging: &Messaging, has_certificate: bool) -> ConnectionStart {
+    let image = messaging.context.shard.image();
     let capabilities = CAPABILITIES.iter().fold(Table::default(), |table, name| table.with(name, true));
     let server_properties = Table::default()
         .with("capabilities", capabilities)
-        .with("cluster_name", messaging.context.shard.image().cluster_id().as_str())
+        .with("cluster_name", image.messaging().cluster_name().unwrap_or(image.cluster_id()).as_str())
         .with("product", "RabbitMQ")
         .with("version", RABBITMQ_VERSION)
         .with("platform", "Corelane")
@@ -256,7 +259,7 @@ fn credentials(mechanism: &str, response: &[u8]) -> Option<(String, Vec<u8>)> {
 
 /// Returns the negotiated `channel_max`, `frame_max` and heartbeat interval, or why they are invalid. A client that
 /// sets no limit gets the broker's.
-fn tuning(tune_ok: &ConnectionTuneOk) -> Result<(u16, u32, u16), String> {
+fn tuning(tune_ok: &ConnectionTuneOk, channel_max: u16) -> Result<(u16, u32, u16), String> {
     let limit = |name: &str, value: usize, min: usize, max: usize| match value {
         0 => Ok(max),
         _ if value < min => {
@@ -267,7 +270,7 @@ fn tuning(tune_ok: &ConnectionTuneOk) -> Result<(u16, u32, u16), String> {
         }
         _ => Ok(value),
     };
-    let channel_max = limit("channel_max", tune_ok.channel_max.into(), 1, limits::CHANNELS_MAX.into())?;
+    let channel_max = limit("channel_max", tune_ok.channel_max.into(), 1, channel_max.into())?;
     let frame_max = limit("frame_max", tune_ok.frame_max as usize, FRAME_MAX_MIN, limits::FRAME_BYTES_MAX)?;
     Ok((channel_max as u16, frame_max as u32, tune_ok.heartbeat))
 }

@@ -5,14 +5,10 @@ pub(crate) use broker_gateway::limits::{
     POLL_INTERVAL, STEPS_PER_YIELD, transaction_bytes_max,
 };
 
-/// The number of channels that a connection may have open.
-pub(crate) const CHANNELS_MAX: u16 = 2047;
 /// The largest `frame_max` that a client may negotiate.
 pub(crate) const FRAME_BYTES_MAX: usize = 128 << 10;
 /// The size of the largest frame before the connection is open.
 pub(crate) const HANDSHAKE_FRAME_BYTES_MAX: usize = 8 << 10;
-/// The heartbeat interval that the broker proposes, in seconds.
-pub(crate) const HEARTBEAT_SECONDS: u16 = 60;
 /// A client is disconnected after sending nothing for this many heartbeat intervals.
 pub(crate) const MISSED_HEARTBEATS_MAX: u32 = 2;
 

@@ -15,10 +15,12 @@ mod limits;
 mod listing;
 mod request;
 mod response;
+mod startup;
 mod tables;
 
 use std::rc::Rc;
 
+use broker_controller::admin::ConsoleClient;
 use broker_messaging::Messaging;
 use broker_messaging::auth::User;
 use reactor::sync::{Permit, Semaphore};
@@ -26,10 +28,12 @@ use reactor::sync::{Permit, Semaphore};
 pub use request::Request;
 use response::Failure;
 pub use response::Response;
+pub use startup::StartupDefinitions;
 
 /// The management API on one shard.
 pub struct Management {
     messaging: Rc<Messaging>,
+    console: Option<ConsoleClient>,
     /// Limits the large request bodies that HTTP clients may send at a time.
     uploads: Semaphore,
     /// Limits the responses that may be large, while they are built and sent.
@@ -37,10 +41,11 @@ pub struct Management {
 }
 
 impl Management {
-    /// Creates the API of a shard.
-    pub fn new(messaging: &Rc<Messaging>) -> Rc<Self> {
+    /// Creates the API of a shard. With `console`, its listeners also serve the web console.
+    pub fn new(messaging: &Rc<Messaging>, console: Option<ConsoleClient>) -> Rc<Self> {
         Rc::new(Self {
             messaging: Rc::clone(messaging),
+            console,
             uploads: Semaphore::new(limits::UPLOADS_MAX),
             large_responses: Semaphore::new(limits::LARGE_RESPONSES_MAX),
         })

@@ -45,3 +45,7 @@ pub(crate) const IMPORT_CONCURRENCY: usize = 128;
 pub(crate) const IMPORT_NAMES_MAX: usize = 20;
 /// The longest that a request for messages waits for the consume rate of its namespace.
 pub(crate) const GET_THROTTLE_MAX: Duration = Duration::from_secs(1);
+/// The size of the largest login request of the console, which is read before its sender has authenticated.
+pub(crate) const LOGIN_BYTES_MAX: usize = 8 << 10;
+/// The pause before a starting node tries again to store its definitions.
+pub(crate) const STARTUP_RETRY_DELAY: Duration = Duration::from_secs(5);

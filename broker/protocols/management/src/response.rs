@@ -55,6 +55,10 @@ impl Failure {
         Self::new(400, "bad_request", reason)
     }
 
+    pub(crate) fn unsupported(feature: &str) -> Self {
+        Self::bad_request(format!("Corelane does not support {feature}"))
+    }
+
     pub(crate) fn not_authorized(reason: impl Into<String>) -> Self {
         Self::new(401, "not_authorised", reason)
     }

@@ -39,7 +39,7 @@ expect.set_options(timeout=30_000)
 
 
 class ConsoleTestCase(BrokerTestCase):
-    def open_console(self, node):
+    def open_console(self, node, address=None):
         driver, errors = sync_playwright().start(), []
         self.addCleanup(driver.stop)
         browser = driver.chromium.launch(executable_path=shutil.which("chromium"), args=["--disable-gpu"])
@@ -48,7 +48,7 @@ class ConsoleTestCase(BrokerTestCase):
         self.page.on("pageerror", lambda error: errors.append(error))
         self.page.on("console", lambda line: line.type == "error" and errors.append(line.text))
         self.addCleanup(lambda: self.assertEqual(errors, []))
-        self.page.goto(f"http://{node.admin_address}/")
+        self.page.goto(f"http://{address or node.admin_address}/")
         self.page.evaluate(AXE)
 
     def log_in(self, user, password=SECRET):

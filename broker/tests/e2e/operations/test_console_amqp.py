@@ -23,6 +23,8 @@ class AmqpConsole(ConsoleTestCase):
         port = free_port(NODE_PORTS)
         self.amqp_port = port + 1
         listeners = f"PLAINTEXT://127.0.0.1:{port},AMQP://127.0.0.1:{self.amqp_port}"
+        self.management_address = f"127.0.0.1:{free_port()}"
+        listeners += f",MANAGEMENT://{self.management_address}"
         node = Node(dict.fromkeys(SETTINGS) | {"listeners": listeners, "advertised.listeners": None}, port)
         self.addCleanup(node.destroy)
         node.broker.spawn()
@@ -40,6 +42,20 @@ class AmqpConsole(ConsoleTestCase):
 
     def follow(self, name):
         self.page.locator("main").get_by_role("link", name=name, exact=True).first.click()
+
+    def test_management_port_serves_the_console_after_a_login(self):
+        self.open_console(self.start_amqp_node(), self.management_address)
+        self.channel().queue_declare("invoices", durable=True)
+        self.page.get_by_label("User", exact=True).fill("guest")
+        self.page.get_by_label("Password").fill("guest")
+        self.press("Log in")
+        expect(self.page.get_by_role("heading", level=1)).to_contain_text("AMQP")
+        self.navigate(amqp_route("queues"))
+        self.assert_shows("invoices")
+        self.navigate("overview")
+        self.assert_shows("Brokers")
+        self.press("Log out")
+        expect(self.page.get_by_label("Password")).to_be_visible()
 
     def test_unused_amqp_explains_how_to_start(self):
         node = self.start_node({"console.listener.name": "PLAINTEXT"})

@@ -228,7 +228,7 @@ pub enum ConnectionCommand {
 /// Options for starting the broker.
 #[derive(Debug, Clone, Default, ClapArgs)]
 pub struct ServeArgs {
-    /// Configuration file in Kafka's server.properties format
+    /// Configuration file in Kafka's server.properties format, or a rabbitmq.conf
     #[arg(long, value_name = "FILE", env = "CORELANE_CONFIG")]
     pub config: Option<PathBuf>,
     /// Set a configuration property, overriding the file and the environment (repeatable)
@@ -323,6 +323,9 @@ pub struct HealthArgs {
     /// Check readiness (the broker is serving clients) instead of liveness
     #[arg(long)]
     pub ready: bool,
+    /// Check that the broker has finished starting and is alive, even if its disk is full
+    #[arg(long, conflicts_with = "ready")]
+    pub started: bool,
     /// Address of the broker's admin port (admin.listener); prefix it with https:// if the port uses TLS
     #[arg(
         long,

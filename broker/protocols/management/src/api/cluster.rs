@@ -3,7 +3,7 @@
 use broker_messaging::admin;
 use broker_messaging::auth::Role;
 use broker_messaging::stats::gather;
-use broker_messaging::stats::report::{ConnectionFilter, NodeReport, Totals};
+use broker_messaging::stats::report::{ConnectionFilter, NodeReport, ResourceReport, Totals};
 use broker_metadata::image::Node;
 use serde_json::{Value, json};
 
@@ -31,6 +31,12 @@ const FEATURE_FLAGS: [(&str, &str); 6] = [
     ("virtual_host_metadata", "Descriptions and tags of virtual hosts"),
 ];
 
+/// The members of RabbitMQ's memory breakdown that are always 0. Clients with typed responses require them.
+const MEMORY_CATEGORIES: &str = "allocated_unused atom binary code connection_channels connection_other \
+    connection_readers connection_writers metadata_store metadata_store_ets metrics mgmt_db mnesia msg_index \
+    other_ets other_proc plugins queue_procs quorum_ets quorum_queue_dlx_procs quorum_queue_procs \
+    reserved_unallocated stream_queue_coordinator_procs stream_queue_procs stream_queue_replica_reader_procs";
+
 pub(super) async fn overview(call: &Call<'_>) -> Result {
     let vhosts = call.monitored_vhosts(None)?;
     let queues = queues::of_vhosts(call, &vhosts).await;
@@ -56,7 +62,8 @@ pub(super) async fn overview(call: &Call<'_>) -> Result {
         "management_version": RABBITMQ_VERSION, "rabbitmq_version": RABBITMQ_VERSION,
         "corelane_version": CORELANE_VERSION, "product_name": "Corelane", "product_version": CORELANE_VERSION,
         "cluster_name": cluster_name(call), "node": node_name(call.messaging.context.address().node.0),
-        "rates_mode": "basic", "disable_stats": false, "default_queue_type": "classic",
+        "rates_mode": "basic", "disable_stats": false, "enable_queue_totals": false,
+        "default_queue_type": call.messaging.context.config.amqp.default_queue_type.as_deref().unwrap_or("classic"),
         "exchange_types": exchange_types, "listeners": listeners.collect::<Value>(), "contexts": [],
         "message_stats": connections::message_stats(&totals.events), "queue_totals": queues::lengths(&queue_totals),
         "object_totals": {
@@ -66,7 +73,8 @@ pub(super) async fn overview(call: &Call<'_>) -> Result {
     });
     // `rabbitmqadmin` 2 rejects an overview without these members. Of the churn, only connections are counted.
     let placeholders = json!({
-        "erlang_version": "", "erlang_full_version": "", "statistics_db_event_queue": 0,
+        "erlang_version": "", "erlang_full_version": "", "statistics_db_event_queue": 0, "cluster_tags": {},
+        "node_tags": {},
         "churn_rates": {
             "connection_created": totals.connections_opened,
             "connection_closed": totals.connections_opened.saturating_sub(totals.connections),
@@ -88,15 +96,37 @@ pub(super) async fn set_name(call: &Call<'_>) -> Result {
 
 /// Responds with all nodes, or with the one that has `name`.
 pub(super) async fn nodes(call: &Call<'_>, name: Option<&str>) -> Result {
-    let reports = gather::nodes(call.messaging).await;
-    let mut nodes =
-        call.topology.image.nodes().map(|it| node(it, reports.iter().find(|report| report.id == it.id.0)));
+    let (reports, resources) =
+        futures_util::future::join(gather::nodes(call.messaging), gather::resources(call.messaging)).await;
+    let mut nodes = call
+        .topology
+        .image
+        .nodes()
+        .map(|it| node(it, reports.iter().find(|report| report.id == it.id.0), resources.get(&it.id.0)));
     match name {
         None => call.listing.all(nodes).await,
         Some(name) => {
             Ok(call.listing.one(nodes.find(|node| node["name"] == name).ok_or_else(Failure::not_found)?))
         }
     }
+}
+
+/// Responds with the memory of a node. RabbitMQ's categories describe Erlang, so all of it is `other_system`.
+pub(super) async fn node_memory(call: &Call<'_>, name: &str) -> Result {
+    let node = call
+        .topology
+        .image
+        .nodes()
+        .find(|node| node_name(node.id.0) == name)
+        .ok_or_else(Failure::not_found)?;
+    let Some(bytes) = gather::resources(call.messaging).await.get(&node.id.0).map(|it| it.resident_bytes)
+    else {
+        return Ok(call.listing.one(json!({ "memory": "not_available" })));
+    };
+    let mut memory: Value = MEMORY_CATEGORIES.split(' ').map(|category| (category, 0)).collect();
+    let total = json!({ "rss": bytes, "allocated": bytes, "erlang": bytes });
+    extend(&mut memory, json!({ "other_system": bytes, "strategy": "rss", "total": total }));
+    Ok(call.listing.one(json!({ "memory": memory })))
 }
 
 pub(super) async fn feature_flags(call: &Call<'_>) -> Result {
@@ -135,9 +165,9 @@ async fn totals(call: &Call<'_>) -> Totals {
     Totals { connections_opened: totals.connections, ..totals }
 }
 
-fn node(node: &Node, report: Option<&NodeReport>) -> Value {
+fn node(node: &Node, report: Option<&NodeReport>, resources: Option<&ResourceReport>) -> Value {
     // `rabbitmqadmin` 2 requires every member but `running`, `type` and `partitions`, even for a stopped node.
-    json!({
+    let mut item = json!({
         "name": node_name(node.id.0), "type": "disc", "running": report.is_some(), "partitions": [],
         "being_drained": node.is_decommissioning(), "processors": node.shards,
         "uptime": report.map_or(0, |report| report.uptime_ms),
@@ -147,5 +177,16 @@ fn node(node: &Node, report: Option<&NodeReport>) -> Value {
         "rates_mode": "basic", "rabbitmq_version": RABBITMQ_VERSION,
         "enabled_plugins": ["rabbitmq_delayed_message_exchange", "rabbitmq_jms_topic_exchange", "rabbitmq_management"],
         "run_queue": 0, "proc_total": 0, "mem_limit": 0, "disk_free_limit": 0,
-    })
+    });
+    if let Some(resources) = resources {
+        // RabbitMQ 4 does not count sockets either.
+        let used = json!({
+            "mem_used": resources.resident_bytes, "mem_limit": resources.memory_bytes_max,
+            "mem_calculation_strategy": "rss", "fd_used": resources.descriptors,
+            "disk_free": resources.disk_free_bytes, "disk_free_limit": resources.disk_free_bytes_min,
+            "sockets_used": 0, "sockets_total": 0, "proc_used": 0,
+        });
+        extend(&mut item, used);
+    }
+    item
 }

@@ -49,8 +49,8 @@ pub(super) async fn get_channel(call: &Call<'_>, name: &str) -> Result {
     let queues = queues::of_vhosts(call, &call.monitored_vhosts(Some(&connection.vhost))?).await;
     let reports = gather::queues(call.messaging, &queues).await;
     let connections = BTreeMap::from([((connection.gateway, connection.id), connection)]);
-    let consumers =
-        queues::consumers(&queues, &reports, &connections).filter(|it| it["channel_details"]["name"] == name);
+    let consumers = queues::consumers(call, &queues, &reports, &connections)
+        .filter(|it| it["channel_details"]["name"] == name);
     item["consumer_details"] = yielding::collect(consumers).await.into();
     Ok(call.listing.one(item))
 }

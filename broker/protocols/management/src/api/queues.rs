@@ -36,7 +36,7 @@ pub(super) async fn get(call: &Call<'_>, vhost: &str, name: &str) -> Result {
     let mut item = describe(call, queue, report.as_ref());
     if let Some(report) = report.filter(|_| call.has_stats()) {
         let connections = gather::consumer_connections(call.messaging, [&report].into_iter()).await;
-        let consumers = report.consumers.iter().filter_map(|it| consumer(queue, it, &connections));
+        let consumers = report.consumers.iter().filter_map(|it| consumer(call, queue, it, &connections));
         item["consumer_details"] = yielding::collect(consumers).await.into();
     }
     Ok(call.listing.one(item))
@@ -70,11 +70,12 @@ pub(super) async fn list_consumers(call: &Call<'_>, vhost: Option<&str>) -> Resu
     let queues = of_vhosts(call, &call.monitored_vhosts(vhost)?).await;
     let reports = gather::queues(call.messaging, &queues).await;
     let connections = gather::consumer_connections(call.messaging, reports.iter().flatten()).await;
-    call.listing.all(consumers(&queues, &reports, &connections)).await
+    call.listing.all(consumers(call, &queues, &reports, &connections)).await
 }
 
 /// Describes the consumers of `queues` that belong to one of `connections`.
 pub(super) fn consumers<'a>(
+    call: &'a Call<'a>,
     queues: &'a [Arc<QueueDefinition>],
     reports: &'a [Option<QueueReport>],
     connections: &'a BTreeMap<(ShardAddress, u64), ConnectionReport>,
@@ -83,7 +84,7 @@ pub(super) fn consumers<'a>(
         report
             .iter()
             .flat_map(|report| &report.consumers)
-            .filter_map(move |it| consumer(queue, it, connections))
+            .filter_map(move |it| consumer(call, queue, it, connections))
     })
 }
 
@@ -187,10 +188,14 @@ fn describe(call: &Call<'_>, queue: &QueueDefinition, report: Option<&QueueRepor
         "state": if is_running { "running" } else { "down" },
         "policy": queue.settings.policy.as_deref(),
         "operator_policy": null,
+        "internal": false,
         "effective_policy_definition": policy.map_or(json!({}), |policy| tables::to_json(&policy.definition)),
     });
     extend(&mut item, more);
     extend(&mut item, placement(call, queue));
+    if queue.kind == QueueType::Quorum {
+        item["delivery_limit"] = queue.settings.delivery_limit.map_or(json!("unlimited"), Value::from);
+    }
     let Some(report) = report else { return item };
     extend(&mut item, lengths(report));
     if call.has_stats() {
@@ -201,13 +206,31 @@ fn describe(call: &Call<'_>, queue: &QueueDefinition, report: Option<&QueueRepor
             "consumers": report.consumers.len(),
             "exclusive_consumer_tag": tag(&|it| it.is_exclusive),
             "single_active_consumer_tag": tag(&|it| it.is_active && queue.settings.has_single_active_consumer),
-            "message_bytes": report.bytes,
             "messages_dlx": report.dead_letters_waiting,
             "message_stats": message_stats(report),
         });
         extend(&mut item, stats);
+        extend(&mut item, storage(queue, report));
     }
     item
+}
+
+/// Returns the sizes of a queue. A store knows only their total, so it is divided by the numbers of messages.
+///
+/// The messages of a temporary queue count as in memory, and all others as persistent.
+fn storage(queue: &QueueDefinition, report: &QueueReport) -> Value {
+    let (ready, unacknowledged, bytes) = (report.ready.total, report.unacknowledged.total, report.bytes);
+    let messages = ready + unacknowledged;
+    let bytes_of = |count: u64| (u128::from(bytes) * u128::from(count) / u128::from(messages.max(1))) as u64;
+    let in_memory =
+        |value: u64| if matches!(queue.storage, QueueStorage::Temporary { .. }) { value } else { 0 };
+    json!({
+        "message_bytes": bytes, "memory": in_memory(bytes),
+        "message_bytes_ready": bytes_of(ready), "message_bytes_unacknowledged": bytes_of(unacknowledged),
+        "message_bytes_ram": in_memory(bytes), "message_bytes_persistent": bytes - in_memory(bytes),
+        "messages_ram": in_memory(messages), "messages_persistent": messages - in_memory(messages),
+        "messages_ready_ram": in_memory(ready), "messages_unacknowledged_ram": in_memory(unacknowledged),
+    })
 }
 
 /// Returns the topic and the nodes of a queue. Those of a queue with several parts are those of its first.
@@ -233,11 +256,13 @@ fn placement(call: &Call<'_>, queue: &QueueDefinition) -> Value {
 
 /// Describes a consumer, unless its connection is unknown.
 fn consumer(
+    call: &Call<'_>,
     queue: &QueueDefinition,
     consumer: &ConsumerStatus,
     connections: &BTreeMap<(ShardAddress, u64), ConnectionReport>,
 ) -> Option<Value> {
     let connection = connections.get(&(consumer.gateway, consumer.connection))?;
+    let default_timeout_ms = call.messaging.context.config.amqp.consumer_timeout_ms;
     let activity = match (queue.settings.has_single_active_consumer, consumer.is_active) {
         (false, _) => "up",
         (true, true) => "single_active",
@@ -248,7 +273,7 @@ fn consumer(
         "channel_details": connections::channel_details(connection, consumer.channel),
         "consumer_tag": consumer.tag, "ack_required": !consumer.no_ack, "exclusive": consumer.is_exclusive,
         "active": consumer.is_active, "activity_status": activity, "prefetch_count": consumer.prefetch,
-        "consumer_timeout": queue.settings.consumer_timeout_ms.unwrap_or(0),
+        "consumer_timeout": queue.settings.consumer_timeout_ms.or(default_timeout_ms).unwrap_or(0),
         "arguments": tables::encoded_to_json(&consumer.arguments),
     }))
 }

@@ -6,8 +6,8 @@ use broker_messaging::auth::Role;
 use futures_util::future::LocalBoxFuture;
 
 use super::{
-    Call, bindings, cluster, connections, definitions, exchanges, health, messages, policies, queues,
-    topic_permissions, users, vhosts,
+    Call, bindings, cluster, connections, definitions, exchanges, global_parameters, health, messages,
+    policies, queues, restrictions, topic_permissions, users, vhosts,
 };
 use crate::response::{Failure, Result};
 
@@ -41,6 +41,7 @@ pub(super) fn find<'a>(call: &'a Call<'a>, method: &str, path: &'a [&'a str]) ->
         "GET", ["cluster-name"], Management, SMALL => cluster::name(call);
         "PUT", ["cluster-name"], Administrator, SMALL => cluster::set_name(call);
         "GET", ["nodes"] | ["nodes", _], Monitoring, SMALL => cluster::nodes(call, second);
+        "GET", ["nodes", name, "memory"], Monitoring, SMALL => cluster::node_memory(call, name);
         "GET", ["feature-flags"], Management, SMALL => cluster::feature_flags(call);
         "PUT", ["feature-flags", name, "enable"], Administrator, SMALL => cluster::enable_feature_flag(name);
         "GET", ["health", "checks", check @ ..], Management, SMALL => health::check(call, check);
@@ -120,16 +121,31 @@ pub(super) fn find<'a>(call: &'a Call<'a>, method: &str, path: &'a [&'a str]) ->
         "GET", ["channels", name], Management, LARGE => connections::get_channel(call, name);
         "GET", ["consumers"] | ["consumers", _], Management, LARGE => queues::list_consumers(call, second);
 
+        "GET", ["global-parameters"], Policymaker, LARGE => call.listing.all(global_parameters::definitions(call));
+        "GET", ["global-parameters", name], Policymaker, SMALL => global_parameters::get(call, name);
+        "PUT", ["global-parameters", name], Administrator, SMALL => global_parameters::put(call, name);
+        "DELETE", ["global-parameters", name], Administrator, SMALL => global_parameters::delete(call, name);
+
+        "PUT", ["vhost-limits", _, _], Administrator, SMALL => restrictions::put_limit(call, second, None);
+        "PUT", ["user-limits", _, _], Administrator, SMALL => restrictions::put_limit(call, None, second);
+        "PUT", ["topic-permissions", vhost, user], Administrator, SMALL
+            => restrictions::put_topic_permissions(call, vhost, user);
+        "DELETE", ["vhost-limits", _, _] | ["vhosts", _, "deletion", "protection"], Administrator, SMALL
+            => restrictions::confirm(call, second, None);
+        "DELETE", ["user-limits", _, _], Administrator, SMALL => restrictions::confirm(call, None, second);
+        "DELETE", ["topic-permissions", _, user] | ["topic-permissions", _, user, _], Administrator, SMALL
+            => restrictions::confirm(call, second, Some(user));
+        // A virtual host is never stopped.
+        "POST", ["vhosts", _, "start", _], Administrator, SMALL => restrictions::confirm(call, second, None);
+
         // These objects cannot exist.
-        "GET", ["extensions" | "deprecated-features" | "global-parameters"] | ["deprecated-features", "used"]
+        "GET", ["extensions" | "deprecated-features"] | ["deprecated-features", "used"]
             | ["parameters" | "operator-policies" | "topic-permissions" | "vhost-limits" | "user-limits"]
             | ["parameters" | "operator-policies" | "vhost-limits" | "user-limits", _] | ["parameters", _, _]
             | ["vhosts" | "users", _, "topic-permissions"], Management, SMALL => call.listing.all([]);
-        "GET", ["parameters" | "global-parameters" | "operator-policies" | "topic-permissions", ..], Management, SMALL
+        "GET" | "DELETE", ["parameters" | "operator-policies" | "topic-permissions", ..], Management, SMALL
             => ready(Err(Failure::not_found()));
-        "PUT" | "POST" | "DELETE",
-            [kind @ ("parameters" | "global-parameters" | "operator-policies" | "topic-permissions" | "vhost-limits"
-                | "user-limits"), ..],
-            Management, SMALL => ready(Err(Failure::bad_request(format!("Corelane does not support {kind}"))));
+        "PUT" | "POST", [kind @ ("parameters" | "operator-policies"), ..], Management, SMALL
+            => ready(Err(Failure::unsupported(kind)));
     }
 }

@@ -25,7 +25,7 @@ pub(super) async fn delete(call: &Call<'_>, vhost: &str, user: &str) -> Result {
 
 /// Reads the permissions of `user`, and rejects them if they would have no effect.
 pub(super) fn parse(call: &Call<'_>, entry: &Object, user: &str) -> Result<TopicPermissions> {
-    if users::is_guest(call, user) || call.messaging.context.config.administrators.names.contains(user) {
+    if users::is_superuser(call, user) {
         return Err(Failure::bad_request(format!(
             "topic permissions do not apply to the superuser '{user}'"
         )));

@@ -39,6 +39,7 @@ pub(super) async fn list(call: &Call<'_>) -> Result {
 
 pub(super) async fn list_without_permissions(call: &Call<'_>) -> Result {
     let mut names = names(call).await;
+    names.retain(|name| !is_superuser(call, name));
     let with_permissions = call.vhosts(None)?.into_iter().flat_map(|vhost| vhost.permissions.keys());
     yielding::for_each(with_permissions, |name| _ = names.remove(name.as_str())).await;
     call.listing.all(names.into_iter().map(|name| user(call, name))).await
@@ -83,24 +84,24 @@ pub(super) async fn bulk_delete(call: &Call<'_>) -> Result {
 }
 
 pub(super) async fn list_permissions(call: &Call<'_>, vhost: Option<&str>) -> Result {
-    call.listing.all(call.vhosts(vhost)?.into_iter().flat_map(|vhost| permissions_in(vhost))).await
+    let configured = call.messaging.context.config.administrators.names.iter().map(String::as_str);
+    let superusers: &BTreeSet<&str> = &configured.chain([GUEST]).filter(|name| exists(call, name)).collect();
+    let items = call.vhosts(vhost)?.into_iter().flat_map(|vhost| {
+        let implied = superusers.iter().filter(|user| !vhost.permissions.contains_key(**user));
+        permissions_in(vhost).chain(implied.filter_map(|user| listed_permissions(call, vhost, user)))
+    });
+    call.listing.all(items).await
 }
 
 pub(super) async fn permissions_of(call: &Call<'_>, user: &str) -> Result {
     require_user(call, user)?;
-    let vhosts = call.vhosts(None)?.into_iter();
     call.listing
-        .all(vhosts.filter_map(|vhost| Some(permissions(vhost, user, vhost.permissions.get(user)?))))
+        .all(call.vhosts(None)?.into_iter().filter_map(|vhost| listed_permissions(call, vhost, user)))
         .await
 }
 
 pub(super) async fn get_permissions(call: &Call<'_>, vhost: &str, user: &str) -> Result {
-    let vhost = call.vhost(vhost)?;
-    Ok(call.listing.one(permissions(
-        vhost,
-        user,
-        vhost.permissions.get(user).ok_or_else(Failure::not_found)?,
-    )))
+    Ok(call.listing.one(listed_permissions(call, call.vhost(vhost)?, user).ok_or_else(Failure::not_found)?))
 }
 
 pub(super) async fn put_permissions(call: &Call<'_>, vhost: &str, user: &str) -> Result {
@@ -113,7 +114,13 @@ pub(super) async fn put_permissions(call: &Call<'_>, vhost: &str, user: &str) ->
 }
 
 pub(super) async fn delete_permissions(call: &Call<'_>, vhost: &str, user: &str) -> Result {
-    call.vhost(vhost)?.permissions.get(user).ok_or_else(Failure::not_found)?;
+    if !call.vhost(vhost)?.permissions.contains_key(user) {
+        return Err(if is_superuser(call, user) {
+            Failure::bad_request(format!("the superuser '{user}' has its permissions from the configuration"))
+        } else {
+            Failure::not_found()
+        });
+    }
     admin::delete_permissions(call.messaging, vhost, user).await?;
     Ok(Response::no_content())
 }
@@ -222,7 +229,7 @@ pub(super) fn permissions_in(vhost: &Vhost) -> impl Iterator<Item = Value> {
 /// Returns a user as listings show it: a superuser has the tag `administrator`.
 fn user(call: &Call<'_>, name: &str) -> Value {
     let mut item = definition(call, name);
-    if (is_guest(call, name) || call.messaging.context.config.administrators.names.contains(name))
+    if is_superuser(call, name)
         && let Some(tags) = item["tags"].as_array_mut()
         && !tags.iter().any(|tag| tag == ADMINISTRATOR)
     {
@@ -231,10 +238,22 @@ fn user(call: &Call<'_>, name: &str) -> Value {
     item
 }
 
+/// Returns permissions as listings show them: a superuser has all of them without a record.
+fn listed_permissions(call: &Call<'_>, vhost: &Vhost, user: &str) -> Option<Value> {
+    let all = || json!({ "user": user, "vhost": vhost.name.as_str(), "configure": ".*", "write": ".*", "read": ".*" });
+    let stored = vhost.permissions.get(user).map(|patterns| permissions(vhost, user, patterns));
+    stored.or_else(|| is_superuser(call, user).then(all))
+}
+
 fn permissions(vhost: &Vhost, user: &str, permissions: &Permissions) -> Value {
     let [configure, write, read] =
         [Permission::Configure, Permission::Write, Permission::Read].map(|it| permissions.pattern(it));
     json!({ "user": user, "vhost": vhost.name.as_str(), "configure": configure, "write": write, "read": read })
+}
+
+/// Returns whether the node's configuration gives a user every tag and permission.
+pub(super) fn is_superuser(call: &Call<'_>, name: &str) -> bool {
+    is_guest(call, name) || call.messaging.context.config.administrators.names.contains(name)
 }
 
 /// Returns whether `name` is that of the development user, and that user is enabled.
@@ -242,6 +261,6 @@ pub(super) fn is_guest(call: &Call<'_>, name: &str) -> bool {
     name == GUEST && auth::is_guest_enabled(call.messaging)
 }
 
-fn require_user(call: &Call<'_>, name: &str) -> Result<()> {
+pub(super) fn require_user(call: &Call<'_>, name: &str) -> Result<()> {
     exists(call, name).then_some(()).ok_or_else(Failure::not_found)
 }

@@ -23,7 +23,7 @@ pub(super) async fn get(call: &Call<'_>, name: &str) -> Result {
 /// Creates or updates a virtual host. As in RabbitMQ, its creator gets all permissions in it.
 pub(super) async fn put(call: &Call<'_>, name: &str) -> Result {
     let current = call.topology.vhost(name).map(|vhost| vhost.attributes.clone());
-    let attributes = parse(&call.body()?, current.unwrap_or_default())?;
+    let attributes = parse(call, &call.body()?, current.unwrap_or_default())?;
     let is_new = admin::put_vhost(call.messaging, name, attributes).await?;
     if is_new && !call.user.is_superuser {
         admin::put_permissions(call.messaging, name, &call.user.name, [".*"; 3].map(str::to_owned)).await?;
@@ -38,7 +38,11 @@ pub(super) async fn delete(call: &Call<'_>, name: &str) -> Result {
 }
 
 /// Applies the attributes that an object has, directly or in its `metadata`.
-pub(super) fn parse(object: &Object, mut attributes: VhostAttributes) -> Result<VhostAttributes> {
+pub(super) fn parse(
+    call: &Call<'_>,
+    object: &Object,
+    mut attributes: VhostAttributes,
+) -> Result<VhostAttributes> {
     for source in [&object.object("metadata")?, object] {
         if source.flag("tracing")? || source.flag("protected_from_deletion")? {
             return Err(Failure::bad_request("Corelane supports neither tracing nor deletion protection"));
@@ -51,6 +55,10 @@ pub(super) fn parse(object: &Object, mut attributes: VhostAttributes) -> Result<
             None | Some("" | "undefined") => {}
             Some(name) => attributes.default_queue_type = Some(queues::parse_type(name)?),
         }
+    }
+    if attributes.default_queue_type.is_none() {
+        let configured = call.messaging.context.config.amqp.default_queue_type.as_deref();
+        attributes.default_queue_type = configured.map(queues::parse_type).transpose()?;
     }
     Ok(attributes)
 }

@@ -1,8 +1,9 @@
 //! The transport over HTTP/1.1, with Basic authentication.
 //!
-//! A body is read only after its sender has authenticated. No web page is served here, so every request that a browser
-//! makes on behalf of a page is rejected: it could use cached credentials, or those of `guest`.
+//! A body is read only after its sender has authenticated. No web page uses the API, so every request for it that a
+//! browser makes on behalf of a page is rejected: it could use cached credentials, or those of `guest`.
 
+mod console;
 mod io;
 
 use std::cell::Cell;
@@ -33,7 +34,9 @@ use crate::response::{Failure, Result};
 use crate::{Management, Request, Response, api, limits, wait_for_turn};
 
 const INTRODUCTION: &str = "This port serves Corelane's RabbitMQ-compatible management API under /api/.\n\
-    The web console is on the admin port (admin.listener), by default at http://127.0.0.1:9644\n";
+    It does not serve the web console with this configuration; see docs/guides/console.md.\n";
+const JSON: &str = "application/json";
+const TEXT: &str = "text/plain; charset=utf-8";
 
 /// The state of one HTTP connection.
 struct HttpConnection<'a> {
@@ -109,28 +112,42 @@ impl HttpConnection<'_> {
     async fn respond(&self, request: hyper::Request<Incoming>) -> hyper::Response<Full<Bytes>> {
         self.deadline.set(None);
         self.connection.activity.frame_read(false);
-        let (response, content_type) = if request.uri().path() == "/" {
-            (Response::new(200, INTRODUCTION), "text/plain; charset=utf-8")
-        } else {
-            (Box::pin(self.handle(request)).await.unwrap_or_else(Response::from), "application/json")
+        let path = request.uri().path();
+        let mut response = match &self.management.console {
+            Some(console) if path == "/" || path.starts_with("/console/") => {
+                let forwarded = Box::pin(self.forward(console, request)).await;
+                forwarded.unwrap_or_else(|failure| {
+                    self.encode(Response::new(failure.status, failure.reason), TEXT)
+                })
+            }
+            None if path == "/" => self.encode(Response::new(200, INTRODUCTION), TEXT),
+            _ => self.encode(Box::pin(self.handle(request)).await.unwrap_or_else(Response::from), JSON),
         };
         self.connection.activity.request_completed();
         self.deadline.set(Some(reactor::now() + limits::CLIENT_TIMEOUT));
+        if self.connection.is_stopping() {
+            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        }
+        response.map(Full::new)
+    }
+
+    fn encode(&self, response: Response, content_type: &str) -> hyper::Response<Bytes> {
         self.response_permit.set(response.permit);
 
         let has_body = !response.body.is_empty();
-        let mut http = hyper::Response::new(Full::new(response.body));
+        let mut http = hyper::Response::new(response.body);
         *http.status_mut() = response.status.try_into().unwrap_or(hyper::StatusCode::INTERNAL_SERVER_ERROR);
         let headers = [
             (header::CONTENT_TYPE, has_body.then_some(content_type)),
             (header::CACHE_CONTROL, Some("no-store")),
             (header::X_CONTENT_TYPE_OPTIONS, Some("nosniff")),
+            // The console has its own login form.
             (
                 header::WWW_AUTHENTICATE,
-                (response.status == 401).then_some("Basic realm=\"RabbitMQ Management\""),
+                (response.status == 401 && content_type == JSON)
+                    .then_some("Basic realm=\"RabbitMQ Management\""),
             ),
             (header::LOCATION, response.location.as_deref()),
-            (header::CONNECTION, self.connection.is_stopping().then_some("close")),
         ];
         http.headers_mut().extend(
             headers.into_iter().filter_map(|(name, value)| Some((name, HeaderValue::from_str(value?).ok()?))),
@@ -154,7 +171,6 @@ impl HttpConnection<'_> {
         api::require_role(&self.management.messaging, &user, Role::Management)?;
         let is_small = body.size_hint().upper().is_some_and(|bytes| bytes <= limits::SMALL_BYTES_MAX as u64);
         let _upload = if is_small { None } else { Some(wait_for_turn(&self.management.uploads).await?) };
-        let timed_out = |_| Failure::new(408, "request_timeout", "the body did not arrive in time");
         let text =
             |name| head.headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
         let request = Request {
@@ -162,13 +178,12 @@ impl HttpConnection<'_> {
             target: head.uri.path_and_query().map(ToString::to_string).unwrap_or_default(),
             content_type: text("content-type"),
             reason: text("x-reason"),
-            body: reactor::timeout(limits::CLIENT_TIMEOUT, read_body(body)).await.map_err(timed_out)??,
+            body: read_body(body, limits::BODY_BYTES_MAX).await?,
         };
         Ok(self.management.handle(&user, &request).await)
     }
 
     async fn authenticate(&self, headers: &HeaderMap) -> Option<User> {
-        let messaging = &self.management.messaging;
         let header = headers.get(header::AUTHORIZATION)?;
         let (_, encoded) = header
             .to_str()
@@ -177,7 +192,11 @@ impl HttpConnection<'_> {
             .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
         let credentials = STANDARD.decode(encoded.trim()).ok()?;
         let mut parts = credentials.splitn(2, |byte| *byte == b':');
-        let (name, password) = (std::str::from_utf8(parts.next()?).ok()?, parts.next()?);
+        self.log_in(std::str::from_utf8(parts.next()?).ok()?, parts.next()?).await
+    }
+
+    async fn log_in(&self, name: &str, password: &[u8]) -> Option<User> {
+        let messaging = &self.management.messaging;
         let authenticating = Box::pin(auth::authenticate(messaging, self.connection.peer(), name, password));
         let user = self.connection.activity.unless_closed(authenticating).await??;
         self.connection.mark_authenticated();
@@ -191,13 +210,17 @@ fn is_from_web_page(headers: &HeaderMap) -> bool {
     headers.contains_key(header::ORIGIN) || headers.get("sec-fetch-site").is_some_and(|site| site != "none")
 }
 
-async fn read_body(mut body: Incoming) -> Result<Bytes> {
-    let mut bytes = Vec::new();
-    while bytes.len() as u64 + body.size_hint().lower().min(u32::MAX.into()) <= limits::BODY_BYTES_MAX as u64
-    {
-        let Some(frame) = body.frame().await else { return Ok(bytes.into()) };
-        let frame = frame.map_err(|error| Failure::bad_request(format!("cannot read the body: {error}")))?;
-        bytes.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
-    }
-    Err(Failure::too_large(limits::BODY_BYTES_MAX))
+async fn read_body(mut body: Incoming, bytes_max: usize) -> Result<Bytes> {
+    let reading = async {
+        let mut bytes = Vec::new();
+        while bytes.len() as u64 + body.size_hint().lower().min(u32::MAX.into()) <= bytes_max as u64 {
+            let Some(frame) = body.frame().await else { return Ok(bytes.into()) };
+            let frame =
+                frame.map_err(|error| Failure::bad_request(format!("cannot read the body: {error}")))?;
+            bytes.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
+        }
+        Err(Failure::too_large(bytes_max))
+    };
+    let timed_out = |_| Failure::new(408, "request_timeout", "the body did not arrive in time");
+    reactor::timeout(limits::CLIENT_TIMEOUT, reading).await.map_err(timed_out)?
 }

@@ -135,3 +135,9 @@ def namespaces():
 def queues():
     """The guide to queues, with its Java worker."""
     run_with_broker("queues", JARS=packages.kafka_jars("kafka-clients"))
+
+
+@page("rabbitmq-deployments")
+def rabbitmq_deployments():
+    """The example of the guide to RabbitMQ deployments."""
+    run_script("rabbitmq-deployments")

@@ -32,8 +32,13 @@ pub(crate) fn run(args: &HealthArgs) -> Result<(), CliError> {
     if let Some(server) = configured_server.filter(|_| io::stderr().is_terminal()) {
         note(&format!("checking the admin port at {address}; other commands connect to {server}"));
     }
-    let (path, success_message) =
-        if args.ready { ("/health/ready", "ready: serving clients") } else { ("/health/live", "alive") };
+    let (path, success_message) = if args.ready {
+        ("/health/ready", "ready: serving clients")
+    } else if args.started {
+        ("/health/started", "started")
+    } else {
+        ("/health/live", "alive")
+    };
     match AdminClient::new(address, &args.security)?.get(path) {
         Ok((200, body)) => {
             let body = join_lines(&body);

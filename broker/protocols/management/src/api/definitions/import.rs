@@ -61,7 +61,7 @@ async fn apply(call: &Call<'_>, vhost: &str, change: Change) -> std::result::Res
     user.is_superuser = true;
     let client = || Client::open(messaging, user, vhost, None);
     match change {
-        Change::ClusterName(name) => admin::set_cluster_name(messaging, &name).await,
+        Change::GlobalParameter(parameter) => parameter.store(call).await.map(drop),
         Change::User(name, password, tags) => {
             admin::put_user(messaging, &name, password, tags).await.map(drop)
         }

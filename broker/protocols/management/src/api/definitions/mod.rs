@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 
 pub(super) use self::import::import;
 use super::{
-    CORELANE_VERSION, Call, RABBITMQ_VERSION, bindings, cluster, exchanges, policies, queues,
-    topic_permissions, users, vhosts,
+    CORELANE_VERSION, Call, RABBITMQ_VERSION, bindings, cluster, exchanges, global_parameters, policies,
+    queues, topic_permissions, users, vhosts,
 };
 use crate::document::{extend, open_object, write_member};
 use crate::response::{Response, Result};
@@ -30,13 +30,12 @@ pub(super) async fn export(call: &Call<'_>, only: Option<&str>) -> Result {
         None => json!({
             "rabbitmq_definition_format": "cluster", "original_cluster_name": cluster::cluster_name(call),
             "topic_permissions": [],
-            "global_parameters": call.topology.image.messaging().cluster_name().iter()
-                .map(|name| json!({ "name": "cluster_name", "value": name.as_str() })).collect::<Value>(),
         }),
     };
     extend(&mut head, scope);
     let out = &mut open_object(&head);
     if only.is_none() {
+        write_member(out, "global_parameters", global_parameters::definitions(call)).await;
         // The development user has no hash, so importing it would erase the password of RabbitMQ's `guest`.
         let is_exported = |name: &str| !users::is_guest(call, name);
         let names = users::names(call).await.into_iter().filter(|name| is_exported(name));

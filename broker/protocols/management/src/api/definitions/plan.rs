@@ -13,14 +13,12 @@ use serde_json::Value;
 use wire::amqp::method::{ExchangeDeclare, QueueDeclare};
 use wire::kafka::Str;
 
+use crate::api::global_parameters::{self, Parameter};
+use crate::api::restrictions::{check_limits, check_topic_permissions};
 use crate::api::{Call, bindings, exchanges, policies, queues, topic_permissions, users, vhosts};
 use crate::document::{self, Object};
 use crate::limits;
 use crate::response::{Failure, Result};
-
-/// The global parameters that describe the exporting cluster, and have no effect on clients.
-const IGNORED_GLOBAL_PARAMETERS: [&str; 3] =
-    ["cluster_tags", "imported_definition_hash", "internal_cluster_id"];
 
 /// The changes of an import, and the parts of the document that it leaves out.
 pub(super) struct Plan {
@@ -49,7 +47,7 @@ pub(super) struct Step {
 }
 
 pub(super) enum Change {
-    ClusterName(Str),
+    GlobalParameter(Parameter),
     User(Str, Password, Vec<String>),
     Vhost(VhostAttributes),
     Permissions(Str, [String; 3]),
@@ -86,10 +84,12 @@ pub(super) async fn read<'a>(call: &'a Call<'a>, text: &str, only: Option<&str>)
         // A restriction must be in place before the access that it restricts.
         ("mqtt_permissions", "MQTT permissions of", Planner::mqtt_permissions),
         ("permissions", "permissions of", Planner::permissions),
-        ("topic_permissions", "topic permissions of", |_, entry, _| topic_permissions(entry)),
+        ("topic_permissions", "topic permissions of", |_, entry, _| {
+            check_topic_permissions(entry).map(|()| None)
+        }),
     ];
     let vhost_sections: [(&str, &str, Reader<'a>); 5] = [
-        ("parameters", "parameter", |_, entry, _| Err(unsupported(entry.required_text("component")?))),
+        ("parameters", "parameter", |_, entry, _| parameter(entry)),
         ("policies", "policy", Planner::policy),
         ("exchanges", "exchange", Planner::exchange),
         ("queues", "queue", Planner::queue),
@@ -97,7 +97,7 @@ pub(super) async fn read<'a>(call: &'a Call<'a>, text: &str, only: Option<&str>)
     ];
     let members = document::members(text).await?;
     if let Some(limits) = members.get("limits") {
-        check_no_limits(&document::parse_value(limits)?)?;
+        check_limits(Some(&document::parse_value(limits)?))?;
     }
     let mut planner = Planner {
         call,
@@ -144,17 +144,18 @@ pub(super) async fn read<'a>(call: &'a Call<'a>, text: &str, only: Option<&str>)
 #[allow(clippy::unused_self, reason = "every section has a method with the signature of `Reader`")]
 impl Planner<'_> {
     fn global_parameter(&mut self, entry: &Object, _: &str) -> Result<Option<Change>> {
-        match entry.required_text("name")? {
-            "cluster_name" => Ok(Some(Change::ClusterName(entry.name("value")?))),
-            name if IGNORED_GLOBAL_PARAMETERS.contains(&name) => Ok(None),
-            _ => Err(unsupported("this parameter")),
+        let name = entry.required_text("name")?;
+        // Every export has `cluster_tags`, which describe the exporting cluster.
+        if global_parameters::is_internal(name) || name == "cluster_tags" {
+            return Ok(None);
         }
+        Ok(Some(Change::GlobalParameter(Parameter::parse(name, entry)?)))
     }
 
     fn user(&mut self, entry: &Object, _: &str) -> Result<Option<Change>> {
         let name = entry.name("name")?;
         self.users.insert(name.clone());
-        check_no_limits(entry.get("limits").unwrap_or(&Value::Null))?;
+        check_limits(entry.get("limits"))?;
         // An export has no hash for a SCRAM credential, so importing it again must not remove that.
         let password = match users::parse_password(entry)? {
             Password::None | Password::Unchanged => Password::Unchanged,
@@ -172,8 +173,8 @@ impl Planner<'_> {
         let name = entry.name("name")?;
         let current = self.find_vhost(&name).map(|vhost| vhost.attributes.clone()).unwrap_or_default();
         let vhost = self.vhosts.entry(name.to_string()).or_insert_with(|| Vhost::new(&name, ""));
-        vhost.attributes = vhosts::parse(entry, current)?;
-        check_no_limits(entry.get("limits").unwrap_or(&Value::Null))?;
+        vhost.attributes = vhosts::parse(self.call, entry, current)?;
+        check_limits(entry.get("limits"))?;
         Ok(Some(Change::Vhost(vhost.attributes.clone())))
     }
 
@@ -203,7 +204,10 @@ impl Planner<'_> {
 
     fn exchange(&mut self, entry: &Object, vhost: &str) -> Result<Option<Change>> {
         self.find_vhost(vhost)?;
-        let request = exchanges::parse(entry, entry.required_text("name")?)?;
+        let request = ExchangeDeclare {
+            durable: is_durable(entry)?,
+            ..exchanges::parse(entry, entry.required_text("name")?)?
+        };
         if is_reserved_name(&request.exchange) || self.find_exchange(vhost, &request.exchange).is_ok() {
             return Ok(None);
         }
@@ -223,6 +227,8 @@ impl Planner<'_> {
 
     fn queue(&mut self, entry: &Object, vhost: &str) -> Result<Option<Change>> {
         let request = queues::parse(entry, entry.required_text("name")?)?;
+        // With `no_wait`, a queue that a concurrent import has just created need not have a host yet.
+        let request = QueueDeclare { durable: is_durable(entry)?, no_wait: true, ..request };
         if is_reserved_name(&request.queue) {
             self.skipped.queues += 1;
             return Ok(None);
@@ -280,19 +286,17 @@ impl Planner<'_> {
     }
 }
 
-/// Accepts only topic permissions that restrict nothing.
-fn topic_permissions(entry: &Object) -> Result<Option<Change>> {
-    let is_unrestricted = entry.text("read")? == Some(".*") && entry.text("write")? == Some(".*");
-    if is_unrestricted { Ok(None) } else { Err(unsupported("topic permissions")) }
+/// Accepts only a runtime parameter that has no effect.
+fn parameter(entry: &Object) -> Result<Option<Change>> {
+    match entry.required_text("component")? {
+        "vhost-limits" => check_limits(entry.get("value")).map(|()| None),
+        component => Err(Failure::unsupported(component)),
+    }
 }
 
-fn check_no_limits(limits: &Value) -> Result<()> {
-    let is_empty = Object::from_value(limits.clone()).is_ok_and(|limits| limits.0.is_empty());
-    if is_empty { Ok(()) } else { Err(unsupported(&format!("the limits {limits}"))) }
-}
-
-fn unsupported(feature: &str) -> Failure {
-    Failure::bad_request(format!("Corelane does not support {feature}"))
+/// Reads `durable`. As in RabbitMQ, it defaults to true in an import, but to false in a `PUT` request.
+fn is_durable(entry: &Object) -> Result<bool> {
+    Ok(entry.get("durable").is_none() || entry.flag("durable")?)
 }
 
 fn rejection(problems: &[String], ending: &str) -> Failure {
