@@ -1,4 +1,5 @@
 # Builds the Corelane image: docker build -f deploy/container/Dockerfile -t corelane .
+# With --target rabbitmq, it builds a replacement for RabbitMQ's image. See docs/guides/rabbitmq-deployments.md.
 #
 # The container needs no security options: the broker uses epoll where io_uring is blocked. See deploy/README.md.
 
@@ -22,7 +23,7 @@ COPY corelane* deploy/container/Dockerfile /
 
 FROM ${BINARY} AS binary
 
-FROM debian:bookworm-slim
+FROM debian:bookworm-slim AS base
 # CA certificates are needed to fetch an OIDC provider's signing keys and for the CLI's `--tls` option.
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends ca-certificates \
@@ -31,6 +32,27 @@ RUN apt-get update \
 COPY --from=binary /corelane /usr/local/bin/corelane
 # With ioUring.enabled, the Helm chart copies this profile to the Kubernetes node.
 COPY deploy/container/seccomp.json /usr/share/corelane/seccomp.json
+COPY deploy/container/rabbitmq/rabbitmq-diagnostics /usr/local/bin/
+RUN ln -s rabbitmq-diagnostics /usr/local/bin/rabbitmqctl
+# SIGTERM starts a graceful shutdown. Allow time for it with `--stop-timeout 60`.
+STOPSIGNAL SIGTERM
+
+# This image has the user ID, the paths and the defaults of rabbitmq:management, so that existing volumes and
+# mounted files work. Its Kafka listener and its admin port stay on loopback.
+FROM base AS rabbitmq
+COPY deploy/container/rabbitmq/ /usr/local/bin/
+RUN groupadd --non-unique --gid 999 rabbitmq \
+    && useradd --system --non-unique --uid 999 --gid 999 --home-dir /var/lib/rabbitmq rabbitmq \
+    && install -d -m 1777 /var/lib/rabbitmq /var/lib/rabbitmq/mnesia /etc/rabbitmq /etc/rabbitmq/conf.d \
+    && echo 'loopback_users.guest = false' >/etc/rabbitmq/conf.d/10-defaults.conf \
+    && ln -s /usr/bin/env /usr/local/bin/docker-entrypoint.sh
+VOLUME /var/lib/rabbitmq
+ENV CORELANE_RABBITMQ_DIR=/etc/rabbitmq
+EXPOSE 5671 5672 15671 15672
+HEALTHCHECK --interval=10s --timeout=5s --start-period=60s CMD ["corelane", "health", "--started"]
+CMD ["rabbitmq-server"]
+
+FROM base AS corelane
 USER 9092:9092
 WORKDIR /var/lib/corelane
 # A new volume inherits the owner of its mount point in the image. Without this directory, root would own it.
@@ -48,8 +70,6 @@ EXPOSE 5672 15672 1883 61613
 EXPOSE 5671 15671 8883 61614
 # The HTTP proxy, which runs in a container of its own with the command `http`.
 EXPOSE 8082
-# SIGTERM starts a graceful shutdown. Allow time for it with `--stop-timeout 60`.
-STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=10s --timeout=5s --start-period=60s CMD ["corelane", "health"]
 ENTRYPOINT ["corelane"]
 CMD ["serve"]
