@@ -288,7 +288,14 @@ impl Inbox {
         Admission::Accepted
     }
 
+    /// Like the capacity of the queues, the charge doubles as they grow, and is released when they are empty. Changing
+    /// it for every entry would slow down a fan-out.
     fn charge_entries(&mut self) {
-        self.memory.resize((self.deliveries.len() + self.held.len()) * ITEM_BYTES);
+        let entries = self.deliveries.len() + self.held.len();
+        if entries == 0 {
+            self.memory.resize(0);
+        } else if entries * ITEM_BYTES > self.memory.bytes() {
+            self.memory.resize(entries.next_power_of_two() * ITEM_BYTES);
+        }
     }
 }
