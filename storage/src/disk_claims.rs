@@ -14,6 +14,10 @@ pub struct DiskClaims {
     pub(crate) rolled_segments: AtomicU64,
     /// The bytes that still have to be preallocated for checkpoint files.
     pub(crate) checkpoint_deficit_bytes: AtomicU64,
+    /// The bytes that are not written to segments yet, as of each shard's last query of the free space.
+    pub(crate) dirty_bytes: AtomicU64,
+    /// The bytes that are promised to copies of pending records, as of the same queries.
+    pub(crate) promised_bytes: AtomicU64,
 }
 
 impl DiskClaims {

@@ -97,6 +97,7 @@ mod disk_claims;
 mod disks;
 mod error;
 mod flagged;
+mod forwarding_space;
 mod freeze;
 mod hold;
 mod incremental_free;

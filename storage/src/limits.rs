@@ -416,6 +416,18 @@ pub const COMPACTION_BYTES_PER_ROUND: u64 = 64 << 20;
 pub const COMPACTION_INDEX_ENTRIES_MAX: u64 = 32 << 10;
 /// Fraction of the disk space reserve that compaction may use when there is no other space.
 pub const COMPACTION_RESERVE_DIVISOR: u64 = 4;
+
+/// The part of the disk space reserve that a leader's forwarded records leave free. Coordinators stop at 8/16.
+pub const LEADER_FLOOR_SIXTEENTHS: u64 = 10;
+
+/// The part of the disk space reserve that a follower of such a leader leaves free.
+pub const FOLLOWER_FLOOR_SIXTEENTHS: u64 = 9;
+
+/// The bytes that one log may borrow from the reserve for each byte that it leaves to other logs.
+pub const BORROWED_PER_SPARE_BYTE: u64 = 3;
+
+/// The distance to the reserve within which appends query the free space, instead of leaving that to writeback.
+pub const SCARCE_SPACE_BYTES: u64 = 256 << 20;
 /// Backoff after a compaction pass that ran out of resources, as a multiple of the duration of that pass.
 pub const COMPACTION_BACKOFF_FACTOR: u32 = 10;
 /// Backoff after a compaction pass that failed for any reason other than a lack of resources.

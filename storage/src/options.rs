@@ -243,6 +243,7 @@ pub enum Purpose {
     Data,
     /// Coordinator state, which is small and is needed for progress on a full disk. It is accepted down to
     /// half of `free_bytes_min`. Only such a batch may have a producer id without a sequence.
+    /// [Forwarded records](crate::Log::forwarding_purpose) get this purpose too, within tighter limits.
     Coordination,
 }
 

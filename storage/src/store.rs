@@ -430,6 +430,14 @@ impl Store {
         self.inner().no_space()
     }
 
+    /// Queries the free space if little is left, so that a burst of appends stops at the reserve.
+    pub fn refresh_scarce_space(&self) {
+        if self.inner().space.is_scarce.get() {
+            // Housekeeping logs query failures.
+            let _ = self.inner().refresh_space_if_stale();
+        }
+    }
+
     /// Returns whether appends are currently rejected or blocked.
     pub fn write_status(&self) -> WriteStatus {
         let inner = self.inner();

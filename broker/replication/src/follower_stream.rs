@@ -14,7 +14,7 @@ use broker_controller::cluster::messages::ConnectionKind;
 use broker_controller::cluster::{InboundConnection, frame};
 use broker_metadata::version::WITH_SELF_RECOVERY;
 use broker_security::transport::Transport;
-use broker_shard::partition::Role;
+use broker_shard::partition::{Partition, Role};
 use broker_shard::shard::Shard;
 use bytes::Bytes;
 use futures_util::future::{Either, select};
@@ -158,6 +158,7 @@ impl FollowerSession {
     async fn append(&self, shard: &Shard, bytes: Bytes) -> Result<Offset, StageError> {
         let (mut batches, mut end, mut budget) = (Batches::new(bytes), None, YieldBudget::every(1));
         let bytes_max = shard.store.append_bytes_max();
+        shard.store.refresh_scarce_space();
         for batch in batches.by_ref() {
             let batch = batch
                 .ok()
@@ -176,25 +177,34 @@ impl FollowerSession {
             };
             let is_coordination =
                 self.replica.is_internal || (batch.header.attributes.is_control() && is_open());
-            let purpose = if is_coordination { Purpose::Coordination } else { Purpose::Data };
-            let source = AppendSource::Follower { base: Offset(batch.header.base_offset), epoch: self.key.2 };
             let partition = &self.replica.partition;
-            let append = async |purpose| {
-                partition
-                    .log
-                    .append(Append { purpose, ..Append::new(&batch.bytes, &batch.header) }, source)
-                    .await
-            };
-            if batch.header.attributes.is_flagged() {
-                shard.append_flagged(partition, batch.bytes.len(), append).await?;
+            let purpose = if is_coordination {
+                Purpose::Coordination
+            } else if shard.store.is_full() && receives_forwarded_records(shard, partition) {
+                // This includes the batches of producers, which may precede a forwarded one in the leader's log.
+                partition.log.following_purpose(batch.bytes.len())
             } else {
-                append(purpose).await?;
-            }
+                Purpose::Data
+            };
+            let source = AppendSource::Follower { base: Offset(batch.header.base_offset), epoch: self.key.2 };
+            partition
+                .log
+                .append(Append { purpose, ..Append::new(&batch.bytes, &batch.header) }, source)
+                .await?;
             end = Some(Offset(batch.header.next_offset()));
             budget.step().await;
         }
         end.filter(|_| batches.rest().is_empty()).ok_or(StageError::Invalid)
     }
+}
+
+/// Returns whether the leader may append due delayed records or dead letters to a partition on a full disk.
+fn receives_forwarded_records(shard: &Shard, partition: &Partition) -> bool {
+    let config = partition.config();
+    config.delay_enable
+        || config.accepts_dead_letters
+        || partition.log.flagged_offsets().is_some()
+        || shard.image().messaging().queues_of_topic(&partition.id.topic).next().is_some()
 }
 
 /// Serves the incoming connections of this shard. A new connection from a peer shard replaces the previous

@@ -119,8 +119,6 @@ pub const RECOMPRESS_SMALL_GROWTH_BYTES_MAX: usize = 2 << 20;
 pub const VALIDATION_STEP_BYTES: usize = 32 << 10;
 /// The bytes that are recompressed between yield checks. Recompression is many times slower than validation.
 pub const RECOMPRESS_STEP_BYTES: usize = 4 << 10;
-/// How much of a full disk's reserve a shard may use to deliver or cancel the hidden records that pin segments.
-pub const FLAGGED_RESERVE_BYTES_MAX: usize = 4 << 20;
 /// Batches above this decompressed size are recompressed at level 1 regardless of the topic's setting,
 /// because others wait for the permit.
 pub const RECOMPRESS_FAST_THRESHOLD_BYTES: usize = 4 << 20;

@@ -25,9 +25,9 @@ use indexmap::IndexMap;
 use reactor::resource::{FairSemaphore, TokenBucket};
 use reactor::sync::{Notify, Semaphore};
 use reactor::{BufferPool, PoolBuffer};
+use storage::Store;
 use storage::limits::{TRICKLE_BYTES_MAX, TRICKLE_PERIOD};
 use storage::types::LeaderEpoch;
-use storage::{Purpose, Store};
 use wire::kafka::error_code::ErrorCode;
 use wire::kafka::types::Uuid;
 
@@ -78,8 +78,6 @@ pub struct Shard {
     pub rejected_batches: RejectedBatches,
     /// The extra time that [`Self::disk_timeout`] grants. It is zero unless most nodes of a cluster have slow disks.
     pub disk_allowance: Cell<Duration>,
-    /// The bytes of flagged batches that were appended since the disk became full. See [`Self::append_flagged`].
-    reserve_used: Cell<usize>,
     image: RefCell<Arc<MetadataImage>>,
     image_changed: Notify,
     partitions: RefCell<IndexMap<PartitionId, Rc<Partition>>>,
@@ -135,7 +133,6 @@ impl Shard {
             log_limiter: LogRateLimiter::default(),
             rejected_batches: RejectedBatches::default(),
             disk_allowance: Cell::default(),
-            reserve_used: Cell::new(0),
             image: RefCell::new(image),
             image_changed: Notify::new(),
             partitions: RefCell::default(),
@@ -291,28 +288,6 @@ impl Shard {
         if let Some(partition) = removed {
             partition.set_leadership(Leadership { role: Role::Removed, ..partition.leadership() });
         }
-    }
-
-    /// Calls `append` with the purpose for a batch of `bytes` bytes that delivers or cancels hidden records.
-    ///
-    /// Those records may be what keeps retention from freeing a full disk. The batch may then use a small part of the
-    /// disk's reserve, most of which remains for the coordinators.
-    pub async fn append_flagged<T, E>(
-        &self,
-        partition: &Partition,
-        bytes: usize,
-        append: impl AsyncFnOnce(Purpose) -> Result<T, E>,
-    ) -> Result<T, E> {
-        if !self.store.is_full() {
-            self.reserve_used.set(0);
-        } else if self.reserve_used.get() + bytes <= limits::FLAGGED_RESERVE_BYTES_MAX
-            && partition.log.pinned_bytes() > 0
-        {
-            return append(Purpose::Coordination)
-                .await
-                .inspect(|_| self.reserve_used.update(|used| used + bytes));
-        }
-        append(Purpose::Data).await
     }
 
     /// Adds a partition to the shard.

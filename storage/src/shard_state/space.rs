@@ -2,9 +2,9 @@
 //!
 //! Appends are rejected with the retriable [`StageError::NoSpace`](crate::StageError::NoSpace) in two cases:
 //!
-//! * Space is *low*: less than `free_bytes_min` is free after allowing for dirty data and checkpoint
-//!   preallocation. This ends when free space is an eighth of the reserve above that. Coordinator appends may
-//!   still use half of the reserve (see [`Purpose`]).
+//! * Space is *low*: less than `free_bytes_min` is free after allowing for dirty data, checkpoint preallocation
+//!   and promised copies. This ends when free space is an eighth of the reserve above that. Coordinator appends
+//!   may still use half of the reserve (see [`Purpose`]), and forwarded records a smaller part.
 //! * The disk is *full*: the file system has rejected a write, possibly because of a quota. This ends when
 //!   all data has been written.
 //!
@@ -15,10 +15,11 @@
 //! Inodes can run out while there is still space. Appends that need a new file are then rejected early, so
 //! that other appends do not end up waiting for a file that cannot be created.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use reactor::{File, Instant, OpenOptions};
@@ -32,33 +33,45 @@ use crate::limits::{
     CHECKPOINT_BYTES_PER_LOG, CHECKPOINT_BYTES_PER_SEGMENT, CHECKPOINT_HEADROOM_DIVISOR,
     CHECKPOINT_RESERVE_BYTES, CHECKPOINT_SHRINK_FACTOR, COMPACTION_RESERVE_DIVISOR, FREE_SPACE_CACHE_TTL,
     HYSTERESIS_DIVISOR, INODE_RESERVE, INODES_PER_LOG, INODES_PER_SEGMENT, RING_FILL_STEP_BYTES,
-    SEGMENT_ROLL_BYTES_MIN, SEGMENTS_ON_DISK_MIN,
+    SCARCE_SPACE_BYTES, SEGMENT_ROLL_BYTES_MIN, SEGMENTS_ON_DISK_MIN,
 };
 use crate::log_state::NewSegmentKind;
 use crate::options::{Purpose, StoreOptions};
 use crate::shard_state::StoreInner;
+use crate::types::LogId;
 
-/// One store's contribution to [`DiskClaims::checkpoint_deficit_bytes`]. It is withdrawn on drop.
-#[derive(Default)]
-struct CheckpointDeficit {
+/// One store's contribution to a byte count of [`DiskClaims`]. It is withdrawn on drop.
+struct Claim {
     claims: Arc<DiskClaims>,
+    counter: fn(&DiskClaims) -> &AtomicU64,
     bytes: Cell<u64>,
 }
 
-impl CheckpointDeficit {
+impl Default for Claim {
+    /// Returns a claim that no other store sees.
+    fn default() -> Self {
+        Self::new(&Arc::default(), |claims| &claims.dirty_bytes)
+    }
+}
+
+impl Claim {
+    fn new(claims: &Arc<DiskClaims>, counter: fn(&DiskClaims) -> &AtomicU64) -> Self {
+        Self { claims: Arc::clone(claims), counter, bytes: Cell::new(0) }
+    }
+
     /// Updates the contribution. Returns whether it changed.
     fn set(&self, bytes: u64) -> bool {
         let before = self.bytes.replace(bytes);
-        self.claims.checkpoint_deficit_bytes.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
+        (self.counter)(&self.claims).fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
         before != bytes
     }
 
     fn total(&self) -> u64 {
-        self.claims.checkpoint_deficit_bytes.load(Ordering::Relaxed)
+        (self.counter)(&self.claims).load(Ordering::Relaxed)
     }
 }
 
-impl Drop for CheckpointDeficit {
+impl Drop for Claim {
     fn drop(&mut self) {
         self.set(0);
     }
@@ -71,7 +84,15 @@ pub(crate) struct Space {
     full: Cell<bool>,
     /// The last known allocation of each [`CheckpointFile`], in bytes.
     preallocated: [Cell<u64>; CheckpointFile::ALL.len()],
-    deficit: CheckpointDeficit,
+    deficit: Claim,
+    dirty: Claim,
+    promised: Claim,
+    /// The bytes that are promised to each log.
+    pub(crate) promises: RefCell<BTreeMap<LogId, u64>>,
+    /// The sum of `promises`.
+    pub(crate) promised_bytes: Cell<u64>,
+    /// The smallest size of each log that has borrowed from the reserve since the reserve was last intact.
+    pub(crate) sizes_before_borrowing: RefCell<BTreeMap<LogId, u64>>,
     /// The estimated checkpoint size of all logs that have had records, excluding producers and indexes.
     logs_bytes: Cell<u64>,
     /// The number of segments that may be missing from the last full checkpoint, not counting each log's
@@ -84,6 +105,8 @@ pub(crate) struct Space {
     /// The size of the file system.
     pub(super) total_bytes: Cell<u64>,
     free_bytes: Cell<u64>,
+    /// Whether a burst of appends could reach the reserve before writeback queries the free space.
+    pub(crate) is_scarce: Cell<bool>,
     /// The number of free inodes.
     free_inodes: Cell<u64>,
     /// Whether appends are being rejected for lack of inodes.
@@ -93,7 +116,9 @@ pub(crate) struct Space {
 impl Space {
     pub(crate) fn new(claims: &Arc<DiskClaims>) -> Self {
         Self {
-            deficit: CheckpointDeficit { claims: Arc::clone(claims), bytes: Cell::new(0) },
+            deficit: Claim::new(claims, |claims| &claims.checkpoint_deficit_bytes),
+            dirty: Claim::new(claims, |claims| &claims.dirty_bytes),
+            promised: Claim::new(claims, |claims| &claims.promised_bytes),
             ..Self::default()
         }
     }
@@ -111,6 +136,11 @@ impl Space {
     /// Returns the free bytes as of the last query.
     pub(crate) fn free_bytes(&self) -> u64 {
         self.free_bytes.get()
+    }
+
+    /// Returns the free bytes that neither writeback nor checkpoints need, as of the last query.
+    pub(crate) fn unclaimed_bytes(&self) -> u64 {
+        self.free_bytes.get().saturating_sub(self.dirty.total() + self.deficit.total())
     }
 
     /// Returns the largest segment size that is reasonable for this disk.
@@ -151,9 +181,15 @@ impl StoreInner {
         self.space.free_bytes.set(free);
         self.space.free_inodes.set(space.free_files);
         self.update_inode_state();
-        // If records used up the space that checkpoints need, they could never be deleted.
-        let required =
-            self.options.free_bytes_min.saturating_add(self.commit.dirty() + self.space.deficit.total());
+        self.space.dirty.set(self.commit.dirty());
+        self.space.promised.set(self.space.promised_bytes.get());
+        if self.space.unclaimed_bytes() >= self.options.free_bytes_min {
+            self.space.sizes_before_borrowing.borrow_mut().clear();
+        }
+        // If records used up the space that checkpoints and copies need, they could never be deleted.
+        let claimed = self.space.dirty.total() + self.space.deficit.total() + self.space.promised.total();
+        let required = self.options.free_bytes_min.saturating_add(claimed);
+        self.space.is_scarce.set(free < required.saturating_add(SCARCE_SPACE_BYTES));
         let reserve = (self.options.free_bytes_min / 2).saturating_add(self.commit.dirty());
         self.commit.set_reserve_available(free >= reserve && !self.space.full.get());
         let hysteresis =
@@ -272,6 +308,8 @@ impl StoreInner {
         if now {
             let cause = if full {
                 "the file system is rejecting writes (out of space, inodes or quota)"
+            } else if self.space.promised.total() > 0 && self.space.unclaimed_bytes() >= reserve {
+                "the free space above the reserve is needed to deliver pending delayed records"
             } else {
                 "free space is below the reserve"
             };

@@ -7,6 +7,7 @@ use broker_server::context::Context;
 use broker_shard::partition::{AppendHandle, Partition};
 use bytes::Bytes;
 use reactor::resource::ClientKey;
+use storage::Purpose;
 use wire::kafka::ErrorCode;
 
 use super::StoreError;
@@ -19,7 +20,7 @@ pub(crate) async fn append(
     batch: Bytes,
     client: ClientKey,
 ) -> Result<AppendHandle, StoreError> {
-    local::append(context, partition, batch, client).await.map_err(|error| match error {
+    local::append(context, partition, batch, client, Purpose::Data).await.map_err(|error| match error {
         LocalAppendError::DiskFull => StoreError::DiskFull,
         LocalAppendError::Other(code) => code.into(),
     })

@@ -44,10 +44,11 @@ pub async fn append(
     partition: &Rc<Partition>,
     batch: Bytes,
     client: ClientKey,
+    purpose: Purpose,
 ) -> Result<AppendHandle, LocalAppendError> {
     let attempt = async {
         let batch = prepare(context, partition, batch).await?;
-        let options = options(batch.bytes.len(), client);
+        let options = AppendOptions { purpose, ..options(batch.bytes.len(), client) };
         let staged = match stage::append(context, partition, &batch, options).await {
             Ok(staged) => staged,
             Err(error) => return Err(partition.resolve_error(error, &mut 1).await.into()),

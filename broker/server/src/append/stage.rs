@@ -19,6 +19,7 @@ pub(crate) async fn append(
     batch: &PreparedBatch,
     options: AppendOptions,
 ) -> Result<AppendHandle, AppendError> {
+    context.shard.store.refresh_scarce_space();
     if batch.reserved_headers.intersects(DELAYS) && !partition.config().delay_enable {
         report_ignored_delay(context, partition, batch.reserved_headers);
     }

@@ -48,7 +48,10 @@ pub(super) async fn serve(context: &Context, target: PartitionId, batch: Bytes) 
 }
 
 async fn append(context: &Context, partition: &Partition, batch: Bytes) -> Result<(), ErrorCode> {
-    let options = local::options(batch.len(), ClientKey::UNKNOWN);
+    let mut options = local::options(batch.len(), ClientKey::UNKNOWN);
+    if partition.config().accepts_dead_letters {
+        options.purpose = partition.log.forwarding_purpose(batch.len());
+    }
     let batch = prepare(context, partition, batch).await.map_err(|rejection| rejection.code)?;
     if let Some(appended) = partition.append_once(&batch, options).await.map_err(|error| error.code())? {
         record_append_metrics(context, partition, &batch, appended);

@@ -22,6 +22,7 @@ use wire::kafka::record_batch::{
 use wire::kafka::record_view::{HeaderView, RecordHead, write_record};
 use wire::kafka::reserved_headers::{DELAY, DELAY_LEVEL, DELIVER_AT, HALF, ORIGIN_OFFSET, SENT_AT};
 
+use super::copy_space::COPY_GROWTH_BYTES;
 use super::leader::Outcome;
 use super::records::{StoredRecord, read_records};
 use super::state::Timer;
@@ -38,8 +39,6 @@ const COPIES_PER_BATCH_MAX: usize = 2_048;
 const BATCH_BYTES_MAX: usize = 768 << 10;
 /// The size above which a batch waits behind the appends of light producers.
 const LIGHT_BATCH_BYTES_MAX: usize = 64 << 10;
-/// The most that the headers of a copy add to the size of its original.
-const COPY_GROWTH_BYTES: usize = 96;
 /// The pause after an append has failed, as it does on a full disk or with too few replicas.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The time after which a record that could not be read is tried again. The others are delivered meanwhile.

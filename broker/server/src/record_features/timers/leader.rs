@@ -148,14 +148,15 @@ impl DecisionLock<'_> {
     ) -> Result<AppendHandle, AppendError> {
         let (timers, partition) = (self.timers, &self.timers.partition);
         let mut uncertain = UncertainAppend { timers: Some(timers), log_end: partition.bounds().end.0 };
-        let append = async |purpose| {
-            partition.append_in(self.leadership, batch, AppendOptions { purpose, ..options }).await
-        };
-        let appended = if outcomes.len() == batch.header.record_count as usize {
-            shard.append_flagged(partition, batch.bytes.len(), append).await?
+        shard.store.refresh_scarce_space();
+        // The hidden records may be all that keeps retention from freeing a full disk.
+        let purpose = if outcomes.len() == batch.header.record_count as usize {
+            partition.log.forwarding_purpose(batch.bytes.len())
         } else {
-            append(options.purpose).await?
+            options.purpose
         };
+        let appended =
+            partition.append_in(self.leadership, batch, AppendOptions { purpose, ..options }).await?;
         uncertain.timers = None;
         if !appended.is_duplicate && partition.leadership() == self.leadership {
             let end = appended.base_offset.0 + i64::from(batch.header.last_offset_delta) + 1;

@@ -14,6 +14,7 @@ mod check_batch;
 mod check_schedule;
 mod checks;
 mod commands;
+mod copy_space;
 mod delivery;
 mod index;
 mod leader;

@@ -18,6 +18,7 @@ use wire::kafka::hidden::{Mark, origin_offset};
 use wire::kafka::marker::TransactionResult;
 use wire::kafka::record_batch::Batch;
 
+use super::copy_space::CopySpace;
 use super::index::TimerIndex;
 use super::snapshot::{FILES, Snapshot};
 use super::state::TimerState;
@@ -52,6 +53,7 @@ struct Replay<'a> {
     bytes_since_snapshot: u64,
     snapshot_at: Instant,
     snapshot_offset: i64,
+    copy_space: CopySpace<'a>,
 }
 
 impl ReplicaTimers {
@@ -92,6 +94,7 @@ impl ReplicaTimers {
             bytes_since_snapshot: 0,
             snapshot_at: reactor::now(),
             snapshot_offset: 0,
+            copy_space: CopySpace::new(&self.partition.log),
         };
         if let Err(error) = replay.load().await {
             replay.start_over(&error);
@@ -166,6 +169,7 @@ impl Replay<'_> {
         let unresolved = self.timers.state.borrow().oldest_unresolved();
         let unresolved = unresolved.filter(|_| !is_injected(InjectedBug::RetentionDeletesPending));
         log.set_retention_limit(Offset(unresolved.map_or(replayed, |offset| offset.min(replayed))));
+        self.copy_space.update(&self.timers.state.borrow(), None);
         self.write_files().await;
         if !is_readable {
             RETRY_DELAY
@@ -200,7 +204,9 @@ impl Replay<'_> {
         for batch in batches.iter().take_while(|batch| batch.header.base_offset < committed) {
             // From here on, the state may depend on any record up to the witness.
             advance_to(self.timers.position.get().offset);
+            self.copy_space.update(&self.timers.state.borrow(), None);
             self.apply(batch, &mut budget).await;
+            self.copy_space.update(&self.timers.state.borrow(), Some(&batch.header));
             self.bytes_since_snapshot += batch.bytes.len() as u64;
             advance_to(batch.header.next_offset());
             budget.step().await;
