@@ -132,6 +132,8 @@ pub struct Queue {
     suspects: RangeSet,
     blocked: RangeSet,
     archiving: RangeSet,
+    /// The records that have begun archiving since the driver last took them, if the driver watches them.
+    new_dead_letters: Option<Vec<Range<i64>>>,
     holds: Holds,
     /// The scanned records that were never delivered, by priority level. Empty unless priorities are in use.
     backlogs: Vec<Backlog>,
@@ -193,6 +195,7 @@ impl Queue {
             suspects: RangeSet::default(),
             blocked: RangeSet::default(),
             archiving: RangeSet::default(),
+            new_dead_letters: None,
             holds: Holds::default(),
             backlogs: Vec::new(),
             backlog_records: 0,

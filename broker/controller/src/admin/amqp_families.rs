@@ -35,6 +35,12 @@ pub(super) const AMQP_FAMILIES: &[Family] = &[
         |scrape| by_queue(scrape, |gauges, _| gauges.dead_letters_waiting)
     },
     family! {
+        "corelane_amqp_queue_delayed_messages",
+        "messages in a delayed exchange, whose `queue` is `amq.delayed.NAME`; stalled ones also count as waiting dead letters",
+        "keeps growing: check that the disk has room for twice their size",
+        |scrape| by_queue(scrape, |gauges, _| gauges.in_backoff)
+    },
+    family! {
         "corelane_amqp_queue_consumers",
         "consumers of the queue, on all nodes",
         "0 while messages are ready: start the consumers",

@@ -101,6 +101,8 @@ pub struct QueueSettings {
     pub dead_letter_exchange: Option<Str>,
     /// `x-dead-letter-routing-key`.
     pub dead_letter_routing_key: Option<Str>,
+    /// Whether `x-dead-letter-strategy` is `at-least-once`. A dead letter then waits for every target, or for a route.
+    pub dead_letters_at_least_once: bool,
     /// `x-max-priority`, or 0 for a queue without priorities. It is 1 for a quorum queue, which has two levels.
     pub priority_max: u8,
     /// `x-delivery-limit`: how often a message may be redelivered.

@@ -63,6 +63,7 @@ impl QueueSettings {
             },
             dead_letter_exchange,
             dead_letter_routing_key: routing_key.flatten(),
+            dead_letters_at_least_once: self.dead_letters_at_least_once || other.dead_letters_at_least_once,
             retention: StreamRetention {
                 age_ms: laxer(self.retention.age_ms, other.retention.age_ms),
                 bytes: laxer(self.retention.bytes, other.retention.bytes),
@@ -103,6 +104,7 @@ impl QueueSettings {
             overflow: overflow.unwrap_or_default(),
             dead_letter_exchange,
             dead_letter_routing_key: text("x-dead-letter-routing-key"),
+            dead_letters_at_least_once: text("x-dead-letter-strategy").as_deref() == Some("at-least-once"),
             priority_max,
             delivery_limit,
             has_single_active_consumer: arguments.get("x-single-active-consumer")

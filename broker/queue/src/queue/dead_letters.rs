@@ -5,7 +5,7 @@ use std::ops::Range;
 use super::{DeadReason, Entry, Queue, State};
 use crate::limits::DEAD_RECORDS_MAX;
 use crate::policy::DeliveryOrder;
-use crate::range_map::{ALL, length};
+use crate::range_map::{ALL, length, push_merged};
 
 /// A record that waits for its dead letter to be written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,6 +61,21 @@ impl Queue {
                 _ => None,
             })
         })
+    }
+
+    /// Makes [`Self::take_new_dead_letters`] return every record that waits for its dead letter, now or later.
+    pub fn watch_dead_letters(&mut self) {
+        self.new_dead_letters = Some(self.archiving.within(ALL).map(|(range, ())| range).collect());
+    }
+
+    /// Returns whether [`Self::take_new_dead_letters`] would return any offsets.
+    pub fn has_new_dead_letters(&self) -> bool {
+        self.new_dead_letters.as_ref().is_some_and(|new| !new.is_empty())
+    }
+
+    /// Returns the offsets of the records that were given up since the previous call.
+    pub fn take_new_dead_letters(&mut self) -> Vec<Range<i64>> {
+        self.new_dead_letters.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
     /// Returns the transfer that has begun and not ended, if there is one.
@@ -146,6 +161,9 @@ impl Queue {
     /// Stops delivering the records in `range`.
     pub(super) fn give_up(&mut self, range: Range<i64>, entry: Entry, reason: DeadReason) {
         if self.policy.has_dead_letter_target {
+            if let Some(new) = &mut self.new_dead_letters {
+                push_merged(new, range.clone());
+            }
             self.transition(range, Some(entry), Some(entry.in_state(State::Archiving(reason))));
         } else {
             self.discard(range, entry, reason);
