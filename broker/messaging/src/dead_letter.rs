@@ -1,9 +1,8 @@
-//! Republishes messages that a queue has given up to its dead-letter exchange.
+//! Turns the messages that a queue has given up into dead letters, and detects their cycles.
 //!
 //! The header `x-death` is the message's history: an array with one table for each queue and reason, newest first. It
-//! travels in the message, so its counts continue when a client republishes it.
-
-use std::rc::Rc;
+//! travels in the message, so its counts continue when a client republishes it. Only the entries since then can form
+//! a cycle, and [`Message::forwarded`] has their number.
 
 use broker_metadata::messaging::queue::QueueDefinition;
 use bytes::Bytes;
@@ -11,9 +10,8 @@ use wire::amqp::properties::Properties;
 use wire::amqp::{Table, Value};
 
 use crate::limits::{DEATH_ROUTING_KEYS_BYTES_MAX, DEATHS_BYTES_MAX};
-use crate::publish::forwarder::Forwarder;
 use crate::publish::routing::{CC, extra_keys};
-use crate::{Message, Messaging, publish};
+use crate::{Message, Topology};
 
 const X_DEATH: &str = "x-death";
 
@@ -26,40 +24,26 @@ pub(crate) enum DeathReason {
     DeliveryLimit,
 }
 
-/// Adds `x-death` to messages of `queue`, routes them, and waits until their targets have stored them. Returns for
-/// each message whether it is done: stored by all targets, unroutable, or dropped as a cycle. The caller keeps the
-/// others and retries them later.
-///
-/// A target that is full loses the message if another target has stored it.
-pub(crate) async fn publish(
-    messaging: &Rc<Messaging>,
-    queue: &QueueDefinition,
-    messages: Vec<(Message, DeathReason)>,
-) -> Vec<bool> {
-    let Some(exchange) = &queue.settings.dead_letter_exchange else { return vec![true; messages.len()] };
-    // Each attempt would add a duplicate to the targets whose disks are not full.
-    if queue.topic().is_some() && publish::blocked_reason(messaging).is_some() {
-        return vec![false; messages.len()];
-    }
-    let forwarder = Forwarder::new(messaging, &queue.vhost, exchange);
-    for (message, reason) in messages {
-        forwarder.ready().await;
-        send(messaging, &forwarder, queue, message, reason);
-    }
-    forwarder.finish().await
-}
+/// The deaths of a message since a client last published or rejected it. If it returned to one of their queues, it would
+/// circle for ever.
+pub(crate) struct Cycle(Vec<Table>);
 
-/// Dead-letters messages that a full queue has rejected. This happens at most once, since their publishers get a nack.
-/// It does not wait, because the outboxes of two full queues could be waiting for each other.
-pub(crate) fn send_overflow(
-    messaging: &Rc<Messaging>,
-    queue: &QueueDefinition,
-    messages: impl Iterator<Item = Message>,
-) {
-    let Some(exchange) = &queue.settings.dead_letter_exchange else { return };
-    let forwarder = Forwarder::new(messaging, &queue.vhost, exchange);
-    for message in messages.take_while(|_| forwarder.has_memory()) {
-        send(messaging, &forwarder, queue, message, DeathReason::MaxLength);
+impl Cycle {
+    pub(crate) fn of(letter: &Message) -> Self {
+        let mut headers = Table::decode(letter.properties().headers.unwrap_or_default()).unwrap_or_default();
+        let recent = take_deaths(&mut headers).into_iter().take(letter.forwarded.unwrap_or(0).into());
+        Self(recent.take_while(|death| text(death, "reason") != DeathReason::Rejected.name()).collect())
+    }
+
+    /// Returns whether the message would close the cycle by entering `target`.
+    pub(crate) fn includes(&self, topology: &Topology, target: &QueueDefinition) -> bool {
+        let has_died_in = |name: &str| self.0.iter().any(|death| text(death, "queue") == name);
+        match target.topic() {
+            _ if target.is_delay_queue => false,
+            // With `x-source`, the record reaches every queue on the topic.
+            Some(topic) => topology.image.messaging().queues_of_topic(&topic).any(|it| has_died_in(&it.name)),
+            None => has_died_in(&target.name),
+        }
     }
 }
 
@@ -74,33 +58,17 @@ impl DeathReason {
     }
 }
 
-fn send(
-    messaging: &Messaging,
-    forwarder: &Forwarder,
-    queue: &QueueDefinition,
-    message: Message,
-    reason: DeathReason,
-) {
-    let (message, deaths) = to_dead_letter(message, queue, reason);
-    let topology = messaging.topology();
-    let would_cycle = |target: &QueueDefinition| match target.topic() {
-        // With `x-source`, the record reaches every queue on the topic.
-        Some(topic) => {
-            topology.image.messaging().queues_of_topic(&topic).any(|it| is_cycle(&deaths, &it.name))
-        }
-        None => is_cycle(&deaths, &target.name),
-    };
-    forwarder.send(message, |target| target.is_delay_queue || !would_cycle(target));
-}
-
-/// Returns the message as it goes to the dead-letter exchange, and the entries of its `x-death`.
-fn to_dead_letter(message: Message, queue: &QueueDefinition, reason: DeathReason) -> (Message, Vec<Table>) {
+/// Returns a message of `queue` as it goes to the dead-letter exchange.
+pub(crate) fn convert(message: Message, queue: &QueueDefinition, reason: DeathReason) -> Message {
     let (properties, settings) = (message.properties(), &queue.settings);
     let mut headers = Table::decode(properties.headers.unwrap_or_default()).unwrap_or_default();
     let mut deaths = take_deaths(&mut headers);
     let is_same =
         |death: &Table| text(death, "queue") == queue.name.as_str() && text(death, "reason") == reason.name();
-    let mut death = match deaths.iter().position(is_same) {
+    let (same, recent) = (deaths.iter().position(is_same), message.forwarded.unwrap_or(0));
+    let is_recent = same.is_some_and(|index| index < usize::from(recent));
+    let forwarded = Some(recent.saturating_add(u16::from(!is_recent)));
+    let mut death = match same {
         Some(index) => deaths.remove(index),
         None => new_death(&message, queue, reason),
     };
@@ -111,7 +79,7 @@ fn to_dead_letter(message: Message, queue: &QueueDefinition, reason: DeathReason
         bytes <= DEATHS_BYTES_MAX
     });
     deaths.insert(0, death);
-    headers.set(X_DEATH, deaths.iter().cloned().map(Value::Table).collect::<Vec<_>>());
+    headers.set(X_DEATH, deaths.into_iter().map(Value::Table).collect::<Vec<_>>());
 
     let is_first = headers.get("x-first-death-reason").is_none();
     for (first, last, value) in [
@@ -133,7 +101,7 @@ fn to_dead_letter(message: Message, queue: &QueueDefinition, reason: DeathReason
     Properties { headers: Some(&headers), expiration: None, ..properties }.encode(&mut encoded);
     let exchange =
         settings.dead_letter_exchange.as_ref().map(|name| name.as_bytes().clone()).unwrap_or_default();
-    (Message { exchange, routing_key, properties: encoded.into(), body: message.body }, deaths)
+    Message { exchange, routing_key, properties: encoded.into(), body: message.body, forwarded }
 }
 
 fn take_deaths(headers: &mut Table) -> Vec<Table> {
@@ -164,14 +132,6 @@ fn new_death(message: &Message, queue: &QueueDefinition, reason: DeathReason) ->
         death.set("original-expiration", Value::String(Bytes::copy_from_slice(expiration)));
     }
     death
-}
-
-/// Returns whether a message would return to a queue without any consumer having rejected it on the way. It would then
-/// circle for ever.
-fn is_cycle(deaths: &[Table], target: &str) -> bool {
-    let mut unattended =
-        deaths.iter().take_while(|death| text(death, "reason") != DeathReason::Rejected.name());
-    unattended.any(|death| text(death, "queue") == target)
 }
 
 fn text<'a>(death: &'a Table, field: &str) -> &'a str {

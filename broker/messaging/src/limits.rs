@@ -76,12 +76,14 @@ pub(crate) const NAMESPACE_TURN_BYTES_MAX: usize = 1 << 20;
 pub(crate) const STICKY_PARTITION_BYTES: u64 = 16 << 10;
 /// How often a gateway checks whether the disk of a host is still full.
 pub(crate) const DISK_PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// The number of delayed messages of one exchange that are forwarded together.
-pub(crate) const DELAYED_MESSAGES_PER_ROUND: u32 = 1_000;
-/// The number of delayed messages of one exchange that may wait for a retry while later ones are forwarded.
-pub(crate) const DELAYED_FAILURES_MAX: usize = 100_000;
-/// The delay before a delayed message that could not be stored is forwarded again.
-pub(crate) const DELAYED_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The size of the first messages that are forwarded to a target together, before it is known to be available.
+pub(crate) const FORWARD_WINDOW_BYTES_INITIAL: usize = 128 << 10;
+/// How long a target may take to store dead letters before they count as waiting, for length limits and purges.
+pub(crate) const FORWARD_STALL_TIMEOUT: Duration = Duration::from_secs(1);
+/// The pause before unroutable dead letters are routed again, as a multiple of the time that this last took.
+pub(crate) const FORWARD_RESCAN_PAUSE_FACTOR: u32 = 4;
+/// The memory that a source may use to track its forwarded messages, even if other sources have used up the budget.
+pub(crate) const FORWARD_MEMORY_BYTES_MIN: usize = 64 << 10;
 /// The size of the earlier entries of `x-death`. The oldest are dropped beyond it.
 pub(crate) const DEATHS_BYTES_MAX: usize = 32 << 10;
 /// The size of the `CC` keys that are copied to an entry of `x-death`.
@@ -143,11 +145,11 @@ pub const HOSTS_LOADING_MAX: usize = 64;
 
 /// The size of the smallest read from a backlog. A consumer with a low prefetch limit uses the rest later.
 pub(crate) const CHUNK_BYTES_MIN: usize = 64 << 10;
-/// The size of the largest read, unless a single batch is larger. A batch of dead letters ends at this size too.
+/// The size of the largest read, unless a single batch is larger.
 pub(crate) const CHUNK_BYTES_MAX: usize = 1 << 20;
 /// The number of records of one read that are indexed.
 pub(crate) const CHUNK_RECORDS_MAX: usize = 65_536;
-/// The number of records that a stored queue scans, counts, delivers or dead-letters without yielding.
+/// The number of records that a stored queue scans, counts or delivers without yielding.
 pub(crate) const RECORDS_PER_STEP: usize = 512;
 /// The number of ready messages up to which a queue whose log has gaps counts them exactly.
 pub(crate) const TALLY_MESSAGES_MAX: u64 = 100_000;
@@ -159,7 +161,7 @@ pub(crate) const CATCH_UP_TIMEOUT: std::time::Duration = std::time::Duration::fr
 pub(crate) const CONSUMER_GRACE_PERIOD: std::time::Duration = std::time::Duration::from_millis(100);
 /// The pause between two rounds of a stored queue's maintenance.
 pub(crate) const STORE_MAINTENANCE_PAUSE: std::time::Duration = std::time::Duration::from_millis(10);
-/// The delay before a stored queue repeats a failed read, or sends dead letters again.
+/// The delay before a stored queue repeats a failed read.
 pub(crate) const STORE_RETRY_DELAY: std::time::Duration = std::time::Duration::from_millis(500);
 /// The longest wait for the expiry of a message. The clock may be corrected meanwhile.
 pub(crate) const EXPIRY_TIMER_MAX: Duration = Duration::from_secs(60);
@@ -189,8 +191,6 @@ pub(crate) const RETAINED_MESSAGE_BYTES: usize = 384;
 pub(crate) const MEMORY_QUEUE_PRODUCERS_MAX: usize = 1_024;
 /// The number of messages that a temporary queue expires or dead-letters at once.
 pub(crate) const MEMORY_MESSAGES_PER_STEP: usize = 1_024;
-/// The delay before a temporary queue publishes a rejected dead letter again.
-pub(crate) const MEMORY_DEAD_LETTER_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long a temporary queue keeps a message for a waiting consumer, despite its time to live or a length limit.
 pub(crate) const IMMEDIATE_DELIVERY_MS: i64 = 1_000;
 /// The size from which a call takes no further direct reply.

@@ -7,6 +7,7 @@
 //! | timestamp | when the message entered the queue |
 //! | header `amqp` | the encoded properties, byte for byte |
 //! | headers `amqp.exchange`, `amqp.key` | the exchange and the routing key |
+//! | header `amqp.forwarded` | [`Message::forwarded`], for a dead letter or a message that was delayed |
 //! | headers `x-priority`, `x-expiration`, `x-delay` | the priority level, time to live and delay, if they apply |
 //! | other headers | the message's own headers with a string, number or Boolean value, as text |
 //!
@@ -30,7 +31,7 @@ pub(crate) mod tests;
 use std::fmt::{self, Write as _};
 use std::ops::Range;
 
-use broker_metadata::messaging::queue::QueueDefinition;
+use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 use smallvec::SmallVec;
@@ -51,6 +52,7 @@ use crate::limits::{
 const PROPERTIES_HEADER: &str = "amqp";
 const EXCHANGE_HEADER: &str = "amqp.exchange";
 const ROUTING_KEY_HEADER: &str = "amqp.key";
+pub(crate) const FORWARDED_HEADER: &str = "amqp.forwarded";
 pub(crate) const PRIORITY_HEADER: &str = "x-priority";
 pub(crate) const EXPIRATION_HEADER: &str = "x-expiration";
 const GROUP_HEADER: &str = "x-message-group";
@@ -67,6 +69,10 @@ pub struct Message {
     pub properties: Bytes,
     /// The body.
     pub body: Bytes,
+    /// `None` for a message from a client. If the broker has forwarded it, the number of leading entries of `x-death`
+    /// that date from after the client's publish. Records keep this field, but the peer format does not.
+    #[rkyv(with = rkyv::with::Skip)]
+    pub forwarded: Option<u16>,
 }
 
 impl Message {
@@ -96,7 +102,7 @@ impl Message {
         let parts = [&self.exchange, &self.routing_key, &self.properties, &self.body].map(|part| &part[..]);
         let mut copy = Bytes::from(parts.concat());
         let [exchange, routing_key, properties, body] = parts.map(|part| copy.split_to(part.len()));
-        Self { exchange, routing_key, properties, body }
+        Self { exchange, routing_key, properties, body, forwarded: self.forwarded }
     }
 
     /// Changes the headers, and encodes the properties again.
@@ -141,6 +147,9 @@ impl Message {
             texts.extend((level > 0).then(|| (PRIORITY_HEADER, numbers.add(level))));
             texts.extend(properties.expiration.map(|text| (EXPIRATION_HEADER, Text::Borrowed(text))));
         }
+        texts.extend(self.forwarded.map(|deaths| (FORWARDED_HEADER, numbers.add(deaths))));
+        // A dead letter may have come from this topic, whose deduplication would take it for a copy of itself.
+        let omits_id = self.forwarded > Some(0) && matches!(queue.storage, QueueStorage::Source(_));
         let (mut key, mut bytes_left) = (None, COPIED_HEADERS_BYTES_MAX);
         for (name, value) in table::entries(properties.headers.unwrap_or_default()) {
             if name == GROUP_HEADER.as_bytes() && key.is_none() {
@@ -149,6 +158,7 @@ impl Message {
             if texts.len() < COPIED_HEADERS_MAX
                 && let Ok(name) = std::str::from_utf8(name)
                 && is_copied(name)
+                && !(omits_id && name == reserved_headers::MESSAGE_ID)
                 && let Some(text) = numbers.text_of(&value)
                 && let Some(rest) = bytes_left.checked_sub(name.len() + numbers.get(&text).len())
             {
@@ -181,7 +191,8 @@ impl Message {
             None => (None, None, properties_of_kafka_record(record)),
         };
         let routing_key = routing_key.unwrap_or_else(|| queue.name.as_bytes().clone());
-        Self { exchange: exchange.unwrap_or_default(), routing_key, properties, body }
+        let forwarded = find(FORWARDED_HEADER).and_then(|text| short_string(text)?.parse().ok());
+        Self { exchange: exchange.unwrap_or_default(), routing_key, properties, body, forwarded }
     }
 }
 

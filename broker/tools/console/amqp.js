@@ -171,7 +171,8 @@ function queues(vhost) {
 }
 
 function exchanges(vhost) {
-  const columns = [linkColumn("exchange"), "type", { title: "Features", show: features }, ...["In", "Out"].map(rateColumn)];
+  const rates = ["In", "Out"].map(rateColumn);
+  const columns = [linkColumn("exchange"), "type", { title: "Features", show: features }, ...rates, "delayed"];
   return listPage([declareExchange(vhost)], listing("Exchanges", "exchange", vhost, columns));
 }
 
@@ -264,6 +265,7 @@ function exchange(vhost, name) {
       Type: `${exchange.type}, ${features(exchange)}`,
       Arguments: formatTable(exchange.arguments),
       Policy: exchange.policy,
+      ...(exchange.delayed != null && { "Delayed messages": count(exchange.delayed) }),
     });
   }
   return { tools: [publish, bind, remove], parts: [rates, outgoing, incoming, details], refresh };

@@ -20,9 +20,17 @@ pub(crate) async fn report_queues(messaging: Rc<Messaging>) -> Vec<QueueReport> 
 }
 
 fn report(host: &Host) -> Option<QueueReport> {
-    // A delay queue has the name of its exchange, which a real queue may have too.
-    let queue = Some(host.queue()).filter(|queue| !queue.is_delay_queue)?;
-    let status = host.status()?;
+    let (queue, status) = (host.queue(), host.status()?);
+    if queue.is_delay_queue {
+        let (in_backoff, due) =
+            (status.depth.ready + status.depth.unacknowledged, status.depth.dead_letters_waiting);
+        return Some(QueueReport {
+            // A delay queue has the name of its exchange. No client can declare a queue with this prefix.
+            name: (queue.vhost.clone(), format!("amq.delayed.{}", queue.name).into()),
+            gauges: QueueGauges { in_backoff, dead_letters_waiting: due, ..QueueGauges::default() },
+            new_events: QueueEvents::default(),
+        });
+    }
     let gauges = QueueGauges {
         // The messages that a stream retains are not a backlog.
         ready: if queue.kind == QueueType::Stream { 0 } else { status.depth.ready },

@@ -16,11 +16,11 @@ use wire::kafka::Uuid;
 use super::queue::Host;
 use super::session::Session;
 use super::{dispatch, recovery};
+use crate::Messaging;
 use crate::consume::endpoint;
 use crate::limits::{HOST_RETRY_PAUSE_MAX, HOSTS_LOADING_MAX};
 use crate::store::{self, Store, StoreError};
 use crate::topology::{QueuePart, Topology};
-use crate::{Messaging, publish};
 
 /// The pause after a scan, for each part that it has checked.
 const SCAN_PAUSE_PER_PART: Duration = Duration::from_micros(50);
@@ -116,10 +116,6 @@ async fn run(messaging: Rc<Messaging>, host: Rc<Host>) {
                 store.set_definition(host.queue());
             }
             host.finish_loading();
-            if queue.is_delay_queue {
-                let forward = publish::forward_delayed(Rc::clone(&messaging), host.part, Rc::clone(&store));
-                endpoint::spawn("host-delayed", forward).detach();
-            }
             dispatch::run(&messaging, &host, &*store).await;
         }
         Err(error) => host.close(error),

@@ -25,7 +25,13 @@ pub(crate) fn message(body: &str, properties: Properties<'_>) -> Message {
     let mut encoded = Vec::new();
     properties.encode(&mut encoded);
     let body = Bytes::copy_from_slice(body.as_bytes());
-    Message { exchange: "events".into(), routing_key: "key".into(), properties: encoded.into(), body }
+    Message {
+        exchange: "events".into(),
+        routing_key: "key".into(),
+        properties: encoded.into(),
+        body,
+        forwarded: None,
+    }
 }
 
 /// The key and the headers of a record as text, and the message that it converts to.

@@ -22,8 +22,10 @@ pub trait ConfirmSink {
 pub(super) enum Outcome {
     /// The copy is committed, or its queue has been deleted.
     Stored,
-    /// The queue has rejected the copy, for example because of its length limit.
+    /// The queue has rejected the copy because it is full.
     Rejected,
+    /// The topic of the queue has rejected the batch with the copy, for example because of its size.
+    Invalid,
     /// The queue has rejected the copy, which went to its dead-letter exchange.
     DeadLettered,
     /// The queue is unavailable, and may or may not have stored the copy.
@@ -31,12 +33,11 @@ pub(super) enum Outcome {
 }
 
 /// The source of the messages, which decides what counts as success.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Origin {
     /// Every copy must be stored.
     Client,
-    /// A rejected copy is a failure only if no other was accepted. The broker retries failures without limit, which
-    /// would otherwise fill the other queues with duplicates.
+    /// A copy that its queue has dead-lettered is done too, because a retry would dead-letter it again.
     Broker,
 }
 
@@ -53,6 +54,8 @@ pub(super) struct Confirms {
     pub(super) is_ordered: Cell<bool>,
     /// Whether any copy was not stored.
     pub(super) has_failed: Cell<bool>,
+    /// The first outcome of a copy that was neither stored nor dead-lettered.
+    pub(super) first_failure: Cell<Option<Outcome>>,
 }
 
 #[derive(Default)]
@@ -82,6 +85,7 @@ impl Confirms {
             progress: Notify::new(),
             is_ordered: Cell::new(false),
             has_failed: Cell::new(false),
+            first_failure: Cell::new(None),
         })
     }
 
@@ -109,6 +113,9 @@ impl Confirms {
         );
         if outcome != Outcome::Stored && !numbers.is_empty() {
             self.has_failed.set(true);
+        }
+        if !numbers.is_empty() && !matches!(outcome, Outcome::Stored | Outcome::DeadLettered) {
+            self.first_failure.update(|first| first.or(Some(outcome)));
         }
         let index = |number| (number - state.reported - 1) as usize;
         for slot in state.slots.range_mut(index(numbers.start)..index(numbers.end)) {
@@ -175,11 +182,9 @@ impl Slot {
     /// Returns whether the message has succeeded, once all its copies have results.
     fn result(self, origin: Origin) -> Option<bool> {
         let has = |outcome: Outcome| self.outcomes & (1 << outcome as u8) != 0;
-        (self.pending_copies == 0).then(|| match origin {
-            _ if has(Outcome::Failed) => false,
-            Origin::Client => !has(Outcome::Rejected) && !has(Outcome::DeadLettered),
-            Origin::Broker => !has(Outcome::Rejected) || has(Outcome::Stored) || has(Outcome::DeadLettered),
-        })
+        let has_failed = has(Outcome::Failed) || has(Outcome::Rejected) || has(Outcome::Invalid);
+        (self.pending_copies == 0)
+            .then(|| !has_failed && (origin == Origin::Broker || !has(Outcome::DeadLettered)))
     }
 }
 
@@ -221,12 +226,12 @@ mod tests {
     }
 
     #[test]
-    fn broker_retries_a_rejected_message_only_if_no_queue_accepted_it() {
-        use Outcome::{DeadLettered, Failed, Rejected, Stored};
+    fn dead_lettered_copy_is_a_success_only_for_the_broker() {
+        use Outcome::{DeadLettered, Failed, Invalid, Rejected, Stored};
         for (outcomes, is_done) in [
-            ([Stored, Rejected], true),
-            ([DeadLettered, Rejected], true),
-            ([Rejected, Rejected], false),
+            ([Stored, DeadLettered], true),
+            ([Stored, Invalid], false),
+            ([Stored, Rejected], false),
             ([Stored, Failed], false),
         ] {
             for (origin, expected) in [(Origin::Broker, is_done), (Origin::Client, false)] {

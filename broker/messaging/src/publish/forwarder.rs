@@ -1,108 +1,138 @@
-//! Publishes messages that have no client: dead letters, and delayed messages that are due.
+//! Publishes messages that have no client: dead letters, and delayed messages that are due (decision 0096).
+//!
+//! A message stays in its [`Source`] until all of its targets have stored it. The forwarder keeps only its offset, in
+//! one *lane* for each target. Each lane has a task that reads and sends its messages, so a target that is full or
+//! unavailable neither delays the others nor causes duplicates there. The lanes exist only in memory: after a failover,
+//! the next host sends an unfinished message to all of its targets again.
 
-use std::cell::RefCell;
+mod lanes;
+mod targets;
+mod worker;
+
+use std::cell::{Cell, RefCell};
+use std::ops::Range;
 use std::rc::Rc;
+use std::sync::Arc;
 
-use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
-use broker_metadata::session::{Principal, Session};
-use broker_metadata::view::Operation;
-use tracing::warn;
-use wire::amqp::{Exception, ReplyCode};
-use wire::kafka::Str;
+use broker_ledger::Charge;
+use broker_metadata::messaging::queue::QueueDefinition;
+use broker_metrics::discards::Reason;
+use broker_server::context::Context;
+use reactor::sync::Notify;
 
+use self::lanes::Lanes;
+pub(crate) use self::lanes::Load;
+pub(super) use self::targets::authorize;
+use self::targets::{Routing, count_discards};
+pub(crate) use self::worker::push;
 use super::confirms::{ConfirmSink, Origin};
-use super::routing::Router;
-use super::sender::{Destinations, Routes, Sender};
-use crate::{Message, Messaging, Topology};
+use super::sender::Sender;
+use crate::limits::FORWARD_STALL_TIMEOUT;
+use crate::store::StoreFuture;
+use crate::{Message, Messaging};
 
-/// The user whose Kafka ACLs decide whether a forwarded message may be appended to the topic of an `x-source`.
-const FORWARDING_USER: &str = "__amqp";
+/// A store with messages to forward.
+pub(crate) trait Source {
+    /// Returns the current definition of the store's queue.
+    fn definition(&self) -> Arc<QueueDefinition>;
 
-/// Publishes a series of messages to one exchange.
-pub(crate) struct Forwarder {
-    sender: Sender,
-    vhost: Str,
-    exchange: Str,
-    results: Rc<Results>,
+    /// Returns the state that the store keeps for the forwarder.
+    fn forwarding(&self) -> &Forwarding;
+
+    /// Returns a message as its targets receive it, or `None` if it no longer exists. Calls may overlap.
+    fn read(&self, offset: i64) -> StoreFuture<'_, Option<Message>>;
+
+    /// Removes messages that were forwarded or discarded.
+    fn finish(&self, offsets: Range<i64>);
+
+    /// Returns the ready messages, which share the queue's length limits with its waiting dead letters.
+    fn ready(&self) -> Load;
+
+    /// Returns whether the store has closed. Its messages are then not retried.
+    fn has_ended(&self) -> bool;
 }
 
-/// One flag per message, which is set if the message was stored or was unroutable.
+/// The progress of the messages of one [`Source`].
 #[derive(Default)]
-struct Results(RefCell<Vec<bool>>);
+pub(crate) struct Forwarding {
+    lanes: RefCell<Lanes>,
+    /// The memory of `lanes`.
+    memory: RefCell<Option<Charge>>,
+    /// Notified when a lane stalls or ends.
+    changed: Notify,
+}
 
-impl Forwarder {
-    pub(crate) fn new(messaging: &Rc<Messaging>, vhost: &Str, exchange: &Str) -> Self {
-        let results = Rc::new(Results::default());
-        let owner = messaging.context.shard.ledger.namespace_owner(vhost);
-        let sender = Sender::new(messaging, &owner, Origin::Broker, results.clone());
-        Self { sender, vhost: vhost.clone(), exchange: exchange.clone(), results }
+/// Counts the copies that [`send_once`] has failed to store.
+struct Losses {
+    messaging: Rc<Messaging>,
+    queue: Arc<QueueDefinition>,
+    reported: Cell<u64>,
+}
+
+impl Forwarding {
+    /// Returns the messages that count toward the length limits of their source. Messages on their way to a healthy
+    /// target do not, because RabbitMQ has removed them from the queue by then.
+    pub(crate) fn waiting(&self) -> Load {
+        self.lanes.borrow().stalled_load()
     }
 
-    /// Waits until another message may be routed and sent, and yields if necessary.
-    pub(crate) async fn ready(&self) {
-        reactor::yield_if_needed().await;
-        self.sender.ready().await;
-    }
-
-    /// Returns whether the shard has memory for another message, for a caller that cannot wait.
-    pub(crate) fn has_memory(&self) -> bool {
-        self.sender.shard_has_room()
-    }
-
-    /// Routes a message, and sends it to the queues for which `is_wanted` is true.
-    pub(crate) fn send(&self, mut message: Message, is_wanted: impl Fn(&QueueDefinition) -> bool) {
-        let routes = self.route(&mut message, is_wanted);
-        self.sender.send(&routes.unwrap_or_default(), &message);
-    }
-
-    /// Waits for the results, and returns for each message whether it was stored. Unroutable messages count as stored.
-    pub(crate) async fn finish(self) -> Vec<bool> {
-        self.sender.confirms.flush().await;
-        self.results.0.take()
-    }
-
-    fn route(&self, message: &mut Message, is_wanted: impl Fn(&QueueDefinition) -> bool) -> Option<Routes> {
-        let messaging = &self.sender.messaging;
-        let topology = messaging.topology();
-        let vhost = topology.vhost(&self.vhost)?;
-        let mut found = Router::new(&topology, vhost, message).route(vhost.exchanges.get(&self.exchange)?);
-        found.queues.retain(|_, queue| is_wanted(queue) && self.may_write(&topology, queue));
-        Some(Destinations::new(messaging, &topology, vhost, &found, message).into())
-    }
-
-    fn may_write(&self, topology: &Topology, queue: &QueueDefinition) -> bool {
-        let is_allowed = authorize(topology, queue).is_ok();
-        if !is_allowed && self.sender.messaging.context.shard.log_limiter.allows() {
-            let (vhost, queue) = (&queue.vhost, &queue.name);
-            warn!(?vhost, ?queue, "not authorized to forward a message to the topic of a queue");
+    /// Waits until all pushed messages have been routed.
+    pub(crate) async fn routed(&self) {
+        while self.lanes.borrow().is_routing() {
+            self.changed.notified().await;
         }
-        is_allowed
     }
 }
 
-impl ConfirmSink for Results {
-    fn confirm(&self, last: u64, is_stored: bool) {
-        self.0.borrow_mut().resize(last as usize, is_stored);
-    }
-}
-
-/// Checks that forwarded messages may enter a queue. Without this, any client could write to the topic of an
-/// `x-source` by way of a dead-letter exchange or a delay.
-///
-/// Without an authorizer, only the topic of another queue is protected, by the permissions on that queue.
-pub(super) fn authorize(topology: &Topology, queue: &QueueDefinition) -> Result<(), Exception> {
-    let (QueueStorage::Source(id), image) = (queue.storage, &topology.image) else { return Ok(()) };
-    let Some(topic) = image.topic_by_id(&id) else { return Ok(()) };
-    let is_allowed = if image.acls().are_enforced() {
-        let session = Session { principal: Principal::User(FORWARDING_USER.into()), ..Session::INTERNAL };
-        image.view_for(&session).unaudited().authorize_topic(&topic.name, Operation::Write).is_ok()
-    } else {
-        image.messaging().queues_of_topic(&id).all(|other| other.storage != QueueStorage::Topic(id))
+/// Discards the waiting messages of a source, after giving its healthy targets a moment to store theirs.
+pub(crate) async fn purge(context: &Context, source: &dyn Source) {
+    let Forwarding { lanes, changed, .. } = source.forwarding();
+    let settled = async {
+        while !lanes.borrow().are_all_stalled() {
+            changed.notified().await;
+        }
     };
-    is_allowed.then_some(()).ok_or_else(|| {
-        ReplyCode::AccessRefused.because(format!(
-            "delayed messages for queue '{}' in vhost '{}' need a Write ACL for User:{FORWARDING_USER} on its topic",
-            queue.name, queue.vhost
-        ))
-    })
+    let _ = reactor::timeout(FORWARD_STALL_TIMEOUT, settled).await;
+    if source.has_ended() {
+        return;
+    }
+    let (queue, purged) = (source.definition(), lanes.borrow_mut().clear());
+    for offsets in purged {
+        count_discards(context, &queue, Reason::Purged, offsets.end.abs_diff(offsets.start));
+        source.finish(offsets);
+    }
+}
+
+/// Makes one attempt to forward dead letters that no store holds, because their full queue has rejected them. It does
+/// not wait, since the outboxes of two full queues could be waiting for each other.
+pub(super) fn send_once(
+    messaging: &Rc<Messaging>,
+    queue: &Arc<QueueDefinition>,
+    letters: impl Iterator<Item = Message>,
+) {
+    let losses = Losses { messaging: Rc::clone(messaging), queue: Arc::clone(queue), reported: Cell::new(0) };
+    let (sender, topology) = (new_sender(messaging, queue, Rc::new(losses)), messaging.topology());
+    for letter in letters {
+        let routing = Routing::of(&topology, queue, &letter);
+        routing.count_discards(&messaging.context, queue);
+        for target in routing.targets {
+            if !(sender.shard_has_room() && targets::send(&sender, queue, target, letter.clone())) {
+                count_discards(&messaging.context, queue, Reason::LengthLimit, 1);
+            }
+        }
+    }
+}
+
+impl ConfirmSink for Losses {
+    fn confirm(&self, last: u64, is_stored: bool) {
+        let messages = last - self.reported.replace(last);
+        if !is_stored {
+            count_discards(&self.messaging.context, &self.queue, Reason::LengthLimit, messages);
+        }
+    }
+}
+
+fn new_sender(messaging: &Rc<Messaging>, source: &QueueDefinition, sink: Rc<dyn ConfirmSink>) -> Sender {
+    let owner = messaging.context.shard.ledger.namespace_owner(&source.vhost);
+    Sender::new(messaging, &owner, Origin::Broker, sink)
 }

@@ -10,11 +10,10 @@
 //! | `namespace_rate` | applies the produce rate of a namespace |
 //! | `confirms` | turns the results of batches into confirms in channel order |
 //! | `receiver` | appends batches on the host, and reports full disks |
-//! | `forwarder`, `delayed` | publish dead letters and delayed messages, which have no client |
+//! | `forwarder` | publishes dead letters and delayed messages, which have no client |
 
 mod batch;
 mod confirms;
-mod delayed;
 pub(crate) mod forwarder;
 mod namespace_rate;
 mod outbox;
@@ -40,7 +39,6 @@ use wire::amqp::{Exception, ReplyCode};
 
 pub use self::confirms::ConfirmSink;
 use self::confirms::Origin;
-pub(crate) use self::delayed::forward_delayed;
 use self::namespace_rate::NamespaceRate;
 use self::outbox::Outboxes;
 pub use self::pending_copy::PendingCopy;

@@ -23,19 +23,20 @@ use wire::kafka::record_batch::Batch;
 use wire::kafka::{ErrorCode, Uuid};
 
 use super::batch::{self, Entry, PendingBatch, Records};
-use super::confirms::Outcome;
-use super::receiver;
-use crate::dead_letter;
+use super::confirms::{Origin, Outcome};
+use super::{forwarder, receiver};
+use crate::dead_letter::{self, DeathReason};
 use crate::limits::{PUBLISH_BACKOFF_MAX, PUBLISH_BACKOFF_MIN, PUBLISH_TIMEOUT};
 use crate::store::StoreError;
 use crate::topology::QueuePart;
 use crate::{Message, Messaging, Topology};
 
 /// The outboxes of one shard. An idle one has no task and no buffer. It stays for as long as its target exists, so that
-/// the target needs to remember only one producer for this shard.
+/// the target needs to remember only one producer for it.
 #[derive(Default)]
 pub(super) struct Outboxes {
-    by_target: RefCell<BTreeMap<Target, Rc<Outbox>>>,
+    /// Forwarded messages have their own outboxes, because a full disk still accepts them.
+    by_target: RefCell<BTreeMap<(Target, Origin), Rc<Outbox>>>,
     /// The number of outboxes at which the obsolete ones are next removed.
     sweep_at: Cell<usize>,
 }
@@ -71,17 +72,19 @@ struct Failure {
 }
 
 impl Outbox {
-    /// Returns the outbox for a target, and creates it if necessary.
-    pub(super) fn of(messaging: &Messaging, target: Target) -> Rc<Self> {
+    /// Returns the outbox that takes a message to a target, and creates it if necessary.
+    pub(super) fn of(messaging: &Messaging, target: Target, message: &Message) -> Rc<Self> {
+        let origin = if message.forwarded.is_some() { Origin::Broker } else { Origin::Client };
         let Outboxes { by_target, sweep_at } = &messaging.publishing.outboxes;
         let mut by_target = by_target.borrow_mut();
         if by_target.len() > sweep_at.get() {
             let topology = messaging.topology();
-            by_target
-                .retain(|target, outbox| Rc::strong_count(outbox) > 1 || target.part(&topology).is_some());
+            by_target.retain(|(target, _), outbox| {
+                Rc::strong_count(outbox) > 1 || target.part(&topology).is_some()
+            });
             sweep_at.set(2 * by_target.len());
         }
-        Rc::clone(by_target.entry(target).or_insert_with(|| {
+        Rc::clone(by_target.entry((target, origin)).or_insert_with(|| {
             Rc::new(Self {
                 target,
                 waiting: RefCell::default(),
@@ -282,15 +285,14 @@ impl Outbox {
     fn reject(&self, messaging: &Rc<Messaging>, batch: &Batch, stored: u32) -> Outcome {
         let topology = messaging.topology();
         let queue = self.target.part(&topology).and_then(|part| topology.queue_by_id(&Uuid(part.queue)));
+        let queue = queue.filter(|queue| queue.settings.dead_letter_exchange.is_some());
         let Some(queue) = queue.filter(|queue| queue.settings.overflow == Overflow::RejectPublishDlx) else {
             return Outcome::Rejected;
         };
         let records = batch::records_of(batch).skip(stored as usize);
-        dead_letter::send_overflow(
-            messaging,
-            queue,
-            records.map(|record| Message::from_record(&record, &batch.bytes, queue)),
-        );
+        let messages = records.map(|record| Message::from_record(&record, &batch.bytes, queue));
+        let letters = messages.map(|message| dead_letter::convert(message, queue, DeathReason::MaxLength));
+        forwarder::send_once(messaging, queue, letters);
         Outcome::DeadLettered
     }
 
@@ -304,7 +306,7 @@ impl Outbox {
             let (vhost, queue) = (&queue.vhost, &queue.name);
             warn!(?vhost, ?queue, %cause, "failed to store published messages");
         }
-        if matches!(cause, StoreError::Failed(_)) { Outcome::Rejected } else { Outcome::Failed }
+        if matches!(cause, StoreError::Failed(_)) { Outcome::Invalid } else { Outcome::Failed }
     }
 }
 

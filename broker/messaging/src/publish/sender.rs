@@ -113,7 +113,7 @@ impl Destinations {
                 })
             }
             QueueStorage::Topic(_) | QueueStorage::Temporary { .. } => {
-                Some(Placement::Fixed(Outbox::of(messaging, Target::Queue(queue.id))))
+                Some(Placement::Fixed(Outbox::of(messaging, Target::Queue(queue.id), message)))
             }
         };
         let queues: SmallVec<_> =
@@ -236,7 +236,7 @@ impl Sender {
             Placement::Partitioned { topic, partitions, batch_bytes_max } => {
                 let sticky = || (self.position.get() / STICKY_PARTITION_BYTES) as usize % partitions;
                 let partition = entry.message.partition_of_group(partitions).unwrap_or_else(sticky) as i32;
-                let outbox = Outbox::of(&self.messaging, Target::Source(topic, partition));
+                let outbox = Outbox::of(&self.messaging, Target::Source(topic, partition), entry.message);
                 outbox.push(&self.messaging, entry, batch_bytes_max)
             }
         };

@@ -9,8 +9,11 @@ use bytes::Bytes;
 use reactor::resource::ClientKey;
 use storage::Purpose;
 use wire::kafka::ErrorCode;
+use wire::kafka::record_batch::{HEADER_LEN, single_batch};
+use wire::kafka::record_view::RecordView;
 
 use super::StoreError;
+use crate::message::FORWARDED_HEADER;
 
 /// Appends a batch, and waits for a few seconds at most until it is committed. If the batch has a producer ID, a
 /// repetition succeeds without being appended, and has `is_duplicate` set.
@@ -20,9 +23,22 @@ pub(crate) async fn append(
     batch: Bytes,
     client: ClientKey,
 ) -> Result<AppendHandle, StoreError> {
-    local::append(context, partition, batch, client, Purpose::Data).await.map_err(|error| match error {
+    let purpose = if context.shard.store.is_full() && is_forwarded(&batch) {
+        partition.log.forwarding_purpose(batch.len())
+    } else {
+        Purpose::Data
+    };
+    local::append(context, partition, batch, client, purpose).await.map_err(|error| match error {
         LocalAppendError::DiskFull => StoreError::DiskFull,
         LocalAppendError::Other(code) => code.into(),
+    })
+}
+
+/// Returns whether a batch has forwarded messages. An outbox does not mix them with the messages of clients.
+fn is_forwarded(batch: &Bytes) -> bool {
+    single_batch(batch).is_ok_and(|batch| {
+        RecordView::parse(&batch.header, &batch.bytes[HEADER_LEN..])
+            .is_ok_and(|first| first.header(FORWARDED_HEADER).is_some())
     })
 }
 

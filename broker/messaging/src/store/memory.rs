@@ -33,9 +33,8 @@ use super::{
     Depth, HolderId, Settlement, Store, StoreCounters, StoreError, StoreFuture, StoredMessage, TakeLimits,
 };
 use crate::declare::{self, DELETE_WHEN_FULL};
-use crate::limits::{
-    LARGEST_MESSAGE_BYTES, MEMORY_DEAD_LETTER_RETRY_DELAY, MEMORY_MESSAGES_PER_STEP, MEMORY_QUEUE_BYTES_MAX,
-};
+use crate::limits::{LARGEST_MESSAGE_BYTES, MEMORY_MESSAGES_PER_STEP, MEMORY_QUEUE_BYTES_MAX};
+use crate::publish::forwarder::{self, Forwarding, Load, Source};
 use crate::{Message, Messaging, dead_letter};
 
 /// The longest time for which a timer is set. A time to live can exceed the range of the clock.
@@ -51,8 +50,7 @@ struct MemoryStore {
     producers: RefCell<Producers>,
     /// The task that trims the head, and the time at which it does.
     timer: Cell<Option<(i64, Task<()>)>>,
-    /// Whether the task that publishes dead letters is running.
-    is_forwarding: Cell<bool>,
+    forwarding: Forwarding,
     signal: ChangeSignal,
     is_closed: Cell<bool>,
     /// Whether the queue is being deleted because of [`DELETE_WHEN_FULL`], and discards messages until then.
@@ -71,7 +69,7 @@ pub(super) fn open(messaging: &Rc<Messaging>, queue: Arc<QueueDefinition>) -> Rc
         memory: RefCell::new(messaging.pool(Budget::AmqpTemporary).empty_charge(&owner)),
         producers: RefCell::default(),
         timer: Cell::new(None),
-        is_forwarding: Cell::new(false),
+        forwarding: Forwarding::default(),
         signal: ChangeSignal::default(),
         is_closed: Cell::new(false),
         is_evicted: Cell::new(false),
@@ -89,11 +87,10 @@ impl MemoryStore {
             self.set_timer(due_ms);
         }
         self.memory.borrow_mut().resize(list.retained_bytes());
-        if list.has_dead_letters()
+        if let Some(numbers) = list.take_new_dead_letters()
             && let Some(this) = self.this.upgrade()
-            && !self.is_forwarding.replace(true)
         {
-            reactor::spawn(Priority::Latency, "dead-letters", this.forward_dead_letters()).detach();
+            forwarder::push(&self.messaging, &(this as Rc<dyn Source>), numbers);
         }
         if list.has_ready() && !had_ready {
             self.signal.raise();
@@ -118,24 +115,6 @@ impl MemoryStore {
             }
         };
         self.timer.set(Some((due_ms, reactor::spawn(Priority::Latency, "queue-expiry", fire))));
-    }
-
-    /// Publishes the dead letters until none is left. After the queue is deleted, each has one last attempt.
-    async fn forward_dead_letters(self: Rc<Self>) {
-        while self.list.borrow().has_dead_letters() {
-            let letters = self.list.borrow_mut().start_forwarding(MEMORY_MESSAGES_PER_STEP);
-            let queue = Arc::clone(&self.queue.borrow());
-            let mut are_done = dead_letter::publish(&self.messaging, &queue, letters.clone()).await;
-            if self.is_closed.get() {
-                are_done.fill(true);
-            }
-            self.update(|list| list.finish_forwarding(letters, &are_done));
-            if are_done.contains(&false) {
-                reactor::sleep(MEMORY_DEAD_LETTER_RETRY_DELAY).await;
-            }
-            reactor::yield_if_needed().await;
-        }
-        self.is_forwarding.set(false);
     }
 
     /// Copies the messages out of an uncompressed batch.
@@ -189,6 +168,35 @@ impl MemoryStore {
     }
 }
 
+impl Source for MemoryStore {
+    fn definition(&self) -> Arc<QueueDefinition> {
+        Arc::clone(&self.queue.borrow())
+    }
+
+    fn forwarding(&self) -> &Forwarding {
+        &self.forwarding
+    }
+
+    fn read(&self, number: i64) -> StoreFuture<'_, Option<Message>> {
+        let letter = self.list.borrow().dead_letters.get(&number).cloned();
+        Box::pin(ready(Ok(
+            letter.map(|(message, reason)| dead_letter::convert(message, &self.definition(), reason))
+        )))
+    }
+
+    fn finish(&self, numbers: Range<i64>) {
+        self.update(|list| list.finish_dead_letters(numbers));
+    }
+
+    fn ready(&self) -> Load {
+        self.list.borrow().ready_load()
+    }
+
+    fn has_ended(&self) -> bool {
+        self.is_closed.get()
+    }
+}
+
 impl Store for MemoryStore {
     fn append(&self, batch: Bytes, _client: ClientKey) -> StoreFuture<'_, ()> {
         Box::pin(async move {
@@ -196,6 +204,7 @@ impl Store for MemoryStore {
             if self.unless_closed(|| self.producers.borrow().is_duplicate(&header))?? {
                 return Ok(());
             }
+            self.list.borrow_mut().waiting = self.forwarding.waiting();
             if self.is_evicted.get() || self.must_evict(&entries) {
                 self.evict();
                 return Ok(());
@@ -247,7 +256,11 @@ impl Store for MemoryStore {
     }
 
     fn purge(&self) -> StoreFuture<'_, u64> {
-        Box::pin(async { self.unless_closed(|| self.update(MessageList::purge)) })
+        Box::pin(async {
+            let purged = self.unless_closed(|| self.update(MessageList::purge))?;
+            forwarder::purge(&self.messaging.context, self).await;
+            Ok(purged)
+        })
     }
 
     fn peek(&self, count: u32) -> StoreFuture<'_, Vec<StoredMessage>> {

@@ -52,9 +52,11 @@ pub struct StoredMessage {
 /// The number of messages in a store.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Depth {
+    /// In a delay queue, this includes the messages that are not due yet.
     pub ready: u64,
     pub unacknowledged: u64,
-    /// The messages that wait until their dead-letter exchange accepts them.
+    /// The messages that wait until their dead-letter exchange accepts them. In a delay queue, the unacknowledged
+    /// messages whose target is full or unavailable.
     pub dead_letters_waiting: u64,
     /// The approximate size of the messages on disk, or in memory for a temporary queue.
     pub bytes: u64,
@@ -151,7 +153,7 @@ pub(crate) trait Store {
     /// with the first poll.
     fn changed(&self) -> LocalBoxFuture<'_, ()>;
 
-    /// Removes the ready messages, and returns their number once that is committed.
+    /// Removes the ready messages and the waiting dead letters. Returns the number of the former once that is committed.
     fn purge(&self) -> StoreFuture<'_, u64>;
 
     /// Returns up to `count` of the next ready messages, without changing their state.

@@ -58,6 +58,7 @@ pub(crate) fn from_frame(
         routing_key: key.as_bytes().clone(),
         properties: encoded.into(),
         body: frame.body.clone(),
+        forwarded: None,
     })
 }
 

@@ -12,6 +12,7 @@ use wire::kafka::record_view::RecordViews;
 use super::LogStore;
 use super::reading::ReadHint;
 use crate::limits::CONSUMER_GRACE_PERIOD;
+use crate::publish::forwarder::Load;
 use crate::store::{StoreError, append};
 
 /// Returns whether a queue has a length limit.
@@ -110,8 +111,12 @@ impl LogStore {
     fn exceeds_limits(&self, added_messages: u64, added_bytes: u64) -> bool {
         let (settings, tally) = (&self.definition.borrow().settings, self.tally.borrow());
         let messages = if self.needs_tally() { tally.messages } else { self.ready_messages() };
-        settings.length_max.is_some_and(|limit| messages + added_messages > limit)
-            || settings.bytes_max.is_some_and(|limit| tally.body_bytes + added_bytes > limit)
+        // With `drop-head`, the forwarder discards the waiting dead letters first, since they are the oldest messages.
+        let waiting = if self.drops_head() { Load::default() } else { self.forwarding.waiting() };
+        settings.length_max.is_some_and(|limit| messages + waiting.messages + added_messages > limit)
+            || settings
+                .bytes_max
+                .is_some_and(|limit| tally.body_bytes + waiting.body_bytes + added_bytes > limit)
     }
 
     /// Lets waiting consumers take messages for as long as the queue is full. A message that a consumer can take on

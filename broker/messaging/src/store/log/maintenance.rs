@@ -11,14 +11,14 @@ use futures_util::future::select;
 
 use super::chunk::Slot;
 use super::reading::ReadHint;
-use super::{LogStore, dead_letters};
+use super::{LogStore, forwarding};
 use crate::Messaging;
 use crate::limits::{CATCH_UP_TIMEOUT, EXPIRY_TIMER_MAX, STORE_MAINTENANCE_PAUSE, STORE_RETRY_DELAY};
 use crate::store::{Store as _, StoreError};
 
 /// Runs the background work of a store until it closes.
 pub(super) async fn run(messaging: Rc<Messaging>, store: Rc<LogStore>) {
-    select(pin!(store.maintain()), pin!(dead_letters::run(&messaging, &store))).await;
+    select(pin!(store.maintain()), pin!(forwarding::run(&messaging, &store))).await;
     store.close();
 }
 

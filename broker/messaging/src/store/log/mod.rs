@@ -6,8 +6,8 @@
 
 mod cache;
 mod chunk;
-mod dead_letters;
 mod delivery;
+mod forwarding;
 mod length_limit;
 mod maintenance;
 mod reading;
@@ -40,6 +40,7 @@ use super::{
     TakeLimits,
 };
 use crate::Messaging;
+use crate::publish::forwarder::{self, Forwarding};
 pub(crate) use cache::ReadCache;
 use chunk::Slot;
 use tally::Tally;
@@ -71,6 +72,7 @@ struct LogStore {
     /// The average size of the records that were read or appended last.
     record_bytes: Cell<usize>,
     has_dead_letters: Notify,
+    forwarding: Forwarding,
     published: Cell<u64>,
     is_closed: Cell<bool>,
 }
@@ -101,6 +103,7 @@ pub(super) async fn open(
         head: Cell::new(None),
         record_bytes: Cell::new(0),
         has_dead_letters: Notify::new(),
+        forwarding: Forwarding::default(),
         published: Cell::new(0),
         is_closed: Cell::new(false),
     });
@@ -202,6 +205,7 @@ impl Store for LogStore {
             let (purged, visible_end) = (self.ready_messages(), self.share.horizon().visible_end);
             self.share.update(|machine, _| machine.purge(visible_end));
             self.tally.borrow_mut().reset();
+            forwarder::purge(&self.context, self).await;
             self.commit().await.map(|()| purged)
         })
     }
@@ -213,9 +217,9 @@ impl Store for LogStore {
     fn depth(&self) -> Depth {
         let (ready, depth) = (self.ready_messages(), self.share.machine().depth(0));
         Depth {
-            ready,
+            ready: ready + self.delayed_messages(),
             unacknowledged: depth.in_flight,
-            dead_letters_waiting: depth.archiving,
+            dead_letters_waiting: depth.archiving.max(self.forwarding.waiting().messages),
             bytes: ((ready + depth.in_flight + depth.archiving)
                 .saturating_mul(self.record_bytes.get() as u64))
             .min(self.share.partition().log.size_bytes()),
@@ -293,7 +297,7 @@ impl LogStore {
     }
 
     fn wake_dead_letters(&self) {
-        if self.share.machine().has_dead_letters() {
+        if self.share.machine().has_new_dead_letters() {
             self.has_dead_letters.notify_all();
         }
     }

@@ -105,10 +105,11 @@ impl LogStore {
         Ok(chunk)
     }
 
-    /// Frees the chunks that have no ready record and none that waits for its dead letter.
+    /// Frees the chunks that have no ready record and none that waits to be forwarded.
     pub(super) fn release_chunks(&self) {
         let machine = self.share.machine();
-        if !machine.has_dead_letters() {
+        let has_due = self.definition.borrow().is_delay_queue && machine.holder_count() > 0;
+        if !machine.has_dead_letters() && !has_due {
             self.cache.remove_below(self.id, machine.first_ready_offset());
         }
     }

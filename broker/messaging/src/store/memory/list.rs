@@ -1,7 +1,7 @@
 //! The messages of a temporary queue, as a state machine without I/O.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use broker_metadata::messaging::queue::{Overflow, QueueDefinition, QueueSettings};
@@ -9,6 +9,7 @@ use broker_metadata::messaging::queue::{Overflow, QueueDefinition, QueueSettings
 use crate::Message;
 use crate::dead_letter::DeathReason;
 use crate::limits::{CHECKED_ITEMS_MAX, IMMEDIATE_DELIVERY_MS, RETAINED_MESSAGE_BYTES};
+use crate::publish::forwarder::Load;
 use crate::store::{Depth, HolderId, Settlement, StoreCounters, StoredMessage};
 
 /// The position of a ready message in delivery order: its priority level, and its offset.
@@ -21,9 +22,12 @@ pub(super) struct MessageList {
     pub(super) counters: StoreCounters,
     ready: BTreeMap<Place, Entry>,
     held: BTreeMap<(HolderId, i64), Entry>,
-    dead_letters: VecDeque<(Message, DeathReason)>,
-    /// The number of dead letters that are being published.
-    forwarding: usize,
+    /// The dead letters, numbered in the order of their deaths.
+    pub(super) dead_letters: BTreeMap<i64, (Message, DeathReason)>,
+    /// The numbers of the dead letters that the forwarder does not know yet.
+    new_dead_letters: Range<i64>,
+    /// The dead letters that count toward a limit that rejects publishes.
+    pub(super) waiting: Load,
     next_offset: i64,
     /// The size of the bodies of the ready messages.
     ready_bytes: u64,
@@ -64,7 +68,8 @@ impl Entry {
 impl MessageList {
     /// Returns how many of `entries` fit into `free_bytes` of memory, and into a limit that rejects publishes.
     pub(super) fn admits(&self, entries: &[Entry], mut free_bytes: usize) -> usize {
-        let (mut count, mut body_bytes) = (self.ready.len() as u64, self.ready_bytes);
+        let (mut count, mut body_bytes) =
+            (self.ready.len() as u64 + self.waiting.messages, self.ready_bytes + self.waiting.body_bytes);
         let fits = |entry: &&Entry| {
             // A waiting consumer takes the first message at once, so that it never counts as ready.
             let is_awaited = self.has_demand && count == 0;
@@ -177,28 +182,19 @@ impl MessageList {
         self.ready.iter().take(count as usize).map(|((_, offset), entry)| entry.stored(*offset)).collect()
     }
 
-    pub(super) fn has_dead_letters(&self) -> bool {
-        !self.dead_letters.is_empty()
+    pub(super) fn ready_load(&self) -> Load {
+        Load { messages: self.ready.len() as u64, body_bytes: self.ready_bytes }
     }
 
-    /// Returns the oldest dead letters, which must then be passed to [`Self::finish_forwarding`].
-    pub(super) fn start_forwarding(&mut self, count_max: usize) -> Vec<(Message, DeathReason)> {
-        assert_eq!(self.forwarding, 0, "one batch of dead letters is forwarded at a time");
-        self.forwarding = count_max.min(self.dead_letters.len());
-        self.dead_letters.drain(..self.forwarding).collect()
+    pub(super) fn take_new_dead_letters(&mut self) -> Option<Range<i64>> {
+        let end = self.new_dead_letters.end;
+        Some(std::mem::replace(&mut self.new_dead_letters, end..end)).filter(|new| !new.is_empty())
     }
 
-    /// Forgets the dead letters that are done, and keeps the others for the next attempt.
-    pub(super) fn finish_forwarding(&mut self, letters: Vec<(Message, DeathReason)>, are_done: &[bool]) {
-        assert_eq!(letters.len(), self.forwarding, "every forwarded dead letter is accounted for");
-        self.forwarding = 0;
-        for (index, letter) in letters.into_iter().enumerate().rev() {
-            if are_done.get(index) == Some(&true) {
-                self.counters.dead_lettered += 1;
-                self.retained_bytes -= retained_bytes(&letter.0);
-            } else {
-                self.dead_letters.push_front(letter);
-            }
+    pub(super) fn finish_dead_letters(&mut self, numbers: Range<i64>) {
+        for (message, _) in numbers.filter_map(|number| self.dead_letters.remove(&number)) {
+            self.counters.dead_lettered += 1;
+            self.retained_bytes -= retained_bytes(&message);
         }
     }
 
@@ -208,8 +204,7 @@ impl MessageList {
     }
 
     pub(super) fn depth(&self) -> Depth {
-        let (ready, held, dead) =
-            (self.ready.len(), self.held.len(), self.dead_letters.len() + self.forwarding);
+        let (ready, held, dead) = (self.ready.len(), self.held.len(), self.dead_letters.len());
         Depth {
             ready: ready as u64,
             unacknowledged: held as u64,
@@ -221,14 +216,14 @@ impl MessageList {
     /// Checks the sizes against the messages. Release builds do so only for an empty list.
     pub(super) fn check_invariants(&self) {
         let count = self.ready.len() + self.held.len() + self.dead_letters.len();
-        if self.forwarding > 0 || count > if cfg!(debug_assertions) { CHECKED_ITEMS_MAX } else { 0 } {
+        if count > if cfg!(debug_assertions) { CHECKED_ITEMS_MAX } else { 0 } {
             return;
         }
         let body_bytes: u64 = self.ready.values().map(|entry| entry.message.body.len() as u64).sum();
         assert_eq!(self.ready_bytes, body_bytes, "the length limit counts exactly the ready messages");
         let live = self.ready.values().chain(self.held.values()).map(|entry| &entry.message);
         let bytes: usize =
-            live.chain(self.dead_letters.iter().map(|(message, _)| message)).map(retained_bytes).sum();
+            live.chain(self.dead_letters.values().map(|(message, _)| message)).map(retained_bytes).sum();
         assert_eq!(self.retained_bytes, bytes, "a message is charged for as long as it is kept");
     }
 
@@ -268,7 +263,8 @@ impl MessageList {
 
     fn discard(&mut self, message: Message, reason: DeathReason) {
         if self.settings.dead_letter_exchange.is_some() {
-            self.dead_letters.push_back((message, reason));
+            self.dead_letters.insert(self.new_dead_letters.end, (message, reason));
+            self.new_dead_letters.end += 1;
         } else {
             self.counters.dropped += 1;
             self.retained_bytes -= retained_bytes(&message);

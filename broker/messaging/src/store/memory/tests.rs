@@ -93,14 +93,14 @@ fn dead_letters_occupy_memory_until_they_are_done() {
     push(&mut list, &["a", "b", "c", "d"]);
     assert_eq!(list.trim(0, 10), None);
     assert_eq!(list.purge(), 1);
-    let letters = list.start_forwarding(2);
-    list.finish_forwarding(letters, &[false, true]);
+    assert_eq!(list.take_new_dead_letters(), Some(0..3));
+    list.finish_dead_letters(1..2);
     assert_eq!(list.depth().dead_letters_waiting, 2);
     assert!(list.retained_bytes() > 2 * RETAINED_MESSAGE_BYTES);
-    let letters = list.start_forwarding(10);
-    let summary: Vec<_> = letters.iter().map(|(message, reason)| (message.body[0], *reason)).collect();
+    let summary: Vec<_> =
+        list.dead_letters.values().map(|(message, reason)| (message.body[0], *reason)).collect();
     assert_eq!(summary, [(b'a', DeathReason::MaxLength), (b'c', DeathReason::MaxLength)]);
-    list.finish_forwarding(letters, &[true, true]);
+    list.finish_dead_letters(0..3);
     assert_eq!((list.retained_bytes(), list.counters.dead_lettered), (0, 3));
 }
 
@@ -156,8 +156,8 @@ fn arbitrary_operations_account_for_every_message() {
                 }
                 13 => _ = list.trim(now_ms, 3),
                 _ => match forwarded.take() {
-                    Some(letters) => list.finish_forwarding(letters, &[random.bool(), random.bool()]),
-                    None => forwarded = Some(list.start_forwarding(2)),
+                    Some(numbers) => list.finish_dead_letters(numbers),
+                    None => forwarded = list.take_new_dead_letters(),
                 },
             }
             list.check_invariants();

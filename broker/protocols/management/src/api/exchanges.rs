@@ -8,16 +8,25 @@ use broker_metadata::messaging::exchange::Exchange;
 use broker_metadata::messaging::vhost::Vhost;
 use serde_json::{Value, json};
 use wire::amqp::method::{ExchangeDeclare, ExchangeDelete};
+use wire::kafka::Uuid;
 
 use super::{Call, counts};
 use crate::document::{Object, short_string};
 use crate::response::{Failure, Response, Result};
 use crate::tables;
 
-type Stats = BTreeMap<(String, String), [Count; 2]>;
+#[derive(Default)]
+struct Stats {
+    /// The published messages and their routed copies, by virtual host and exchange.
+    counts: BTreeMap<(String, String), [Count; 2]>,
+    /// The number of messages in each delay queue whose host is available.
+    delayed: BTreeMap<Uuid, u64>,
+}
 
 pub(super) async fn list(call: &Call<'_>, vhost: Option<&str>) -> Result {
-    let (vhosts, stats) = (call.vhosts(vhost)?, &stats(call).await);
+    let vhosts = call.vhosts(vhost)?;
+    let stats =
+        &stats(call, vhosts.iter().flat_map(|vhost| vhost.exchanges.values().map(AsRef::as_ref))).await;
     let exchanges =
         vhosts.into_iter().flat_map(|vhost| vhost.exchanges.values().map(|it| describe(vhost, it, stats)));
     call.listing.all(exchanges).await
@@ -25,7 +34,7 @@ pub(super) async fn list(call: &Call<'_>, vhost: Option<&str>) -> Result {
 
 pub(super) async fn get(call: &Call<'_>, vhost: &str, name: &str) -> Result {
     let (vhost, exchange) = find(call, vhost, name)?;
-    Ok(call.listing.one(describe(vhost, exchange, &stats(call).await)))
+    Ok(call.listing.one(describe(vhost, exchange, &stats(call, std::iter::once(exchange)).await)))
 }
 
 pub(super) async fn put(call: &Call<'_>, vhost: &str, name: &str) -> Result {
@@ -75,8 +84,15 @@ pub(super) fn definition(vhost: &Vhost, exchange: &Exchange) -> Value {
     })
 }
 
-async fn stats(call: &Call<'_>) -> Stats {
-    if call.has_stats() { gather::exchanges(call.messaging).await } else { Stats::new() }
+async fn stats(call: &Call<'_>, exchanges: impl Iterator<Item = &Exchange>) -> Stats {
+    if !call.has_stats() {
+        return Stats::default();
+    }
+    let queues: Vec<_> = exchanges.filter_map(|exchange| exchange.delay_queue.clone()).collect();
+    let reports = queues.iter().zip(gather::queues(call.messaging, &queues).await);
+    let delayed = reports
+        .filter_map(|(queue, report)| report.map(|it| (queue.id, it.ready.total + it.unacknowledged.total)));
+    Stats { delayed: delayed.collect(), counts: gather::exchanges(call.messaging).await }
 }
 
 fn describe(vhost: &Vhost, exchange: &Exchange, stats: &Stats) -> Value {
@@ -84,7 +100,11 @@ fn describe(vhost: &Vhost, exchange: &Exchange, stats: &Stats) -> Value {
     if let Some(policy) = vhost.exchange_policy(&exchange.name) {
         item["policy"] = policy.name.as_str().into();
     }
-    if let Some([published, routed]) = stats.get(&(vhost.name.to_string(), exchange.name.to_string())) {
+    if let Some(delayed) = exchange.delay_queue.as_ref().and_then(|queue| stats.delayed.get(&queue.id)) {
+        item["messages_delayed"] = (*delayed).into();
+    }
+    if let Some([published, routed]) = stats.counts.get(&(vhost.name.to_string(), exchange.name.to_string()))
+    {
         item["message_stats"] = counts([("publish_in", *published), ("publish_out", *routed)]);
     }
     item

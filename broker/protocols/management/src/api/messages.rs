@@ -70,6 +70,7 @@ pub(super) async fn publish(call: &Call<'_>, vhost: &str, exchange: &str) -> Res
         routing_key: body.name("routing_key")?.as_bytes().clone(),
         properties: parse_properties(&body.object("properties")?)?,
         body: parse_payload(&body).await?,
+        forwarded: None,
     };
     Ok(Response::json(&json!({ "routed": send(call, &client, message).await? })))
 }

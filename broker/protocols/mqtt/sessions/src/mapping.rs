@@ -56,6 +56,7 @@ pub(crate) fn to_message(publication: &Publication) -> Message {
             _ => Bytes::from_static(ONLY_PERSISTENT),
         },
         body: publication.payload.clone(),
+        forwarded: None,
     }
 }
 

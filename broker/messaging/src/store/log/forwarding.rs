@@ -1,0 +1,144 @@
+//! Passes the dead letters of a stored queue, or the due messages of a delay queue, to the forwarder.
+//!
+//! A record stays unfinished in the share-partition until its targets have stored it, so a failover can duplicate it but
+//! not lose it. The rest of the queue continues meanwhile.
+
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use broker_metadata::messaging::queue::QueueDefinition;
+use broker_queue::DeadReason;
+use reactor::resource::ClientKey;
+use wire::amqp::Table;
+use wire::kafka::reserved_headers;
+
+use super::LogStore;
+use super::reading::ReadHint;
+use crate::dead_letter::{self, DeathReason};
+use crate::limits::{BATCH_BYTES_MAX, STORE_RETRY_DELAY};
+use crate::publish::forwarder::{self, Forwarding, Load, Source};
+use crate::store::{HolderId, Settlement, Store as _, StoreError, StoreFuture, TakeLimits};
+use crate::{Message, Messaging};
+
+/// The only holder of a delay queue.
+const HOLDER: HolderId = HolderId(u64::MAX);
+
+/// Forwards messages for as long as the future is polled.
+pub(super) async fn run(messaging: &Rc<Messaging>, store: &Rc<LogStore>) {
+    let source: Rc<dyn Source> = store.clone();
+    let push = |offsets| forwarder::push(messaging, &source, offsets);
+    if store.definition().is_delay_queue {
+        return take_due_messages(store, push).await;
+    }
+    store.share.update(|machine, _| machine.watch_dead_letters());
+    loop {
+        while !store.share.machine().has_new_dead_letters() {
+            store.has_dead_letters.notified().await;
+        }
+        // The next store of the share-partition must get the remaining ones.
+        if store.is_closed() {
+            return;
+        }
+        for offsets in store.share.update(|machine, _| machine.take_new_dead_letters()) {
+            push(offsets);
+            reactor::yield_if_needed().await;
+        }
+    }
+}
+
+/// Takes the messages of an `x-delayed-message` exchange, which its delay queue hides until they are due.
+async fn take_due_messages(store: &LogStore, push: impl Fn(Range<i64>)) {
+    if store.add_holder(HOLDER, &Table::default()).await.is_err() {
+        return;
+    }
+    store.set_has_demand(true);
+    let limits =
+        TakeLimits { messages_max: u32::MAX, bytes_max: BATCH_BYTES_MAX, client: ClientKey::UNKNOWN };
+    while !store.is_closed() {
+        let changed = store.changed();
+        if !store.has_messages(HOLDER) {
+            changed.await;
+            continue;
+        }
+        match store.take(HOLDER, limits).await {
+            Ok(due) => due.iter().for_each(|stored| push(stored.offset..stored.offset + 1)),
+            Err(_) => reactor::sleep(STORE_RETRY_DELAY).await,
+        }
+        store.forwarding.routed().await;
+        reactor::yield_now().await;
+    }
+}
+
+impl LogStore {
+    /// Returns the number of messages that a delay queue still hides, and 0 for any other queue.
+    pub(super) fn delayed_messages(&self) -> u64 {
+        if !self.definition.borrow().is_delay_queue {
+            return 0;
+        }
+        let timers = self.context.timers.get(self.share.partition().id);
+        timers.map_or(0, |timers| timers.stats().pending)
+    }
+
+    async fn read_forwarded(&self, offset: i64) -> Result<Option<Message>, StoreError> {
+        self.check_open()?;
+        // After a failover, the last stable offset can be below records that the previous host marked as dead.
+        if offset >= self.share.horizon().visible_end {
+            return Err(StoreError::Unavailable);
+        }
+        let (chunk, queue) = (self.chunk_at(offset, ReadHint::own(1)).await?, self.definition());
+        let Some(mut message) = chunk.slot(offset).map(|slot| chunk.message(slot, &queue)) else {
+            return Ok(None);
+        };
+        if !queue.is_delay_queue {
+            let letter = self.share.machine().dead_letters_within(offset..offset + 1).next();
+            return Ok(
+                letter.map(|letter| dead_letter::convert(message, &queue, death_reason(letter.reason)))
+            );
+        }
+        // As in RabbitMQ, the negative value shows consumers the delay, and keeps it from applying again.
+        if let Some(delay_ms) = message.delay_ms() {
+            message.edit_headers(|headers| headers.set(reserved_headers::DELAY, -delay_ms));
+        }
+        Ok(Some(Message { forwarded: message.forwarded.or(Some(0)), ..message }))
+    }
+}
+
+impl Source for LogStore {
+    fn definition(&self) -> Arc<QueueDefinition> {
+        Arc::clone(&self.definition.borrow())
+    }
+
+    fn forwarding(&self) -> &Forwarding {
+        &self.forwarding
+    }
+
+    fn read(&self, offset: i64) -> StoreFuture<'_, Option<Message>> {
+        Box::pin(self.read_forwarded(offset))
+    }
+
+    fn finish(&self, offsets: Range<i64>) {
+        if self.definition.borrow().is_delay_queue {
+            self.settle(HOLDER, offsets, Settlement::Acknowledge);
+        } else if !self.is_closed() {
+            self.share.update(|machine, _| machine.finish_dead_letters(offsets));
+        }
+    }
+
+    fn ready(&self) -> Load {
+        Load { messages: self.ready_messages(), body_bytes: self.tally.borrow().body_bytes }
+    }
+
+    fn has_ended(&self) -> bool {
+        self.is_closed()
+    }
+}
+
+fn death_reason(reason: DeadReason) -> DeathReason {
+    match reason {
+        DeadReason::Rejected => DeathReason::Rejected,
+        DeadReason::DeliveryLimit => DeathReason::DeliveryLimit,
+        DeadReason::Expired => DeathReason::Expired,
+        DeadReason::Overflow => DeathReason::MaxLength,
+    }
+}
