@@ -169,6 +169,9 @@ class QuorumQueueTest(CommonTests, unittest.TestCase):
 
     queue_type = "quorum"
 
+    def test_task_is_retried_five_times_through_two_delay_queues(self):
+        self.assertEqual(tasks.succeed_after.delay(retries=5, countdown=3).get(TIMEOUT), 5)
+
     def check_scheduled(self, count):
         with self.app.connection() as connection:
             first_level = f"celery_delayed_{DISTANT.bit_length() - 1}"

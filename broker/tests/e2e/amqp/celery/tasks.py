@@ -36,9 +36,9 @@ def fail(message):
 
 
 @shared_task(bind=True)
-def succeed_after(task, retries):
+def succeed_after(task, retries, countdown=1):
     if task.request.retries < retries:
-        raise task.retry(countdown=1)
+        raise task.retry(countdown=countdown, max_retries=retries)
     return task.request.retries
 
 

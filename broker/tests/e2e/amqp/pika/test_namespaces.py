@@ -8,7 +8,7 @@ import time
 import confluent_kafka
 import pika
 
-from testkit.cases import BrokerTest
+from testkit.cases import BrokerTest, slow
 from testkit.environment import TIMEOUT
 
 PASSWORD = "tenant-password"
@@ -172,6 +172,24 @@ class OneNode(Tenants):
             other.basic_publish("", "jobs", BODY)
         # Consuming frees the space that the blocked messages wait for.
         self.assertEqual(self.receive(self.open(acme), "jobs", len(sent)), sent)
+
+    @slow
+    def test_delayed_messages_and_dead_letters_drain_a_full_namespace(self):
+        channel = self.open(self.acme, confirm=True, blocked_connection_timeout=TIMEOUT)
+        channel.exchange_declare("later", "x-delayed-message", durable=True, arguments={"x-delayed-type": "fanout"})
+        channel.queue_declare("wait", durable=True, arguments={"x-dead-letter-exchange": "later"})
+        channel.queue_declare("jobs", durable=True)
+        channel.queue_bind("jobs", "later")
+        for _ in range(20):
+            channel.basic_publish("", "wait", BODY, pika.BasicProperties(headers={"x-delay": 1}))
+        self.cli(f"namespace alter {self.acme} --storage 100kB")
+        probe = f"amqp publish --vhost {self.acme} --exchange amq.direct x"
+        self.eventually(lambda: "storage quota" in self.cli(probe, check=False))
+        consumer = self.open(self.acme)
+        for _ in range(20):
+            consumer.basic_reject(consumer.basic_get("wait")[0].delivery_tag, requeue=False)
+        self.assertEqual(self.receive(consumer, "jobs", 20), [BODY] * 20)
+        self.eventually(lambda: "storage quota" not in self.cli(probe, check=False))
 
     def test_idempotent_producer_continues_after_the_quota_is_raised(self):
         producer = confluent_kafka.Producer(self.kafka_config(self.acme) | {"enable.idempotence": True})

@@ -27,8 +27,8 @@ class Pipeline:
         assert count == 1 or (count > 1 and frame.method.multiple), f"{frame.method} after {len(self.results)}"
         self.results += [isinstance(frame.method, pika.spec.Basic.Ack)] * count
 
-    def publish(self, exchange, key, body):
-        self.channel.basic_publish(exchange, key, body)
+    def publish(self, exchange, key, body, **properties):
+        self.channel.basic_publish(exchange, key, body, pika.BasicProperties(**properties))
         self.sent += 1
 
     def wait(self, condition):

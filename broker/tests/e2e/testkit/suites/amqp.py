@@ -147,6 +147,15 @@ def celery(*arguments):
         run_unittest(*arguments, "suite")
 
 
+@suite("amqp/celery-5.5", "amqp/celery")
+def older_celery():
+    """Retries in Celery 5.5, which republishes a task with its x-death header."""
+    use_python(*requirements.OLDER_CELERY)
+    with broker():
+        export(TMPDIR=WORK)
+        run_unittest("suite.QuorumQueueTest", "-k", "retried_five_times")
+
+
 @suite("amqp/kombu", "amqp")
 def kombu():
     """The unmodified integration tests of kombu."""

@@ -56,8 +56,8 @@ fn disk_stalls_until_nacks(seed: u64, injected: Option<InjectedBug>) -> Counts {
 fn dead_letters_wait_for_disk_space(seed: u64, injected: Option<InjectedBug>) -> Counts {
     run_plan(Plan { ttl_ms: 2_000, ..Plan::plain(seed, 1) }, injected, async |_, faults| {
         sleep(3 * SECOND).await;
-        // This is just below `free.bytes.min`. Coordinators may use half of that reserve.
-        faults.fill_disk(0, 1_000 << 10).await;
+        // This is below the 10/16 of `free.bytes.min` at which dead letters stop. Coordinators continue to 8/16.
+        faults.fill_disk(0, 630 << 10).await;
         sleep(5 * SECOND).await;
     })
 }
