@@ -394,7 +394,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: '{{ $value }} dead letters of queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} cannot be stored'
-          description: 'The messages are kept. A queue behind the dead-letter exchange is full or unavailable.'
+          description: 'The messages are kept. A queue behind the dead-letter or delayed exchange is missing, full or unavailable.'
 
       - alert: CorelaneNamespaceNearQuota
         expr: >-
