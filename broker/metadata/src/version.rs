@@ -9,7 +9,7 @@
 //! | version | adds |
 //! |---|---|
 //! | 14 | timed elections, loss reports and reports of write faults; PCRE's syntax in regular expressions |
-//! | 15 | consistent hash exchanges |
+//! | 15 | consistent hash exchanges; global parameters; resource reports |
 
 use broker_config::broker_ids::{DIRECT_NODE_MAX, IDS_PER_NODE};
 use broker_config::ids::NodeId;
@@ -67,6 +67,9 @@ impl Record {
         match self {
             Self::UnprovenElection { .. } | Self::Loss(_) => WITH_SELF_RECOVERY,
             Self::Messaging(record) => match &**record {
+                MessagingRecord::GlobalParameter { .. } | MessagingRecord::RemoveGlobalParameter { .. } => {
+                    WITH_QUEUE_GUARANTEES
+                }
                 MessagingRecord::Exchange(exchange)
                     if exchange.kind == ExchangeKind::ConsistentHash.name() =>
                 {

@@ -59,6 +59,8 @@ pub(super) struct State {
     pub(super) exclusive_consumer: Option<HolderId>,
     /// The earliest time at which a delivery may exceed the consumer timeout.
     pub(super) timeout_check: Option<Instant>,
+    /// The consumer timeout that applies unless the queue has its own.
+    default_timeout_ms: Option<i64>,
     pub(super) is_deleting: bool,
     pub(super) roster: RosterTracker,
     /// The gateways that have resumed, or `None` once the host accepts no more of them.
@@ -118,7 +120,13 @@ pub(super) enum Job {
 }
 
 impl Host {
-    pub(super) fn new(queue: &Arc<QueueDefinition>, part: QueuePart, epoch: i32, instance: u64) -> Self {
+    pub(super) fn new(
+        queue: &Arc<QueueDefinition>,
+        part: QueuePart,
+        epoch: i32,
+        instance: u64,
+        default_timeout_ms: Option<i64>,
+    ) -> Self {
         let sharing = match queue.kind {
             QueueType::Stream => Sharing::Independent,
             _ if queue.settings.has_single_active_consumer => Sharing::SingleActive,
@@ -136,6 +144,7 @@ impl Host {
             jobs: VecDeque::new(),
             exclusive_consumer: None,
             timeout_check: None,
+            default_timeout_ms,
             is_deleting: false,
             roster: RosterTracker::default(),
             resumptions: Some(Vec::new()),
@@ -364,7 +373,7 @@ impl State {
 
     /// Starts the consumer timeout of deliveries, if the queue has one.
     pub(super) fn start_timeouts(&mut self, holder: HolderId, offsets: impl Iterator<Item = i64>) {
-        if let Some(timeout_ms) = self.queue.settings.consumer_timeout_ms
+        if let Some(timeout_ms) = self.queue.settings.consumer_timeout_ms.or(self.default_timeout_ms)
             && let Some(subscriber) = self.subscribers.get_mut(&holder)
         {
             let deadline = after_ms(reactor::now(), timeout_ms);

@@ -86,7 +86,8 @@ pub(super) fn host(messaging: &Rc<Messaging>, part: QueuePart) -> Result<Rc<Host
         }
     }
     let (queue, epoch) = assignment?;
-    let host = Rc::new(Host::new(queue, part, epoch, messaging.hosts.next_id()));
+    let timeout_ms = messaging.context.config.amqp.consumer_timeout_ms;
+    let host = Rc::new(Host::new(queue, part, epoch, messaging.hosts.next_id(), timeout_ms));
     messaging.hosts.running.borrow_mut().insert(part, Rc::downgrade(&host));
     messaging.hosts.loading_count.update(|count| count + 1);
     endpoint::spawn("host", run(Rc::clone(messaging), Rc::clone(&host))).detach();
