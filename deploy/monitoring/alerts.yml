@@ -131,7 +131,7 @@ groups:
 
       # This fires until the node restarts. A rate would miss a truncation before the first scrape.
       - alert: CorelaneCommittedRecordsTruncated
-        expr: corelane_committed_records_truncated_total > 0
+        expr: corelane_discarded_messages_total{reason="truncated"} > 0
         for: 0s
         labels: { severity: critical }
         annotations:
@@ -280,11 +280,12 @@ groups:
           summary: '{{ $value | humanizePercentage }} of the records of share group {{ $labels.group }} on topic {{ $labels.topic }} become dead letters'
           description: '`corelane queue dead-letters` shows the records and the reasons. See "A queue gives up records" in docs/operations/troubleshooting.md.'
 
-      # In this rule and the next, the second line covers a series that is already above 0 at its first scrape.
+      # In the rules about discards, the part after `or` covers a series that is already above 0 at its first scrape.
       - alert: CorelaneQueueDiscardsRecords
         expr: >-
-          sum by (job, group, topic) (increase(corelane_queue_discarded_records_total[30m]) > 0
-          or (corelane_queue_discarded_records_total > 0 unless corelane_queue_discarded_records_total offset 30m))
+          sum by (job, group, topic) (increase(corelane_resource_discarded_messages_total{reason=~"rejected|delivery_limit",group!=""}[30m]) > 0
+          or (corelane_resource_discarded_messages_total{reason=~"rejected|delivery_limit",group!=""} > 0
+          unless corelane_resource_discarded_messages_total offset 30m))
         for: 0s
         labels: { severity: warning }
         annotations:
@@ -293,13 +294,26 @@ groups:
 
       - alert: CorelaneQueueLosesRecords
         expr: >-
-          sum by (job, group, topic) (increase(corelane_queue_deleted_records_total[30m]) > 0
-          or (corelane_queue_deleted_records_total > 0 unless corelane_queue_deleted_records_total offset 30m))
+          sum by (job, group, topic) (increase(corelane_resource_discarded_messages_total{reason="overtaken",group!=""}[30m]) > 0
+          or (corelane_resource_discarded_messages_total{reason="overtaken",group!=""} > 0
+          unless corelane_resource_discarded_messages_total offset 30m))
         for: 0s
         labels: { severity: critical }
         annotations:
           summary: 'Records of topic {{ $labels.topic }} were deleted before share group {{ $labels.group }} had processed them'
           description: 'Raise the retention of the topic, or add consumers. See "A queue loses records to retention" in docs/operations/troubleshooting.md.'
+
+      # This rule also covers the resources that have no series of their own.
+      - alert: CorelaneMessagesDiscarded
+        expr: >-
+          sum by (job, reason) (increase(corelane_discarded_messages_total{reason=~"overtaken|delivery_limit|dead_letter_cycle|forward_.*|slow_subscriber|corrupt"}[30m]) > 0
+          or (corelane_discarded_messages_total{reason=~"overtaken|delivery_limit|dead_letter_cycle|forward_.*|slow_subscriber|corrupt"} > 0
+          unless corelane_discarded_messages_total offset 30m))
+        for: 0s
+        labels: { severity: warning }
+        annotations:
+          summary: 'Messages in {{ $labels.job }} were discarded for the reason {{ $labels.reason }}'
+          description: '`corelane discards` names the topics and queues. See docs/reference/discards.md.'
 
       - alert: CorelaneQueueMemoryHigh
         expr: max by (job, instance) (corelane_memory_used_bytes{kind="queues"} / corelane_memory_limit_bytes{kind="queues"}) > 0.8
@@ -380,13 +394,24 @@ groups:
           unless on (job, vhost, queue) (
             increase(corelane_amqp_queue_acknowledged_messages_total[15m]) > 0
             or increase(corelane_amqp_queue_dead_lettered_messages_total[15m]) > 0
-            or increase(corelane_amqp_queue_dropped_messages_total[15m]) > 0
+            or increase(corelane_resource_discarded_messages_total{reason=~"rejected|delivery_limit"}[15m]) > 0
           )
         for: 15m
         labels: { severity: warning }
         annotations:
           summary: 'The consumers of queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} hold {{ $value }} messages and finish none'
           description: 'Restart the consumers, which requeues their messages. The argument x-consumer-timeout does that automatically.'
+
+      - alert: CorelaneAmqpQueueLosesMessages
+        expr: >-
+          sum by (job, vhost, queue) (increase(corelane_resource_discarded_messages_total{reason="overtaken",queue!=""}[30m]) > 0
+          or (corelane_resource_discarded_messages_total{reason="overtaken",queue!=""} > 0
+          unless corelane_resource_discarded_messages_total offset 30m))
+        for: 0s
+        labels: { severity: critical }
+        annotations:
+          summary: 'Records were deleted before queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} had delivered them'
+          description: 'Raise the retention of its topic, or add consumers. See "A queue loses records to retention" in docs/operations/troubleshooting.md.'
 
       - alert: CorelaneAmqpDeadLettersWaiting
         expr: sum by (job, vhost, queue) (corelane_amqp_queue_dead_letter_waiting_messages) > 0

@@ -157,6 +157,7 @@ pub use retention::{RetentionLimit, RetentionOutcome};
 pub use shard_state::SyncProbe;
 pub use shard_state::handle::Log;
 pub use shard_state::metrics::StoreStats;
+pub use shard_state::removals::Removal;
 pub use skip_corrupt::first_readable;
 pub use store::{Store, WriteStatus};
 pub use types::Weight;

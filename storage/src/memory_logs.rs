@@ -23,6 +23,7 @@ use crate::log_start::StartAdvanced;
 use crate::log_state::tail::{Chunk, Edges};
 use crate::log_state::{AppendSlot, IncomingBatch, LogCore};
 use crate::shard_state::handle::Log;
+use crate::shard_state::removals::Removal;
 use crate::types::{LeaderEpoch, Offset};
 
 impl Log {
@@ -110,19 +111,23 @@ impl Log {
         }
         let retention_bytes = self.config().retention_bytes.unwrap_or(u64::MAX);
         while self.size_bytes() > retention_bytes.saturating_sub(batch_bytes) {
-            store.counters.retention_deleted_bytes.add(self.evict_first_segment());
+            store.counters.retention_deleted_bytes.add(self.evict_first_segment(Removal::Retention));
         }
         while logs.used_bytes.get() + batch_bytes > bytes_max {
             let largest =
                 logs.by_size.borrow().last().and_then(|(_, id)| store.logs.borrow().get(id).cloned());
             let Some(largest) = largest else { unreachable!("memory is charged only to existing logs") };
-            store.counters.memory_evicted_bytes.add(Log::new(store, largest).evict_first_segment());
+            store
+                .counters
+                .memory_evicted_bytes
+                .add(Log::new(store, largest).evict_first_segment(Removal::Eviction));
         }
         Ok(())
     }
 
-    fn evict_first_segment(&self) -> u64 {
+    fn evict_first_segment(&self, removal: Removal) -> u64 {
         let next_offset = self.cell.core.borrow().segments[0].next_offset;
+        self.store.removals.add(self.id(), removal, (next_offset.0 - self.start_offset().0).max(0) as u64);
         let evicted_bytes = self.evict_below(next_offset);
         assert!(evicted_bytes > 0, "the first segment of a nonempty memory log has records");
         evicted_bytes

@@ -11,6 +11,7 @@ pub(crate) mod handle;
 pub(crate) mod memory_logs;
 pub(crate) mod metrics;
 pub(crate) mod read_ahead;
+pub(crate) mod removals;
 pub(crate) mod rolled_segments;
 pub(crate) mod scrubber;
 pub(crate) mod space;
@@ -45,6 +46,7 @@ use cleaner::Cleaner;
 use cold_segments::ColdSegments;
 use memory_logs::MemoryLogs;
 use metrics::Counters;
+use removals::Removals;
 use rolled_segments::RolledSegments;
 use scrubber::Scrubber;
 use space::Space;
@@ -61,6 +63,7 @@ pub(crate) struct StoreInner {
     pub(crate) budget: Rc<ProducerBudget>,
     pub(crate) index_memory: Rc<IndexBudget>,
     pub(crate) memory_logs: MemoryLogs,
+    pub(crate) removals: Removals,
     /// The dirty list: the logs that have changed since the last checkpoint or have unsynced data.
     pub(crate) dirty_logs: RefCell<Vec<Rc<LogCell>>>,
     /// The logs that have a directory but were unknown to recovery.

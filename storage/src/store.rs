@@ -34,6 +34,7 @@ use crate::shard_state::cold_segments::ColdSegments;
 use crate::shard_state::handle::Log;
 use crate::shard_state::memory_logs::MemoryLogs;
 use crate::shard_state::metrics::{Counters, StoreStats};
+use crate::shard_state::removals::{Removal, Removals};
 use crate::shard_state::rolled_segments::RolledSegments;
 use crate::shard_state::scrubber::Scrubber;
 use crate::shard_state::space::Space;
@@ -171,6 +172,7 @@ impl Store {
             budget: recovered.budget,
             index_memory: recovered.index_memory,
             memory_logs: MemoryLogs::default(),
+            removals: Removals::default(),
             dirty_logs: RefCell::default(),
             orphans: recovered.orphans,
             last_config: RefCell::default(),
@@ -267,6 +269,12 @@ impl Store {
     /// Sets the scrubber's configuration. `None`, the initial value, pauses it.
     pub fn set_scrubber(&self, config: Option<ScrubberConfig>) {
         crate::scrub::configure(self.inner(), config);
+    }
+
+    /// Returns the number of records that compaction and the limits of memory logs have removed from each log since
+    /// the previous call.
+    pub fn take_removals(&self) -> std::collections::BTreeMap<(LogId, Removal), u64> {
+        self.inner().removals.0.take()
     }
 
     /// Waits until the scrubber finds corruption. Returns the log, and the offset that its log start offset must

@@ -22,6 +22,8 @@ pub const LOSS_REASON: &str =
     "acknowledged records may have been lost in a leader election; run `corelane cluster losses`";
 /// The text of [`ProblemKind::UnsupportedPattern`]. Like [`BUCKET_REASON`], it must not change.
 pub const PATTERN_REASON: &str = "a policy or permission has a pattern that is no longer supported; replace the one that the broker's log names";
+/// The text of [`ProblemKind::LinkStalled`]. Like [`BUCKET_REASON`], it must not change.
+pub const LINK_REASON: &str = "a link has stopped copying records or group offsets; run `corelane link list`";
 
 const RECOVERY_GUIDE: &str = "docs/operations/disaster-recovery.md";
 /// The number of characters of a setting's value that a problem quotes.
@@ -55,6 +57,7 @@ pub enum ProblemKind {
     ConfigDrift,
     SecurityTransition,
     UnsupportedPattern,
+    LinkStalled,
 }
 
 /// One reason why a cluster is not healthy.
@@ -90,6 +93,8 @@ pub struct Facts {
     pub loss_reports: u64,
     /// The number of stored patterns that this version refuses.
     pub refused_patterns: usize,
+    /// Whether an active link has a stopped mirror, or has been unable to copy offsets for a long time.
+    pub has_stalled_link: bool,
     /// Describes what the pending elections wait for, if the observer has asked.
     pub election_waits: Option<String>,
 }
@@ -184,7 +189,7 @@ impl Verdict {
 }
 
 impl ProblemKind {
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::NoController,
         Self::Leaderless,
         Self::BelowMinIsr,
@@ -199,6 +204,7 @@ impl ProblemKind {
         Self::ConfigDrift,
         Self::SecurityTransition,
         Self::UnsupportedPattern,
+        Self::LinkStalled,
     ];
 
     /// Returns the metric label of this kind.
@@ -218,6 +224,7 @@ impl ProblemKind {
             Self::ConfigDrift => "config_drift",
             Self::SecurityTransition => "security_transition",
             Self::UnsupportedPattern => "unsupported_pattern",
+            Self::LinkStalled => "link_stalled",
         }
     }
 }
@@ -242,6 +249,7 @@ impl Health {
                 ProblemKind::Restoring => RESTORE_REASON,
                 ProblemKind::RecordsLost => LOSS_REASON,
                 ProblemKind::UnsupportedPattern => PATTERN_REASON,
+                ProblemKind::LinkStalled => LINK_REASON,
                 ProblemKind::UnderReplicated => "some partitions are under-replicated",
                 ProblemKind::ConfigDrift => "the configuration differs between nodes",
                 ProblemKind::SecurityTransition => "a change of the security between nodes is unfinished",
@@ -282,6 +290,9 @@ impl Facts {
         }
         if self.is_restoring {
             report(ProblemKind::Restoring, Verdict::Degraded, RESTORE_REASON.to_owned());
+        }
+        if self.has_stalled_link {
+            report(ProblemKind::LinkStalled, Verdict::Degraded, LINK_REASON.to_owned());
         }
         if self.refused_patterns > 0 {
             report(ProblemKind::UnsupportedPattern, Verdict::Degraded, PATTERN_REASON.to_owned());

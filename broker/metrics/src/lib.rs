@@ -7,6 +7,7 @@
 #![forbid(unsafe_code)]
 
 pub mod activity;
+pub mod discards;
 pub mod health;
 pub mod queues;
 pub mod timers;
@@ -172,10 +173,6 @@ reactor::metrics! {
              records or the leader could not read them"
             "grows steadily: check the follower's log for replication errors, and this node's log for \
              read errors";
-        committed_records_truncated: Counter => Node Summed "corelane_committed_records_truncated_total"
-            "committed records that replicas on this node truncated because their leader lacks them"
-            "above 0: acknowledged records were lost; [recover \
-             them](../operations/disaster-recovery.md#recover-truncated-records)";
         transactions_open: Gauge => Requests Summed "corelane_transactions_open"
             "open transactions that this node coordinates"
             "stays above the number of producers: transaction markers are not being delivered \
@@ -262,12 +259,6 @@ reactor::metrics! {
         timers_delivered: Counter => Timers Summed "corelane_timers_delivered_total"
             "delayed records and committed half messages that were delivered"
             "";
-        timers_canceled: Counter => Timers Summed "corelane_timers_canceled_total"
-            "delayed records that were canceled by a command"
-            "";
-        timers_deleted: Counter => Timers Summed "corelane_timers_deleted_total"
-            "delayed records and half messages that were deleted before their delivery"
-            "any increase: a topic was trimmed, or corrupt records were skipped. The log names the partition";
         timer_index_rebuilds: Counter => Timers Summed "corelane_timer_index_rebuilds_total"
             "times that a replica discarded a damaged or outdated timer index and rebuilt it from its log"
             "grows: check the disk. The log gives the cause";
@@ -277,9 +268,6 @@ reactor::metrics! {
         invalid_header_batches: Counter => Timers Summed "corelane_invalid_header_batches_total"
             "produced batches that were rejected because of an invalid delay, half message or command"
             "grows: the producer's error names the [header](headers.md). Late cancellations count too";
-        duplicate_records: Counter => Timers Summed "corelane_dedup_duplicate_records_total"
-            "records that were acknowledged but not delivered, because they repeat a message ID"
-            "a large part of all records: a producer may be using one ID for different records";
         message_ids: Gauge => Timers ByShard "corelane_dedup_message_ids"
             "message IDs that a `shard` holds in memory for deduplication"
             "near 4194304: windows are about to be [shortened](../guides/deduplication.md#limits)";
@@ -490,6 +478,8 @@ impl Sample {
 pub struct ShardSnapshot {
     /// The shard's own counters.
     pub counters: CountersSnapshot,
+    /// The messages that the shard has discarded.
+    pub discards: discards::DiscardsSnapshot,
     /// The statistics of the shard's reactor.
     pub reactor: reactor::Stats,
     /// The statistics of the shard's storage.

@@ -30,13 +30,11 @@ pub enum QueueEvent {
     Rejected,
     LockExpired,
     DeadLettered,
-    Discarded,
     Expired,
-    Deleted,
 }
 
 /// A number of records for each [`QueueEvent`], indexed by it.
-pub type QueueEvents = [u64; QueueEvent::Deleted as usize + 1];
+pub type QueueEvents = [u64; QueueEvent::Expired as usize + 1];
 
 /// The state of one or more queues. The metric declarations describe each field.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -117,8 +115,7 @@ impl Total {
     fn rank(&self) -> u64 {
         let QueueGauges { ready, in_flight, in_backoff, blocked, dead_letters_waiting, dead, .. } =
             self.gauges;
-        let deleted = self.events[QueueEvent::Deleted as usize];
-        ready + in_flight + in_backoff + blocked + dead_letters_waiting + dead + deleted
+        ready + in_flight + in_backoff + blocked + dead_letters_waiting + dead
     }
 }
 
@@ -132,7 +129,7 @@ impl QueueTotals {
     }
 
     /// Ends a round that began `elapsed` ago, and returns the series of the `limit` groups and topics with the
-    /// most records that are unfinished, dead or deleted. At most `limit` of them linger without a queue.
+    /// most records that are unfinished or dead. At most `limit` of them linger without a queue.
     pub async fn finish_round(&mut self, elapsed: Duration, limit: usize) -> QueueSeries {
         let (mut largest, mut lingering) = (BTreeMap::new(), 0);
         for (name, mut total) in take(&mut self.totals) {

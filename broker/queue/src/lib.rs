@@ -39,6 +39,7 @@ pub use codec::DecodeError;
 pub use policy::{DeliveryOrder, Policy};
 pub use queue::dead_letters::{DeadLetter, Transfer};
 pub use queue::delivery::{AcquiredRange, Acquisition, Horizon, Readiness, Step};
+pub use queue::discards::DiscardCause;
 pub use queue::persistence::{Clock, LogEpoch, PendingWrite, StateEncoder, StoredState, Tombstone};
 pub use queue::scanning::{BatchContent, RecordInfo};
 pub use queue::settlement::{Acknowledgement, Departure, NotAcquired, Outcome};

@@ -2,6 +2,7 @@
 
 pub(crate) mod dead_letters;
 pub(crate) mod delivery;
+pub(crate) mod discards;
 pub(crate) mod persistence;
 mod restoration;
 pub(crate) mod scanning;
@@ -22,6 +23,7 @@ use crate::limits::{BLOCKED_RECORDS_MAX, PRIORITY_LEVELS};
 use crate::policy::{DeliveryOrder, Policy};
 use crate::range_map::{ALL, RangeMap, RangeSet, length};
 use dead_letters::Transfer;
+use discards::DiscardCause;
 
 /// A logical timestamp that orders the commands which create, reset and delete a queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -148,8 +150,8 @@ pub struct Queue {
     /// The most recent records that were given up without a dead-letter topic.
     dead: RangeSet,
     dead_total: u64,
-    /// The first record that was added to `dead` since [`Queue::take_first_discarded`] was last called.
-    first_discarded: Option<i64>,
+    /// The discards that [`Queue::take_discarded`] has not returned yet, with one element per cause.
+    discarded: Vec<(DiscardCause, u64)>,
     /// The end of the current minute, and the records that have died of the delivery limit in it.
     dead_window: (i64, u64),
     transfer: Option<Transfer>,
@@ -205,7 +207,7 @@ impl Queue {
             isolation: Isolation::default(),
             dead: RangeSet::default(),
             dead_total: 0,
-            first_discarded: None,
+            discarded: Vec::new(),
             dead_window: (i64::MIN, 0),
             transfer: None,
             driver_state: Vec::new(),

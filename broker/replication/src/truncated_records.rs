@@ -28,6 +28,7 @@ use broker_controller::command::Mode;
 use broker_controller::commands::losses::ReportLoss;
 use broker_metadata::records::loss::LossReport;
 use broker_metadata::version::WITH_SELF_RECOVERY;
+use broker_metrics::discards::{Reason, Resource};
 use reactor::sync::Semaphore;
 use reactor::{File, Instant, OpenOptions, Priority, fs};
 use storage::Log;
@@ -114,7 +115,12 @@ async fn save_and_report(
         Err(error) => format!("incomplete ({error}): {}", path.display()),
     };
     if committed > 0 {
-        manager.shard.metrics.committed_records_truncated.add(committed);
+        let topic = manager.shard.image().partition_of(log.id()).map(|(topic, _)| topic.name.clone());
+        manager.shard.discards.count(
+            Reason::Truncated,
+            Resource::topic(&topic.unwrap_or_default()),
+            committed,
+        );
         error!(%partition, %from, %to, committed, saved, "truncating committed records that the leader lacks");
     } else if is_loss {
         error!(%partition, %from, %to, saved, "truncating records that may have been acknowledged before a timed or unclean election");

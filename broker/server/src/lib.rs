@@ -12,6 +12,7 @@ pub mod append;
 pub mod auth;
 pub mod client_keys;
 pub mod context;
+pub mod discards;
 pub mod join;
 pub mod limits;
 pub mod monitor;

@@ -18,6 +18,7 @@ use broker_metrics::activity::{ClusterReport, HistorySample, NodeReport, Partiti
 use broker_metrics::health::{Facts, NodeFacts, NodeState, PartitionFacts, PartitionTallies};
 use broker_shard::rpc::NodeReportRequest;
 use broker_shard::traffic::PartitionScanner;
+use reactor::metrics::Gauge;
 use reactor::{Instant, Priority, YieldBudget};
 use tracing::warn;
 
@@ -35,10 +36,14 @@ pub const MONITOR_SHARD: ShardId = ShardId(0);
 /// The entry in [`NodeReport::settings`] of a node that cannot use the bucket. A new field would break rolling
 /// upgrades. The value is always empty, so the entry never counts as configuration drift.
 const BUCKET_FAULT_MARKER: &str = "bucket.fault";
+/// Like [`BUCKET_FAULT_MARKER`], for a node that controls a stalled link.
+const STALLED_LINK_MARKER: &str = "link.stalled";
 
 /// The latest results of a shard's monitoring tasks.
 #[derive(Debug, Default)]
 pub struct Monitor {
+    /// The number of stalled links whose control loops run on this shard, which is [`MONITOR_SHARD`].
+    pub stalled_links: Gauge,
     scan: RefCell<Arc<PartitionScan>>,
     node: RefCell<Option<NodeReport>>,
     cluster: RefCell<Option<Arc<ClusterReport>>>,
@@ -182,13 +187,14 @@ impl ClusterWatcher {
             }
         };
         self.tallies = Some((inputs, partitions.clone()));
-        let has_bucket_fault =
-            nodes.iter().flat_map(|node| &node.settings).any(|(name, _)| name == BUCKET_FAULT_MARKER);
+        let [has_bucket_fault, has_stalled_link] = [BUCKET_FAULT_MARKER, STALLED_LINK_MARKER]
+            .map(|marker| nodes.iter().flat_map(|node| &node.settings).any(|(name, _)| name == marker));
         Facts {
             has_controller,
             nodes,
             partitions,
             has_bucket_fault,
+            has_stalled_link,
             is_restoring: image.backups().is_restoring(),
             loss_reports: image.losses().count(),
             refused_patterns: image.messaging().refused_patterns(),

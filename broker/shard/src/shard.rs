@@ -21,6 +21,7 @@ use broker_metadata::image::{MetadataImage, Owner};
 use broker_metadata::session::Session;
 use broker_metadata::view::{PartitionAccess, View};
 use broker_metrics::Metrics;
+use broker_metrics::discards::{Discards, Reason, Resource};
 use indexmap::IndexMap;
 use reactor::resource::{FairSemaphore, TokenBucket};
 use reactor::sync::{Notify, Semaphore};
@@ -52,6 +53,8 @@ pub struct Shard {
     pub store: Store,
     /// The shard's metrics.
     pub metrics: Metrics,
+    /// Counts the messages that the shard discards.
+    pub discards: Rc<Discards>,
     /// The shard's memory budgets, and who holds them.
     pub ledger: Rc<Ledger>,
     /// The pools for the frames and working memory of requests.
@@ -111,6 +114,7 @@ impl Shard {
         Shard {
             index,
             metrics: Metrics::default(),
+            discards: Rc::default(),
             request_budget: Rc::new(RequestBudget::new(&ledger, frame_bytes_max)),
             memory: ShardMemory::new(&ledger),
             frame_buffers: BufferPool::new(
@@ -180,6 +184,28 @@ impl Shard {
         let namespace = topic.and_then(|topic| image.namespaces().containing(&topic.name).last());
         namespace
             .map_or(broker_ledger::Owner::BROKER, |namespace| self.ledger.namespace_owner(&namespace.name))
+    }
+
+    /// Counts records that the topic with this ID has lost, unless it holds the broker's own state.
+    pub fn count_discards(&self, reason: Reason, topic: Uuid, records: u64) {
+        if records > 0
+            && let Some(topic) = self.image.borrow().topic_by_id(&topic).filter(|topic| !topic.internal)
+        {
+            self.discards.count(reason, Resource::topic(&topic.name), records);
+        }
+    }
+
+    /// Runs `deletion`, and counts the offsets by which the partition's log start offset advances as discarded records.
+    pub async fn count_deletion<T>(
+        &self,
+        reason: Reason,
+        partition: &Partition,
+        deletion: impl Future<Output = T>,
+    ) -> T {
+        let start = partition.log_start_offset();
+        let result = deletion.await;
+        self.count_discards(reason, partition.id.topic, (partition.log_start_offset() - start).max(0) as u64);
+        result
     }
 
     /// Returns the version of the most recently applied metadata image.

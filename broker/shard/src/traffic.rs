@@ -9,11 +9,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use broker_metrics::activity::{PartitionScan, Rates, Traffic};
+use broker_metrics::discards::Reason;
 use reactor::YieldBudget;
+use storage::Removal;
 use wire::kafka::Uuid;
 
-use crate::limits;
+use crate::partition::Role;
 use crate::shard::Shard;
+use crate::{PartitionId, limits};
 
 /// The traffic of one partition replica.
 #[derive(Debug, Default)]
@@ -89,6 +92,28 @@ impl PartitionScanner {
             self.totals.remove(&topic);
             budget.step().await;
         }
+        count_removals(shard).await;
         scan
+    }
+}
+
+/// Counts the records that the store has removed from the partitions that the shard leads.
+async fn count_removals(shard: &Shard) {
+    for ((log, removal), records) in shard.store.take_removals() {
+        let reason = match removal {
+            Removal::Compaction => Reason::Compaction,
+            Removal::Retention => Reason::Retention,
+            Removal::Eviction => Reason::Evicted,
+        };
+        let id = shard
+            .image()
+            .partition_of(log)
+            .map(|(topic, at)| PartitionId { topic: topic.id, index: at.index });
+        if let Some(partition) = id.and_then(|id| shard.partition_if_open(id))
+            && partition.leadership().role == Role::Leader
+        {
+            shard.count_discards(reason, partition.id.topic, records);
+        }
+        reactor::yield_if_needed().await;
     }
 }

@@ -11,6 +11,7 @@ import { amqp } from "./amqp.js";
 import { backups } from "./backups.js";
 import { fetchJson, logIn, logOut, runCommand, session } from "./call.js";
 import { connections, quotas, users } from "./clients.js";
+import { discards } from "./discards.js";
 import { functions } from "./functions.js";
 import { links } from "./links.js";
 import { groups, transactions } from "./groups.js";
@@ -27,7 +28,7 @@ import { topics } from "./topics.js";
 import { route, field, h, formValues } from "./view.js";
 
 const REFRESH_MS = 2000;
-const PAGES = { overview, topics, groups, queues, amqp, mqtt, functions, where, transactions, connections, users, quotas, namespaces, links, tiering, backups, nodes, settings };
+const PAGES = { overview, topics, groups, queues, amqp, mqtt, functions, where, discards, transactions, connections, users, quotas, namespaces, links, tiering, backups, nodes, settings };
 const PAGE_TITLES = { amqp: "AMQP", mqtt: "MQTT", tiering: "Tiered storage", users: "Users and ACLs" };
 const [main, nav, pause, theme, logout, about] = ["main", "nav", "#pause", "#theme", "#logout", "#about"].map((item) =>
   document.querySelector(item),

@@ -21,6 +21,7 @@ use crate::log_state::{Health, LogCore};
 use crate::shard_state::cleaner::ReplacedSegment;
 use crate::shard_state::cold_segments::{ReadMode, segment_path};
 use crate::shard_state::handle::Log;
+use crate::shard_state::removals::Removal;
 use crate::types::{Generation, LeaderEpoch, Offset, SegmentId, Timestamp};
 use crate::writeback::scheduling::lock_maintenance;
 
@@ -108,6 +109,10 @@ impl Pass {
                 let (new, removed) = self.write(group, &mut filter).await?;
                 self.swap(group, new).await?;
                 self.log().store.counters.compaction_removed_records.add(removed);
+                // Compaction by offset removes only records that a queue has finished.
+                if filter.needed.is_none() {
+                    self.log().store.removals.add(self.log().id(), Removal::Compaction, removed);
+                }
             }
         }
         self.throttle.check_valid()?;

@@ -77,12 +77,6 @@ pub(super) const AMQP_FAMILIES: &[Family] = &[
         |scrape| by_queue(scrape, |_, events| events[QueueEvent::DeadLettered as usize])
     },
     family! {
-        "corelane_amqp_queue_dropped_messages_total",
-        "messages that were rejected, expired or pushed out of a queue without a dead-letter exchange",
-        "grows unexpectedly: set a dead-letter exchange to keep them",
-        |scrape| by_queue(scrape, |_, events| events[QueueEvent::Discarded as usize])
-    },
-    family! {
         "corelane_amqp_queue_series_omitted",
         "AMQP queues on this node without series, because of `metrics.lag.series.max`",
         "above 0: alerts do not cover these queues",

@@ -64,7 +64,7 @@ const PAGE: &str = include_str!("../../../tools/console/index.html");
 pub(super) const FILES: &[(&str, &str, &str)] = files! {
     "image/svg+xml": "icon.svg";
     "text/css": "style.css";
-    "text/javascript": "main.js", "call.js", "view.js", "action.js", "overview.js", "topics.js", "records.js", "query.js", "timers.js", "tiering.js", "groups.js", "queues.js", "dead-letters.js", "nodes.js", "settings.js", "health.js", "clients.js", "backups.js", "functions.js", "links.js", "namespaces.js", "mqtt.js", "amqp.js", "amqp-actions.js", "amqp-messages.js";
+    "text/javascript": "main.js", "call.js", "view.js", "action.js", "overview.js", "topics.js", "records.js", "query.js", "timers.js", "tiering.js", "groups.js", "queues.js", "dead-letters.js", "discards.js", "nodes.js", "settings.js", "health.js", "clients.js", "backups.js", "functions.js", "links.js", "namespaces.js", "mqtt.js", "amqp.js", "amqp-actions.js", "amqp-messages.js";
 };
 const SECURITY_HEADERS: [(&str, &str); 3] = [
     (

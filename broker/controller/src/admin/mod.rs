@@ -18,6 +18,7 @@ mod backup_families;
 mod cluster_families;
 mod console;
 mod console_client;
+mod discard_families;
 mod families;
 mod joining;
 mod listener;

@@ -119,22 +119,10 @@ pub(super) const QUEUE_FAMILIES: &[Family] = &[
         |_, events| events[QueueEvent::DeadLettered as usize]
     },
     family! {
-        "corelane_queue_discarded_records_total",
-        "records that were rejected or reached the delivery limit in a group without a dead-letter topic",
-        "any increase: `corelane redrive --dead` delivers the most recent ones again",
-        |_, events| events[QueueEvent::Discarded as usize]
-    },
-    family! {
         "corelane_queue_expired_records_total",
         "records whose time to live ended",
         "",
         |_, events| events[QueueEvent::Expired as usize]
-    },
-    family! {
-        "corelane_queue_deleted_records_total",
-        "unfinished records that retention or DeleteRecords removed from the log",
-        "any increase: the group has missed records. Raise the retention, or add consumers",
-        |_, events| events[QueueEvent::Deleted as usize]
     },
     Family {
         metric: Metric {

@@ -8,6 +8,7 @@ use std::pin::pin;
 use std::rc::Rc;
 
 use broker_metadata::records::link::{LinkDefinition, Mirror};
+use broker_metrics::discards::Reason;
 use broker_server::context::Context;
 use broker_server::tiering::raise_log_start;
 use broker_shard::PartitionId;
@@ -145,9 +146,14 @@ impl Copier {
             let starts = self.starts.take().into_values().filter(|(partition, _)| !partition.log.is_held());
             // After a failure, the next fetch response reports the offset again.
             join_all(starts.map(|(partition, start)| async move {
-                if partition.is_mirror() && raise_log_start(&self.context, &partition, start).await.is_ok() {
-                    let _ = MirrorWriter::new(partition).advance_start(start).await;
-                }
+                let deletion = async {
+                    if partition.is_mirror()
+                        && raise_log_start(&self.context, &partition, start).await.is_ok()
+                    {
+                        let _ = MirrorWriter::new(Rc::clone(&partition)).advance_start(start).await;
+                    }
+                };
+                self.context.shard.count_deletion(Reason::Trimmed, &partition, deletion).await;
             }))
             .await;
         }

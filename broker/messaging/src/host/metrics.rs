@@ -2,7 +2,8 @@
 
 use std::rc::Rc;
 
-use broker_metadata::messaging::queue::QueueType;
+use broker_metadata::messaging::queue::{QueueDefinition, QueueType};
+use broker_metrics::discards::{Reason, Resource};
 use broker_metrics::queues::{QueueEvent, QueueEvents, QueueGauges, QueueReport};
 
 use super::StoreCounters;
@@ -17,6 +18,19 @@ pub(crate) async fn report_queues(messaging: Rc<Messaging>) -> Vec<QueueReport> 
         reactor::yield_if_needed().await;
     }
     reports
+}
+
+/// Counts the messages that a closed host has left behind, if its queue no longer exists.
+pub(super) fn count_if_deleted(
+    messaging: &Messaging,
+    queue: &QueueDefinition,
+    reason: Reason,
+    messages: u64,
+) {
+    if messaging.topology().queue_by_id(&queue.id).is_none() {
+        let name = if queue.is_delay_queue { Resource::exchange } else { Resource::queue };
+        messaging.context.shard.discards.count(reason, name(&queue.vhost, &queue.name), messages);
+    }
 }
 
 fn report(host: &Host) -> Option<QueueReport> {
@@ -53,7 +67,6 @@ fn take_increase(host: &Host, counters: StoreCounters) -> QueueEvents {
         (QueueEvent::Redelivered, counters.redelivered),
         (QueueEvent::Accepted, counters.acknowledged),
         (QueueEvent::DeadLettered, counters.dead_lettered),
-        (QueueEvent::Discarded, counters.dropped),
     ] {
         increase[event as usize] = count.saturating_sub(reported[event as usize]);
         reported[event as usize] += increase[event as usize];

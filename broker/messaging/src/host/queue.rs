@@ -47,6 +47,8 @@ pub(super) struct Host {
     pub(super) reported_events: Cell<QueueEvents>,
     /// The messages that were appended before the store was open, which it has therefore not counted.
     pub(super) published_while_loading: Cell<u64>,
+    /// The number of messages that the store had when the host closed.
+    pub(super) final_messages: Cell<u64>,
 }
 
 pub(super) struct State {
@@ -165,6 +167,7 @@ impl Host {
             has_demand: Cell::new(false),
             reported_events: Cell::default(),
             published_while_loading: Cell::new(0),
+            final_messages: Cell::new(0),
         }
     }
 
@@ -236,6 +239,8 @@ impl Host {
             session.endpoint.send(Event::Lost(id));
         }
         if let Some(store) = self.store.get() {
+            let depth = store.depth();
+            self.final_messages.set(depth.ready + depth.unacknowledged + depth.dead_letters_waiting);
             store.close();
         }
         self.phase_changed.notify_all();

@@ -10,9 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker_metadata::messaging::queue::QueueDefinition;
+use broker_metrics::discards::Reason;
 use reactor::sync::Notify;
 use wire::kafka::Uuid;
 
+use super::metrics::count_if_deleted;
 use super::queue::Host;
 use super::session::Session;
 use super::{dispatch, recovery};
@@ -126,11 +128,15 @@ async fn run(messaging: Rc<Messaging>, host: Rc<Host>) {
     if hosts.running(part).is_some_and(|current| Rc::ptr_eq(&current, &host)) {
         hosts.running.borrow_mut().remove(&part);
     }
+    let reason = if host.state.borrow().is_deleting { Reason::Unused } else { Reason::Deleted };
+    let messages = host.final_messages.get();
     drop(host);
     if assignment(&messaging, &messaging.topology(), part).is_ok() {
         reactor::sleep(HOST_RETRY_PAUSE_MAX).await;
         hosts.start_later(part);
     }
+    // This comes last, because a deleted queue loses its partition before it leaves the topology.
+    count_if_deleted(&messaging, &queue, reason, messages);
 }
 
 /// Opens and recovers the store of a host.

@@ -32,6 +32,7 @@ use broker_config::ids::ShardAddress;
 use broker_metadata::client_quotas::{EffectiveQuota, Quota};
 use broker_metadata::messaging::vhost::Permission;
 use broker_metadata::view::Operation;
+use broker_metrics::discards::{self, Reason};
 use broker_server::throttle;
 use reactor::Instant;
 use wire::amqp::properties::Properties;
@@ -143,6 +144,15 @@ impl Publisher {
             self.namespace_rate.count(message.bytes());
         }
         self.sender.send(routes, message);
+    }
+
+    /// Counts a message as discarded if it has no destination. A message that is returned to its client is exempt.
+    pub fn count_if_dropped(&self, routes: &Routes, message: &Message) {
+        if routes.drops_message() {
+            let name = std::str::from_utf8(&message.exchange).unwrap_or_default();
+            let exchange = discards::Resource::exchange(&self.client.vhost, name);
+            self.sender.messaging.context.shard.discards.count(Reason::Unroutable, exchange, 1);
+        }
     }
 
     /// Returns whether the caller may send another message. If not, it must first wait for [`Self::ready`].

@@ -71,6 +71,11 @@ pub(super) struct Sender {
 }
 
 impl Routes {
+    /// Returns whether the message goes nowhere, not even to a delay queue or to MQTT subscribers.
+    pub(super) fn drops_message(&self) -> bool {
+        self.is_empty() && self.0.as_ref().is_none_or(|to| to.queues.is_empty() && to.mqtt_vhost.is_none())
+    }
+
     /// Returns whether the message is unroutable, so that a mandatory one is returned. It must still be sent: a delayed
     /// message may become routable before it is due.
     pub fn is_empty(&self) -> bool {

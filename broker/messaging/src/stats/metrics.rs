@@ -57,10 +57,6 @@ reactor::metrics! {
         returned: u64 = registry.total(Event::Return) => Amqp Summed "corelane_amqp_returned_messages_total"
             "mandatory messages that were returned because no queue was bound"
             "";
-        unroutable_dropped: u64 = registry.total(Event::DropUnroutable)
-            => Amqp Summed "corelane_amqp_unroutable_dropped_messages_total"
-            "other messages that were dropped because no queue was bound"
-            "grows unexpectedly: a binding is missing, or a routing key is wrong";
         delivered: u64 = registry.total(Event::Deliver) + registry.total(Event::DeliverNoAck)
             => Amqp Summed "corelane_amqp_delivered_messages_total"
             "deliveries to consumers, including redeliveries"

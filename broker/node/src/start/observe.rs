@@ -93,6 +93,7 @@ fn snapshot(messaging: &Messaging, links: &LinkMetrics, lags: Arc<ConsumerLags>)
     message_ids.change(message_ids.get(), context.deduplication.id_count() as u64);
     ShardSnapshot {
         counters: shard.metrics.snapshot(),
+        discards: shard.discards.snapshot(),
         reactor: reactor::stats(),
         store: shard.store.stats(),
         poisoned: shard.store.poisoned(),

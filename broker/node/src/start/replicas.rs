@@ -14,6 +14,7 @@ use broker_coordinator::transaction::runtimes::TransactionRuntimes;
 use broker_metadata::image::{MetadataImage, Topic, TopicChange};
 use broker_metadata::partition::{self as described, Replica};
 use broker_metadata::topic_name::{OFFSETS_TOPIC, SHARE_TOPIC, TRANSACTIONS_TOPIC, has_coordinator};
+use broker_metrics::discards::Reason;
 use broker_replication::ReplicaManager;
 use broker_server::context::Context;
 use broker_server::record_features::{key_index, timers};
@@ -259,6 +260,9 @@ async fn remove_unassigned(
             let id = PartitionId { topic: before.id, index: partition.index };
             // If the replica was never opened, a request may already have opened its successor.
             if shard.partition_if_open(id).map(|open| open.log.id()) == local_log(partition) {
+                if after.is_none() {
+                    count_deleted_records(shard, id);
+                }
                 shard.remove(id);
             }
             parts
@@ -278,6 +282,17 @@ async fn remove_unassigned(
         // Delete in the background so that image updates do not wait. The next start removes any files that
         // remain at shutdown.
         reactor::spawn(Priority::Background, "deletion", remove_files(retired)).detach();
+    }
+}
+
+/// Counts the records of a partition whose topic is being deleted, and is still in the shard's image.
+fn count_deleted_records(shard: &Shard, id: PartitionId) {
+    let Some(partition) = shard.partition_if_open(id) else { return };
+    let records = (partition.high_watermark() - partition.log_start_offset()).max(0) as u64;
+    // The host of an AMQP queue counts its messages, without the acknowledged ones.
+    let is_queue = shard.image().messaging().owner_of_topic(&id.topic).is_some();
+    if partition.leadership().role == Role::Leader && !is_queue {
+        shard.count_discards(Reason::Deleted, id.topic, records);
     }
 }
 

@@ -30,6 +30,7 @@ use broker_metadata::image::{MetadataImage, Owner};
 use broker_metadata::quota_buckets::QuotaBuckets;
 use broker_metadata::topic_name::OFFSETS_TOPIC;
 use broker_metrics::SnapshotRequest;
+use broker_metrics::discards::Reason;
 use broker_mqtt::MqttProtocol;
 use broker_mqtt_sessions::Mqtt;
 use broker_replication::ReplicaManager;
@@ -142,6 +143,7 @@ pub(super) async fn run(setup: ShardSetup) {
     }
     monitor::spawn(&context);
     broker_server::namespaces::start(&context);
+    broker_server::discards::start(&context);
     broker_server::replication_admin::register(&context);
     let listeners = match bind_all(&setup.addresses) {
         Ok(listeners) => listeners,
@@ -419,7 +421,10 @@ async fn run_retention(context: Rc<Context>) {
             }
             let now = context.shard.store.age_clock().now_for_records();
             let start = partition.log_start_offset();
-            let dropped = partition.log.apply_retention(now).await;
+            let dropped = context
+                .shard
+                .count_deletion(Reason::Retention, &partition, partition.log.apply_retention(now))
+                .await;
             if partition.log_start_offset() > start {
                 partition.notify_followers();
             }

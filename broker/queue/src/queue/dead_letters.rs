@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use super::discards::DiscardCause;
 use super::{DeadReason, Entry, Queue, State};
 use crate::limits::DEAD_RECORDS_MAX;
 use crate::policy::DeliveryOrder;
@@ -134,12 +135,6 @@ impl Queue {
         self.dead.within(ALL).rev().flat_map(|(range, ())| range.rev())
     }
 
-    /// Returns the offset of the first record that was given up without a dead-letter topic since the previous
-    /// call.
-    pub fn take_first_discarded(&mut self) -> Option<i64> {
-        self.first_discarded.take()
-    }
-
     /// Delivers the remembered dead records again, as if they were new, and returns their number.
     pub fn revive(&mut self) -> u64 {
         let revived = self.dead.offset_count();
@@ -177,6 +172,7 @@ impl Queue {
 
     fn discard(&mut self, range: Range<i64>, entry: Entry, reason: DeadReason) {
         self.transition(range.clone(), Some(entry), None);
+        self.note_discarded(DiscardCause::Dead(reason), length(&range));
         if !self.policy.remembers_dead {
             self.counters.discarded += length(&range);
             return;
@@ -184,7 +180,6 @@ impl Queue {
         if reason == DeadReason::Expired {
             return;
         }
-        self.first_discarded.get_or_insert(range.start);
         self.counters.discarded += length(&range);
         self.dead_total += length(&range);
         self.dead.insert(range.start.max(self.log_start)..range.end, ());

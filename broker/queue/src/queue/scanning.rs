@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use reactor::injected_bugs::{InjectedBug, is_injected};
 
+use super::discards::DiscardCause;
 use super::{Entry, Queue, State};
 use crate::backlog::Backlog;
 use crate::limits::{BACKLOG_RECORDS_MAX, BLOCKED_RECORDS_MAX, PRIORITY_LEVELS, RANGES_MAX};
@@ -98,6 +99,7 @@ impl Queue {
         if log_start <= self.start_offset() {
             return;
         }
+        let deleted_before = self.counters.deleted;
         self.for_each_range(i64::MIN..log_start, |queue, range, entry| {
             if !matches!(entry.state, State::Archiving(_)) {
                 queue.counters.deleted += length(&range);
@@ -112,6 +114,7 @@ impl Queue {
             }
         }
         self.counters.deleted += length(&(self.end..log_start));
+        self.note_discarded(DiscardCause::Deleted, self.counters.deleted - deleted_before);
         self.set_end(self.end.max(log_start));
     }
 

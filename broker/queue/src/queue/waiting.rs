@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use super::delivery::{Horizon, Step};
+use super::discards::DiscardCause;
 use super::{DeadReason, Queue, State};
 use crate::backlog::Backlog;
 use crate::limits::PRIORITY_LEVELS;
@@ -63,10 +64,16 @@ impl Queue {
 
     /// Finishes all waiting records below `visible_end`, without dead letters. Unscanned records take no time.
     pub fn purge(&mut self, visible_end: i64) {
+        let waiting = |queue: &Self| {
+            let depth = queue.depth(visible_end);
+            depth.ready + depth.in_backoff + depth.blocked + depth.archiving
+        };
+        let waiting_before = waiting(self);
         self.discard_missing(ALL);
         let end = self.level_cursors.iter().copied().fold(self.end.max(visible_end), i64::max);
         self.set_cursors(vec![end]);
         self.changes.has_header_changed = true;
+        self.note_discarded(DiscardCause::Purged, waiting_before - waiting(self));
     }
 
     /// Returns the unfinished offsets below the returned offset, as at most `ranges_max` ascending ranges. All

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::limits::{BLOCKED_RECORDS_MAX, DEAD_RECORDS_MAX, ISOLATION_MS_MAX};
-use crate::{DeadLetter, DeadReason, DeliveryOrder, Departure, Readiness, Transfer};
+use crate::{DeadLetter, DeadReason, DeliveryOrder, Departure, DiscardCause, Readiness, Transfer};
 
 const NONE: [i64; 0] = [];
 
@@ -229,7 +229,24 @@ fn discarded_records_are_reported_by_offset() {
     h.acknowledge("a", 3..5, Outcome::Reject);
     h.acknowledge("a", 1..2, Outcome::Reject);
     assert_eq!(h.queue.revivable_offsets().collect::<Vec<_>>(), [4, 3, 1]);
-    assert_eq!((h.queue.take_first_discarded(), h.queue.take_first_discarded()), (Some(3), None));
+}
+
+#[test]
+fn each_discard_is_reported_once_with_its_cause() {
+    let mut h = with_records(Policy { delivery_limit: 1, ..Policy::default() }, 11);
+    h.fetch("a", 4);
+    h.acknowledge("a", 0..1, Outcome::Accept);
+    h.acknowledge("a", 1..3, Outcome::Reject);
+    h.acknowledge("a", 3..4, Outcome::Release);
+    h.queue.advance_log_start(7);
+    h.queue.purge(11);
+    let expected = [
+        (DiscardCause::Purged, 4),
+        (DiscardCause::Deleted, 3),
+        (DiscardCause::Dead(DeadReason::DeliveryLimit), 1),
+        (DiscardCause::Dead(DeadReason::Rejected), 2),
+    ];
+    assert_eq!(std::iter::from_fn(|| h.queue.take_discarded()).collect::<Vec<_>>(), expected);
 }
 
 #[test]

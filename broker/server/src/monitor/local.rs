@@ -56,6 +56,9 @@ impl LocalReporter {
         if crate::tiering::has_bucket_fault(context) {
             settings.push((super::BUCKET_FAULT_MARKER.to_owned(), String::new()));
         }
+        if context.monitor.stalled_links.get() > 0 {
+            settings.push((super::STALLED_LINK_MARKER.to_owned(), String::new()));
+        }
         Some(NodeReport { storage, settings, activity: self.activity.clone() })
     }
 }

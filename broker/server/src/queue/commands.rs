@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use broker_config::share_config::OffsetReset;
+use broker_metrics::discards::Reason;
 use broker_queue::{Policy, Stamp, Tombstone};
 use broker_shard::PartitionId;
 use broker_shard::partition::{Isolation, LogBoundary, OffsetQuery, Partition};
@@ -136,12 +137,16 @@ async fn apply(context: &Rc<Context>, owner: &Owner, group: &Str, command: Queue
             let stamp = check_stamp(owner, group, stamp)?;
             match owner.queue(group) {
                 Some(queue) if queue.machine.borrow().stamp() == stamp => {}
-                Some(_) => create(stamp, offset),
+                Some(queue) => {
+                    count_skipped(&queue, Reason::Purged, offset);
+                    create(stamp, offset);
+                }
                 None => check_memory(context).map(|()| create(stamp, offset))?,
             }
         }
         QueueCommand::Delete(stamp) => {
             let stamp = check_stamp(owner, group, stamp)?;
+            owner.queue(group).inspect(|queue| count_skipped(queue, Reason::Deleted, i64::MAX));
             owner.remove(group, Tombstone { stamp, deleted_at_ms: reactor::wall_clock_ms() });
         }
         QueueCommand::Revive => {
@@ -154,6 +159,14 @@ async fn apply(context: &Rc<Context>, owner: &Owner, group: &Str, command: Queue
     }
     owner.journal.commit().wait().await?;
     Ok(if before.is_some() { before } else { describe(owner, group).await })
+}
+
+/// Counts the unfinished records below `end` that a queue is about to skip, if `retention.consumed` then deletes them.
+fn count_skipped(queue: &Queue, reason: Reason, end: i64) {
+    if queue.partition.config().retention_consumed && !queue.partition.is_mirror() {
+        let stats = queue.stats_with_age(0);
+        queue.discards.count(reason, stats.lag().min((end - stats.start_offset).max(0) as u64));
+    }
 }
 
 async fn describe(owner: &Owner, group: &str) -> Option<QueueStats> {

@@ -7,7 +7,7 @@ use broker_config::ids::ShardId;
 use broker_config::share_config::{ShareConfig, SharePriority};
 use broker_filter::Filter;
 use broker_metadata::messaging::queue::GROUP_PREFIX;
-use broker_queue::{Acknowledgement, AcquiredRange, DeliveryOrder, Departure, Horizon, Policy};
+use broker_queue::{Acknowledgement, AcquiredRange, DeliveryOrder, Departure, DiscardCause, Horizon, Policy};
 use broker_shard::partition::{Isolation, Partition};
 use broker_shard::queues::QueueStats;
 use reactor::injected_bugs::{InjectedBug, is_injected};
@@ -15,6 +15,7 @@ use reactor::resource::ClientKey;
 use reactor::sync::{Notify, Semaphore};
 use wire::kafka::{ErrorCode, Str};
 
+use super::discards::{DiscardCounter, reason_for};
 use super::inspection::CleanInspection;
 use super::journal::{Commit, Journal, now_ms};
 use super::metrics::Meter;
@@ -63,6 +64,7 @@ pub struct Queue {
     /// The producer ID and epoch of the last transfer that this owner began.
     pub(super) last_producer: Cell<Option<(i64, i16)>>,
     pub(super) meter: Meter,
+    pub(super) discards: DiscardCounter,
     pub(super) warnings: Warnings,
     charged_bytes: Cell<usize>,
     shard_bytes: Rc<Cell<usize>>,
@@ -83,6 +85,7 @@ impl Queue {
             machine.set_policy(policy_for(&config));
         }
         let queue = Self {
+            discards: DiscardCounter::new(&context.shard, &group, partition.id.topic),
             group,
             is_amqp,
             partition,
@@ -182,6 +185,11 @@ impl Queue {
     pub(super) fn update<T>(&self, change: impl FnOnce(&mut broker_queue::Queue) -> T) -> T {
         let machine = &mut *self.machine.borrow_mut();
         let result = change(machine);
+        while let Some((cause, records)) = machine.take_discarded() {
+            if !(cause == DiscardCause::Deleted && self.is_standby(machine)) {
+                self.discards.count(reason_for(cause), records);
+            }
+        }
         if machine.awaits_write() {
             drop(self.journal.commit());
         } else if machine.has_changes() {
@@ -191,6 +199,11 @@ impl Queue {
         self.charge(if self.is_closed.get() { 0 } else { machine.memory_bytes() + size_of::<Self>() });
         self.changed.notify_all();
         result
+    }
+
+    /// Returns whether the queue only waits on a mirror for a failover, while the source's consumers do the work.
+    pub(super) fn is_standby(&self, machine: &broker_queue::Queue) -> bool {
+        self.partition.is_mirror() && machine.counters().delivered == 0
     }
 
     /// Returns when the owner must next run the queue's timers or transfer its dead letters.

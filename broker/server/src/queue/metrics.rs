@@ -65,9 +65,7 @@ impl Meter {
             (QueueEvent::Rejected, counters.rejected),
             (QueueEvent::LockExpired, counters.lock_expired),
             (QueueEvent::DeadLettered, counters.dead_lettered),
-            (QueueEvent::Discarded, counters.discarded),
             (QueueEvent::Expired, counters.expired),
-            (QueueEvent::Deleted, counters.deleted),
         ] {
             increase[event as usize] = count.saturating_sub(reported[event as usize]);
             reported[event as usize] += increase[event as usize];

@@ -14,6 +14,7 @@ pub mod commands;
 pub mod consumer;
 pub(crate) mod dead_letters;
 mod delivery;
+mod discards;
 pub mod fetch;
 mod handle;
 mod inspection;

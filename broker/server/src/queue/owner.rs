@@ -248,12 +248,15 @@ impl Owner {
         encoder.finish().into()
     }
 
-    /// Wakes the waiting consumers when the log grows. Returns when the leadership ends.
+    /// Wakes the waiting consumers when the log grows or loses records. Returns when the leadership ends.
     async fn watch_log(&self) {
         let watch = Watch::new(1);
         self.partition.watch(&watch, 0);
         while self.is_current() {
-            self.queues.borrow().values().for_each(|queue| queue.changed.notify_all());
+            for queue in self.queues.borrow().values() {
+                queue.follow_log_start();
+                queue.changed.notify_all();
+            }
             watch.grown().await;
         }
     }

@@ -1,4 +1,4 @@
-//! Warns about records that a queue drops without processing them, locks that expire, and a key that blocks it.
+//! Warns about the expired locks of a queue, and about a key that blocks it.
 
 use std::cell::Cell;
 
@@ -16,8 +16,6 @@ const LOCK_EXPIRY_MEMORY_MS: i64 = 300_000;
 /// The warnings that have been logged about one queue.
 #[derive(Default)]
 pub(super) struct Warnings {
-    discarded: Warning,
-    deleted: Warning,
     blocked: Warning,
     lock_expired: Warning,
     pub(super) lock_expiries: Cell<LockExpiries>,
@@ -77,33 +75,16 @@ impl Warning {
 impl Queue {
     /// Logs the warnings that are due. Each reports all records since the previous one of its kind.
     pub(super) fn log_warnings(&self, context: &Context) {
-        let (mut machine, limiter) = (self.machine.borrow_mut(), &context.shard.log_limiter);
-        let (Warnings { discarded, deleted, blocked, lock_expired, lock_expiries }, counters) =
+        let (machine, limiter) = (self.machine.borrow(), &context.shard.log_limiter);
+        let (Warnings { blocked, lock_expired, lock_expiries }, counters) =
             (&self.warnings, machine.counters());
         let (group, log) = (&self.group, &self.partition.log);
-        if let Some(records) = discarded.due_increase(counters.discarded)
-            && !self.is_amqp
-            && limiter.allows()
-        {
-            discarded.mark_logged(counters.discarded);
-            let first_offset = machine.take_first_discarded();
-            warn!(
-                %group, partition = %log.name(), records, first_offset,
-                "a queue without a dead-letter topic gave up records"
-            );
-        }
         lock_expiries.set(lock_expiries.get().with_total(counters.lock_expired, now_ms()));
         if let Some(records) = lock_expired.due_increase(counters.lock_expired)
             && limiter.allows()
         {
             lock_expired.mark_logged(counters.lock_expired);
             warn!(%group, partition = %log.name(), records, "locks expired before the records were acknowledged");
-        }
-        if let Some(records) = deleted.due_increase(counters.deleted)
-            && limiter.allows()
-        {
-            deleted.mark_logged(counters.deleted);
-            warn!(%group, partition = %log.name(), records, "records were deleted before a queue had finished them");
         }
         if blocked.is_due()
             && let Some(offset) = machine.blocking_offset()

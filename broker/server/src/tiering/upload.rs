@@ -10,6 +10,7 @@ use broker_bucket::{Aborted, EpochStart, Manifest, ObjectBuilder, ObjectEntry};
 use broker_controller::commands::tiering::PointerChange;
 use broker_ledger::Budget;
 use broker_metadata::records::remote::RemotePointer;
+use broker_metrics::discards::Reason;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use reactor::injected_bugs::{InjectedBug, is_injected};
@@ -111,6 +112,7 @@ impl Leader<'_> {
                 self.retention_time().and_then(|now| log.retention_start(now, log.retention_limit()));
             if let Some(start) = expired.filter(|_| self.partition.config().remote_copy_disable) {
                 self.propose(PointerChange::RaiseStart(start.0)).await?;
+                self.count_expired(start.0 - pointer.start);
             }
             return Ok(false);
         }
@@ -118,6 +120,10 @@ impl Leader<'_> {
         let object = if is_due { self.upload(pointer.end, budget).await? } else { None };
         let has_object = object.is_some();
         self.commit(&pointer, object).await.map(|()| has_object)
+    }
+
+    fn count_expired(&self, offsets: i64) {
+        self.context.shard.count_discards(Reason::Retention, self.partition.id.topic, offsets.max(0) as u64);
     }
 
     /// Returns the time against which records expire, or `None` while nothing may be deleted.
@@ -275,6 +281,7 @@ impl Leader<'_> {
             pointer = self.store(manifest, pointer.starting_at(start)).await?;
             claims::check_same_bucket(self.context, &bucket).await?;
             self.propose(PointerChange::Commit(pointer.clone(), limits)).await?;
+            self.count_expired(pointer.start - before.start);
         }
         self.replica.oldest_object.replace(oldest.map(|entry| (pointer.sequence, entry)));
         Ok(())

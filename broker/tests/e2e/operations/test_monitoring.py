@@ -260,10 +260,12 @@ class Monitoring(BrokerTestCase):
         self.start_prometheus([node.start()])
         channel = pika.BlockingConnection(pika.URLParameters(f"amqp://ann:{SECRET}@127.0.0.1:{port + 1}")).channel()
         channel.confirm_delivery()
+        cli_json_lines(node, "topic create events -p 1")
         queues = {
             "healthy": {},
             "idle": {},
             "held": {},
+            "overtaken": {"x-source": "events"},
             "stream": {"x-queue-type": "stream"},
             "full": {"x-max-length": 0, "x-overflow": "reject-publish"},
             "stuck": {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "full"},
@@ -277,6 +279,8 @@ class Monitoring(BrokerTestCase):
         channel.basic_ack(channel.basic_get("healthy")[0].delivery_tag)
         channel.basic_get("healthy")
         channel.basic_get("held")
+        cli_json_lines(node, "produce events", "x")
+        cli_json_lines(node, "topic trim events --before end -y")
         channel.basic_reject(channel.basic_get("stuck")[0].delivery_tag, requeue=False)
         eventually(lambda: self.query("corelane_amqp_queue_dead_letter_waiting_messages == 1"))
         run("fallocate", "-l", str(shutil.disk_usage(disk).free - (20 << 20)), disk / "filler")
@@ -287,6 +291,7 @@ class Monitoring(BrokerTestCase):
             ("PublishesNacked", None),
             ("QueueWithoutConsumers", "idle"),
             ("ConsumersStuck", "held"),
+            ("QueueLosesMessages", "overtaken"),
             ("DeadLettersWaiting", "stuck"),
         }
         self.assertEqual({name for name, _ in expected}, set(re.findall(r"alert: CorelaneAmqp(\w+)", RULES)))

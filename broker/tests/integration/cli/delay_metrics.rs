@@ -41,14 +41,15 @@ fn counters_and_gauges_follow_the_records() {
     let expected = [
         ("timers_scheduled_total", 6),
         ("timers_delivered_total", 2),
-        ("timers_canceled_total", 1),
-        ("timers_deleted_total", 0),
         ("invalid_header_batches_total", 1),
         ("ignored_delay_batches_total", 2),
-        ("dedup_duplicate_records_total", 2),
         ("dedup_message_ids", 1),
     ];
     assert_eq!(expected.map(|(name, _)| (name, total(&broker, name))), expected);
+    assert_eq!(
+        ["canceled", "duplicate", "overtaken"].map(|reason| metrics::discarded(&broker, reason)),
+        [2, 2, 0]
+    );
     assert_eq!(broker.log().matches("because delay.enable is false").count(), 1);
     assert_eq!(topic_value(&broker, "timers_pending", "plain"), None);
     assert_eq!(topic_value(&broker, "timers_lag_seconds", "t"), Some(0.0));
@@ -57,7 +58,7 @@ fn counters_and_gauges_follow_the_records() {
     broker.text("topic alter t -c retention.ms=1");
     eventually("segments are pinned", || topic_value(&broker, "timers_pinned_bytes", "t") > Some(0.0));
     broker.text("topic trim t --before end -y");
-    eventually("the trimmed records are counted", || total(&broker, "timers_deleted_total") == 4);
+    eventually("the trimmed records are counted", || metrics::discarded(&broker, "overtaken") == 4);
     eventually("filtered reads are counted", || {
         let returned = total(&broker, "filtered_read_returned_bytes_total");
         returned > 0 && returned < total(&broker, "filtered_read_scanned_bytes_total")

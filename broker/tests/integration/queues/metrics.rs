@@ -109,17 +109,17 @@ fn dropped_records_are_logged_once_and_stay_counted_after_a_reset() {
     let mut consumer = group.consumer("member");
     consumer.poll();
     assert_eq!(consumer.acknowledge(0..=1, REJECT), ErrorCode::None);
-    await_warnings(&broker, "a queue without a dead-letter topic gave up records");
+    await_warnings(&broker, "reason=rejected");
     assert_eq!(consumer.acknowledge(2..=2, REJECT), ErrorCode::None);
 
     group.produce(0, 10);
     let partitions = vec![DeleteRecordsPartition { partition_index: 0, offset: 7 }];
     let topics = vec![DeleteRecordsTopic { name: group.topic.as_str().into(), partitions }];
     Client::connect(broker.bootstrap()).call(2, &DeleteRecordsRequest { topics, timeout_ms: 20_000 });
-    let deleted = await_warnings(&broker, "records were deleted before a queue had finished them");
-    assert!(deleted[0].contains("records=4") && deleted[0].contains(&group.name), "{deleted:?}");
-    let discarded = await_warnings(&broker, "a queue without a dead-letter topic gave up records");
-    assert!(matches!(&discarded[..], [line] if line.contains("records=2")), "{discarded:?}");
+    let deleted = await_warnings(&broker, "reason=overtaken");
+    assert!(deleted[0].contains("total=4") && deleted[0].contains(&group.name), "{deleted:?}");
+    let discarded = await_warnings(&broker, "reason=rejected");
+    assert!(matches!(&discarded[..], [line] if line.contains("total=2")), "{discarded:?}");
 
     // The reset replaces the queue, whose last events have had no time to be reported.
     consumer.poll();
@@ -135,10 +135,12 @@ fn dropped_records_are_logged_once_and_stay_counted_after_a_reset() {
         ("delivered_records_total", 9),
         ("accepted_records_total", 6),
         ("rejected_records_total", 3),
-        ("discarded_records_total", 3),
-        ("deleted_records_total", 4),
     ];
     await_series(&broker, &group, &expected);
+    assert_eq!(
+        ["rejected", "overtaken", "trimmed"].map(|reason| metrics::discarded(&broker, reason)),
+        [3, 4, 7]
+    );
 }
 
 #[test]

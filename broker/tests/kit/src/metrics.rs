@@ -44,6 +44,11 @@ pub fn sum(broker: &Broker, name: &str) -> f64 {
     samples(broker, name).iter().map(|(_, value)| value).sum()
 }
 
+/// Returns the number of messages that a node has discarded for a reason, such as `expired`.
+pub fn discarded(broker: &Broker, reason: &str) -> u64 {
+    sum(broker, &format!("corelane_discarded_messages_total{{reason=\"{reason}\"}}")) as u64
+}
+
 /// Waits until a metric's sum reaches `at_least`. The broker may not have processed what clients have just
 /// sent.
 pub fn wait_for(broker: &Broker, name: &str, at_least: f64) {

@@ -12,7 +12,7 @@ use rdkafka::admin::{NewTopic, TopicReplication};
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
 use rdkafka::{Offset, TopicPartitionList};
 use testkit::admin::Admin;
-use testkit::metrics::sum;
+use testkit::metrics::{discarded, sum};
 use testkit::records::{
     Record, assert_same, assert_topic_contains, client_config, poll, random_bytes, send_all,
 };
@@ -246,7 +246,7 @@ fn unclean_election_command_reports_and_saves_the_records_that_it_loses() {
     );
     third.restart();
     third.await_log("truncating committed records that the leader lacks");
-    assert!((sum(&third, "corelane_committed_records_truncated_total") - 100.0).abs() < 0.5);
+    assert_eq!(discarded(&third, "truncated"), 100);
     let saved = std::fs::read(segment_of(&third, "*/truncated/*")).unwrap();
     let batches = wire::kafka::record_batch::Batches::new(saved.into()).map(|batch| batch.unwrap().header);
     let offsets = batches.flat_map(|header| header.base_offset..header.next_offset());

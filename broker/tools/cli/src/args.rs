@@ -84,6 +84,8 @@ pub enum Command {
     Query(queries::QueryArgs),
     /// Show a record's state, and what became of it in every group
     Where(queries::WhereArgs),
+    /// Show how many messages were discarded since the nodes started, where and why
+    Discards(ServerArgs),
     /// List and cancel the pending delayed records of a topic
     Timers(queries::TimersArgs),
     /// List, describe and delete consumer groups and share groups, and reset their offsets
@@ -197,6 +199,7 @@ impl Command {
             | Self::Mqtt(mqtt::MqttArgs { server, .. })
             | Self::Debug(host::DebugArgs { server, .. })
             | Self::Status(server)
+            | Self::Discards(server)
             | Self::Disks(disks::DisksCommand::List(server))
             | Self::Topic(CommandGroup { server, .. })
             | Self::Group(CommandGroup { server, .. })

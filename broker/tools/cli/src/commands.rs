@@ -9,6 +9,7 @@ pub(crate) mod connection;
 pub(crate) mod context;
 pub(crate) mod debug;
 mod decision;
+pub(crate) mod discards;
 pub(crate) mod disks;
 pub(crate) mod function;
 pub(crate) mod group;

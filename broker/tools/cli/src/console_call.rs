@@ -94,6 +94,7 @@ fn is_allowed_in_console(command: &Command) -> bool {
         | C::Search(_)
         | C::Query(_)
         | C::Where(_)
+        | C::Discards(_)
         | C::Timers(_)
         | C::Status(_) => true,
         C::Cluster(noun) => matches!(

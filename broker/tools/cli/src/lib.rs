@@ -28,8 +28,8 @@ use crate::args::amqp::{AmqpArgs, AmqpCommand};
 use crate::args::disks::DisksCommand;
 use crate::args::{Args, Command};
 use crate::commands::{
-    acl, amqp, backup, cluster, config, connection, context, debug, disks, function, group, half, health,
-    link, mqtt, namespace, query, queue, quota, remote, status, timers, topic, transactions, user,
+    acl, amqp, backup, cluster, config, connection, context, debug, discards, disks, function, group, half,
+    health, link, mqtt, namespace, query, queue, quota, remote, status, timers, topic, transactions, user,
     whereabouts,
 };
 
@@ -100,6 +100,7 @@ fn execute(command: &Command) -> Result<(), CliError> {
         Command::Query(args) => query::run(args),
         Command::Where(args) => whereabouts::run(args),
         Command::Timers(args) => timers::run(args),
+        Command::Discards(_) => discards::run(),
         Command::Version => output::print_message(Args::command().render_long_version().trim_end()),
         Command::Status(_) => status::run(),
         Command::Health(args) => health::run(args),

@@ -205,6 +205,7 @@ impl OpenChannel {
             self.outlet.put_return(&content.message);
         } else if routes.is_empty() {
             self.outlet.record(Event::DropUnroutable, 1);
+            self.publisher().count_if_dropped(routes, &content.message);
         }
         self.outlet.count_publish();
         self.publisher().send(routes, &content.message);

@@ -8,6 +8,7 @@ use std::rc::{Rc, Weak};
 use broker_controller::command::CommandError;
 use broker_metadata::topic_name::MQTT_RETAINED_TOPIC;
 use broker_metadata::view::Access;
+use broker_metrics::discards::{self, Reason};
 use broker_server::join::join_all;
 use broker_server::operations::{Feature, Reply, Request, invalid};
 use futures_channel::oneshot;
@@ -113,6 +114,13 @@ async fn clear_retained(mqtt: &Rc<Mqtt>, request: &Request) -> Reply {
     });
     if join_all(deletions).await.iter().any(|result| *result != Ok(true)) {
         return Err(retained_unavailable());
+    }
+    for cleared in &page.publications {
+        request.context.shard.discards.count(
+            Reason::Purged,
+            discards::Resource::mqtt(&cleared.origin.vhost),
+            1,
+        );
     }
     Ok(json!({ "cleared": page.publications.len(), "next": page.next }))
 }

@@ -41,6 +41,7 @@ impl Session {
 
     pub(super) fn publish(&self, routes: &Routes, message: &Message, receipt: Option<&Str>) {
         self.outlet.record(Event::DropUnroutable, routes.is_empty().into());
+        self.publisher.count_if_dropped(routes, message);
         self.outlet.count_publish();
         self.publisher.send(routes, message);
         if let Some(receipt) = receipt {

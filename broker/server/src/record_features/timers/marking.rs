@@ -144,7 +144,7 @@ pub(crate) async fn inspect_and_append(
     // If the setting was turned off while the log's first flagged batch was waiting, the timers have stopped.
     ReplicaTimers::start(context, partition);
     if !appended.is_duplicate {
-        counts.record(&context.shard.metrics);
+        counts.record(&context.shard, partition.id.topic);
     }
     Ok(appended)
 }

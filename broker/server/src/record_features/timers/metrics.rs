@@ -7,10 +7,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker_metrics::Metrics;
+use broker_metrics::discards::Reason;
 use broker_metrics::timers::{TimerGauges, TimersByTopic};
+use broker_shard::shard::Shard;
 use reactor::Priority;
-use tracing::warn;
+use wire::kafka::Uuid;
 use wire::kafka::hidden::{Decision, Mark};
 
 use super::leader::Outcome;
@@ -41,13 +42,14 @@ impl BatchCounts {
 
     pub(super) fn add_outcome(&mut self, outcome: Outcome) {
         self.scheduled += u64::from(outcome == Outcome::Decided(Decision::Commit));
-        self.canceled += u64::from(outcome == Outcome::Decided(Decision::Cancel));
+        self.canceled +=
+            u64::from(matches!(outcome, Outcome::Decided(Decision::Cancel | Decision::Rollback)));
     }
 
-    pub(super) fn record(&self, metrics: &Metrics) {
-        metrics.timers_scheduled.add(self.scheduled);
-        metrics.timers_canceled.add(self.canceled);
-        metrics.duplicate_records.add(self.duplicates);
+    pub(super) fn record(&self, shard: &Shard, topic: Uuid) {
+        shard.metrics.timers_scheduled.add(self.scheduled);
+        shard.count_discards(Reason::Canceled, topic, self.canceled);
+        shard.count_discards(Reason::Duplicate, topic, self.duplicates);
     }
 }
 
@@ -80,11 +82,7 @@ async fn measure(context: Rc<Context>) {
 impl ReplicaTimers {
     /// Counts and logs records that the log has lost before their delivery.
     pub(super) fn report_deleted(&self, context: &Context, records: u64) {
-        context.shard.metrics.timers_deleted.add(records);
-        if context.shard.log_limiter.allows() {
-            let partition = self.partition.log.name();
-            warn!(%partition, records, "delayed records or half messages were deleted before their delivery");
-        }
+        context.shard.count_discards(Reason::Overtaken, self.partition.id.topic, records);
     }
 
     async fn measure(&self) -> TimerGauges {

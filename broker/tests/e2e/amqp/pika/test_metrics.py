@@ -44,7 +44,7 @@ class Totals(MetricsTest):
         consumer = channel.connection.channel()
         deliveries = consumer.consume(queue, inactivity_timeout=TIMEOUT)
         consumer.basic_ack([next(deliveries)[0].delivery_tag for _ in range(6)][3], multiple=True)
-        totals = {"published": 11, "confirmed": 10, "nacked": 1, "returned": 1, "unroutable_dropped": 2, "get": 2}
+        totals = {"published": 11, "confirmed": 10, "nacked": 1, "returned": 1, "get": 2}
         totals |= {"delivered": 6, "redelivered": 1, "acknowledged": 4}
         expected = {f"{name}_messages_total": count for name, count in totals.items()} | {"empty_gets_total": 3}
         expected |= {"connections_opened_total": 1, "blocked_connections": 0}
@@ -69,7 +69,7 @@ class Queues(MetricsTest):
             channel.basic_nack(channel.basic_get(queue)[0].delivery_tag)
             channel.basic_qos(prefetch_count=2)
             channel.basic_consume(queue, lambda *_: None)
-            totals = {"published": 10, "delivered": 7, "redelivered": 1, "acknowledged": 3, "dropped": 1}
+            totals = {"published": 10, "delivered": 7, "redelivered": 1, "acknowledged": 3}
             totals = {f"{name}_messages_total": count for name, count in totals.items()}
             self.await_queue(queue, ready_messages=4, unacknowledged_messages=2, consumers=1, **totals)
             channel.queue_delete(queue)

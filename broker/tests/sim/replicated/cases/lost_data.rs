@@ -7,6 +7,7 @@
 use std::path::Path;
 
 use broker_metadata::partition::Partition;
+use broker_metrics::discards::Reason;
 use broker_node::start::simulated::shards;
 use broker_replication::limits::TRUNCATED_BYTES_MAX;
 use reactor::injected_bugs::InjectedBug;
@@ -111,7 +112,7 @@ pub(super) async fn saved_offsets(cluster: &TestCluster) -> Vec<i32> {
 }
 
 fn committed_records_truncated() -> u64 {
-    shards().iter().map(|shard| shard.metrics.committed_records_truncated.get()).sum()
+    shards().iter().map(|shard| shard.discards.total(Reason::Truncated)).sum()
 }
 
 #[test]

@@ -7,6 +7,7 @@
 use std::rc::Rc;
 
 use broker_metadata::view::{Operation, PartitionAccess, Resource, TopicRef};
+use broker_metrics::discards::Reason;
 use tracing::info;
 use wire::kafka::Str;
 use wire::kafka::delete_records::{
@@ -70,7 +71,8 @@ async fn delete(
     let target = context.resolve(&request.session, target).map_err(|error| error.code)?;
     let result = context.on_shard(target.shard, move |owner| async move {
         let partition = owner.shard.partition(target.id).ok_or(ErrorCode::NotLeaderOrFollower)?;
-        broker_server::tiering::delete_records(&owner, &partition, offset).await
+        let deletion = broker_server::tiering::delete_records(&owner, &partition, offset);
+        owner.shard.count_deletion(Reason::Trimmed, &partition, deletion).await
     });
     let log_start = result.await.unwrap_or(Err(ErrorCode::NotLeaderOrFollower))?;
     context

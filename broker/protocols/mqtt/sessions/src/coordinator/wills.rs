@@ -1,11 +1,13 @@
 //! Publishes the wills that are due. MQTT subscribers receive a will once. After a failover, a bound AMQP queue can
 //! receive it twice.
 
+use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use broker_messaging::auth::{Client, User};
 use broker_messaging::publish::{ConfirmSink, Publisher};
+use broker_metrics::discards::{Reason, Resource};
 use broker_server::join::join_all;
 use futures_channel::oneshot;
 use tracing::warn;
@@ -17,11 +19,16 @@ use crate::protocol::Owner;
 use crate::state::records::DueWill;
 use crate::{Mqtt, Publication, mapping, retained};
 
-/// Ignores the publisher confirms of AMQP queues. The outboxes of the queues retry and log failures.
-struct Unconfirmed;
+/// Records whether a bound queue has failed to store a will.
+#[derive(Default)]
+struct Confirmation {
+    has_failed: Cell<bool>,
+}
 
-impl ConfirmSink for Unconfirmed {
-    fn confirm(&self, _last: u64, _is_stored: bool) {}
+impl ConfirmSink for Confirmation {
+    fn confirm(&self, _last: u64, is_stored: bool) {
+        self.has_failed.set(!is_stored);
+    }
 }
 
 impl SessionCoordinator {
@@ -47,12 +54,15 @@ async fn store_copies(mqtt: &Rc<Mqtt>, DueWill { owner, will }: &DueWill) -> Opt
         will.message_expiry_s.map(|expiry_s| reactor::wall_clock_ms() + 1_000 * i64::from(expiry_s));
     let publication = Arc::new(Publication { expires_at_ms, ..will.publication.clone() });
     let report = |cause: &str| {
+        let resource = Resource::mqtt(&publication.origin.vhost);
+        mqtt.messaging.context.shard.discards.count(Reason::ForwardRefused, resource, 1);
         if mqtt.messaging.context.shard.log_limiter.allows() {
             let (vhost, client_id) = (&publication.origin.vhost, &publication.origin.client_id);
             warn!(?vhost, ?client_id, ?cause, "failed to publish the will of an MQTT client");
         }
     };
-    let publisher = match send_to_queues(mqtt, owner, &publication).await {
+    let confirmation = Rc::<Confirmation>::default();
+    let publisher = match send_to_queues(mqtt, owner, &publication, Rc::clone(&confirmation)).await {
         Ok(publisher) => publisher,
         Err(exception) => {
             report(&exception.reason);
@@ -63,6 +73,9 @@ async fn store_copies(mqtt: &Rc<Mqtt>, DueWill { owner, will }: &DueWill) -> Opt
         report("it could not be stored as a retained message");
     }
     publisher.flush().await;
+    if confirmation.has_failed.get() {
+        report("a bound queue did not store it");
+    }
     mqtt.counters.wills.add(1);
     Some(publication)
 }
@@ -72,12 +85,13 @@ async fn send_to_queues(
     mqtt: &Mqtt,
     owner: &Owner,
     publication: &Publication,
+    confirmation: Rc<Confirmation>,
 ) -> Result<Publisher, Exception> {
     let messaging = &mqtt.messaging;
     let user = User::of_absent_client(messaging, &owner.name, owner.address, owner.is_superuser);
     let client = Client::open(messaging, user, &publication.origin.vhost, None)?;
     client.mqtt_client_id.get_or_init(|| publication.origin.client_id.clone());
-    let publisher = Publisher::new(messaging, &client, Rc::new(Unconfirmed)).without_mqtt();
+    let publisher = Publisher::new(messaging, &client, confirmation).without_mqtt();
     publisher.ready().await;
     let mut message = mapping::to_message(publication);
     let routes = publisher.route(&mut message)?;

@@ -13,6 +13,7 @@ use broker_config::ids::ShardAddress;
 use broker_coordinator::log_runtime::{Coordinator, CoordinatorLog};
 use broker_metadata::image::MetadataImage;
 use broker_metadata::namespaces::NamespaceQuota;
+use broker_metrics::discards::{Reason, Resource};
 use bytes::Bytes;
 use futures_util::future::select;
 use reactor::resource::ClientKey;
@@ -142,6 +143,10 @@ impl RetainedRuntime {
             }
             chunk.retain(|it| it.is_expired(now_ms) || image.messaging().vhost(&it.origin.vhost).is_none());
             self.append(chunk.iter().map(|it| deletion_of(it)).collect()).await?;
+            for deleted in &chunk {
+                let reason = if deleted.is_expired(now_ms) { Reason::Expired } else { Reason::Deleted };
+                self.log.shard.discards.count(reason, Resource::mqtt(&deleted.origin.vhost), 1);
+            }
             reactor::yield_if_needed().await;
         }
     }

@@ -10,7 +10,8 @@ use broker_client::connection::Connection;
 use broker_client::error::CliError;
 use broker_client::output::{self, format_size, note};
 use broker_metrics::health::{
-    BUCKET_REASON, LOSS_REASON, NodeState, PATTERN_REASON, RESTORE_REASON, StorageFaults, Verdict,
+    BUCKET_REASON, LINK_REASON, LOSS_REASON, NodeState, PATTERN_REASON, RESTORE_REASON, StorageFaults,
+    Verdict,
 };
 use serde_json::Value;
 use wire::kafka::Str;
@@ -90,6 +91,7 @@ impl Survey {
                 {
                     facts.has_bucket_fault |= &**reason == BUCKET_REASON;
                     facts.is_restoring |= &**reason == RESTORE_REASON;
+                    facts.has_stalled_link |= &**reason == LINK_REASON;
                     facts.loss_reports |= u64::from(&**reason == LOSS_REASON);
                     facts.refused_patterns |= usize::from(&**reason == PATTERN_REASON);
                 }
