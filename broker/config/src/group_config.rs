@@ -63,7 +63,7 @@ pub static GROUP_CONFIG: &[Definition] = &[
          delivery limit or expires. It must have errors.deadletterqueue.group.enable=true."),
     group_setting("errors.deadletterqueue.copy.record.enable", Kind::Boolean, "false", Check::Any,
         "Whether a dead letter contains the key, value and headers of its record. Otherwise it only \
-         names the record's topic, partition and offset."),
+         names the record's topic, partition and offset. On a topic with retention.consumed, the default is true."),
     group_setting("share.dead.letters.per.minute.max", Kind::Int, "1000", Check::AtLeast(-1),
         "How many records per partition and minute may become dead by reaching the delivery limit; -1 \
          means no limit. Further ones are retried a minute later, because mass failure suggests an \

@@ -102,6 +102,16 @@ impl ShareConfig {
                 .map_or(1_000, |limit| u64::try_from(limit).unwrap_or(u64::MAX)),
         }
     }
+
+    /// Changes the defaults that would destroy a dead record on a topic with `retention.consumed`. A dead letter then
+    /// contains its record, and without a dead-letter topic, a record at the delivery limit is retried every minute.
+    pub fn protect_dead_records(&mut self, overrides: Option<&Overrides>) {
+        let is_default = |name: &str| overrides.is_none_or(|overrides| overrides.get(name).is_none());
+        self.copies_dead_records |= is_default("errors.deadletterqueue.copy.record.enable");
+        if self.dead_letter_topic.is_none() && is_default("share.delivery.count.limit") {
+            self.dead_letters_per_minute_max = 0;
+        }
+    }
 }
 
 /// Returns the default delivery limit of a group whose backoff is a preset. It replaces the broker's default.

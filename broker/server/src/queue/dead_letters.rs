@@ -14,7 +14,8 @@ use broker_config::share_config::check_dead_letter_topic;
 use broker_controller::command::Mode;
 use broker_controller::commands::create_topic::CreateTopic;
 use broker_coordinator::producer_ids;
-use broker_queue::{DeadLetter, DeadReason, Transfer};
+use broker_metrics::discards::Reason;
+use broker_queue::{DeadLetter, DeadReason, DiscardCause, Transfer};
 use broker_shard::PartitionId;
 use broker_shard::partition::Isolation;
 use bytes::Bytes;
@@ -26,6 +27,7 @@ use wire::kafka::compression::Codec;
 use wire::kafka::record::Record;
 use wire::kafka::{ErrorCode, Uuid};
 
+use super::discards::reason_for;
 use super::handle::Queue;
 use super::journal::now_ms;
 use super::reader::Reader;
@@ -242,6 +244,11 @@ async fn build_batch(
                 break;
             }
             dead.push_to(&mut builder);
+            if is_new && record.is_none() {
+                queue.discards.count(Reason::Overtaken, 1);
+            } else if is_new && copied.is_none() && queue.partition.config().retention_consumed {
+                queue.discards.count(reason_for(DiscardCause::Dead(letter.reason)), 1);
+            }
         }
         match covered.last_mut() {
             Some(last) if last.end == letter.offset => last.end += 1,

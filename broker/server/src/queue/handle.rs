@@ -13,7 +13,7 @@ use broker_shard::queues::QueueStats;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::resource::ClientKey;
 use reactor::sync::{Notify, Semaphore};
-use wire::kafka::{ErrorCode, Str};
+use wire::kafka::{ErrorCode, Str, Uuid};
 
 use super::discards::{DiscardCounter, reason_for};
 use super::inspection::CleanInspection;
@@ -79,7 +79,7 @@ impl Queue {
         journal: Rc<Journal>,
         mut machine: broker_queue::Queue,
     ) -> Rc<Self> {
-        let config = resolve_config(context, &group);
+        let config = config_on_topic(context, &group, partition.id.topic);
         let is_amqp = group.starts_with(GROUP_PREFIX);
         if !is_amqp {
             machine.set_policy(policy_for(&config));
@@ -216,7 +216,7 @@ impl Queue {
     pub(super) fn refresh_config(&self, context: &Context) {
         let version = context.shard.image_version();
         if self.config_version.replace(version) != version && !self.is_amqp {
-            let config = resolve_config(context, &self.group);
+            let config = config_on_topic(context, &self.group, self.partition.id.topic);
             self.update(|machine| machine.set_policy(policy_for(&config)));
             if config.filter != self.config.borrow().filter {
                 self.filter.replace(parse_filter(&config));
@@ -303,6 +303,15 @@ impl Queue {
 /// Returns the current settings of a group.
 pub fn resolve_config(context: &Context, group: &str) -> ShareConfig {
     ShareConfig::resolve(context.shard.image().group_overrides(group), &context.config.queue)
+}
+
+/// Like [`resolve_config`], with the defaults that apply on one topic.
+fn config_on_topic(context: &Context, group: &str, topic: Uuid) -> ShareConfig {
+    let (image, mut config) = (context.shard.image(), resolve_config(context, group));
+    if image.topic_by_id(&topic).is_some_and(|topic| topic.config.retention_consumed) {
+        config.protect_dead_records(image.group_overrides(group));
+    }
+    config
 }
 
 /// Parses a group's filter, which was validated when it was set.

@@ -97,9 +97,9 @@ fn record_that_is_too_large_for_the_target_is_marked_as_omitted() {
 }
 
 #[test]
-fn oversized_record_is_copied_if_its_original_will_be_deleted() {
+fn record_is_copied_by_default_and_at_any_size_if_its_original_will_be_deleted() {
     let broker = shared_broker();
-    let group = ShareGroup::create(&broker, 1, &[("retention.consumed", "true")], &[COPY]);
+    let group = ShareGroup::create(&broker, 1, &[("retention.consumed", "true")], &[]);
     let target = create_target(&group, &[ENABLE, ("max.message.bytes", "2000")]);
     group.produce_records(0, &[new_record(&[7; 5_000])]);
     let mut consumer = group.consumer("member");

@@ -90,3 +90,14 @@ class Discards(BrokerTest):
             self.broker.cli("produce", memory, "--compression", "none", stdin="x" * 70_000)
         self.await_discards(f"topic {compacted}", compaction=4)
         self.await_discards(f"topic {memory}", retention=2)
+
+    def test_only_a_chosen_delivery_limit_lets_retention_delete_a_record(self):
+        topic, careful, careless = self.create_topic("retention.consumed=true"), self.unique(), self.unique()
+        self.broker.cli("queue", "create", careful, "--topic", topic)
+        self.broker.cli("queue", "create", careless, "--topic", topic, "--delivery-limit", "5")
+        self.broker.cli("produce", topic, stdin="poison")
+        for group in (careful, careless) * 5:
+            self.broker.cli("consume", topic, "--share-group", group, "--ack", "release", "--count", "1")
+        self.await_discards(f"group {careless}", delivery_limit=1)
+        self.await_discards(f"group {careful}")
+        self.assertEqual(self.broker.json("queue", "describe", careful)["partitions"][0]["in_backoff"], 1)
