@@ -1,7 +1,7 @@
 //! Reads the committed offsets of the source's groups, and commits them in this cluster.
 //!
 //! A copied offset is stored with [`MIRRORED_LEADER_EPOCH`]. A group that has members here, or any other offset on the
-//! mirrors, is *used locally*, and the link leaves it alone.
+//! mirrors, is *used locally*, and the link leaves it alone. [`share_groups`] has the rules for share groups.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -10,12 +10,14 @@ use broker_controller::command::{CommandError, Mode};
 use broker_controller::commands::ensure_topic::EnsureTopic;
 use broker_coordinator::{Caller, MIRRORED_LEADER_EPOCH, Reply, partition_for};
 use broker_metadata::topic_name::OFFSETS_TOPIC;
+use broker_metadata::version::WITH_QUEUE_GUARANTEES;
 use broker_server::context::Context;
 use broker_server::join::join_all;
 use broker_server::operations::{self, Request, invalid};
 use reactor::resource::ClientKey;
 use serde_json::json;
 use wire::kafka::describe_groups::DescribeGroupsRequest;
+use wire::kafka::describe_share_group_offsets::DescribeShareGroupOffsetsRequest;
 use wire::kafka::list_groups::ListGroupsRequest;
 use wire::kafka::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -23,6 +25,7 @@ use wire::kafka::offset_commit::{
 use wire::kafka::offset_fetch::OffsetFetchRequest;
 use wire::kafka::{ErrorCode, Str, Uuid};
 
+use super::share_groups::{self, Positions, UNKNOWN_OFFSET};
 use crate::changes::find;
 use crate::error::{LinkError, check};
 use crate::limits::{
@@ -39,8 +42,9 @@ pub(super) type Groups = BTreeMap<Str, Group>;
 #[derive(Clone, Default)]
 pub(super) struct Group {
     pub(super) has_members: bool,
-    /// The partition index, offset and metadata of each committed offset, by source topic.
-    pub(super) offsets: BTreeMap<Str, Vec<(i32, i64, String)>>,
+    pub(super) is_share_group: bool,
+    /// The committed offsets, or the start offsets of a share group, by source topic.
+    pub(super) offsets: BTreeMap<Str, Positions>,
 }
 
 /// The result of copying a group's offsets.
@@ -74,7 +78,18 @@ pub(super) async fn read(
         let mut connection = source.acquire(address).await?;
         let mut listed = connection.call(&ListGroupsRequest::default(), 0, 5).await?;
         check(listed.error_code, || "list the groups".to_owned())?;
-        listed.groups.retain(|group| group.protocol_type != "share" && selected.matches(&group.group_id));
+        listed.groups.retain(|group| selected.matches(&group.group_id));
+        let shared: Vec<_> = listed.groups.extract_if(.., |group| group.protocol_type == "share").collect();
+        let can_read_shared = connection.version::<DescribeShareGroupOffsetsRequest>(0, 1).is_ok();
+        for entry in shared.iter().filter(|_| can_read_shared) {
+            let offsets = share_groups::read(&mut connection, &entry.group_id, topics).await?;
+            count += offsets.values().map(Vec::len).sum::<usize>();
+            if count > OFFSETS_MAX {
+                return Err(LinkError::TooManyOffsets);
+            }
+            let has_members = has_members(&entry.group_state);
+            groups.insert(entry.group_id.detached(), Group { has_members, is_share_group: true, offsets });
+        }
         // Before Kafka 2.6, the list has no states.
         for group in listed.groups.iter_mut().filter(|group| group.group_state.is_empty()) {
             let request =
@@ -94,8 +109,7 @@ pub(super) async fn read(
                 let response = connection.receive::<OffsetFetchRequest>(version).await?;
                 let action = || format!("read the offsets of group '{}'", entry.group_id);
                 check(response.error_code, action)?;
-                let has_members = !matches!(entry.group_state.as_str(), "Empty" | "Dead");
-                let mut group = Group { has_members, offsets: BTreeMap::new() };
+                let mut group = Group { has_members: has_members(&entry.group_state), ..Group::default() };
                 for topic in response.topics.iter().filter(|topic| topics.matches(&topic.name)) {
                     let offsets = group.offsets.entry(topic.name.detached()).or_default();
                     for partition in &topic.partitions {
@@ -128,6 +142,17 @@ pub(super) fn retain_topics(groups: &mut Groups, is_kept: impl Fn(&str) -> bool)
     });
 }
 
+/// Creates the missing queues of the share groups. Unlike their offsets, this need not wait for any mirror.
+pub(super) async fn create_queues(context: &Rc<Context>, link: &str, groups: &Groups) {
+    let shared = groups.iter().filter(|(_, group)| group.is_share_group);
+    let mut shared: Groups = shared.map(|(id, group)| (id.clone(), group.clone())).collect();
+    for (_, offset, _) in shared.values_mut().flat_map(|group| group.offsets.values_mut().flatten()) {
+        *offset = UNKNOWN_OFFSET;
+    }
+    // The commit of the offsets reports a lasting failure.
+    commit(context, link, &shared).await;
+}
+
 /// Sends the offsets of each group to its coordinator in this cluster.
 pub(super) async fn commit(context: &Rc<Context>, link: &str, groups: &Groups) -> BTreeMap<Str, Outcome> {
     if !groups.is_empty() && context.shard.image().offsets_topic().is_none() {
@@ -152,13 +177,18 @@ pub(super) async fn commit(context: &Rc<Context>, link: &str, groups: &Groups) -
 
 async fn send(context: &Rc<Context>, link: &str, id: &str, group: &Group) -> operations::Reply {
     let image = context.shard.image();
+    // An older coordinator would create a consumer group.
+    if group.is_share_group && image.cluster_version() < WITH_QUEUE_GUARANTEES {
+        return Err(invalid("share groups are copied once the rolling upgrade has finished"));
+    }
     let unavailable = || failed(ErrorCode::CoordinatorNotAvailable);
     let topic = image.offsets_topic().ok_or_else(unavailable)?;
     let index = partition_for(id, topic.partitions.len() as u32) as i32;
     let leader =
         topic.partition(index).and_then(|partition| image.live_leader(partition)).ok_or_else(unavailable)?;
     let offsets: Vec<_> = group.offsets.iter().map(|(topic, offsets)| (topic.as_str(), offsets)).collect();
-    let body = json!({ "name": link, "group": id, "partition": index, "offsets": offsets });
+    let mut body = json!({ "name": link, "group": id, "partition": index, "offsets": offsets });
+    body["is_share_group"] = group.is_share_group.into();
     let call = operations::call(context, image.address_of(leader), "link/commit", &body);
     reactor::timeout(RESPONSE_TIMEOUT, call).await.map_err(|_| unavailable())?
 }
@@ -166,7 +196,7 @@ async fn send(context: &Rc<Context>, link: &str, id: &str, group: &Group) -> ope
 /// Commits copied offsets on the group's coordinator. If the group is used locally, it commits nothing and
 /// returns whether the group is behind those offsets.
 pub(crate) async fn serve_commit(request: &Request) -> Result<Option<bool>, CommandError> {
-    type Offsets = Vec<(String, Vec<(i32, i64, String)>)>;
+    type Offsets = Vec<(String, Positions)>;
     let (context, group) = (&request.context, request.text("group")?);
     let offsets: Offsets = serde_json::from_value(request.body["offsets"].clone())
         .map_err(|error| invalid(error.to_string()))?;
@@ -175,10 +205,23 @@ pub(crate) async fn serve_commit(request: &Request) -> Result<Option<bool>, Comm
     runtime.confirm_leadership(reactor::now()).await.map_err(failed)?;
     let (image, mut changed) = (context.shard.image(), Vec::new());
     let link = find(&image, request.text("name")?)?;
+    let caller = Caller {
+        api_version: 9,
+        client_id: Str::default(),
+        client_host: Str::default(),
+        client_key: ClientKey::UNKNOWN,
+    };
+    let mirrors = offsets.into_iter().filter_map(|(source, partitions)| {
+        let topic = image.topic_by_id(&Uuid(link.mirrors.get(&source)?.topic))?;
+        topic.config.is_mirror().then_some((&**topic, partitions))
+    });
+    if request.body["is_share_group"] == true {
+        return share_groups::commit(context, &runtime, &caller, &group.into(), mirrors.collect())
+            .await
+            .map_err(failed);
+    }
     let (mut is_local, mut is_behind) = (false, false);
-    for (source, partitions) in offsets {
-        let topic = link.mirrors.get(&source).and_then(|mirror| image.topic_by_id(&Uuid(mirror.topic)));
-        let Some(topic) = topic.filter(|topic| topic.config.is_mirror()) else { continue };
+    for (topic, partitions) in mirrors {
         for (partition_index, committed_offset, metadata) in partitions {
             let current = runtime
                 .with_coordinator(|groups, _| groups.committed_offset(group, &topic.name, partition_index));
@@ -207,12 +250,6 @@ pub(crate) async fn serve_commit(request: &Request) -> Result<Option<bool>, Comm
     if is_local {
         return Ok(Some(is_behind));
     }
-    let caller = Caller {
-        api_version: 9,
-        client_id: Str::default(),
-        client_host: Str::default(),
-        client_key: ClientKey::UNKNOWN,
-    };
     for chunk in changed.chunks(ITEMS_PER_REQUEST) {
         let mut commit =
             OffsetCommitRequest { group_id: group.into(), topics: chunk.to_vec(), ..Default::default() };
@@ -234,6 +271,10 @@ pub(crate) async fn serve_commit(request: &Request) -> Result<Option<bool>, Comm
         }
     }
     Ok(None)
+}
+
+fn has_members(state: &str) -> bool {
+    !matches!(state, "Empty" | "Dead")
 }
 
 fn failed(code: ErrorCode) -> CommandError {

@@ -4,6 +4,7 @@
 pub(crate) mod acls;
 pub(crate) mod groups;
 mod report;
+mod share_groups;
 mod synchronizer;
 pub(crate) mod timers;
 pub(crate) mod topics;
@@ -171,6 +172,7 @@ impl Controller {
         metrics.lag.change(old.lag, new.lag);
         metrics.stopped_partitions.change(old.stopped_partitions, new.stopped_partitions);
         metrics.failing.change(old.is_failing.into(), new.is_failing.into());
+        self.context.monitor.stalled_links.change(old.is_stalled.into(), new.is_stalled.into());
         metrics.written_topics.change(old.written_after_promotion, new.written_after_promotion);
     }
 }

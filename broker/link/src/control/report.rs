@@ -43,6 +43,8 @@ pub(super) struct Report {
     pub(super) offsets_read_at: Option<Instant>,
     /// Whether newer offsets have been waiting for the mirrors for a long time.
     pub(super) has_stale_offsets: bool,
+    /// Whether the source has been unreadable for a long time.
+    pub(super) has_lost_source: bool,
 }
 
 /// The figures that a link contributes to the metrics.
@@ -51,6 +53,8 @@ pub(super) struct Totals {
     pub(super) lag: u64,
     pub(super) stopped_partitions: u64,
     pub(super) is_failing: bool,
+    /// Whether the link degrades the health of the cluster.
+    pub(super) is_stalled: bool,
     pub(super) written_after_promotion: u64,
 }
 
@@ -150,6 +154,8 @@ impl Report {
                 totals.is_failing |= stopped == 0 && self.problem(source, mirror, topic).is_some();
             }
         }
+        totals.is_stalled = link.definition.state == LinkState::Active
+            && (totals.stopped_partitions > 0 || self.has_stale_offsets || self.has_lost_source);
         totals
     }
 

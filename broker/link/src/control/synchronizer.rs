@@ -37,6 +37,8 @@ pub(super) struct Synchronizer {
     /// The oldest cut that the mirrors have not reached. Newer ones do not replace it, or a mirror that is always
     /// slightly behind would never get offsets.
     pending: Option<Cut>,
+    /// When a cut was last read, or else when the synchronizer was created.
+    surveyed_at: Instant,
     /// For each local topic, the time in milliseconds and the high watermarks that prove it caught up once reached.
     targets: BTreeMap<([u8; 16], u32), Target>,
 }
@@ -61,6 +63,7 @@ impl Synchronizer {
             report,
             selection: Selection::of(&link.definition),
             pending: None,
+            surveyed_at: reactor::now(),
             targets: BTreeMap::new(),
         }
     }
@@ -75,10 +78,14 @@ impl Synchronizer {
         }
         let surveyed = Box::pin(self.survey(false)).await;
         self.read_progress().await;
+        if surveyed.is_ok() {
+            self.surveyed_at = reactor::now();
+        }
         let error = match surveyed {
             Ok((cut, error)) => {
                 let failure = Box::pin(self.read_timers(&cut.topics, None)).await.err();
                 self.report.borrow_mut().timers_error = failure.map(|failure| failure.to_string());
+                groups::create_queues(&self.context, &self.name, &cut.groups).await;
                 if self.pending.as_ref().is_none_or(|pending| pending.groups.is_empty())
                     || self.has_reached(&cut)
                 {
@@ -94,7 +101,9 @@ impl Synchronizer {
         let mut report = self.report.borrow_mut();
         let waited =
             self.pending.as_ref().filter(|cut| !cut.groups.is_empty()).map(|cut| cut.read_at.elapsed());
-        report.has_stale_offsets = waited > Some(STALE_OFFSETS_ROUNDS * sync_interval(&self.context));
+        let patience = STALE_OFFSETS_ROUNDS * sync_interval(&self.context);
+        report.has_stale_offsets = waited > Some(patience);
+        report.has_lost_source = error.is_some() && self.surveyed_at.elapsed() > patience;
         (report.attempted_at, report.error) = (Some(started_at), error.map(|error| error.to_string()));
     }
 

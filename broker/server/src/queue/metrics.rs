@@ -149,11 +149,11 @@ async fn measure_ages(context: Rc<Context>) {
     }
 }
 
-/// Visits the open queues of this shard's share groups.
+/// Visits the open queues of this shard's share groups. A standby is left out, because it should have no consumers.
 async fn for_each_queue(context: &Context, mut visit: impl AsyncFnMut(&Queue)) {
     let owners: Vec<_> = context.queues.owners.borrow().values().cloned().collect();
     for queue in owners.iter().flat_map(|owner| owner.queues()) {
-        if queue.check_open().is_ok() && !queue.is_amqp {
+        if queue.check_open().is_ok() && !queue.is_amqp && !queue.is_standby(&queue.machine.borrow()) {
             visit(&queue).await;
         }
         reactor::yield_if_needed().await;

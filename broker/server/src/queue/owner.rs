@@ -268,7 +268,9 @@ impl Owner {
             let has_hidden = self.partition.log.flagged_offsets().is_some();
             let has_ttl = self.partition.config().message_ttl_ms >= 0;
             let checks_head = |queue: &Queue| {
-                !queue.is_amqp && (has_ttl || (has_hidden && queue.waiting_consumers.get() == 0))
+                !queue.is_amqp
+                    && !queue.is_standby(&queue.machine.borrow())
+                    && (has_ttl || (has_hidden && queue.waiting_consumers.get() == 0))
             };
             self.remove_deleted_amqp_queues(context);
             for queue in self.queues() {

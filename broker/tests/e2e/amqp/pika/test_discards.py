@@ -4,9 +4,10 @@ import contextlib
 
 import pika
 
-from testkit.cases import BrokerTest
+from testkit.cases import BrokerTest, slow
 
 
+@slow
 class Discards(BrokerTest):
     settings = {"log.retention.check.interval.ms": 200, "log.cleaner.backoff.ms": 200}
 

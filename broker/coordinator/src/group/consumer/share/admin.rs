@@ -12,6 +12,7 @@ use wire::kafka::{ErrorCode, Str, Uuid};
 use super::queues::{QueueState, is_ready};
 use crate::group::consumer::GroupType;
 use crate::group::consumer::heartbeat::GroupError;
+use crate::group::consumer::state::FIRST_EPOCH;
 use crate::group::consumer::step::Step;
 use crate::group::effects::{Caller, Now, Outputs, Reply};
 use crate::group::group_coordinator::GroupCoordinator;
@@ -43,6 +44,15 @@ impl<T> GroupCoordinator<T> {
         Ok(GroupQueues(
             self.consumer_groups.get(id).map(|group| group.state.queues.clone()).unwrap_or_default(),
         ))
+    }
+
+    /// Returns whether a member has ever joined a share group. Only members advance its epoch.
+    pub fn has_had_members(&self, id: &str) -> bool {
+        let state = self.consumer_groups.get(id).map(|group| &group.state);
+        state.is_some_and(|state| {
+            state.group_type() == GroupType::Share
+                && (state.group.epoch != FIRST_EPOCH || !state.members.is_empty())
+        })
     }
 
     /// Returns whether the group has no members and the records of its queues on these topics are durable, so
