@@ -32,8 +32,10 @@ pub mod limits;
 mod policy;
 mod queue;
 mod range_map;
+mod requeued;
 #[cfg(test)]
 mod tests;
+mod ttl_history;
 
 pub use codec::DecodeError;
 pub use policy::{DeliveryOrder, Policy};

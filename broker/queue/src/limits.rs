@@ -1,7 +1,14 @@
 //! The limits of one queue.
 
-/// The number of priority levels. Level 0 is the lowest.
+/// The number of priority levels, unless they are [split](crate::Queue::split_levels). Level 0 is the lowest.
 pub const PRIORITY_LEVELS: usize = 32;
+
+/// The number of failed redeliveries after which a record of a quorum queue without a delivery limit moves back.
+/// RabbitMQ drops the message at this point.
+pub const POISON_REDELIVERIES: u16 = 20;
+
+/// The number of changes of its time to live that a queue remembers. Beyond it, the oldest two share the longer time.
+pub const TTL_CHANGES_MAX: usize = 32;
 
 /// The number of unfinished ranges at which a queue stops scanning new records. Redelivery continues.
 pub const RANGES_MAX: usize = 1 << 20;

@@ -10,6 +10,10 @@ pub enum DeliveryOrder {
     Key,
     /// Highest priority level first, and lowest offset first within a level.
     Priority,
+    /// The order of RabbitMQ's quorum queues, for the levels 0 and 1. Requeued records go first, in the order of their
+    /// return, and are never suspects. Level 1 goes next, but every third turn belongs to the oldest record. Without a
+    /// delivery limit, a record moves to the back after [`POISON_REDELIVERIES`](crate::limits::POISON_REDELIVERIES).
+    Quorum,
 }
 
 /// The settings of a queue. They may change at any time.
@@ -26,6 +30,8 @@ pub struct Policy {
     pub backoff_ms: Vec<i64>,
     /// The order of delivery.
     pub order: DeliveryOrder,
+    /// With [`DeliveryOrder::Quorum`], whether every released record moves to the back.
+    pub releases_to_back: bool,
     /// Whether dead records are transferred to a dead-letter topic before they are archived.
     pub has_dead_letter_target: bool,
     /// The number of records per minute that may die of the delivery limit. Further ones are retried in the
@@ -44,6 +50,7 @@ impl Default for Policy {
             locks_max: 2_000,
             backoff_ms: Vec::new(),
             order: DeliveryOrder::Offset,
+            releases_to_back: false,
             has_dead_letter_target: false,
             dead_letters_per_minute_max: u64::MAX,
             remembers_dead: true,
@@ -71,6 +78,8 @@ impl Policy {
     /// Returns whether a record has failed so often that it is delivered alone. Otherwise a record that
     /// crashes its consumer would take its neighbors to the delivery limit too (KAFKA-17541).
     pub(crate) fn is_suspect(&self, deliveries: u16) -> bool {
-        deliveries >= self.delivery_limit.div_ceil(2).max(2) && self.delivery_limit != Self::NO_DELIVERY_LIMIT
+        deliveries >= self.delivery_limit.div_ceil(2).max(2)
+            && self.delivery_limit != Self::NO_DELIVERY_LIMIT
+            && self.order != DeliveryOrder::Quorum
     }
 }

@@ -5,6 +5,7 @@ pub(crate) mod delivery;
 pub(crate) mod discards;
 pub(crate) mod persistence;
 mod restoration;
+mod quorum;
 pub(crate) mod scanning;
 pub(crate) mod settlement;
 pub(crate) mod status;
@@ -22,6 +23,8 @@ use crate::keys::Keys;
 use crate::limits::{BLOCKED_RECORDS_MAX, PRIORITY_LEVELS};
 use crate::policy::{DeliveryOrder, Policy};
 use crate::range_map::{ALL, RangeMap, RangeSet, length};
+use crate::requeued::Requeued;
+use crate::ttl_history::TtlHistory;
 use dead_letters::Transfer;
 use discards::DiscardCause;
 
@@ -128,10 +131,15 @@ pub struct Queue {
     /// The log start offset, when it last passed any record of the queue.
     log_start: i64,
     records: RangeMap<Entry>,
-    /// The available records that are not suspects, by priority level.
+    /// The available records that are in neither `suspects` nor `requeued`, by priority level.
     available: BTreeMap<u8, RangeSet>,
     /// The available records that are delivered alone.
     suspects: RangeSet,
+    requeued: Requeued,
+    /// The last value of [`Queue::set_back`].
+    back: i64,
+    /// The number of records that were taken since the last purge, except from the front of `requeued`.
+    turn: u64,
     blocked: RangeSet,
     archiving: RangeSet,
     /// The records that have begun archiving since the driver last took them, if the driver watches them.
@@ -143,6 +151,8 @@ pub struct Queue {
     /// For each priority level, the offset below which its records were already taken from the backlog. This
     /// is set while the backlogs are being rebuilt, and empty otherwise.
     level_cursors: Vec<i64>,
+    level_count: usize,
+    ttl_history: TtlHistory,
     keys: Keys,
     /// The offset from which the keys of unfinished records must be read again.
     rescan_from: Option<i64>,
@@ -195,6 +205,9 @@ impl Queue {
             records: RangeMap::default(),
             available: BTreeMap::new(),
             suspects: RangeSet::default(),
+            requeued: Requeued::default(),
+            back: 0,
+            turn: 0,
             blocked: RangeSet::default(),
             archiving: RangeSet::default(),
             new_dead_letters: None,
@@ -202,6 +215,8 @@ impl Queue {
             backlogs: Vec::new(),
             backlog_records: 0,
             level_cursors: Vec::new(),
+            level_count: PRIORITY_LEVELS,
+            ttl_history: TtlHistory::default(),
             keys: Keys::default(),
             rescan_from: None,
             isolation: Isolation::default(),
@@ -231,7 +246,9 @@ impl Queue {
     /// Changes the settings. Running locks and backoffs keep their deadlines.
     pub fn set_policy(&mut self, policy: Policy) {
         let old = std::mem::replace(&mut self.policy, policy);
-        if (old.order, old.delivery_limit) == (self.policy.order, self.policy.delivery_limit) {
+        let has_same_suspects =
+            old.delivery_limit == self.policy.delivery_limit || old.order == DeliveryOrder::Quorum;
+        if old.order == self.policy.order && has_same_suspects {
             return;
         }
         if old.order != self.policy.order {
@@ -249,6 +266,50 @@ impl Queue {
         });
     }
 
+    /// Returns whether the queue has more than [`PRIORITY_LEVELS`] levels.
+    pub fn has_split_levels(&self) -> bool {
+        self.level_count > PRIORITY_LEVELS
+    }
+
+    /// Replaces the priority levels by up to 256 finer ones, and scans the backlog again. `old_levels` has the former
+    /// level of each new one, in ascending order. Does nothing unless that adds levels. A record that was already
+    /// taken from the backlog gets the highest part of its level.
+    pub fn split_levels(&mut self, old_levels: &[u8]) {
+        if old_levels.len() <= self.level_count {
+            return;
+        }
+        assert!(old_levels.len() <= 256 && old_levels.is_sorted(), "a split keeps the order of the levels");
+        self.set_cursors(old_levels.iter().map(|old| self.cursor(usize::from(*old))).collect());
+        self.changes.has_header_changed = true;
+        for (range, entry) in self.records.within(ALL).collect::<Vec<_>>() {
+            let level = old_levels.partition_point(|old| *old <= entry.level).saturating_sub(1) as u8;
+            if entry.state == State::Available {
+                self.transition(range, Some(entry), Some(Entry { level, ..entry }));
+            } else {
+                // No index has the level of these records, and their holds must stay as they are.
+                self.changes.offsets.insert(range.clone(), ());
+                self.records.insert(range, Entry { level, ..entry });
+            }
+        }
+    }
+
+    /// Stores the time to live of the records from `first_offset` on, for the driver that expires them. The first call
+    /// applies to all records.
+    pub fn set_ttl(&mut self, first_offset: i64, ttl_ms: i64) {
+        self.ttl_history.set(first_offset, ttl_ms, self.start_offset());
+        self.changes.has_header_changed = true;
+    }
+
+    /// Returns the time to live of the record at `offset`, or `None` if [`Self::set_ttl`] was never called.
+    pub fn ttl_ms_at(&self, offset: i64) -> Option<i64> {
+        self.ttl_history.ttl_ms_at(offset)
+    }
+
+    /// Returns the offset at which the last value of [`Self::set_ttl`] starts to apply, or 0.
+    pub fn last_ttl_change(&self) -> i64 {
+        self.ttl_history.last_change()
+    }
+
     /// Returns the lowest offset that is not finished.
     pub fn start_offset(&self) -> i64 {
         let backlogs = self.backlogs.iter().filter_map(Backlog::first);
@@ -257,7 +318,8 @@ impl Queue {
 
     /// Returns the number of records in each state, for a log whose readable part ends at `visible_end`.
     pub fn depth(&self, visible_end: i64) -> Depth {
-        let available = self.available.values().map(RangeSet::offset_count).sum::<u64>();
+        let available =
+            self.available.values().map(RangeSet::offset_count).sum::<u64>() + self.requeued.offset_count();
         let unscanned = length(&(self.end..visible_end));
         Depth {
             ready: available + self.suspects.offset_count() + self.backlog_records + unscanned,
@@ -297,6 +359,7 @@ impl Queue {
             + self.records.range_count() * 40
             + set_ranges * 24
             + self.driver_state.len()
+            + self.requeued.memory_bytes()
             + self.keys.len() * 64
             + self.holds.memory_bytes()
             + self.backlogs.iter().map(Backlog::memory_bytes).sum::<usize>()
@@ -311,6 +374,7 @@ impl Queue {
             match old.state {
                 State::Available => {
                     self.suspects.remove(range.clone());
+                    self.requeued.remove(range.clone());
                     self.available.entry(old.level).or_default().remove(range.clone());
                 }
                 State::Blocked => self.blocked.remove(range.clone()),
@@ -381,13 +445,13 @@ impl Queue {
         }
     }
 
-    /// Returns the first offset that is not yet in `records`: one for all priority levels if they agree, and
-    /// otherwise one per level.
+    /// Returns the first offset that is not yet in `records`: one for all priority levels if they agree and
+    /// are not split, and otherwise one per level.
     fn cursors(&self) -> Vec<i64> {
-        if self.backlog_records == 0 && self.level_cursors.is_empty() {
+        if self.backlog_records == 0 && self.level_cursors.is_empty() && !self.has_split_levels() {
             return vec![self.end];
         }
-        (0..PRIORITY_LEVELS).map(|level| self.cursor(level)).collect()
+        (0..self.level_count).map(|level| self.cursor(level)).collect()
     }
 
     fn cursor(&self, level: usize) -> i64 {
@@ -399,6 +463,7 @@ impl Queue {
     fn set_cursors(&mut self, cursors: Vec<i64>) {
         (self.backlogs, self.backlog_records) = (Vec::new(), 0);
         let end = cursors.iter().copied().min().unwrap_or(self.end);
+        self.level_count = self.level_count.max(cursors.len());
         self.level_cursors = cursors;
         self.set_end(end);
     }

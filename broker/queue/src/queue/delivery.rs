@@ -9,6 +9,7 @@ use super::{DeadReason, Entry, Queue, State};
 use crate::backlog::Backlog;
 use crate::policy::DeliveryOrder;
 use crate::range_map::{RangeSet, length};
+use crate::requeued::Place;
 
 /// The part of the log that a queue may use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,7 +53,8 @@ pub struct AcquiredRange {
     pub delivery_count: u16,
 }
 
-/// One attempt of a consumer to acquire records. All its records have the same priority level.
+/// One attempt of a consumer to acquire records. All its records have the same priority level, except with
+/// [`DeliveryOrder::Quorum`].
 #[derive(Debug)]
 pub struct Acquisition {
     consumer: Rc<str>,
@@ -68,6 +70,7 @@ pub struct Acquisition {
 pub(super) enum Source {
     Level(u8),
     Suspects,
+    Requeued(Place),
 }
 
 impl Acquisition {
@@ -157,7 +160,8 @@ impl Queue {
         let is_current =
             self.next_step(acquisition, Horizon { scans_ahead: false, ..horizon }) == Step::Deliver(from);
         let best = self.best_source(&acquisition.consumer, acquisition.source, horizon.visible_end);
-        let Some((source, _)) = best.filter(|_| is_current) else { return 0 };
+        let Some((source, run)) = best.filter(|_| is_current) else { return 0 };
+        let batch = batch.start..batch.end.min(run.end);
         if let Source::Level(level) = source {
             self.take_from_backlog(level, batch.end);
         }
@@ -165,8 +169,8 @@ impl Queue {
         self.expire(expired);
         let wanted = match source {
             Source::Suspects => 1,
-            Source::Level(_) if acquisition.completes_batches => u64::MAX,
-            Source::Level(_) => acquisition.records_left,
+            _ if acquisition.completes_batches => u64::MAX,
+            _ => acquisition.records_left,
         };
         let limit = wanted.min(self.policy.locks_max.saturating_sub(self.counts.acquired));
         let mut acquired = 0;
@@ -174,6 +178,7 @@ impl Queue {
             let candidates = match source {
                 Source::Level(level) => self.available.get(&level),
                 Source::Suspects => Some(&self.suspects),
+                Source::Requeued(place) => self.requeued.at(place),
             };
             let next = candidates.and_then(|candidates| candidates.first_within(batch.clone()));
             let Some((mut range, entry)) = next.and_then(|(range, ())| self.records.first_within(range))
@@ -182,6 +187,7 @@ impl Queue {
             };
             range.end = range.start + length(&range).min(limit - acquired) as i64;
             acquired += length(&range);
+            self.count_turns(&range);
             self.lock(acquisition, range, entry, now_ms);
         }
         if acquired > 0 {
@@ -216,7 +222,10 @@ impl Queue {
     pub fn next_step_to_head(&self, horizon: Horizon) -> Step {
         let indexed =
             self.available.values().chain([&self.suspects, &self.blocked]).filter_map(RangeSet::first_offset);
-        let head = indexed.chain(self.backlogs.iter().filter_map(Backlog::first)).min();
+        let head = indexed
+            .chain(self.backlogs.iter().filter_map(Backlog::first))
+            .chain(self.requeued.lowest_offset())
+            .min();
         match (self.next_rescan(), head) {
             (Some(offset), _) if offset < horizon.visible_end => Step::Scan(offset),
             (_, Some(offset)) if offset < horizon.visible_end => Step::Deliver(offset),
@@ -261,25 +270,33 @@ impl Queue {
             return Step::Scan(offset);
         }
         let scans_first = match self.policy.order {
-            DeliveryOrder::Priority => horizon.scans_ahead && source.is_none(),
+            DeliveryOrder::Priority | DeliveryOrder::Quorum => horizon.scans_ahead && source.is_none(),
             DeliveryOrder::Key => !self.level_cursors.is_empty(),
             DeliveryOrder::Offset => false,
         };
         match self.best_source(consumer, source, horizon.visible_end) {
-            Some((_, offset)) if !(scans_first && self.may_scan(horizon)) => Step::Deliver(offset),
+            Some((_, run)) if !(scans_first && self.may_scan(horizon)) => Step::Deliver(run.start),
             _ if self.may_scan(horizon) => Step::Scan(self.end),
             _ => Step::Done,
         }
     }
 
-    /// Returns the source and offset of the next record for a consumer whose acquisition has so far taken
-    /// records from `source`.
-    fn best_source(&self, consumer: &str, source: Option<Source>, visible_end: i64) -> Option<(Source, i64)> {
+    /// Returns the source of the next record for a consumer whose acquisition has so far taken records from
+    /// `source`, and the offsets from that record on that the source may deliver.
+    fn best_source(
+        &self,
+        consumer: &str,
+        source: Option<Source>,
+        visible_end: i64,
+    ) -> Option<(Source, Range<i64>)> {
+        if self.policy.order == DeliveryOrder::Quorum {
+            return self.next_quorum_run(visible_end);
+        }
         if let Some(offset) = self.suspects.first_offset().filter(|offset| *offset < visible_end)
             && source.is_none()
             && (!self.holds.holds_records(consumer) || self.isolation.is_overdue(consumer))
         {
-            return Some((Source::Suspects, offset));
+            return Some((Source::Suspects, offset..i64::MAX));
         }
         let available = self.available.iter().filter_map(|(level, set)| Some((*level, set.first_offset()?)));
         let backlogs = (0..).zip(&self.backlogs).filter_map(|(level, all)| Some((level, all.first()?)));
@@ -287,7 +304,7 @@ impl Queue {
             .chain(backlogs)
             .filter(|(_, offset)| *offset < visible_end)
             .max_by_key(|(level, offset)| (*level, -offset))
-            .map(|(level, offset)| (Source::Level(level), offset))
+            .map(|(level, offset)| (Source::Level(level), offset..i64::MAX))
             .filter(|(best, _)| source.is_none_or(|source| source == *best))
     }
 
@@ -321,7 +338,10 @@ impl Queue {
 
     fn lock(&mut self, acquisition: &mut Acquisition, range: Range<i64>, old: Entry, now_ms: i64) {
         // A record can be delivered again at the limit: after a failover, or if too many records are dying.
-        let deliveries = old.deliveries.saturating_add(1).min(self.policy.delivery_limit);
+        // Kafka never reports a count above the limit, but RabbitMQ does.
+        let count_max =
+            if self.policy.order == DeliveryOrder::Quorum { u16::MAX } else { self.policy.delivery_limit };
+        let deliveries = old.deliveries.saturating_add(1).min(count_max);
         let holder = Some(Rc::clone(&acquisition.consumer));
         self.counters.delivered += length(&range);
         self.counters.redelivered += if deliveries > 1 { length(&range) } else { 0 };

@@ -7,9 +7,10 @@
 //! write     = version  wall_ms  log_epoch  log_epoch_start  item*
 //! item      = kind  name  stamp  (queue | tombstone | driver_state)
 //! tombstone = deleted_at_wall_ms
-//! queue     = dead_total  cursor_count  cursor*  has_transfer  [transfer]  run*  0
+//! queue     = dead_total  cursor_count  cursor*  has_transfer  [transfer]  run*  [ttls]  0
 //! transfer  = topic  partition  producer_id  producer_epoch  range_count  (gap  length)*
 //! run       = state  gap  length  [level  deliveries  [backoff_left_ms]]
+//! ttls      = 20  change_count  (first_offset  ttl_ms)*
 //! ```
 //!
 //! A `gap` is the distance from the end of the previous run. Locks are not stored: an acquired record is stored
@@ -26,6 +27,7 @@ use crate::codec::{DecodeError, Decoder, put_bytes, put_signed, put_unsigned};
 use crate::limits::PRIORITY_LEVELS;
 use crate::policy::Policy;
 use crate::range_map::{ALL, RangeSet, length};
+use crate::ttl_history::TtlHistory;
 
 const FORMAT_VERSION: u64 = 1;
 
@@ -37,6 +39,9 @@ const ITEM_REPLACEMENT: u8 = 1;
 const ITEM_TOMBSTONE: u8 = 2;
 /// Follows the item of its queue. Only AMQP queues have one.
 const ITEM_DRIVER_STATE: u8 = 3;
+
+/// Takes the place of a run's state, and starts the history of the time to live. Only AMQP queues have one.
+const TTL_HISTORY: u8 = 20;
 
 const RUN_END: u8 = 0;
 const RUN_FINISHED: u8 = 1;
@@ -181,6 +186,10 @@ impl StateEncoder {
             self.add_runs(queue, ALL, false, &mut position);
         } else {
             changed.within(ALL).for_each(|(range, ())| self.add_runs(queue, range, true, &mut position));
+        }
+        if !queue.ttl_history.is_empty() {
+            self.out.push(TTL_HISTORY);
+            queue.ttl_history.encode(&mut self.out);
         }
         self.out.push(RUN_END);
         let has_changed = std::mem::take(&mut queue.changes.has_driver_state_changed);
@@ -335,7 +344,7 @@ impl Queue {
     fn load_header(&mut self, input: &mut Decoder<'_>) -> Result<(), DecodeError> {
         self.dead_total = input.bounded()? as u64;
         let cursor_count: usize = input.unsigned()?;
-        if cursor_count != 1 && cursor_count != PRIORITY_LEVELS {
+        if cursor_count != 1 && !(PRIORITY_LEVELS..=256).contains(&cursor_count) {
             return Err(DecodeError::Malformed);
         }
         let mut cursors: Vec<_> = (0..cursor_count).map(|_| input.bounded()).collect::<Result<_, _>>()?;
@@ -368,6 +377,10 @@ impl Queue {
             if kind == RUN_END {
                 write.queue = None;
                 break;
+            }
+            if kind == TTL_HISTORY {
+                self.ttl_history = TtlHistory::decode(input)?;
+                continue;
             }
             let range = read_range(input, &mut write.position)?;
             self.for_each_range(range.clone(), |queue, range, old| queue.transition(range, Some(old), None));

@@ -7,7 +7,7 @@ use reactor::injected_bugs::{InjectedBug, is_injected};
 use super::discards::DiscardCause;
 use super::{Entry, Queue, State};
 use crate::backlog::Backlog;
-use crate::limits::{BACKLOG_RECORDS_MAX, BLOCKED_RECORDS_MAX, PRIORITY_LEVELS, RANGES_MAX};
+use crate::limits::{BACKLOG_RECORDS_MAX, BLOCKED_RECORDS_MAX, RANGES_MAX};
 use crate::policy::DeliveryOrder;
 use crate::range_map::length;
 
@@ -18,7 +18,7 @@ pub struct RecordInfo {
     pub offset: i64,
     /// A hash of the record's key, or `None` if it has no key.
     pub key: Option<u64>,
-    /// The priority level, below [`PRIORITY_LEVELS`].
+    /// The priority level, below [`PRIORITY_LEVELS`](crate::limits::PRIORITY_LEVELS) unless the levels are split.
     pub level: u8,
 }
 
@@ -130,6 +130,7 @@ impl Queue {
     /// reuse their offsets. Returns whether the queue had read any of them. This must be called
     /// before the first delivery.
     pub fn truncate(&mut self, log_end: i64) -> bool {
+        self.ttl_history.truncate(log_end);
         let cursors = self.cursors();
         if cursors.iter().all(|cursor| *cursor <= log_end) {
             return false;
@@ -182,8 +183,8 @@ impl Queue {
         let cursor = self.level_cursors.get(usize::from(level)).map_or(self.end, |at| self.end.max(*at));
         let mut entry = self.records.get(offset);
         if entry.is_none() && offset >= cursor {
-            if self.policy.order == DeliveryOrder::Priority {
-                self.backlogs.resize_with(PRIORITY_LEVELS, Backlog::default);
+            if matches!(self.policy.order, DeliveryOrder::Priority | DeliveryOrder::Quorum) {
+                self.backlogs.resize_with(self.backlogs.len().max(usize::from(level) + 1), Backlog::default);
                 self.backlogs[usize::from(level)].push(offset);
                 self.backlog_records += 1;
                 return;

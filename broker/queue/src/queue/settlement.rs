@@ -209,7 +209,7 @@ impl Queue {
             self.changes.freed_keys.extend(self.keys.within(range.clone()));
         }
         if delay_ms == 0 {
-            return self.make_available(range, entry);
+            return self.requeue(range, entry, uses_backoff);
         }
         let hold = self.holds.add(range.clone(), None, now_ms, delay_ms);
         self.transition(range, Some(entry), Some(Entry { state: State::Backoff, hold, ..entry }));

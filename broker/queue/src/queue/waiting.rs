@@ -6,7 +6,7 @@ use super::delivery::{Horizon, Step};
 use super::discards::DiscardCause;
 use super::{DeadReason, Queue, State};
 use crate::backlog::Backlog;
-use crate::limits::PRIORITY_LEVELS;
+use crate::policy::DeliveryOrder;
 use crate::range_map::{ALL, RangeSet, merged};
 
 impl Queue {
@@ -24,7 +24,10 @@ impl Queue {
     /// Returns an offset below which no record is ready.
     pub fn first_ready_offset(&self) -> i64 {
         let indexed = self.available.values().chain([&self.suspects]).filter_map(RangeSet::first_offset);
-        indexed.chain(self.backlogs.iter().filter_map(Backlog::first)).fold(self.end, i64::min)
+        indexed
+            .chain(self.backlogs.iter().filter_map(Backlog::first))
+            .chain(self.requeued.lowest_offset())
+            .fold(self.end, i64::min)
     }
 
     /// Returns whether the record at `offset`, whose priority level is `level`, is available or not reached yet.
@@ -38,12 +41,19 @@ impl Queue {
     /// Returns the offsets of the scanned records that are ready, in the order of their delivery. Each comes with
     /// the number of its earlier deliveries.
     pub fn ready_records(&self) -> impl Iterator<Item = (i64, u16)> {
-        let of_level = |level: usize| {
-            let available = self.available.get(&(level as u8)).into_iter().flat_map(RangeSet::offsets);
-            available.chain(self.backlogs.get(level).into_iter().flat_map(Backlog::offsets))
+        let offsets: Box<dyn Iterator<Item = i64>> = if self.policy.order == DeliveryOrder::Quorum {
+            Box::new(self.offsets_in_quorum_order())
+        } else {
+            let levels = (0..self.level_count).rev().flat_map(|level| self.offsets_of_level(level as u8));
+            Box::new(self.suspects.offsets().chain(levels))
         };
-        let offsets = self.suspects.offsets().chain((0..PRIORITY_LEVELS).rev().flat_map(of_level));
         offsets.map(|offset| (offset, self.records.get(offset).map_or(0, |entry| entry.deliveries)))
+    }
+
+    /// Returns the offsets of the ready records that wait at their original position in a priority level.
+    pub(super) fn offsets_of_level(&self, level: u8) -> impl Iterator<Item = i64> {
+        let available = self.available.get(&level).into_iter().flat_map(RangeSet::offsets);
+        available.chain(self.backlogs.get(usize::from(level)).into_iter().flat_map(Backlog::offsets))
     }
 
     /// Gives up the record at `offset`, and returns whether it did. A record is left alone while it is acquired,
@@ -58,6 +68,7 @@ impl Queue {
             return false;
         };
         self.counters.expired += u64::from(reason == DeadReason::Expired);
+        self.count_turns(&(offset..offset + 1));
         self.give_up(offset..offset + 1, entry, reason);
         true
     }
@@ -72,6 +83,7 @@ impl Queue {
         self.discard_missing(ALL);
         let end = self.level_cursors.iter().copied().fold(self.end.max(visible_end), i64::max);
         self.set_cursors(vec![end]);
+        self.turn = 0;
         self.changes.has_header_changed = true;
         self.note_discarded(DiscardCause::Purged, waiting_before - waiting(self));
     }

@@ -35,9 +35,15 @@ fn fetch(h: &mut Harness, model: &mut Model, consumer: &'static str, records_max
 
 fn run(seed: u64) {
     let random = &mut Rng::with_seed(seed);
-    let (order, changes_order) = (ORDERS[random.usize(..3)], random.bool());
+    let (order, changes_order) = if seed.is_multiple_of(5) {
+        (DeliveryOrder::Quorum, false)
+    } else {
+        (ORDERS[random.usize(..3)], random.bool())
+    };
+    let levels = if order == DeliveryOrder::Quorum { 2 } else { 3 };
     let policy = Policy {
         order,
+        releases_to_back: random.bool(),
         delivery_limit: if random.bool() { 4 } else { u16::MAX },
         // No record dies of the limit, but a low limit makes suspects.
         dead_letters_per_minute_max: 0,
@@ -52,7 +58,9 @@ fn run(seed: u64) {
         match random.u8(..40) {
             0..4 => {
                 let count = random.usize(..8);
-                h.append((0..count).map(|_| (Some(random.u64(..5)).filter(|key| *key > 0), random.u8(..3))));
+                h.append(
+                    (0..count).map(|_| (Some(random.u64(..5)).filter(|key| *key > 0), random.u8(..levels))),
+                );
             }
             4..14 => fetch(&mut h, &mut model, consumer, random.u64(1..9), checks_keys),
             14..30 if !model.holders.is_empty() => {

@@ -1,6 +1,7 @@
 //! The operations and policies that only AMQP queues use.
 
 use super::Harness;
+use crate::limits::POISON_REDELIVERIES;
 use crate::{DeadReason, DeliveryOrder, Departure, Outcome, Policy};
 
 fn harness(order: DeliveryOrder, levels: impl IntoIterator<Item = u8>) -> Harness {
@@ -25,6 +26,88 @@ fn record_without_limits_neither_expires_nor_dies_nor_becomes_a_suspect() {
         assert_eq!(h.fetch("a", 2), [1, 2]);
         h.acknowledge("a", 1..3, Outcome::Release);
     }
+}
+
+/// Delivers and accepts all ready records. Checks that a peek predicts their order.
+fn drain(h: &mut Harness) -> Vec<i64> {
+    let mut offsets = h.fetch("a", 1);
+    let predicted: Vec<_> = h.queue.ready_records().map(|(offset, _)| offset).collect();
+    while let more @ [_, ..] = &h.fetch("a", 100)[..] {
+        offsets.extend(more);
+    }
+    assert_eq!(offsets[1..], predicted);
+    h.queue.settle_held("a", 0..i64::MAX, Outcome::Accept, 0);
+    offsets
+}
+
+#[test]
+fn poison_record_moves_behind_the_backlog_but_not_behind_later_records() {
+    let mut h = harness(DeliveryOrder::Quorum, [0; 3]);
+    for _ in 0..=POISON_REDELIVERIES {
+        assert_eq!(h.fetch("a", 1), [0]);
+        h.queue.remove_consumer("a", Departure::Closed, 0);
+    }
+    h.commit(false);
+    h.append_plain(2);
+    assert_eq!(drain(&mut h), [1, 2, 0, 3, 4]);
+    h.fail_over();
+    assert_eq!(h.fetch("a", 1), [0]);
+    h.acknowledge("a", 0..1, Outcome::Release);
+    assert_eq!(drain(&mut h), [1, 2, 3, 4, 0]);
+}
+
+#[test]
+fn quorum_order_redelivers_whole_batches_in_the_order_of_their_return() {
+    let mut h = harness(DeliveryOrder::Quorum, [0; 5]);
+    assert_eq!(h.fetch("a", 4), [0, 1, 2, 3]);
+    h.append([(None, 1)]);
+    for delivery_limit in [5, 4, 4] {
+        h.acknowledge("a", 2..4, Outcome::Release);
+        h.acknowledge("a", 0..2, Outcome::Release);
+        h.queue.set_policy(Policy { delivery_limit, ..h.policy.clone() });
+        assert_eq!(h.fetch("a", 4), [2, 3, 0, 1]);
+    }
+}
+
+#[test]
+fn quorum_order_gives_every_third_turn_to_the_oldest_record() {
+    let mut h = harness(DeliveryOrder::Quorum, [0, 0, 1, 1, 1, 1, 1, 1, 1, 0]);
+    assert_eq!(drain(&mut h), [2, 3, 0, 4, 5, 1, 6, 7, 8, 9]);
+}
+
+#[test]
+fn split_levels_neither_lose_nor_repeat_records() {
+    let fine = [1, 200, 207, 5, 201, 206, 3];
+    let mut h = harness(DeliveryOrder::Priority, fine.map(|level| level / 8));
+    h.log = h.log[0].1.iter().map(|record| (record.offset..record.offset + 1, vec![*record])).collect();
+    assert_eq!(h.fetch("b", 2), [1, 2]);
+    h.acknowledge("b", 1..2, Outcome::Accept);
+    h.queue.split_levels(&(0..=255).map(|level| level / 8).collect::<Vec<_>>());
+    for ((_, records), level) in h.log.iter_mut().zip(fine) {
+        records[0].level = level;
+    }
+    h.commit(false);
+    h.acknowledge("b", 2..3, Outcome::Release);
+    assert_eq!(drain(&mut h), [2, 5, 4, 3, 6, 0]);
+    h.fail_over();
+    assert_eq!(drain(&mut h), [2, 5, 4, 3, 6, 0]);
+    h.commit(true);
+    h.fail_over();
+    assert!(h.queue.has_split_levels());
+}
+
+#[test]
+fn ttl_history_is_stored_and_never_shortens_a_time_at_its_limit() {
+    let mut h = harness(DeliveryOrder::Offset, [0; 100]);
+    assert_eq!(h.queue.ttl_ms_at(0), None);
+    h.queue.set_ttl(5, i64::MAX);
+    (10..90).for_each(|offset| h.queue.set_ttl(offset, offset));
+    h.commit(false);
+    h.fail_over();
+    assert_eq!(
+        [0, 10, 80, 99].map(|offset| h.queue.ttl_ms_at(offset).unwrap()),
+        [i64::MAX, i64::MAX, 80, 89]
+    );
 }
 
 #[test]

@@ -330,6 +330,7 @@ fn policy_for(config: &ShareConfig) -> Policy {
             SharePriority::Header => DeliveryOrder::Priority,
             SharePriority::None | SharePriority::Partition => DeliveryOrder::Offset,
         },
+        releases_to_back: false,
         has_dead_letter_target: config.dead_letter_topic.is_some(),
         dead_letters_per_minute_max: config.dead_letters_per_minute_max,
         remembers_dead: true,
