@@ -49,7 +49,7 @@ use crate::limits::{
     STORED_PROPERTIES_BYTES_MAX,
 };
 
-const PROPERTIES_HEADER: &str = "amqp";
+pub(crate) const PROPERTIES_HEADER: &str = "amqp";
 const EXCHANGE_HEADER: &str = "amqp.exchange";
 const ROUTING_KEY_HEADER: &str = "amqp.key";
 pub(crate) const FORWARDED_HEADER: &str = "amqp.forwarded";
@@ -143,7 +143,7 @@ impl Message {
             // The time to live starts only in the queue to which the message is routed after its delay.
             texts.extend(self.delay_ms().map(|delay_ms| (reserved_headers::DELAY, numbers.add(delay_ms))));
         } else {
-            let level = queue.priority_level(properties.priority);
+            let level = queue.header_level(queue.priority_level(properties.priority));
             texts.extend((level > 0).then(|| (PRIORITY_HEADER, numbers.add(level))));
             texts.extend(properties.expiration.map(|text| (EXPIRATION_HEADER, Text::Borrowed(text))));
         }

@@ -256,6 +256,7 @@ impl Dispatcher<'_> {
         permit.reduce_to(permit.count().min(bytes as u64));
         let mut state = self.host.state.borrow_mut();
         state.schedule.end_turn(holder, messages.len() as u32, bytes);
+        self.store.set_credit(state.schedule.credit());
         if let Some(Subscriber { session, id, .. }) = state.subscribers.get(&holder) {
             session.endpoint.send_with_permit(Event::Deliver(*id, messages), Some(permit));
         }

@@ -18,7 +18,7 @@ impl Lifetime {
         Self { last_used: now, kept_until: now, has_had_consumer: false }
     }
 
-    /// Records a declaration or a `basic.get`.
+    /// Records a declaration, a `basic.get` or a new value of `x-expires`.
     pub(super) fn used(&mut self, now: Instant) {
         self.last_used = now;
     }

@@ -252,7 +252,7 @@ impl Host {
         if Arc::ptr_eq(&self.state.borrow().queue, queue) {
             return;
         }
-        self.state.borrow_mut().queue = Arc::clone(queue);
+        self.state.borrow_mut().set_definition(queue);
         if let Some(store) = self.store() {
             store.set_definition(Arc::clone(queue));
         }
@@ -321,6 +321,9 @@ impl Host {
     }
 
     pub(super) fn update_demand(&self) {
+        if let Some(store) = self.store.get() {
+            store.set_credit(self.state.borrow().schedule.credit());
+        }
         let has_demand = self.state.borrow().schedule.has_demand();
         if self.is_loaded.get()
             && self.has_demand.replace(has_demand) != has_demand
@@ -444,6 +447,24 @@ impl State {
         self.exclusive_consumer.take_if(|exclusive| *exclusive == holder);
         self.lifetime.consumer_left(reactor::now());
         true
+    }
+
+    /// Replaces the definition. A time limit that changes starts again, so that it never counts time before its policy.
+    fn set_definition(&mut self, queue: &Arc<QueueDefinition>) {
+        let (old, now) = (std::mem::replace(&mut self.queue, Arc::clone(queue)), reactor::now());
+        if old.settings.expires_ms != queue.settings.expires_ms {
+            self.lifetime.used(now);
+        }
+        if old.settings.consumer_timeout_ms != queue.settings.consumer_timeout_ms {
+            self.timeout_check =
+                queue.settings.consumer_timeout_ms.map(|timeout_ms| after_ms(now, timeout_ms));
+            for Subscriber { deadlines, .. } in self.subscribers.values_mut() {
+                match self.timeout_check {
+                    Some(restarted) => deadlines.values_mut().for_each(|deadline| *deadline = restarted),
+                    None => deadlines.clear(),
+                }
+            }
+        }
     }
 
     /// Returns when the queue is to be deleted because it is unused.

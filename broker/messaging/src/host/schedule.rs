@@ -29,6 +29,8 @@ pub(super) struct Schedule {
     members: BTreeMap<HolderId, Member>,
     line: BTreeMap<Place, HolderId>,
     last_ticket: u64,
+    /// The sum of the members' `usable_messages`.
+    credit: u64,
     /// The consumers that have left the line until their sessions have room.
     blocked: BTreeSet<HolderId>,
     /// The single active consumer.
@@ -51,6 +53,8 @@ struct Member {
     /// The order of its subscription among the consumers of the previous host, or `u64::MAX` for a later consumer.
     rank: u64,
     messages: u32,
+    /// Equal to `messages` while the consumer is in line, and otherwise 0.
+    usable_messages: u64,
     bytes: i64,
     unsettled: u64,
     place: Option<Place>,
@@ -63,6 +67,7 @@ impl Schedule {
             members: BTreeMap::new(),
             line: BTreeMap::new(),
             last_ticket: 0,
+            credit: 0,
             blocked: BTreeSet::new(),
             active: None,
             preferred: None,
@@ -134,6 +139,11 @@ impl Schedule {
     /// Returns whether any consumer has credit.
     pub(super) fn has_demand(&self) -> bool {
         !self.line.is_empty() || !self.blocked.is_empty()
+    }
+
+    /// Returns the number of messages that the consumers in line could take together.
+    pub(super) fn credit(&self) -> u64 {
+        self.credit
     }
 
     pub(super) fn add_credit(&mut self, id: HolderId, credit: Credit) {
@@ -294,6 +304,9 @@ impl Schedule {
             }
             _ => {}
         }
+        self.credit -= member.usable_messages;
+        member.usable_messages = if member.place.is_some() { member.messages.into() } else { 0 };
+        self.credit += member.usable_messages;
     }
 }
 

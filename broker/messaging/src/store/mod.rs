@@ -33,7 +33,7 @@ pub(crate) struct HolderId(pub(crate) u64);
 pub enum Settlement {
     /// The message was processed.
     Acknowledge,
-    /// The message returns to its place in the queue, and will be marked as redelivered.
+    /// The message returns to the queue, and will be marked as redelivered.
     Requeue,
     /// The message is dead-lettered or dropped.
     Reject,
@@ -145,6 +145,10 @@ pub(crate) trait Store {
     /// Tells the store whether any consumer could take a message now. A message with a time to live of 0 is delivered
     /// only then.
     fn set_has_demand(&self, has_demand: bool);
+
+    /// Tells the store how many messages its consumers could take now. A length limit does not count
+    /// messages that need not wait.
+    fn set_credit(&self, _messages: u64) {}
 
     /// Waits until all settlements so far are committed.
     fn commit(&self) -> StoreFuture<'_, ()>;

@@ -7,8 +7,8 @@ use wire::kafka::{Str, Uuid};
 /// The prefix of the share groups that hold the state of AMQP queues. Kafka clients cannot use these groups.
 pub const GROUP_PREFIX: &str = "__amqp";
 
-/// The highest priority level of a stored queue.
-const PRIORITY_LEVEL_MAX: u8 = 31;
+/// The highest value of the record header `x-priority`.
+const HEADER_LEVEL_MAX: u8 = 31;
 /// The highest `priority` property that a quorum queue treats as normal.
 const QUORUM_NORMAL_PRIORITY_MAX: u8 = 4;
 
@@ -107,6 +107,8 @@ pub struct QueueSettings {
     pub priority_max: u8,
     /// `x-delivery-limit`: how often a message may be redelivered.
     pub delivery_limit: Option<u16>,
+    /// Whether `x-delivery-limit` is negative. A message that a consumer requeues then moves to the back.
+    pub requeues_to_back: bool,
     /// `x-single-active-consumer`.
     pub has_single_active_consumer: bool,
     /// `x-consumer-timeout`.
@@ -142,16 +144,33 @@ impl QueueDefinition {
         }
     }
 
-    /// Returns the priority level, below 32, at which the queue keeps a message with this `priority` property.
+    /// Returns the priority level at which the queue keeps a message with this `priority` property.
     pub fn priority_level(&self, priority: Option<u8>) -> u8 {
-        let (priority, max) = (priority.unwrap_or(0), self.settings.priority_max);
-        if self.kind == QueueType::Quorum {
-            u8::from(priority > QUORUM_NORMAL_PRIORITY_MAX)
-        } else if max <= PRIORITY_LEVEL_MAX {
-            priority.min(max)
-        } else {
-            // Rounding up keeps every explicit priority ahead of messages without one.
-            (u16::from(priority.min(max)) * u16::from(PRIORITY_LEVEL_MAX)).div_ceil(max.into()) as u8
+        match (self.kind, priority.unwrap_or(0)) {
+            (QueueType::Quorum, priority) => u8::from(priority > QUORUM_NORMAL_PRIORITY_MAX),
+            (_, priority) => priority.min(self.settings.priority_max),
+        }
+    }
+
+    /// Returns the value of the record header `x-priority` for a priority level. Share groups define that header, with
+    /// values from 0 to 31, so a queue with more levels scales them down.
+    pub fn header_level(&self, level: u8) -> u8 {
+        let max = self.settings.priority_max.max(HEADER_LEVEL_MAX);
+        // Rounding up keeps every explicit priority ahead of messages without one.
+        (u16::from(level) * u16::from(HEADER_LEVEL_MAX)).div_ceil(max.into()) as u8
+    }
+
+    /// Returns the priority level of a record with this value of `x-priority`. If several levels have that value, the
+    /// record's `priority` property decides, and the default is the highest of them.
+    pub fn level_of_record(&self, header: i64, priority: impl FnOnce() -> Option<u8>) -> u8 {
+        let max = self.settings.priority_max;
+        let header = header.clamp(0, max.min(HEADER_LEVEL_MAX).into()) as u8;
+        if header == 0 || max <= HEADER_LEVEL_MAX {
+            return header;
+        }
+        match self.priority_level(priority()) {
+            level if self.header_level(level) == header => level,
+            _ => (u16::from(header) * u16::from(max) / u16::from(HEADER_LEVEL_MAX)) as u8,
         }
     }
 }

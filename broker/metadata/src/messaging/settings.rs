@@ -8,6 +8,7 @@ use super::policy::Policy;
 use super::queue::{Overflow, QueueSettings, QueueType, StreamRetention};
 use super::vhost::Vhost;
 
+const DELIVERY_LIMIT: &str = "x-delivery-limit";
 /// The delivery limit of a quorum queue that has a dead-letter exchange and no limit of its own.
 const DELIVERY_LIMIT_DEFAULT: u16 = 20;
 
@@ -107,6 +108,11 @@ impl QueueSettings {
             dead_letters_at_least_once: text("x-dead-letter-strategy").as_deref() == Some("at-least-once"),
             priority_max,
             delivery_limit,
+            requeues_to_back: sources
+                .values(DELIVERY_LIMIT)
+                .filter_map(Value::as_integer)
+                .max()
+                .is_some_and(i64::is_negative),
             has_single_active_consumer: arguments.get("x-single-active-consumer")
                 == Some(&Value::Boolean(true)),
             ..common
@@ -128,12 +134,11 @@ impl<'a> Sources<'a> {
 
     /// Returns the delivery limit. A negative one means that there is none.
     fn delivery_limit(&self, default: Option<u16>) -> Option<u16> {
-        const KEY: &str = "x-delivery-limit";
-        if self.values(KEY).all(|value| value.as_integer().is_none()) {
+        if self.values(DELIVERY_LIMIT).all(|value| value.as_integer().is_none()) {
             return default;
         }
         // A limit beyond the range of delivery counts is never reached.
-        self.lowest(KEY).and_then(|limit| u16::try_from(limit).ok())
+        self.lowest(DELIVERY_LIMIT).and_then(|limit| u16::try_from(limit).ok())
     }
 
     /// Returns the retention of a stream, for which the policy overrides the arguments.

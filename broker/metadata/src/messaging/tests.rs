@@ -235,7 +235,12 @@ fn priority_levels_keep_their_order() {
         queue.settings.priority_max = max;
         let levels: Vec<_> = (0..=u8::MAX).map(|priority| queue.priority_level(Some(priority))).collect();
         assert!(levels.is_sorted());
-        assert_eq!((levels[0], levels[1], levels[255]), (0, max.min(1), max.min(31)));
+        assert_eq!((levels[0], levels[1], levels[255]), (0, max.min(1), max));
+        for level in 0..=max {
+            let header = queue.header_level(level);
+            assert_eq!(queue.level_of_record(header.into(), || Some(level)), level);
+            assert_eq!(queue.header_level(queue.level_of_record(header.into(), || None)), header);
+        }
     }
 }
 

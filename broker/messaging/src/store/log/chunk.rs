@@ -6,16 +6,18 @@
 use std::ops::Range;
 
 use broker_metadata::messaging::queue::QueueDefinition;
+use broker_queue::Queue;
 use broker_shard::batch_codec::{DecodedBatch, RECORDS_PER_YIELD};
 use bytes::Bytes;
 use reactor::YieldBudget;
+use wire::amqp::properties::Properties;
 use wire::kafka::compression::Codec;
 use wire::kafka::record_batch::{BatchError, BatchHeader};
 use wire::kafka::record_view::RecordView;
 
 use crate::Message;
 use crate::limits::CHUNK_RECORDS_MAX;
-use crate::message::{EXPIRATION_HEADER, PRIORITY_HEADER};
+use crate::message::{EXPIRATION_HEADER, PRIORITY_HEADER, PROPERTIES_HEADER};
 
 /// The deliverable records within a range of offsets. The other offsets of that range have no message.
 pub(super) struct Chunk {
@@ -31,7 +33,9 @@ pub(super) struct Chunk {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Slot {
     pub(super) offset: i64,
-    pub(super) level: u8,
+    level: u8,
+    /// The level on the scale of the header `x-priority`.
+    header_level: u8,
     pub(super) record_bytes: u32,
     pub(super) body_bytes: u32,
     timestamp_ms: i64,
@@ -51,7 +55,11 @@ impl Chunk {
     ///
     /// # Errors
     /// Fails if a record is malformed. The chunk then has the records before that one.
-    pub(super) async fn push(&mut self, decoded: &DecodedBatch, level_max: u8) -> Result<(), BatchError> {
+    pub(super) async fn push(
+        &mut self,
+        decoded: &DecodedBatch,
+        queue: &QueueDefinition,
+    ) -> Result<(), BatchError> {
         let (header, batch) = (decoded.header, self.batches.len() as u32);
         self.batches.push((header, decoded.buffer().clone()));
         if header.codec() != Ok(Codec::None) {
@@ -64,7 +72,7 @@ impl Chunk {
                 return Ok(());
             }
             if record.offset >= self.offsets.end {
-                self.slots.push(Slot { batch, position, ..Slot::new(&record, level_max) });
+                self.slots.push(Slot { batch, position, ..Slot::new(&record, queue) });
                 self.offsets.end = record.offset + 1;
             }
             position += record.encoded.len() as u32;
@@ -111,7 +119,7 @@ impl Chunk {
 }
 
 impl Slot {
-    fn new(record: &RecordView<'_>, level_max: u8) -> Self {
+    fn new(record: &RecordView<'_>, queue: &QueueDefinition) -> Self {
         let number = |value: Option<&[u8]>| std::str::from_utf8(value?).ok()?.trim().parse::<i64>().ok();
         let (mut priority, mut ttl_ms) = (None, None);
         for (name, value) in record.headers() {
@@ -121,9 +129,14 @@ impl Slot {
                 ttl_ms = number(value).filter(|ttl_ms| *ttl_ms >= 0);
             }
         }
+        let level = queue.level_of_record(priority.unwrap_or(0), || {
+            let (_, encoded) = record.headers().find(|(name, _)| *name == PROPERTIES_HEADER.as_bytes())?;
+            Properties::parse(encoded?).ok()?.priority
+        });
         Self {
             offset: record.offset,
-            level: priority.unwrap_or(0).clamp(0, level_max.into()) as u8,
+            level,
+            header_level: queue.header_level(level),
             record_bytes: record.encoded.len() as u32,
             body_bytes: record.value.map_or(0, <[u8]>::len) as u32,
             timestamp_ms: record.timestamp,
@@ -133,9 +146,14 @@ impl Slot {
         }
     }
 
+    /// Returns the priority level under which a state machine knows the record.
+    pub(super) fn level_in(&self, machine: &Queue) -> u8 {
+        if machine.has_split_levels() { self.level } else { self.header_level }
+    }
+
     /// Returns when the record expires, in milliseconds since the Unix epoch, or `i64::MAX` if it never does.
-    pub(super) fn expiry_ms(&self, queue_ttl_ms: Option<i64>) -> i64 {
-        match self.ttl_ms.min(queue_ttl_ms.unwrap_or(i64::MAX)) {
+    pub(super) fn expiry_ms(&self, queue_ttl_ms: i64) -> i64 {
+        match self.ttl_ms.min(queue_ttl_ms) {
             // The timestamp comes from another node's clock, which may be ahead.
             0 => 0,
             _ if self.timestamp_ms < 0 => i64::MAX,

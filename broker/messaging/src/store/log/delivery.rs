@@ -18,6 +18,10 @@ impl LogStore {
         holder: HolderId,
         limits: TakeLimits,
     ) -> Result<Vec<StoredMessage>, StoreError> {
+        // A `basic.get` must not overtake the overflow that a requeue or a new policy has caused.
+        if self.has_length_limit() && !self.has_demand() {
+            self.catch_up_briefly().await;
+        }
         let (started, records_max) = (reactor::now(), (limits.messages_max as usize).min(RECORDS_PER_STEP));
         let hint = ReadHint { client: limits.client, records: records_max as u64 };
         let Some(name) = self.holders.borrow().get(&holder).cloned() else { return Ok(Vec::new()) };

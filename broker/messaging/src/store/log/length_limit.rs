@@ -46,7 +46,7 @@ impl LogStore {
             self.record_bytes.set(bytes / records);
         }
         // A client may check the length as soon as it has the confirm.
-        if self.has_length_limit() || self.needs_tally() || self.queue_ttl_ms() == Some(0) {
+        if self.has_length_limit() || self.needs_tally() || self.current_ttl_ms() == 0 {
             self.catch_up_briefly().await;
         }
         Ok(())
@@ -96,15 +96,18 @@ impl LogStore {
         if !self.exceeds_limits(messages, bytes) {
             return Ok(());
         }
-        let (mut accepts, mut bytes) = (0, 0);
-        for size in sizes {
-            bytes += size;
-            if self.exceeds_limits(u64::from(accepts) + 1, bytes) {
-                break;
+        // The first messages go straight to waiting consumers. As in RabbitMQ, each must still fit by itself.
+        let credit = if self.ready_messages() == 0 { self.credit.get() } else { 0 };
+        let (mut waiting, mut waiting_bytes) = (0, 0);
+        for (accepts, size) in (0..).zip(sizes) {
+            if self.exceeds_limits(waiting + 1, waiting_bytes + size) {
+                return Err(StoreError::Full { accepts });
             }
-            accepts += 1;
+            if u64::from(accepts) >= credit {
+                (waiting, waiting_bytes) = (waiting + 1, waiting_bytes + size);
+            }
         }
-        Err(StoreError::Full { accepts })
+        Ok(())
     }
 
     /// Returns whether the counted ready messages and the given further ones exceed a limit.

@@ -2,11 +2,12 @@
 //!
 //! One task per store does it after each change, and when the oldest message expires. An idle store has no timer.
 
+use std::cell::Cell;
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker_queue::{DeadReason, Queue, Step};
+use broker_queue::{DeadReason, Horizon, Queue, Step};
 use futures_util::future::select;
 
 use super::chunk::Slot;
@@ -32,6 +33,7 @@ impl LogStore {
     /// message expires, if it does. Calls may overlap, and are cancel-safe.
     pub(super) async fn catch_up(&self) -> Result<Option<Duration>, StoreError> {
         self.check_open()?;
+        self.upgrade_state();
         // After a load, a priority queue does not know which records are finished until it has scanned them.
         if self.share.machine().needs_records() {
             self.find(ReadHint::BULK, |machine, horizon| machine.next_step_ahead(horizon, u64::MAX)).await?;
@@ -55,11 +57,7 @@ impl LogStore {
     }
 
     pub(super) fn is_expired(&self, slot: &Slot, now_ms: i64) -> bool {
-        slot.offset < self.demand_from.get() && slot.expiry_ms(self.queue_ttl_ms()) <= now_ms
-    }
-
-    pub(super) fn queue_ttl_ms(&self) -> Option<i64> {
-        self.definition.borrow().settings.message_ttl_ms
+        slot.offset < self.demand_from.get() && slot.expiry_ms(self.ttl_ms_at(slot.offset)) <= now_ms
     }
 
     /// Returns the time against which records expire. Like retention, it does not follow a jump of the clock.
@@ -82,21 +80,35 @@ impl LogStore {
         }
     }
 
-    /// Expires the oldest ready messages, up to the first that is alive. Returns the time until that one expires.
+    /// Expires the next messages to be delivered, as RabbitMQ does, and also the oldest ones, which priorities could
+    /// otherwise keep forever. Returns the time until another one expires.
     async fn expire_head(&self) -> Result<Option<Duration>, StoreError> {
+        let next = self.expire_from(&self.front, Queue::next_step_to_front).await?;
+        let oldest = self.expire_from(&self.head, Queue::next_step_to_head).await?;
+        Ok(next.into_iter().chain(oldest).min())
+    }
+
+    /// Expires the messages that `next_step` leads to, up to the first that is alive, and keeps that one in `last_read`.
+    /// Returns the time until it expires.
+    async fn expire_from(
+        &self,
+        last_read: &Cell<Option<Slot>>,
+        next_step: fn(&Queue, Horizon) -> Step,
+    ) -> Result<Option<Duration>, StoreError> {
         // A waiting consumer is about to take the head, and checks it then.
         while !self.has_demand() {
-            let step = self.share.machine().next_step_to_head(self.share.horizon());
-            let head = match self.head.get().filter(|head| step == Step::Deliver(head.offset)) {
+            let step = next_step(&self.share.machine(), self.share.horizon());
+            let head = match last_read.get().filter(|head| step == Step::Deliver(head.offset)) {
                 Some(head) => Some(head),
-                None => self.find(ReadHint::own(1), Queue::next_step_to_head).await?.map(|(_, slot)| slot),
+                None => self.find(ReadHint::own(1), next_step).await?.map(|(_, slot)| slot),
             };
             self.check_open()?;
-            self.head.set(head);
+            last_read.set(head);
             let Some(head) = head else { break };
             let now_ms = self.now_ms();
             if !self.is_expired(&head, now_ms) {
-                let expiry_ms = Some(head.expiry_ms(self.queue_ttl_ms())).filter(|at_ms| *at_ms < i64::MAX);
+                let expiry_ms =
+                    Some(head.expiry_ms(self.ttl_ms_at(head.offset))).filter(|at_ms| *at_ms < i64::MAX);
                 let alive = |at_ms: i64| Duration::from_millis((at_ms - now_ms).max(1) as u64);
                 return Ok(expiry_ms.map(|at_ms| alive(at_ms).min(EXPIRY_TIMER_MAX)));
             }

@@ -12,6 +12,7 @@ mod length_limit;
 mod maintenance;
 mod reading;
 mod recovery;
+mod settings;
 mod tally;
 
 use std::cell::{Cell, RefCell};
@@ -21,7 +22,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
-use broker_queue::{AcquiredRange, DeliveryOrder, Departure, Outcome, Policy};
+use broker_queue::{AcquiredRange, Departure, Outcome};
 use broker_server::context::Context;
 use broker_server::queue::amqp::SharePartition;
 use broker_shard::PartitionId;
@@ -69,6 +70,10 @@ struct LogStore {
     demand_from: Cell<i64>,
     /// The oldest ready record when it was last read, so that its expiry is known without a chunk.
     head: Cell<Option<Slot>>,
+    /// Like `head`, for the record that is delivered next.
+    front: Cell<Option<Slot>>,
+    /// The number of messages that consumers could take now.
+    credit: Cell<u64>,
     /// The average size of the records that were read or appended last.
     record_bytes: Cell<usize>,
     has_dead_letters: Notify,
@@ -87,7 +92,6 @@ pub(super) async fn open(
         Err(ErrorCode::GroupIdNotFound) => return Err(StoreError::Deleted),
         opened => opened?,
     };
-    share.update(|machine, _| machine.set_policy(policy_for(&queue)));
     let store = Rc::new(LogStore {
         id: messaging.read_cache.new_store_id(),
         context: Rc::clone(&messaging.context),
@@ -101,12 +105,15 @@ pub(super) async fn open(
         deleted: Cell::new(0),
         demand_from: Cell::new(NO_DEMAND),
         head: Cell::new(None),
+        front: Cell::new(None),
+        credit: Cell::new(0),
         record_bytes: Cell::new(0),
         has_dead_letters: Notify::new(),
         forwarding: Forwarding::default(),
         published: Cell::new(0),
         is_closed: Cell::new(false),
     });
+    store.apply_initial_settings();
     Ok(store)
 }
 
@@ -118,7 +125,9 @@ pub(crate) fn stateless_target(
     partition: i32,
 ) -> Option<Rc<Partition>> {
     let id = PartitionId { topic: queue.topic()?, index: partition };
-    let needs_state = length_limit::is_set(&queue.settings) || skips_backlog(queue);
+    // The state must record where the time to live of a new policy starts.
+    let may_have_new_ttl = queue.settings.policy.is_some() && queue.settings.message_ttl_ms.is_some();
+    let needs_state = length_limit::is_set(&queue.settings) || may_have_new_ttl || skips_backlog(queue);
     messaging.context.shard.partition(id).filter(|_| !needs_state)
 }
 
@@ -187,6 +196,10 @@ impl Store for LogStore {
         }
     }
 
+    fn set_credit(&self, messages: u64) {
+        self.credit.set(messages);
+    }
+
     fn commit(&self) -> StoreFuture<'_, ()> {
         let commit = self.check_open().map(|()| self.share.commit());
         Box::pin(async { Ok(commit?.wait().await?) })
@@ -239,9 +252,7 @@ impl Store for LogStore {
     }
 
     fn set_definition(&self, queue: Arc<QueueDefinition>) {
-        let policy = policy_for(&queue);
-        self.definition.replace(queue);
-        self.share.update(|machine, _| machine.set_policy(policy));
+        self.change_settings(queue);
     }
 
     fn is_closed(&self) -> bool {
@@ -289,6 +300,8 @@ impl LogStore {
 
     /// Prepares for the messages of a holder within `offsets` to become ready again.
     fn note_return(&self, name: &str, offsets: Range<i64>) {
+        let visible_end = self.share.horizon().visible_end;
+        self.share.update(|machine, _| machine.set_back(visible_end));
         let (machine, mut tally) = (self.share.machine(), self.tally.borrow_mut());
         if machine.held_offsets(name, offsets.clone()).next().is_some() {
             self.demand_from.set(self.demand_from.get().max(offsets.end));
@@ -307,25 +320,4 @@ impl LogStore {
 fn skips_backlog(queue: &QueueDefinition) -> bool {
     let start = queue.arguments.get("x-stream-offset").and_then(wire::amqp::Value::as_str);
     matches!(queue.storage, QueueStorage::Source(_)) && start == Some("next")
-}
-
-/// Returns the highest priority level of a queue's messages.
-fn level_max(queue: &QueueDefinition) -> u8 {
-    if queue.is_delay_queue { 0 } else { queue.priority_level(Some(u8::MAX)) }
-}
-
-fn policy_for(queue: &QueueDefinition) -> Policy {
-    // The setting counts redeliveries, and the policy counts deliveries.
-    let delivery_limit =
-        queue.settings.delivery_limit.map(|limit| limit.min(Policy::NO_DELIVERY_LIMIT - 2) + 1);
-    Policy {
-        lock_duration_ms: Policy::NO_EXPIRY,
-        delivery_limit: delivery_limit.unwrap_or(Policy::NO_DELIVERY_LIMIT),
-        locks_max: u64::MAX,
-        backoff_ms: Vec::new(),
-        order: if level_max(queue) > 0 { DeliveryOrder::Priority } else { DeliveryOrder::Offset },
-        has_dead_letter_target: queue.settings.dead_letter_exchange.is_some(),
-        dead_letters_per_minute_max: u64::MAX,
-        remembers_dead: false,
-    }
 }

@@ -10,8 +10,8 @@ use reactor::resource::ClientKey;
 use tracing::warn;
 use wire::kafka::ErrorCode;
 
+use super::LogStore;
 use super::chunk::{Chunk, Slot};
-use super::{LogStore, level_max};
 use crate::limits::{CHUNK_BYTES_MAX, CHUNK_BYTES_MIN, RECORDS_PER_STEP};
 use crate::store::StoreError;
 
@@ -127,14 +127,14 @@ impl LogStore {
                 // A read returns nothing while the broker has no file descriptors left.
                 read => Some(read?.ok_or(StoreError::Unavailable)?),
             };
-        let (mut chunk, level_max) = (Chunk::new(offset..offset), level_max(&queue));
+        let mut chunk = Chunk::new(offset..offset);
         chunk.buffer_bytes = reader.bytes_read;
         while let Some(read) = next {
             let end = read.offsets().end;
             if !read.is_deliverable {
                 chunk.offsets.end = end;
             } else if let Err(cause) =
-                async { chunk.push(&partition.decode(&read.batch).await?, level_max).await }.await
+                async { chunk.push(&partition.decode(&read.batch).await?, &queue).await }.await
             {
                 if self.context.shard.log_limiter.allows() {
                     let (partition, offset) = (partition.log.name(), chunk.offsets.end);
@@ -153,7 +153,8 @@ impl LogStore {
 /// Scans the offsets from `from` up to `end`, whose records are `slots`.
 fn scan(machine: &mut Queue, mut from: i64, end: i64, slots: &[Slot]) {
     if machine.needs_records() {
-        let describe = |slot: &Slot| RecordInfo { offset: slot.offset, key: None, level: slot.level };
+        let describe =
+            |slot: &Slot| RecordInfo { offset: slot.offset, key: None, level: slot.level_in(machine) };
         let records: Vec<_> = slots.iter().map(describe).collect();
         machine.scan(from, from..end, BatchContent::Records(&records));
         return;

@@ -1,0 +1,88 @@
+//! Applies the settings of a queue to its state machine.
+//!
+//! Older nodes can read neither a history of the time to live nor more than 32 priority levels. Until the cluster
+//! version allows both, the current time to live applies to all messages, and priorities share their levels.
+
+use std::sync::Arc;
+
+use broker_metadata::messaging::queue::{QueueDefinition, QueueType};
+use broker_metadata::version::WITH_QUEUE_GUARANTEES;
+use broker_queue::{DeliveryOrder, Policy};
+
+use super::LogStore;
+
+impl LogStore {
+    /// Applies the settings to a state machine that was just loaded or created.
+    pub(super) fn apply_initial_settings(&self) {
+        self.share.update(|machine, _| machine.set_policy(policy_for(&self.definition())));
+        // If the time to live has changed while the queue had no host, the messages in doubt get the longer one.
+        let first_offset = match self.share.machine().ttl_ms_at(i64::MAX) {
+            Some(stored_ms) if stored_ms < self.current_ttl_ms() => self.share.machine().last_ttl_change(),
+            _ => self.share.partition().high_watermark(),
+        };
+        self.record_ttl(first_offset);
+        self.upgrade_state();
+    }
+
+    /// Implements [`Store::set_definition`](crate::store::Store::set_definition).
+    pub(super) fn change_settings(&self, queue: Arc<QueueDefinition>) {
+        self.upgrade_state();
+        self.share.update(|machine, _| machine.set_policy(policy_for(&queue)));
+        self.definition.replace(queue);
+        self.record_ttl(self.share.partition().high_watermark());
+    }
+
+    /// Starts the history of the time to live and separates the priorities, as soon as the cluster version allows it.
+    pub(super) fn upgrade_state(&self) {
+        let is_upgraded = self.share.machine().ttl_ms_at(0).is_some();
+        if is_upgraded || self.context.shard.image().cluster_version() < WITH_QUEUE_GUARANTEES {
+            return;
+        }
+        let queue = self.definition();
+        let levels: Vec<_> =
+            (0..=queue.settings.priority_max).map(|level| queue.header_level(level)).collect();
+        self.share.update(|machine, _| {
+            machine.set_ttl(0, self.current_ttl_ms());
+            machine.split_levels(&levels);
+        });
+    }
+
+    /// Returns the time to live that the queue had when the record at `offset` arrived, or `i64::MAX` for none.
+    pub(super) fn ttl_ms_at(&self, offset: i64) -> i64 {
+        self.share.machine().ttl_ms_at(offset).unwrap_or_else(|| self.current_ttl_ms())
+    }
+
+    /// Returns the time to live of new messages, or `i64::MAX` for none.
+    pub(super) fn current_ttl_ms(&self) -> i64 {
+        self.definition.borrow().settings.message_ttl_ms.unwrap_or(i64::MAX)
+    }
+
+    fn record_ttl(&self, first_offset: i64) {
+        let ttl_ms = self.current_ttl_ms();
+        if self.ttl_ms_at(i64::MAX) != ttl_ms {
+            self.share.update(|machine, _| machine.set_ttl(first_offset, ttl_ms));
+            drop(self.share.commit());
+        }
+    }
+}
+
+fn policy_for(queue: &QueueDefinition) -> Policy {
+    // The setting counts redeliveries, and the policy counts deliveries.
+    let delivery_limit =
+        queue.settings.delivery_limit.map(|limit| limit.min(Policy::NO_DELIVERY_LIMIT - 2) + 1);
+    Policy {
+        lock_duration_ms: Policy::NO_EXPIRY,
+        delivery_limit: delivery_limit.unwrap_or(Policy::NO_DELIVERY_LIMIT),
+        locks_max: u64::MAX,
+        backoff_ms: Vec::new(),
+        order: match queue.kind {
+            QueueType::Quorum => DeliveryOrder::Quorum,
+            _ if queue.settings.priority_max > 0 => DeliveryOrder::Priority,
+            _ => DeliveryOrder::Offset,
+        },
+        releases_to_back: queue.settings.requeues_to_back,
+        has_dead_letter_target: queue.settings.dead_letter_exchange.is_some(),
+        dead_letters_per_minute_max: u64::MAX,
+        remembers_dead: false,
+    }
+}
