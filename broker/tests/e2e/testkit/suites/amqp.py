@@ -95,6 +95,15 @@ def shovel(*arguments):
     run_unittest(*arguments)
 
 
+@suite("amqp/differential", seconds=1800 + 30 * int(os.environ.get("SEQUENCES", "0")))
+def differential():
+    """Random sequences of operations, whose results must equal those of RabbitMQ."""
+    if IS_REFERENCE:
+        skip("it starts and restarts its own RabbitMQ")
+    use_python(*requirements.CLIENTS)
+    run_unittest()
+
+
 @suite("amqp/amqp091-go")
 def amqp091_go():
     """The unmodified integration tests of the Go client.
