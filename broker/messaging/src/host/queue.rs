@@ -456,8 +456,11 @@ impl State {
             self.lifetime.used(now);
         }
         if old.settings.consumer_timeout_ms != queue.settings.consumer_timeout_ms {
-            self.timeout_check =
-                queue.settings.consumer_timeout_ms.map(|timeout_ms| after_ms(now, timeout_ms));
+            self.timeout_check = queue
+                .settings
+                .consumer_timeout_ms
+                .or(self.default_timeout_ms)
+                .map(|timeout_ms| after_ms(now, timeout_ms));
             for Subscriber { deadlines, .. } in self.subscribers.values_mut() {
                 match self.timeout_check {
                     Some(restarted) => deadlines.values_mut().for_each(|deadline| *deadline = restarted),

@@ -77,7 +77,7 @@ impl LogStore {
             next = slots.get(RECORDS_PER_STEP).map_or(chunk.offsets.end, |slot| slot.offset).min(end);
             self.share.update(|machine, _| {
                 for slot in slots.iter().take_while(|slot| slot.offset < next) {
-                    machine.prepare_lock(slot.offset, slot.level);
+                    machine.prepare_lock(slot.offset, slot.level_in(machine));
                 }
             });
             reactor::yield_if_needed().await;
