@@ -9,7 +9,7 @@
 //! | version | adds |
 //! |---|---|
 //! | 14 | timed elections, loss reports and reports of write faults; PCRE's syntax in regular expressions |
-//! | 15 | consistent hash exchanges; global parameters; resource reports |
+//! | 15 | consistent hash exchanges; global parameters; resource reports; TTL history and 256 priorities |
 
 use broker_config::broker_ids::{DIRECT_NODE_MAX, IDS_PER_NODE};
 use broker_config::ids::NodeId;
