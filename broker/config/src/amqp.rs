@@ -57,6 +57,11 @@ settings! {
         /// client certificates or authorizer is configured, and there is no default user and no user
         /// named guest.
         "amqp.guest.enable" => guest_enable: bool = Some("true");
+        /// The disk space that the backlog of one temporary queue may occupy once the memory for such queues
+        /// is full. It also never takes more than half of what is free on its disk and in its namespace's
+        /// storage quota. Beyond that, its subscribers are disconnected and the queue is deleted. With 0,
+        /// temporary queues never write to disk.
+        "amqp.temporary.overflow.bytes" => temporary_overflow_bytes: u64 = Some("10737418240"), check: Check::AtLeast(0);
     }
 }
 

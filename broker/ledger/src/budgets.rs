@@ -228,7 +228,7 @@ budgets! {
         full: "Stalled connections are closed";
     AmqpTemporary "amqp_temporary" = pool(for_messages(2, bounds(18, 128, 2048))).counts(OnGateway),
         holds: "Messages in temporary queues",
-        full: "Publishes are nacked";
+        full: "The largest backlogs move to disk";
     AmqpDefinitions "amqp_definitions" = reported(scaled(4, 192, 1024)).per(Node).counts(OnQueueHost).in_headroom(),
         holds: "The cluster's temporary queues and their bindings",
         full: "Declarations fail";
