@@ -374,7 +374,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: 'Cluster {{ $labels.job }} keeps nacking published messages'
-          description: 'Run `corelane status`. If the cluster is healthy, look for a queue at its reject-publish limit, or a full temporary queue.'
+          description: 'Run `corelane status`. If the cluster is healthy, look for a queue at its reject-publish limit.'
 
       - alert: CorelaneAmqpQueueWithoutConsumers
         expr: >-

@@ -27,10 +27,6 @@ use crate::{Messaging, Topology, changes, host, temporary};
 
 type Result<T = ()> = std::result::Result<T, Exception>;
 
-/// A temporary queue with this Boolean argument is deleted when it runs out of memory, which cancels its consumers.
-/// Other queues reject further messages, so one stalled consumer makes all of their publishers fail.
-pub const DELETE_WHEN_FULL: &str = "x-delete-when-full";
-
 /// Serves `exchange.declare`.
 pub async fn declare_exchange(
     messaging: &Rc<Messaging>,

@@ -33,6 +33,7 @@ pub mod message;
 pub mod mqtt;
 pub mod publish;
 mod service;
+pub mod shared_body;
 pub mod stats;
 mod store;
 pub mod temporary;
@@ -58,6 +59,8 @@ pub struct Messaging {
     pub stats: stats::Registry,
     /// The deliveries that wait for busy clients. Unlike the records of a fetch, they cannot be read again.
     pub unread: Rc<UnreadResponses>,
+    /// The large bodies that connections are sending.
+    pub unsent_bodies: shared_body::SharedBodies,
     passwords: auth::PasswordCache,
     topology: RefCell<Option<Rc<Topology>>>,
     barrier: changes::Barrier,
@@ -66,6 +69,7 @@ pub struct Messaging {
     hosts: host::Hosts,
     read_cache: Rc<store::ReadCache>,
     temporary: temporary::Directory,
+    temporary_stores: store::TemporaryStores,
     mqtt: ServiceSlot<service::Response>,
     mqtt_subscribers: OnceCell<Weak<dyn mqtt::Subscribers>>,
     is_shutting_down: Cell<bool>,
@@ -80,6 +84,7 @@ impl Messaging {
             context: Rc::clone(context),
             stats: stats::Registry::default(),
             unread: Rc::new(UnreadResponses::new(ledger.pool(Budget::AmqpUnread).clone())),
+            unsent_bodies: shared_body::SharedBodies::default(),
             passwords: auth::PasswordCache::default(),
             topology: RefCell::default(),
             barrier: changes::Barrier::default(),
@@ -88,6 +93,7 @@ impl Messaging {
             hosts: host::Hosts::default(),
             read_cache: Rc::new(store::ReadCache::new(ledger.pool(Budget::AmqpReadCache).clone())),
             temporary: temporary::Directory::default(),
+            temporary_stores: store::TemporaryStores::new(context),
             mqtt: ServiceSlot::default(),
             mqtt_subscribers: OnceCell::new(),
             is_shutting_down: Cell::new(false),
@@ -97,6 +103,7 @@ impl Messaging {
         consume::start(&messaging);
         host::start(&messaging);
         stats::start(&messaging);
+        store::start_file_maintenance(&messaging);
         messaging
     }
 

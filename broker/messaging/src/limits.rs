@@ -183,8 +183,33 @@ pub(crate) const TEMPORARY_RETRY_DELAYS: std::ops::RangeInclusive<Duration> =
     Duration::from_millis(5)..=Duration::from_millis(200);
 /// How long a node must be isolated before it drops its temporary queues and closes its connections.
 pub(crate) const TEMPORARY_ISOLATION_TIMEOUT: Duration = Duration::from_secs(5);
-/// The memory for the messages of one temporary queue. Further publishes are rejected.
-pub(crate) const MEMORY_QUEUE_BYTES_MAX: usize = 64 << 20;
+/// The memory from which the temporary queues of a shard overflow, unless the `amqp_temporary` budget is smaller.
+pub(crate) const TEMPORARY_MEMORY_BYTES_MAX: reactor::Knob =
+    reactor::Knob::new("TEMPORARY_MEMORY_BYTES_MAX", 2 << 30, 1..512);
+/// The size from which the temporary queues of a shard share a body. A copy of a smaller one is cheaper than a lookup.
+pub(crate) const SHARED_BODY_BYTES_MIN: usize = 2 << 10;
+/// The memory of the messages at which a block of overflow ends.
+pub(crate) const OVERFLOW_BLOCK_BYTES: usize = 128 << 10;
+/// The blocks that a queue keeps after reading them: one for its consumers, and one for its dead letters.
+pub(crate) const OVERFLOW_CACHED_BLOCKS_MAX: usize = 2;
+/// The size from which an overflow file takes no further block. Disk space is freed in these steps.
+pub(crate) const OVERFLOW_FILE_BYTES: u64 = 4 << 20;
+/// The size of the blocks that a shard reads at the same time. A larger block is read alone.
+pub(crate) const OVERFLOW_READ_BYTES_MAX: u64 = 2 << 20;
+/// The blocks that a publish reads at most to apply a `drop-head` limit. The rest is dropped in the background.
+pub(crate) const OVERFLOW_TRIM_READS_MAX: usize = 32;
+/// The number of unfinished dead letters from which a queue reads no further blocks to expire or drop their messages.
+pub(crate) const OVERFLOW_DEAD_LETTERS_MAX: u64 = 65_536;
+/// How long a write of overflow may take. It is below [`PUBLISH_TIMEOUT`], so that a hung disk fails no publisher.
+pub(crate) const OVERFLOW_WRITE_TIMEOUT: Duration = Duration::from_secs(20);
+/// How often a shard with overflow files removes the unused ones, and checks the free space.
+pub(crate) const OVERFLOW_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// The memory for a block on disk, or for a run of consecutive messages in the same state.
+pub(crate) const RUN_BYTES: usize = 112;
+/// The further memory for each unacknowledged message or unfinished dead letter.
+pub(crate) const HELD_MESSAGE_BYTES: usize = 16;
+/// The length of a run of such messages, which bounds the cost of splitting it.
+pub(crate) const HELD_RUN_MESSAGES_MAX: usize = 256;
 /// The memory that a retained message occupies in addition to its contents.
 pub(crate) const RETAINED_MESSAGE_BYTES: usize = 384;
 /// The number of publishers whose repeated batches a temporary queue recognizes.

@@ -93,12 +93,16 @@ pub(crate) async fn purge(context: &Context, source: &dyn Source) {
         }
     };
     let _ = reactor::timeout(FORWARD_STALL_TIMEOUT, settled).await;
-    if source.has_ended() {
-        return;
+    if !source.has_ended() {
+        discard_all(context, source, Reason::Purged);
     }
-    let (queue, purged) = (source.definition(), lanes.borrow_mut().clear());
-    for offsets in purged {
-        count_discards(context, &queue, Reason::Purged, offsets.end.abs_diff(offsets.start));
+}
+
+/// Discards and counts all unfinished messages of a source.
+pub(crate) fn discard_all(context: &Context, source: &dyn Source, reason: Reason) {
+    let (queue, discarded) = (source.definition(), source.forwarding().lanes.borrow_mut().clear());
+    for offsets in discarded {
+        count_discards(context, &queue, reason, offsets.end.abs_diff(offsets.start));
         source.finish(offsets);
     }
 }

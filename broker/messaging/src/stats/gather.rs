@@ -122,6 +122,19 @@ pub async fn close_connection(messaging: &Messaging, connection: &ConnectionRepo
     matches!(reactor::timeout(limits::REPORT_TIMEOUT, call).await, Ok(Some(_)))
 }
 
+/// Like [`close_connection`], for the connection with this ID on a shard.
+pub(crate) async fn close_connection_by_id(
+    messaging: &Messaging,
+    gateway: ShardAddress,
+    id: u64,
+    reason: &str,
+) {
+    let request = std::iter::once((gateway, Request::ConnectionsById(vec![id])));
+    for connection in call_each(messaging, request).await.flat_map(connections_in) {
+        close_connection(messaging, &connection, reason).await;
+    }
+}
+
 /// Adds a part to a queue. A consumer is subscribed to every part, but is listed once.
 fn merge(mut sum: QueueReport, part: QueueReport) -> QueueReport {
     sum.add_counts(&part);

@@ -42,6 +42,9 @@ reactor::metrics! {
         consumers: u64 = registry.connection_gauges.get().consumers => Amqp Summed "corelane_amqp_consumers"
             "consumers on the connections of this node"
             "";
+        overflow_bytes: u64 = registry.overflow_bytes.get() => Amqp Summed "corelane_amqp_temporary_overflow_bytes"
+            "disk space that the backlogs of temporary queues occupy"
+            "keeps growing: a subscriber has stalled, and will be disconnected";
         published: u64 = registry.total(Event::Publish)
             => Amqp Summed "corelane_amqp_published_messages_total"
             "messages that clients have published"

@@ -34,6 +34,8 @@ pub const EVENTS: usize = Event::Acknowledge as usize + 1;
 pub struct Registry {
     /// The share of STOMP clients in the connections and events.
     pub stomp: metrics::StompMetrics,
+    /// The size of the files to which temporary queues have overflowed.
+    pub(crate) overflow_bytes: Cell<u64>,
     connections: RefCell<BTreeMap<u64, Rc<RegisteredConnection>>>,
     counters: metrics::Counters,
     connection_added: Notify,
@@ -72,7 +74,7 @@ pub struct ConnectionInfo {
     pub bytes: (Cell<u64>, Cell<u64>),
     /// The open channels, by number.
     pub channels: RefCell<BTreeMap<u16, Rc<ChannelInfo>>>,
-    /// Set when an administrator closes the connection. The protocol then closes it with `CONNECTION_FORCED`.
+    /// Set by an administrator, or for a slow subscriber. The protocol then closes it with `CONNECTION_FORCED`.
     pub close_reason: RefCell<Option<String>>,
     /// Notified when `close_reason` is set.
     pub close_requested: Notify,

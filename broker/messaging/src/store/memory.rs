@@ -1,11 +1,25 @@
-//! A temporary queue, in memory.
+//! A temporary queue: in memory, with overflow to disk (decision 0093).
 //!
-//! Each message is copied out of its batch, and counts against the memory limits of its queue and its shard until it is
-//! acknowledged, dropped or dead-lettered. The store has a timer only while the message at its head can expire, and
-//! another task only while dead letters are waiting.
+//! A publish never fails for lack of space. It waits while the shard moves its largest backlogs to disk, and a queue
+//! whose backlog fits nowhere is evicted. The store has a timer only while the message at its head can expire.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `list`, `runs` | the delivery state of each offset |
+//! | `contents`, `entry` | the message at each offset, in memory or in a block on disk |
+//! | `files` | writes and reads blocks |
+//! | `overflow` | chooses the queues that move to disk, and applies their bounds |
+//! | `eviction` | disconnects the subscribers of a queue that exceeds them |
+//! | `producers` | recognizes repeated batches |
 
+mod contents;
+mod entry;
+mod eviction;
+mod files;
 mod list;
+pub(super) mod overflow;
 mod producers;
+mod runs;
 #[cfg(test)]
 mod tests;
 
@@ -15,27 +29,34 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker_ledger::{Budget, Charge};
+use broker_ledger::{Budget, Charge, Owner};
 use broker_metadata::messaging::queue::QueueDefinition;
+use broker_metrics::discards::{Reason, Resource};
 use bytes::Bytes;
 use futures_util::future::{LocalBoxFuture, ready};
 use reactor::resource::ClientKey;
 use reactor::{Priority, Task, YieldBudget};
-use wire::amqp::{Exception, Table, Value};
+use wire::amqp::{Exception, Table};
 use wire::kafka::ErrorCode;
 use wire::kafka::record_batch::{BatchHeader, Batches, HEADER_LEN};
 use wire::kafka::record_view::RecordViews;
 
-use self::list::{Entry, MessageList};
+use self::entry::Entry;
+use self::eviction::Cause;
+use self::files::{Extent, QueueFiles};
+use self::list::MessageList;
 use self::producers::Producers;
 use super::signal::ChangeSignal;
 use super::{
     Depth, HolderId, Settlement, Store, StoreCounters, StoreError, StoreFuture, StoredMessage, TakeLimits,
 };
-use crate::declare::{self, DELETE_WHEN_FULL};
-use crate::limits::{LARGEST_MESSAGE_BYTES, MEMORY_MESSAGES_PER_STEP, MEMORY_QUEUE_BYTES_MAX};
+use crate::dead_letter::{self, DeathReason};
+use crate::limits::{
+    MEMORY_MESSAGES_PER_STEP, OVERFLOW_READ_BYTES_MAX, OVERFLOW_TRIM_READS_MAX, PEEK_BYTES_MAX,
+    SHARED_BODY_BYTES_MIN,
+};
 use crate::publish::forwarder::{self, Forwarding, Load, Source};
-use crate::{Message, Messaging, dead_letter};
+use crate::{Message, Messaging};
 
 /// The longest time for which a timer is set. A time to live can exceed the range of the clock.
 const TIMER_MS_MAX: i64 = 24 * 60 * 60 * 1_000;
@@ -44,8 +65,12 @@ struct MemoryStore {
     this: Weak<Self>,
     messaging: Rc<Messaging>,
     queue: RefCell<Arc<QueueDefinition>>,
-    list: RefCell<MessageList>,
-    /// The memory of `list`, for which the user who declared the queue is charged.
+    list: RefCell<MessageList<Extent>>,
+    files: Rc<QueueFiles>,
+    /// Its number among the temporary stores of the shard.
+    number: u64,
+    /// The user who declared the queue, and is charged for its memory.
+    owner: Owner,
     memory: RefCell<Charge>,
     producers: RefCell<Producers>,
     /// The task that trims the head, and the time at which it does.
@@ -53,20 +78,22 @@ struct MemoryStore {
     forwarding: Forwarding,
     signal: ChangeSignal,
     is_closed: Cell<bool>,
-    /// Whether the queue is being deleted because of [`DELETE_WHEN_FULL`], and discards messages until then.
+    /// Whether the queue is being deleted because of its backlog, and discards messages until then.
     is_evicted: Cell<bool>,
 }
 
 pub(super) fn open(messaging: &Rc<Messaging>, queue: Arc<QueueDefinition>) -> Rc<dyn Store> {
-    let mut list = MessageList::default();
-    list.settings = queue.settings.clone();
+    let list = MessageList::new(queue.settings.clone());
     let owner = messaging.temporary.declarers.borrow().get(&queue.id);
     Rc::<MemoryStore>::new_cyclic(|this| MemoryStore {
         this: Weak::clone(this),
         messaging: Rc::clone(messaging),
+        files: QueueFiles::new(&messaging.temporary_stores.files, &queue.vhost),
+        number: messaging.temporary_stores.register(this),
         queue: RefCell::new(queue),
         list: RefCell::new(list),
         memory: RefCell::new(messaging.pool(Budget::AmqpTemporary).empty_charge(&owner)),
+        owner,
         producers: RefCell::default(),
         timer: Cell::new(None),
         forwarding: Forwarding::default(),
@@ -78,7 +105,7 @@ pub(super) fn open(messaging: &Rc<Messaging>, queue: Arc<QueueDefinition>) -> Rc
 
 impl MemoryStore {
     /// Changes the list, and then does everything that can follow from a change.
-    fn update<T>(&self, change: impl FnOnce(&mut MessageList) -> T) -> T {
+    fn update<T>(&self, change: impl FnOnce(&mut MessageList<Extent>) -> T) -> T {
         let mut list = self.list.borrow_mut();
         let had_ready = list.has_ready();
         let result = change(&mut list);
@@ -86,15 +113,22 @@ impl MemoryStore {
         if let Some(due_ms) = list.trim(now_ms(), MEMORY_MESSAGES_PER_STEP) {
             self.set_timer(due_ms);
         }
-        self.memory.borrow_mut().resize(list.retained_bytes());
-        if let Some(numbers) = list.take_new_dead_letters()
-            && let Some(this) = self.this.upgrade()
-        {
-            forwarder::push(&self.messaging, &(this as Rc<dyn Source>), numbers);
-        }
+        self.memory.borrow_mut().resize(list.own_bytes());
         if list.has_ready() && !had_ready {
             self.signal.raise();
         }
+        for (reason, count) in list.deaths.new_drops.drain(..) {
+            self.count_discards(discard_reason(reason), count);
+        }
+        let new_letters = list.deaths.new_letters.clone();
+        list.deaths.new_letters.start = new_letters.end;
+        drop(list);
+        if !new_letters.is_empty()
+            && let Some(this) = self.this.upgrade()
+        {
+            forwarder::push(&self.messaging, &(this as Rc<dyn Source>), new_letters);
+        }
+        overflow::free_memory_if_full(&self.messaging);
         result
     }
 
@@ -110,6 +144,7 @@ impl MemoryStore {
             reactor::sleep(Duration::from_millis((due_ms - now_ms()).clamp(0, TIMER_MS_MAX) as u64)).await;
             reactor::yield_if_needed().await;
             if let Some(this) = this.upgrade() {
+                this.load_head_to_trim().await;
                 this.timer.take();
                 this.update(|_| ());
             }
@@ -117,50 +152,54 @@ impl MemoryStore {
         self.timer.set(Some((due_ms, reactor::spawn(Priority::Latency, "queue-expiry", fire))));
     }
 
-    /// Copies the messages out of an uncompressed batch.
+    /// Brings a message into memory, where it stays at least until the caller yields. A failure evicts the queue.
+    async fn load(&self, offset: i64) {
+        let Some(extent) = self.list.borrow().contents.location(offset).cloned() else { return };
+        let reads = &self.messaging.temporary_stores.reads;
+        let _permit = reads.acquire(OVERFLOW_READ_BYTES_MAX.min(extent.len.into())).await;
+        match Box::pin(extent.read()).await {
+            Ok(block) => self.update(|list| list.contents.cache_block(block)),
+            Err(error) => self.evict(Cause::ReadFailed(error.to_string())),
+        }
+    }
+
+    /// Loads and trims the head if it is on disk and may have to be discarded. Returns whether that was the case.
+    async fn load_head_to_trim(&self) -> bool {
+        let Some(offset) = self.list.borrow().head_to_trim() else { return false };
+        self.load(offset).await;
+        true
+    }
+
+    /// Returns a message from memory or disk, unless it is removed in the meantime.
+    async fn message(&self, offset: i64) -> Option<Message> {
+        self.load(offset).await;
+        self.list.borrow().contents.get(offset).map(|entry| entry.message.clone())
+    }
+
+    /// Copies the messages out of an uncompressed batch. A shared body is charged to the first queue that has it.
     async fn decode(&self, batch: Bytes) -> Option<(BatchHeader, Vec<Entry>)> {
         let batch = Batches::new(batch).next()?.ok()?;
         let (queue, now_ms) = (Arc::clone(&self.queue.borrow()), now_ms());
+        let (bodies, pool) =
+            (&self.messaging.temporary_stores.bodies, self.messaging.pool(Budget::AmqpTemporary));
+        let share = |body: &[u8]| bodies.share(body, || Some(pool.force_charge(&self.owner, body.len())));
         let (mut entries, mut budget) = (Vec::new(), YieldBudget::every(64));
         for record in RecordViews::new(&batch.header, batch.bytes.get(HEADER_LEN..)?) {
-            entries.push(Entry::new(
-                &Message::from_record(&record.ok()?, &batch.bytes, &queue),
-                &queue,
-                now_ms,
-            ));
+            let message = Message::from_record(&record.ok()?, &batch.bytes, &queue);
+            let shared = (message.body.len() >= SHARED_BODY_BYTES_MIN).then(|| share(&message.body));
+            entries.push(Entry::new(message, shared, &queue, now_ms));
             budget.step().await;
         }
         Some((batch.header, entries))
     }
 
-    /// Returns the memory for further messages. A queue leaves half of the budget to others, but an empty one has room
-    /// for the largest message.
-    fn free_bytes(&self) -> usize {
-        let memory = self.memory.borrow();
-        let queue_bytes_max = MEMORY_QUEUE_BYTES_MAX.min(memory.pool().limit() / 2);
-        let in_queue = match memory.bytes() {
-            0 => queue_bytes_max.max(LARGEST_MESSAGE_BYTES),
-            used => queue_bytes_max.saturating_sub(used),
-        };
-        in_queue.min(memory.pool().free())
-    }
-
-    /// Applies [`DELETE_WHEN_FULL`]. A backlog may be at most half of the shard's free memory, so that the largest
-    /// backlogs go first, while there is still space for the queues whose consumers keep up.
-    fn must_evict(&self, entries: &[Entry]) -> bool {
-        let (list, shard_free_bytes) = (self.list.borrow(), self.memory.borrow().pool().free());
-        self.queue.borrow().arguments.get(DELETE_WHEN_FULL) == Some(&Value::Boolean(true))
-            && (list.retained_bytes() > shard_free_bytes / 2
-                || list.admits(entries, self.free_bytes()) < list.admits(entries, usize::MAX))
-    }
-
-    fn evict(&self) {
-        if !self.is_evicted.replace(true) {
-            self.update(MessageList::clear);
-            let (messaging, queue) = (Rc::clone(&self.messaging), Arc::clone(&self.queue.borrow()));
-            let delete = async move { declare::delete_unused_queue(&messaging, &queue).await };
-            reactor::spawn(Priority::Latency, "queue-eviction", delete).detach();
-        }
+    fn count_discards(&self, reason: Reason, messages: u64) {
+        let queue = self.queue.borrow();
+        self.messaging.context.shard.discards.count(
+            reason,
+            Resource::queue(&queue.vhost, &queue.name),
+            messages,
+        );
     }
 
     fn unless_closed<T>(&self, operation: impl FnOnce() -> T) -> Result<T, StoreError> {
@@ -168,53 +207,31 @@ impl MemoryStore {
     }
 }
 
-impl Source for MemoryStore {
-    fn definition(&self) -> Arc<QueueDefinition> {
-        Arc::clone(&self.queue.borrow())
-    }
-
-    fn forwarding(&self) -> &Forwarding {
-        &self.forwarding
-    }
-
-    fn read(&self, number: i64) -> StoreFuture<'_, Option<Message>> {
-        let letter = self.list.borrow().dead_letters.get(&number).cloned();
-        Box::pin(ready(Ok(
-            letter.map(|(message, reason)| dead_letter::convert(message, &self.definition(), reason))
-        )))
-    }
-
-    fn finish(&self, numbers: Range<i64>) {
-        self.update(|list| list.finish_dead_letters(numbers));
-    }
-
-    fn ready(&self) -> Load {
-        self.list.borrow().ready_load()
-    }
-
-    fn has_ended(&self) -> bool {
-        self.is_closed.get()
-    }
-}
-
 impl Store for MemoryStore {
     fn append(&self, batch: Bytes, _client: ClientKey) -> StoreFuture<'_, ()> {
         Box::pin(async move {
+            self.messaging.pool(Budget::AmqpTemporary).wait_for_room().await;
             let (header, entries) = self.decode(batch).await.ok_or(ErrorCode::CorruptMessage)?;
             if self.unless_closed(|| self.producers.borrow().is_duplicate(&header))?? {
                 return Ok(());
             }
-            self.list.borrow_mut().waiting = self.forwarding.waiting();
-            if self.is_evicted.get() || self.must_evict(&entries) {
-                self.evict();
+            if self.is_evicted.get() {
+                self.producers.borrow_mut().record(&header);
+                self.count_discards(Reason::SlowSubscriber, entries.len() as u64);
                 return Ok(());
             }
-            let accepts = self.list.borrow().admits(&entries, self.free_bytes());
+            let accepts = self.list.borrow().admits(&entries, self.forwarding.waiting());
             if accepts < entries.len() {
                 return Err(StoreError::Full { accepts: accepts as u32 });
             }
             self.producers.borrow_mut().record(&header);
             self.update(|list| entries.into_iter().for_each(|entry| list.push(entry)));
+            // A client may check the length as soon as it has the confirm.
+            for _ in 0..OVERFLOW_TRIM_READS_MAX {
+                if !self.load_head_to_trim().await {
+                    break;
+                }
+            }
             Ok(())
         })
     }
@@ -232,9 +249,18 @@ impl Store for MemoryStore {
     }
 
     fn take(&self, holder: HolderId, limits: TakeLimits) -> StoreFuture<'_, Vec<StoredMessage>> {
-        let take =
-            move |list: &mut MessageList| list.take(holder, limits.messages_max, limits.bytes_max, now_ms());
-        Box::pin(async move { self.unless_closed(|| self.update(take)) })
+        let TakeLimits { messages_max, bytes_max, .. } = limits;
+        Box::pin(async move {
+            loop {
+                let take = || self.update(|list| list.take(holder, messages_max, bytes_max, now_ms()));
+                let messages = self.unless_closed(take)?;
+                let head =
+                    self.list.borrow().ready().head().filter(|_| messages.is_empty() && messages_max > 0);
+                let Some((offset, _)) = head else { return Ok(messages) };
+                reactor::yield_if_needed().await;
+                self.load(offset).await;
+            }
+        })
     }
 
     fn settle(&self, holder: HolderId, offsets: Range<i64>, settlement: Settlement) {
@@ -245,6 +271,10 @@ impl Store for MemoryStore {
         if self.list.borrow().has_demand != has_demand {
             self.update(|list| list.has_demand = has_demand);
         }
+    }
+
+    fn set_credit(&self, messages: u64) {
+        self.list.borrow_mut().credit = messages;
     }
 
     fn commit(&self) -> StoreFuture<'_, ()> {
@@ -258,13 +288,27 @@ impl Store for MemoryStore {
     fn purge(&self) -> StoreFuture<'_, u64> {
         Box::pin(async {
             let purged = self.unless_closed(|| self.update(MessageList::purge))?;
+            self.count_discards(Reason::Purged, purged);
             forwarder::purge(&self.messaging.context, self).await;
             Ok(purged)
         })
     }
 
     fn peek(&self, count: u32) -> StoreFuture<'_, Vec<StoredMessage>> {
-        Box::pin(async move { self.unless_closed(|| self.list.borrow().peek(count)) })
+        Box::pin(async move {
+            let (mut messages, mut bytes, mut from) = (Vec::new(), 0, 0);
+            while messages.len() < count as usize && bytes < PEEK_BYTES_MAX {
+                let Some((offset, is_redelivered)) = self.list.borrow().ready().first_from(from) else {
+                    break;
+                };
+                if let Some(message) = self.message(offset).await {
+                    bytes += message.bytes();
+                    messages.push(StoredMessage { offset, is_redelivered, message });
+                }
+                from = offset + 1;
+            }
+            self.unless_closed(|| messages)
+        })
     }
 
     fn depth(&self) -> Depth {
@@ -292,6 +336,54 @@ impl Store for MemoryStore {
             task.cancel();
         }
         self.signal.raise();
+    }
+}
+
+impl Source for MemoryStore {
+    fn definition(&self) -> Arc<QueueDefinition> {
+        Arc::clone(&self.queue.borrow())
+    }
+
+    fn forwarding(&self) -> &Forwarding {
+        &self.forwarding
+    }
+
+    fn read(&self, number: i64) -> StoreFuture<'_, Option<Message>> {
+        Box::pin(async move {
+            let Some((offset, reason)) = self.list.borrow().dead_letter(number) else { return Ok(None) };
+            Ok(self
+                .message(offset)
+                .await
+                .map(|message| dead_letter::convert(message, &self.definition(), reason)))
+        })
+    }
+
+    fn finish(&self, numbers: Range<i64>) {
+        self.update(|list| list.counters.dead_lettered += list.remove_dead_letters(numbers));
+    }
+
+    fn ready(&self) -> Load {
+        let totals = self.list.borrow().ready().totals;
+        Load { messages: totals.count, body_bytes: totals.body_bytes }
+    }
+
+    fn has_ended(&self) -> bool {
+        self.is_closed.get()
+    }
+}
+
+impl Drop for MemoryStore {
+    fn drop(&mut self) {
+        self.messaging.temporary_stores.stores.borrow_mut().remove(&self.number);
+    }
+}
+
+fn discard_reason(reason: DeathReason) -> Reason {
+    match reason {
+        DeathReason::Rejected => Reason::Rejected,
+        DeathReason::Expired => Reason::Expired,
+        DeathReason::MaxLength => Reason::LengthLimit,
+        DeathReason::DeliveryLimit => Reason::DeliveryLimit,
     }
 }
 

@@ -23,6 +23,7 @@ use wire::amqp::{Exception, Table};
 
 use crate::{Message, Messaging};
 pub(crate) use log::{ReadCache, stateless_target};
+pub(crate) use memory::overflow::{TemporaryStores, start_file_maintenance};
 
 /// Identifies something that takes messages from one store: a consumer, or a channel's `basic.get` calls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,7 +59,7 @@ pub struct Depth {
     /// The messages that wait until their dead-letter exchange accepts them. In a delay queue, the unacknowledged
     /// messages whose target is full or unavailable.
     pub dead_letters_waiting: u64,
-    /// The approximate size of the messages on disk, or in memory for a temporary queue.
+    /// The approximate size of the messages on disk, and in memory for a temporary queue.
     pub bytes: u64,
 }
 
@@ -81,8 +82,7 @@ pub(crate) enum StoreError {
     Unavailable,
     #[error("the queue does not exist")]
     Deleted,
-    /// A `reject-publish` limit, or the memory of a temporary queue, admits only the first `accepts` messages of the
-    /// batch. Nothing was appended.
+    /// A `reject-publish` limit admits only the first `accepts` messages of the batch. Nothing was appended.
     #[error("the queue is full")]
     Full { accepts: u32 },
     #[error("the disk is full")]

@@ -80,6 +80,8 @@ pub(crate) enum Request {
     Edit(Edit),
     Replies(Vec<reply::Reply>),
     HasReplyAddress(reply::Recipient),
+    /// Asks any shard for the size of its overflow files. Needs cluster version 15.
+    Overflow,
 }
 
 /// A change to an existing queue, for the node that owns it.
@@ -101,6 +103,8 @@ pub(crate) enum Response {
     Failed(u16, String),
     Table(table::FullTable),
     Acknowledged(table::Acknowledgement),
+    /// Bytes by virtual host.
+    Overflow(Vec<(String, u64)>),
 }
 
 /// Creates a queue on this shard, and waits until every live node knows it. Returns the new queue, or the
@@ -190,6 +194,7 @@ pub(crate) async fn serve(messaging: Rc<Messaging>, request: Request) -> Respons
     match request {
         Request::Replies(replies) => reply::deliver(&messaging, replies).await,
         Request::HasReplyAddress(recipient) => reply::serve_lookup(&messaging, &recipient),
+        Request::Overflow => Response::Overflow(messaging.temporary_stores.overflow_by_vhost()),
         _ if messaging.context.shard.index != REGISTRY_SHARD => Response::Unavailable,
         Request::Fetch(from) => Registry::get(&messaging).serve_fetch(from),
         Request::Update(update) => Registry::get(&messaging).serve_update(update).await,

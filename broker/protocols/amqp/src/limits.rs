@@ -17,7 +17,7 @@ pub(crate) const RUN_BYTES_MAX: usize = 256 << 10;
 /// A connection is not read while the frames that wait for its busy channels exceed this size.
 pub(crate) const BACKLOG_BYTES_MAX: usize = 256 << 10;
 
-/// Direct replies, which have no queue to wait in, are dropped while a connection has this many unsent bytes.
+/// A direct reply has no queue to wait in, so it closes a connection that has this many unsent bytes.
 pub(crate) const UNSENT_REPLY_BYTES_MAX: usize = 32 << 20;
 /// A message of up to this size is not charged to the content pool, unless it is part of a transaction.
 pub(crate) const UNCHARGED_CONTENT_BYTES_MAX: usize = 4 << 10;

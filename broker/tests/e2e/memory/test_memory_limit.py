@@ -1,7 +1,6 @@
 """A node with the least memory that all protocols need stays within it."""
 
 import concurrent.futures
-import contextlib
 import pathlib
 import re
 import socket
@@ -102,9 +101,7 @@ class SmallNode(BrokerTest):
             channel.basic_consume(queues[-1], lambda *_: None)
         publisher = self.channel(confirm=True, heartbeat=0)
         for number in range(MESSAGES):
-            # Only a temporary queue may be full.
-            with contextlib.suppress(pika.exceptions.NackError if number % 2 else ()):
-                publisher.basic_publish("", queues[number % len(queues)], BODY)
+            publisher.basic_publish("", queues[number % len(queues)], BODY)
 
     def load_mqtt(self):
         subscribers = [self.mqtt(f"load/{number}", qos=number % 2) for number in range(STALLED_CLIENTS)]
@@ -135,8 +132,10 @@ class SmallNode(BrokerTest):
         # Deliveries slow down from a quarter of a budget, so a load that stays below that proves nothing.
         self.assertGreater(min(peaks.values()), 0.25, peaks)
         # The node has enough slack to hide one budget that is not enforced.
-        for kind in ("amqp_temporary", "mqtt_backlog"):
-            self.assertTrue(0.75 < peaks[kind] <= 1, peaks)
+        self.assertTrue(0.75 < peaks["mqtt_backlog"] <= 1, peaks)
+        # Overflow starts at the limit, which the last message or read from disk exceeds.
+        self.assertTrue(0.75 < peaks["amqp_temporary"] <= 1.05, peaks)
+        self.assertGreater(self.node.metric("corelane_amqp_temporary_overflow_bytes"), 0)
 
     def test_largest_message_passes_through_every_protocol(self):
         body, channel = b"x" * (16 * MIB), self.channel(confirm=True, heartbeat=0)

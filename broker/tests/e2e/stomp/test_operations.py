@@ -69,17 +69,19 @@ class OnlyStomp(StompTest):
 @slow
 class Limits(StompTest):
     # With this memory, the budgets have their standard size.
-    nodes, settings = 1, {"cores": 1, "memory.bytes": "6GiB"}
+    nodes, settings = 1, {"cores": 1, "memory.bytes": "6GiB", "amqp.temporary.overflow.bytes": 0}
 
     def test_stalled_subscribers_are_disconnected_and_delay_no_other_client(self):
         for mode in ("auto", "client") * 5:
             self.client().subscribe(self.topic, ack=mode)
+        lagging = self.client().subscribe(self.topic, ack="client", prefetch_count=1)
         (node,), healthy, publisher = self.broker.nodes, self.client().subscribe(self.topic), self.client()
-        for number in range(250):
+        for number in range(600):
             body = b"%08d" % number * 32_000
             publisher.send(self.topic, body)
             self.assertTrue(healthy.receive().body == body)
         self.eventually(lambda: node.metric("corelane_stomp_connections") == 2, "the stalled clients to be closed")
+        self.assertIn(b"subscriber is too slow", lagging.expect("ERROR").body)
 
     def test_largest_body_is_delivered_and_transactions_are_limited(self):
         client, body = self.client().subscribe(self.topic), b"x" * (16 << 20)

@@ -1,100 +1,120 @@
-//! The messages of a temporary queue, as a state machine without I/O.
+//! The delivery state of a temporary queue, as a state machine without I/O.
+//!
+//! The state refers to messages by offset, and does not depend on whether they are in memory. An operation that needs
+//! a message from disk stops there, and the caller repeats it after the read.
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use broker_metadata::messaging::queue::{Overflow, QueueDefinition, QueueSettings};
+use broker_metadata::messaging::queue::{Overflow, QueueSettings};
 
-use crate::Message;
+use super::contents::Contents;
+use super::entry::{Entry, Size, Summary};
+use super::runs::{Held, Ready, Totals};
 use crate::dead_letter::DeathReason;
-use crate::limits::{CHECKED_ITEMS_MAX, IMMEDIATE_DELIVERY_MS, RETAINED_MESSAGE_BYTES};
+use crate::limits::{
+    CHECKED_ITEMS_MAX, IMMEDIATE_DELIVERY_MS, MEMORY_MESSAGES_PER_STEP, OVERFLOW_DEAD_LETTERS_MAX,
+};
 use crate::publish::forwarder::Load;
 use crate::store::{Depth, HolderId, Settlement, StoreCounters, StoredMessage};
 
-/// The position of a ready message in delivery order: its priority level, and its offset.
-type Place = (Reverse<u8>, i64);
+/// The low bits of an offset, which number the messages of one priority. The bits above them hold the inverted
+/// priority, so that offsets are in delivery order.
+const SEQUENCE_BITS: u32 = 54;
 
-#[derive(Default)]
-pub(super) struct MessageList {
+/// The messages of a queue. `L` is the location of a block on disk.
+pub(super) struct MessageList<L> {
     pub(super) settings: QueueSettings,
     pub(super) has_demand: bool,
+    /// The number of messages that the consumers could take now.
+    pub(super) credit: u64,
     pub(super) counters: StoreCounters,
-    ready: BTreeMap<Place, Entry>,
-    held: BTreeMap<(HolderId, i64), Entry>,
-    /// The dead letters, numbered in the order of their deaths.
-    pub(super) dead_letters: BTreeMap<i64, (Message, DeathReason)>,
-    /// The numbers of the dead letters that the forwarder does not know yet.
-    new_dead_letters: Range<i64>,
-    /// The dead letters that count toward a limit that rejects publishes.
-    pub(super) waiting: Load,
-    next_offset: i64,
-    /// The size of the bodies of the ready messages.
-    ready_bytes: u64,
-    /// The memory of all messages, including dead letters.
-    retained_bytes: usize,
+    pub(super) contents: Contents<L>,
+    pub(super) deaths: Deaths,
+    ready: Ready,
+    /// The unacknowledged messages, and whether each was delivered as redelivered.
+    held: Held<HolderId, bool>,
+    next_offsets: BTreeMap<u8, i64>,
+    /// The offset and summary of the latest head, so that waiting for its expiry needs no further read.
+    last_head: Option<(i64, Summary)>,
+    /// Whether any message has had a time to live.
+    can_expire: bool,
 }
 
-/// A message, which shares no buffer with another.
-pub(super) struct Entry {
-    message: Message,
-    level: u8,
-    /// The message's own time to live.
-    ttl_ms: Option<i64>,
-    arrived_ms: i64,
-    /// Whether a consumer was waiting when it arrived, and it has not been delivered yet.
-    is_awaited: bool,
-    is_redelivered: bool,
+/// The messages that were rejected, have expired or were pushed out.
+#[derive(Default)]
+pub(super) struct Deaths {
+    /// The numbers of the dead letters that the caller has yet to pass to the forwarder. They are in order of death.
+    pub(super) new_letters: Range<i64>,
+    /// The counts of dropped messages that the caller has yet to report.
+    pub(super) new_drops: Vec<(DeathReason, u64)>,
+    /// The unfinished dead letters by number, each with the distance from its number to its offset.
+    letters: Held<(), (i64, DeathReason)>,
 }
 
-impl Entry {
-    pub(super) fn new(message: &Message, queue: &QueueDefinition, now_ms: i64) -> Self {
-        let properties = message.properties();
+impl<L> MessageList<L> {
+    pub(super) fn new(settings: QueueSettings) -> Self {
         Self {
-            message: message.detached(),
-            level: queue.priority_level(properties.priority),
-            ttl_ms: properties.expiration.and_then(|text| std::str::from_utf8(text).ok()?.parse().ok()),
-            arrived_ms: now_ms,
-            is_awaited: false,
-            is_redelivered: false,
+            settings,
+            has_demand: false,
+            credit: 0,
+            counters: StoreCounters::default(),
+            contents: Contents::default(),
+            deaths: Deaths::default(),
+            ready: Ready::default(),
+            held: Held::default(),
+            next_offsets: BTreeMap::new(),
+            last_head: None,
+            can_expire: false,
         }
     }
 
-    fn stored(&self, offset: i64) -> StoredMessage {
-        StoredMessage { offset, is_redelivered: self.is_redelivered, message: self.message.clone() }
-    }
-}
-
-impl MessageList {
-    /// Returns how many of `entries` fit into `free_bytes` of memory, and into a limit that rejects publishes.
-    pub(super) fn admits(&self, entries: &[Entry], mut free_bytes: usize) -> usize {
-        let (mut count, mut body_bytes) =
-            (self.ready.len() as u64 + self.waiting.messages, self.ready_bytes + self.waiting.body_bytes);
-        let fits = |entry: &&Entry| {
-            // A waiting consumer takes the first message at once, so that it never counts as ready.
-            let is_awaited = self.has_demand && count == 0;
-            (count, body_bytes) = (count + 1, body_bytes + entry.message.body.len() as u64);
-            let Some(rest) = free_bytes.checked_sub(retained_bytes(&entry.message)) else { return false };
-            free_bytes = rest;
-            self.settings.overflow == Overflow::DropHead
-                || is_awaited
-                || !self.exceeds_limits(count, body_bytes)
+    /// Returns how many of `entries` fit into a limit that rejects publishes, next to the waiting dead letters.
+    ///
+    /// Messages that consumers can take at once do not count. As in RabbitMQ, each must still fit by itself.
+    pub(super) fn admits(&self, entries: &[Entry], dead_letters: Load) -> usize {
+        if self.settings.overflow == Overflow::DropHead {
+            return entries.len();
+        }
+        let (credit, mut waiting) = match self.credit.checked_sub(self.ready.totals.count) {
+            Some(rest) => (rest, Totals::default()),
+            None => (0, self.ready.totals),
         };
-        entries.iter().take_while(fits).count()
+        waiting.count += dead_letters.messages;
+        waiting.body_bytes += dead_letters.body_bytes;
+        let fits = |(index, entry): &(u64, &Entry)| {
+            let mut with_entry = waiting;
+            with_entry.add(entry.summary.size);
+            if *index >= credit {
+                waiting = with_entry;
+            }
+            !self.exceeds_limits(with_entry)
+        };
+        (0..).zip(entries).take_while(fits).count()
     }
 
-    pub(super) fn push(&mut self, entry: Entry) {
-        self.retained_bytes += retained_bytes(&entry.message);
+    pub(super) fn push(&mut self, mut entry: Entry) {
+        let Summary { priority, size, ttl_ms, .. } = entry.summary;
+        let offset =
+            self.next_offsets.entry(priority).or_insert(i64::from(u8::MAX - priority) << SEQUENCE_BITS);
+        entry.summary.is_awaited = self.has_demand;
+        self.contents.insert(*offset, entry);
+        self.ready.insert(*offset, size, false);
+        *offset += 1;
+        self.can_expire |= ttl_ms.is_some();
         self.counters.published += 1;
-        self.make_ready(self.next_offset, Entry { is_awaited: self.has_demand, ..entry });
-        self.next_offset += 1;
+    }
+
+    pub(super) fn ready(&self) -> &Ready {
+        &self.ready
     }
 
     pub(super) fn has_ready(&self) -> bool {
-        !self.ready.is_empty()
+        self.ready.totals.count > 0
     }
 
-    /// Hands the next ready messages to a holder. The first is returned whatever its size.
+    /// Hands the next ready messages to a holder, up to the first that is not in memory. The first is returned whatever
+    /// its size. The result can also be empty because many messages had to be discarded.
     pub(super) fn take(
         &mut self,
         holder: HolderId,
@@ -102,176 +122,186 @@ impl MessageList {
         bytes_max: usize,
         now_ms: i64,
     ) -> Vec<StoredMessage> {
-        let (mut messages, mut bytes) = (Vec::new(), 0);
+        let (mut messages, mut bytes, mut discards) = (Vec::new(), 0, 0);
         while messages.len() < messages_max as usize
-            && let Some((_, head)) = self.ready.first_key_value()
+            && discards < MEMORY_MESSAGES_PER_STEP
+            && let Some((offset, is_redelivered)) = self.ready.head()
+            && let Some(entry) = self.contents.get(offset)
         {
-            if self.expiry_ms(head).is_some_and(|expiry_ms| expiry_ms <= now_ms) {
-                self.discard_head(DeathReason::Expired);
+            let size = entry.summary.size;
+            if let Some((due_ms, reason)) = self.end_of_head(entry.summary, is_redelivered, now_ms)
+                && due_ms <= now_ms
+            {
+                self.discard_head(offset, size, reason);
+                discards += 1;
                 continue;
             }
-            bytes += head.message.bytes();
+            bytes += size.bytes as usize;
             if bytes > bytes_max && !messages.is_empty() {
                 break;
             }
-            let Some((offset, entry)) = self.pop_head() else { break };
+            messages.push(StoredMessage { offset, is_redelivered, message: entry.message.clone() });
+            self.ready.remove_head(size);
+            self.held.insert(holder, offset, size, is_redelivered);
             self.counters.delivered += 1;
-            self.counters.redelivered += u64::from(entry.is_redelivered);
-            messages.push(entry.stored(offset));
-            let replaced = self.held.insert((holder, offset), entry);
-            assert!(replaced.is_none(), "a ready message is not held");
+            self.counters.redelivered += u64::from(is_redelivered);
         }
         messages
     }
 
     pub(super) fn settle(&mut self, holder: HolderId, offsets: Range<i64>, settlement: Settlement) {
-        let keys = (holder, offsets.start)..(holder, offsets.end.max(offsets.start));
-        while let Some((&key @ (_, offset), _)) = self.held.range(keys.clone()).next()
-            && let Some(entry) = self.held.remove(&key)
-        {
-            match settlement {
-                Settlement::Acknowledge => {
-                    self.counters.acknowledged += 1;
-                    self.retained_bytes -= retained_bytes(&entry.message);
-                }
-                Settlement::Reject => self.discard(entry.message, DeathReason::Rejected),
-                Settlement::Requeue => {
-                    self.make_ready(offset, Entry { is_redelivered: true, is_awaited: false, ..entry });
-                }
-                Settlement::Undelivered => self.make_ready(offset, entry),
+        let mut held = std::mem::take(&mut self.held);
+        held.remove(holder, offsets, |offset, size, was_redelivered| match settlement {
+            Settlement::Acknowledge => {
+                self.counters.acknowledged += 1;
+                self.contents.release(offset..offset + 1);
             }
-        }
+            Settlement::Reject => self.discard(offset, size, DeathReason::Rejected),
+            Settlement::Requeue => self.ready.insert(offset, size, true),
+            Settlement::Undelivered => self.ready.insert(offset, size, was_redelivered),
+        });
+        self.held = held;
     }
 
     /// Discards up to `steps_max` messages from the head, because they have expired or exceed a length limit. Returns
-    /// when this must be called again, if ever.
+    /// when this must be called again, if ever. The caller reads [`Self::head_to_trim`] first.
     pub(super) fn trim(&mut self, now_ms: i64, steps_max: usize) -> Option<i64> {
         for _ in 0..steps_max {
-            let (_, head) = self.ready.first_key_value()?;
-            let expiry_ms = self.expiry_ms(head);
-            let is_excess = self.settings.overflow == Overflow::DropHead
-                && self.exceeds_limits(self.ready.len() as u64, self.ready_bytes);
-            let excess_ms = is_excess.then(|| head.arrived_ms + self.grace_ms(head));
-            if expiry_ms.is_some_and(|expiry_ms| expiry_ms <= now_ms) {
-                self.discard_head(DeathReason::Expired);
-            } else if excess_ms.is_some_and(|excess_ms| excess_ms <= now_ms) {
-                self.discard_head(DeathReason::MaxLength);
-            } else {
-                return expiry_ms.into_iter().chain(excess_ms).min();
+            let (offset, is_redelivered) = self.ready.head().filter(|_| self.may_discard())?;
+            let Some(summary) = self.summary(offset) else { return self.head_to_trim().map(|_| now_ms) };
+            self.last_head = Some((offset, summary));
+            let (due_ms, reason) = self.end_of_head(summary, is_redelivered, now_ms)?;
+            if due_ms > now_ms {
+                return Some(due_ms);
             }
+            self.discard_head(offset, summary.size, reason);
         }
         Some(now_ms)
+    }
+
+    /// Returns the offset of the head if [`Self::trim`] needs it from disk, and is not far ahead of the forwarder.
+    pub(super) fn head_to_trim(&self) -> Option<i64> {
+        let (offset, _) = self.ready.head().filter(|_| self.may_discard())?;
+        let has_room = self.deaths.letters.totals.count < OVERFLOW_DEAD_LETTERS_MAX;
+        (has_room && self.summary(offset).is_none()).then_some(offset)
     }
 
     /// Removes the ready messages, and returns their number.
     pub(super) fn purge(&mut self) -> u64 {
         let purged = std::mem::take(&mut self.ready);
-        self.retained_bytes -= purged.values().map(|entry| retained_bytes(&entry.message)).sum::<usize>();
-        self.ready_bytes = 0;
-        purged.len() as u64
+        purged.ranges().for_each(|offsets| self.contents.release(offsets));
+        purged.totals.count
     }
 
-    /// Removes all messages except dead letters.
-    pub(super) fn clear(&mut self) {
-        self.purge();
+    /// Removes all messages except dead letters, and returns their number.
+    pub(super) fn clear(&mut self) -> u64 {
         let held = std::mem::take(&mut self.held);
-        self.retained_bytes -= held.values().map(|entry| retained_bytes(&entry.message)).sum::<usize>();
+        held.ranges().for_each(|offsets| self.contents.release(offsets));
+        held.totals.count + self.purge()
     }
 
-    pub(super) fn peek(&self, count: u32) -> Vec<StoredMessage> {
-        self.ready.iter().take(count as usize).map(|((_, offset), entry)| entry.stored(*offset)).collect()
+    /// Returns the offset and the reason of an unfinished dead letter.
+    pub(super) fn dead_letter(&self, number: i64) -> Option<(i64, DeathReason)> {
+        self.deaths.letters.tag((), number).map(|(distance, reason)| (number + distance, reason))
     }
 
-    pub(super) fn ready_load(&self) -> Load {
-        Load { messages: self.ready.len() as u64, body_bytes: self.ready_bytes }
+    /// Removes the dead letters with these numbers, and returns how many there were.
+    pub(super) fn remove_dead_letters(&mut self, numbers: Range<i64>) -> u64 {
+        let (letters, contents) = (&mut self.deaths.letters, &mut self.contents);
+        let before = letters.totals.count;
+        letters.remove((), numbers, |number, _, (distance, _)| {
+            contents.release(number + distance..number + distance + 1);
+        });
+        before - letters.totals.count
     }
 
-    pub(super) fn take_new_dead_letters(&mut self) -> Option<Range<i64>> {
-        let end = self.new_dead_letters.end;
-        Some(std::mem::replace(&mut self.new_dead_letters, end..end)).filter(|new| !new.is_empty())
+    /// Returns the memory that remains when all messages are on disk.
+    pub(super) fn index_bytes(&self) -> usize {
+        let runs_bytes =
+            self.ready.memory_bytes() + self.held.memory_bytes() + self.deaths.letters.memory_bytes();
+        runs_bytes + self.contents.index_bytes()
     }
 
-    pub(super) fn finish_dead_letters(&mut self, numbers: Range<i64>) {
-        for (message, _) in numbers.filter_map(|number| self.dead_letters.remove(&number)) {
-            self.counters.dead_lettered += 1;
-            self.retained_bytes -= retained_bytes(&message);
-        }
-    }
-
-    /// Returns the memory of all messages.
-    pub(super) fn retained_bytes(&self) -> usize {
-        self.retained_bytes
+    /// Returns the memory of the list without its shared bodies, which are charged separately.
+    pub(super) fn own_bytes(&self) -> usize {
+        self.index_bytes() + self.contents.message_bytes() - self.contents.shared_bytes()
     }
 
     pub(super) fn depth(&self) -> Depth {
-        let (ready, held, dead) = (self.ready.len(), self.held.len(), self.dead_letters.len());
+        let (ready, held, dead) = (self.ready.totals, self.held.totals, self.deaths.letters.totals);
         Depth {
-            ready: ready as u64,
-            unacknowledged: held as u64,
-            dead_letters_waiting: dead as u64,
-            bytes: (self.retained_bytes - (ready + held + dead) * RETAINED_MESSAGE_BYTES) as u64,
+            ready: ready.count,
+            unacknowledged: held.count,
+            dead_letters_waiting: dead.count,
+            bytes: ready.bytes + held.bytes + dead.bytes,
         }
     }
 
-    /// Checks the sizes against the messages. Release builds do so only for an empty list.
+    /// Checks the totals against the messages. Release builds do so only for an empty list.
     pub(super) fn check_invariants(&self) {
-        let count = self.ready.len() + self.held.len() + self.dead_letters.len();
-        if count > if cfg!(debug_assertions) { CHECKED_ITEMS_MAX } else { 0 } {
+        let totals = [self.ready.totals, self.held.totals, self.deaths.letters.totals];
+        let count: u64 = totals.iter().map(|totals| totals.count).sum();
+        if count > if cfg!(debug_assertions) { CHECKED_ITEMS_MAX as u64 } else { 0 } {
             return;
         }
-        let body_bytes: u64 = self.ready.values().map(|entry| entry.message.body.len() as u64).sum();
-        assert_eq!(self.ready_bytes, body_bytes, "the length limit counts exactly the ready messages");
-        let live = self.ready.values().chain(self.held.values()).map(|entry| &entry.message);
-        let bytes: usize =
-            live.chain(self.dead_letters.values().map(|(message, _)| message)).map(retained_bytes).sum();
-        assert_eq!(self.retained_bytes, bytes, "a message is charged for as long as it is kept");
+        assert!(
+            totals.iter().all(|it| it.count > 0 || *it == Totals::default()),
+            "a size leaves with its message"
+        );
+        assert_eq!(self.ready.ranges().flatten().count() as u64, self.ready.totals.count);
+        self.contents.check_invariants(count);
     }
 
-    fn exceeds_limits(&self, count: u64, body_bytes: u64) -> bool {
-        self.settings.length_max.is_some_and(|max| count > max)
-            || self.settings.bytes_max.is_some_and(|max| body_bytes > max)
-    }
-
-    fn expiry_ms(&self, entry: &Entry) -> Option<i64> {
-        let ttl_ms = entry.ttl_ms.into_iter().chain(self.settings.message_ttl_ms).min()?;
-        Some(entry.arrived_ms.saturating_add(ttl_ms.max(self.grace_ms(entry))))
-    }
-
-    /// Returns for how long a message is kept for the consumer that awaits it. RabbitMQ passes such a message straight
-    /// to the consumer, so neither a time to live of 0 nor a length limit applies to it.
-    fn grace_ms(&self, entry: &Entry) -> i64 {
-        if entry.is_awaited && self.has_demand { IMMEDIATE_DELIVERY_MS } else { 0 }
-    }
-
-    fn make_ready(&mut self, offset: i64, entry: Entry) {
-        self.ready_bytes += entry.message.body.len() as u64;
-        let replaced = self.ready.insert((Reverse(entry.level), offset), entry);
-        assert!(replaced.is_none(), "each message has its own offset");
-    }
-
-    fn pop_head(&mut self) -> Option<(i64, Entry)> {
-        let ((_, offset), entry) = self.ready.pop_first()?;
-        self.ready_bytes -= entry.message.body.len() as u64;
-        Some((offset, entry))
-    }
-
-    fn discard_head(&mut self, reason: DeathReason) {
-        if let Some((_, entry)) = self.pop_head() {
-            self.discard(entry.message, reason);
+    fn summary(&self, offset: i64) -> Option<Summary> {
+        match self.last_head {
+            Some((head, summary)) if head == offset => Some(summary),
+            _ => self.contents.get(offset).map(|entry| entry.summary),
         }
     }
 
-    fn discard(&mut self, message: Message, reason: DeathReason) {
+    fn exceeds_limits(&self, totals: Totals) -> bool {
+        self.settings.length_max.is_some_and(|max| totals.count > max)
+            || self.settings.bytes_max.is_some_and(|max| totals.body_bytes > max)
+    }
+
+    fn has_excess(&self) -> bool {
+        self.settings.overflow == Overflow::DropHead && self.exceeds_limits(self.ready.totals)
+    }
+
+    fn may_discard(&self) -> bool {
+        self.can_expire || self.has_excess()
+    }
+
+    /// Returns when the head is to be discarded, and why. If both reasons apply by `now_ms`, it has expired.
+    ///
+    /// RabbitMQ passes a message straight to a waiting consumer, so that neither a time to live of 0 nor a length limit
+    /// applies to it. Here, such a message is kept for a moment.
+    fn end_of_head(&self, head: Summary, is_redelivered: bool, now_ms: i64) -> Option<(i64, DeathReason)> {
+        let is_awaited = head.is_awaited && self.has_demand && !is_redelivered;
+        let grace_ms = if is_awaited { IMMEDIATE_DELIVERY_MS } else { 0 };
+        let after = |age_ms: i64| head.arrived_ms.saturating_add(age_ms.max(grace_ms)).max(now_ms);
+        let expiry = head.ttl_ms.map(|ttl_ms| (after(ttl_ms), DeathReason::Expired));
+        let excess = self.has_excess().then(|| (after(0), DeathReason::MaxLength));
+        expiry.into_iter().chain(excess).min_by_key(|(due_ms, _)| *due_ms)
+    }
+
+    fn discard_head(&mut self, offset: i64, size: Size, reason: DeathReason) {
+        self.ready.remove_head(size);
+        self.discard(offset, size, reason);
+    }
+
+    fn discard(&mut self, offset: i64, size: Size, reason: DeathReason) {
+        let Deaths { new_letters, new_drops, letters } = &mut self.deaths;
         if self.settings.dead_letter_exchange.is_some() {
-            self.dead_letters.insert(self.new_dead_letters.end, (message, reason));
-            self.new_dead_letters.end += 1;
+            letters.insert((), new_letters.end, size, (offset - new_letters.end, reason));
+            new_letters.end += 1;
         } else {
             self.counters.dropped += 1;
-            self.retained_bytes -= retained_bytes(&message);
+            self.contents.release(offset..offset + 1);
+            match new_drops.iter_mut().find(|(known, _)| *known == reason) {
+                Some((_, count)) => *count += 1,
+                None => new_drops.push((reason, 1)),
+            }
         }
     }
-}
-
-fn retained_bytes(message: &Message) -> usize {
-    RETAINED_MESSAGE_BYTES + message.bytes()
 }

@@ -1,107 +1,162 @@
-use broker_metadata::messaging::queue::Overflow;
+use broker_metadata::messaging::queue::{Overflow, QueueSettings};
 use wire::amqp::properties::Properties;
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord, Producer};
 use wire::kafka::compression::Codec;
 
 use super::*;
-use crate::dead_letter::DeathReason;
-use crate::limits::{IMMEDIATE_DELIVERY_MS, MEMORY_QUEUE_PRODUCERS_MAX, RETAINED_MESSAGE_BYTES};
+use crate::limits::{IMMEDIATE_DELIVERY_MS, MEMORY_QUEUE_PRODUCERS_MAX};
 use crate::message::tests::{message, queue};
 
-const HOLDER: HolderId = HolderId(1);
+/// A list in which the location of a block is its content.
+type List = MessageList<Bytes>;
 
-fn entry(body: &str, properties: Properties<'_>) -> Entry {
+const HOLDER: HolderId = HolderId(1);
+const ALL: Range<i64> = 0..i64::MAX;
+/// The offset of the first message without a priority.
+const FIRST: i64 = 255 << 54;
+
+fn entry(body: &str, properties: Properties<'_>, queue_ttl_ms: Option<i64>) -> Entry {
     let mut queue = queue("replies");
-    queue.settings.priority_max = 5;
-    Entry::new(&message(body, properties), &queue, 0)
+    (queue.settings.priority_max, queue.settings.message_ttl_ms) = (255, queue_ttl_ms);
+    Entry::new(message(body, properties), None, &queue, 0)
 }
 
-fn push(list: &mut MessageList, bodies: &[&str]) {
+fn push(list: &mut List, bodies: &[&str]) {
     for body in bodies {
-        list.push(entry(body, Properties::default()));
+        list.push(entry(body, Properties::default(), list.settings.message_ttl_ms));
     }
 }
 
+fn overflow(list: &mut List) {
+    while let Some((offsets, block)) = list.contents.next_block() {
+        list.contents.add_block(offsets, block);
+    }
+    list.contents.clear_cache();
+}
+
+fn load(list: &mut List, offset: i64) {
+    if let Some(block) = list.contents.location(offset).cloned() {
+        list.contents.cache_block(block);
+    }
+}
+
+fn trim(list: &mut List, now_ms: i64) -> Option<i64> {
+    loop {
+        let due_ms = list.trim(now_ms, usize::MAX);
+        let Some(offset) = list.head_to_trim() else { return due_ms };
+        load(list, offset);
+    }
+}
+
+fn take_some(list: &mut List, holder: HolderId, count: u32, now_ms: i64) -> Vec<(i64, bool, Message)> {
+    let mut taken = Vec::new();
+    while let Some((offset, _)) = list.ready().head().filter(|_| taken.len() < count as usize) {
+        load(list, offset);
+        taken.extend(list.take(holder, count - taken.len() as u32, 100, now_ms));
+    }
+    taken.into_iter().map(|stored| (stored.offset, stored.is_redelivered, stored.message)).collect()
+}
+
 /// Takes all messages, and returns their bodies, with `!` after a redelivered one.
-fn take(list: &mut MessageList, now_ms: i64) -> String {
-    let text = |stored: &StoredMessage| {
-        String::from_utf8_lossy(&stored.message.body).into_owned()
-            + if stored.is_redelivered { "!" } else { "" }
+fn take(list: &mut List, now_ms: i64) -> String {
+    let text = |(_, is_redelivered, message): (i64, bool, Message)| {
+        String::from_utf8_lossy(&message.body).into_owned() + if is_redelivered { "!" } else { "" }
     };
-    list.take(HOLDER, u32::MAX, usize::MAX, now_ms).iter().map(text).collect()
+    take_some(list, HOLDER, u32::MAX, now_ms).into_iter().map(text).collect()
 }
 
 #[test]
 fn requeued_messages_return_to_their_place_within_their_priority() {
-    let mut list = MessageList::default();
-    push(&mut list, &["a", "b", "c"]);
-    assert_eq!(take(&mut list, 0), "abc");
-    push(&mut list, &["d"]);
-    list.push(entry("e", Properties { priority: Some(1), ..Properties::default() }));
-    list.settle(HolderId(2), 0..3, Settlement::Acknowledge);
-    list.settle(HOLDER, 2..3, Settlement::Undelivered);
-    list.settle(HOLDER, 0..1, Settlement::Requeue);
-    assert_eq!(take(&mut list, 0), "ea!cd");
-    list.settle(HOLDER, 0..5, Settlement::Acknowledge);
-    assert_eq!((list.depth(), list.retained_bytes()), (Depth::default(), 0));
+    let mut list = List::new(QueueSettings::default());
+    push(&mut list, &["a", "b", "c", "d"]);
+    assert_eq!(take(&mut list, 0), "abcd");
+    push(&mut list, &["e"]);
+    for (body, priority) in [("f", 1), ("g", 255), ("h", 2)] {
+        list.push(entry(body, Properties { priority: Some(priority), ..Properties::default() }, None));
+    }
+    overflow(&mut list);
+    list.settle(HolderId(2), ALL, Settlement::Acknowledge);
+    list.settle(HOLDER, FIRST + 2..FIRST + 3, Settlement::Undelivered);
+    list.settle(HOLDER, FIRST..FIRST + 1, Settlement::Requeue);
+    assert_eq!(take(&mut list, 0), "ghfa!ce");
+    list.settle(HOLDER, ALL, Settlement::Acknowledge);
+    assert_eq!((list.depth(), list.own_bytes()), (Depth::default(), 0));
 }
 
 #[test]
-fn message_expires_at_the_head_or_at_delivery() {
-    let mut list = MessageList::default();
-    list.settings.message_ttl_ms = Some(100);
+fn message_expires_at_the_head_or_at_delivery_whatever_later_policies_say() {
+    let mut list = List::new(QueueSettings { message_ttl_ms: Some(100), ..QueueSettings::default() });
     push(&mut list, &["a"]);
-    list.push(entry("b", Properties { expiration: Some(b"10"), ..Properties::default() }));
+    list.push(entry("b", Properties { expiration: Some(b"10"), ..Properties::default() }, Some(100)));
+    list.settings.message_ttl_ms = Some(1);
     assert_eq!((list.trim(50, 10), list.depth().ready), (Some(100), 2));
+    overflow(&mut list);
+    assert_eq!((list.trim(50, 10), list.head_to_trim()), (Some(100), None), "waiting needs no read");
     assert_eq!(take(&mut list, 50), "a");
-    list.settle(HOLDER, 0..1, Settlement::Requeue);
-    assert_eq!((list.trim(100, 10), list.counters.dropped, list.retained_bytes()), (None, 2, 0));
+    list.settle(HOLDER, ALL, Settlement::Requeue);
+    assert_eq!((list.trim(100, 10), list.own_bytes()), (None, 0));
+    assert_eq!(list.deaths.new_drops, [(DeathReason::Expired, 2)]);
 }
 
 #[test]
 fn only_a_waiting_consumer_receives_a_message_without_time_to_live() {
-    let mut list = MessageList::default();
-    list.settings.message_ttl_ms = Some(0);
+    let mut list = List::new(QueueSettings { message_ttl_ms: Some(0), ..QueueSettings::default() });
     push(&mut list, &["a"]);
     list.has_demand = true;
     push(&mut list, &["b"]);
     assert_eq!(list.trim(1, 10), Some(IMMEDIATE_DELIVERY_MS));
     assert_eq!(take(&mut list, 1), "b");
-    list.settle(HOLDER, 1..2, Settlement::Requeue);
+    list.settle(HOLDER, ALL, Settlement::Requeue);
     push(&mut list, &["c"]);
     list.has_demand = false;
     assert_eq!((list.trim(1, 10), list.counters.dropped), (None, 3));
 }
 
 #[test]
-fn limits_admit_a_prefix_of_a_batch() {
-    let mut list = MessageList::default();
-    let entries = ["aa", "bb", "cc"].map(|body| entry(body, Properties::default()));
-    list.settings.length_max = Some(2);
-    assert_eq!(list.admits(&entries, usize::MAX), 3);
-    assert_eq!(list.admits(&entries, 2 * RETAINED_MESSAGE_BYTES), 1);
+fn limits_count_the_messages_and_dead_letters_that_must_wait() {
+    let mut list = List::new(QueueSettings { length_max: Some(2), ..QueueSettings::default() });
+    let entries = ["aa"; 9].map(|body| entry(body, Properties::default(), None));
+    let admits = |list: &List| list.admits(&entries, Load::default());
+    assert_eq!(admits(&list), 9);
     list.settings.overflow = Overflow::RejectPublish;
-    assert_eq!(list.admits(&entries, usize::MAX), 2);
+    assert_eq!((admits(&list), list.admits(&entries, Load { messages: 1, body_bytes: 0 })), (2, 1));
     list.settings.bytes_max = Some(3);
-    assert_eq!(list.admits(&entries, usize::MAX), 1);
+    assert_eq!(admits(&list), 1);
+    list.credit = 5;
+    push(&mut list, &["aa", "aa"]);
+    assert_eq!(admits(&list), 4);
+    list.settings.bytes_max = Some(1);
+    assert_eq!(admits(&list), 0);
 }
 
 #[test]
-fn dead_letters_occupy_memory_until_they_are_done() {
-    let mut list = MessageList::default();
+fn dead_letters_stay_readable_until_they_are_finished() {
+    let mut list = List::new(QueueSettings::default());
     (list.settings.length_max, list.settings.dead_letter_exchange) = (Some(1), Some("dead".into()));
     push(&mut list, &["a", "b", "c", "d"]);
-    assert_eq!(list.trim(0, 10), None);
-    assert_eq!(list.purge(), 1);
-    assert_eq!(list.take_new_dead_letters(), Some(0..3));
-    list.finish_dead_letters(1..2);
-    assert_eq!(list.depth().dead_letters_waiting, 2);
-    assert!(list.retained_bytes() > 2 * RETAINED_MESSAGE_BYTES);
-    let summary: Vec<_> =
-        list.dead_letters.values().map(|(message, reason)| (message.body[0], *reason)).collect();
-    assert_eq!(summary, [(b'a', DeathReason::MaxLength), (b'c', DeathReason::MaxLength)]);
-    list.finish_dead_letters(0..3);
-    assert_eq!((list.retained_bytes(), list.counters.dead_lettered), (0, 3));
+    assert_eq!((list.trim(0, 10), list.purge()), (None, 1));
+    assert_eq!(list.deaths.new_letters, 0..3);
+    overflow(&mut list);
+    assert_eq!(list.remove_dead_letters(1..2), 1);
+    let reasons = [1, 2].map(|number| list.dead_letter(number));
+    assert_eq!(reasons, [None, Some((FIRST + 2, DeathReason::MaxLength))]);
+    load(&mut list, FIRST + 2);
+    assert_eq!(list.contents.get(FIRST + 2).unwrap().message.body, "c");
+    assert_eq!((list.remove_dead_letters(ALL), list.own_bytes()), (2, 0));
+}
+
+#[test]
+fn backlog_on_disk_needs_little_memory_in_every_state() {
+    const COUNT: usize = 2_000;
+    let mut list = List::new(QueueSettings::default());
+    push(&mut list, &vec!["x"; COUNT]);
+    overflow(&mut list);
+    assert!(list.own_bytes() < COUNT / 2);
+    assert_eq!(take(&mut list, 0).len(), COUNT);
+    overflow(&mut list);
+    assert!(list.own_bytes() < 17 * COUNT);
+    list.settle(HOLDER, ALL, Settlement::Requeue);
+    assert!(list.own_bytes() < COUNT / 2);
 }
 
 #[test]
@@ -126,45 +181,64 @@ fn repeated_batches_of_recent_producers_are_recognized() {
     assert_eq!(producers.is_duplicate(&batch(1, 0, 0)), Ok(true));
 }
 
-#[test]
-fn arbitrary_operations_account_for_every_message() {
+/// Applies a random operation, and returns the messages that it has delivered and the number that it has removed.
+fn apply(list: &mut List, mut random: fastrand::Rng, now_ms: i64) -> (Vec<(i64, bool, Message)>, u64) {
     use Settlement::{Acknowledge, Reject, Requeue, Undelivered};
-    for seed in 0..50 {
-        println!("seed {seed}");
-        let (mut random, mut list) = (fastrand::Rng::with_seed(seed), MessageList::default());
-        let (mut purged, mut forwarded) = (0, None);
-        for now_ms in 0..400 {
-            let holder = HolderId(random.u64(..3));
-            match random.u8(..16) {
-                0..5 => {
-                    let expiration =
-                        random.choice([None, None, Some(&b"200"[..]), Some(b"-1"), Some(b"x")]).unwrap();
-                    let properties =
-                        Properties { expiration, priority: Some(random.u8(..8)), ..Properties::default() };
-                    list.push(entry(&"x".repeat(random.usize(..9)), properties));
-                }
-                5..8 => drop(list.take(holder, random.u32(..4), random.usize(..100), now_ms)),
-                8..11 => {
-                    let settlement = random.choice([Acknowledge, Reject, Requeue, Undelivered]).unwrap();
-                    list.settle(holder, random.i64(-50..100)..random.i64(-1..200), settlement);
-                }
-                11 => purged += list.purge(),
-                12 => {
-                    list.has_demand = random.bool();
-                    list.settings.length_max = random.bool().then(|| random.u64(..5));
-                    list.settings.dead_letter_exchange = random.bool().then(|| "dead".into());
-                }
-                13 => _ = list.trim(now_ms, 3),
-                _ => match forwarded.take() {
-                    Some(numbers) => list.finish_dead_letters(numbers),
-                    None => forwarded = list.take_new_dead_letters(),
-                },
-            }
-            list.check_invariants();
-            let (depth, counters) = (list.depth(), list.counters);
-            let kept = depth.ready + depth.unacknowledged + depth.dead_letters_waiting;
-            let finished = counters.acknowledged + counters.dropped + counters.dead_lettered + purged;
-            assert_eq!(kept + finished, counters.published);
+    let (holder, base) = (HolderId(random.u64(..2)), FIRST - (random.i64(0..2) << 54));
+    let offsets = base + random.i64(-5..60)..base + random.i64(-1..90);
+    match random.u8(..40) {
+        0..16 => {
+            let expiration = random.choice([None, None, Some(&b"200"[..]), Some(b"-1"), Some(b"x")]).unwrap();
+            let properties =
+                Properties { expiration, priority: Some(random.u8(..2)), ..Properties::default() };
+            let mut entry = entry(&now_ms.to_string(), properties, None);
+            entry.message.forwarded = random.bool().then(|| random.u16(..));
+            list.push(entry);
         }
+        16..22 => return (take_some(list, holder, random.u32(..5), now_ms), 0),
+        22..32 => {
+            list.settle(holder, offsets, random.choice([Acknowledge, Reject, Requeue, Undelivered]).unwrap())
+        }
+        32 => return (Vec::new(), list.purge()),
+        33..36 => return (Vec::new(), list.remove_dead_letters(offsets.start - base..offsets.end - base)),
+        _ => {
+            list.has_demand = random.bool();
+            list.settings.length_max = random.bool().then(|| random.u64(..20));
+            list.settings.bytes_max = random.bool().then(|| random.u64(..50));
+            list.settings.dead_letter_exchange = random.bool().then(|| "dead".into());
+        }
+    }
+    (Vec::new(), 0)
+}
+
+#[test]
+fn overflow_changes_no_result_and_every_message_is_accounted_for() {
+    for seed in 0..25 {
+        println!("seed {seed}");
+        let [mut in_memory, mut list] = [(); 2].map(|()| List::new(QueueSettings::default()));
+        let (mut random, mut removed, mut writing) = (fastrand::Rng::with_seed(seed), 0, None);
+        for now_ms in 0..400 {
+            let operation = random.u64(..);
+            let [expected, (taken, depth, counters, due_ms)] = [&mut in_memory, &mut list].map(|list| {
+                let (result, due_ms) =
+                    (apply(list, fastrand::Rng::with_seed(operation), now_ms), trim(list, now_ms));
+                list.check_invariants();
+                (result, list.depth(), list.counters, due_ms)
+            });
+            removed += taken.1;
+            assert_eq!((taken, depth, counters, due_ms), expected);
+            let kept = depth.ready + depth.unacknowledged + depth.dead_letters_waiting;
+            assert_eq!(kept + counters.acknowledged + counters.dropped + removed, counters.published);
+            // Several operations pass between the start and the end of a write.
+            match random.u8(..5) {
+                0 => _ = list.contents.clear_cache(),
+                1 if writing.is_none() => writing = list.contents.next_block(),
+                2 => _ = writing.take().map(|(offsets, block)| list.contents.add_block(offsets, block)),
+                _ => {}
+            }
+        }
+        list.clear();
+        list.remove_dead_letters(ALL);
+        assert_eq!(list.own_bytes(), 0);
     }
 }

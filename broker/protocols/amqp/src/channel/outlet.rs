@@ -9,6 +9,7 @@ use broker_messaging::Message;
 use broker_messaging::consume::{ConsumerId, Delivery, DeliverySink, Inbox, Receipt};
 use broker_messaging::publish::ConfirmSink;
 use broker_messaging::stats::{ChannelInfo, Event};
+use broker_metrics::discards::{Reason, Resource};
 use wire::amqp::method::{BasicAck, BasicCancel, BasicDeliver, BasicGetOk, BasicNack, BasicReturn, Method};
 use wire::amqp::{Exception, ReplyCode};
 use wire::kafka::Str;
@@ -140,10 +141,19 @@ impl Outlet {
         );
     }
 
-    /// Delivers a direct reply, unless the client is too far behind.
+    /// Delivers a direct reply, or disconnects a client that is too far behind.
     pub(super) fn put_reply(&self, consumer_tag: Str, message: Message) {
         if self.session.output.unsent_bytes() < limits::UNSENT_REPLY_BYTES_MAX {
             self.put_delivery(consumer_tag, Delivery { message, is_redelivered: false, receipt: None });
+        } else {
+            let Session { messaging, client, .. } = &*self.session;
+            messaging.context.shard.discards.count(
+                Reason::SlowSubscriber,
+                Resource::exchange(&client.vhost, ""),
+                1,
+            );
+            let reason = "subscriber is too slow: it is not reading its direct replies";
+            self.session.fail(ReplyCode::ConnectionForced.because(reason));
         }
     }
 

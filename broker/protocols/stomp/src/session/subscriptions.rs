@@ -1,7 +1,7 @@
 //! Serves `SUBSCRIBE` and `UNSUBSCRIBE`, and subscribes to the temporary queues that `reply-to` headers name.
 
 use broker_messaging::consume::{ConsumeOptions, ConsumerId};
-use broker_messaging::declare::{self, DELETE_WHEN_FULL};
+use broker_messaging::declare;
 use broker_metadata::messaging::bindings::{self, Binding};
 use wire::amqp::Table;
 use wire::amqp::method::{QueueDeclare, QueueDelete};
@@ -80,9 +80,7 @@ impl Session {
         if let Some(subscription) = self.subscriptions.get(id) {
             return Ok(subscription.queue.clone());
         }
-        let arguments = Table::default().with(DELETE_WHEN_FULL, true);
-        let request =
-            QueueDeclare { exclusive: true, auto_delete: true, arguments, ..QueueDeclare::default() };
+        let request = QueueDeclare { exclusive: true, auto_delete: true, ..QueueDeclare::default() };
         let queue = declare::declare_queue(&self.outlet.messaging, &self.outlet.client, request).await?.queue;
         let options = ConsumeOptions { tag: id.detached(), no_ack: true, ..ConsumeOptions::default() };
         self.consume(queue.clone(), options, AckMode::Auto, false).await?;
@@ -141,10 +139,7 @@ fn queue_for_exchange(frame: &Frame, exchange: &str, key: &str) -> Result<QueueD
         None if durable => destination::subscription_queue(exchange, key, frame.required("id")?),
         None => destination::subscription_queue(exchange, key, &unique_id().to_string()),
     };
-    let mut arguments = arguments::of_queue(frame)?;
-    if !durable {
-        arguments.set(DELETE_WHEN_FULL, true);
-    }
+    let arguments = arguments::of_queue(frame)?;
     Ok(QueueDeclare {
         queue,
         durable,

@@ -291,12 +291,3 @@ class TemporaryQueueClusterTest(Helpers, ClusterTest):
             self.eventually(channel.connection.process_data_events, "the connection to close")
         self.broker.start()
         self.eventually(lambda: [self.queue_code(queue, node) for node in self.broker.nodes] == [404] * 3)
-
-    def test_memory_limit_rejects_publishes(self):
-        channel = self.channel(confirm=True)
-        queue, body = self.temporary(channel), bytes(15 << 20)
-        for _ in range(4):
-            channel.basic_publish("", queue, body)
-        self.assertRaises(NackError, channel.basic_publish, "", queue, body)
-        channel.queue_purge(queue)
-        channel.basic_publish("", queue, body)

@@ -1,0 +1,285 @@
+//! Moves the messages of a shard's temporary queues to disk when their memory is full (decision 0093).
+//!
+//! The queue with the most memory goes first. Its overflow may not exceed `amqp.temporary.overflow.bytes`, nor the space
+//! that it leaves free on the disk and in the quota of its namespace. The largest backlog thus reaches its bound first,
+//! whichever shard it is on, while smaller ones still have room (Choudhury and Hahne, "Dynamic Queue Length Thresholds
+//! for Shared-Memory Packet Switches", 1998). A queue at its bound is evicted once its memory is needed.
+//!
+//! One task runs while the memory is full, and another while there are files.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BinaryHeap};
+use std::io;
+use std::rc::{Rc, Weak};
+
+use broker_ledger::{Budget, Pool};
+use broker_metadata::namespaces::NamespaceQuota;
+use broker_metadata::version::WITH_QUEUE_GUARANTEES;
+use broker_server::context::Context;
+use broker_server::{rpc, yielding};
+use reactor::sync::Semaphore;
+use storage::limits::INODE_RESERVE;
+
+use super::MemoryStore;
+use super::eviction::Cause;
+use super::files::ShardFiles;
+use crate::consume::endpoint;
+use crate::limits::{
+    OVERFLOW_CHECK_INTERVAL, OVERFLOW_FILE_BYTES, OVERFLOW_READ_BYTES_MAX, OVERFLOW_WRITE_TIMEOUT,
+    STORE_MAINTENANCE_PAUSE, TEMPORARY_MEMORY_BYTES_MAX,
+};
+use crate::shared_body::SharedBodies;
+use crate::{Messaging, temporary};
+
+/// The state that the temporary queues of one shard share.
+pub(crate) struct TemporaryStores {
+    pub(super) bodies: SharedBodies,
+    pub(super) files: Rc<ShardFiles>,
+    /// The bytes that may still be read at the same time.
+    pub(super) reads: Semaphore,
+    /// The stores, by the number that [`Self::register`] has returned.
+    pub(super) stores: RefCell<BTreeMap<u64, Weak<MemoryStore>>>,
+    /// The latest [`Self::overflow_by_vhost`] of the other shards in the cluster, if a quota applies.
+    elsewhere: RefCell<Vec<(String, u64)>>,
+    is_freeing_memory: Cell<bool>,
+    is_maintaining_files: Cell<bool>,
+}
+
+impl TemporaryStores {
+    pub(crate) fn new(context: &Context) -> Self {
+        Self {
+            bodies: SharedBodies::default(),
+            files: Rc::new(ShardFiles::new(context)),
+            reads: Semaphore::new(OVERFLOW_READ_BYTES_MAX),
+            stores: RefCell::default(),
+            elsewhere: RefCell::default(),
+            is_freeing_memory: Cell::new(false),
+            is_maintaining_files: Cell::new(false),
+        }
+    }
+
+    /// Returns the size of this shard's overflow files in bytes, by virtual host.
+    pub(crate) fn overflow_by_vhost(&self) -> Vec<(String, u64)> {
+        self.files.bytes_by_vhost.borrow().iter().map(|(vhost, bytes)| (vhost.to_string(), *bytes)).collect()
+    }
+
+    pub(super) fn register(&self, store: &Weak<MemoryStore>) -> u64 {
+        let mut stores = self.stores.borrow_mut();
+        let number = stores.last_key_value().map_or(0, |(last, _)| last + 1);
+        stores.insert(number, Weak::clone(store));
+        number
+    }
+
+    fn all(&self) -> Vec<Rc<MemoryStore>> {
+        self.stores.borrow().values().filter_map(Weak::upgrade).collect()
+    }
+}
+
+/// Starts to move messages to disk if the memory is full.
+pub(super) fn free_memory_if_full(messaging: &Rc<Messaging>) {
+    let pool = messaging.pool(Budget::AmqpTemporary);
+    if pool.used() >= memory_limit(pool) && !messaging.temporary_stores.is_freeing_memory.replace(true) {
+        endpoint::spawn("overflow-write", free_memory(Rc::clone(messaging))).detach();
+    }
+}
+
+/// Starts the task that removes unused overflow files and watches the free space, if there are any files.
+pub(crate) fn start_file_maintenance(messaging: &Rc<Messaging>) {
+    let shared = &messaging.temporary_stores;
+    messaging.stats.overflow_bytes.set(shared.files.bytes());
+    if !shared.files.is_empty() && !shared.is_maintaining_files.replace(true) {
+        endpoint::spawn("overflow-files", maintain_files(Rc::clone(messaging))).detach();
+    }
+}
+
+fn memory_limit(pool: &Pool) -> usize {
+    pool.limit().min(TEMPORARY_MEMORY_BYTES_MAX.count())
+}
+
+async fn free_memory(messaging: Rc<Messaging>) {
+    let pool = messaging.pool(Budget::AmqpTemporary);
+    loop {
+        let is_exhausted = !run_round(&messaging, pool).await;
+        if pool.has_room() {
+            break;
+        }
+        if is_exhausted {
+            // The memory belongs to batches that are on their way into a queue.
+            reactor::sleep(STORE_MAINTENANCE_PAUSE).await;
+        }
+    }
+    messaging.temporary_stores.is_freeing_memory.set(false);
+}
+
+/// Moves a quarter of the memory limit to disk, or less if that much is free by then. Returns `false` if it has run
+/// out of messages that can move.
+///
+/// Queues of equal size take turns block by block, because a shared body is freed only when all have written it.
+async fn run_round(messaging: &Rc<Messaging>, pool: &Pool) -> bool {
+    let (stores, limit) = (messaging.temporary_stores.all(), memory_limit(pool));
+    let sizes = stores.iter().map(|store| store.list.borrow().contents.message_bytes());
+    let mut largest = BinaryHeap::from(yielding::collect(sizes.zip(0_usize..)).await);
+    let (mut moved_bytes, mut refusals, mut disk_failure) = (0, BTreeMap::new(), None);
+    while let Some((bytes @ 1.., index)) = largest.pop() {
+        match move_block(&stores[index], disk_failure.as_ref()).await {
+            Ok(0) => {}
+            Ok(block_bytes) => {
+                moved_bytes += block_bytes;
+                largest.push((bytes.saturating_sub(block_bytes), index));
+            }
+            Err(cause) => {
+                if matches!(cause, Cause::WriteFailed(_)) {
+                    disk_failure = Some(cause.clone());
+                }
+                refusals.insert(index, cause);
+            }
+        }
+        reactor::yield_if_needed().await;
+        if moved_bytes >= limit / 4 || pool.used() <= limit / 4 * 3 {
+            return true;
+        }
+    }
+    evict_for_memory(pool, &stores, refusals).await;
+    false
+}
+
+/// Writes one block of a store or, failing that, drops its cache. Returns the memory that it no longer refers to.
+async fn move_block(store: &MemoryStore, disk_failure: Option<&Cause>) -> Result<usize, Cause> {
+    let written = match disk_failure {
+        Some(cause) => Err(cause.clone()),
+        None => write_block(store).await,
+    };
+    if matches!(written, Ok(1..)) {
+        return written;
+    }
+    let cached_bytes = store.update(|list| list.contents.clear_cache());
+    if cached_bytes > 0 { Ok(cached_bytes) } else { written }
+}
+
+async fn write_block(store: &MemoryStore) -> Result<usize, Cause> {
+    let Some((offsets, block)) = store.list.borrow().contents.next_block() else { return Ok(0) };
+    check_bounds(store, block.len() as u64)?;
+    let timeout = store.messaging.context.shard.disk_timeout(OVERFLOW_WRITE_TIMEOUT);
+    let written = reactor::timeout(timeout, store.files.write(block)).await;
+    start_file_maintenance(&store.messaging);
+    let written = written.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+    let extent = written.map_err(|error| Cause::WriteFailed(error.to_string()))?;
+    Ok(store.update(|list| list.contents.add_block(offsets, extent)))
+}
+
+/// Evicts the queues with the most memory that cannot move to disk, while such memory fills more than half of the pool.
+async fn evict_for_memory(pool: &Pool, stores: &[Rc<MemoryStore>], mut refusals: BTreeMap<usize, Cause>) {
+    let immovable = stores.iter().enumerate().map(|(index, store)| {
+        let list = store.list.borrow();
+        let refused_bytes = if refusals.contains_key(&index) { list.contents.message_bytes() } else { 0 };
+        (list.index_bytes() + refused_bytes, index)
+    });
+    let mut largest = BinaryHeap::from(yielding::collect(immovable).await);
+    let mut total_bytes: usize = largest.iter().map(|(bytes, _)| bytes).sum();
+    while total_bytes > pool.limit() / 2
+        && pool.used() > pool.limit() / 4 * 3
+        && let Some((bytes, index)) = largest.pop()
+    {
+        stores[index].evict(refusals.remove(&index).unwrap_or(Cause::Memory));
+        total_bytes -= bytes;
+        reactor::yield_if_needed().await;
+    }
+}
+
+/// Checks that the overflow of a store may grow by `block_bytes`.
+fn check_bounds(store: &MemoryStore, block_bytes: u64) -> Result<(), Cause> {
+    let (messaging, bytes) = (&store.messaging, store.files.bytes() + block_bytes);
+    let bytes_max = messaging.context.config.amqp.temporary_overflow_bytes;
+    let exceeds_rest = |free_bytes: u64| bytes > free_bytes.saturating_sub(block_bytes);
+    if bytes > bytes_max {
+        Err(Cause::Limit(bytes_max))
+    } else if free_quota(messaging, &store.queue.borrow().vhost).is_some_and(exceeds_rest) {
+        Err(Cause::Quota)
+    } else if exceeds_rest(free_space(messaging).map_err(|error| Cause::WriteFailed(error.to_string()))?) {
+        Err(Cause::DiskSpace)
+    } else {
+        Ok(())
+    }
+}
+
+/// Returns the free bytes of the shard's disk, with a margin to the point at which publishers are blocked.
+fn free_space(messaging: &Messaging) -> io::Result<u64> {
+    if messaging.context.is_disk_offline() {
+        return Err(io::Error::other("the disk is offline"));
+    }
+    let space = reactor::fs::space(&messaging.temporary_stores.files.data_dir)?;
+    let reserve_bytes = messaging.context.config.store.free_bytes_min.saturating_mul(2);
+    Ok(if space.free_files < 2 * INODE_RESERVE { 0 } else { space.free_bytes.saturating_sub(reserve_bytes) })
+}
+
+/// Returns the bytes that records and overflow leave of the storage quotas that cover a virtual host, if any do.
+///
+/// The reverse does not hold: overflow is not part of the usage at which a namespace's publishers are blocked.
+fn free_quota(messaging: &Messaging, vhost: &str) -> Option<u64> {
+    let (context, shared) = (&messaging.context, &messaging.temporary_stores);
+    let (image, stored) = (context.shard.image(), context.namespace_storage.totals());
+    let (here, elsewhere) = (shared.files.bytes_by_vhost.borrow(), shared.elsewhere.borrow());
+    let prefix_of = |vhost: &str| image.messaging().vhost(vhost).map(|vhost| vhost.prefix.as_str());
+    let free = image.namespaces().containing(prefix_of(vhost)?).filter_map(|namespace| {
+        let (quota, prefix) =
+            (namespace.settings.quota(NamespaceQuota::StorageBytes)?, namespace.prefix.as_str());
+        let overflow_bytes: u64 = (here.iter().map(|(vhost, bytes)| (vhost.as_str(), *bytes)))
+            .chain(elsewhere.iter().map(|(vhost, bytes)| (vhost.as_str(), *bytes)))
+            .filter_map(|(vhost, bytes)| prefix_of(vhost)?.starts_with(prefix).then_some(bytes))
+            .sum();
+        Some(quota.saturating_sub(overflow_bytes + stored.get(prefix).copied().unwrap_or(0)))
+    });
+    free.min()
+}
+
+async fn maintain_files(messaging: Rc<Messaging>) {
+    let shared = &messaging.temporary_stores;
+    while !shared.files.is_empty() {
+        shared.files.remove_unused(&messaging.context).await;
+        messaging.stats.overflow_bytes.set(shared.files.bytes());
+        if !evict_for_disk_space(&messaging) {
+            let elsewhere = measure_other_shards(&messaging).await;
+            shared.elsewhere.replace(elsewhere);
+            reactor::sleep(OVERFLOW_CHECK_INTERVAL).await;
+        }
+    }
+    shared.elsewhere.take();
+    shared.is_maintaining_files.set(false);
+}
+
+/// Evicts the queue with the largest overflow if other data has taken half of the space that it had to leave free.
+/// Returns whether it did.
+fn evict_for_disk_space(messaging: &Messaging) -> bool {
+    let shared = &messaging.temporary_stores;
+    let Ok(bytes_max) = free_space(messaging).map(|free_bytes| free_bytes.saturating_mul(2)) else {
+        return false;
+    };
+    // Freeing a single file would not help any publisher.
+    if shared.files.bytes() <= bytes_max.max(OVERFLOW_FILE_BYTES) {
+        return false;
+    }
+    let excessive =
+        shared.all().into_iter().filter(|store| !store.is_evicted.get() && store.files.bytes() > bytes_max);
+    excessive.max_by_key(|store| store.files.bytes()).inspect(|store| store.evict(Cause::DiskSpace)).is_some()
+}
+
+/// Returns the overflow of the other shards, if a virtual host with overflow on this one has a storage quota.
+async fn measure_other_shards(messaging: &Messaging) -> Vec<(String, u64)> {
+    let (context, files) = (&messaging.context, &messaging.temporary_stores.files);
+    if files.bytes_by_vhost.borrow().keys().all(|vhost| free_quota(messaging, vhost).is_none()) {
+        return Vec::new();
+    }
+    let (local, is_upgraded) =
+        (context.address(), context.shard.image().cluster_version() >= WITH_QUEUE_GUARANTEES);
+    let others = rpc::live_shards(context)
+        .into_iter()
+        .filter(|to| *to != local && (is_upgraded || to.node == local.node));
+    let requests = others.map(|to| (to, temporary::Request::Overflow)).collect();
+    let mut sizes = Vec::new();
+    for (_, response) in rpc::gather(context, requests, OVERFLOW_CHECK_INTERVAL).await {
+        if let Some(temporary::Response::Overflow(more)) = response {
+            sizes.extend(more);
+        }
+    }
+    sizes
+}

@@ -1,0 +1,167 @@
+//! The messages of a temporary queue that are in one state, as runs of consecutive offsets.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use smallvec::{SmallVec, smallvec};
+
+use super::entry::Size;
+use crate::limits::{HELD_MESSAGE_BYTES, HELD_RUN_MESSAGES_MAX, RUN_BYTES};
+
+/// The number and the size of a set of messages.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Totals {
+    pub(super) count: u64,
+    pub(super) body_bytes: u64,
+    pub(super) bytes: u64,
+}
+
+/// The ready messages. The lowest offset is delivered first.
+#[derive(Default)]
+pub(super) struct Ready {
+    /// The exclusive end of each run and whether it is redelivered, by its first offset.
+    runs: BTreeMap<i64, (i64, bool)>,
+    pub(super) totals: Totals,
+}
+
+/// The messages that holders of type `K` have yet to finish, each with a tag of type `T`. Their sizes are kept, so that
+/// finishing or returning them needs no read from disk.
+pub(super) struct Held<K, T> {
+    /// The runs by their holder and first offset.
+    runs: BTreeMap<(K, i64), HeldRun<T>>,
+    pub(super) totals: Totals,
+}
+
+struct HeldRun<T> {
+    sizes: SmallVec<[Size; 2]>,
+    tag: T,
+}
+
+impl Totals {
+    pub(super) fn add(&mut self, size: Size) {
+        self.count += 1;
+        self.body_bytes += u64::from(size.body_bytes);
+        self.bytes += u64::from(size.bytes);
+    }
+
+    pub(super) fn subtract(&mut self, size: Size) {
+        self.count -= 1;
+        self.body_bytes -= u64::from(size.body_bytes);
+        self.bytes -= u64::from(size.bytes);
+    }
+}
+
+impl Ready {
+    pub(super) fn insert(&mut self, offset: i64, size: Size, is_redelivered: bool) {
+        self.totals.add(size);
+        match self.runs.range_mut(..=offset).next_back() {
+            Some((_, run)) if *run == (offset, is_redelivered) => run.0 += 1,
+            previous => {
+                assert!(previous.is_none_or(|(_, run)| run.0 <= offset), "a message is ready only once");
+                self.runs.insert(offset, (offset + 1, is_redelivered));
+            }
+        }
+    }
+
+    /// Returns the offset of the next message, and whether it is redelivered.
+    pub(super) fn head(&self) -> Option<(i64, bool)> {
+        self.runs.first_key_value().map(|(offset, (_, is_redelivered))| (*offset, *is_redelivered))
+    }
+
+    /// Like [`Self::head`], but skips the messages before `offset`.
+    pub(super) fn first_from(&self, offset: i64) -> Option<(i64, bool)> {
+        let containing = self.runs.range(..offset).next_back().filter(|(_, (end, _))| *end > offset);
+        let (start, (_, is_redelivered)) = containing.or_else(|| self.runs.range(offset..).next())?;
+        Some((offset.max(*start), *is_redelivered))
+    }
+
+    /// Removes the next message, which has this size.
+    pub(super) fn remove_head(&mut self, size: Size) {
+        self.totals.subtract(size);
+        if let Some((offset, run)) = self.runs.pop_first().filter(|(offset, (end, _))| offset + 1 < *end) {
+            self.runs.insert(offset + 1, run);
+        }
+    }
+
+    pub(super) fn ranges(&self) -> impl Iterator<Item = Range<i64>> {
+        self.runs.iter().map(|(start, (end, _))| *start..*end)
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.runs.len() * RUN_BYTES
+    }
+}
+
+impl<K, T> Default for Held<K, T> {
+    fn default() -> Self {
+        Self { runs: BTreeMap::new(), totals: Totals::default() }
+    }
+}
+
+impl<K: Copy + Ord, T: Copy + Eq> Held<K, T> {
+    pub(super) fn insert(&mut self, holder: K, offset: i64, size: Size, tag: T) {
+        self.totals.add(size);
+        match self.runs.range_mut(..(holder, offset)).next_back() {
+            Some((key, run))
+                if *key == (holder, offset - run.sizes.len() as i64)
+                    && run.tag == tag
+                    && run.sizes.len() < HELD_RUN_MESSAGES_MAX =>
+            {
+                run.sizes.push(size);
+            }
+            _ => {
+                let replaced = self.runs.insert((holder, offset), HeldRun { sizes: smallvec![size], tag });
+                assert!(replaced.is_none(), "a ready message is not held");
+            }
+        }
+    }
+
+    /// Removes the messages of a holder within `offsets`. Passes the offset, size and tag of each to `visit`, in order.
+    pub(super) fn remove(&mut self, holder: K, offsets: Range<i64>, mut visit: impl FnMut(i64, Size, T)) {
+        while let Some(start) = self.first_overlapping(holder, &offsets)
+            && let Some(HeldRun { mut sizes, tag }) = self.runs.remove(&(holder, start))
+        {
+            let from = (offsets.start.max(start) - start) as usize;
+            let to = sizes.len().min((offsets.end - start) as usize);
+            for (offset, size) in (start + from as i64..).zip(&sizes[from..to]) {
+                self.totals.subtract(*size);
+                visit(offset, *size, tag);
+            }
+            if from > 0 {
+                self.runs.insert((holder, start), HeldRun { sizes: sizes[..from].into(), tag });
+            }
+            if to < sizes.len() {
+                sizes.drain(..to);
+                if 2 * sizes.len() < sizes.capacity() {
+                    sizes.shrink_to_fit();
+                }
+                self.runs.insert((holder, start + to as i64), HeldRun { sizes, tag });
+            }
+        }
+    }
+
+    /// Returns the tag of a message, if the holder has it.
+    pub(super) fn tag(&self, holder: K, offset: i64) -> Option<T> {
+        let start = self.first_overlapping(holder, &(offset..offset + 1))?;
+        self.runs.get(&(holder, start)).map(|run| run.tag)
+    }
+
+    pub(super) fn ranges(&self) -> impl Iterator<Item = Range<i64>> {
+        self.runs.iter().map(|((_, start), run)| *start..start + run.sizes.len() as i64)
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.runs.len() * RUN_BYTES + self.totals.count as usize * HELD_MESSAGE_BYTES
+    }
+
+    /// Returns the first offset of the holder's first run with any of `offsets`.
+    fn first_overlapping(&self, holder: K, offsets: &Range<i64>) -> Option<i64> {
+        if offsets.is_empty() {
+            return None;
+        }
+        let (from, to) = ((holder, offsets.start), (holder, offsets.end));
+        let previous = self.runs.range((holder, i64::MIN)..from).next_back();
+        let previous = previous.filter(|((_, start), run)| start + run.sizes.len() as i64 > offsets.start);
+        previous.or_else(|| self.runs.range(from..to).next()).map(|((_, start), _)| *start)
+    }
+}
