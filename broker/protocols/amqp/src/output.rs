@@ -1,8 +1,11 @@
 //! Encodes frames into the output buffer of a connection.
 
+use broker_gateway::OutputBuffer;
+use broker_gateway::limits::SHARED_OUTPUT_BYTES_MIN;
 use broker_messaging::Message;
-use wire::amqp::frame;
-use wire::amqp::method::Method;
+use bytes::{BufMut as _, Bytes};
+use wire::amqp::frame::{self, FrameKind};
+use wire::amqp::method::{BASIC_CLASS, Method};
 
 use crate::session::Session;
 
@@ -19,10 +22,32 @@ impl Session {
             frame::put_method(out, channel, &method);
             frame::put_content(out, channel, &message.properties, &message.body, self.frame_max());
         };
-        if matches!(method, Method::BasicDeliver(_)) {
+        if !matches!(method, Method::BasicDeliver(_)) {
+            self.output.put_response(encode);
+        } else if message.body.len() < SHARED_OUTPUT_BYTES_MIN {
             self.output.put_delivery(encode);
         } else {
-            self.output.put_response(encode);
+            self.output.put_shared(&message.body, |buffer, body| {
+                frame::put_method(&mut buffer.encoded, channel, &method);
+                self.put_shared_content(buffer, channel, &message.properties, body);
+            });
+        }
+    }
+
+    /// Like [`frame::put_content`], but does not copy the body.
+    fn put_shared_content(&self, buffer: &mut OutputBuffer, channel: u16, properties: &[u8], body: &Bytes) {
+        frame::put_frame(&mut buffer.encoded, FrameKind::Header, channel, |out| {
+            out.put_u16(BASIC_CLASS);
+            out.put_u16(0);
+            out.put_u64(body.len() as u64);
+            out.put_slice(properties);
+        });
+        for part in body.chunks(self.frame_max() - frame::OVERHEAD_BYTES) {
+            buffer.encoded.put_u8(FrameKind::Body as u8);
+            buffer.encoded.put_u16(channel);
+            buffer.encoded.put_u32(part.len() as u32);
+            buffer.put_slice(body.slice_ref(part));
+            buffer.encoded.put_u8(frame::END_MARKER);
         }
     }
 

@@ -12,10 +12,12 @@ mod gateway;
 mod input;
 pub mod limits;
 mod output;
+mod output_buffer;
 mod stream;
 mod websocket;
 
 pub use gateway::{ForcedClose, Gateway, OpenConnection};
 pub use input::{Input, InputError};
 pub use output::Output;
+pub use output_buffer::OutputBuffer;
 pub use stream::ByteStream;

@@ -24,6 +24,12 @@ pub(crate) const CONGESTED_UNSENT_BYTES_MAX: usize = 32 << 10;
 pub(crate) const UNSENT_RESPONSE_BYTES_MAX: usize = 4 << 20;
 /// The largest capacity with which an output buffer starts.
 pub(crate) const OUTPUT_CAPACITY_BYTES_MAX: usize = 256 << 10;
+/// The size from which the connections of a shard share one copy of a body while they send it.
+pub const SHARED_OUTPUT_BYTES_MIN: usize = 256 << 10;
+/// The size of the chunks in which output with shared bodies is sent.
+pub(crate) const SHARED_CHUNK_BYTES: usize = 128 << 10;
+/// The size of those chunks for a slow client, for which each chunk is copied.
+pub(crate) const SLOW_SHARED_CHUNK_BYTES: usize = 16 << 10;
 
 /// The memory that a message needs in addition to its properties and body.
 pub const CONTENT_OVERHEAD_BYTES: usize = 768;

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use reactor::Priority;
 use reactor::sync::Notify;
 
-use crate::websocket::frame::wrap_message;
+use crate::output_buffer::{OutputBuffer, share_of};
 use crate::{ByteStream, limits};
 
 /// The output buffer of one connection. It holds no memory while it is empty.
@@ -28,7 +28,7 @@ pub struct Output {
     messaging: Rc<Messaging>,
     client: Rc<Client>,
     info: Rc<ConnectionInfo>,
-    buffer: RefCell<Vec<u8>>,
+    buffer: RefCell<OutputBuffer>,
     /// The capacity for the next buffer, which is the size of the previous one.
     capacity_hint: Cell<usize>,
     /// The bytes in `buffer` that are not deliveries to consumers.
@@ -83,13 +83,23 @@ impl Output {
 
     /// Appends a frame that counts towards [`Self::has_too_many_responses`].
     pub fn put_response(&self, encode: impl FnOnce(&mut Vec<u8>)) {
-        let bytes = self.write(encode);
+        let bytes = self.write(|buffer| encode(&mut buffer.encoded));
         self.response_bytes.update(|total| total + bytes);
     }
 
     /// Appends a frame that the client has not requested. The caller checks [`Self::has_capacity`] first.
     pub fn put_delivery(&self, encode: impl FnOnce(&mut Vec<u8>)) {
-        self.write(encode);
+        self.write(|buffer| encode(&mut buffer.encoded));
+    }
+
+    /// Like [`Self::put_delivery`], for a body of at least [`limits::SHARED_OUTPUT_BYTES_MIN`]. `encode` receives the
+    /// copy of it that the connections of this shard share, for [`OutputBuffer::put_slice`].
+    pub fn put_shared(&self, body: &[u8], encode: impl FnOnce(&mut OutputBuffer, &Bytes)) {
+        self.write(|buffer| {
+            let shared = self.messaging.unsent_bodies.share(body, || None);
+            encode(buffer, shared.bytes());
+            buffer.bodies.push(shared);
+        });
     }
 
     /// Counts the bytes of a message, which the next send charges to `consumer_byte_rate`.
@@ -174,11 +184,12 @@ impl Output {
     /// Fails if the connection does, and then closes the output.
     pub async fn write_to(self: &Rc<Self>, stream: &ByteStream) -> io::Result<()> {
         let stream = stream.charged_to(&self.client.owner);
-        while let Some(encoded) = self.begin_send().await {
-            let bytes = encoded.len();
+        while let Some(mut buffer) = self.begin_send().await {
+            let (bytes, bodies) = (buffer.len(), std::mem::take(&mut buffer.bodies));
             self.charge_deliveries();
-            let parts = if self.wraps_frames.get() { vec![encoded] } else { stream.frame(encoded) };
-            let sent = stream.send_framed(parts, || self.buffered_bytes()).await;
+            let header = if self.wraps_frames.get() { None } else { stream.binary_header(bytes) };
+            let queued_bytes = || share_of(&bodies) + self.buffer.borrow().memory_bytes();
+            let sent = stream.send_framed(buffer.into_frame(header), queued_bytes).await;
             self.sending.take();
             sent.inspect_err(|_| self.close())?;
             self.info.bytes.1.update(|total| total + bytes as u64);
@@ -193,25 +204,26 @@ impl Output {
     }
 
     /// Appends to the buffer, and returns the number of bytes added.
-    fn write(&self, encode: impl FnOnce(&mut Vec<u8>)) -> usize {
+    fn write(&self, encode: impl FnOnce(&mut OutputBuffer)) -> usize {
         if self.is_sealed.get() {
             return 0;
         }
         let mut buffer = self.buffer.borrow_mut();
         let before = buffer.len();
         if before == 0 {
-            buffer.reserve(self.capacity_hint.get());
+            buffer.encoded.reserve(self.capacity_hint.get());
             self.wake_writer.notify_one_waiting();
         }
-        encode(&mut buffer);
         if self.wraps_frames.get() {
-            wrap_message(&mut buffer, before);
+            buffer.put_websocket_message(encode);
+        } else {
+            encode(&mut buffer);
         }
         buffer.len() - before
     }
 
     /// Waits for frames and takes all of them. Returns `None` once the output is closed and empty.
-    async fn begin_send(&self) -> Option<Bytes> {
+    async fn begin_send(&self) -> Option<OutputBuffer> {
         while self.buffered_bytes() == 0 {
             if self.is_closed.get() {
                 return None;
@@ -219,9 +231,9 @@ impl Output {
             self.wake_writer.notified().await;
         }
         let buffer = self.buffer.take();
-        self.capacity_hint.set(buffer.len().min(limits::OUTPUT_CAPACITY_BYTES_MAX));
+        self.capacity_hint.set(buffer.encoded.len().min(limits::OUTPUT_CAPACITY_BYTES_MAX));
         self.sending.set((buffer.len(), self.response_bytes.take()));
-        Some(buffer.into())
+        Some(buffer)
     }
 
     /// Continues the deliveries and requests that were waiting for the client.

@@ -13,6 +13,7 @@ use broker_server::net::outgoing::OutgoingFrame;
 use bytes::{Bytes, BytesMut};
 
 use crate::Input;
+use crate::output_buffer::OutputBuffer;
 use crate::websocket::frame::{self, Opcode};
 use crate::websocket::{Trust, WebSocket};
 
@@ -112,15 +113,19 @@ impl ByteStream {
 
     /// Sends bytes, as one binary message over WebSocket. Only one send may be in progress at a time.
     pub async fn send(&self, bytes: Bytes) -> io::Result<()> {
-        self.send_framed(self.frame(bytes), || 0).await
+        let mut output = OutgoingFrame::default();
+        self.binary_header(bytes.len()).into_iter().chain([bytes]).for_each(|part| output.push_bytes(part));
+        self.send_framed(output, || 0).await
     }
 
     /// Like [`Self::send`], but with a text message.
-    pub async fn send_text(&self, mut text: Vec<u8>) -> io::Result<()> {
-        if self.is_websocket() {
-            frame::wrap_message(&mut text, 0);
+    pub async fn send_text(&self, text: Vec<u8>) -> io::Result<()> {
+        if !self.is_websocket() {
+            return self.send(text.into()).await;
         }
-        self.send_framed(vec![text.into()], || 0).await
+        let mut buffer = OutputBuffer::default();
+        buffer.put_websocket_message(|buffer| buffer.encoded = text);
+        self.send_framed(buffer.into_frame(None), || 0).await
     }
 
     /// Tells the client that nothing more will be sent. Its remaining input can still be read.
@@ -141,27 +146,22 @@ impl ByteStream {
         self.connection.close(false).await;
     }
 
-    /// Prepends the header of a binary message if the client uses WebSocket.
-    pub(crate) fn frame(&self, bytes: Bytes) -> Vec<Bytes> {
-        if self.is_websocket() {
-            vec![frame::header(Opcode::Binary, bytes.len()).collect(), bytes]
-        } else {
-            vec![bytes]
-        }
+    /// Returns the header of a binary message of `len` bytes, if the client uses WebSocket.
+    pub(crate) fn binary_header(&self, len: usize) -> Option<Bytes> {
+        self.is_websocket().then(|| frame::header(Opcode::Binary, len).collect())
     }
 
-    /// Sends `parts` unchanged. `queued_bytes` returns the size of the output that waits behind them.
+    /// Sends `output` unchanged. `queued_bytes` returns the further memory that is held until the client reads it.
     pub(crate) async fn send_framed(
         &self,
-        parts: Vec<Bytes>,
+        output: OutgoingFrame,
         queued_bytes: impl Fn() -> usize,
     ) -> io::Result<()> {
         let _permit = match &self.websocket {
             Some(websocket) => Some(websocket.send_permit.acquire(1).await),
             None => None,
         };
-        let bytes = parts.iter().map(Bytes::len).sum();
-        self.connection.send(&mut vec![OutgoingFrame::from_parts(parts, bytes, None)], queued_bytes).await
+        self.connection.send(&mut vec![output], queued_bytes).await
     }
 
     /// Appends at least one byte to `buffer` and returns how many, or `None` at the end of the input.

@@ -62,8 +62,8 @@ pub(crate) fn from_frame(
     })
 }
 
-/// Completes a `MESSAGE` frame. Headers that have no text form, such as tables, are left out.
-pub(crate) fn encode(mut frame: FrameWriter<'_>, message: &Message) {
+/// Adds the headers of a message to its frame. Headers that have no text form, such as tables, are left out.
+pub(crate) fn put_headers(frame: &mut FrameWriter<'_>, message: &Message) {
     frame.header("destination", Destination::of_message(message));
     frame.header("content-length", message.body.len());
     let mut properties = message.properties();
@@ -87,10 +87,9 @@ pub(crate) fn encode(mut frame: FrameWriter<'_>, message: &Message) {
     for (name, value) in table::entries(properties.headers.unwrap_or_default()) {
         let name = String::from_utf8_lossy(name);
         if is_application_header(&name, properties) {
-            put_header(&mut frame, &name, &value);
+            put_header(frame, &name, &value);
         }
     }
-    frame.finish(&message.body);
 }
 
 fn put_header(frame: &mut FrameWriter<'_>, name: &str, value: &ValueView<'_>) {

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::pin::pin;
 use std::rc::{Rc, Weak};
 
+use broker_gateway::limits::SHARED_OUTPUT_BYTES_MIN;
 use broker_gateway::{ByteStream, ForcedClose, OpenConnection, Output};
 use broker_messaging::Messaging;
 use broker_messaging::auth::Client;
@@ -190,7 +191,7 @@ impl Outlet {
     }
 
     fn fail(&self, failure: Failure) {
-        if self.failure.set(failure).is_ok() {
+        if self.failure.set(self.failure().unwrap_or(failure)).is_ok() {
             self.output.stop_deliveries();
             self.info.close_requested.notify_all();
         }
@@ -227,23 +228,33 @@ impl DeliverySink for Outlet {
         self.record(Event::Redeliver, is_redelivered.into());
         self.messaging.stats.stomp.delivered.add(1);
         self.output.count_delivery(message.bytes());
-        self.output.put_delivery(|out| {
+        let put_headers = |frame: &mut FrameWriter<'_>| {
             let id = format_args!("{}.{}.{number}", self.session_id, consumer.0);
-            let mut frame = FrameWriter::new(out, "MESSAGE", self.version);
             frame.header("subscription", subscription);
             frame.header("message-id", id);
             if receipt.is_some() && self.version == Version::V1_2 {
                 frame.header("ack", id);
             }
             frame.header("redelivered", is_redelivered);
-            message::encode(frame, &message);
-        });
+            message::put_headers(frame, &message);
+        };
+        if message.body.len() < SHARED_OUTPUT_BYTES_MIN {
+            self.output.put_delivery(|out| {
+                let mut frame = FrameWriter::new(out, "MESSAGE", self.version);
+                put_headers(&mut frame);
+                frame.finish(&message.body);
+            });
+        } else {
+            self.output.put_shared(&message.body, |buffer, body| {
+                put_headers(&mut FrameWriter::new(&mut buffer.encoded, "MESSAGE", self.version));
+                FrameWriter::finish_shared(buffer, body);
+            });
+        }
     }
 
     fn canceled(&self, consumer: ConsumerId) {
         let id = self.remove_consumer(consumer).unwrap_or_default();
-        let detail =
-            format!("subscription '{id}' has fallen too far behind, or its queue is no longer accessible");
+        let detail = format!("the queue of subscription '{id}' was deleted or is no longer accessible");
         self.fail(Failure::forced("Server cancelled subscription", detail));
     }
 }

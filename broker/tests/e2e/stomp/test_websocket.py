@@ -57,6 +57,12 @@ class Transport(WebSocketTest):
         socket.send_binary(b"".join(encode("SEND", body, destination=self.topic) for body in ("é", b"\xff", "a")))
         self.assertEqual([socket.recv()[-3:] for _ in range(3)], ["é\0\n", b"\xff\0\n", "a\0\n"])
 
+    def test_large_frame_is_one_text_or_binary_message(self):
+        socket, text, binary = self.subscribed(), "a" * 270_000, b"\xff" * 270_000
+        self.client().send(self.topic, text, binary, "b")
+        for ending in (f"\n\n{text}\0\n", b"\n\n" + binary + b"\0\n", "\n\nb\0\n"):
+            self.assertTrue(socket.recv().endswith(ending))
+
     def test_close_frame_has_the_reason(self):
         for frame, code in ((b"\x88\x80mask", 1000), (b"\x81\x01x", 1002), (b"\x80\x80mask", 1002)):
             socket = self.subscribed()

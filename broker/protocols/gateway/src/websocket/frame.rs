@@ -61,12 +61,6 @@ pub(crate) fn header(opcode: Opcode, len: usize) -> impl Iterator<Item = u8> {
     [FINAL | opcode as u8, short].into_iter().chain(extended)
 }
 
-/// Turns `out[start..]` into a text message, or into a binary message if it is not valid UTF-8.
-pub(crate) fn wrap_message(out: &mut Vec<u8>, start: usize) {
-    let opcode = if str::from_utf8(&out[start..]).is_ok() { Opcode::Text } else { Opcode::Binary };
-    out.splice(start..start, header(opcode, out.len() - start));
-}
-
 impl Opcode {
     fn is_control(self) -> bool {
         matches!(self, Self::Close | Self::Ping | Self::Pong)

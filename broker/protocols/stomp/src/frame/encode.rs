@@ -2,7 +2,13 @@
 
 use std::fmt::{self, Display, Write as _};
 
+use broker_gateway::OutputBuffer;
+use bytes::Bytes;
+
 use super::Version;
+
+/// The end of a frame. As in RabbitMQ, it includes the optional line feed, which clients that read whole lines need.
+const END: &[u8] = b"\0\n";
 
 /// Appends one frame to a buffer.
 pub(crate) struct FrameWriter<'a> {
@@ -32,8 +38,14 @@ impl<'a> FrameWriter<'a> {
         self.out.reserve(body.len() + 3);
         self.out.push(b'\n');
         self.out.extend_from_slice(body);
-        // Like RabbitMQ, add the optional line feed, which clients that read whole lines need.
-        self.out.extend_from_slice(b"\0\n");
+        self.out.extend_from_slice(END);
+    }
+
+    /// Like [`Self::finish`], for a frame at the end of `buffer` and a shared body.
+    pub(crate) fn finish_shared(buffer: &mut OutputBuffer, body: &Bytes) {
+        buffer.encoded.push(b'\n');
+        buffer.put_slice(body.clone());
+        buffer.encoded.extend_from_slice(END);
     }
 
     /// Appends escaped text. In STOMP 1.0, which defines no escaping, only what would corrupt the frame is escaped.

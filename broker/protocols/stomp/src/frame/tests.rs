@@ -98,7 +98,7 @@ fn fuzzed_input_decodes_the_same_however_it_is_split() {
             if let Ok(message) = Destination::of(&frame).and_then(|to| message::from_frame(&frame, &to, None))
             {
                 Properties::parse_and_validate(&message.properties).unwrap();
-                message::encode(FrameWriter::new(&mut Vec::new(), "MESSAGE", version), &message);
+                message::put_headers(&mut FrameWriter::new(&mut Vec::new(), "MESSAGE", version), &message);
                 converted += 1;
             }
         }
