@@ -50,7 +50,8 @@ impl Change {
                 return Err(invalid(format!("A cluster can have at most {LINKS_MAX} links.")));
             }
             let records = [LinkChange::Define(definition.clone()).into_record(&name)];
-            Ok(context.require_regex_version(&records)?.into_iter().chain(records).collect())
+            context.require_regex_version(&records)?;
+            Ok(records.into())
         }))
     }
 
