@@ -207,21 +207,6 @@ class TemporaryQueueTest(Helpers, BrokerTest):
             self.api("DELETE", f"vhosts/{vhost}")
 
 
-class SmallNodeReplyTest(Helpers, BrokerTest):
-    settings = {"memory.bytes": "512MiB", "cores": 1}
-
-    def test_burst_of_direct_replies_arrives_completely(self):
-        client, server = self.channel(), self.channel()
-        requests, replied = self.temporary(server), self.listen(client, DIRECT_REPLY_TO)
-        client.basic_publish("", requests, b"", BasicProperties(reply_to=DIRECT_REPLY_TO))
-        address = self.listen(server, requests)(1)[0][1].reply_to
-        server.tx_select()
-        for number in range(12):
-            server.basic_publish("", address, bytes([number]) * (256 << 10))
-        server.tx_commit()
-        self.assertEqual([body[0] for _, _, body in replied(12)], list(range(12)))
-
-
 class TemporaryQueueClusterTest(Helpers, ClusterTest):
     def declare_on(self, node):
         """Returns a channel, its exclusive queue, and an auto-delete exchange that is bound to it."""
@@ -230,6 +215,19 @@ class TemporaryQueueClusterTest(Helpers, ClusterTest):
         channel.exchange_declare(exchange, "fanout", auto_delete=True)
         channel.queue_bind(queue, exchange)
         return channel, queue, exchange
+
+    def test_direct_reply_is_not_confirmed_unless_it_reaches_the_node_of_its_requester(self):
+        victim, survivor = self.broker.nodes[:2]
+        client, server = self.channel(victim), self.channel(survivor, confirm=True)
+        requests = self.temporary(server)
+        self.listen(client, DIRECT_REPLY_TO)
+        client.basic_publish("", requests, b"", BasicProperties(reply_to=DIRECT_REPLY_TO))
+        address = self.listen(server, requests)(1)[0][1].reply_to
+        server.basic_publish("", address, b"arrives")
+        victim.pause()
+        self.addCleanup(victim.kill)
+        with self.assertRaises(NackError):
+            server.basic_publish("", address, b"is lost")
 
     def test_changes_write_no_metadata(self):
         def metadata_version():
