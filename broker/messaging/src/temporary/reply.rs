@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
 use broker_config::ids::{NodeId, ShardAddress, ShardId};
+use broker_metrics::discards::{Reason, Resource};
 use broker_server::rpc;
 use rkyv::{Archive, Deserialize, Serialize};
 use wire::kafka::Str;
@@ -90,6 +91,7 @@ impl Drop for ReplyAddress {
 /// Returns the bytes that are waiting for the same shard.
 pub(crate) fn send(messaging: &Rc<Messaging>, vhost: &Str, message: &Message, copy: PendingCopy) -> usize {
     let Some((target, recipient)) = locate(messaging, vhost, &message.routing_key()) else {
+        count_unroutable(messaging, vhost);
         copy.finish(true);
         return 0;
     };
@@ -121,8 +123,9 @@ pub(super) fn serve_lookup(messaging: &Messaging, recipient: &Recipient) -> Resp
 pub(super) async fn deliver(messaging: &Messaging, replies: Vec<Reply>) -> Response {
     for Reply { recipient, message } in replies {
         let deliver = messaging.temporary.replies.consumers.borrow().get(&recipient).cloned();
-        if let Some(deliver) = deliver {
-            deliver(message);
+        match deliver {
+            Some(deliver) => deliver(message),
+            None => count_unroutable(messaging, &String::from_utf8_lossy(&recipient.vhost)),
         }
         reactor::yield_if_needed().await;
     }
@@ -160,6 +163,11 @@ impl Replies {
         }
         Some((batch, copies))
     }
+}
+
+/// Counts a response whose requester is gone.
+fn count_unroutable(messaging: &Messaging, vhost: &str) {
+    messaging.context.shard.discards.count(Reason::Unroutable, Resource::exchange(vhost, ""), 1);
 }
 
 /// Parses an address. Returns `None` unless it names a shard of a live node.
