@@ -48,6 +48,6 @@ fn parse(message: &Message) -> Option<Message> {
         exchange: name("exchange")?,
         routing_key: name("routing-key")?,
         properties: encoded.into(),
-        body: message.body.clone(),
+        ..message.clone()
     })
 }
