@@ -98,6 +98,7 @@ def listener_settings(amqp_port, management_port, secure):
 def port_mapper(files):
     """Starts Erlang's port mapper and returns its port. A node would otherwise start one that outlives the run."""
     port = free_port()
-    atexit.register(subprocess.Popen([files / "bin/epmd", "-address", "127.0.0.1", "-port", str(port)]).kill)
+    command = [files / "bin/epmd", "-address", "127.0.0.1", "-port", str(port)]
+    atexit.register(subprocess.Popen(command, stderr=subprocess.DEVNULL).kill)
     eventually(lambda: is_listening(port), "the start of epmd")
     return port
