@@ -30,8 +30,7 @@ pub(crate) struct Cycle(Vec<Table>);
 
 impl Cycle {
     pub(crate) fn of(letter: &Message) -> Self {
-        let mut headers = Table::decode(letter.properties().headers.unwrap_or_default()).unwrap_or_default();
-        let recent = take_deaths(&mut headers).into_iter().take(letter.forwarded.unwrap_or(0).into());
+        let recent = recent_deaths(letter);
         Self(recent.take_while(|death| text(death, "reason") != DeathReason::Rejected.name()).collect())
     }
 
@@ -102,6 +101,16 @@ pub(crate) fn convert(message: Message, queue: &QueueDefinition, reason: DeathRe
     let exchange =
         settings.dead_letter_exchange.as_ref().map(|name| name.as_bytes().clone()).unwrap_or_default();
     Message { exchange, routing_key, properties: encoded.into(), body: message.body, forwarded }
+}
+
+/// Returns whether a message has died in a queue since a client last published it.
+pub(crate) fn has_died_in(message: &Message, queue: &QueueDefinition) -> bool {
+    recent_deaths(message).any(|death| text(&death, "queue") == queue.name.as_str())
+}
+
+fn recent_deaths(message: &Message) -> impl Iterator<Item = Table> {
+    let mut headers = Table::decode(message.properties().headers.unwrap_or_default()).unwrap_or_default();
+    take_deaths(&mut headers).into_iter().take(message.forwarded.unwrap_or(0).into())
 }
 
 fn take_deaths(headers: &mut Table) -> Vec<Table> {

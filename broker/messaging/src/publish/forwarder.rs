@@ -18,7 +18,10 @@ use broker_ledger::Charge;
 use broker_metadata::messaging::queue::QueueDefinition;
 use broker_metrics::discards::Reason;
 use broker_server::context::Context;
+use bytes::Bytes;
 use reactor::sync::Notify;
+use wire::kafka::record_batch::{BatchHeader, HEADER_LEN};
+use wire::kafka::record_view::RecordView;
 
 use self::lanes::Lanes;
 pub(crate) use self::lanes::Load;
@@ -29,7 +32,7 @@ use super::confirms::{ConfirmSink, Origin};
 use super::sender::Sender;
 use crate::limits::FORWARD_STALL_TIMEOUT;
 use crate::store::StoreFuture;
-use crate::{Message, Messaging};
+use crate::{Message, Messaging, dead_letter};
 
 /// A store with messages to forward.
 pub(crate) trait Source {
@@ -74,6 +77,17 @@ impl Forwarding {
     /// target do not, because RabbitMQ has removed them from the queue by then.
     pub(crate) fn waiting(&self) -> Load {
         self.lanes.borrow().stalled_load()
+    }
+
+    /// Returns the waiting messages that count against a new batch for their queue. None do if the batch returns from a
+    /// retry loop, whose queues could otherwise fill up with dead letters for each other.
+    pub(crate) fn waiting_ahead_of(&self, batch: &Bytes, queue: &QueueDefinition) -> Load {
+        let waiting = self.waiting();
+        let is_returning = || {
+            let first = RecordView::parse(&BatchHeader::parse(batch).ok()?, batch.get(HEADER_LEN..)?).ok()?;
+            Some(dead_letter::has_died_in(&Message::from_record(&first, batch, queue), queue))
+        };
+        if waiting.messages > 0 && is_returning() == Some(true) { Load::default() } else { waiting }
     }
 
     /// Waits until all pushed messages have been routed.

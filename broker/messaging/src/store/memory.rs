@@ -211,6 +211,7 @@ impl Store for MemoryStore {
     fn append(&self, batch: Bytes, _client: ClientKey) -> StoreFuture<'_, ()> {
         Box::pin(async move {
             self.messaging.pool(Budget::AmqpTemporary).wait_for_room().await;
+            let dead = self.forwarding.waiting_ahead_of(&batch, &self.queue.borrow());
             let (header, entries) = self.decode(batch).await.ok_or(ErrorCode::CorruptMessage)?;
             if self.unless_closed(|| self.producers.borrow().is_duplicate(&header))?? {
                 return Ok(());
@@ -220,7 +221,7 @@ impl Store for MemoryStore {
                 self.count_discards(Reason::SlowSubscriber, entries.len() as u64);
                 return Ok(());
             }
-            let accepts = self.list.borrow().admits(&entries, self.forwarding.waiting());
+            let accepts = self.list.borrow().admits(&entries, dead);
             if accepts < entries.len() {
                 return Err(StoreError::Full { accepts: accepts as u32 });
             }

@@ -12,7 +12,6 @@ use wire::kafka::record_view::RecordViews;
 use super::LogStore;
 use super::reading::ReadHint;
 use crate::limits::CONSUMER_GRACE_PERIOD;
-use crate::publish::forwarder::Load;
 use crate::store::{StoreError, append};
 
 /// Returns whether a queue has a length limit.
@@ -90,7 +89,9 @@ impl LogStore {
         }
         let sizes = RecordViews::new(&batch.header, &batch.bytes[HEADER_LEN..]).flatten();
         let sizes: Vec<_> = sizes.map(|record| record.value.map_or(0, <[u8]>::len) as u64).collect();
-        let (messages, bytes) = (sizes.len() as u64, sizes.iter().sum());
+        let dead = self.forwarding.waiting_ahead_of(&batch.bytes, &self.definition());
+        let (messages, bytes) =
+            (dead.messages + sizes.len() as u64, dead.body_bytes + sizes.iter().sum::<u64>());
         self.catch_up().await?;
         self.wait_for_consumers(|| self.ready_messages() > 0 && self.exceeds_limits(messages, bytes)).await;
         if !self.exceeds_limits(messages, bytes) {
@@ -98,7 +99,7 @@ impl LogStore {
         }
         // The first messages go straight to waiting consumers. As in RabbitMQ, each must still fit by itself.
         let credit = if self.ready_messages() == 0 { self.credit.get() } else { 0 };
-        let (mut waiting, mut waiting_bytes) = (0, 0);
+        let (mut waiting, mut waiting_bytes) = (dead.messages, dead.body_bytes);
         for (accepts, size) in (0..).zip(sizes) {
             if self.exceeds_limits(waiting + 1, waiting_bytes + size) {
                 return Err(StoreError::Full { accepts });
@@ -114,12 +115,8 @@ impl LogStore {
     fn exceeds_limits(&self, added_messages: u64, added_bytes: u64) -> bool {
         let (settings, tally) = (&self.definition.borrow().settings, self.tally.borrow());
         let messages = if self.needs_tally() { tally.messages } else { self.ready_messages() };
-        // With `drop-head`, the forwarder discards the waiting dead letters first, since they are the oldest messages.
-        let waiting = if self.drops_head() { Load::default() } else { self.forwarding.waiting() };
-        settings.length_max.is_some_and(|limit| messages + waiting.messages + added_messages > limit)
-            || settings
-                .bytes_max
-                .is_some_and(|limit| tally.body_bytes + waiting.body_bytes + added_bytes > limit)
+        settings.length_max.is_some_and(|limit| messages + added_messages > limit)
+            || settings.bytes_max.is_some_and(|limit| tally.body_bytes + added_bytes > limit)
     }
 
     /// Lets waiting consumers take messages for as long as the queue is full. A message that a consumer can take on

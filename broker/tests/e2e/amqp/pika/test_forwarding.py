@@ -98,6 +98,20 @@ class Waiting(ForwardingTest):
             self.publish("", queue, "new")
             self.assertEqual(self.bodies(target, 2), ["full", "new"])
 
+    def test_retry_loop_of_two_full_queues_makes_progress(self):
+        work = unique("work")
+        wait = self.queue(arguments=to(work) | EXPIRING | rejecting(1))
+        self.queue(name=work, arguments=to(wait) | rejecting(1))
+        tags = []
+        for body in "ab":
+            self.publish("", work, body)
+            tags.append(self.get(work, auto_ack=False)[0].delivery_tag)
+        self.publish("", work, "c")
+        for tag, queue in zip(tags, (wait, work)):
+            self.main.basic_reject(tag, requeue=False)
+            self.await_waiting(queue, 1)
+        self.assertEqual(self.bodies(work, 3), ["c", "a", "b"])
+
     def test_purge_spares_a_dead_letter_on_its_way_to_a_healthy_target(self):
         target = self.queue()
         queue = self.queue(arguments=to(target))
