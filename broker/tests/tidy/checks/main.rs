@@ -169,7 +169,7 @@ const STORAGE_LAYERS: [&[&str]; 13] = [
     &["checkpointer", "incremental_free", "deletion", "sweep", "lost_segments"],
     &["maintenance", "freeze", "recovery"],
     &["append", "truncate", "log_start", "retention", "log", "skip_corrupt"],
-    &["compaction", "verify", "scrub", "flagged", "tiered", "memory_logs"],
+    &["compaction", "verify", "scrub", "flagged", "forwarding_space", "tiered", "memory_logs"],
     &["store"],
     &["resharding", "disks", "hold", "dir_check"],
 ];
