@@ -60,7 +60,7 @@ fn invalid_decisions_change_nothing() {
         let outcomes = send_with(&producer, TOPIC, &mut [Record { headers, ..Record::new(0, b"no".into()) }]);
         assert_eq!(outcomes[0].err(), error, "{name}");
         // The commit of a half message does not count if its transaction is aborted.
-        if let Ok(offset) = outcomes[0] {
+        if let Ok((_, offset)) = outcomes[0] {
             shop.decide(COMMIT, offset).unwrap();
         }
         producer.abort_transaction(TIMEOUT).unwrap();
