@@ -194,8 +194,6 @@ pub(crate) const OVERFLOW_BLOCK_BYTES: usize = 128 << 10;
 pub(crate) const OVERFLOW_CACHED_BLOCKS_MAX: usize = 2;
 /// The size from which an overflow file takes no further block. Disk space is freed in these steps.
 pub(crate) const OVERFLOW_FILE_BYTES: u64 = 4 << 20;
-/// The size of the blocks that a shard reads at the same time. A larger block is read alone.
-pub(crate) const OVERFLOW_READ_BYTES_MAX: u64 = 2 << 20;
 /// The blocks that a publish reads at most to apply a `drop-head` limit. The rest is dropped in the background.
 pub(crate) const OVERFLOW_TRIM_READS_MAX: usize = 32;
 /// The number of unfinished dead letters from which a queue reads no further blocks to expire or drop their messages.

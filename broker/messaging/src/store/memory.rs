@@ -29,7 +29,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker_ledger::{Budget, Charge, Owner};
+use broker_ledger::{Budget, Charge, Owner, Pool};
 use broker_metadata::messaging::queue::QueueDefinition;
 use broker_metrics::discards::{Reason, Resource};
 use bytes::Bytes;
@@ -52,8 +52,7 @@ use super::{
 };
 use crate::dead_letter::{self, DeathReason};
 use crate::limits::{
-    MEMORY_MESSAGES_PER_STEP, OVERFLOW_READ_BYTES_MAX, OVERFLOW_TRIM_READS_MAX, PEEK_BYTES_MAX,
-    SHARED_BODY_BYTES_MIN,
+    MEMORY_MESSAGES_PER_STEP, OVERFLOW_TRIM_READS_MAX, PEEK_BYTES_MAX, SHARED_BODY_BYTES_MIN,
 };
 use crate::publish::forwarder::{self, Forwarding, Load, Source};
 use crate::{Message, Messaging};
@@ -155,11 +154,19 @@ impl MemoryStore {
     /// Brings a message into memory, where it stays at least until the caller yields. A failure evicts the queue.
     async fn load(&self, offset: i64) {
         let Some(extent) = self.list.borrow().contents.location(offset).cloned() else { return };
-        let reads = &self.messaging.temporary_stores.reads;
-        let _permit = reads.acquire(OVERFLOW_READ_BYTES_MAX.min(extent.len.into())).await;
-        match Box::pin(extent.read()).await {
+        let memory = Box::pin(self.pool().charge(&self.owner, extent.len as usize)).await;
+        let read = Box::pin(extent.read()).await;
+        drop(memory);
+        match read {
             Ok(block) => self.update(|list| list.contents.cache_block(block)),
             Err(error) => self.evict(Cause::ReadFailed(error.to_string())),
+        }
+    }
+
+    /// Drops the loaded blocks if the memory is full, because reads could otherwise outpace the task that frees it.
+    fn unload_if_full(&self) {
+        if !self.pool().has_room() {
+            self.update(|list| list.contents.clear_cache());
         }
     }
 
@@ -167,21 +174,23 @@ impl MemoryStore {
     async fn load_head_to_trim(&self) -> bool {
         let Some(offset) = self.list.borrow().head_to_trim() else { return false };
         self.load(offset).await;
+        self.unload_if_full();
         true
     }
 
     /// Returns a message from memory or disk, unless it is removed in the meantime.
     async fn message(&self, offset: i64) -> Option<Message> {
         self.load(offset).await;
-        self.list.borrow().contents.get(offset).map(|entry| entry.message.clone())
+        let message = self.list.borrow().contents.get(offset).map(|entry| entry.message.clone());
+        self.unload_if_full();
+        message
     }
 
     /// Copies the messages out of an uncompressed batch. A shared body is charged to the first queue that has it.
     async fn decode(&self, batch: Bytes) -> Option<(BatchHeader, Vec<Entry>)> {
         let batch = Batches::new(batch).next()?.ok()?;
         let (queue, now_ms) = (Arc::clone(&self.queue.borrow()), now_ms());
-        let (bodies, pool) =
-            (&self.messaging.temporary_stores.bodies, self.messaging.pool(Budget::AmqpTemporary));
+        let (bodies, pool) = (&self.messaging.temporary_stores.bodies, self.pool());
         let share = |body: &[u8]| bodies.share(body, || Some(pool.force_charge(&self.owner, body.len())));
         let (mut entries, mut budget) = (Vec::new(), YieldBudget::every(64));
         for record in RecordViews::new(&batch.header, batch.bytes.get(HEADER_LEN..)?) {
@@ -191,6 +200,10 @@ impl MemoryStore {
             budget.step().await;
         }
         Some((batch.header, entries))
+    }
+
+    fn pool(&self) -> &Pool {
+        self.messaging.pool(Budget::AmqpTemporary)
     }
 
     fn count_discards(&self, reason: Reason, messages: u64) {
@@ -210,7 +223,7 @@ impl MemoryStore {
 impl Store for MemoryStore {
     fn append(&self, batch: Bytes, _client: ClientKey) -> StoreFuture<'_, ()> {
         Box::pin(async move {
-            self.messaging.pool(Budget::AmqpTemporary).wait_for_room().await;
+            self.pool().wait_for_room().await;
             let dead = self.forwarding.waiting_ahead_of(&batch, &self.queue.borrow());
             let (header, entries) = self.decode(batch).await.ok_or(ErrorCode::CorruptMessage)?;
             if self.unless_closed(|| self.producers.borrow().is_duplicate(&header))?? {
@@ -255,6 +268,7 @@ impl Store for MemoryStore {
             loop {
                 let take = || self.update(|list| list.take(holder, messages_max, bytes_max, now_ms()));
                 let messages = self.unless_closed(take)?;
+                self.unload_if_full();
                 let head =
                     self.list.borrow().ready().head().filter(|_| messages.is_empty() && messages_max > 0);
                 let Some((offset, _)) = head else { return Ok(messages) };

@@ -17,7 +17,6 @@ use broker_metadata::namespaces::NamespaceQuota;
 use broker_metadata::version::WITH_QUEUE_GUARANTEES;
 use broker_server::context::Context;
 use broker_server::{rpc, yielding};
-use reactor::sync::Semaphore;
 use storage::limits::INODE_RESERVE;
 
 use super::MemoryStore;
@@ -25,8 +24,8 @@ use super::eviction::Cause;
 use super::files::ShardFiles;
 use crate::consume::endpoint;
 use crate::limits::{
-    OVERFLOW_CHECK_INTERVAL, OVERFLOW_FILE_BYTES, OVERFLOW_READ_BYTES_MAX, OVERFLOW_WRITE_TIMEOUT,
-    STORE_MAINTENANCE_PAUSE, TEMPORARY_MEMORY_BYTES_MAX,
+    OVERFLOW_CHECK_INTERVAL, OVERFLOW_FILE_BYTES, OVERFLOW_WRITE_TIMEOUT, STORE_MAINTENANCE_PAUSE,
+    TEMPORARY_MEMORY_BYTES_MAX,
 };
 use crate::shared_body::SharedBodies;
 use crate::{Messaging, temporary};
@@ -35,8 +34,6 @@ use crate::{Messaging, temporary};
 pub(crate) struct TemporaryStores {
     pub(super) bodies: SharedBodies,
     pub(super) files: Rc<ShardFiles>,
-    /// The bytes that may still be read at the same time.
-    pub(super) reads: Semaphore,
     /// The stores, by the number that [`Self::register`] has returned.
     pub(super) stores: RefCell<BTreeMap<u64, Weak<MemoryStore>>>,
     /// The latest [`Self::overflow_by_vhost`] of the other shards in the cluster, if a quota applies.
@@ -50,7 +47,6 @@ impl TemporaryStores {
         Self {
             bodies: SharedBodies::default(),
             files: Rc::new(ShardFiles::new(context)),
-            reads: Semaphore::new(OVERFLOW_READ_BYTES_MAX),
             stores: RefCell::default(),
             elsewhere: RefCell::default(),
             is_freeing_memory: Cell::new(false),
