@@ -16,7 +16,7 @@ use crate::copy::CONNECTING;
 use crate::source::PartitionKey;
 
 /// The note for a topic that has state which no consumer can see.
-const NOT_COPIED: &str = "queue state is not copied";
+const NOT_COPIED: &str = "delivery counts and the state of AMQP queues are not copied";
 
 /// The latest observations of a link. They are not durable, and are rebuilt by the next synchronization.
 #[derive(Default)]

@@ -102,3 +102,16 @@ class Discards(BrokerTest):
         self.await_discards(f"group {careless}", delivery_limit=1)
         self.await_discards(f"group {careful}")
         self.assertEqual(self.broker.json("queue", "describe", careful)["partitions"][0]["in_backoff"], 1)
+
+    def test_deleting_a_stream_and_a_delayed_exchange(self):
+        channel, stream, exchange = self.channel(confirm=True), self.unique(), self.unique()
+        channel.queue_declare(stream, durable=True, arguments={"x-queue-type": "stream"})
+        channel.exchange_declare(exchange, "x-delayed-message", durable=True, arguments={"x-delayed-type": "direct"})
+        for _ in range(3):
+            channel.basic_publish("", stream, b"x")
+            channel.basic_publish(exchange, "", b"x", pika.BasicProperties(headers={"x-delay": 3_600_000}))
+        self.eventually(lambda: self.api("GET", f"exchanges/%2F/{exchange}").get("messages_delayed") == 3)
+        channel.queue_delete(stream)
+        channel.exchange_delete(exchange)
+        self.await_discards(f"queue {stream}", deleted=3)
+        self.await_discards(f"exchange {exchange}", deleted=3)
