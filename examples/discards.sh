@@ -22,6 +22,6 @@ run topic create orders --partitions 1 --config dedup.window.ms=1h
 run queue create billing --topic orders
 printf 'one\ntwo\n' | run produce orders
 run topic trim orders --before end --yes
-printf 'three\nthree\n' | run produce orders --msg-id order-3
+for _ in 1 2; do echo three | run produce orders --msg-id order-3; done
 run discards
 grep 'discarded messages' broker.log

@@ -73,11 +73,7 @@ async fn take_due_messages(store: &LogStore, push: impl Fn(Range<i64>)) {
 impl LogStore {
     /// Returns the number of messages that a delay queue still hides, and 0 for any other queue.
     pub(super) fn delayed_messages(&self) -> u64 {
-        if !self.definition.borrow().is_delay_queue {
-            return 0;
-        }
-        let timers = self.context.timers.get(self.share.partition().id);
-        timers.map_or(0, |timers| timers.stats().pending)
+        self.timers.as_ref().map_or(0, |timers| timers.stats().pending)
     }
 
     async fn read_forwarded(&self, offset: i64) -> Result<Option<Message>, StoreError> {

@@ -25,6 +25,7 @@ use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
 use broker_queue::{AcquiredRange, Departure, Outcome};
 use broker_server::context::Context;
 use broker_server::queue::amqp::SharePartition;
+use broker_server::record_features::timers::ReplicaTimers;
 use broker_shard::PartitionId;
 use broker_shard::partition::Partition;
 use bytes::Bytes;
@@ -54,6 +55,8 @@ struct LogStore {
     id: u64,
     context: Rc<Context>,
     share: SharePartition,
+    /// The timers of a delay queue. They outlive the deletion of its partition, so that its messages can be counted.
+    timers: Option<Rc<ReplicaTimers>>,
     cache: Rc<ReadCache>,
     definition: RefCell<Arc<QueueDefinition>>,
     /// The name under which the state machine knows each holder.
@@ -96,6 +99,7 @@ pub(super) async fn open(
         id: messaging.read_cache.new_store_id(),
         context: Rc::clone(&messaging.context),
         share,
+        timers: messaging.context.timers.get(id).filter(|_| queue.is_delay_queue),
         cache: Rc::clone(&messaging.read_cache),
         definition: RefCell::new(queue),
         holders: RefCell::default(),
