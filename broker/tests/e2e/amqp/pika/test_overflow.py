@@ -4,7 +4,7 @@ import pathlib
 import shutil
 
 from pika import BasicProperties
-from pika.exceptions import ConnectionClosedByBroker
+from pika.exceptions import AMQPConnectionError, ConnectionClosedByBroker
 
 from testkit.cases import BrokerTest, quote, slow
 from testkit.environment import WORK
@@ -170,6 +170,20 @@ class Bounds(OverflowTest):
         for subscriber in stalled:
             self.assert_evicted(*subscriber, "storage quota")
 
+    def test_requester_that_reads_no_direct_replies_is_disconnected(self):
+        (server, queue), requester = self.subscriber(), self.channel(self.host, confirm=True)
+        requester.basic_consume("amq.rabbitmq.reply-to", lambda *_: None, auto_ack=True)
+        requester.basic_publish("", queue, b"", BasicProperties(reply_to="amq.rabbitmq.reply-to"))
+        address, before = server.basic_get(queue, auto_ack=True)[1].reply_to, self.discarded("slow_subscriber")
+        server.confirm_delivery()
+        self.eventually(
+            lambda: self.discarded("slow_subscriber") > before,
+            pause=lambda _: server.basic_publish("", address, bytes(4 * MIB)),
+        )
+        # The reason follows 32 MiB of replies, and the broker does not wait long for a client to read them.
+        with self.assertRaises(AMQPConnectionError):
+            self.eventually(requester.connection.process_data_events, "the connection to close", interval=0)
+
     def test_corrupt_backlog_is_not_delivered(self):
         before, (channel, queue) = self.discarded("corrupt"), self.subscriber()
         self.publish()
@@ -195,7 +209,7 @@ class DiskReserve(OverflowTest):
     @classmethod
     def configure(cls, nodes):
         # Overflow leaves twice the reserve free, so it has no room although publishers have plenty.
-        nodes[0].settings["free.bytes.min"] = shutil.disk_usage(WORK).free * 6 // 10
+        nodes[0].settings["free.bytes.min"] = shutil.disk_usage(WORK).free * 7 // 10
 
     def test_overflow_does_not_approach_the_reserve(self):
         stalled = self.subscriber()

@@ -39,12 +39,21 @@ async fn send_to_new_queue(workload: &Workload, random: &Random, name: &str) -> 
     let mut sender = Connection::open(workload, other_node).await?;
     sender.call(ConfirmSelect::default()).await?;
     owner.call(QueueDeclare { queue: name.into(), exclusive: true, ..Default::default() }).await?;
-    owner.call(BasicConsume { queue: name.into(), no_ack: true, ..Default::default() }).await?;
+    // In runs with little memory for temporary queues, a late consumer receives the message from disk.
+    let is_late = random.below(2) == 0;
+    let consume = || BasicConsume { queue: name.into(), no_ack: true, ..Default::default() };
+    if !is_late {
+        owner.call(consume()).await?;
+    }
     let (exchange, routing_key) = (REPLY_EXCHANGE.into(), name.into());
     owner.call(QueueBind { queue: name.into(), exchange, routing_key, ..Default::default() }).await?;
     let (exchange, routing_key) = (REPLY_EXCHANGE.into(), name.into());
     let publish = BasicPublish { exchange, routing_key, mandatory: true, ..Default::default() };
     sender.publish(publish, &Table::default(), name.as_bytes()).await?;
+    if is_late {
+        pause(random, 100_000).await;
+        owner.call(consume()).await?;
+    }
 
     let (mut results, mut deliveries, mut faults_seen) = (Vec::<Method>::new(), 0, reactor::now());
     loop {
