@@ -69,7 +69,7 @@ pub enum Role {
 /// is reported only after `connection.failed.authentication.delay.ms`.
 pub async fn authenticate(messaging: &Messaging, peer: &Peer, name: &str, password: &[u8]) -> Option<User> {
     let context = &messaging.context;
-    let verified = verify(messaging, peer, name, password).await;
+    let verified = verify(messaging, name, password).await;
     match verified.and_then(|method| User::new(messaging, peer, name, method)) {
         Ok(user) => {
             // Each HTTP request has its own credentials, so it must not inherit the user of the previous one.
@@ -184,7 +184,7 @@ pub(crate) fn start(messaging: &Messaging) {
 
 /// Checks a password. The error is the reason for the log, which never contains the name of an unknown user because
 /// that may be a password typed into the wrong field.
-async fn verify(messaging: &Messaging, peer: &Peer, name: &str, password: &[u8]) -> Result<Method, String> {
+async fn verify(messaging: &Messaging, name: &str, password: &[u8]) -> Result<Method, String> {
     let context = &messaging.context;
     if name == GUEST && password == GUEST.as_bytes() && is_guest_enabled(messaging) {
         return Ok(Method::Guest);
