@@ -382,10 +382,10 @@ class Definitions(ManagementTest):
         document["parameters"] = [{"vhost": vhost, "component": "shovel", "name": "mover", "value": {}}]
         document["topic_permissions"] = [{"user": user, "vhost": vhost, "exchange": "e", "read": "^a", "write": ""}]
         document["queues"][0]["arguments"] = {"x-message-ttl": "soon"}
-        document["exchanges"][0]["type"] = "x-consistent-hash"
+        document["exchanges"][0]["type"] = "x-random"
         response = self.request("POST", "definitions", document)
         self.assertEqual(response.status_code, 400)
-        for name in ("mover", "topic permissions", "x-message-ttl", "x-consistent-hash"):
+        for name in ("mover", "topic permissions", "x-message-ttl", "x-random"):
             self.assertIn(name, response.json()["reason"])
         self.assertEqual([self.status("GET", it) for it in (f"vhosts/{vhost}", f"users/{user}")], [404, 404])
 
