@@ -127,6 +127,9 @@ pub const RESUBSCRIPTION_GRACE: std::time::Duration = std::time::Duration::from_
 /// addition to `controller.quorum.fetch.timeout.ms`. By then its gateway has canceled it, after [`SESSION_TIMEOUT`], or
 /// has closed its connection, after [`TEMPORARY_ISOLATION_TIMEOUT`].
 pub(crate) const SOLE_CONSUMER_LEASE: Duration = Duration::from_secs(7);
+/// How long a new host waits for a gateway that is not fenced. A busy node can take seconds to learn of a move. This is
+/// below [`HOST_WAIT_MAX`] and [`PUBLISH_TIMEOUT`], so that no request fails because of the wait.
+pub(crate) const RECALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a gateway stays in the roster of a queue after its last subscription.
 pub(crate) const ROSTER_LINGER: Duration = Duration::from_secs(10);
 /// How long a node that is shutting down waits for hosts to remove it from their rosters.

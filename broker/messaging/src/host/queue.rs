@@ -253,7 +253,7 @@ impl Host {
             return;
         }
         self.state.borrow_mut().set_definition(queue);
-        if let Some(store) = self.store() {
+        if let Some(store) = self.store.get().filter(|_| !self.is_closed()) {
             store.set_definition(Arc::clone(queue));
         }
         self.wake.notify_one();

@@ -23,7 +23,7 @@ use super::{Request, Response};
 use crate::Messaging;
 use crate::consume::protocol::{Event, Recall, Recalled, Settled};
 use crate::consume::retry::Backoff;
-use crate::limits::{LEAVE_TIMEOUT, SESSION_TIMEOUT};
+use crate::limits::{LEAVE_TIMEOUT, RECALL_TIMEOUT};
 use crate::store::{HolderId, Recoverable, Store, StoreError};
 
 /// Removes this node from the rosters of all queues, so that their next hosts neither wait for it nor mark messages as
@@ -123,7 +123,7 @@ async fn recall(messaging: &Messaging, host: &Host, Gateway { address, process }
         }
         Recalled::Pending
     };
-    reactor::timeout(SESSION_TIMEOUT, attempts).await.unwrap_or(Recalled::Pending)
+    reactor::timeout(RECALL_TIMEOUT, attempts).await.unwrap_or(Recalled::Pending)
 }
 
 /// Applies the settlements of all gateways, and then restores or revokes their subscriptions.

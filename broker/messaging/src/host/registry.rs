@@ -115,9 +115,6 @@ async fn run(messaging: Rc<Messaging>, host: Rc<Host>) {
     hosts.may_start.notify_one();
     match opened {
         Ok(store) => {
-            if !Arc::ptr_eq(&queue, &host.queue()) {
-                store.set_definition(host.queue());
-            }
             host.finish_loading();
             dispatch::run(&messaging, &host, &*store).await;
         }
@@ -141,8 +138,12 @@ async fn run(messaging: Rc<Messaging>, host: Rc<Host>) {
 
 /// Opens and recovers the store of a host.
 async fn load(messaging: &Rc<Messaging>, host: &Host) -> Result<Rc<dyn Store>, StoreError> {
-    let store = store::open(messaging, host.queue(), host.part.partition).await?;
+    let queue = host.queue();
+    let store = store::open(messaging, Arc::clone(&queue), host.part.partition).await?;
     host.set_store(&store)?;
+    if !Arc::ptr_eq(&queue, &host.queue()) {
+        store.set_definition(host.queue());
+    }
     recovery::recover(messaging, host, &*store).await?;
     Rc::clone(&store).start(Rc::clone(messaging)).await;
     if host.is_closed() { Err(StoreError::Unavailable) } else { Ok(store) }

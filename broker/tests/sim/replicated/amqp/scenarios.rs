@@ -93,17 +93,15 @@ fn calls_between_nodes_are_lost(seed: u64, injected: Option<InjectedBug>) -> Cou
     })
 }
 
-/// Two nodes lose contact until their hosts have requeued each other's deliveries. Their clients stay connected unless
-/// one of them is the controller.
+/// All nodes lose contact until their sessions have timed out, but not for long enough to close their connections.
 fn sessions_time_out(seed: u64, injected: Option<InjectedBug>) -> Counts {
     run_plan(Plan { holds_messages: true, ..Plan::plain(seed, 3) }, injected, async |_, faults| {
-        for node in 0..3 {
-            sleep(3 * SECOND).await;
-            faults
-                .cluster
-                .apply(move |sim, all| sim.set_links(all[node], all[(node + 1) % 3], Link::Partitioned))
-                .await;
-            sleep(7 * SECOND).await;
+        for _ in 0..2 {
+            sleep(4 * SECOND).await;
+            for node in 0..2 {
+                faults.set_peer_links(node, Link::Partitioned).await;
+            }
+            sleep(Duration::from_millis(5_200)).await;
             faults.heal().await;
         }
     })
