@@ -299,7 +299,8 @@ impl Queue {
             return Some((Source::Suspects, offset..i64::MAX));
         }
         let available = self.available.iter().filter_map(|(level, set)| Some((*level, set.first_offset()?)));
-        let backlogs = (0..).zip(&self.backlogs).filter_map(|(level, all)| Some((level, all.first()?)));
+        let backlogs =
+            (0..=u8::MAX).zip(&self.backlogs).filter_map(|(level, all)| Some((level, all.first()?)));
         available
             .chain(backlogs)
             .filter(|(_, offset)| *offset < visible_end)

@@ -77,7 +77,7 @@ fn quorum_order_gives_every_third_turn_to_the_oldest_record() {
 
 #[test]
 fn split_levels_neither_lose_nor_repeat_records() {
-    let fine = [1, 200, 207, 5, 201, 206, 3];
+    let fine = [1, 248, 254, 5, 249, 255, 3];
     let mut h = harness(DeliveryOrder::Priority, fine.map(|level| level / 8));
     h.log = h.log[0].1.iter().map(|record| (record.offset..record.offset + 1, vec![*record])).collect();
     assert_eq!(h.fetch("b", 2), [1, 2]);

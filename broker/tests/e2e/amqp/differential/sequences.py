@@ -62,7 +62,7 @@ class Generator:
         if self.has_expiry:
             yield "publish", *route, body, self.some_of({"expiration": ("0", str(HOUR_MS))})
         else:
-            yield "publish", *route, body, {"priority": self.choose(None, 0, 1, 2, 4, 5, 6, 200, 201)}
+            yield "publish", *route, body, {"priority": self.choose(None, 0, 1, 2, 4, 5, 6, 254, 255)}
 
     def get(self, queue):
         yield "get", queue, self.random.random() < 0.15
