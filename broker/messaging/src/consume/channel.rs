@@ -289,8 +289,8 @@ impl Channel {
             }
             !uncommitted.has_lost_explicit() || !self.has_queue(part)
         });
-        join_all(commits).await.into_iter().all(|is_committed| is_committed)
-            && (!has_lost || is_injected(InjectedBug::CommitIgnoresLostAcks))
+        let is_committed = join_all(commits).await.into_iter().all(|is_committed| is_committed);
+        (is_committed && !has_lost) || is_injected(InjectedBug::CommitIgnoresLostAcks)
     }
 
     /// Ends all consumers and subscriptions, and returns the replies of their hosts.
