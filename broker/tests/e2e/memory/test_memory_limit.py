@@ -21,6 +21,11 @@ STALLED_CLIENTS = 32
 PATIENCE_SECONDS = 300
 
 
+def distinct_body(number):
+    """Temporary queues would keep only one copy of equal bodies."""
+    return b"%08d" % number + BODY[8:]
+
+
 class SmallNode(BrokerTest):
     protocols = ("AMQP", "MANAGEMENT", "MQTT", "STOMP")
     nodes, secure = 1, False
@@ -101,7 +106,7 @@ class SmallNode(BrokerTest):
             channel.basic_consume(queues[-1], lambda *_: None)
         publisher = self.channel(confirm=True, heartbeat=0)
         for number in range(MESSAGES):
-            publisher.basic_publish("", queues[number % len(queues)], BODY)
+            publisher.basic_publish("", queues[number % len(queues)], distinct_body(number))
 
     def load_mqtt(self):
         subscribers = [self.mqtt(f"load/{number}", qos=number % 2) for number in range(STALLED_CLIENTS)]
@@ -115,7 +120,7 @@ class SmallNode(BrokerTest):
             self.stomp()("SUBSCRIBE", destination=destination, id=1, ack="client")
         call = self.stomp()
         for number in range(MESSAGES):
-            call("SEND", BODY, destination=destinations[number % len(destinations)])
+            call("SEND", distinct_body(MESSAGES + number), destination=destinations[number % len(destinations)])
 
     def test_all_protocols_with_stalled_consumers_stay_within_the_limit(self):
         peaks = dict.fromkeys(("amqp_temporary", "amqp_unread", "mqtt_backlog", "mqtt_inboxes"), 0)
