@@ -129,7 +129,8 @@ class Shovel(BrokerTest):
         """Returns a shovel of two queues, which is paused while it moves messages."""
         self.prepare("classic", BACKLOG)
         self.prepare("quorum", BACKLOG, QUORUM)
-        channel, run = self.target.channel(), self.shovel("--all", "--prefetch", PREFETCH)
+        # On a busy machine, a restart of RabbitMQ can outlast the default timeout.
+        channel, run = self.target.channel(), self.shovel("--all", "--prefetch", PREFETCH, "--timeout", "10m")
         self.eventually(lambda: channel.queue_declare("quorum", passive=True).method.message_count > 100, interval=0)
         run.process.send_signal(signal.SIGSTOP)
         self.assertLess(self.target.depth("quorum"), BACKLOG)
@@ -276,6 +277,13 @@ class Shovel(BrokerTest):
         self.assertEqual(self.shovel("jobs").finish(), {"jobs": ("drained", 2)})
         self.target.password = "wrong"
         self.shovel("jobs").finish(1, "403")
+
+    def test_target_uses_the_common_credentials_but_never_without_their_tls(self):
+        self.prepare("jobs", 2)
+        command = ["amqp", "shovel", "jobs", "--vhost", self.source.vhost, *self.source.options("--from")]
+        command += ["--from-management", self.rabbitmq.management_url, "--to"]
+        self.assertIn("must start with amqps://", self.broker.cli(*command, "amqp://127.0.0.1", "--tls", check=False))
+        self.assertIn("moved 2 messages", self.broker.cli(*command, self.broker.nodes[0].amqp_url))
 
     def test_source_must_differ_from_the_target(self):
         self.prepare("jobs", 1)
