@@ -254,7 +254,7 @@ fn node_fails_while_it_parks(seed: u64, injected: Option<InjectedBug>) -> Counts
         let has_begun = || timers().iter().any(|each| each.stats().replayed_offset > target + 1);
         let is_copied = || replicas(PARKING_TOPIC).iter().any(|each| each.high_watermark() > 0);
         for has_reached in [&has_begun as &dyn Fn() -> bool, &is_copied] {
-            faults.delay_disk(0, SECOND / 10).await;
+            faults.delay_disk(0, SECOND / 50).await;
             let reach = async {
                 while !has_reached() {
                     sleep(Duration::from_millis(1)).await;
@@ -262,7 +262,7 @@ fn node_fails_while_it_parks(seed: u64, injected: Option<InjectedBug>) -> Counts
             };
             workload.within("the next step of parking", reach).await;
             faults.cluster.power_cut(0).await;
-            faults.heal().await;
+            faults.cluster.start(0).await;
         }
         let has_resumed =
             || simulated::contexts().iter().any(|each| each.shard.metrics.half_parked.get() > 0);
