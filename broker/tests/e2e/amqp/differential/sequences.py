@@ -41,8 +41,6 @@ class Generator:
         choices |= {"dead-letter-exchange": (DEAD,), "message-ttl": (0, HOUR_MS) if self.has_expiry else (HOUR_MS,)}
         if self.kinds[queue] == "quorum":
             choices["delivery-limit"] = (0, 1, 3) if self.has_expiry else (-1, -1, 0, 1, 3)
-        else:  # (2)
-            choices["overflow"] = ("drop-head", "reject-publish", "reject-publish-dlx")
         settings = self.some_of(choices)
         if settings.get("message-ttl") == 0:  # (4)
             settings["dead-letter-exchange"] = DEAD
@@ -52,6 +50,8 @@ class Generator:
 
     def new_arguments(self, queue):
         settings = self.settings(queue)
+        if self.kinds[queue] != "quorum":  # (2), and not in a policy (6)
+            settings |= self.some_of({"overflow": ("drop-head", "reject-publish", "reject-publish-dlx")})
         if self.kinds[queue] != "quorum" and not self.has_expiry and self.choose(True, False):
             settings["max-priority"] = self.choose(1, 5, 40, 255)
         return {f"x-{key}": value for key, value in settings.items()}
@@ -72,9 +72,10 @@ class Generator:
         yield "settle", outcome, self.random.randrange(8), self.random.random() < 0.25
 
     def fail(self, queue):
-        """Requeues the next message repeatedly. Only a queue with a dead-letter exchange reaches the default limit (1)."""
+        """Requeues the next message repeatedly. Only with a dead-letter exchange does it reach the limit (1)."""
         has_default_limit = self.kinds[queue] == "quorum" and "x-dead-letter-exchange" in self.arguments[queue]
-        return [("get", queue, False), ("settle", "requeue", -1, False)] * self.choose(2, 21 if has_default_limit else 2)
+        attempts = self.choose(2, 21 if has_default_limit else 2)
+        return [("get", queue, False), ("settle", "requeue", -1, False)] * attempts
 
     def policy(self, queue):
         name, settings = f"{queue}-{(priority := self.choose(0, 1))}", self.settings(queue)

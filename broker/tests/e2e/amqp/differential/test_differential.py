@@ -11,6 +11,8 @@ These differences are intended. The code that avoids or ignores one refers to it
    its priorities.
 4. Neither broker delivers an expired message, but they remove one that is not next in line at different times.
 5. Messages that die together can reach the dead-letter queue in another order.
+6. A classic queue with `reject-publish` keeps its messages if it is above its limit. RabbitMQ drops the excess at a
+   restart, and when one policy brings both the limit and `reject-publish`.
 """
 
 import os
@@ -28,6 +30,8 @@ SEED = int(os.environ.get("SEED") or random.randrange(1 << 32))
 SEQUENCES = int(os.environ.get("SEQUENCES", "20"))
 RESTARTS = 1
 OPERATIONS_BETWEEN_RESTARTS = 70
+# The operations that may take effect after they have returned.
+ASYNCHRONOUS = ("settle", "close_channel", "set_policy", "delete_policy")
 
 
 class Sequence:
@@ -41,10 +45,17 @@ class Sequence:
         for operation in self.generator.operations(OPERATIONS_BETWEEN_RESTARTS):
             self.step(*operation)
 
+    def prepare_restart(self):
+        for queue in QUEUES:
+            if self.generator.arguments[queue].get("x-overflow", "drop-head") != "drop-head":  # (6)
+                self.step("close_channel")
+                self.step("drain", queue)
+
     def resume(self):
         self.trace.append("restart")
         for client in self.clients:
             client.connect()
+            client.flush()
         self.compare_queues()
         for queue in QUEUES:
             if self.generator.kinds[queue] == "quorum":  # (3)
@@ -59,6 +70,9 @@ class Sequence:
 
     def step(self, *operation):
         result = self.apply(*operation)
+        if operation[0] in ASYNCHRONOUS:
+            for client in self.clients:
+                client.flush()
         self.compare_queues()
         return result
 
@@ -75,8 +89,6 @@ class Sequence:
             expected, actual = (client.depths() for client in self.clients)
             return expected == actual and expected
 
-        for client in self.clients:
-            client.flush()
         try:
             depths = eventually(agreed_depths)
         except TimedOut:
@@ -109,7 +121,7 @@ class DifferentialTest(unittest.TestCase):
             broker.start()
         sequences = [Sequence(seed, *brokers) for seed in range(SEED, SEED + SEQUENCES)]
         for _ in range(RESTARTS):
-            sequences = self.advance(sequences, Sequence.run)
+            sequences = self.advance(self.advance(sequences, Sequence.run), Sequence.prepare_restart)
             for broker in brokers:
                 for node in broker.nodes:
                     node.stop()
