@@ -247,7 +247,7 @@ impl StateEncoder {
                 State::Archiving(DeadReason::Overflow) => RUN_OVERFLOW,
             });
             self.add_range(&range, position);
-            self.out.push(entry.level);
+            put_unsigned(&mut self.out, entry.level.into());
             put_unsigned(&mut self.out, entry.deliveries.into());
             if entry.state == State::Backoff {
                 let deadline_ms = queue.holds.get(entry.hold).map_or(0, |hold| hold.deadline_ms);
