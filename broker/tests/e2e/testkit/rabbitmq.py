@@ -10,7 +10,7 @@ from .certificates import authority, trusted_certificate
 from .environment import CACHE
 from .polling import eventually
 from .ports import free_port, is_listening
-from .servers import Server, properties_text
+from .servers import START_SECONDS, Server, properties_text
 
 RELEASE = "4.2.5"
 
@@ -67,6 +67,10 @@ class RabbitMq(Server):
         }
         assignments = [f"{name}={value}" for name, value in variables.items()]
         return ["env", "-i", *assignments, str(files / "lib/rabbitmq/sbin/rabbitmq-server")]
+
+    def wait_until_ready(self, timeout=START_SECONDS):
+        # RabbitMQ needs far more CPU time to start than the other servers.
+        super().wait_until_ready(4 * timeout)
 
     def is_ready(self):
         return "Server startup complete" in self.log_since_start()
