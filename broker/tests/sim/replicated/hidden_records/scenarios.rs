@@ -264,9 +264,10 @@ fn node_fails_while_it_parks(seed: u64, injected: Option<InjectedBug>) -> Counts
             faults.cluster.power_cut(0).await;
             faults.cluster.start(0).await;
         }
-        let has_resumed =
-            || simulated::contexts().iter().any(|each| each.shard.metrics.half_parked.get() > 0);
-        workload.within("the restarted node to complete the parking", until(has_resumed)).await;
+        workload.within("the parking to complete", workload.await_resolved()).await;
+        // The last write survives some of the power cuts, and nothing is repeated then.
+        let is_repeated = simulated::contexts().iter().any(|each| each.shard.metrics.half_parked.get() > 0);
+        workload.count("copies sent again", is_repeated.into());
         decide(workload, Decision::Commit, target).await;
     })
 }
