@@ -51,6 +51,8 @@ pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(500);
 pub(crate) const RECONCILE_DELAY: Duration = Duration::from_millis(100);
 /// How long the source's end offsets must stay unchanged before a promotion.
 pub(crate) const QUIET_PERIOD: Duration = Duration::from_secs(5);
+/// How long an attempt at a promotion waits for the mirrors to copy the latest deliveries of the source's timers.
+pub(crate) const DELIVERIES_WAIT: Duration = Duration::from_secs(2);
 /// How long a status request waits for current figures before it reports older ones.
 pub(crate) const STATUS_WAIT: Duration = Duration::from_secs(2);
 /// The number of synchronization intervals after which offsets that wait for the mirrors count as stale.

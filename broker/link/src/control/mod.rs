@@ -106,10 +106,14 @@ impl Controllers {
     pub(crate) async fn promote(&self, name: &str, selector: Selector) -> Reply {
         let blocked = |reason: &str| Ok(json!({ "blockers": [reason] }));
         let Some(controller) = self.get(name) else { return blocked("the link is starting") };
-        match reactor::timeout(5 * STATUS_WAIT, controller.synchronizer.lock()).await {
-            Ok(mut synchronizer) => synchronizer.promote(selector).await,
-            Err(_) => blocked("the source is slow to respond"),
-        }
+        // The attempt has its own task, so that a client that disconnects leaves no mirror paused.
+        let attempt = async move {
+            match reactor::timeout(5 * STATUS_WAIT, controller.synchronizer.lock()).await {
+                Ok(mut synchronizer) => synchronizer.promote(selector).await,
+                Err(_) => blocked("the source is slow to respond"),
+            }
+        };
+        reactor::spawn(Priority::Background, "link-promotion", attempt).await
     }
 
     fn get(&self, name: &str) -> Option<Rc<Controller>> {

@@ -13,6 +13,7 @@ use super::groups::Outcome;
 use super::timers::{SourceTimers, parks_for_writable_topic};
 use crate::changes::{mirrors, read_only};
 use crate::copy::CONNECTING;
+use crate::selector::Selector;
 use crate::source::PartitionKey;
 
 /// The note for a topic that has state which no consumer can see.
@@ -100,6 +101,15 @@ impl Report {
             self.timers.insert(key, timers);
         }
         self.timers.retain(|key, _| self.source_ends.contains_key(key));
+    }
+
+    /// Describes a selected mirror partition that is behind the offset at which its source's timers were read.
+    pub(super) fn missing_deliveries(&self, selector: &Selector) -> Option<String> {
+        self.progress.iter().find_map(|(key @ (topic, index), (reached, _))| {
+            let end = self.current_timers(key)?.high_watermark;
+            (*reached < end && selector.matches(topic))
+                .then(|| format!("topic '{topic}': partition {index} has not reached offset {end}"))
+        })
     }
 
     /// Returns whether a mirror partition has committed everything below `end`.

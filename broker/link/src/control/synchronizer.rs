@@ -11,7 +11,8 @@ use std::rc::Rc;
 
 use broker_controller::command::CommandError;
 use broker_metadata::links::Link;
-use broker_metadata::records::link::LinkState;
+use broker_metadata::records::link::{LinkState, Mirror};
+use broker_metadata::topic_name::PARKING_SUFFIX;
 use broker_server::context::Context;
 use broker_server::operations::{Reply, gather_shards, invalid};
 use reactor::Instant;
@@ -23,7 +24,9 @@ use super::report::Report;
 use super::{acls, timers, topics};
 use crate::changes::{Change, commit_all, find, has_source, mirrors, read_only};
 use crate::error::LinkError;
-use crate::limits::{QUIET_PERIOD, STALE_OFFSETS_ROUNDS, sync_interval, tombstone_window_ms};
+use crate::limits::{
+    DELIVERIES_WAIT, QUIET_PERIOD, RECONCILE_DELAY, STALE_OFFSETS_ROUNDS, sync_interval, tombstone_window_ms,
+};
 use crate::selector::{Selection, Selector};
 use crate::source::{Boundary, PartitionKey, Source, Topics};
 
@@ -114,6 +117,72 @@ impl Synchronizer {
         if !blockers.is_empty() {
             return Ok(json!({ "blockers": blockers }));
         }
+        // The source can park a half message at any time, which writes to two topics. Their mirrors are paused for the
+        // last check, so that neither gets its part without the other.
+        let image = self.context.shard.image();
+        let paused: BTreeMap<_, _> = read_only(&image, find(&image, &self.name)?)
+            .filter(|(source, mirror, topic)| {
+                mirror.state == LinkState::Active
+                    && selector.matches(source)
+                    && (topic.config.delay_enable || source.ends_with(PARKING_SUFFIX))
+            })
+            .map(|(source, mirror, _)| (source, mirror))
+            .collect();
+        let blocker = Box::pin(self.pause_and_check_parking(&paused)).await;
+        let reply = match blocker.unwrap_or_else(|error| Some(error.to_string())) {
+            Some(blocker) => Ok(json!({ "blockers": [blocker] })),
+            None => self.commit_promotion(selector).await,
+        };
+        if !reply.as_ref().is_ok_and(|reply| reply["blockers"].is_null()) {
+            self.set_state(&paused, LinkState::Active).await?;
+        }
+        reply
+    }
+
+    /// Pauses `mirrors`, and returns a blocker if one of their parking topics has changed since the last survey.
+    async fn pause_and_check_parking(
+        &mut self,
+        mirrors: &BTreeMap<&str, &Mirror>,
+    ) -> Result<Option<String>, LinkError> {
+        if mirrors.is_empty() {
+            return Ok(None);
+        }
+        self.set_state(mirrors, LinkState::Paused).await?;
+        for (_, reply) in gather_shards(&self.context, "link/applied", &json!({ "name": self.name })).await {
+            reply?;
+        }
+        let image = self.context.shard.image();
+        let (link, mut parking) = (find(&image, &self.name)?, self.source.metadata(None).await?);
+        parking.retain(|name, _| {
+            name.strip_suffix(PARKING_SUFFIX).is_some_and(|topic| mirrors.contains_key(topic))
+                && link.mirrors.get(name.as_str()).is_none_or(|mirror| mirror.state.is_read_only())
+        });
+        let ends = self.source.offsets(&parking, Boundary::HighWatermark).await?;
+        let report = self.report.borrow();
+        let changed =
+            ends.into_iter().find(|(key, end)| report.source_ends.get(key).is_none_or(|seen| seen.0 != *end));
+        Ok(changed
+            .map(|((topic, _), _)| format!("topic '{topic}': the source has just parked half messages")))
+    }
+
+    /// Pauses or resumes `mirrors`, except for any that were promoted or changed by an operator meanwhile.
+    async fn set_state(
+        &self,
+        mirrors: &BTreeMap<&str, &Mirror>,
+        state: LinkState,
+    ) -> Result<(), CommandError> {
+        let mut changes = Vec::new();
+        for (source, seen) in mirrors {
+            changes.push(Change::of_mirror(&self.name, source, seen, move |mirror| {
+                if mirror.state.is_read_only() {
+                    mirror.state = state;
+                }
+            }));
+        }
+        commit_all(&self.context, changes).await?.into_iter().find_map(Result::err).map_or(Ok(()), Err)
+    }
+
+    async fn commit_promotion(&self, selector: Selector) -> Reply {
         let (context, image) = (&self.context, self.context.shard.image());
         let ends: BTreeMap<_, _> = {
             let report = self.report.borrow();
@@ -150,7 +219,7 @@ impl Synchronizer {
         groups::retain_topics(&mut cut.groups, |topic| selector.matches(topic));
         let mut blockers = self.topic_blockers(selector, &stable)?;
         if blockers.is_empty() {
-            blockers = self.timer_blockers(selector, &cut.groups).await;
+            blockers = self.timer_blockers(selector).await;
         }
         let active = cut.groups.iter().filter(|(_, group)| group.has_members);
         blockers.extend(active.map(|(id, _)| format!("group '{id}' has members in the source")));
@@ -192,7 +261,7 @@ impl Synchronizer {
             let (index, reached) = (key.1, report.progress.get(key).map_or(0, |entry| entry.0));
             let stable = stable.get(key).copied().unwrap_or(0);
             let has_open_transaction = stable < end;
-            // Timers are read after the last stable offsets, and a mirror needs none of the source's last deliveries.
+            // Timers are read after the last stable offsets, and `timer_blockers` checks the source's deliveries.
             let (end, is_idle, has_caught_up) =
                 match report.current_timers(key).filter(|timers| timers.high_watermark >= stable) {
                     Some(timers) => (
@@ -224,11 +293,16 @@ impl Synchronizer {
         Ok(selected.map(|(source, reason)| format!("topic '{source}': {reason}")).collect())
     }
 
-    /// Returns a reason for each selected partition that lacks pending records of its source, or deliveries that one
-    /// of `groups` has consumed there.
-    async fn timer_blockers(&self, selector: &Selector, groups: &Groups) -> Vec<String> {
+    /// Returns a reason for each selected partition that lacks pending records of its source, or the deliveries up to
+    /// the time when its timers were read. A group may have consumed those, and the mirror may lack their originals.
+    async fn timer_blockers(&self, selector: &Selector) -> Vec<String> {
+        let (started_at, lagging) = (reactor::now(), || self.report.borrow().missing_deliveries(selector));
+        while lagging().is_some() && started_at.elapsed() < DELIVERIES_WAIT {
+            reactor::sleep(RECONCILE_DELAY).await;
+            self.read_progress().await;
+        }
         let first_hidden = timers::first_hidden(&self.context, &self.name).await;
-        let (report, mut blockers) = (self.report.borrow(), Vec::new());
+        let (report, mut blockers) = (self.report.borrow(), Vec::from_iter(lagging()));
         // Only read-only mirrors report their progress.
         for key @ (topic, index) in report.progress.keys().filter(|(topic, _)| selector.matches(topic)) {
             let Some(timers) = report.current_timers(key) else { continue };
@@ -240,18 +314,6 @@ impl Synchronizer {
                     "topic '{topic}': partition {index} was copied without some pending delayed records or half \
                      messages; wait for their delivery, or upgrade both clusters and delete the mirror to copy it again"
                 ));
-            }
-        }
-        for (topic, offsets) in groups.values().flat_map(|group| &group.offsets) {
-            for (index, offset, _) in offsets {
-                let key = (topic.clone(), *index);
-                if report
-                    .current_timers(&key)
-                    .is_some_and(|timers| !report.has_reached(&key, timers.high_watermark.min(*offset)))
-                {
-                    blockers
-                        .push(format!("topic '{topic}': partition {index} has not reached offset {offset}"));
-                }
             }
         }
         blockers
