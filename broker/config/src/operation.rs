@@ -39,11 +39,12 @@ settings! {
         /// ssl settings, which can be overridden as in admin.ssl.keystore.location.
         "admin.listener" => admin_listener: String = Some("127.0.0.1:9644"), check: Check::NotEmpty;
         /// Who can access the web console. loopback: only browsers on this machine or tunneled to it.
-        /// management: also users with the tag administrator who log in on a management listener.
+        /// management: also users with the tag administrator who log in on a management listener; this is the
+        /// default with RabbitMQ's configuration files.
         /// open: also anyone who can reach the admin port; they act as a local client, with the
         /// permissions of the authenticated user if the listener requires authentication. off: the console is
         /// disabled.
-        "console" => console: ConsoleAccess = Some("management"), check: Check::OneOf(ConsoleAccess::WORDS);
+        "console" => console: ConsoleAccess = Some("loopback"), check: Check::OneOf(ConsoleAccess::WORDS);
         /// The listener that the console connects to. Defaults to the first SASL listener, or else the first
         /// listener.
         "console.listener.name" => console_listener: Option<String> = None;

@@ -119,7 +119,11 @@ impl Family {
     /// Takes the addresses without and with TLS, each as `PORT` or `HOST:PORT`.
     fn take_addresses(&self, deployment: &mut Deployment) -> Result<[Vec<Entry>; 2], ConfigError> {
         let [(_, plain_port), (_, secure_port)] = self.variants;
-        let secure = self.take_transport(deployment, "ssl", secure_port)?.unwrap_or_default();
+        // A certificate without a port also moves the management plugin to TLS.
+        let has_certificate =
+            self.plugin == "management" && deployment.keys.contains_key("management.ssl.certfile");
+        let implied = Vec::from_iter(has_certificate.then(|| deployment.implied(&secure_port.to_string())));
+        let secure = self.take_transport(deployment, "ssl", secure_port)?.unwrap_or(implied);
         // The management plugin opens its default port only if it has no other.
         let has_default = self.plugin != "management" || secure.is_empty();
         let default = Vec::from_iter(has_default.then(|| deployment.implied(&plain_port.to_string())));

@@ -62,6 +62,9 @@ pub(crate) fn apply(
         let origin = deployment.origin;
         return Ok(vec![format!("{origin} is ignored because there is no AMQP listener; set enable=amqp")]);
     }
+    if deployment.has_files {
+        settings.set_if_absent("console", &deployment.implied("management"))?;
+    }
     translate_default_user(&mut deployment, settings)?;
     translate_loopback_users(&mut deployment, settings)?;
     for (key, name, convert) in KEYS {
@@ -86,7 +89,7 @@ fn translate_default_user(deployment: &mut Deployment, settings: &mut Settings) 
         deployment.warnings.extend(credential.map(|entry| entry.error(reason).0));
         return Ok(());
     }
-    let has_own_user = ["bootstrap.user.name", "amqp.default.user.name"]
+    let has_own_user = ["bootstrap.user.name", "amqp.default.user.name", "amqp.definitions.path"]
         .iter()
         .any(|name| settings.explicit(name).is_some());
     for (name, entry) in entries.iter().flatten() {

@@ -31,6 +31,7 @@ fn listeners(loaded: &LoadedConfig) -> String {
 fn listeners_follow_the_keys_and_the_plugins() {
     for (text, plugins, expected) in [
         ("", "[rabbitmq_management].", "AMQP [::]:5672, MANAGEMENT [::]:15672"),
+        ("management.ssl.certfile = /c", "[rabbitmq_management].", "AMQP [::]:5672, MANAGEMENTS [::]:15671"),
         ("listeners.tcp.a = ::1:1\nlisteners.tcp.b = 2", "[].", "AMQP [::1]:1, AMQP_2 [::]:2"),
         (
             "listeners.tcp = none\nlisteners.ssl.1 = 1\nmanagement.listener.ssl = true\nmanagement.listener.port = 2",
@@ -88,6 +89,8 @@ fn default_user_and_loopback_users_follow_rabbitmq() {
     let amqp = |text| conf(text).unwrap().config.amqp;
     assert_eq!(amqp("management.load_definitions = /d").default_user.unwrap(), "guest");
     assert_eq!(amqp("load_definitions = /d\ndefault_user = a").default_user, None);
+    let own_definitions = load(&[("rabbitmq.conf", "")], "CORELANE_AMQP_DEFINITIONS_PATH=/d").unwrap();
+    assert_eq!(own_definitions.config.amqp.default_user, None);
     let restricted = |text| ["guest", "a"].map(|user| amqp(text).is_loopback_user(user, false));
     assert_eq!(restricted(""), [true, false]);
     assert_eq!(restricted("loopback_users.guest = false"), [false, false]);

@@ -261,9 +261,11 @@ async fn guard(State(console): State<Arc<Console>>, request: Request, next: Next
     let is_direct = forwarded.is_none();
     let why = match console.access {
         ConsoleAccess::Off => "The console is disabled (console=off).",
-        access @ (ConsoleAccess::Loopback | ConsoleAccess::Management)
-            if !is_local && (is_direct || access == ConsoleAccess::Loopback) =>
-        {
+        ConsoleAccess::Loopback if !is_local && !is_direct => {
+            "The console is available only to browsers on this machine, at localhost. To admit \
+             administrators on other machines, set console=management; see docs/guides/console.md."
+        }
+        ConsoleAccess::Loopback | ConsoleAccess::Management if !is_local && is_direct => {
             "The console is available only to browsers on this machine, at localhost: use ssh -L \
              9644:localhost:9644, or see console=open in docs/guides/console.md."
         }

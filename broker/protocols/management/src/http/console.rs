@@ -52,8 +52,8 @@ impl HttpConnection<'_> {
         let (name, password) =
             login["user"].as_str().zip(login["password"].as_str()).ok_or("Log in first.")?;
         // Every web page knows this password, and can reach a local broker through DNS rebinding.
-        let is_local = self.connection.peer().address().ip().to_canonical().is_loopback();
-        if (name, password) == (GUEST, GUEST) && is_local && !ConsoleClient::has_literal_host(headers) {
+        // The address of the browser proves nothing, because in a container it is never a loopback address.
+        if (name, password) == (GUEST, GUEST) && !ConsoleClient::has_literal_host(headers) {
             return Err("To log in as guest, open the console at localhost or at an IP address.");
         }
         let user = self.log_in(name, password.as_bytes()).await.ok_or("The login failed.")?;

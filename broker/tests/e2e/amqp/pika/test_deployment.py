@@ -84,6 +84,13 @@ class Startup(unittest.TestCase):
         node.settings["amqp.definitions.skip.if.unchanged"] = "false"
         self.assertTrue(restores_the_queue())
 
+    def test_console_admits_a_remote_guest_only_at_an_ip_address(self):
+        node = self.deploy("loopback_users = none", nodes=1, secure=False).start().nodes[0]
+        call = {"login": {"user": "guest", "password": "guest"}, "remember": True}
+        url = f"{node.management_url}/console/call"
+        for host, status in (("192.0.2.1", 200), ("rebound.example", 403)):
+            self.assertEqual(requests.post(url, json=call, headers={"Host": host}, timeout=TIMEOUT).status_code, status)
+
     def test_invalid_definitions_stop_the_start(self):
         node = self.deploy("", QUEUES, nodes=1).nodes[0]
         for reason in ("the virtual host is not given, or does not exist", "line 1 column"):
@@ -158,7 +165,7 @@ class Startup(unittest.TestCase):
 
 @corelane_only
 class Console(ManagementTest):
-    def send(self, path, body=None, token=None, host="broker.example"):
+    def send(self, path, body=None, token=None, host="localhost"):
         url, headers = self.broker.nodes[0].management_url + path, {"Host": host, "X-Console-Session": token}
         options = {"verify": self.broker.secure and authority(), "timeout": TIMEOUT}
         return requests.request("POST" if body else "GET", url, json=body, headers=headers, **options)
@@ -173,9 +180,11 @@ class Console(ManagementTest):
             for path, body in (("health", None), ("history", None), ("call", {"words": ["topic", "list"]})):
                 self.assertEqual(self.send(f"/console/{path}", body, token).status_code, status)
         self.assertEqual(self.send("/metrics").status_code, 401)
-        # The last login stands for DNS rebinding.
-        for login in (self.user("monitoring"), (self.broker.user, "wrong"), ("guest", "guest")):
+        for login in (self.user("monitoring"), (self.broker.user, "wrong")):
             self.assertEqual(self.log_in(*login).status_code, 403)
+
+    def test_remote_browsers_are_refused_by_default(self):
+        self.assertIn("console=management", self.send("/", host="broker.example").text)
 
     def test_session_lasts_while_its_user_is_an_administrator(self):
         name, password = self.user("administrator")
