@@ -336,7 +336,12 @@ impl FollowerStream {
                 None
             }
             ReplicaRequest::Batches(_) => match session.append(&self.manager.shard, bytes).await {
-                Ok(end) => Some(PendingResponse::Batches(session, end)),
+                Ok(end) => {
+                    if self.manager.shard.store.is_full() {
+                        self.report_write_fault();
+                    }
+                    Some(PendingResponse::Batches(session, end))
+                }
                 Err(error) => {
                     if !matches!(error, StageError::Fenced | StageError::NotAtEnd { .. } | StageError::Gone) {
                         log_failure(&self.manager, &session, &error);

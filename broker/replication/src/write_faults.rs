@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use reactor::Instant;
 use storage::WriteStatus;
+use storage::types::LogId;
 use tracing::{info, warn};
 
 use crate::ReplicaManager;
@@ -48,6 +49,18 @@ impl ReplicaManager {
     /// Returns whether this shard cannot store records, so that other replicas should lead.
     pub(crate) fn has_write_fault(&self) -> bool {
         self.shard.store.is_full() || self.write_faults.borrow().cause.is_some()
+    }
+
+    /// Returns whether so many followers of a log report a write fault that fewer than `min.insync.replicas` remain.
+    ///
+    /// Followers with full disks keep some space for forwarded records, but cannot skip a producer's batch to reach
+    /// them. The leader must therefore stop its producers (decision 0096).
+    pub fn lacks_writable_followers(&self, log: LogId) -> bool {
+        let has_fault = |peer| self.stream(peer).is_some_and(|stream| stream.writable_for().is_none());
+        self.leader(log).is_some_and(|leader| {
+            let faulty = leader.followers.iter().filter(|follower| has_fault(follower.peer)).count();
+            faulty > 0 && 1 + leader.followers.len() - faulty < leader.min_isr.get()
+        })
     }
 
     /// Returns whether this shard leads any replicated partition.

@@ -23,6 +23,12 @@ pub(crate) async fn append(
     batch: Bytes,
     client: ClientKey,
 ) -> Result<AppendHandle, StoreError> {
+    if let Some(replicas) = &context.replica_manager
+        && replicas.lacks_writable_followers(partition.log.id())
+        && !is_forwarded(&batch)
+    {
+        return Err(StoreError::DiskFull);
+    }
     let purpose = if context.shard.store.is_full() && is_forwarded(&batch) {
         partition.log.forwarding_purpose(batch.len())
     } else {

@@ -5,11 +5,12 @@ use std::rc::Rc;
 use broker_shard::error_codes::AppendError;
 use broker_shard::partition::{AppendHandle, AppendOptions, Partition};
 use broker_shard::validate::PreparedBatch;
+use storage::{Purpose, StageError};
 use tracing::warn;
 
 use crate::context::Context;
 use crate::record_features::timers::marking::{
-    DELAYS, inspect_and_append, needs_inspection, report_ignored_delay,
+    DELAYS, competes_with_copies, inspect_and_append, needs_inspection, report_ignored_delay,
 };
 
 /// Like [`Partition::append`], but acts on the reserved headers of the records.
@@ -20,6 +21,13 @@ pub(crate) async fn append(
     options: AppendOptions,
 ) -> Result<AppendHandle, AppendError> {
     context.shard.store.refresh_scarce_space();
+    if let Some(replicas) = &context.replica_manager
+        && competes_with_copies(partition, batch)
+        && options.purpose == Purpose::Data
+        && replicas.lacks_writable_followers(partition.log.id())
+    {
+        return Err(AppendError::Stage(StageError::NoSpace));
+    }
     if batch.reserved_headers.intersects(DELAYS) && !partition.config().delay_enable {
         report_ignored_delay(context, partition, batch.reserved_headers);
     }

@@ -121,3 +121,11 @@ class OneNode(unittest.TestCase):
 
 class ThreeNodes(OneNode):
     nodes = 3
+
+
+class FollowersFillFirst(ThreeNodes):
+    """The leaderships move to the one node that never runs out of space."""
+
+    def shrink_disks(self):
+        super().shrink_disks()
+        (self.disks[-1] / "ballast").unlink()

@@ -60,6 +60,13 @@ pub(crate) fn needs_inspection(partition: &Partition, batch: &PreparedBatch) -> 
     }
 }
 
+/// Returns whether a batch competes for disk space with the copies of hidden records, and resolves none of them.
+pub(crate) fn competes_with_copies(partition: &Partition, batch: &PreparedBatch) -> bool {
+    let headers = batch.reserved_headers;
+    (partition.config().delay_enable || headers.intersects(ReservedHeaders::HALF))
+        && !headers.intersects(ReservedHeaders::COMMAND)
+}
+
 fn deduplicates(config: &TopicConfig, batch: &PreparedBatch) -> bool {
     config.dedup_window_ms > 0
         && batch.reserved_headers.intersects(ReservedHeaders::MESSAGE_ID)
