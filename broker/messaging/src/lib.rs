@@ -61,6 +61,8 @@ pub struct Messaging {
     pub unread: Rc<UnreadResponses>,
     /// The large bodies that connections are sending.
     pub unsent_bodies: shared_body::SharedBodies,
+    /// The number of connections that have had a consumer, and so share the pool of `unread`.
+    pub consuming_connections: Cell<usize>,
     passwords: auth::PasswordCache,
     topology: RefCell<Option<Rc<Topology>>>,
     barrier: changes::Barrier,
@@ -85,6 +87,7 @@ impl Messaging {
             stats: stats::Registry::default(),
             unread: Rc::new(UnreadResponses::new(ledger.pool(Budget::AmqpUnread).clone())),
             unsent_bodies: shared_body::SharedBodies::default(),
+            consuming_connections: Cell::new(0),
             passwords: auth::PasswordCache::default(),
             topology: RefCell::default(),
             barrier: changes::Barrier::default(),

@@ -3,7 +3,7 @@
 //! The copies of a broadcast arrive separately, from any shard or node and from disk. They are therefore matched by
 //! their content: a checksum finds the candidate, and a comparison confirms it.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 
@@ -23,6 +23,14 @@ pub struct SharedBody {
     fingerprint: Fingerprint,
     set: SharedBodies,
     _memory: Option<Charge>,
+    /// Whether one of its [`BodyReference`]s accounts for it.
+    has_payer: Cell<bool>,
+}
+
+/// A reference to a body without a charge of its own. One reference at a time accounts for the whole body.
+pub struct BodyReference {
+    body: Rc<SharedBody>,
+    is_payer: Cell<bool>,
 }
 
 impl SharedBodies {
@@ -32,7 +40,13 @@ impl SharedBodies {
         let known = self.0.borrow().get(&fingerprint).and_then(Weak::upgrade);
         known.filter(|known| known.bytes == body).unwrap_or_else(|| {
             let bytes = Bytes::copy_from_slice(body);
-            let shared = Rc::new(SharedBody { bytes, fingerprint, set: self.clone(), _memory: charge() });
+            let shared = Rc::new(SharedBody {
+                bytes,
+                fingerprint,
+                set: self.clone(),
+                _memory: charge(),
+                has_payer: Cell::new(false),
+            });
             self.0.borrow_mut().insert(fingerprint, Rc::downgrade(&shared));
             shared
         })
@@ -44,10 +58,28 @@ impl SharedBody {
     pub fn bytes(&self) -> &Bytes {
         &self.bytes
     }
+}
 
-    /// Returns the size in bytes, divided by the current number of references.
-    pub fn bytes_per_reference(self: &Rc<Self>) -> usize {
-        self.bytes.len() / Rc::strong_count(self)
+impl BodyReference {
+    /// Creates a reference that accounts for nothing yet.
+    pub fn new(body: Rc<SharedBody>) -> Self {
+        Self { body, is_payer: Cell::new(false) }
+    }
+
+    /// Returns the size of the body in bytes, or 0 while another reference accounts for it.
+    pub fn claim_bytes(&self) -> usize {
+        if !self.body.has_payer.replace(true) {
+            self.is_payer.set(true);
+        }
+        if self.is_payer.get() { self.body.bytes.len() } else { 0 }
+    }
+}
+
+impl Drop for BodyReference {
+    fn drop(&mut self) {
+        if self.is_payer.get() {
+            self.body.has_payer.set(false);
+        }
     }
 }
 

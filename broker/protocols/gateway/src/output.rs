@@ -2,21 +2,28 @@
 //!
 //! Unsent deliveries pause further deliveries, but not the reader: a client that blocks while it publishes may read
 //! nothing until the broker has read its message. Only unsent responses pause the reader.
+//!
+//! A connection is closed when the shard's memory for unread output is full, so backlogs must stay in their queues. The
+//! consuming connections share half of that memory equally. After a send that is large for its share, a connection
+//! takes no delivery until its socket has room again.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
+use std::pin::pin;
 use std::rc::{Rc, Weak};
 
 use broker_messaging::Messaging;
 use broker_messaging::auth::Client;
 use broker_messaging::consume::Inbox;
+use broker_messaging::shared_body::BodyReference;
 use broker_messaging::stats::ConnectionInfo;
 use broker_metadata::client_quotas::Quota;
 use broker_server::namespaces::{self, Charges, Subject};
 use broker_server::peer::Caller;
 use broker_server::throttle;
 use bytes::Bytes;
+use futures_util::future::{Either, select};
 use reactor::Priority;
 use reactor::sync::Notify;
 
@@ -38,6 +45,10 @@ pub struct Output {
     /// Whether each frame in `buffer` is already a WebSocket message.
     wraps_frames: Cell<bool>,
     accepts_deliveries: Cell<bool>,
+    /// Whether the connection is one of [`Messaging::consuming_connections`].
+    is_consuming: Cell<bool>,
+    /// Whether deliveries wait until the socket is writable.
+    awaits_socket: Cell<bool>,
     is_sealed: Cell<bool>,
     /// Whether the writer exits once the buffer is empty.
     is_closed: Cell<bool>,
@@ -64,6 +75,8 @@ impl Output {
             sending: Cell::default(),
             wraps_frames: Cell::new(false),
             accepts_deliveries: Cell::new(true),
+            is_consuming: Cell::new(false),
+            awaits_socket: Cell::new(false),
             is_sealed: Cell::new(false),
             is_closed: Cell::new(false),
             wake_writer: Notify::new(),
@@ -98,7 +111,7 @@ impl Output {
         self.write(|buffer| {
             let shared = self.messaging.unsent_bodies.share(body, || None);
             encode(buffer, shared.bytes());
-            buffer.bodies.push(shared);
+            buffer.bodies.push(BodyReference::new(shared));
         });
     }
 
@@ -114,14 +127,21 @@ impl Output {
         self.buffered_bytes() + self.sending.get().0
     }
 
-    /// Returns whether consumers may receive more messages.
+    /// Returns whether consumers may receive more messages. The first call gives the connection its share of memory.
     #[inline]
     pub fn has_capacity(&self) -> bool {
+        if !self.is_consuming.replace(true) {
+            self.messaging.consuming_connections.update(|count| count + 1);
+        }
         let unread = self.messaging.unread.pool();
         let is_congested = unread.used() > unread.limit() / 4;
         let bytes_max =
             if is_congested { limits::CONGESTED_UNSENT_BYTES_MAX } else { limits::UNSENT_BYTES_MAX };
-        self.unsent_bytes() < bytes_max && !self.is_throttled() && self.accepts_deliveries.get()
+        self.unsent_bytes() < bytes_max
+            && !self.exceeds_share(self.unsent_bytes())
+            && !self.awaits_socket.get()
+            && !self.is_throttled()
+            && self.accepts_deliveries.get()
     }
 
     /// Returns whether `consumer_byte_rate` is holding back deliveries.
@@ -193,9 +213,38 @@ impl Output {
             self.sending.take();
             sent.inspect_err(|_| self.close())?;
             self.info.bytes.1.update(|total| total + bytes as u64);
+            drop(bodies);
+            if self.is_consuming.get() && self.exceeds_share(2 * bytes) {
+                self.awaits_socket.set(true);
+            }
+            if self.awaits_socket.get() {
+                self.notify_progress();
+                Box::pin(self.wait_for_socket(&stream)).await;
+            }
             self.resume();
         }
         Ok(())
+    }
+
+    /// Waits until the socket is writable, unless there is more to send before that.
+    async fn wait_for_socket(&self, stream: &ByteStream) {
+        let writable = pin!(stream.connection().stream.socket().writable());
+        let must_send = pin!(async {
+            while self.buffered_bytes() == 0 && !self.is_closed.get() {
+                self.wake_writer.notified().await;
+            }
+            // A steady stream of confirms must not cancel every check.
+            reactor::sleep(limits::POLL_INTERVAL).await;
+        });
+        // The next send or receive reports an error of the socket.
+        if matches!(select(writable, must_send).await, Either::Left(_)) {
+            self.awaits_socket.set(false);
+        }
+    }
+
+    #[inline]
+    fn exceeds_share(&self, bytes: usize) -> bool {
+        bytes * self.messaging.consuming_connections.get() > self.messaging.unread.pool().limit() / 2
     }
 
     #[inline]
@@ -238,7 +287,7 @@ impl Output {
 
     /// Continues the deliveries and requests that were waiting for the client.
     fn resume(&self) {
-        if self.has_capacity() {
+        if self.is_consuming.get() && self.has_capacity() {
             let mut inboxes: Vec<Rc<Inbox>> = self.paused.take().values().filter_map(Weak::upgrade).collect();
             // Start at a random inbox, so that none always gets the capacity first.
             if inboxes.len() > 1 {
@@ -286,5 +335,11 @@ impl Output {
     fn caller(&self) -> Caller<'_> {
         let user = &self.client.user;
         Caller { peer: &self.info.peer, session: &user.session, client_id: "", key: user.key }
+    }
+}
+
+impl Drop for Output {
+    fn drop(&mut self) {
+        self.messaging.consuming_connections.update(|count| count - usize::from(self.is_consuming.get()));
     }
 }

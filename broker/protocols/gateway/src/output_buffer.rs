@@ -5,9 +5,8 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::rc::Rc;
 
-use broker_messaging::shared_body::SharedBody;
+use broker_messaging::shared_body::BodyReference;
 use broker_server::net::outgoing::{OutgoingFrame, StreamedBody};
 use broker_shard::shard::Shard;
 use bytes::Bytes;
@@ -24,7 +23,7 @@ pub struct OutputBuffer {
     /// The slices of `bodies`, each with the position in `encoded` at which it belongs.
     slices: Vec<(usize, Bytes)>,
     slice_bytes: usize,
-    pub(crate) bodies: Vec<Rc<SharedBody>>,
+    pub(crate) bodies: Vec<BodyReference>,
 }
 
 /// Hands a buffer with shared bodies to the socket in chunks, so that the bodies are not charged in full.
@@ -84,9 +83,9 @@ impl OutputBuffer {
     }
 }
 
-/// Returns one connection's part of the memory of `bodies`. It grows as other connections finish sending them.
-pub(crate) fn share_of(bodies: &[Rc<SharedBody>]) -> usize {
-    bodies.iter().map(SharedBody::bytes_per_reference).sum()
+/// Returns the memory of the `bodies` that no other connection is charged for. It grows as others finish sending them.
+pub(crate) fn share_of(bodies: &[BodyReference]) -> usize {
+    bodies.iter().map(BodyReference::claim_bytes).sum()
 }
 
 impl StreamedBody for Chunks {

@@ -2,6 +2,7 @@
 
 import pathlib
 import shutil
+import time
 
 from pika import BasicProperties
 from pika.exceptions import AMQPConnectionError, ConnectionClosedByBroker
@@ -90,6 +91,23 @@ class Backlogs(OverflowTest):
         for count, (channel, _) in enumerate(subscribers):
             self.eventually(lambda: len(received) > count, pause=channel.connection.process_data_events)
         self.assertEqual(received, [True] * len(subscribers))
+
+    def test_busy_subscribers_of_a_broadcast_stay_connected(self):
+        for count, size, messages in [(24, BODY_BYTES, 60), (4, 15 * MIB, 1)]:
+            with self.subTest(size=size):
+                self.key = self.unique()
+                subscribers, publisher = [self.subscriber() for _ in range(count)], self.channel(confirm=True)
+                for number in range(messages):
+                    publisher.basic_publish("amq.direct", self.key, body(number, size))
+                received = [[] for _ in subscribers]
+                for (channel, queue), numbers in zip(subscribers, received):
+                    channel.basic_consume(queue, lambda *it, to=numbers: to.append(int(it[3][:10])), auto_ack=True)
+                # The subscribers are busy for longer than the broker takes to count their unread output.
+                time.sleep(2)
+                for (channel, _), numbers in zip(subscribers, received):
+                    self.eventually(lambda: len(numbers) == messages, pause=channel.connection.process_data_events)
+                    self.assertEqual(numbers, list(range(messages)))
+                    channel.connection.close()
 
     def test_backlog_keeps_its_order_through_a_requeue_and_frees_space_as_it_is_acknowledged(self):
         channel, queue = self.subscriber({"x-max-priority": 9})
