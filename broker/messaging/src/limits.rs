@@ -80,6 +80,10 @@ pub(crate) const DISK_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const FORWARD_WINDOW_BYTES_INITIAL: usize = 128 << 10;
 /// How long a target may take to store dead letters before they count as waiting, for length limits and purges.
 pub(crate) const FORWARD_STALL_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often a source with a stalled target records the progress of its other targets.
+pub(crate) const FORWARD_CHECKPOINT_INTERVAL: Duration = Duration::from_millis(250);
+/// The ranges of messages in such a record, and those of all its lanes together. It omits the newest messages beyond that.
+pub(crate) const FORWARD_CHECKPOINT_RANGES_MAX: usize = 4_096;
 /// The pause before unroutable dead letters are routed again, as a multiple of the time that this last took.
 pub(crate) const FORWARD_RESCAN_PAUSE_FACTOR: u32 = 4;
 /// The memory that a source may use to track its forwarded messages, even if other sources have used up the budget.

@@ -2,9 +2,10 @@
 //!
 //! A message stays in its [`Source`] until all of its targets have stored it. The forwarder keeps only its offset, in
 //! one *lane* for each target. Each lane has a task that reads and sends its messages, so a target that is full or
-//! unavailable neither delays the others nor causes duplicates there. The lanes exist only in memory: after a failover,
-//! the next host sends an unfinished message to all of its targets again.
+//! unavailable neither delays the others nor causes duplicates there. While a lane is stalled, a stored
+//! source keeps a checkpoint of its lanes for its next host.
 
+mod checkpoint;
 mod lanes;
 mod targets;
 mod worker;
@@ -23,6 +24,7 @@ use reactor::sync::Notify;
 use wire::kafka::record_batch::{BatchHeader, HEADER_LEN};
 use wire::kafka::record_view::RecordView;
 
+use self::checkpoint::Checkpoint;
 use self::lanes::Lanes;
 pub(crate) use self::lanes::Load;
 pub(super) use self::targets::authorize;
@@ -59,6 +61,8 @@ pub(crate) trait Source {
 #[derive(Default)]
 pub(crate) struct Forwarding {
     lanes: RefCell<Lanes>,
+    /// The checkpoint of the previous host, until its messages are in `lanes`.
+    inherited: RefCell<Checkpoint>,
     /// The memory of `lanes`.
     memory: RefCell<Option<Charge>>,
     /// Notified when a lane stalls or ends.

@@ -6,6 +6,9 @@ use std::ops::Range;
 use broker_queue::{RangeMap, RangeSet};
 use wire::kafka::Uuid;
 
+use super::checkpoint::{Checkpoint, StoredTarget};
+use crate::limits::FORWARD_CHECKPOINT_RANGES_MAX;
+
 const ALL: Range<i64> = i64::MIN..i64::MAX;
 /// The memory of one range of offsets.
 const RANGE_BYTES: usize = 40;
@@ -89,6 +92,35 @@ impl Lanes {
                 lane.is_stalled |= target == Target::Nowhere;
             });
         }
+    }
+
+    /// Like [`Self::assign`], for a message that other targets have stored while the previous host waited for `targets`.
+    pub(super) fn resume(&mut self, offset: i64, targets: &[Target], body_bytes: u32) {
+        self.assign(offset, targets, body_bytes);
+        let progress = Progress { lanes: targets.len() as u32, body_bytes, is_stored: true };
+        self.messages.insert(offset..offset + 1, progress);
+        for &target in targets {
+            self.set_stalled(target);
+        }
+    }
+
+    /// Returns the oldest partly forwarded messages, if there are any and a lane is stalled.
+    pub(super) fn checkpoint(&self) -> Option<Checkpoint> {
+        if self.stalled_load().messages == 0 {
+            return None;
+        }
+        let ranges_max = FORWARD_CHECKPOINT_RANGES_MAX.div_ceil(self.by_target.len());
+        let (mut lanes, mut end) = (Vec::new(), i64::MAX);
+        for (&target, lane) in &self.by_target {
+            let Some(target) = StoredTarget::of(target) else { continue };
+            let mut ranges = lane.offsets.within(ALL).map(|(offsets, ())| offsets);
+            lanes.push((target, ranges.by_ref().take(ranges_max).collect()));
+            end = ranges.next().map_or(end, |omitted| end.min(omitted.start));
+        }
+        let oldest = self.messages.within(i64::MIN..end).take(FORWARD_CHECKPOINT_RANGES_MAX);
+        let stored: Vec<_> =
+            oldest.filter(|(_, progress)| progress.is_stored).map(|(offsets, _)| offsets).collect();
+        (!stored.is_empty()).then_some(Checkpoint { stored, lanes })
     }
 
     /// Removes a message from a lane, unless it was purged. Returns whether that was its last lane.
@@ -238,6 +270,24 @@ mod tests {
             lanes.set_stalled(target);
             assert_eq!(lanes.stalled_load(), Load { messages: 3, body_bytes: 30 });
         }
+    }
+
+    #[test]
+    fn truncated_checkpoint_omits_no_target_of_a_message() {
+        let count = 2 * FORWARD_CHECKPOINT_RANGES_MAX as i64;
+        let mut lanes = routed(count);
+        let targets = |offset: i64| if offset % 2 == 0 { (HEALTHY, OFFLINE) } else { (OFFLINE, HEALTHY) };
+        assert!((1..count).all(|offset| !lanes.remove(targets(offset).0, offset, true)));
+        assert!(lanes.checkpoint().is_none());
+        lanes.set_stalled(OFFLINE);
+        let mut checkpoint = lanes.checkpoint().unwrap();
+        let stored = checkpoint.stored[0].clone();
+        assert!(stored.start == 1 && stored.end < count);
+        for offset in 0..count {
+            let expected = stored.contains(&offset).then_some(targets(offset).1);
+            assert_eq!(checkpoint.take_targets(offset).as_slice(), expected.as_slice());
+        }
+        assert!(checkpoint.stored.is_empty());
     }
 
     #[test]

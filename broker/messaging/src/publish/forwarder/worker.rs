@@ -198,6 +198,17 @@ impl Worker {
         if self.target.queue(&topology).is_some() && !self.lanes().is_stalled(self.target) {
             return true;
         }
+        // Messages with different sizes cannot share a range, so sizes are kept only for a limit.
+        let body_bytes = queue.settings.bytes_max.map_or(0, |_| message.body.len() as u32);
+        if self.target == Target::Exchange {
+            let remaining = self.source.forwarding().inherited.borrow_mut().take_targets(offset);
+            if !remaining.is_empty() {
+                self.lanes().remove(self.target, offset, false);
+                self.lanes().resume(offset, &remaining, body_bytes);
+                start_lanes(&self.messaging, &self.source);
+                return false;
+            }
+        }
         let routing = Routing::of(&topology, &queue, message);
         if routing.targets.contains(&self.target) {
             return true;
@@ -209,8 +220,6 @@ impl Worker {
             if routing.targets.is_empty() {
                 self.source.finish(offset..offset + 1);
             } else {
-                // Messages with different sizes cannot share a range, so sizes are kept only for a limit.
-                let body_bytes = queue.settings.bytes_max.map_or(0, |_| message.body.len() as u32);
                 self.lanes().assign(offset, &routing.targets, body_bytes);
                 start_lanes(&self.messaging, &self.source);
             }

@@ -4,11 +4,13 @@
 //! not lose it. The rest of the queue continues meanwhile.
 
 use std::ops::Range;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use broker_metadata::messaging::queue::QueueDefinition;
 use broker_queue::DeadReason;
+use futures_util::future::select;
 use reactor::resource::ClientKey;
 use wire::amqp::Table;
 use wire::kafka::reserved_headers;
@@ -26,6 +28,16 @@ const HOLDER: HolderId = HolderId(u64::MAX);
 
 /// Forwards messages for as long as the future is polled.
 pub(super) async fn run(messaging: &Rc<Messaging>, store: &Rc<LogStore>) {
+    store.forwarding.restore(&store.driver_state().forwarding);
+    let save = |checkpoint: Vec<u8>| {
+        if !store.is_closed() && messaging.topology().has_resumption() {
+            store.change_driver_state(|state| state.forwarding = checkpoint);
+        }
+    };
+    select(pin!(push_messages(messaging, store)), pin!(store.forwarding.save_checkpoints(save))).await;
+}
+
+async fn push_messages(messaging: &Rc<Messaging>, store: &Rc<LogStore>) {
     let source: Rc<dyn Source> = store.clone();
     let push = |offsets| forwarder::push(messaging, &source, offsets);
     if store.definition().is_delay_queue {

@@ -4,6 +4,8 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use broker_queue::{Horizon, Outcome, Queue};
+use broker_server::rpc::Message as _;
+use rkyv::{Archive, Deserialize, Serialize};
 use storage::types::{LeaderEpoch, Offset};
 
 use super::LogStore;
@@ -11,13 +13,21 @@ use super::reading::ReadHint;
 use crate::limits::RECORDS_PER_STEP;
 use crate::store::{HolderId, Recoverable, Settlement, StoreError, StoreFuture};
 
+/// The archives that a store keeps in its share-partition. Its layout is part of the data format.
+#[derive(Archive, Serialize, Deserialize, Debug, Default)]
+pub(super) struct DriverState {
+    roster: Vec<u8>,
+    /// The checkpoint of the forwarder.
+    pub(super) forwarding: Vec<u8>,
+}
+
 impl Recoverable for LogStore {
     fn roster(&self) -> Vec<u8> {
-        self.share.machine().driver_state().to_vec()
+        self.driver_state().roster
     }
 
     fn set_roster(&self, roster: Vec<u8>) {
-        self.share.update(|machine, _| machine.set_driver_state(roster));
+        self.change_driver_state(|state| state.roster = roster);
     }
 
     fn committed_end(&self) -> i64 {
@@ -61,6 +71,18 @@ impl Recoverable for LogStore {
 }
 
 impl LogStore {
+    pub(super) fn driver_state(&self) -> DriverState {
+        DriverState::from_archive(self.share.machine().driver_state()).unwrap_or_default()
+    }
+
+    pub(super) fn change_driver_state(&self, change: impl FnOnce(&mut DriverState)) {
+        let mut state = self.driver_state();
+        change(&mut state);
+        let is_empty = state.roster.is_empty() && state.forwarding.is_empty();
+        let archive = state.to_archive().filter(|_| !is_empty).unwrap_or_default();
+        self.share.update(|machine, _| machine.set_driver_state(archive.to_vec()));
+    }
+
     /// Scans the log up to the end of `offsets`, and locks their messages. Returns `false` if any is not available.
     async fn restore_lock(&self, name: &Rc<str>, offsets: Range<i64>) -> Result<bool, StoreError> {
         reactor::yield_if_needed().await;

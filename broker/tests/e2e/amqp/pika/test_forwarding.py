@@ -1,5 +1,7 @@
 """Dead letters and delayed messages whose targets are missing, full or unavailable, or lead back to their source."""
 
+import time
+
 from confluent_kafka import TopicPartition
 from confluent_kafka.admin import AdminClient, OffsetSpec
 from pika.exceptions import NackError
@@ -174,6 +176,31 @@ class Waiting(ForwardingTest):
         self.assertEqual(self.broker.json("amqp", "exchange", "describe", exchange)["delayed"], 3)
 
 
+@slow
+@corelane_only
+class Restarts(ForwardingTest):
+    settings = {"cores": 1}
+
+    def test_restart_of_a_source_with_a_stalled_target_repeats_nothing_at_another(self):
+        exchange = unique("exchange")
+        self.main.exchange_declare(exchange, "fanout", durable=True)
+        full, healthy = self.full_queue(exchange), self.queue(exchange)
+        queue = self.queue(arguments=to("", exchange) | EXPIRING | AT_LEAST_ONCE)
+        for body in "abc":
+            self.publish("", queue, body)
+            self.assertEqual(self.bodies(healthy, 1), [body])
+            if body != "c":
+                # Only the messages of the last second may be repeated.
+                time.sleep(2)
+                for node in self.broker.nodes:
+                    node.stop()
+                self.broker.start()
+                self.main = self.channel(confirm=True)
+        self.assertEqual(self.bodies(full, 4), ["full", *"abc"])
+        self.await_waiting(queue, 0)
+        self.assertEqual(self.drain(healthy), [])
+
+
 class UnavailableTarget(ForwardingTest, ClusterTest):
     def test_backlog_for_an_offline_queue_neither_delays_nor_duplicates_the_messages_of_another(self):
         topic, count = unique("topic"), 3_000
@@ -183,7 +210,7 @@ class UnavailableTarget(ForwardingTest, ClusterTest):
         offline = self.queue(arguments={"x-source": topic})
         admin = AdminClient(self.broker.kafka_config() | {"log_level": 0})
         self.broker.nodes[admin.list_topics(topic, TIMEOUT).topics[topic].partitions[0].leader - 1].stop()
-        # The sources start on the other nodes, because a source that moves repeats its waiting messages.
+        # The sources start on the other nodes, because a source that moves repeats its messages in transit.
         self.main = self.channel(confirm=True)
         exchange = self.delayed_exchange("fanout")
         self.main.queue_bind(offline, exchange)

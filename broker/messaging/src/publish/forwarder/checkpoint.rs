@@ -1,0 +1,97 @@
+//! Tells the next host of a source which targets still need the messages that other targets have stored.
+//!
+//! A checkpoint exists only while a lane is stalled. An outdated or incomplete one causes duplicates but no loss, because
+//! a message that one target has stored never enters another lane.
+
+use std::ops::Range;
+
+use broker_server::rpc::Message as _;
+use rkyv::{Archive, Deserialize, Serialize};
+use smallvec::SmallVec;
+use wire::kafka::Uuid;
+
+use super::Forwarding;
+use super::lanes::Target;
+use crate::limits::FORWARD_CHECKPOINT_INTERVAL;
+
+/// The partly forwarded messages of a source. Its layout is part of the data format. All ranges are in ascending order.
+#[derive(Archive, Serialize, Deserialize, Debug, Default)]
+pub(super) struct Checkpoint {
+    /// The unfinished messages that a target has stored.
+    pub(super) stored: Vec<Range<i64>>,
+    /// The offsets of every lane, at least up to the end of `stored`.
+    pub(super) lanes: Vec<(StoredTarget, Vec<Range<i64>>)>,
+}
+
+/// A [`Target`] that can store messages.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy)]
+pub(super) enum StoredTarget {
+    Queue([u8; 16]),
+    Topic([u8; 16]),
+    Mqtt,
+    Reply,
+}
+
+impl Checkpoint {
+    /// Returns the remaining targets of a partly forwarded message, and none for any other. A new host routes its
+    /// messages in ascending order, so the last one empties the checkpoint.
+    pub(super) fn take_targets(&mut self, offset: i64) -> SmallVec<[Target; 2]> {
+        let has_offset = |ranges: &[Range<i64>]| {
+            ranges.get(ranges.partition_point(|it| it.end <= offset)).is_some_and(|it| it.start <= offset)
+        };
+        let lanes = self.lanes.iter().filter(|(_, offsets)| has_offset(offsets) && has_offset(&self.stored));
+        let targets = lanes.map(|(target, _)| target.to_target()).collect();
+        if self.stored.last().is_some_and(|last| last.end <= offset + 1) {
+            *self = Self::default();
+        }
+        targets
+    }
+}
+
+impl StoredTarget {
+    pub(super) fn of(target: Target) -> Option<Self> {
+        match target {
+            Target::Queue(id) => Some(Self::Queue(id.0)),
+            Target::Topic(id) => Some(Self::Topic(id.0)),
+            Target::Mqtt => Some(Self::Mqtt),
+            Target::Reply => Some(Self::Reply),
+            Target::Exchange | Target::Nowhere => None,
+        }
+    }
+
+    fn to_target(self) -> Target {
+        match self {
+            Self::Queue(id) => Target::Queue(Uuid(id)),
+            Self::Topic(id) => Target::Topic(Uuid(id)),
+            Self::Mqtt => Target::Mqtt,
+            Self::Reply => Target::Reply,
+        }
+    }
+}
+
+impl Forwarding {
+    /// Continues from the last checkpoint of the previous host. This must precede the first message.
+    pub(crate) fn restore(&self, checkpoint: &[u8]) {
+        self.inherited.replace(Checkpoint::from_archive(checkpoint).unwrap_or_default());
+    }
+
+    /// Passes each new checkpoint to `save`, for as long as the future is polled. It has no timer unless a lane is stalled.
+    pub(crate) async fn save_checkpoints(&self, save: impl Fn(Vec<u8>)) {
+        let mut saved = None;
+        loop {
+            if self.inherited.borrow().stored.is_empty() {
+                let checkpoint = self.lanes.borrow().checkpoint();
+                let archive = checkpoint.and_then(|it| it.to_archive()).unwrap_or_default();
+                if saved.as_ref() != Some(&archive) {
+                    save(archive.to_vec());
+                    saved = Some(archive);
+                }
+            }
+            if self.waiting().messages == 0 {
+                self.changed.notified().await;
+            } else {
+                reactor::sleep(FORWARD_CHECKPOINT_INTERVAL).await;
+            }
+        }
+    }
+}
