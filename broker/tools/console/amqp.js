@@ -217,6 +217,7 @@ function queue(vhost, name) {
       Unacked: count(queue.unacked),
       Consumers: count(queue.consumers),
       Size: size(queue.size_bytes),
+      ...(!queue.topic && { "Overflow on disk": size(queue.overflow_bytes) }),
       State: STATE.show(queue),
     });
     charts.add(queue);

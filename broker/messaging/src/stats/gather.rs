@@ -10,7 +10,9 @@ use broker_metadata::messaging::queue::QueueDefinition;
 use broker_metadata::version::WITH_QUEUE_GUARANTEES;
 use broker_server::{rpc, yielding};
 
-use super::report::{ConnectionFilter, ConnectionReport, NodeReport, QueueReport, ResourceReport, Totals};
+use super::report::{
+    ConnectionFilter, ConnectionReport, NodeReport, PagedOut, QueueReport, ResourceReport, Totals,
+};
 use super::{Count, Request, Response};
 use crate::{Messaging, limits};
 
@@ -112,6 +114,28 @@ pub async fn queues(messaging: &Messaging, queues: &[Arc<QueueDefinition>]) -> V
         parts.try_fold(first, |sum, part| Some(merge(sum, part?)))
     };
     yielding::collect(queues.iter().map(sum_parts)).await
+}
+
+/// Returns the overflow on the hosts of the temporary queues among `queues`, by queue ID. Below cluster version 15, only
+/// this node is asked.
+pub async fn paged_out(
+    messaging: &Messaging,
+    queues: &[Arc<QueueDefinition>],
+) -> BTreeMap<[u8; 16], PagedOut> {
+    let (topology, mut hosts) = (messaging.topology(), BTreeSet::new());
+    let temporary = queues.iter().filter(|queue| queue.topic().is_none());
+    yielding::for_each(temporary.flat_map(|queue| topology.parts_of(queue)), |part| {
+        hosts.extend(topology.host_of(part).map(|host| host.address));
+    })
+    .await;
+    let image = &topology.image;
+    hosts.retain(|host: &ShardAddress| {
+        image.cluster_version() >= WITH_QUEUE_GUARANTEES || host.node == image.local_node()
+    });
+    let responses = call_each(messaging, hosts.into_iter().map(|host| (host, Request::PagedOut))).await;
+    responses
+        .flat_map(|response| if let Response::PagedOut(it) = response { it } else { Vec::new() })
+        .collect()
 }
 
 /// Closes a connection of any node with `CONNECTION_FORCED`. Returns `false` if its shard does not respond.

@@ -103,6 +103,14 @@ pub struct QueueReport {
     pub consumers: Vec<ConsumerStatus>,
 }
 
+/// The messages of a temporary queue that have overflowed to disk.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, Default)]
+pub struct PagedOut {
+    pub messages: u64,
+    /// Their part of [`QueueReport::bytes`].
+    pub bytes: u64,
+}
+
 /// A node.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
 pub struct NodeReport {
@@ -156,6 +164,8 @@ pub(crate) enum Request {
     },
     /// Requires cluster version 15.
     Resources,
+    /// Requires cluster version 15.
+    PagedOut,
 }
 
 /// The response to a [`Request`].
@@ -169,6 +179,7 @@ pub(crate) enum Response {
     Queues(Vec<(QueuePart, QueueReport)>),
     Closed,
     Resources(Box<ResourceReport>),
+    PagedOut(Vec<([u8; 16], PagedOut)>),
 }
 
 impl Totals {
@@ -199,6 +210,7 @@ pub(crate) async fn serve(messaging: Rc<Messaging>, request: Request) -> Respons
     match request {
         Request::Node => Response::Node(local_node(&messaging)),
         Request::Resources => Response::Resources(Box::new(local_resources(&messaging).await)),
+        Request::PagedOut => Response::PagedOut(messaging.temporary_stores.paged_out().await),
         Request::Totals => Response::Totals(Box::new(local_totals(&messaging).await)),
         Request::Connections(filter) => Response::Connections(connections(&messaging, &filter).await),
         Request::ConnectionsById(ids) => {

@@ -9,7 +9,7 @@ use std::ops::Range;
 use bytes::{Buf as _, BufMut as _, Bytes};
 
 use super::entry::Entry;
-use crate::limits::{OVERFLOW_BLOCK_BYTES, OVERFLOW_CACHED_BLOCKS_MAX, RUN_BYTES};
+use crate::limits::{OVERFLOW_BLOCK_BYTES, OVERFLOW_CACHED_BLOCKS_MAX, RETAINED_MESSAGE_BYTES, RUN_BYTES};
 
 /// The messages of a queue by offset. `L` is the location of a block, and dropping it frees the block's space.
 pub(super) struct Contents<L> {
@@ -141,6 +141,12 @@ impl<L> Contents<L> {
     /// Returns the memory of the messages, including shared bodies.
     pub(super) fn message_bytes(&self) -> usize {
         self.unwritten_bytes + self.cache.iter().map(|cached| cached.memory_bytes).sum::<usize>()
+    }
+
+    /// Returns the number of messages that are not on disk, and their size without overhead.
+    pub(super) fn unwritten(&self) -> (u64, u64) {
+        let count = self.unwritten.len();
+        (count as u64, (self.unwritten_bytes - count * RETAINED_MESSAGE_BYTES) as u64)
     }
 
     /// Returns the part of [`Self::message_bytes`] that is in shared bodies.

@@ -28,6 +28,7 @@ use crate::limits::{
     TEMPORARY_MEMORY_BYTES_MAX,
 };
 use crate::shared_body::SharedBodies;
+use crate::stats::report::PagedOut;
 use crate::{Messaging, temporary};
 
 /// The state that the temporary queues of one shard share.
@@ -57,6 +58,18 @@ impl TemporaryStores {
     /// Returns the size of this shard's overflow files in bytes, by virtual host.
     pub(crate) fn overflow_by_vhost(&self) -> Vec<(String, u64)> {
         self.files.bytes_by_vhost.borrow().iter().map(|(vhost, bytes)| (vhost.to_string(), *bytes)).collect()
+    }
+
+    /// Returns the messages on disk of each queue that has any, by its ID.
+    pub(crate) async fn paged_out(&self) -> Vec<([u8; 16], PagedOut)> {
+        let stores = if self.files.is_empty() { Vec::new() } else { self.all() };
+        let reports = stores.iter().filter(|store| store.files.bytes() > 0).map(|store| {
+            let list = store.list.borrow();
+            let (depth, (messages, bytes)) = (list.depth(), list.contents.unwritten());
+            let all = depth.ready + depth.unacknowledged + depth.dead_letters_waiting;
+            (store.queue.borrow().id.0, PagedOut { messages: all - messages, bytes: depth.bytes - bytes })
+        });
+        yielding::collect(reports).await
     }
 
     pub(super) fn register(&self, store: &Weak<MemoryStore>) -> u64 {

@@ -7,10 +7,11 @@ use broker_config::ids::ShardAddress;
 use broker_messaging::declare;
 use broker_messaging::host::ConsumerStatus;
 use broker_messaging::stats::gather;
-use broker_messaging::stats::report::{ConnectionReport, QueueReport};
+use broker_messaging::stats::report::{ConnectionReport, PagedOut, QueueReport};
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage, QueueType};
 use broker_metadata::messaging::vhost::Vhost;
 use broker_server::yielding;
+use futures_util::future::join;
 use serde_json::{Value, json};
 use wire::amqp::method::{QueueDeclare, QueueDelete};
 
@@ -25,15 +26,17 @@ pub(super) async fn list(call: &Call<'_>, vhost: Option<&str>) -> Result {
         if call.listing.matches(&queue.name) { queues.push(queue) } else { removed += 1 }
     })
     .await;
-    let reports = reports(call, &queues).await;
-    let items = queues.iter().zip(reports).map(|(queue, report)| describe(call, queue, report.as_ref()));
+    let (reports, paged_out) = reports(call, &queues).await;
+    let items =
+        queues.iter().zip(reports).map(|(queue, report)| describe(call, queue, report.as_ref(), &paged_out));
     call.listing.remaining(items, removed).await
 }
 
 pub(super) async fn get(call: &Call<'_>, vhost: &str, name: &str) -> Result {
     let queue = find(call, vhost, name)?;
-    let report = reports(call, std::slice::from_ref(queue)).await.pop().flatten();
-    let mut item = describe(call, queue, report.as_ref());
+    let (mut reports, paged_out) = reports(call, std::slice::from_ref(queue)).await;
+    let report = reports.pop().flatten();
+    let mut item = describe(call, queue, report.as_ref(), &paged_out);
     if let Some(report) = report.filter(|_| call.has_stats()) {
         let connections = gather::consumer_connections(call.messaging, [&report].into_iter()).await;
         let consumers = report.consumers.iter().filter_map(|it| consumer(call, queue, it, &connections));
@@ -170,11 +173,23 @@ fn needs_reports(call: &Call<'_>) -> bool {
     call.has_stats() || call.request.flag("enable_queue_totals")
 }
 
-async fn reports(call: &Call<'_>, queues: &[Arc<QueueDefinition>]) -> Vec<Option<QueueReport>> {
-    if needs_reports(call) { gather::queues(call.messaging, queues).await } else { vec![None; queues.len()] }
+async fn reports(
+    call: &Call<'_>,
+    queues: &[Arc<QueueDefinition>],
+) -> (Vec<Option<QueueReport>>, BTreeMap<[u8; 16], PagedOut>) {
+    if needs_reports(call) {
+        join(gather::queues(call.messaging, queues), gather::paged_out(call.messaging, queues)).await
+    } else {
+        (vec![None; queues.len()], BTreeMap::new())
+    }
 }
 
-fn describe(call: &Call<'_>, queue: &QueueDefinition, report: Option<&QueueReport>) -> Value {
+fn describe(
+    call: &Call<'_>,
+    queue: &QueueDefinition,
+    report: Option<&QueueReport>,
+    paged_out: &BTreeMap<[u8; 16], PagedOut>,
+) -> Value {
     let topology = &call.topology;
     let policy =
         queue.settings.policy.as_ref().and_then(|name| topology.vhost(&queue.vhost)?.policies.get(name));
@@ -210,26 +225,29 @@ fn describe(call: &Call<'_>, queue: &QueueDefinition, report: Option<&QueueRepor
             "message_stats": message_stats(report),
         });
         extend(&mut item, stats);
-        extend(&mut item, storage(queue, report));
+        extend(&mut item, storage(queue, report, paged_out.get(&queue.id.0).copied().unwrap_or_default()));
     }
     item
 }
 
 /// Returns the sizes of a queue. A store knows only their total, so it is divided by the numbers of messages.
 ///
-/// The messages of a temporary queue count as in memory, and all others as persistent.
-fn storage(queue: &QueueDefinition, report: &QueueReport) -> Value {
+/// The messages of a temporary queue are in memory or paged out, the oldest first. All others count as persistent.
+fn storage(queue: &QueueDefinition, report: &QueueReport, paged_out: PagedOut) -> Value {
     let (ready, unacknowledged, bytes) = (report.ready.total, report.unacknowledged.total, report.bytes);
     let messages = ready + unacknowledged;
     let bytes_of = |count: u64| (u128::from(bytes) * u128::from(count) / u128::from(messages.max(1))) as u64;
-    let in_memory =
+    let temporary =
         |value: u64| if matches!(queue.storage, QueueStorage::Temporary { .. }) { value } else { 0 };
+    let ram_bytes = temporary(bytes).saturating_sub(paged_out.bytes);
+    let ram_messages = temporary(messages).saturating_sub(paged_out.messages);
     json!({
-        "message_bytes": bytes, "memory": in_memory(bytes),
+        "message_bytes": bytes, "memory": ram_bytes,
+        "message_bytes_paged_out": paged_out.bytes, "messages_paged_out": paged_out.messages,
         "message_bytes_ready": bytes_of(ready), "message_bytes_unacknowledged": bytes_of(unacknowledged),
-        "message_bytes_ram": in_memory(bytes), "message_bytes_persistent": bytes - in_memory(bytes),
-        "messages_ram": in_memory(messages), "messages_persistent": messages - in_memory(messages),
-        "messages_ready_ram": in_memory(ready), "messages_unacknowledged_ram": in_memory(unacknowledged),
+        "message_bytes_ram": ram_bytes, "message_bytes_persistent": bytes - temporary(bytes),
+        "messages_ram": ram_messages, "messages_persistent": messages - temporary(messages),
+        "messages_ready_ram": ram_messages.min(ready), "messages_unacknowledged_ram": ram_messages.saturating_sub(ready),
     })
 }
 

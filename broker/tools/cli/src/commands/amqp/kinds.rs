@@ -86,6 +86,7 @@ pub(super) const QUEUE: Kind = Kind {
     details: &[
         REDELIVER_RATE,
         ("size_bytes", "message_bytes"),
+        ("overflow_bytes", "message_bytes_paged_out"),
         ("dead_lettered", "message_stats.dead_letter"),
         ("dead_letters_waiting", "messages_dlx"),
         ("durable", "durable"),
