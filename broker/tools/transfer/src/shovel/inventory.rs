@@ -34,8 +34,9 @@ pub(super) fn list(source: &Endpoint, args: &ShovelArgs) -> Result<Vec<Queue>, C
         Some((limit, queue)) if !args.allow_delivery_limit => Err(CliError::Failed(format!(
             "nothing was moved, because the source limits the deliveries of {}; the lowest limit is {limit}, on \
              {queue}. Each interruption of the shovel counts as a delivery, and the source drops or dead-letters the \
-             messages that exceed the limit. Pass --allow-delivery-limit to accept that, or lift RabbitMQ's default \
-             limit:\n  rabbitmqctl set_operator_policy -p '{}' --apply-to quorum_queues shovel '.*' \
+             messages that exceed the limit. Pass --allow-delivery-limit to accept that. If the source is RabbitMQ \
+             and the limit is its default, you can lift it instead:\n  \
+             rabbitmqctl set_operator_policy -p '{}' --apply-to quorum_queues shovel '.*' \
              '{{\"delivery-limit\": -1}}'",
             pluralize(limited.len(), "queue"),
             sanitize(&queue.vhost),

@@ -24,7 +24,8 @@ pub(super) fn status(api: &mut Api<'_>) -> Result {
     let overview = api.get(&Target::new(&["overview"], "the AMQP status"))?;
     let mut status = row(OVERVIEW, &overview);
     let listener = |it: &Value| {
-        let address = format!("{}:{}", it["ip_address"].as_str().unwrap_or_default(), it["port"]);
+        let (ip, port) = (it["ip_address"].as_str().unwrap_or_default(), &it["port"]);
+        let address = if ip.contains(':') { format!("[{ip}]:{port}") } else { format!("{ip}:{port}") };
         json!({ "node": it["node"], "protocol": it["protocol"], "address": address, "tls": it["tls"] })
     };
     let serves =
