@@ -2,8 +2,8 @@
 
 import time
 
-from confluent_kafka import TopicPartition
-from confluent_kafka.admin import AdminClient, OffsetSpec
+from confluent_kafka import Consumer, TopicPartition
+from confluent_kafka.admin import AdminClient
 from pika.exceptions import NackError
 
 from testkit.cases import ClusterTest, corelane_only, slow
@@ -203,7 +203,7 @@ class Restarts(ForwardingTest):
 
 class UnavailableTarget(ForwardingTest, ClusterTest):
     def test_backlog_for_an_offline_queue_neither_delays_nor_duplicates_the_messages_of_another(self):
-        topic, count = unique("topic"), 3_000
+        topic, count = unique("topic"), 300
         self.broker.cli("topic", "create", topic, "--partitions", 1, "--replication-factor", 1)
         if self.broker.secure:
             self.broker.cli("acl", "allow", "__amqp", "write", "--topic", topic)
@@ -216,7 +216,7 @@ class UnavailableTarget(ForwardingTest, ClusterTest):
         self.main.queue_bind(offline, exchange)
         healthy, expiring = self.queue(exchange), self.queue(arguments=to("", exchange) | EXPIRING)
 
-        pipeline, bodies = Pipeline(self.connect()), [b"%04d" % number for number in range(count)]
+        pipeline, bodies = Pipeline(self.connect()), [b"%04d" % number * 500 for number in range(count)]
         for body in bodies[::2]:
             pipeline.publish("", expiring, body)
         for body in bodies[1::2]:
@@ -227,5 +227,6 @@ class UnavailableTarget(ForwardingTest, ClusterTest):
         self.broker.start()
         self.assertEqual(sorted(self.consume(offline, count)), bodies)
         self.await_waiting(expiring, 0)
-        end = admin.list_offsets({TopicPartition(healthy, 0): OffsetSpec.latest()}).popitem()[1].result().offset
-        self.assertEqual(end, count)
+        consumer = Consumer(self.broker.kafka_config() | {"group.id": unique()})
+        self.addCleanup(consumer.close)
+        self.assertEqual(consumer.get_watermark_offsets(TopicPartition(healthy, 0), TIMEOUT)[1], count)
