@@ -88,6 +88,8 @@ class LocalRabbitMq(RabbitMq, Endpoints):
         self.nodes, self.secure, self.amqp_port, self.management_port = [self], secure, free_port(2), free_port()
         listeners = listener_settings(self.amqp_port, self.management_port, secure)
         super().__init__(WORK, self.amqp_port, listeners | (settings or {}), ["rabbitmq_management", *plugins])
+        # Erlang's busy waiting makes a start take minutes on a loaded machine.
+        self.erlang_options += " +sbwt none +sbwtdcpu none +sbwtdio none"
         suffix = "s" if secure else ""
         self.amqp_url = f"amqp{suffix}://{self.address}"
         self.management_url = f"http{suffix}://{self.host}:{self.management_port}"
