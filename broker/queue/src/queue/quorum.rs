@@ -6,11 +6,12 @@
 use std::ops::Range;
 
 use super::delivery::Source;
-use super::{Entry, Queue};
+use super::{Entry, Queue, State};
 use crate::backlog::Backlog;
+use crate::holds::HoldId;
 use crate::limits::POISON_REDELIVERIES;
 use crate::policy::{DeliveryOrder, Policy};
-use crate::range_map::{RangeSet, length};
+use crate::range_map::{ALL, RangeMap, RangeSet, length};
 use crate::requeued::{FRONT, Place};
 
 const NORMAL: u8 = 0;
@@ -36,6 +37,23 @@ impl Queue {
         let moves_back = is_poison || (is_released && self.policy.releases_to_back);
         self.available.entry(entry.level).or_default().remove(range.clone());
         self.requeued.push(range, if moves_back { self.back.max(self.end) } else { FRONT });
+    }
+
+    /// Returns the records of a hold, which the caller must end. They are in the order of their last delivery, or in
+    /// offset order as far as the hold was pruned.
+    pub(super) fn take_in_delivery_order(&mut self, hold: HoldId) -> Vec<Range<i64>> {
+        let newest_first: Vec<_> = std::iter::from_fn(|| self.holds.pop_range(hold)).collect();
+        let mut ranks = RangeMap::default();
+        for (rank, added) in newest_first.into_iter().rev().enumerate() {
+            for (range, entry) in self.records.within(added) {
+                if entry.state == State::Acquired && entry.hold == hold {
+                    ranks.insert(range, rank);
+                }
+            }
+        }
+        let mut held: Vec<_> = ranks.within(ALL).collect();
+        held.sort_by_key(|(_, rank)| *rank);
+        held.into_iter().map(|(range, _)| range).collect()
     }
 
     /// Advances the turn for available records of one source, which are about to be delivered or given up.

@@ -6,6 +6,7 @@ use reactor::injected_bugs::{InjectedBug, is_injected};
 
 use super::{DeadReason, Entry, Queue, State};
 use crate::holds::HoldId;
+use crate::policy::DeliveryOrder;
 use crate::range_map::length;
 
 /// What a consumer decided about records that it holds.
@@ -98,11 +99,18 @@ impl Queue {
 
     /// Releases all records that a consumer holds.
     pub fn remove_consumer(&mut self, consumer: &str, departure: Departure, now_ms: i64) {
+        let release = |queue: &mut Self, range: Range<i64>, entry: Entry| {
+            queue.counters.released += length(&range);
+            queue.retry(range, entry, departure == Departure::Lost, now_ms);
+        };
         for hold in self.holds.holds_of(consumer) {
-            self.end_hold(hold, usize::MAX, |queue, range, entry| {
-                queue.counters.released += length(&range);
-                queue.retry(range, entry, departure == Departure::Lost, now_ms);
-            });
+            if self.policy.order == DeliveryOrder::Quorum {
+                for held in self.take_in_delivery_order(hold) {
+                    self.for_each_range(held, release);
+                }
+            } else {
+                self.end_hold(hold, usize::MAX, release);
+            }
         }
     }
 

@@ -67,6 +67,9 @@ fn quorum_order_redelivers_whole_batches_in_the_order_of_their_return() {
         h.queue.set_policy(Policy { delivery_limit, ..h.policy.clone() });
         assert_eq!(h.fetch("a", 4), [2, 3, 0, 1]);
     }
+    h.queue.set_policy(h.policy.clone());
+    h.queue.remove_consumer("a", Departure::Closed, 0);
+    assert_eq!(h.fetch("b", 4), [2, 3, 0, 1]);
 }
 
 #[test]

@@ -41,7 +41,6 @@ impl LogStore {
         while self.extend_tally().await? {
             reactor::yield_if_needed().await;
         }
-        self.expire_head().await?;
         self.drop_overflow().await?;
         let alive = self.expire_head().await?;
         self.release_chunks();

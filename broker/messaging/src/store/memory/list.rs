@@ -272,7 +272,7 @@ impl<L> MessageList<L> {
         self.can_expire || self.has_excess()
     }
 
-    /// Returns when the head is to be discarded, and why. If both reasons apply by `now_ms`, it has expired.
+    /// Returns when the head is to be discarded, and why. If both reasons apply by `now_ms`, the length limit wins.
     ///
     /// RabbitMQ passes a message straight to a waiting consumer, so that neither a time to live of 0 nor a length limit
     /// applies to it. Here, such a message is kept for a moment.
@@ -282,7 +282,7 @@ impl<L> MessageList<L> {
         let after = |age_ms: i64| head.arrived_ms.saturating_add(age_ms.max(grace_ms)).max(now_ms);
         let expiry = head.ttl_ms.map(|ttl_ms| (after(ttl_ms), DeathReason::Expired));
         let excess = self.has_excess().then(|| (after(0), DeathReason::MaxLength));
-        expiry.into_iter().chain(excess).min_by_key(|(due_ms, _)| *due_ms)
+        excess.into_iter().chain(expiry).min_by_key(|(due_ms, _)| *due_ms)
     }
 
     fn discard_head(&mut self, offset: i64, size: Size, reason: DeathReason) {

@@ -13,6 +13,7 @@ BARRIER = "barrier"
 class Client:
     def __init__(self, broker, vhost):
         self.broker, self.vhost, self.connection = broker, vhost, None
+        self.published, self.delivered = set(), set()
         broker.request("PUT", f"vhosts/{vhost}", {}).raise_for_status()
         self.connect()
         self.declare_exchange(DEAD, "fanout", True)
@@ -24,7 +25,7 @@ class Client:
         if self.connection:
             close_quietly(self.connection)
         self.connection = pika.BlockingConnection(self.broker.parameters(vhost=self.vhost, heartbeat=0))
-        self.channels, self.unsettled = {}, []
+        self.channels, self.unsettled, self.published_before_restart = {}, [], set(self.published)
 
     def channel(self, role="main"):
         """Returns an open channel. Deliveries have their own, so that a failed declaration does not requeue them."""
@@ -88,6 +89,7 @@ class Client:
         return self.broker.request("DELETE", f"policies/{self.vhost}/{name}").status_code
 
     def publish(self, exchange, key, body, properties):
+        self.published.add(body.encode())
         properties = pika.BasicProperties(delivery_mode=2, **properties)
         self.channel().basic_publish(exchange, key, body, properties, mandatory=True)
 
@@ -100,6 +102,9 @@ class Client:
         message = {"body": body.decode(), "route": (method.exchange, method.routing_key)}
         message |= {"redelivered": method.redelivered} | vars(properties)
         message |= message.pop("headers") or {}
+        if body in self.published_before_restart and (queue, body) not in self.delivered:
+            del message["redelivered"]  # Intended difference (7).
+        self.delivered.add((queue, body))
         for death in message.get("x-death", ()):
             del death["time"]
         return {key: value for key, value in message.items() if value is not None}

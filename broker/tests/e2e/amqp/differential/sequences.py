@@ -88,6 +88,7 @@ class Generator:
         arguments = self.choose(self.arguments[queue], self.new_arguments(queue))
         if self.random.random() < 0.3:
             self.arguments[queue] = arguments
+            yield ("close_channel",)  # (8)
             yield "delete_queue", queue
         yield "declare_queue", queue, self.kinds[queue], arguments
 

@@ -13,6 +13,8 @@ These differences are intended. The code that avoids or ignores one refers to it
 5. Messages that die together can reach the dead-letter queue in another order.
 6. A classic queue with `reject-publish` keeps its messages if it is above its limit. RabbitMQ drops the excess at a
    restart, and when one policy brings both the limit and `reject-publish`.
+7. After a graceful restart, only delivered messages have `redelivered`. RabbitMQ marks a classic queue's whole backlog.
+8. Settling a delivery of a deleted queue has no effect. RabbitMQ applies it to a new queue with the same name.
 """
 
 import os
@@ -107,7 +109,8 @@ def summary(result):
     if isinstance(result, list):
         return ", ".join(map(summary, result))
     if isinstance(result, dict):
-        return f"{result['body']} {result.get('x-last-death-reason', 'redelivered' * result['redelivered'])}".strip()
+        note = result.get("x-last-death-reason", "redelivered" if result.get("redelivered") else "")
+        return f"{result['body']} {note}".strip()
     return str(result)
 
 

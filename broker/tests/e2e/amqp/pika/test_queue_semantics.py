@@ -124,7 +124,9 @@ class StoredStateTest(SemanticsTest):
             self.publish(self.ch, queue, str(priority), priority=priority)
         self.assertEqual(self.ch.basic_get(queue, auto_ack=True)[2], b"201")
         self.restart()
-        self.eventually(lambda: self.api("GET", f"queues/%2F/{queue}/peek?count=1")[0]["payload"] == "203", timeout=120)
+        if len(self.broker.nodes) > 1:
+            self.broker.cli("cluster", "upgrade", "--yes")
+        self.eventually(lambda: self.api("GET", f"queues/%2F/{queue}/peek?count=1")[0]["payload"] == "203")
         self.assertEqual(self.ch.basic_get(queue, auto_ack=True)[2], b"203")
 
         self.set_policy(queue, {"message-ttl": 0})
