@@ -6,13 +6,16 @@ import socket
 import threading
 
 
-def start(targets, port=0):
-    """Passes successive connections to each (host, port) of `targets` in turn. Returns the port it listens on."""
+def start(targets, port=0, inspect=None):
+    """Passes successive connections to each (host, port) of `targets` in turn. Returns the port it listens on.
+
+    `inspect` is called with each chunk that a client sends, and can block to delay it.
+    """
     listener = socket.create_server(("127.0.0.1", port), backlog=1024)
 
     def accept():
         for target in itertools.cycle(targets):
-            in_background(relay, listener.accept()[0], target)
+            in_background(relay, listener.accept()[0], target, inspect)
 
     in_background(accept)
     return listener.getsockname()[1]
@@ -24,18 +27,20 @@ def in_background(function, *args):
     return thread
 
 
-def relay(client, target):
+def relay(client, target, inspect):
     with client, socket.create_connection(target) as server:
         for side in (client, server):
             side.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        requests = in_background(copy, client, server)
+        requests = in_background(copy, client, server, inspect)
         copy(server, client)
         requests.join()
 
 
-def copy(source, target):
+def copy(source, target, inspect=None):
     with contextlib.suppress(OSError):
         while data := source.recv(1 << 16):
+            if inspect:
+                inspect(data)
             target.sendall(data)
     with contextlib.suppress(OSError):
         target.shutdown(socket.SHUT_WR)
