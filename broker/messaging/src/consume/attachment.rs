@@ -233,8 +233,8 @@ impl Attachment {
         let mut subscriptions = Vec::new();
         self.for_each_subscription(|channel, id| subscriptions.extend(channel.resume(id, route)));
         let (settlements, epoch) = (self.log.borrow().to_vec(), self.delivery_epoch.get());
-        let reply = route.resume(Resume { part: self.part, epoch, settlements, subscriptions }).await;
-        let Reply::Resumed { is_accepted, instance } = reply else { return None };
+        let resume = Resume { part: self.part, host_epoch: route.epoch(), epoch, settlements, subscriptions };
+        let Reply::Resumed { is_accepted, instance } = route.resume(resume).await else { return None };
         self.instance.set(Some(instance));
         if !is_accepted {
             self.forfeit();

@@ -81,6 +81,8 @@ pub(super) struct Subscription {
     pub(super) held: RangeSet,
     /// Whether its first host has accepted it.
     pub(super) is_confirmed: bool,
+    /// Whether its consumer has received a message through it.
+    pub(super) has_delivered: bool,
     /// The number of operations that are waiting for a reply about it.
     pub(super) pins: u32,
     /// Whether the host has confirmed it, and its consumer has not been canceled.
@@ -168,6 +170,7 @@ impl Channel {
             (count, bytes, next_offset) = (count + 1, bytes + weight, Some(offset + 1));
         }
         subscription.held.insert(held, ());
+        subscription.has_delivered |= count > 0;
         subscription.attachment.delivery_epoch.set(subscription.route.epoch());
         let partition = subscription.attachment.part.partition;
         if let Some(position) = consumer.and_then(|consumer| consumer.positions.get_mut(&partition)) {

@@ -90,6 +90,8 @@ pub(crate) enum Command {
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
 pub(crate) struct Resume {
     pub(crate) part: QueuePart,
+    /// The leader epoch of the host that the gateway expects. Any other host replies [`Reply::Unavailable`].
+    pub(crate) host_epoch: i32,
     /// The leader epoch to whose log the offsets refer.
     pub(crate) epoch: i32,
     /// The settlements that no host is known to have committed.

@@ -38,7 +38,7 @@ struct Target {
 /// The phase of a route. Its subscriptions receive events only while it is open.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    /// Until the reply to this request, events may come from an earlier host on the same shard.
+    /// Until this request has succeeded, events may come from an earlier host on the same shard.
     Resuming(RequestId),
     Open,
     Abandoned,
@@ -170,7 +170,7 @@ impl Session {
             Event::Reply(id, reply) => {
                 let request = self.requests.borrow_mut().remove(&id);
                 if let Some((target, sender)) = request {
-                    if target.phase.get() == Phase::Resuming(id) {
+                    if target.phase.get() == Phase::Resuming(id) && matches!(reply, Reply::Resumed { .. }) {
                         target.phase.set(Phase::Open);
                     }
                     // The caller may have stopped waiting.

@@ -232,13 +232,20 @@ impl Channel {
     }
 
     /// Cancels the consumer of a subscription if it is exclusive or single active, because another may take its place.
+    /// A standby has no work to stop, and stays: many clients do not consume again after a cancellation.
     fn cancel_if_sole(self: &Rc<Self>, id: SubscriptionId) {
         let state = self.state.borrow();
-        let Some(id) = state.subscriptions.get(&id).and_then(|it| it.consumer) else { return };
+        let Some(&Subscription { consumer: Some(id), has_delivered, .. }) = state.subscriptions.get(&id)
+        else {
+            return;
+        };
         let Some(Consumer { queue, options, is_started: true, .. }) = state.consumers.get(&id) else {
             return;
         };
-        if arguments::is_sole(queue, options.is_exclusive) && self.messaging.topology().has_resumption() {
+        if (has_delivered || options.is_exclusive)
+            && arguments::is_sole(queue, options.is_exclusive)
+            && self.messaging.topology().has_resumption()
+        {
             drop(state);
             self.cancel_and_notify(id);
         }
@@ -302,6 +309,7 @@ impl Channel {
                 unsettled: 0,
                 held: RangeSet::default(),
                 is_confirmed: false,
+                has_delivered: false,
                 pins: 1,
                 is_consuming: false,
                 is_lost: false,

@@ -112,7 +112,10 @@ impl Session {
             }
             Command::Resume(request, resume) => {
                 let responder = responder(request);
-                if let Ok(host) = registry::host(messaging, resume.part) {
+                // A reassignment starts a new host on the same shard, and either node may learn of it first.
+                if let Ok(host) = registry::host(messaging, resume.part)
+                    && host.epoch == resume.host_epoch
+                {
                     let is_accepted = self.resume(messaging, &host, *resume);
                     responder.respond(Reply::Resumed { is_accepted, instance: host.instance });
                 }
