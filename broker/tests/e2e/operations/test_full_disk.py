@@ -122,10 +122,14 @@ class OneNode(unittest.TestCase):
 class ThreeNodes(OneNode):
     nodes = 3
 
-
-class FollowersFillFirst(ThreeNodes):
-    """The leaderships move to the one node that never runs out of space."""
-
-    def shrink_disks(self):
-        super().shrink_disks()
-        (self.disks[-1] / "ballast").unlink()
+    def test_leader_with_space_leaves_its_followers_room_for_the_copies(self):
+        self.broker.cli("topic", "create", "jobs", "--partitions", 1, "--config", "delay.enable=true")
+        self.shrink_disks()
+        producer, errors = Producer(self.broker.kafka_config() | {"log_level": 0, "message.timeout.ms": 5_000}), []
+        leader = producer.list_topics("jobs", TIMEOUT).topics["jobs"].partitions[0].leader
+        (self.disks[leader - 1] / "ballast").unlink()
+        headers = {"x-deliver-at": str(int(time.time() * 1_000) + 3_600_000)}
+        while not any(errors):
+            producer.produce("jobs", PADDING, headers=headers, on_delivery=lambda error, _: errors.append(error))
+            producer.flush(TIMEOUT)
+        self.assertAlmostEqual(len(errors) * len(PADDING) / USABLE_BYTES, 0.5, delta=0.15)

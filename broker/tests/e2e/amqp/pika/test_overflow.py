@@ -93,17 +93,17 @@ class Backlogs(OverflowTest):
         self.assertEqual(received, [True] * len(subscribers))
 
     def test_busy_subscribers_of_a_broadcast_stay_connected(self):
-        for count, size, messages in [(24, BODY_BYTES, 60), (4, 15 * MIB, 1)]:
+        for count, size, messages in [(60, 250_000, 22), (6, 15 * MIB, 1)]:
             with self.subTest(size=size):
                 self.key = self.unique()
                 subscribers, publisher = [self.subscriber() for _ in range(count)], self.channel(confirm=True)
-                for number in range(messages):
-                    publisher.basic_publish("amq.direct", self.key, body(number, size))
                 received = [[] for _ in subscribers]
                 for (channel, queue), numbers in zip(subscribers, received):
                     channel.basic_consume(queue, lambda *it, to=numbers: to.append(int(it[3][:10])), auto_ack=True)
+                for number in range(messages):
+                    publisher.basic_publish("amq.direct", self.key, body(number, size))
                 # The subscribers are busy for longer than the broker takes to count their unread output.
-                time.sleep(2)
+                time.sleep(3)
                 for (channel, _), numbers in zip(subscribers, received):
                     self.eventually(lambda: len(numbers) == messages, pause=channel.connection.process_data_events)
                     self.assertEqual(numbers, list(range(messages)))
