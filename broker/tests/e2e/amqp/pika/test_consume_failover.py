@@ -13,7 +13,7 @@ from testkit.polling import eventually
 from test_consume import Consumer, ConsumerTest, receive, wait
 
 
-class Failover(ConsumerTest):
+class ClusterTest(ConsumerTest):
     nodes = 3
 
     def declare_with_nodes(self, count, arguments=None, **options):
@@ -24,6 +24,8 @@ class Failover(ConsumerTest):
         host = self.host_of(queue)
         return queue, host, *(node for node in self.broker.nodes if node is not host)
 
+
+class Failover(ClusterTest):
     def check_host_failure(self, fail):
         queue, host, gateway, _ = self.declare_with_nodes(6, auto_delete=True)
         consumer = Consumer(self.channel(gateway), queue, prefetch=3, exclusive=True)
@@ -146,6 +148,21 @@ class Failover(ConsumerTest):
         resuming.join()
         self.broker.start()
         self.assertGreaterEqual(self.ready(self.channel(others[0]), queue), confirmed)
+
+
+class PauseWithoutFencing(ClusterTest):
+    settings = {"broker.session.timeout.ms": 30_000}
+
+    def test_silent_host_cancels_the_active_consumer_but_no_standby(self):
+        queue, host, gateway, _ = self.declare_with_nodes(1, {"x-single-active-consumer": True})
+        connection = self.connect(gateway)
+        active, standby = Consumer(connection.channel(), queue), Consumer(connection.channel(), queue)
+        receive(1, active)
+        host.pause()
+        wait(lambda: active.is_canceled, active)
+        host.resume()
+        wait(lambda: standby.deliveries or standby.is_canceled, standby)
+        self.assertEqual((standby.is_canceled, standby.flags), (False, [True]))
 
 
 class FullDisk(ConsumerTest):
