@@ -79,6 +79,7 @@ pub struct Health {
 
 /// The known state of a cluster.
 #[derive(Debug, Clone, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "the facts are independent")]
 pub struct Facts {
     /// Whether a controller is known. Without one, the metadata may be stale, so no node counts as up and no
     /// partition as having a leader.

@@ -84,7 +84,7 @@ impl Definitions {
             }
             MessagingRecord::ClusterName { name } => self.cluster_name = Some(name.as_str().into()),
             MessagingRecord::GlobalParameter { name, value } => {
-                self.set_global_parameter(name, Some(value.clone()))
+                self.set_global_parameter(name, Some(value.clone()));
             }
             MessagingRecord::RemoveGlobalParameter { name } => self.set_global_parameter(name, None),
         }

@@ -81,6 +81,7 @@ pub enum Overflow {
 
 /// The effective settings of a queue. Each is documented with its argument.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "the settings are independent")]
 pub struct QueueSettings {
     /// The name of the policy that applies.
     pub policy: Option<Str>,
