@@ -51,6 +51,7 @@ pub use self::sender::Routes;
 use self::sender::{Destinations, Sender};
 use crate::auth::{Client, Resource, Role};
 use crate::limits::QUOTA_STEP_BYTES;
+use crate::topology::QueuePart;
 use crate::{Message, Messaging, Topology};
 
 /// The publishing state of one shard.
@@ -59,6 +60,8 @@ pub(crate) struct Publishing {
     outboxes: Outboxes,
     /// The hosts that have rejected a batch because their disk is full, and have not recovered since.
     full_hosts: RefCell<BTreeSet<ShardAddress>>,
+    /// The parts on this shard that have rejected a batch because the disks of their followers are full.
+    parts_with_full_followers: RefCell<BTreeSet<QueuePart>>,
 }
 
 /// Publishes the messages of one channel. Each queue receives them in order. Messages that were sent are still

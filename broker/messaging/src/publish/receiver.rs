@@ -7,11 +7,12 @@ use broker_config::ids::ShardAddress;
 use broker_ledger::{Budget, Owner};
 use broker_server::namespaces::{self, Subject};
 use broker_server::rpc;
+use broker_shard::PartitionId;
 use bytes::Bytes;
 use reactor::Priority;
 use reactor::resource::ClientKey;
 use rkyv::{Archive, Deserialize, Serialize};
-use wire::kafka::Str;
+use wire::kafka::{Str, Uuid};
 
 use crate::limits::DISK_PROBE_INTERVAL;
 use crate::store::StoreError;
@@ -23,7 +24,8 @@ use crate::{Messaging, host};
 pub(crate) enum Request {
     /// Appends a batch. `client` holds the bits of a [`ClientKey`].
     Append { part: QueuePart, batch: Bytes, client: u32 },
-    /// Fails with [`StoreError::DiskFull`] if the shard's disk is full.
+    /// Fails with [`StoreError::DiskFull`] if the shard's disk is full, or if its followers still lack the space for a
+    /// rejected batch.
     CheckDisk,
 }
 
@@ -61,8 +63,7 @@ pub(crate) async fn serve(messaging: Rc<Messaging>, request: Request) -> Respons
         Request::Append { part, batch, client } => {
             append(&messaging, part, batch, ClientKey::from_bits(client)).await
         }
-        Request::CheckDisk if is_disk_full(&messaging) => Err(StoreError::DiskFull),
-        Request::CheckDisk => Ok(()),
+        Request::CheckDisk => check_disk(&messaging),
     })
 }
 
@@ -97,7 +98,26 @@ async fn append(
     }
     // A batch mixes publishers, whose gateway charges each of them until this call returns.
     let _memory = pool.force_charge(&Owner::BROKER, batch.len());
-    host::append(messaging, part, batch, client).await
+    let result = host::append(messaging, part, batch, client).await;
+    if result == Err(StoreError::DiskFull) && has_full_followers(messaging, part) {
+        messaging.publishing.parts_with_full_followers.borrow_mut().insert(part);
+    }
+    result
+}
+
+fn check_disk(messaging: &Messaging) -> Result<(), StoreError> {
+    let mut parts = messaging.publishing.parts_with_full_followers.borrow_mut();
+    parts.retain(|part| has_full_followers(messaging, *part));
+    if is_disk_full(messaging) || !parts.is_empty() { Err(StoreError::DiskFull) } else { Ok(()) }
+}
+
+/// Returns whether this shard leads a part, and too few of its followers can store new messages.
+fn has_full_followers(messaging: &Messaging, part: QueuePart) -> bool {
+    let Some(replicas) = &messaging.context.replica_manager else { return false };
+    let topic = messaging.topology().queue_by_id(&Uuid(part.queue)).and_then(|queue| queue.topic());
+    topic
+        .and_then(|topic| messaging.context.shard.partition(PartitionId { topic, index: part.partition }))
+        .is_some_and(|partition| replicas.lacks_writable_followers(partition.log.id()))
 }
 
 /// Blocks publishing until a host has free space again, stops responding, or no longer hosts `part`.

@@ -133,3 +133,23 @@ class ThreeNodes(OneNode):
             producer.produce("jobs", PADDING, headers=headers, on_delivery=lambda error, _: errors.append(error))
             producer.flush(TIMEOUT)
         self.assertAlmostEqual(len(errors) * len(PADDING) / USABLE_BYTES, 0.5, delta=0.15)
+
+    def test_publisher_stays_blocked_until_the_followers_have_space(self):
+        self.channel().queue_declare("work", durable=True)
+        leader = int(eventually(lambda: self.broker.request("GET", "queues/%2F/work").json().get("leader"))[-1])
+        self.shrink_disks()
+        (self.disks[leader - 1] / "ballast").unlink()
+        parameters = self.broker.parameters(self.broker.nodes[leader - 1], blocked_connection_timeout=TIMEOUT)
+        connection, events = pika.BlockingConnection(parameters), []
+        self.addCleanup(close_quietly, connection)
+        connection.add_on_connection_blocked_callback(lambda *_: events.append("blocked"))
+        connection.add_on_connection_unblocked_callback(lambda *_: events.append("unblocked"))
+        channel = connection.channel()
+        eventually(lambda: events or channel.basic_publish("", "work", PADDING), pause=connection.sleep)
+        # The gateway asks the host for its state once a second.
+        connection.sleep(5)
+        events_while_full = list(events)
+        for disk in self.disks:
+            (disk / "ballast").unlink(missing_ok=True)
+        self.assertEqual(events_while_full, ["blocked"])
+        eventually(lambda: "unblocked" in events, pause=connection.sleep)
