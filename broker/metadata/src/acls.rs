@@ -22,6 +22,7 @@ use wire::kafka::Uuid;
 
 use crate::records::acl::{Access, Acl, Pattern, Permission, Resource, WILDCARD};
 use crate::session::Session;
+use crate::topic_name::PARKING_SUFFIX;
 use host::Host;
 use patterns::PatternMap;
 pub use permissions::Permissions;
@@ -99,7 +100,17 @@ impl Acls {
     }
 
     /// Returns the operations that a client may perform on a resource, whether or not it exists.
+    ///
+    /// An operation on a parking topic must also be permitted on its source. The broker copies records there without
+    /// any request, which must not expose them to a client that has no access to their topic.
     pub(crate) fn permissions(&self, session: &Session, resource: Resource, name: &str) -> Permissions {
+        let own = self.evaluate(session, resource, name);
+        let source = name.strip_suffix(PARKING_SUFFIX).filter(|_| resource == Resource::Topic);
+        source.map_or(own, |source| own.intersection(self.evaluate(session, resource, source)))
+    }
+
+    /// Applies Kafka's rules to the ACLs that match one name.
+    fn evaluate(&self, session: &Session, resource: Resource, name: &str) -> Permissions {
         let (Some(authorizer), Some(user)) = (&self.authorizer, session.principal.user()) else {
             return Permissions::ALL;
         };

@@ -34,6 +34,10 @@ impl Permissions {
         })
     }
 
+    pub(super) fn intersection(self, others: Self) -> Self {
+        Self(self.0 & others.0)
+    }
+
     pub(super) fn without(self, others: Self) -> Self {
         Self(self.0 & !others.0)
     }

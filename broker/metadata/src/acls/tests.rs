@@ -183,6 +183,23 @@ fn some_topic_is_writable_unless_every_allow_is_denied() {
 }
 
 #[test]
+fn parking_topic_also_requires_the_permission_on_its_source() {
+    let may_write = |acls: &Acls, user: &str| {
+        acls.permissions(&session(user, "10.0.0.1"), Resource::Topic, "pay-half-parked").allows(Access::Write)
+    };
+    let allow = |pattern: Pattern, name: &str| write_acl(Permission::Allow, pattern, name);
+    let denial = write_acl(Permission::Deny, Pattern::Literal, "pay");
+    assert!(may_write(&enforced(&[allow(Pattern::Prefixed, "pay")]), "ann"));
+    assert!(!may_write(&enforced(&[allow(Pattern::Prefixed, "pay-")]), "ann"));
+    assert!(!may_write(&enforced(&[allow(Pattern::Literal, "pay")]), "ann"));
+    assert!(!may_write(&enforced(&[allow(Pattern::Literal, "*"), denial]), "ann"));
+    let mut open = Acls::new(Some(Authorizer { allow_if_no_acl_found: true, ..Authorizer::default() }));
+    open.add(&allow(Pattern::Literal, "pay")).unwrap();
+    assert!(may_write(&open, "ann"));
+    assert!(!may_write(&open, "bob"));
+}
+
+#[test]
 fn acls_require_their_version_and_are_snapshotted_even_if_not_enforced() {
     let empty =
         MetadataImage::empty(LocalContext { node: NodeId(1), settings: Arc::new(Settings::default()) })
