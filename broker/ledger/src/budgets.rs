@@ -208,7 +208,7 @@ budgets! {
     AmqpCopies "amqp_copies" = pool(scaled(1, 64, 64)).counts(OnQueueHost),
         holds: "Copies of a large message for many queues",
         full: "Copies wait";
-    AmqpForwarding "amqp_forwarding" = pool(scaled(2, 32, 128)).counts(OnQueueHost).in_headroom(),
+    AmqpForwarding "amqp_forwarding" = pool(scaled(2, 32, 64)).counts(OnQueueHost).in_headroom(),
         holds: "Offsets of dead letters and due messages, by target",
         full: "Sources with many waiting messages pause";
     AmqpIncoming "amqp_incoming" = pool(scaled(2, 64, 64)).counts(OnQueueHost),

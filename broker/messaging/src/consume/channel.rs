@@ -71,6 +71,7 @@ pub(super) struct Consumer {
 }
 
 /// A subscription exists while its consumer uses it, a request is pending, or it has unsettled deliveries.
+#[expect(clippy::struct_excessive_bools, reason = "the flags change independently")]
 pub(super) struct Subscription {
     pub(super) attachment: Rc<Attachment>,
     /// The route to its last host.

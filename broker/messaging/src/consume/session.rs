@@ -22,10 +22,12 @@ pub(super) struct Session {
     pub(super) endpoint: Endpoint<Command>,
     /// The ID that the other end has assigned. Only it creates IDs, so a late batch cannot revive a session.
     id: Cell<Option<u64>>,
-    subscriptions: RefCell<BTreeMap<SubscriptionId, (Rc<Target>, Weak<Channel>)>>,
-    requests: RefCell<BTreeMap<RequestId, (Rc<Target>, sync::Sender<Reply>)>>,
+    subscriptions: RefCell<BTreeMap<SubscriptionId, WithTarget<Weak<Channel>>>>,
+    requests: RefCell<BTreeMap<RequestId, WithTarget<sync::Sender<Reply>>>>,
     last_request: Cell<u64>,
 }
+
+type WithTarget<T> = (Rc<Target>, T);
 
 /// The host to which a route and its clones lead.
 struct Target {

@@ -324,7 +324,7 @@ impl Channel {
         let Reply::Subscribed { instance, position } = reply else { return Ok(None) };
         match self.state.borrow_mut().subscriptions.get_mut(&id) {
             Some(subscription) if !subscription.is_lost && !pin.route.is_abandoned() => {
-                subscription.is_confirmed = true
+                subscription.is_confirmed = true;
             }
             _ => return Ok(None),
         }

@@ -136,7 +136,7 @@ fn records_given_up_without_a_dead_letter_topic_are_revived() {
     broker.produce("orders", "a:0\nb:1\n");
     reject_all(&broker, "--delivery-limit 3", 2);
     assert!(broker.text("queue describe billing").contains("corelane redrive --group billing --dead"));
-    broker.await_log("first_offset=0");
+    broker.await_log("discarded messages");
     let listed = broker.text("queue dead-letters billing");
     assert_eq!(listed, "ORIGIN      KEY  VALUE\norders/0/1  b    1\norders/0/0  a    0\n");
     assert_eq!(broker.json("redrive --group billing --dead --dry-run")["revived"], 2);

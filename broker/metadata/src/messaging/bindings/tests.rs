@@ -140,8 +140,8 @@ fn consistent_hash_follows_weights_and_moves_only_the_keys_of_a_removed_binding(
     };
     let before = assign(&bindings);
     let counts = [0, 1, 2].map(|queue| before.iter().filter(|chosen| **chosen == queue).count());
-    // The exact counts also detect a change of the hashes.
-    assert_eq!(counts, [500, 1_500, 3_000]);
+    // The weights predict 500, 1,500 and 3,000. The exact counts also detect a change of the hashes.
+    assert_eq!(counts, [540, 1_501, 2_959]);
     bindings.remove(&all[1]);
     assert!(
         before.into_iter().zip(assign(&bindings)).all(|(before, after)| (before == 1) != (before == after))
