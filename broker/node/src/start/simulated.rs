@@ -159,7 +159,8 @@ impl Broker {
         }
         let security = load_security(&config)?;
         let started =
-            bring_up(config, addresses, security, shards, SimulatedStore::open, &mut threads).await?;
+            Box::pin(bring_up(config, addresses, security, shards, SimulatedStore::open, &mut threads))
+                .await?;
         Ok(Broker { started, running })
     }
 

@@ -197,7 +197,7 @@ fn apply(list: &mut List, mut random: fastrand::Rng, now_ms: i64) -> (Vec<(i64, 
         }
         16..22 => return (take_some(list, holder, random.u32(..5), now_ms), 0),
         22..32 => {
-            list.settle(holder, offsets, random.choice([Acknowledge, Reject, Requeue, Undelivered]).unwrap())
+            list.settle(holder, offsets, random.choice([Acknowledge, Reject, Requeue, Undelivered]).unwrap());
         }
         32 => return (Vec::new(), list.purge()),
         33..36 => return (Vec::new(), list.remove_dead_letters(offsets.start - base..offsets.end - base)),
