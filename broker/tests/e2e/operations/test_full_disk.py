@@ -132,7 +132,10 @@ class ThreeNodes(OneNode):
         while not any(errors):
             producer.produce("jobs", PADDING, headers=headers, on_delivery=lambda error, _: errors.append(error))
             producer.flush(TIMEOUT)
-        self.assertAlmostEqual(len(errors) * len(PADDING) / USABLE_BYTES, 0.5, delta=0.15)
+        self.assertGreater(len(errors), 20)
+        # The commit logs have grown too, so the records take less than half of the usable space.
+        for disk in self.disks[: leader - 1] + self.disks[leader:]:
+            self.assertGreater(shutil.disk_usage(disk).free - RESERVE_BYTES, 0.9 * len(errors) * len(PADDING))
 
     def test_publisher_stays_blocked_until_the_followers_have_space(self):
         self.channel().queue_declare("work", durable=True)
