@@ -116,9 +116,10 @@ impl Worker {
     async fn round(&self, rest: &mut Range<i64>) -> Result<(), Outcome> {
         let results = Rc::new(Results::default());
         let sender = new_sender(&self.messaging, &self.source.definition(), results.clone());
+        sender.confirms.is_ordered.set(self.expects_failures());
         let round = self.send(&sender, rest).await;
         self.wait_for_target(sender.confirms.flush()).await;
-        // An outbox reports success for a deleted queue. The next round routes such messages again.
+        // The results for a deleted queue mean nothing. The next round routes its messages again.
         let (exists, mut first_failed) = (self.target.exists(&self.messaging.topology()), None);
         for (&offset, is_stored) in round.offsets.iter().zip(results.0.take()) {
             if (is_stored && exists) || is_injected(InjectedBug::DeadLetterFinishedBeforeStored) {
@@ -133,7 +134,7 @@ impl Worker {
             return if round.has_read_failed { Err(Outcome::Failed) } else { Ok(()) };
         };
         rest.start = offset;
-        let Some(mut outcome) = sender.confirms.first_failure.get() else { return Ok(()) };
+        let Some(mut outcome) = sender.confirms.first_failure.get().filter(|_| exists) else { return Ok(()) };
         self.stall();
         let bytes_max =
             self.target.queue(&self.messaging.topology()).and_then(|queue| queue.settings.bytes_max);
@@ -148,6 +149,21 @@ impl Worker {
         }
         self.enforce_limits(outcome == Outcome::Rejected).await;
         Err(outcome)
+    }
+
+    /// Returns whether the target may well refuse a message and accept the next, which would reorder them. An ordered
+    /// sender prevents that, but shares no batch with other sources, and does not let the target dead-letter.
+    fn expects_failures(&self) -> bool {
+        let is_stalled = self.lanes().is_stalled(self.target);
+        self.target.queue(&self.messaging.topology()).is_some_and(|queue| {
+            let settings = &queue.settings;
+            let has_limit = settings.length_max.is_some() || settings.bytes_max.is_some();
+            match settings.overflow {
+                Overflow::RejectPublishDlx if has_limit => settings.dead_letter_exchange.is_none(),
+                Overflow::RejectPublish if has_limit => true,
+                _ => is_stalled,
+            }
+        })
     }
 
     /// Reads messages from the start of `rest` until the window is full, and sends each or moves it to other lanes.

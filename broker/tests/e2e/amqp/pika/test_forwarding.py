@@ -178,6 +178,17 @@ class Waiting(ForwardingTest):
 
 @slow
 @corelane_only
+class Order(ForwardingTest):
+    def test_dead_letters_keep_their_order_while_a_full_target_drains(self):
+        target, bodies = self.full_queue(), [str(number) for number in range(100)]
+        queue = self.queue(arguments=to(target) | EXPIRING | AT_LEAST_ONCE)
+        for body in bodies:
+            self.publish("", queue, body)
+        self.assertEqual(self.bodies(target, 101), ["full", *bodies])
+
+
+@slow
+@corelane_only
 class Restarts(ForwardingTest):
     settings = {"cores": 1}
 
