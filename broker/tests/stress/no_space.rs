@@ -55,16 +55,22 @@ impl Acknowledged {
     }
 }
 
-/// Produces until a write is rejected.
+/// Produces until writes are rejected twice in a row. The first rejection can end by itself, because bytes that are
+/// being written back count both as dirty and as used.
 fn fill(broker: &Broker, topic: &str, acknowledged: &mut Acknowledged, random: &mut Rng) {
     let deadline = Instant::now() + Duration::from_secs(120);
+    let mut was_rejected = false;
     loop {
         assert!(Instant::now() < deadline, "the disk never filled up\n{}", broker.log_tail());
         let rejected = acknowledged.produce(broker, topic, records(random, 100, 40_000));
         if !rejected.is_empty() {
             assert!(rejected.iter().all(|code| *code == KafkaStorageError), "{rejected:?}");
-            return;
+            if was_rejected && rejected.len() == 100 {
+                return;
+            }
+            std::thread::sleep(Duration::from_millis(500));
         }
+        was_rejected = !rejected.is_empty();
     }
 }
 

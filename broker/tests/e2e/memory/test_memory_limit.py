@@ -70,7 +70,9 @@ class SmallNode(BrokerTest):
 
     def mqtt(self, topic=None, qos=1):
         """Returns a client with a durable session. It reads only while its loop is called."""
-        client, granted = paho.Client(paho.CallbackAPIVersion.VERSION2, self.unique(), clean_session=False), []
+        # Random IDs could leave a coordinator, and its part of the budget, without subscribers.
+        name = topic or self.unique()
+        client, granted = paho.Client(paho.CallbackAPIVersion.VERSION2, name, clean_session=False), []
         client.username_pw_set("guest", "guest")
         client.on_subscribe = lambda *arguments: granted.append(not arguments[3][0].is_failure)
         client.connect(self.node.host, self.node.mqtt_port, keepalive=3600)
@@ -134,6 +136,8 @@ class SmallNode(BrokerTest):
         self.api("GET", "queues")
         self.assert_peak_is_within_limit()
         print("highest use of budgets:", {kind: round(peak, 2) for kind, peak in peaks.items()})
+        # The backlog of a stalled consumer stays in its queue, because a full budget would close connections.
+        self.assertTrue(0 < peaks.pop("amqp_unread") < 1)
         # Deliveries slow down from a quarter of a budget, so a load that stays below that proves nothing.
         self.assertGreater(min(peaks.values()), 0.25, peaks)
         # The node has enough slack to hide one budget that is not enforced.

@@ -58,7 +58,7 @@ class Checks(unittest.TestCase):
         self.assert_violations("duplicate without a fault")
         self.history.faults.append(Fault("near", 11, 12))
         self.assert_violations()
-        self.deliveries[-1].is_redelivered = False
+        self.deliveries[1].is_redelivered = False
         self.assert_violations("duplicate without redelivered")
 
     def test_fault_excuses_reordering_only_between_competing_consumers(self):

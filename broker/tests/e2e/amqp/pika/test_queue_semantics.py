@@ -125,7 +125,7 @@ class StoredStateTest(SemanticsTest):
         self.assertEqual(self.ch.basic_get(queue, auto_ack=True)[2], b"201")
         self.restart()
         if len(self.broker.nodes) > 1:
-            self.broker.cli("cluster", "upgrade", "--yes")
+            self.broker.cli("cluster", "upgrade")
         self.eventually(lambda: self.api("GET", f"queues/%2F/{queue}/peek?count=1")[0]["payload"] == "203")
         self.assertEqual(self.ch.basic_get(queue, auto_ack=True)[2], b"203")
 
