@@ -70,8 +70,8 @@ class SmallNode(BrokerTest):
 
     def mqtt(self, topic=None, qos=1):
         """Returns a client with a durable session. It reads only while its loop is called."""
-        # Random IDs could leave a coordinator, and its part of the budget, without subscribers.
-        name = topic or self.unique()
+        # These IDs give each coordinator enough subscribers to fill its part of the budget. Random ones may not.
+        name = f"reader.{topic}" if topic else self.unique()
         client, granted = paho.Client(paho.CallbackAPIVersion.VERSION2, name, clean_session=False), []
         client.username_pw_set("guest", "guest")
         client.on_subscribe = lambda *arguments: granted.append(not arguments[3][0].is_failure)
