@@ -104,9 +104,9 @@ impl Synchronizer {
         let mut report = self.report.borrow_mut();
         let waited =
             self.pending.as_ref().filter(|cut| !cut.groups.is_empty()).map(|cut| cut.read_at.elapsed());
-        let patience = STALE_OFFSETS_ROUNDS * sync_interval(&self.context);
-        report.has_stale_offsets = waited > Some(patience);
-        report.has_lost_source = error.is_some() && self.surveyed_at.elapsed() > patience;
+        let grace_period = STALE_OFFSETS_ROUNDS * sync_interval(&self.context);
+        report.has_stale_offsets = waited > Some(grace_period);
+        report.has_lost_source = error.is_some() && self.surveyed_at.elapsed() > grace_period;
         (report.attempted_at, report.error) = (Some(started_at), error.map(|error| error.to_string()));
     }
 

@@ -43,7 +43,7 @@ pub(super) enum Origin {
 
 /// The messages of one sender whose results have not been reported.
 pub(super) struct Confirms {
-    origin: Origin,
+    pub(super) origin: Origin,
     sink: Rc<dyn ConfirmSink>,
     state: RefCell<State>,
     /// The memory of the copies that have no result.
@@ -52,8 +52,6 @@ pub(super) struct Confirms {
     pub(super) progress: Notify,
     /// Whether all messages must fail once one has, so that the sender can repeat them in order.
     pub(super) is_ordered: Cell<bool>,
-    /// Whether any copy was not stored.
-    pub(super) has_failed: Cell<bool>,
     /// The first outcome of a copy that was neither stored nor dead-lettered.
     pub(super) first_failure: Cell<Option<Outcome>>,
 }
@@ -84,7 +82,6 @@ impl Confirms {
             memory: RefCell::new(memory),
             progress: Notify::new(),
             is_ordered: Cell::new(false),
-            has_failed: Cell::new(false),
             first_failure: Cell::new(None),
         })
     }
@@ -111,9 +108,6 @@ impl Confirms {
             numbers.start > state.reported,
             "a message is confirmed only after all its copies have results"
         );
-        if outcome != Outcome::Stored && !numbers.is_empty() {
-            self.has_failed.set(true);
-        }
         if !numbers.is_empty() && !matches!(outcome, Outcome::Stored | Outcome::DeadLettered) {
             self.first_failure.update(|first| first.or(Some(outcome)));
         }

@@ -128,10 +128,13 @@ impl Outbox {
             let deadline =
                 created.max(self.last_response.get()) + messaging.context.shard.disk_timeout(PUBLISH_TIMEOUT);
             let result = match claims.ordered_sender() {
-                Some(sender) if sender.has_failed.get() => {
+                Some(sender) if sender.first_failure.get().is_some() => {
                     Err(Failure { stored: 0, outcome: Outcome::Failed })
                 }
-                sender => self.deliver(&messaging, records, client, deadline, sender.is_some()).await,
+                sender => {
+                    let is_shoveled = sender.is_some_and(|sender| sender.origin == Origin::Client);
+                    self.deliver(&messaging, records, client, deadline, is_shoveled).await
+                }
             };
             self.in_flight_bytes.set(0);
 
@@ -157,7 +160,7 @@ impl Outbox {
         records: Records,
         client: ClientKey,
         mut deadline: Instant,
-        is_ordered: bool,
+        is_shoveled: bool,
     ) -> Result<(), Failure> {
         let failed = |outcome| Failure { stored: 0, outcome };
         let _memory = match records.expansion_bytes() {
@@ -183,7 +186,7 @@ impl Outbox {
                 break;
             };
             count = match error {
-                StoreError::Deleted if is_ordered => return Err(failed(Outcome::Rejected)),
+                StoreError::Deleted if is_shoveled => return Err(failed(Outcome::Rejected)),
                 StoreError::Deleted => return Ok(()),
                 // An earlier attempt may still arrive, so sending a part of it again could duplicate messages.
                 StoreError::Full { .. } if may_be_stored => return Err(failed(Outcome::Failed)),
@@ -200,8 +203,8 @@ impl Outbox {
         if count == whole.header.record_count as u32 {
             return Ok(());
         }
-        // An ordered sender repeats its messages, so each attempt would add dead letters.
-        if is_ordered {
+        // A shovel repeats its messages, so each attempt would add dead letters.
+        if is_shoveled {
             return Err(Failure { stored: count, outcome: Outcome::Rejected });
         }
         Err(Failure { stored: count, outcome: self.reject(messaging, &whole, count) })

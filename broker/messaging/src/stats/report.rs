@@ -107,7 +107,7 @@ pub struct QueueReport {
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, Default)]
 pub struct PagedOut {
     pub messages: u64,
-    /// Their part of [`QueueReport::bytes`].
+    /// The part of [`QueueReport::bytes`] that belongs to these messages.
     pub bytes: u64,
 }
 

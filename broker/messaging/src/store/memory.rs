@@ -66,7 +66,7 @@ struct MemoryStore {
     queue: RefCell<Arc<QueueDefinition>>,
     list: RefCell<MessageList<Extent>>,
     files: Rc<QueueFiles>,
-    /// Its number among the temporary stores of the shard.
+    /// The number of this store among the temporary stores of the shard.
     number: u64,
     /// The user who declared the queue, and is charged for its memory.
     owner: Owner,

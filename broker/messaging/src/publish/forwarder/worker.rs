@@ -116,7 +116,7 @@ impl Worker {
     async fn round(&self, rest: &mut Range<i64>) -> Result<(), Outcome> {
         let results = Rc::new(Results::default());
         let sender = new_sender(&self.messaging, &self.source.definition(), results.clone());
-        sender.confirms.is_ordered.set(self.expects_failures());
+        sender.confirms.is_ordered.set(true);
         let round = self.send(&sender, rest).await;
         self.wait_for_target(sender.confirms.flush()).await;
         // The results for a deleted queue mean nothing. The next round routes its messages again.
@@ -149,21 +149,6 @@ impl Worker {
         }
         self.enforce_limits(outcome == Outcome::Rejected).await;
         Err(outcome)
-    }
-
-    /// Returns whether the target may well refuse a message and accept the next, which would reorder them. An ordered
-    /// sender prevents that, but shares no batch with other sources, and does not let the target dead-letter.
-    fn expects_failures(&self) -> bool {
-        let is_stalled = self.lanes().is_stalled(self.target);
-        self.target.queue(&self.messaging.topology()).is_some_and(|queue| {
-            let settings = &queue.settings;
-            let has_limit = settings.length_max.is_some() || settings.bytes_max.is_some();
-            match settings.overflow {
-                Overflow::RejectPublishDlx if has_limit => settings.dead_letter_exchange.is_none(),
-                Overflow::RejectPublish if has_limit => true,
-                _ => is_stalled,
-            }
-        })
     }
 
     /// Reads messages from the start of `rest` until the window is full, and sends each or moves it to other lanes.

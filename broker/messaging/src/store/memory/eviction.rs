@@ -1,6 +1,6 @@
 //! Ends a temporary queue that can no longer keep its backlog.
 //!
-//! Its owner and its consumers are disconnected, because clients recover from a closed connection by declaring their
+//! The queue's owner and consumers are disconnected, because clients recover from a closed connection by declaring their
 //! queues again, whereas many ignore a canceled consumer. Its publishers notice nothing.
 
 use std::collections::BTreeSet;
@@ -21,7 +21,7 @@ use crate::stats::gather;
 use crate::topology::QueuePart;
 use crate::{Messaging, host, temporary};
 
-/// The reason for an eviction, as the subscriber is told it.
+/// The reason for an eviction, which is sent to the subscriber.
 #[derive(Debug, Clone, thiserror::Error)]
 pub(super) enum Cause {
     #[error("subscriber is too slow: its backlog exceeds amqp.temporary.overflow.bytes ({0})")]

@@ -128,7 +128,7 @@ async fn run_round(messaging: &Rc<Messaging>, pool: &Pool) -> bool {
     let (stores, limit) = (messaging.temporary_stores.all(), memory_limit(pool));
     let sizes = stores.iter().map(|store| store.list.borrow().contents.message_bytes());
     let mut largest = BinaryHeap::from(yielding::collect(sizes.zip(0_usize..)).await);
-    let (mut moved_bytes, mut refusals, mut disk_failure) = (0, BTreeMap::new(), None);
+    let (mut moved_bytes, mut rejections, mut disk_failure) = (0, BTreeMap::new(), None);
     while let Some((bytes @ 1.., index)) = largest.pop() {
         match move_block(&stores[index], disk_failure.as_ref()).await {
             Ok(0) => {}
@@ -140,7 +140,7 @@ async fn run_round(messaging: &Rc<Messaging>, pool: &Pool) -> bool {
                 if matches!(cause, Cause::WriteFailed(_)) {
                     disk_failure = Some(cause.clone());
                 }
-                refusals.insert(index, cause);
+                rejections.insert(index, cause);
             }
         }
         reactor::yield_if_needed().await;
@@ -148,7 +148,7 @@ async fn run_round(messaging: &Rc<Messaging>, pool: &Pool) -> bool {
             return true;
         }
     }
-    evict_for_memory(pool, &stores, refusals).await;
+    evict_for_memory(pool, &stores, rejections).await;
     false
 }
 
@@ -177,11 +177,11 @@ async fn write_block(store: &MemoryStore) -> Result<usize, Cause> {
 }
 
 /// Evicts the queues with the most memory that cannot move to disk, while such memory fills more than half of the pool.
-async fn evict_for_memory(pool: &Pool, stores: &[Rc<MemoryStore>], mut refusals: BTreeMap<usize, Cause>) {
+async fn evict_for_memory(pool: &Pool, stores: &[Rc<MemoryStore>], mut rejections: BTreeMap<usize, Cause>) {
     let immovable = stores.iter().enumerate().map(|(index, store)| {
         let list = store.list.borrow();
-        let refused_bytes = if refusals.contains_key(&index) { list.contents.message_bytes() } else { 0 };
-        (list.index_bytes() + refused_bytes, index)
+        let rejected_bytes = if rejections.contains_key(&index) { list.contents.message_bytes() } else { 0 };
+        (list.index_bytes() + rejected_bytes, index)
     });
     let mut largest = BinaryHeap::from(yielding::collect(immovable).await);
     let mut total_bytes: usize = largest.iter().map(|(bytes, _)| bytes).sum();
@@ -189,7 +189,7 @@ async fn evict_for_memory(pool: &Pool, stores: &[Rc<MemoryStore>], mut refusals:
         && pool.used() > pool.limit() / 4 * 3
         && let Some((bytes, index)) = largest.pop()
     {
-        stores[index].evict(refusals.remove(&index).unwrap_or(Cause::Memory));
+        stores[index].evict(rejections.remove(&index).unwrap_or(Cause::Memory));
         total_bytes -= bytes;
         reactor::yield_if_needed().await;
     }
