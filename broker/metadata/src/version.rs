@@ -10,6 +10,7 @@
 //! |---|---|
 //! | 14 | timed elections, loss reports and reports of write faults; PCRE's syntax in regular expressions |
 //! | 15 | consistent hash exchanges; global parameters; resource reports; TTL history and 256 priorities |
+//! | 16 | MQTT backlogs on the log; MQTT routes, fencing and sessions per user |
 
 use broker_config::broker_ids::{DIRECT_NODE_MAX, IDS_PER_NODE};
 use broker_config::ids::NodeId;
@@ -33,6 +34,8 @@ pub const IMPLIED: u8 = 2;
 pub const WITH_SELF_RECOVERY: u8 = 14;
 /// The first version with the records and calls that keep queues from losing or repeating messages.
 pub const WITH_QUEUE_GUARANTEES: u8 = 15;
+/// The first version with MQTT backlogs on the log, routes, fencing and sessions per user (decisions 0099 to 0105).
+pub const MQTT_ON_THE_LOG: u8 = 16;
 
 impl Record {
     /// Returns whether the record has a regular expression that requires [`WITH_SELF_RECOVERY`]. An older node would

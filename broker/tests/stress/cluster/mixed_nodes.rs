@@ -51,10 +51,10 @@ fn rolling_upgrade_can_be_rolled_back_until_finalized() {
     let status = cluster_command_ok(&nodes[0], &["status"]);
     assert!(
         status.contains("nodes, cluster version 13")
-            && status.matches("supports cluster version 15").count() == 3,
+            && status.matches("supports cluster version 16").count() == 3,
         "{status}"
     );
-    assert!(cluster_command_ok(&nodes[2], &["upgrade"]).contains("cluster version 15"));
+    assert!(cluster_command_ok(&nodes[2], &["upgrade"]).contains("cluster version 16"));
     assert!(cluster_command_ok(&nodes[0], &["upgrade"]).contains("nothing to upgrade"));
     let error = install(&mut nodes[1], true).unwrap_err();
     assert!(old_binary.is_some() || error.contains("upgrade the node"), "{error}");
