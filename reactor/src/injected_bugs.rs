@@ -379,6 +379,20 @@ pub enum InjectedBug {
     CommitsDuringBackupCut,
     /// A link mirrors the batches of aborted transactions as ordinary records.
     MirrorsAbortedBatches,
+    /// A session coordinator that is short of memory drops queued messages instead of spilling them.
+    MqttEvictsBacklog,
+    /// Spilled messages are released for cleaning before their removal from the queues is committed.
+    MqttReclaimsBeforeCommit,
+    /// The bodies to which only a page refers are released for cleaning.
+    MqttReclaimsPagedBodies,
+    /// A SUBACK is sent before all nodes have the route of the subscription.
+    MqttSubackBeforeRoutes,
+    /// A gateway trusts its route table without a routing lease, and after it has been fenced.
+    MqttRoutesWithoutLease,
+    /// A publish goes to every session coordinator, so that one without a leader delays it.
+    MqttPublishesToAll,
+    /// A publish of a replaced connection is applied after those of its successor.
+    MqttAdmitsReplacedConnection,
 }
 
 impl InjectedBug {

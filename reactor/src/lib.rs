@@ -46,6 +46,7 @@ pub mod blocking;
 mod blocking_thread;
 mod buffer;
 mod builder;
+pub mod coverage;
 mod dir_batch;
 mod dir_lock;
 mod dir_syscalls;

@@ -163,6 +163,8 @@ pub(crate) struct World {
     injected_bugs: RefCell<BTreeSet<InjectedBug>>,
     /// The drawn or overridden knob values, by name.
     knobs: RefCell<BTreeMap<&'static str, u64>>,
+    /// How often each coverage mark has been reached.
+    pub(crate) coverage: RefCell<BTreeMap<&'static str, u64>>,
     /// The factor by which disk latency is multiplied.
     pub(super) disk_slowdown: Cell<u64>,
 }
@@ -185,6 +187,7 @@ impl World {
             net_random: Random::new(seed, "network"),
             injected_bugs: RefCell::default(),
             knobs: RefCell::default(),
+            coverage: RefCell::default(),
             disk_slowdown: Cell::new(1),
         }
     }
