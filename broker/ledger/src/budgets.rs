@@ -27,6 +27,8 @@ pub const PARKED_BYTES_MAX: Knob = Knob::new("PARKED_BYTES_MAX", 12 * MIB, KIB..
 pub const SESSION_BYTES_MAX: Knob = Knob::new("SESSION_BYTES_MAX", 8 * MIB, KIB..16 * KIB);
 /// The standard size of [`Budget::MqttBacklog`].
 pub const MQTT_BACKLOG_BYTES_MAX: Knob = Knob::new("MQTT_BACKLOG_BYTES_MAX", 256 * MIB, 32 * KIB..128 * KIB);
+/// The standard size of [`Budget::MqttBacklog`], for simulations that set it.
+pub const MQTT_BACKLOG_BYTES_MAX: Knob = Knob::new("MQTT_BACKLOG_BYTES_MAX", 256 * MIB, 32 * KIB..128 * KIB);
 
 macro_rules! setting {
     ($name:literal, $section:ident.$field:ident) => {
@@ -242,13 +244,15 @@ budgets! {
         full: "Publishers wait";
     MqttInboxes "mqtt_inboxes" = pool(scaled(2, 128, 512)).counts(OnMqttGateway),
         holds: "Deliveries that wait for their connections",
-        full: "Deliveries at QoS 0 are dropped";
+        full: "Deliveries at QoS 0 are dropped, and others slow down";
     MqttSessions "mqtt_sessions" = reported(scaled(3, 96, 384)).per(SessionPartition).counts(OnSessionHost),
         holds: "Sessions, subscriptions and wills",
         full: "New sessions and subscriptions are rejected";
-    MqttBacklog "mqtt_backlog" = reported(scaled(17, 128, 512)).per(SessionPartition).counts(OnSessionHost),
-        holds: "Queued messages",
-        full: "The largest backlogs lose their newest messages, or their sessions";
+    MqttBacklog "mqtt_backlog" =
+        reported(Scaled(Bounds { knob: Some(MQTT_BACKLOG_BYTES_MAX), ..bounds(32, 256, 1024) }))
+            .counts(OnMqttGateway).in_headroom(),
+        holds: "Recently queued messages, and the index of those on disk",
+        full: "Messages move to the disk; publishers wait if the index is full";
     MqttRelays "mqtt_relays" =
         reported(scaled(1, 32, 128)).per(SessionPartition).counts(OnSessionHost).in_headroom(),
         holds: "Messages between coordinators, for QoS 2 and shared subscriptions",

@@ -53,7 +53,7 @@ reasons! {
     Compaction "compaction" "Compaction removed superseded records or expired tombstones.",
     Evicted "evicted" "Newer records of memory topics needed the memory.",
     Trimmed "trimmed" "The records were deleted on request, or in the source of a mirror.",
-    Deleted "deleted" "The messages were deleted with their topic, queue or virtual host.",
+    Deleted "deleted" "The messages were deleted with their topic, queue, MQTT session or virtual host.",
     Unused "unused" "The queue was deleted by x-expires or auto-delete.",
     Purged "purged" "A client purged a queue or cleared retained messages.",
     Expired "expired" "The time to live of the messages ended.",
@@ -142,7 +142,7 @@ impl<'a> Resource<'a> {
         Self::new(Kind::Exchange, [vhost, if name.is_empty() { "amq.default" } else { name }])
     }
 
-    /// Names the wills and retained messages of a virtual host.
+    /// Names the session queues, wills and retained messages of a virtual host.
     pub fn mqtt(vhost: &'a str) -> Self {
         Self::new(Kind::Mqtt, [vhost, ""])
     }
