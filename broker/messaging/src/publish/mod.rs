@@ -9,11 +9,13 @@
 //! | `batch`, `outbox` | gather the messages of all channels for one queue, and send them exactly once |
 //! | `namespace_rate` | applies the produce rate of a namespace |
 //! | `confirms` | turns the results of batches into confirms in channel order |
+//! | [`fences`] | rejects the messages of an MQTT connection that has been replaced |
 //! | `receiver` | appends batches on the host, and reports full disks |
 //! | `forwarder` | publishes dead letters and delayed messages, which have no client |
 
 mod batch;
 mod confirms;
+pub mod fences;
 pub(crate) mod forwarder;
 mod namespace_rate;
 mod outbox;

@@ -24,6 +24,7 @@ mod gateway;
 pub mod limits;
 pub mod mapping;
 mod metrics;
+mod partition_set;
 mod protocol;
 pub mod retained;
 mod service;
@@ -36,6 +37,7 @@ use broker_coordinator::leaders::Leaders;
 use broker_ledger::{Budget, Report};
 use broker_messaging::Messaging;
 use broker_metadata::topic_name::MQTT_SESSIONS_TOPIC;
+use broker_metadata::version::MQTT_ON_THE_LOG;
 use reactor::{Priority, SchedulingGroup};
 
 use self::coordinator::SessionCoordinator;
@@ -135,6 +137,16 @@ impl Mqtt {
     fn partition_count(&self) -> i32 {
         let image = self.messaging.context.shard.image();
         image.topic(MQTT_SESSIONS_TOPIC).map_or(0, |topic| topic.partitions.len() as i32)
+    }
+
+    /// Returns whether the cluster version allows the formats of [`MQTT_ON_THE_LOG`].
+    fn is_upgraded(&self) -> bool {
+        self.messaging.context.shard.image().cluster_version() >= MQTT_ON_THE_LOG
+    }
+
+    /// Returns the partitions that may have subscribers of a topic.
+    fn targets(&self, _vhost: &str, _topic: &str) -> protocol::PartitionSet {
+        protocol::PartitionSet::all(self.partition_count())
     }
 
     async fn follow_leadership(self: Rc<Self>) {

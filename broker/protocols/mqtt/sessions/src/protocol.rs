@@ -16,6 +16,7 @@ use broker_config::ids::ShardAddress;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::limits::ITEM_BYTES;
+pub(crate) use crate::partition_set::PartitionSet;
 use crate::{Publication, Qos, SessionError, SessionKey, SessionSummary, Subscription, Will};
 
 /// Identifies a gateway's channel to one coordinator. The nonce changes when the gateway restarts, or when it abandons a

@@ -7,6 +7,7 @@
 //!
 //! The asynchronous functions of this module return `None` once the coordinator has stopped.
 
+mod advertising;
 mod background;
 mod fragments;
 mod requests;
@@ -18,7 +19,7 @@ use std::rc::Rc;
 
 use broker_coordinator::log_runtime::{Coordinator, CoordinatorLog};
 use bytes::Bytes;
-use futures_util::future::{join5, select};
+use futures_util::future::{join, join5, select};
 use reactor::sync::Notify;
 use rkyv::rancor::{Error, Panic, ResultExt};
 use tracing::error;
@@ -75,6 +76,7 @@ impl SessionCoordinator {
         let mut state = self.state.borrow_mut();
         state.begin_step(reactor::wall_clock_ms(), self.log.shard.store.is_full());
         state.access = self.log.shard.image();
+        state.is_upgraded = self.mqtt.is_upgraded();
         let result = step(&mut state);
         if state.has_output() {
             self.changed.notify_all();
@@ -180,6 +182,7 @@ impl Coordinator for SessionCoordinator {
         self.assembler.take();
         let mut state = self.state.borrow_mut();
         state.begin_step(reactor::wall_clock_ms(), false);
+        state.is_upgraded = self.mqtt.is_upgraded();
         state.finish_load();
     }
 
@@ -194,7 +197,7 @@ impl Coordinator for SessionCoordinator {
             self.run_ticks(),
             self.run_relays(),
             self.run_wills(),
-            self.follow_vhosts(),
+            join(self.follow_vhosts(), self.run_advertising()),
         );
         select(pin!(stopped), Box::pin(tasks)).await;
         self.changed.notify_all();

@@ -62,6 +62,11 @@ impl Mqtt {
         }
     }
 
+    /// Returns the partitions from which this shard has awaited a response for too long.
+    pub(crate) fn stalled(&self) -> crate::protocol::PartitionSet {
+        crate::protocol::PartitionSet::EMPTY
+    }
+
     /// Sends a publication to all coordinators.
     fn broadcast(self: &Rc<Self>, publication: &Arc<Publication>, completion: &Rc<Completion>) {
         for channel in self.channels() {

@@ -74,6 +74,8 @@ pub(crate) struct State {
     keys_with_due_will: BTreeSet<Arc<SessionKey>>,
     /// The permissions, which the caller keeps current.
     pub(crate) access: Arc<dyn Access>,
+    /// Whether the records of cluster version 16 may be written, which the caller keeps current.
+    pub(crate) is_upgraded: bool,
     /// The offline sessions by [`SessionMetadata::deadline_ms`].
     deadlines: BTreeSet<(i64, SessionId)>,
     /// The session at which the next sweep starts.
@@ -151,6 +153,7 @@ impl State {
             subscription_count: 0,
             memory: SessionMemory::default(),
             access,
+            is_upgraded: false,
             keys_with_due_will: BTreeSet::new(),
             messages: Messages::default(),
             gateways: BTreeMap::new(),
