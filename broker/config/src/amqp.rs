@@ -53,7 +53,7 @@ settings! {
         "amqp.consumer.timeout.ms" => consumer_timeout_ms: Option<i64> = None, check: Check::AtLeast(1);
         /// Whether the user guest with the password guest is an administrator for AMQP, MQTT, STOMP and the
         /// management API, for development. MQTT and STOMP clients that send no credentials log in as this
-        /// user. Even if true, this applies only while every listener is bound to loopback, no SASL,
+        /// user. Even if true, this applies only while every listener is bound to loopback, no SASL, JWT,
         /// client certificates or authorizer is configured, and there is no default user and no user
         /// named guest.
         "amqp.guest.enable" => guest_enable: bool = Some("true");
@@ -110,6 +110,9 @@ impl Administrators {
             let security = settings.for_listener(&listener.name, None).read();
             listener.protocol.has_tls() && !security.is_ok_and(|tls| tls.client_auth == ClientAuth::None)
         };
+        let accepts_tokens = |listener: &Listener| {
+            settings.for_listener(&listener.name, None).read().is_ok_and(|it| it.accepts_mqtt_tokens)
+        };
         let guest_disabled_reason = if !amqp.guest_enable {
             Some("amqp.guest.enable is false")
         } else if amqp.default_user.is_some() {
@@ -120,6 +123,8 @@ impl Administrators {
             Some("a listener uses SASL")
         } else if listeners.iter().any(requests_certificates) {
             Some("a listener requests client certificates")
+        } else if listeners.iter().any(accepts_tokens) {
+            Some("a listener accepts JWTs")
         } else if authorizer.class.is_some() {
             Some("an authorizer is configured")
         } else {
@@ -170,6 +175,7 @@ mod tests {
             (",SSL://:3", "loopback"),
             (",SASL_PLAINTEXT://127.0.0.1:3", "SASL"),
             (",AMQPS://127.0.0.1:3 ssl.client.auth=requested", "certificates"),
+            (",MQTT://127.0.0.1:3 mqtt.jwt.enable=true", "JWT"),
             (" authorizer.class.name=StandardAuthorizer", "authorizer"),
         ] {
             assert!(reason(extra).is_some_and(|reason| reason.contains(expected)), "{extra}");

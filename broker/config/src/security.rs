@@ -23,6 +23,16 @@ choice! {
     }
 }
 
+choice! {
+    /// The client IDs that MQTT clients may send.
+    pub enum ClientIdPolicy {
+        /// Any client ID.
+        Any = "any",
+        /// Only the name under which the client has authenticated.
+        Identity = "identity",
+    }
+}
+
 settings! {
     /// TLS and SASL settings.
     pub struct SecuritySettings in SECURITY {
@@ -111,6 +121,17 @@ settings! {
         /// The principal builder class. No effect: Kafka's default class is accepted for compatibility, and
         /// custom classes are rejected.
         "principal.builder.class" => principal_builder: Option<String> = None;
+        /// Whether MQTT clients can send a JWT as their password. It is validated with the sasl.oauthbearer
+        /// settings, and the connection is closed when it expires.
+        "mqtt.jwt.enable" => accepts_mqtt_tokens: bool = Some("false");
+        /// The user as which all MQTT clients with a certificate or a JWT log in, so that devices need no users
+        /// of their own. The name in the certificate or token becomes the client ID, and is rejected if a user
+        /// has that name. See docs/guides/mqtt-fleets.md.
+        "mqtt.device.user" => device_user: Option<String> = None;
+        /// With identity, an MQTT client is rejected unless its client ID is empty, or is the name of its user or
+        /// device.
+        "mqtt.client.id.policy" => client_id_policy: ClientIdPolicy = Some("any"),
+            check: Check::OneOf(ClientIdPolicy::WORDS);
     }
 }
 

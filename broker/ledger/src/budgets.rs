@@ -257,7 +257,8 @@ budgets! {
         reported(scaled(1, 32, 128)).per(SessionPartition).counts(OnSessionHost).in_headroom(),
         holds: "Messages between coordinators, for QoS 2 and shared subscriptions",
         full: "Publishes are rejected";
-    MqttRetained "mqtt_retained" = reported(scaled(4, 256, 1024)).per(Node).counts(OnSessionHost),
+    MqttRetained "mqtt_retained" =
+        reported(fraction(12, 4, 4096)).per(Node).counts(OnMqttGateway),
         holds: "Retained messages",
         full: "New ones are rejected";
 }

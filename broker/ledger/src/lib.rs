@@ -27,8 +27,7 @@ use reactor::resource::{ClientKey, MemoryPool};
 
 pub use self::budgets::Budget;
 use self::declaration::{Meter, Size};
-use self::owner::Accounts;
-pub use self::owner::{Owner, Tally};
+pub use self::owner::{Accounts, Owner, Tally};
 pub use self::plan::Plan;
 pub use self::pool::{Charge, Pool};
 

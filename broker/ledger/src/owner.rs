@@ -14,6 +14,11 @@ use crate::Budget;
 /// The number of accounts in one map up to which unused ones are kept.
 const UNSWEPT_ACCOUNTS_MAX: usize = 64;
 
+/// A namespace leaves one in this many of the bytes that are available to it for other namespaces.
+const NAMESPACE_RESERVE_DIVISOR: usize = 32;
+/// A user leaves one in this many of the bytes that are available to it for the other users of its namespace.
+const USER_RESERVE_DIVISOR: usize = 5;
+
 /// The party on whose behalf memory is held: a user in a namespace, a whole namespace, or [the broker](Self::BROKER).
 /// Cloning it does not allocate.
 #[derive(Debug, Clone)]
@@ -40,9 +45,9 @@ struct Account {
     namespace: Option<Rc<Account>>,
 }
 
-/// The accounts of one shard.
+/// The accounts of one shard, or of replicated state that has a limit of its own.
 #[derive(Default)]
-pub(crate) struct Accounts {
+pub struct Accounts {
     namespaces: AccountMap<String>,
     users: AccountMap<(String, String)>,
 }
@@ -73,6 +78,18 @@ impl Owner {
         self.accounts().last().map_or(0, |account| account.held[budget as usize].get())
     }
 
+    /// Returns the bytes that a user may add to a budget of `limit_bytes`, of which all owners hold `used_bytes`.
+    ///
+    /// A namespace may hold 31/32 of what other namespaces do not use, and a user 4/5 of what the namespace's other
+    /// users leave of that. A single user thus gets 77.5% of the budget. These are the dynamic thresholds of Choudhury
+    /// and Hahne (IEEE/ACM Transactions on Networking, 1998), applied at two levels.
+    pub fn room(&self, budget: Budget, used_bytes: usize, limit_bytes: usize) -> usize {
+        let (user, namespace) = (self.held(budget), self.held_by_namespace(budget));
+        let available = limit_bytes.saturating_sub(used_bytes.saturating_sub(namespace));
+        let available = (available - available / NAMESPACE_RESERVE_DIVISOR).saturating_sub(namespace - user);
+        (available - available / USER_RESERVE_DIVISOR).saturating_sub(user)
+    }
+
     /// Attributes `bytes` of `budget` to the owner.
     pub fn tally(&self, budget: Budget, bytes: usize) -> Tally {
         self.record(budget, 0, bytes);
@@ -98,6 +115,11 @@ impl Tally {
         self.bytes
     }
 
+    /// Returns the owner to which the bytes are attributed.
+    pub fn owner(&self) -> &Owner {
+        &self.owner
+    }
+
     /// Changes the tally to `bytes`.
     pub fn resize(&mut self, bytes: usize) {
         self.owner.record(self.budget, self.bytes, bytes);
@@ -118,7 +140,8 @@ impl Accounts {
         Owner { account: Some(account), client: ClientKey::UNKNOWN }
     }
 
-    pub(crate) fn user(&mut self, namespace: &str, user: &str, client: ClientKey) -> Owner {
+    /// Returns the owner for a user of a namespace.
+    pub fn user(&mut self, namespace: &str, user: &str, client: ClientKey) -> Owner {
         let parent = self.namespace(namespace).account;
         Owner { account: Some(self.users.open((namespace.to_owned(), user.to_owned()), parent)), client }
     }
@@ -138,6 +161,23 @@ impl<K: Ord> AccountMap<K> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn full_users_leave_room_for_their_namespace_and_full_namespaces_for_others() {
+        let (mut accounts, mut used, mut tallies) = (Accounts::default(), 0, Vec::new());
+        let mut fill = |namespace: &str, user: &str| {
+            let owner = accounts.user(namespace, user, ClientKey::UNKNOWN);
+            let room = owner.room(Budget::MqttSessions, used, 32_000);
+            tallies.push(owner.tally(Budget::MqttSessions, room));
+            used += room;
+            room
+        };
+        assert_eq!([fill("a", "fleet"), fill("a", "fleet"), fill("a", "ann")], [24_800, 0, 4_960]);
+        for user in 0..100 {
+            fill("a", &user.to_string());
+        }
+        assert_eq!([fill("a", "bob"), fill("b", "bob")], [0, 776]);
+    }
 
     #[test]
     fn only_unused_accounts_are_forgotten() {

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use broker_config::BrokerConfig;
 use broker_config::authorizer::{Authorizer, USER_PREFIX};
+use broker_config::listener::Service;
 use broker_config::topic_config::{self, Overrides};
 
 use crate::describe;
@@ -81,8 +82,14 @@ pub fn shared_settings(config: &BrokerConfig, image: &MetadataImage) -> Vec<(Str
             add("sasl.enabled.mechanisms", sorted(&security.mechanisms));
             add("connections.max.reauth.ms", security.reauth_ms.to_string());
         }
-        if listener.protocol.has_sasl()
-            && security.mechanisms.iter().any(|mechanism| mechanism == "OAUTHBEARER")
+        let is_mqtt = listener.protocol.service() == Service::Mqtt;
+        if is_mqtt {
+            add("mqtt.jwt.enable", security.accepts_mqtt_tokens.to_string());
+            add("mqtt.device.user", security.device_user.unwrap_or_default());
+            add("mqtt.client.id.policy", security.client_id_policy.word().to_owned());
+        }
+        let has_bearer = security.mechanisms.iter().any(|mechanism| mechanism == "OAUTHBEARER");
+        if ((listener.protocol.has_sasl() && has_bearer) || (is_mqtt && security.accepts_mqtt_tokens))
             && let Ok(oauth) = config.settings.for_listener(&listener.name, Some("OAUTHBEARER")).read()
         {
             add("sasl.oauthbearer.expected.issuer", oauth.issuer.unwrap_or_default());

@@ -19,6 +19,25 @@ use crate::peer::Peer;
 pub use exchange::Failure;
 use exchange::{Exchange, Step};
 
+/// Validates a bare JWT with an OAUTHBEARER mechanism, for a protocol without SASL. Returns the name in the token, and
+/// the time for which the login is valid.
+///
+/// # Errors
+/// Returns the reason for the log.
+pub async fn verify_token(
+    context: &Context,
+    enabled: &EnabledMechanism,
+    token: &[u8],
+) -> Result<(String, Duration), String> {
+    let Mechanism::Bearer(validator, keys) = &enabled.mechanism else {
+        return Err(format!("the mechanism {} does not accept tokens", enabled.name));
+    };
+    let message = [b"n,,\x01auth=Bearer ".as_slice(), token, b"\x01\x01".as_slice()].concat();
+    let verdict = exchange::check_token(context, validator, keys, message.into()).await;
+    let (name, lifetime) = verdict.map_err(|error| error.to_string())??;
+    Ok((name, enabled.lifetime.map_or(lifetime, |limit| limit.min(lifetime))))
+}
+
 /// A SASL authentication in progress.
 pub struct Authenticator<'a> {
     context: &'a Context,

@@ -26,6 +26,7 @@ pub enum ReasonCode {
     PacketTooLarge = 0x95,
     QuotaExceeded = 0x97,
     AdministrativeAction = 0x98,
+    MaximumConnectTime = 0xA0,
 }
 
 impl ReasonCode {

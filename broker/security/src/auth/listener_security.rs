@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use broker_config::listener::{Listener, ListenerId, Service};
-use broker_config::security::{self, ADMIN_PORT, ClientAuth, SecuritySettings, SettingError};
+use broker_config::security::{self, ADMIN_PORT, ClientAuth, ClientIdPolicy, SecuritySettings, SettingError};
 use broker_config::{BrokerConfig, ConfigError};
 use tracing::{info, warn};
 use wire::scram::Hash;
@@ -26,12 +26,25 @@ pub struct ListenerSecurity {
     pub certificates: Option<Certificates>,
     /// The enabled SASL mechanisms. Empty for a listener without SASL.
     pub mechanisms: Vec<EnabledMechanism>,
+    /// The login rules of an MQTT listener.
+    pub mqtt: MqttLogins,
     /// How long the response to a failed authentication is delayed.
     pub failure_delay: Duration,
     /// Whether the listener accepts unauthenticated connections from other machines.
     pub is_open: bool,
     /// Warnings about the listener's configuration for the operator, one sentence each.
     pub warnings: Vec<String>,
+}
+
+/// The login rules of an MQTT listener (decision 0103).
+#[derive(Default)]
+pub struct MqttLogins {
+    /// The OAUTHBEARER mechanism that validates a JWT in the password field, or `None` if tokens are not accepted.
+    pub tokens: Option<EnabledMechanism>,
+    /// The user as which the holders of certificates and tokens log in.
+    pub device_user: Option<String>,
+    /// Whether a client ID must be the name under which the client has authenticated.
+    pub requires_own_client_id: bool,
 }
 
 /// A SASL mechanism that is enabled on a listener.
@@ -84,6 +97,7 @@ impl ListenerSecurity {
             listener: ADMIN_PORT.to_owned(),
             certificates: Some(certificates),
             mechanisms: Vec::new(),
+            mqtt: MqttLogins::default(),
             failure_delay: Duration::ZERO,
             is_open: false,
             warnings,
@@ -149,12 +163,13 @@ impl ListenerSecurity {
         {
             warnings.push(format!("passwords or tokens are sent to {address} unencrypted; use SASL_SSL"));
         }
+        let mqtt = MqttLogins::for_listener(config, id, &mut warnings)?;
         let failure_delay = Duration::from_millis(settings.failure_delay_ms.into());
         let is_inter_node = config.is_inter_node(id);
         let open = || open_certificates(&format!("listener {name}"), settings, is_inter_node, &mut warnings);
         let certificates =
             protocol.has_tls().then(open).transpose().map_err(|fault| scoped.config_error(fault))?;
-        Ok(Self { listener: name.clone(), certificates, mechanisms, failure_delay, is_open, warnings })
+        Ok(Self { listener: name.clone(), certificates, mechanisms, mqtt, failure_delay, is_open, warnings })
     }
 
     /// Starts a thread that reloads the listener's certificates and signing keys, if it has any. The thread
@@ -171,9 +186,48 @@ impl ListenerSecurity {
     }
 
     fn key_sources(&self) -> impl Iterator<Item = &KeySource> {
-        self.mechanisms.iter().filter_map(|enabled| {
+        self.mechanisms.iter().chain(&self.mqtt.tokens).filter_map(|enabled| {
             if let Mechanism::Bearer(_, keys) = &enabled.mechanism { Some(&**keys) } else { None }
         })
+    }
+}
+
+impl MqttLogins {
+    fn for_listener(
+        config: &BrokerConfig,
+        id: ListenerId,
+        warnings: &mut Vec<String>,
+    ) -> Result<Self, ConfigError> {
+        let Listener { name, protocol, .. } = &config.listeners[id.0];
+        let scoped = config.settings.for_listener(name, Some("OAUTHBEARER"));
+        let invalid = |setting: &'static str, reason: &str| scoped.config_error((setting, reason.to_owned()));
+        if protocol.service() != Service::Mqtt {
+            let names = ["mqtt.jwt.enable", "mqtt.device.user", "mqtt.client.id.policy"];
+            return match names.into_iter().find(|setting| scoped.has_override(setting)) {
+                Some(setting) => Err(invalid(setting, "it applies only to MQTT listeners")),
+                None => Ok(Self::default()),
+            };
+        }
+        let mut settings = scoped.read()?;
+        let device_user = settings.device_user.take();
+        let has_certificates = protocol.has_tls() && settings.client_auth != ClientAuth::None;
+        if device_user.is_some() && !has_certificates && !settings.accepts_mqtt_tokens {
+            return Err(invalid("mqtt.device.user", "the listener needs ssl.client.auth or mqtt.jwt.enable"));
+        }
+        if device_user.as_ref().is_some_and(|user| config.administrators.names.contains(user)) {
+            return Err(invalid(
+                "mqtt.device.user",
+                "permissions cannot restrict a superuser; name another user",
+            ));
+        }
+        let requires_own_client_id = settings.client_id_policy == ClientIdPolicy::Identity;
+        let tokens = if settings.accepts_mqtt_tokens {
+            let enabled = EnabledMechanism::from_settings("OAUTHBEARER", settings, warnings);
+            Some(enabled.map_err(|fault| scoped.config_error(fault))?)
+        } else {
+            None
+        };
+        Ok(Self { tokens, device_user, requires_own_client_id })
     }
 }
 

@@ -120,7 +120,7 @@ async fn check_password(
     Ok(user.to_owned())
 }
 
-async fn check_token(
+pub(super) async fn check_token(
     context: &Context,
     validator: &Arc<TokenValidator>,
     source: &Arc<KeySource>,
