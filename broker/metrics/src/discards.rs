@@ -70,6 +70,7 @@ reasons! {
     SlowSubscriber "slow_subscriber" "A subscriber was disconnected because it was too far behind.",
     Truncated "truncated" "A new leader lacked committed records.",
     Corrupt "corrupt" "The messages could not be read from the disk.",
+    Denied "denied" "Topic permissions denied publishes, which MQTT 3 cannot reject.",
 }
 
 /// The type of a [`Resource`].
@@ -192,6 +193,7 @@ impl Entry {
             | Reason::ForwardUnroutable
             | Reason::ForwardRefused
             | Reason::SlowSubscriber
+            | Reason::Denied
             | Reason::Truncated
             | Reason::Corrupt => true,
             // AMQP applications reject a message in order to drop it, whereas share consumers report a failure.

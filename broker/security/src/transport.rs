@@ -2,6 +2,7 @@
 //!
 //! The methods mirror those of [`TcpStream`]. Without TLS, each costs one extra branch.
 
+mod client_hello;
 pub mod handshake;
 mod tls;
 

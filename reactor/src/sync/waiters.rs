@@ -17,17 +17,23 @@ struct Node<T> {
     value: T,
 }
 
+enum Slot<T> {
+    Used(Node<T>),
+    /// Holds the index of the next free slot.
+    Free(u32),
+}
+
 /// Waiting tasks in arrival order, each with a value such as the number of permits requested.
 pub(crate) struct Waiters<T> {
-    nodes: Vec<Option<Node<T>>>,
-    free: Vec<u32>,
+    nodes: Vec<Slot<T>>,
+    first_free: u32,
     first: u32,
     last: u32,
 }
 
 impl<T> Default for Waiters<T> {
     fn default() -> Self {
-        Self { nodes: Vec::new(), free: Vec::new(), first: NONE, last: NONE }
+        Self { nodes: Vec::new(), first_free: NONE, first: NONE, last: NONE }
     }
 }
 
@@ -38,7 +44,7 @@ impl<T> Waiters<T> {
 
     fn node(&mut self, index: u32) -> &mut Node<T> {
         match self.nodes.get_mut(index as usize) {
-            Some(Some(node)) => node,
+            Some(Slot::Used(node)) => node,
             _ => panic!("waiter {index} is not in this queue"),
         }
     }
@@ -46,13 +52,18 @@ impl<T> Waiters<T> {
     /// Adds a waiter at the back of the queue.
     pub(crate) fn push(&mut self, value: T, waker: Waker) -> WaiterId {
         let node = Node { previous: self.last, next: NONE, notified: false, waker: Some(waker), value };
-        let index = if let Some(index) = self.free.pop() {
-            self.nodes[index as usize] = Some(node);
-            index
+        let mut index = self.first_free;
+        if let Some(&Slot::Free(next)) = self.nodes.get(index as usize) {
+            self.first_free = next;
+            self.nodes[index as usize] = Slot::Used(node);
         } else {
-            self.nodes.push(Some(node));
-            self.nodes.len() as u32 - 1
-        };
+            // Each connection has several queues that never hold more than one or two waiters.
+            if self.nodes.len() < 2 {
+                self.nodes.reserve_exact(1);
+            }
+            index = self.nodes.len() as u32;
+            self.nodes.push(Slot::Used(node));
+        }
         match self.last {
             NONE => self.first = index,
             last => self.node(last).next = index,
@@ -114,8 +125,9 @@ impl<T> Waiters<T> {
         if !self.node(id.0).notified {
             self.unlink(id.0);
         }
-        let Some(node) = self.nodes[id.0 as usize].take() else { unreachable!("node was checked above") };
-        self.free.push(id.0);
+        let slot = std::mem::replace(&mut self.nodes[id.0 as usize], Slot::Free(self.first_free));
+        let Slot::Used(node) = slot else { unreachable!("node was checked above") };
+        self.first_free = id.0;
         (node.notified, node.value)
     }
 }

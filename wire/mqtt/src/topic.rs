@@ -25,6 +25,11 @@ pub fn is_valid_filter(filter: &str) -> bool {
             .all(|(from_end, level)| is_literal(level) || level == "+" || (level == "#" && from_end == 0))
 }
 
+/// Returns whether a topic name or filter is in the `$SYS` tree, to which only the broker publishes (section 4.7.2).
+pub fn is_system(name: &str) -> bool {
+    name.strip_prefix("$SYS").is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
 /// Returns the group and the remaining filter of a shared subscription, or `None` for any other filter.
 pub fn split_shared(filter: &str) -> Option<(&str, &str)> {
     filter.strip_prefix(SHARE_PREFIX).map(|rest| rest.split_once('/').unwrap_or((rest, "")))

@@ -18,14 +18,31 @@ use crate::session::Session;
 /// The outcome of an audited operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
-    /// The ACLs denied the operation.
+    /// The ACLs or other permissions denied the operation.
     Denied,
     /// The operation succeeded and is not a metadata change. Holds a short description.
     Done(&'static str),
 }
 
+/// The kind of object that an audited operation names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Subject {
+    /// A resource of Kafka's ACLs.
+    Acl(Resource),
+    /// An MQTT topic name or filter.
+    MqttTopic,
+    /// An MQTT client ID.
+    MqttClientId,
+}
+
+impl From<Resource> for Subject {
+    fn from(resource: Resource) -> Self {
+        Self::Acl(resource)
+    }
+}
+
 struct AuditEvent {
-    key: (Outcome, IpAddr, Access, Resource),
+    key: (Outcome, IpAddr, Access, Subject),
     name: String,
     repeats: u64,
 }
@@ -48,11 +65,11 @@ thread_local! {
 
 /// Logs an event, or counts it if it is a repeat or over the limit.
 #[cold]
-pub fn record(session: &Session, outcome: Outcome, access: Access, resource: Resource, name: &str) {
+pub fn record(session: &Session, outcome: Outcome, access: Access, subject: impl Into<Subject>, name: &str) {
     let Some(user) = session.principal.user() else { return };
     let name =
         (0..=name.len().min(AUDIT_NAME_BYTES)).rev().find_map(|end| name.get(..end)).unwrap_or_default();
-    let key = (outcome, session.address.ip().to_canonical(), access, resource);
+    let key = (outcome, session.address.ip().to_canonical(), access, subject.into());
     PERIOD.with_borrow_mut(|period| {
         if period.users.len() < AUDIT_USERS_MAX && !period.users.contains_key(user) {
             period.users.insert(user.to_owned(), UserEvents::default());
@@ -116,7 +133,9 @@ pub async fn flush_period<F: Future>(yield_now: impl Fn() -> F) {
 
 impl AuditEvent {
     fn write(&self, user: &str, times: u64) {
-        let (outcome, client, operation, resource) = self.key;
+        let (outcome, client, operation, subject) = self.key;
+        let resource: &dyn std::fmt::Debug =
+            if let Subject::Acl(resource) = &subject { resource } else { &subject };
         let message = if let Outcome::Done(description) = outcome { description } else { "refused" };
         info!(target: "audit", user, %client, ?operation, ?resource, name = self.name, times, "{message}");
     }

@@ -7,9 +7,11 @@ use std::rc::Rc;
 use broker_config::listener::ListenerId;
 use broker_ledger::Owner;
 use broker_security::transport::Transport;
+use bytes::Bytes;
 use reactor::{Shutdown, TcpStream};
 
 use crate::context::Context;
+use crate::limits::BULK_BYTES;
 use crate::net::connections::Activity;
 use crate::net::outgoing::OutgoingFrame;
 use crate::net::protocol::Protocol;
@@ -73,6 +75,17 @@ impl Connection {
         self.activity.set_sending(false);
         self.context.shard.metrics.sent_bytes.add(sent?);
         Ok(())
+    }
+
+    /// Sends as much of a small buffer as the socket accepts at once, and nothing of a large one. Returns the rest,
+    /// which must be passed to [`Self::send`]. This future is a fraction of the size of that one.
+    pub async fn try_send(&self, bytes: Bytes) -> io::Result<Vec<Bytes>> {
+        if bytes.len() >= BULK_BYTES {
+            return Ok(vec![bytes]);
+        }
+        let (sent, rest) = self.stream.send_now(vec![bytes]).await;
+        self.context.shard.metrics.sent_bytes.add(sent? as u64);
+        Ok(rest)
     }
 
     /// Closes the connection after the last send, which also wakes a task that is blocked in a receive. If

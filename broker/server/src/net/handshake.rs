@@ -9,7 +9,7 @@ use std::rc::Rc;
 use broker_metadata::session::Principal;
 use broker_metrics::CloseReason;
 use broker_security::transport::Transport;
-use broker_security::transport::handshake::tls_handshake;
+use broker_security::transport::handshake::accept_tls;
 use reactor::TcpStream;
 use tracing::info;
 
@@ -32,7 +32,7 @@ pub(super) async fn open_transport(
     let Some(certificates) = &security.certificates else { return Some(Transport::plain(socket)) };
     let handshake = async {
         let (transport, certificate) =
-            tls_handshake(socket.clone(), certificates.server_connection()?, &context.crypto_pool).await?;
+            accept_tls(socket.clone(), certificates.server_config(), &context.crypto_pool).await?;
         if let Some(certificate) = certificate.filter(|_| security.mechanisms.is_empty()) {
             let user = certificates.user_name(certificate.to_vec(), &context.crypto_pool).await?;
             peer.session.borrow_mut().principal =

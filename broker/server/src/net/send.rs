@@ -57,7 +57,7 @@ pub(super) async fn send_all(
     let limiter = &context.bulk_sends;
     let (mut unsent, mut full_since) = (Unsent::from_responses(responses), None);
     if !unsent.try_pin_records(context) {
-        return slow_reader::send(connection, unsent, release_queued).await;
+        return Box::pin(slow_reader::send(connection, unsent, release_queued)).await;
     }
     let mut blocking_since = unsent.permit.may_block_others().then(reactor::now);
     while unsent.refill(context).await?
@@ -120,7 +120,7 @@ pub(super) async fn send_all(
             match unsent.wait_writable(stream, timeout).await {
                 Ok(writable) => writable?,
                 Err(_elapsed) => {
-                    return slow_reader::send(connection, unsent, release_queued).await;
+                    return Box::pin(slow_reader::send(connection, unsent, release_queued)).await;
                 }
             }
         }
