@@ -33,6 +33,7 @@ pub mod listener;
 pub mod load;
 pub mod log;
 pub mod memory;
+pub mod mqtt;
 pub mod network;
 pub mod node_roles;
 pub mod operation;
@@ -90,6 +91,7 @@ pub fn sections() -> [(&'static str, &'static [Definition]); 15] {
         ("Consumer groups", group::GROUP),
         ("Queues and share groups", queue::QUEUE),
         ("AMQP", amqp::AMQP),
+        ("MQTT", mqtt::MQTT),
         ("WebSocket", websocket::WEBSOCKET),
         ("Transactions", transaction::TRANSACTION),
         ("Tiered storage", tiering::TIERING),
@@ -300,6 +302,8 @@ pub struct BrokerConfig {
     pub queue: QueueSettings,
     /// AMQP settings.
     pub amqp: amqp::AmqpSettings,
+    /// MQTT settings.
+    pub mqtt: mqtt::MqttSettings,
     /// WebSocket settings.
     pub websocket: websocket::WebSocketSettings,
     /// Transaction settings.
@@ -416,6 +420,7 @@ impl BrokerConfig {
             log,
             group,
             queue,
+            mqtt: mqtt::MqttSettings::read(lookup).map_err(to_error)?,
             websocket,
             transaction,
             tiering,

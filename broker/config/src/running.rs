@@ -12,6 +12,7 @@ use crate::backup::BackupSettings;
 use crate::definition::InvalidValue;
 use crate::group::GroupSettings;
 use crate::log::LogSettings;
+use crate::mqtt::MqttSettings;
 use crate::network::NetworkSettings;
 use crate::store::StoreSettings;
 use crate::topic_config::Layers;
@@ -29,6 +30,8 @@ pub struct DynamicSettings {
     pub store: StoreSettings,
     /// The schedule and retention of cluster backups.
     pub backup: BackupSettings,
+    /// The limits and rules of MQTT sessions.
+    pub mqtt: MqttSettings,
 }
 
 impl DynamicSettings {
@@ -47,6 +50,7 @@ impl DynamicSettings {
             group: GroupSettings::read(lookup)?,
             store: StoreSettings::read(lookup)?,
             backup: BackupSettings::read(lookup)?,
+            mqtt: MqttSettings::read(lookup)?,
         })
     }
 }
