@@ -30,6 +30,7 @@ mod needed;
 mod output;
 mod pass;
 mod source;
+mod sparse;
 mod throttle;
 
 use std::ops::Bound;
@@ -101,7 +102,7 @@ async fn find_eligible(
             roll_if_old(&log);
             let core = log.cell.core.borrow();
             uncleanable += u64::from(core.compaction_backoff().is_some_and(|backoff| backoff.is_uncleanable));
-            if let Some(found) = eligibility::evaluate(&core, &inner.age_clock) {
+            if let Some(found) = eligibility::evaluate(&core, inner) {
                 due_bytes += found.dirty_bytes;
                 due.push((found, id));
             }

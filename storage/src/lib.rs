@@ -141,8 +141,9 @@ pub use disk_claims::DiskClaims;
 pub use disks::{Disk, DiskStatus, Disks, RebalanceReport, inspect_disks, prepare_replacement, rebalance};
 pub use error::{ReadError, StageError, StorageError, is_data_loss};
 pub use freeze::{FrozenStore, RingFileExtent};
-pub use log_state::cleaner_state::NeededOffsets;
+pub use log_state::cleaner_state::{CleaningStatus, NeededOffsets};
 pub use log_state::leader_epochs::EpochEnd;
+pub use log_state::live_records::{LiveRecords, LiveWord};
 pub use log_state::transactions::{CompletedTransaction, OpenTransaction};
 pub use log_state::watch::Watch;
 pub use options::{

@@ -9,6 +9,7 @@ pub(crate) mod copies;
 pub(crate) mod flagged;
 pub(crate) mod index_budget;
 pub(crate) mod leader_epochs;
+pub(crate) mod live_records;
 pub(crate) mod notifier;
 pub(crate) mod offset_index;
 pub(crate) mod open_indexes;

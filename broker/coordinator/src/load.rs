@@ -59,7 +59,8 @@ pub(super) enum OnIoError {
 }
 
 /// The reason why a read failed.
-enum ReadFailure {
+#[derive(Debug)]
+pub enum ReadFailure {
     /// The data is corrupt. The rest of the log may be intact.
     Corrupt(String),
     /// The data is missing from its file. It counts as lost if later data is readable.
@@ -79,12 +80,22 @@ pub(super) async fn read<Record>(
     log: &Log,
     on_io_error: OnIoError,
     decode: impl Fn(&Batch) -> (Vec<Record>, Option<SkippedRecords>),
+    apply: impl FnMut(Record),
+) -> Result<LoadStats, String> {
+    read_from(log, log.start_offset(), on_io_error, decode, apply).await
+}
+
+/// Like [`read`], from the batch that contains `offset`.
+pub(super) async fn read_from<Record>(
+    log: &Log,
+    mut offset: Offset,
+    on_io_error: OnIoError,
+    decode: impl Fn(&Batch) -> (Vec<Record>, Option<SkippedRecords>),
     mut apply: impl FnMut(Record),
 ) -> Result<LoadStats, String> {
     let (mut stats, mut budget) = (LoadStats::default(), YieldBudget::every(RECORDS_PER_YIELD_CHECK));
-    let mut offset = log.start_offset();
     while offset < log.flushed_offset() {
-        let bytes = match read_with_retries(log, offset).await {
+        let bytes = match read_with_retries(log, offset, READ_BYTES).await {
             Ok(bytes) => bytes,
             Err(failure) => {
                 let next = first_readable(offset, log.flushed_offset(), async |offset| {
@@ -140,6 +151,25 @@ pub(super) async fn read<Record>(
     Ok(stats)
 }
 
+/// Returns the valid batch that contains `offset`, and those that follow it within `bytes_max`.
+pub(super) async fn read_batches(
+    log: &Log,
+    mut offset: Offset,
+    bytes_max: usize,
+) -> Result<Vec<Batch>, ReadFailure> {
+    let mut batches = Vec::new();
+    for batch in Batches::new(read_with_retries(log, offset, bytes_max).await?) {
+        let Some(batch) = batch.ok().filter(|batch| is_valid_batch(log, batch, offset)) else { break };
+        offset = Offset(batch.header.next_offset());
+        batches.push(batch);
+    }
+    if batches.is_empty() {
+        Err(ReadFailure::Corrupt("no valid batch at this offset".to_owned()))
+    } else {
+        Ok(batches)
+    }
+}
+
 /// Reports a corrupt log and waits for another replica, which has the data, to take over as leader.
 ///
 /// Returns at once if there is no other replica. If unclean leader election is enabled, returns after a
@@ -178,8 +208,8 @@ impl LoadStats {
 
 /// Reads a chunk starting at `offset`. On failure, retries with only the first batch, in case the problem
 /// lies further on.
-async fn read_with_retries(log: &Log, offset: Offset) -> Result<Bytes, ReadFailure> {
-    let mut read = read_bytes(log, offset, READ_BYTES).await;
+async fn read_with_retries(log: &Log, offset: Offset, bytes_max: usize) -> Result<Bytes, ReadFailure> {
+    let mut read = read_bytes(log, offset, bytes_max).await;
     for _ in 0..READ_RETRIES {
         if matches!(read, Ok(_) | Err(ReadFailure::Unavailable(_))) {
             break;

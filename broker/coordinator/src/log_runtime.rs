@@ -6,7 +6,8 @@
 //! nothing. It reports a state only after [`CoordinatorLog::wait_for_commit`].
 //!
 //! The log is not compacted. When it has grown enough, the runtime appends a snapshot of all live entries and
-//! deletes everything before the previous snapshot, so that the log always holds two copies of each entry.
+//! deletes everything before the previous snapshot, so that the log always holds two copies of each entry. A
+//! coordinator may instead [keep older records](Coordinator::KEEPS_OLD_RECORDS) and remove them itself.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -27,7 +28,8 @@ use crate::group::records::SkippedRecords;
 use crate::limits::{
     BATCH_OUTPUT_BYTES_MAX, LOAD_ATTEMPTS_BEFORE_SKIP, OFFSET_COMMIT_TIMEOUT, SNAPSHOT_APPENDED_MIN,
 };
-use crate::load::{self, LOAD_RETRY_DELAY, OnIoError, REPAIR_SNAPSHOT_BACKOFF};
+pub use crate::load::ReadFailure;
+use crate::load::{self, LOAD_RETRY_DELAY, LoadStats, OnIoError, REPAIR_SNAPSHOT_BACKOFF};
 
 /// The size of the small records in which [`SNAPSHOT_APPENDED_MIN`] is measured.
 const SMALL_RECORD_BYTES: usize = 352;
@@ -40,6 +42,9 @@ pub trait Coordinator {
     /// The name of the coordinator's task in stall reports.
     const TASK_NAME: &'static str;
 
+    /// Whether the log keeps records from before its snapshots, among which the cleaner leaves gaps (decision 0102).
+    const KEEPS_OLD_RECORDS: bool = false;
+
     /// A decoded record.
     type Record;
     /// The position of a snapshot that is being written. The default is the beginning.
@@ -50,6 +55,21 @@ pub trait Coordinator {
 
     /// Decodes a record, or returns `None` if it is malformed.
     fn decode(key: Bytes, value: Option<Bytes>) -> Option<Self::Record>;
+
+    /// Returns the offset at which a load begins, and an earlier one for a second attempt if that finds corruption. The
+    /// whole log is flushed.
+    ///
+    /// # Errors
+    /// Fails with a cause if the load must be retried.
+    async fn load_starts(&self) -> Result<[Offset; 2], String> {
+        Ok([self.log().partition.log.start_offset(); 2])
+    }
+
+    /// Releases what a committed snapshot supersedes, given the start offset of the previous snapshot of this leader
+    /// epoch, if any, and that of the new one.
+    async fn trim(&self, previous: Option<Offset>, _latest: Offset) -> Result<(), ErrorCode> {
+        self.log().trim_to(previous).await
+    }
 
     /// Applies a record that is being loaded.
     fn replay(&self, record: Self::Record);
@@ -97,6 +117,7 @@ pub struct CoordinatorLog {
     live_bytes: Cell<usize>,
     /// The bytes appended since the last snapshot.
     appended_bytes: Cell<usize>,
+    can_trim: Cell<bool>,
 }
 
 impl CoordinatorLog {
@@ -112,6 +133,7 @@ impl CoordinatorLog {
             unavailable: Cell::new(Some(ErrorCode::CoordinatorLoadInProgress)),
             live_bytes: Cell::new(0),
             appended_bytes: Cell::new(0),
+            can_trim: Cell::new(false),
         }
     }
 
@@ -139,9 +161,48 @@ impl CoordinatorLog {
 
     /// Stages a batch, even on a full disk. The caller must hold the write lock.
     pub async fn stage(&self, batch: Result<Bytes, BatchError>) -> Result<(), ErrorCode> {
+        self.stage_at(batch).await.map(drop)
+    }
+
+    /// Like [`Self::stage`], and returns the offset of the batch's first record.
+    pub async fn stage_at(&self, batch: Result<Bytes, BatchError>) -> Result<Offset, ErrorCode> {
         let is_current = || !self.is_stopped() && self.partition.leadership().epoch == self.epoch;
         let appended = self.partition.append_internal(batch, is_current).await;
-        self.check_serving().and(appended.map(drop).map_err(|_| ErrorCode::CoordinatorNotAvailable))
+        self.check_serving()
+            .and(appended.map(|handle| handle.base_offset).map_err(|_| ErrorCode::CoordinatorNotAvailable))
+    }
+
+    /// Reads the batch that contains a staged `offset`, and those that follow it within `bytes_max`. Their checksums are
+    /// verified, and they may be uncommitted or empty.
+    ///
+    /// # Errors
+    /// Fails if the first batch is still unreadable after a few retries.
+    pub async fn read_batches(&self, offset: Offset, bytes_max: usize) -> Result<Vec<Batch>, ReadFailure> {
+        let log = self.partition.log.with_uncommitted();
+        if !(log.start_offset()..log.end_offset()).contains(&offset) {
+            return Err(ReadFailure::Missing("the offset is outside the log".to_owned()));
+        }
+        log.wait_flushed_above(offset).await.map_err(|error| ReadFailure::Unavailable(error.to_string()))?;
+        load::read_batches(&log, offset, bytes_max).await
+    }
+
+    /// Reports corruption, and waits until another replica has taken over. If the runtime is not stopped on return, the
+    /// data is lost: there is no other replica, or unclean leader election is enabled.
+    pub async fn wait_for_failover(&self) {
+        load::wait_for_failover(&self.partition, || self.is_stopped()).await;
+    }
+
+    /// Returns whether records may be removed, which is not so if the load skipped data that may be readable later.
+    pub fn can_trim(&self) -> bool {
+        self.can_trim.get()
+    }
+
+    /// Deletes the records before the start of a committed snapshot, if there is one.
+    pub async fn trim_to(&self, snapshot: Option<Offset>) -> Result<(), ErrorCode> {
+        let Some(snapshot) = snapshot else { return Ok(()) };
+        // An offset of -1 stands for the high watermark.
+        let start = if is_injected(InjectedBug::StartBeforeSnapshot) { -1 } else { snapshot.0 };
+        self.partition.delete_records(start).await.map(drop)
     }
 
     /// Accounts for a record of `record_bytes` that changed an entry's memory from `before` to `after` bytes.
@@ -204,6 +265,7 @@ pub(crate) async fn run<C: Coordinator>(coordinator: Rc<C>, version: u64) {
     let log = coordinator.log();
     log.shard.wait_for_image(version).await;
     if let Some(can_trim) = load(&*coordinator).await.filter(|_| !log.is_stopped()) {
+        log.can_trim.set(can_trim);
         log.partition.mark_loaded(log.epoch);
         // Uncommitted records may still be truncated, so wait before serving.
         if log.wait_for_commit(log.end_offset()).await.is_ok() {
@@ -225,16 +287,15 @@ async fn load<C: Coordinator>(coordinator: &C) -> Option<bool> {
         attempts += 1;
         let on_io_error =
             if attempts <= LOAD_ATTEMPTS_BEFORE_SKIP { OnIoError::Fail } else { OnIoError::Skip };
-        let replay = |record| coordinator.replay(record);
         let read = match stored.wait_flushed_above(Offset(stored.end_offset().0 - 1)).await {
-            Ok(()) => load::read(&stored.with_uncommitted(), on_io_error, decode_batch::<C>, replay).await,
+            Ok(()) => replay_log(coordinator, on_io_error).await,
             Err(_) => Err("failed to flush the end of the log".to_owned()),
         };
         match read {
             _ if log.is_stopped() => break,
             Ok(stats) if !stats.is_corrupt => return Some(true),
             Ok(stats) => {
-                load::wait_for_failover(&log.partition, || log.is_stopped()).await;
+                log.wait_for_failover().await;
                 if !log.is_stopped() {
                     coordinator.report_corrupt_load();
                 }
@@ -254,6 +315,27 @@ async fn load<C: Coordinator>(coordinator: &C) -> Option<bool> {
         reactor::sleep(LOAD_RETRY_DELAY).await;
     }
     None
+}
+
+/// Replays the log from the first of its [starts](Coordinator::load_starts), and after corruption from the second.
+async fn replay_log<C: Coordinator>(coordinator: &C, on_io_error: OnIoError) -> Result<LoadStats, String> {
+    let stored = coordinator.log().partition.log.with_uncommitted();
+    let [mut start, fallback] = coordinator.load_starts().await?;
+    loop {
+        let has_gap = Cell::new(false);
+        let decode = |batch: &Batch| {
+            has_gap.set(has_gap.get() || (C::KEEPS_OLD_RECORDS && batch.header.is_empty_batch()));
+            decode_batch::<C>(batch)
+        };
+        let mut stats =
+            load::read_from(&stored, start, on_io_error, decode, |record| coordinator.replay(record)).await?;
+        stats.is_corrupt |= has_gap.get();
+        if !stats.is_corrupt || start == fallback {
+            return Ok(stats);
+        }
+        coordinator.unload().await;
+        start = fallback;
+    }
 }
 
 /// Decodes a batch. If any record is malformed, the whole batch is skipped.
@@ -287,7 +369,11 @@ async fn run_trimming<C: Coordinator>(coordinator: &C, can_trim: bool) {
     let log = coordinator.log();
     // A leader epoch may be too short for two snapshots, so write both now if the loaded log is unusually large.
     let (mut previous, expected_bytes) = (None, 3 * log.snapshot_threshold());
-    let mut required = if log.appended_bytes.take() > expected_bytes { 2_u8 } else { 0 };
+    let mut required = if log.appended_bytes.get() > expected_bytes { 2_u8 } else { 0 };
+    // A load that began at the last snapshot has counted exactly the bytes that were appended since.
+    if !C::KEEPS_OLD_RECORDS {
+        log.appended_bytes.set(0);
+    }
     let mut backoff = REPAIR_SNAPSHOT_BACKOFF.0;
     while !log.is_stopped() {
         if required == 0 && !log.wants_snapshot() {
@@ -297,10 +383,8 @@ async fn run_trimming<C: Coordinator>(coordinator: &C, can_trim: bool) {
         log.appended_bytes.set(0);
         coordinator.on_snapshot_due();
         let trim = async {
-            let Some(previous) = previous.replace(snapshot(coordinator).await?) else { return Ok(()) };
-            // An offset of -1 stands for the high watermark.
-            let start = if is_injected(InjectedBug::StartBeforeSnapshot) { -1 } else { previous.0 };
-            log.partition.delete_records(start).await.map(drop)
+            let latest = snapshot(coordinator).await?;
+            coordinator.trim(previous.replace(latest), latest).await
         };
         // A failed snapshot is normally made up for by the next. Required ones are retried, because followers
         // may depend on them.

@@ -1,10 +1,14 @@
 //! Decides which logs are eligible for compaction, and up to where, using Kafka's rules (KIP-58, KIP-354).
 //! This module does no I/O.
 
+use super::sparse;
 use crate::data_dir::age_clock::AgeClock;
+use crate::log_state::cleaner_state::{Needed, NeededOffsets};
+use crate::log_state::live_records::LiveRecords;
 use crate::log_state::segment::Segment;
 use crate::log_state::{Health, LogCore};
 use crate::options::Compaction;
+use crate::shard_state::StoreInner;
 use crate::types::{Generation, SegmentId, Timestamp};
 
 /// A log is compacted by offset once less than this fraction of its records is needed.
@@ -25,13 +29,19 @@ pub(super) struct Eligibility {
 }
 
 /// Returns the log's eligibility, or `None` if it does not need compaction.
-pub(super) fn evaluate(core: &LogCore, ages: &AgeClock) -> Option<Eligibility> {
+pub(super) fn evaluate(core: &LogCore, store: &StoreInner) -> Option<Eligibility> {
     // Compaction could remove a hidden record before its delivery, or the copy that records the delivery.
     let is_cleanable = core.flagged.is_none() && core.segments.len() > 1 && core.health == Health::Serving;
     if !is_cleanable || core.compaction_backoff().is_some() {
         return None;
     }
-    let Some(config) = core.config.compaction else { return evaluate_by_offset(core) };
+    let Some(config) = core.config.compaction else {
+        return match &**core.needed()? {
+            Needed::Offsets(needed) => evaluate_by_offset(core, needed),
+            Needed::Live(live) => evaluate_sparse(core, live, store.no_space()),
+        };
+    };
+    let ages = &store.age_clock;
     let (now, clean_below) = (ages.now_for_records(), core.cleaned_up_to().max(core.start));
     let mut due =
         Eligibility { is_overdue: false, dirty_millionths: 0, dirty_bytes: 0, bytes: 0, segments: 0 };
@@ -62,8 +72,8 @@ pub(super) fn evaluate(core: &LogCore, ages: &AgeClock) -> Option<Eligibility> {
 
 /// Returns the eligibility of a log that is compacted by offset. A pass removes most of the records that it reads, so
 /// that the total work is proportional to the appended records.
-fn evaluate_by_offset(core: &LogCore) -> Option<Eligibility> {
-    let (needed, thinned) = (core.needed()?, core.cleaner.as_ref()?.thinned);
+fn evaluate_by_offset(core: &LogCore, needed: &NeededOffsets) -> Option<Eligibility> {
+    let thinned = core.cleaner.as_ref()?.thinned;
     let (first, limit) = (needed.ranges.first()?.start, needed.end.min(core.last_stable().0));
     let closed = core.segments.range(..core.segments.len() - 1);
     let cleanable = closed.take_while(|segment| segment.next_offset.0 <= limit);
@@ -78,6 +88,15 @@ fn evaluate_by_offset(core: &LogCore) -> Option<Eligibility> {
         bytes,
         segments: cleanable.count(),
     })
+}
+
+/// Returns the eligibility of a log with [sparse] segments.
+fn evaluate_sparse(core: &LogCore, live: &LiveRecords, no_space: bool) -> Option<Eligibility> {
+    let runs = sparse::runs(core, live, core.segments.len() - 1, no_space);
+    let bytes =
+        runs.iter().flat_map(|run| core.segments.range(run.segments.clone())).map(|old| old.bytes).sum();
+    let segments = runs.last()?.segments.end;
+    Some(Eligibility { is_overdue: false, dirty_millionths: 1_000_000, dirty_bytes: bytes, bytes, segments })
 }
 
 /// Returns the active segment if it should be rolled: its first record is older than `segment.ms` or

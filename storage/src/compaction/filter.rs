@@ -11,7 +11,7 @@
 //!   marker. The marker is removed in a later pass, once all replicas have compacted that range and none can
 //!   receive the records without it.
 //! * Records below the log start offset are removed.
-//! * In compaction by offset, the [needed](NeededOffsets) records take the place of the latest ones.
+//! * In compaction by offset, the [needed](Needed) records take the place of the latest ones.
 
 use std::rc::Rc;
 
@@ -24,7 +24,7 @@ use super::keys::{KeyScanner, RecordKey};
 use super::source::BatchCursor;
 use super::throttle::{Decompression, batch_crc};
 use crate::limits::{BATCH_BYTES_MAX, COMPACTION_STEP_BYTES, REWRITTEN_BATCH_BYTES_MAX};
-use crate::log_state::cleaner_state::NeededOffsets;
+use crate::log_state::cleaner_state::Needed;
 use crate::shard_state::handle::Log;
 use crate::types::{Offset, Timestamp};
 
@@ -69,7 +69,7 @@ pub(super) struct Filter {
     log: Log,
     map: KeyMap,
     /// The records to retain in compaction by offset. The key map is empty then.
-    pub(super) needed: Option<Rc<NeededOffsets>>,
+    pub(super) needed: Option<Rc<Needed>>,
     rules: FilterParams,
     records: Vec<RecordKey>,
     /// One bit per record of the last scanned batch, set if the record is retained.
@@ -90,12 +90,7 @@ struct RetainedRecords {
 }
 
 impl Filter {
-    pub(super) fn new(
-        log: &Log,
-        map: KeyMap,
-        needed: Option<Rc<NeededOffsets>>,
-        rules: FilterParams,
-    ) -> Self {
+    pub(super) fn new(log: &Log, map: KeyMap, needed: Option<Rc<Needed>>, rules: FilterParams) -> Self {
         Self {
             log: log.clone(),
             map,
@@ -195,7 +190,7 @@ impl Filter {
     }
 
     /// In compaction by offset, returns whether any record within `offsets` is retained.
-    fn needs_any(&self, offsets: std::ops::Range<i64>) -> Option<bool> {
+    pub(super) fn needs_any(&self, offsets: std::ops::Range<i64>) -> Option<bool> {
         Some(self.needed.as_ref()?.has_any(offsets.clone()) || offsets.contains(&self.rules.last_offset))
     }
 

@@ -151,7 +151,9 @@ impl<'a> SegmentWriter<'a> {
         let (bytes, mut at) = (std::mem::take(&mut self.buffer).freeze(), 0);
         while at < bytes.len() {
             let (length, started) = (self.throttle.io_bytes().min(bytes.len() - at), reactor::now());
-            if !inner.has_space_to_compact(self.written, length as u64)? {
+            // An output that is known to be smaller than its input may use the reserve, whatever its size.
+            let is_sparse = self.throttle.log.cell.core.borrow().live_records().is_some();
+            if !inner.has_space_to_compact(if is_sparse { 0 } else { self.written }, length as u64)? {
                 return Err(StorageError::NoSpace);
             }
             let written = self.file.write_at(bytes.slice(at..at + length), self.written).await;

@@ -3,19 +3,19 @@
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use wire::kafka::record_batch::BatchHeader;
 
-use super::eligibility;
 use super::filter::{Filter, FilterParams, Verdict};
 use super::key_map::KeyMap;
 use super::output::SegmentWriter;
 use super::source::{BatchCursor, InputSegment};
 use super::throttle::Throttle;
+use super::{eligibility, sparse};
 use crate::checkpointer::checkpoint_changes;
 use crate::error::StorageError;
 use crate::limits::{
     CHUNKS_DROPPED_PER_STEP, COMPACTION_GROUP_SEGMENTS_MAX, COMPACTION_SPAN_DIVISOR, DELETE_RETENTION_MS_MAX,
     REPLACED_SEGMENT_TTL, UNLINKED_SPACE_DIVISOR,
 };
-use crate::log_state::cleaner_state::Thinned;
+use crate::log_state::cleaner_state::{Needed, Thinned};
 use crate::log_state::segment::Segment;
 use crate::log_state::{Health, LogCore};
 use crate::shard_state::cleaner::ReplacedSegment;
@@ -34,6 +34,8 @@ struct SegmentGroup {
     id: SegmentId,
     inputs: Vec<InputSegment>,
     bytes: u64,
+    /// The expected size of the merged segment, if the log has live records.
+    live_bytes: Option<u64>,
     first_timestamp: Timestamp,
 }
 
@@ -51,17 +53,24 @@ impl Pass {
     /// eligible is finalized.
     pub(super) fn plan(log: &Log) -> Option<Pass> {
         let mut core = log.cell.core.borrow_mut();
-        let due = eligibility::evaluate(&core, &log.store.age_clock)?;
+        let due = eligibility::evaluate(&core, &log.store)?;
         let count = due.segments.min(core.first_unfinalized());
-        let end = core.segments[count].id.offset();
-        if count == 0 || end < core.cleaned_up_to() || (count < due.segments && end == core.cleaned_up_to()) {
+        let (end, cleaned) = (core.segments[count].id.offset(), core.cleaned_up_to());
+        let runs = core.live_records().map(|live| sparse::runs(&core, live, count, log.store.no_space()));
+        let has_no_prefix = count == 0 || end < cleaned || (count < due.segments && end == cleaned);
+        if runs.as_ref().map_or(has_no_prefix, Vec::is_empty) {
             return None;
         }
         let generation = core.next_compaction_generation()?;
-        let groups = group_segments(&core, count, generation);
+        let mut groups = match runs {
+            Some(runs) => runs.iter().map(|run| group_run(&core, run, generation)).collect(),
+            None => group_segments(&core, count, generation),
+        };
         let pending_outputs = &mut core.cleaner_mut().pending_outputs;
         assert!(pending_outputs.is_empty(), "only one compaction pass may run per log");
         pending_outputs.extend(groups.iter().map(|group| group.id));
+        // On a full disk, the smaller outputs make room for the larger ones. Other groups keep their order.
+        groups.sort_by_key(|group| group.live_bytes);
         core.changed = true;
         drop(core);
         log.store.mark_dirty(&log.cell);
@@ -109,21 +118,46 @@ impl Pass {
                 let (new, removed) = self.write(group, &mut filter).await?;
                 self.swap(group, new).await?;
                 self.log().store.counters.compaction_removed_records.add(removed);
-                // Compaction by offset removes only records that a queue has finished.
+                // Compaction by offset removes only records that their consumers have finished.
                 if filter.needed.is_none() {
                     self.log().store.removals.add(self.log().id(), Removal::Compaction, removed);
                 }
             }
+            self.record_retained(group, &filter);
         }
         self.throttle.check_valid()?;
         let mut core = self.log().cell.core.borrow_mut();
         let cleaner = core.cleaner_mut();
-        assert!(cleaner.cleaned_up_to <= end);
+        assert!(cleaner.cleaned_up_to <= end || self.groups[0].live_bytes.is_some());
+        let end = end.max(cleaner.cleaned_up_to);
         (cleaner.cleaned_up_to, cleaner.delete_horizon, cleaner.backoff) = (end, filter.horizon, None);
-        if let Some(needed) = &filter.needed {
+        if let Some(Needed::Offsets(needed)) = filter.needed.as_deref() {
             cleaner.thinned = Thinned { end, records: needed.count_below(end.0) };
         }
         Ok(())
+    }
+
+    /// Notes how many offsets of a cleaned group are live, so that it is not cleaned again until there are fewer.
+    fn record_retained(&self, group: &SegmentGroup, filter: &Filter) {
+        let (Some(Needed::Live(live)), Some(last)) = (filter.needed.as_deref(), group.inputs.last()) else {
+            return;
+        };
+        let mut core = self.log().cell.core.borrow_mut();
+        let (first, base) = (core.segments[0].id.offset(), group.id.offset());
+        let retained = &mut core.cleaner_mut().retained_offsets;
+        *retained = retained.split_off(&first);
+        for old in &group.inputs {
+            retained.remove(&old.id.offset());
+        }
+        retained.insert(base, live.measure(base.0..last.next_offset.0, 0).0);
+    }
+
+    /// Returns the leader epoch of a segment that has only one, and no live record. It is replaced without being read.
+    fn epoch_if_dead(&self, old: &InputSegment, filter: &Filter) -> Option<LeaderEpoch> {
+        let is_dead = matches!(filter.needed.as_deref(), Some(Needed::Live(_)))
+            && filter.needs_any(old.id.base.0..old.next_offset.0) == Some(false);
+        let epoch = self.log().epoch_at(old.id.offset());
+        epoch.filter(|_| is_dead && epoch == self.log().epoch_at(Offset(old.next_offset.0 - 1)))
     }
 
     /// Builds the key map for as much of the dirty range as fits in memory.
@@ -131,7 +165,7 @@ impl Pass {
         self.throttle.check_valid()?;
         let (log, inputs) = (self.log(), self.groups.iter().flat_map(|group| &group.inputs));
         let rules = filter_params(&log.cell.core.borrow(), log);
-        let end = inputs.clone().next_back().map_or(0, |last| last.next_offset.0);
+        let end = inputs.clone().map(|old| old.next_offset.0).max().unwrap_or(0);
         let needed = log.cell.core.borrow().needed().cloned();
         // Compaction by offset reads no keys.
         let from = if needed.is_some() { end } else { rules.cleaned_up_to.max(rules.log_start).min(end) };
@@ -185,6 +219,10 @@ impl Pass {
         for old in &group.inputs {
             if self.is_deleted(old) {
                 output.skip_to(old.next_offset.0, LeaderEpoch::NONE.0).await?;
+                continue;
+            }
+            if let Some(epoch) = self.epoch_if_dead(old, filter) {
+                output.skip_to(old.next_offset.0, epoch.0).await?;
                 continue;
             }
             let mut source = BatchCursor::open(&self.throttle, *old, filter.log_start()).await?;
@@ -352,11 +390,23 @@ fn group_segments(core: &LogCore, count: usize, generation: Generation) -> Vec<S
                 id,
                 inputs: vec![old],
                 bytes: old.bytes,
+                live_bytes: None,
                 first_timestamp: segment.first_timestamp,
             });
         }
     }
     groups
+}
+
+fn group_run(core: &LogCore, run: &sparse::Run, generation: Generation) -> SegmentGroup {
+    let (first, segments) = (&core.segments[run.segments.start], core.segments.range(run.segments.clone()));
+    SegmentGroup {
+        id: SegmentId { generation, ..first.id },
+        inputs: segments.clone().map(InputSegment::from_segment).collect(),
+        bytes: segments.map(|segment| segment.bytes).sum(),
+        live_bytes: Some(run.live_bytes),
+        first_timestamp: first.first_timestamp,
+    }
 }
 
 fn filter_params(core: &LogCore, log: &Log) -> FilterParams {

@@ -1,11 +1,13 @@
 //! The compaction state of a log, and the swap of old segments for a compacted one.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
 
 use reactor::Instant;
 
 use super::LogCore;
+use super::live_records::LiveRecords;
 use super::segment::Segment;
 use crate::types::{Generation, Offset, SegmentId, Timestamp};
 
@@ -29,6 +31,34 @@ impl NeededOffsets {
     pub(crate) fn count_below(&self, end: i64) -> i64 {
         self.ranges.iter().map(|range| (range.end.min(end) - range.start).max(0)).sum()
     }
+}
+
+/// The records that compaction by offset retains.
+#[derive(Debug)]
+pub(crate) enum Needed {
+    Offsets(NeededOffsets),
+    Live(LiveRecords),
+}
+
+impl Needed {
+    /// Returns whether any record within `bounds` is needed.
+    pub(crate) fn has_any(&self, bounds: Range<i64>) -> bool {
+        match self {
+            Self::Offsets(offsets) => offsets.has_any(bounds),
+            Self::Live(live) => live.has_any(&bounds),
+        }
+    }
+}
+
+/// The progress of the cleaner with a log's [`LiveRecords`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CleaningStatus {
+    /// No segment is left that is worth rewriting.
+    Done,
+    /// The cleaner has segments to rewrite.
+    InProgress,
+    /// The cleaner is disabled, held by a backup or waiting after a failure, or the log has no live records set.
+    Postponed,
 }
 
 /// The result of the last pass by offset since startup.
@@ -59,7 +89,9 @@ pub(crate) struct CleanerState {
     /// When a consumer last read the log.
     pub(crate) last_read_at: Option<Instant>,
     /// See [`Log::set_needed_offsets`](crate::Log::set_needed_offsets).
-    pub(crate) needed: Option<Rc<NeededOffsets>>,
+    pub(crate) needed: Option<Rc<Needed>>,
+    /// The number of offsets that were live in each segment when it was last cleaned, by its base offset.
+    pub(crate) retained_offsets: BTreeMap<Offset, u64>,
     pub(crate) thinned: Thinned,
 }
 
@@ -89,8 +121,13 @@ impl LogCore {
     }
 
     /// Returns the records to retain, if the log is compacted by offset.
-    pub(crate) fn needed(&self) -> Option<&Rc<NeededOffsets>> {
+    pub(crate) fn needed(&self) -> Option<&Rc<Needed>> {
         self.cleaner.as_ref()?.needed.as_ref().filter(|_| self.config.compaction.is_none())
+    }
+
+    /// Returns the live records, if they decide what the cleaner retains.
+    pub(crate) fn live_records(&self) -> Option<&LiveRecords> {
+        if let Needed::Live(live) = &**self.needed()? { Some(live) } else { None }
     }
 
     /// Ends compaction by offset.
@@ -137,7 +174,7 @@ impl LogCore {
     /// Marks the log as not compacted from `from` onwards, after a truncation.
     pub(super) fn truncate_cleaned(&mut self, from: Offset) {
         if let Some(cleaner) = &mut self.cleaner {
-            (cleaner.needed, cleaner.thinned) = Default::default();
+            (cleaner.needed, cleaner.thinned, cleaner.retained_offsets) = Default::default();
             cleaner.cleaned_up_to = cleaner.cleaned_up_to.min(from);
             cleaner.cleaned_on_all_replicas = cleaner.cleaned_on_all_replicas.min(from);
         }

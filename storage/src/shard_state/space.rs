@@ -309,7 +309,7 @@ impl StoreInner {
             let cause = if full {
                 "the file system is rejecting writes (out of space, inodes or quota)"
             } else if self.space.promised.total() > 0 && self.space.unclaimed_bytes() >= reserve {
-                "the free space above the reserve is needed to deliver pending delayed records"
+                "the free space above the reserve is needed to deliver pending delayed records or MQTT backlogs"
             } else {
                 "free space is below the reserve"
             };

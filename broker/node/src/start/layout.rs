@@ -250,9 +250,14 @@ pub(super) fn log_config(topic: &Topic, partition: &Partition) -> LogConfig {
         let bounds = (limits::INDEX_INTERVAL_BYTES_MIN, limits::INDEX_INTERVAL_BYTES_MAX);
         ((config.index_interval_bytes as u32).clamp(bounds.0, bounds.1), i32::MAX)
     };
+    let segment_bytes_max = if topic.name == topic_name::MQTT_SESSIONS_TOPIC {
+        broker_mqtt_sessions::limits::SEGMENT_BYTES_MAX.get()
+    } else {
+        u64::MAX
+    };
     let untiered = LogConfig {
         is_in_memory: false,
-        segment_bytes: config.segment_bytes as u64,
+        segment_bytes: (config.segment_bytes as u64).min(segment_bytes_max),
         segment_ms: config.segment_ms as u64,
         index_interval_bytes: index_interval,
         segment_index_bytes: config.segment_index_bytes.min(index_max) as u32,

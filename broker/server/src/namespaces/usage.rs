@@ -1,9 +1,9 @@
 //! Measures the storage of each namespace.
 //!
-//! Every node sums the partitions that it leads, asks the other nodes for their sums, and hands the totals to its
+//! Every node sums the partitions and MQTT backlogs that it leads, asks the other nodes for their sums, and hands the totals to its
 //! shards. Nothing is stored, and no node depends on a particular other one.
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -26,18 +26,28 @@ use crate::operations;
 /// Sizes in bytes, by the prefix of their namespace.
 type Sizes = BTreeMap<String, u64>;
 
+/// Returns sizes in bytes, each with the name of its virtual host.
+type MeasureBacklogs = Box<dyn Fn() -> Vec<(String, u64)>>;
+
 /// The latest storage measurements.
 #[derive(Default)]
 pub struct StorageUsage {
     totals: RefCell<Arc<Sizes>>,
     /// The sizes of the partitions that this node leads. Only the first shard has them.
     pub(super) local: RefCell<Sizes>,
+    backlogs: OnceCell<MeasureBacklogs>,
 }
 
 impl StorageUsage {
     /// Returns the bytes that each namespace stores in the cluster, by prefix. Empty namespaces are omitted.
     pub fn totals(&self) -> Arc<BTreeMap<String, u64>> {
         self.totals.borrow().clone()
+    }
+
+    /// Adds the messages that this shard stores in internal topics to all later measurements. `measure` returns their
+    /// bytes by the name of their virtual host, which may occur several times.
+    pub fn count_backlogs(&self, measure: impl Fn() -> Vec<(String, u64)> + 'static) {
+        self.backlogs.get_or_init(|| Box::new(measure));
     }
 
     pub(super) fn bytes(&self, prefix: &str) -> u64 {
@@ -107,6 +117,13 @@ async fn measure(context: Rc<Context>) -> Sizes {
                 *sizes.entry(namespace.prefix.to_string()).or_default() += bytes;
             }
         }
+    }
+    let backlogs = context.namespace_storage.backlogs.get().map(|measure| measure()).unwrap_or_default();
+    for (vhost, bytes) in backlogs.into_iter().filter(|(_, bytes)| *bytes > 0) {
+        for_each(&context, Subject::Vhost(&vhost), |namespace| {
+            *sizes.entry(namespace.prefix.to_string()).or_default() += bytes;
+        });
+        budget.step().await;
     }
     sizes
 }

@@ -83,6 +83,12 @@ pub(crate) const POLL_WAIT: Duration = Duration::from_secs(1);
 /// How long a coordinator works on a request before its caller must repeat it.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
+// The log.
+
+/// The size of the largest segment of the sessions topic. On a full disk, the cleaner needs room to rewrite one.
+pub const SEGMENT_BYTES_MAX: reactor::Knob =
+    reactor::Knob::new("MQTT_SEGMENT_BYTES_MAX", 8 << 20, 8_000..64_000);
+
 // Gateways.
 
 /// The number of filters in a SUBSCRIBE whose retained messages are read before its SUBACK.
