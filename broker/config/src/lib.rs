@@ -81,7 +81,7 @@ pub use load::{LoadedConfig, Sources};
 pub use properties::files_at;
 
 /// Returns the broker setting tables with their titles, in documentation order.
-pub fn sections() -> [(&'static str, &'static [Definition]); 15] {
+pub fn sections() -> [(&'static str, &'static [Definition]); 16] {
     [
         ("Node", server::SERVER),
         ("Connections, requests and fetches", network::NETWORK),
