@@ -142,6 +142,14 @@ fn detects_injected_amqp_bugs() {
     }
 }
 
+#[test]
+fn detects_injected_mqtt_bugs() {
+    assert_detected([InjectedBug::MqttEvictsBacklog], replicated::mqtt::run);
+    for (scenario, bugs) in replicated::mqtt::scenarios::SCENARIOS {
+        assert_detected(bugs.iter().copied(), scenario);
+    }
+}
+
 /// Asserts that each of `bugs` makes `run` fail for some seed that passes without the bug.
 ///
 /// Set `INJECTED_BUGS` to a comma-separated list of bug names to test only those, and `INJECTED_BUG_SEEDS` to limit the

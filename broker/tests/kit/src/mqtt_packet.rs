@@ -12,6 +12,8 @@ pub const PUBREL: u8 = 0x62;
 pub const PUBCOMP: u8 = 0x70;
 pub const SUBSCRIBE: u8 = 0x82;
 pub const SUBACK: u8 = 0x90;
+pub const UNSUBSCRIBE: u8 = 0xA2;
+pub const UNSUBACK: u8 = 0xB0;
 pub const PINGREQ: u8 = 0xC0;
 pub const PINGRESP: u8 = 0xD0;
 
@@ -34,8 +36,17 @@ impl Packet {
 
     /// Returns a CONNECT for a persistent session of `guest`, without keep alive.
     pub fn connect(client_id: &str) -> Self {
-        let guest = string("guest");
-        Self::new(CONNECT, &[&string("MQTT"), &[4, 0xC0, 0, 0], &string(client_id), &guest, &guest])
+        Self::connect_with(client_id, false)
+    }
+
+    /// Like [`Self::connect`], with the Clean Session flag.
+    pub fn connect_with(client_id: &str, is_clean: bool) -> Self {
+        let (guest, flags) = (string("guest"), 0xC0 | (u8::from(is_clean) << 1));
+        Self::new(CONNECT, &[&string("MQTT"), &[4, flags, 0, 0], &string(client_id), &guest, &guest])
+    }
+
+    pub fn unsubscribe(filter: &str) -> Self {
+        Self::new(UNSUBSCRIBE, &[&[0, 1], &string(filter)])
     }
 
     /// Returns a SUBSCRIBE with QoS 2.

@@ -3,7 +3,10 @@
 //! Each publisher sends the numbers from 0 to a topic of its own, and each subscriber reads all topics. A client
 //! reconnects to a random node after any failure, and sometimes without one. No session may be lost. Every number must
 //! reach every subscriber, for the first time in order, and at QoS 2 only once. At the end, the retained message of a
-//! topic must be its last number.
+//! topic must be its last number. No message of a replaced connection may follow one of its successor.
+//!
+//! Most runs have so little memory that the backlogs of absent subscribers are spilled, promoted and cleaned
+//! throughout. [`probes`] checks the routes of new subscriptions, and [`scenarios`] has the scripted cases.
 //!
 //! * `MQTT_SEEDS=500 cargo test --profile sim -p broker --test sim mqtt_runs_of_many` runs that many seeds, starting at
 //!   `SIM_FROM` or at a seed derived from the clock. Odd seeds have one node, and even seeds three.
@@ -11,59 +14,72 @@
 //!   faults and the brokers' logs, or `RUST_LOG=info,sim::replicated::mqtt=debug` to see every packet too.
 
 mod clients;
+mod history;
+mod probes;
+pub(crate) mod scenarios;
 
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+use broker_ledger::budgets::MQTT_BACKLOG_BYTES_MAX;
+use broker_metadata::topic_name::MQTT_SESSIONS_TOPIC;
 use futures_util::FutureExt as _;
+use reactor::coverage;
 use reactor::injected_bugs::InjectedBug;
-use reactor::sim::Simulation;
-use testkit::mqtt_packet::{QOS_1, QOS_2, RETAIN};
+use reactor::sim::{Random, Simulation};
+use testkit::mqtt_packet::RETAIN;
+use wire::kafka::partitioner;
 
 use self::clients::Device;
-use super::fault_injector::FaultProfile;
+use self::history::{History, Message, PUBLISHERS, SUBSCRIBERS};
+use self::probes::Prober;
+use super::fault_injector::{FaultProfile, Faults};
 use super::faults::NodeOptions;
 use super::harness::{self, RunPlan};
+use super::inspect;
 use super::test_cluster::{SECOND, spawn_all, until};
-use crate::checkers::Verdict;
 use crate::history::Counts;
+use crate::workload::pause;
 
-/// The flags with which each publisher sends. Its index is its topic.
-const PUBLISHERS: [u8; 4] = [QOS_1, QOS_2, QOS_1 | RETAIN, QOS_2 | RETAIN];
-const SUBSCRIBERS: usize = 3;
-/// Events that must occur at least once in a batch of runs.
-const REQUIRED_EVENTS: [&str; 4] =
-    ["messages completed", "publishes repeated", "releases repeated", "deliveries repeated"];
+/// The longest time for which each subscriber stays offline, in seconds.
+const ABSENCES_MAX_S: [u64; SUBSCRIBERS] = [0, 6, 25];
+/// The shared subscription to the messages of the first publisher.
+const SHARED_FILTER: &str = "$share/workers/0";
+/// The coverage marks in the life of a backlog. Crashes are aimed at them.
+const PAGING_EVENTS: [&str; 7] = [
+    "MQTT bodies spilled",
+    "MQTT page written",
+    "MQTT page promoted",
+    "MQTT bodies loaded",
+    "MQTT snapshot with items",
+    "MQTT items released",
+    "live records cleaned",
+];
+/// Further events that must occur at least once in a batch of runs.
+const REQUIRED_EVENTS: [&str; 10] = [
+    "messages completed",
+    "publishes repeated",
+    "releases repeated",
+    "deliveries repeated",
+    "probes delivered",
+    "crashes during paging",
+    "MQTT page absorbed",
+    "MQTT load with items",
+    "MQTT session retired",
+    "MQTT partition skipped",
+];
 
 type Workload = harness::Workload<Plan>;
 
 #[derive(Debug)]
 struct Plan {
     seed: u64,
-}
-
-#[derive(Debug, Default)]
-struct History {
-    /// The number of messages that each publisher has sent.
-    published: [u64; PUBLISHERS.len()],
-    /// The number of distinct messages that each subscriber has received from each publisher.
-    received: [[u64; PUBLISHERS.len()]; SUBSCRIBERS],
-    is_finished: bool,
-}
-
-impl History {
-    /// Records that a subscriber has passed a number to its application.
-    fn receive(&mut self, subscriber: usize, publisher: usize, number: u64) -> Verdict {
-        let expected = &mut self.received[subscriber][publisher];
-        if number > *expected || (number < *expected && PUBLISHERS[publisher] & QOS_2 != 0) {
-            return Err(format!(
-                "subscriber {subscriber} got {number} from publisher {publisher} instead of {expected}"
-            ));
-        }
-        *expected += u64::from(number == *expected);
-        Ok(())
-    }
-
-    fn has_delivered_all(&self) -> bool {
-        self.received.iter().all(|counts| *counts == self.published)
-    }
+    nodes: usize,
+    /// Whether backlogs are certain to be spilled and cleaned. Otherwise, the seed decides each limit.
+    has_low_memory: bool,
+    /// Whether clients keep their connections unless the script or the broker closes them.
+    is_scripted: bool,
 }
 
 impl RunPlan for Plan {
@@ -74,7 +90,7 @@ impl RunPlan for Plan {
     }
 
     fn nodes(&self) -> usize {
-        harness::node_count(self.seed)
+        self.nodes
     }
 
     fn new_history(&self) -> History {
@@ -100,40 +116,142 @@ impl RunPlan for Plan {
 
 /// Runs one seed with random faults, and returns its event counters.
 pub(crate) fn run(seed: u64, injected: Option<InjectedBug>) -> Counts {
-    let prepare = |_: &Simulation, options: &mut NodeOptions| options.has_mqtt = true;
-    harness::run(Plan { seed }, injected, prepare, async move |workload, faults| {
-        let mut subscribers = Vec::new();
-        for index in 0..SUBSCRIBERS {
-            let mut device = Device::new(workload, format!("subscriber-{index}"));
-            workload.within("a subscription", device.subscribe("+")).await;
-            subscribers.push(device.run_subscriber(index).boxed_local());
-        }
-        let subscribers = spawn_all(subscribers);
-        let publisher =
-            |index| Device::new(workload, format!("publisher-{index}")).run_publisher(index).boxed_local();
-        let publishers = spawn_all((0..PUBLISHERS.len()).map(publisher));
+    let (nodes, has_low_memory) = (harness::node_count(seed), !seed.is_multiple_of(5));
+    run_plan(
+        Plan { seed, nodes, has_low_memory, is_scripted: false },
+        injected,
+        async move |workload, faults| {
+            let mut subscribers = Vec::new();
+            for (index, absence_max_s) in ABSENCES_MAX_S.into_iter().enumerate() {
+                let device = subscribed(workload, &format!("subscriber-{index}"), "+").await;
+                subscribers.push(device.run_subscriber(index, absence_max_s).boxed_local());
+            }
+            let leaver = subscribed(workload, "leaver", SHARED_FILTER).await;
+            let worker = subscribed(workload, "worker", SHARED_FILTER).await;
+            let group = spawn_all([run_group(Rc::clone(workload), leaver, worker).boxed_local()]);
+            let prober = spawn_all([Prober::on_all_nodes(workload).run().boxed_local()]);
+            let subscribers = spawn_all(subscribers);
+            let publisher = |index| {
+                Device::new(workload, format!("publisher-{index}")).run_publisher(index).boxed_local()
+            };
+            let publishers = spawn_all((0..PUBLISHERS.len()).map(publisher));
 
-        faults.inject_random().await;
+            faults.inject_random().await;
+            for _ in 0..2 {
+                let event = *faults.random.pick(&PAGING_EVENTS);
+                crash_after(workload, faults, event, "subscriber-2").await;
+            }
 
-        workload.start_draining(faults).await;
-        workload.within("the publishers to finish", publishers).await;
-        workload
-            .within("all messages to arrive", until(|| workload.history.borrow().has_delivered_all()))
-            .await;
-        for index in (0..PUBLISHERS.len()).filter(|index| PUBLISHERS[*index] & RETAIN != 0) {
-            let Some(last) = workload.history.borrow().published[index].checked_sub(1) else { continue };
-            let reading = Device::new(workload, format!("latecomer-{index}")).read_retained(index);
-            let retained = workload.within("a retained message", reading).await;
-            assert_eq!(retained, last, "seed {seed}: the retained message of publisher {index} is outdated");
+            workload.start_draining(faults).await;
+            workload.within("the publishers to finish", publishers).await;
+            workload
+                .within("all messages to arrive", until(|| workload.history.borrow().has_delivered_all()))
+                .await;
+            workload.within("the shared subscription to get all messages", group).await;
+            workload.within("all probes to arrive", prober).await;
+            for index in (0..PUBLISHERS.len()).filter(|index| PUBLISHERS[*index] & RETAIN != 0) {
+                let Some(last) = workload.history.borrow().published[index].checked_sub(1) else { continue };
+                let mut reader = Device::new(workload, format!("latecomer-{index}"));
+                workload.within("a subscription", reader.subscribe(&index.to_string())).await;
+                let retained =
+                    Message::decode(&workload.within("a retained message", reader.next_message()).await)
+                        .number;
+                assert_eq!(
+                    retained, last,
+                    "seed {seed}: the retained message of publisher {index} is outdated"
+                );
+            }
+            workload.history.borrow_mut().is_finished = true;
+            workload.within("the subscribers to leave", subscribers).await;
+        },
+    )
+}
+
+/// Runs `script`, and returns the event counters together with the brokers' coverage marks.
+fn run_plan(
+    plan: Plan,
+    injected: Option<InjectedBug>,
+    script: impl AsyncFnOnce(&Rc<Workload>, &mut Faults) + 'static,
+) -> Counts {
+    let (random, has_low_memory) = (Random::new(plan.seed, "MQTT limits"), plan.has_low_memory);
+    let prepare = |sim: &Simulation, options: &mut NodeOptions| {
+        options.has_mqtt = true;
+        if has_low_memory {
+            sim.set_knob(&MQTT_BACKLOG_BYTES_MAX, random.range(32 << 10..128 << 10));
         }
-        workload.history.borrow_mut().is_finished = true;
-        workload.within("the subscribers to leave", subscribers).await;
+    };
+    harness::run(plan, injected, prepare, async move |workload, faults| {
+        script(workload, faults).await;
+        // No disk is corrupted here, so only the cleaner can have removed the item.
+        if times_reached("MQTT item missing") > 0 {
+            workload.fail("a coordinator needed a spilled item that its log does not have");
+        }
+        for (event, times) in coverage::counts() {
+            workload.count(event, times as usize);
+        }
     })
+}
+
+/// Returns an offline client that has a subscription.
+async fn subscribed(workload: &Rc<Workload>, client_id: &str, filter: &str) -> Device {
+    let mut device = Device::new(workload, client_id.to_owned());
+    workload.within("a subscription", device.subscribe(filter)).await;
+    device.disconnect();
+    device
+}
+
+/// Lets both members of a shared subscription collect a backlog. One then ends its session, so the other must get
+/// every message.
+async fn run_group(workload: Rc<Workload>, mut leaver: Device, mut worker: Device) {
+    leaver.stay_offline(20).await;
+    leaver.end_session().await;
+    worker.stay_offline(10).await;
+    let (mut numbers, mut is_count_final) = (BTreeSet::new(), false);
+    while !is_count_final || (numbers.len() as u64) < workload.history.borrow().published[0] {
+        is_count_final = workload.is_draining();
+        numbers.extend(worker.poll_message().await.map(|packet| Message::decode(&packet).number));
+    }
+}
+
+/// Cuts the power of a client's coordinator, or of all nodes, just after the next `event`, if that comes soon.
+async fn crash_after(workload: &Workload, faults: &mut Faults, event: &str, client_id: &str) {
+    let (before, deadline) = (times_reached(event), reactor::now() + 3 * SECOND);
+    while times_reached(event) == before {
+        if reactor::now() > deadline {
+            return;
+        }
+        reactor::sleep(Duration::from_millis(1)).await;
+    }
+    pause(&faults.random, *faults.random.pick(&[100, 2_000, 50_000])).await;
+    let leader = coordinator_of(client_id).filter(|_| !faults.random.one_in(3));
+    tracing::info!(event, node = leader.map(|node| node + 1), at = ?reactor::now(), "cutting the power");
+    for node in leader.map_or(0..workload.plan.nodes, |node| node..node + 1) {
+        faults.cluster.power_cut(node).await;
+    }
+    workload.count("crashes during paging", 1);
+    pause(&faults.random, 2_000_000).await;
+    faults.heal().await;
+}
+
+fn times_reached(event: &str) -> u64 {
+    coverage::counts().get(event).copied().unwrap_or(0)
+}
+
+/// Returns the partition that holds a session of the default virtual host.
+fn partition_of(client_id: &str) -> Option<i32> {
+    let count = inspect::newest_image()?.topic(MQTT_SESSIONS_TOPIC)?.partitions.len();
+    let hash = |text: &str| partitioner::partition_of(text.as_bytes(), count);
+    Some(((hash("/") + hash(client_id)) % count) as i32)
+}
+
+/// Returns the index of the node that coordinates a session.
+fn coordinator_of(client_id: &str) -> Option<usize> {
+    inspect::leader_of(MQTT_SESSIONS_TOPIC, partition_of(client_id)?)
 }
 
 #[test]
 fn mqtt_runs_of_many_seeds_keep_their_guarantees() {
-    harness::sweep("MQTT_SEEDS", run, &REQUIRED_EVENTS);
+    harness::sweep("MQTT_SEEDS", run, &[&PAGING_EVENTS[..], &REQUIRED_EVENTS].concat());
 }
 
 #[test]
