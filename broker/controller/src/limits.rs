@@ -83,6 +83,8 @@ pub const TIERED_PARTITIONS_MAX: usize = 100_000;
 pub const VHOSTS_MAX: usize = 10_000;
 /// The maximum number of users with a role in one namespace.
 pub const NAMESPACE_USERS_MAX: usize = 500;
+/// The maximum number of MQTT rules in a virtual host. Each publish to a new topic is matched against all of them.
+pub const RULES_PER_VHOST_MAX: usize = 256;
 /// The maximum number of policies in a virtual host. Each new queue is matched against all of them.
 pub const POLICIES_PER_VHOST_MAX: usize = 1_000;
 /// The maximum size of the attributes of a virtual host or a user, in bytes.

@@ -249,6 +249,7 @@ async fn create_queue(
         is_durable: false,
         is_auto_delete: declaration.is_auto_delete,
         is_delay_queue: false,
+        rule: None,
         arguments: declaration.arguments.clone(),
         storage: QueueStorage::Temporary {
             node: messaging.context.address().node,

@@ -67,6 +67,7 @@ reasons! {
     DeadLetterCycle "dead_letter_cycle" "Dead letters would have circled without a consumer rejecting them.",
     ForwardUnroutable "forward_unroutable" "No queue was bound for dead letters or delayed messages.",
     ForwardRefused "forward_refused" "The target refused dead letters, delayed messages or wills.",
+    RuleSkipped "rule_skipped" "The records gave an MQTT rule no valid topic, or were too large for MQTT.",
     SlowSubscriber "slow_subscriber" "A subscriber was disconnected because it was too far behind.",
     Truncated "truncated" "A new leader lacked committed records.",
     Corrupt "corrupt" "The messages could not be read from the disk.",
@@ -192,6 +193,7 @@ impl Entry {
             | Reason::DeadLetterCycle
             | Reason::ForwardUnroutable
             | Reason::ForwardRefused
+            | Reason::RuleSkipped
             | Reason::SlowSubscriber
             | Reason::Denied
             | Reason::Truncated

@@ -60,6 +60,7 @@ impl Command for DeleteTopic {
         }
         let topic = view.find(topic_ref, Operation::Delete)?;
         views::check_deletion(context, topic)?;
+        super::messaging::rules::check_unused(context.image, topic)?;
         queue_topics::check_unowned(
             context.image,
             topic,

@@ -123,6 +123,7 @@ impl QueueItem {
             is_durable: self.is_durable,
             is_auto_delete: self.is_auto_delete,
             is_delay_queue: false,
+            rule: None,
             arguments: Table::decode(&self.arguments).unwrap_or_default(),
             storage: QueueStorage::Temporary { node, shard: ShardId(self.shard), owner: self.owner },
             settings: QueueSettings::default(),

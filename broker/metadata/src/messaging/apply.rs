@@ -11,6 +11,7 @@ use super::exchange::{Exchange, ExchangeKind, is_reserved_name};
 use super::pattern::Pattern;
 use super::policy::Policy;
 use super::queue::{QueueDefinition, QueueSettings, QueueStorage, QueueType};
+use super::rule::Rule;
 use super::topic_permissions::{OTHER_USERS, TopicPermissions};
 use super::vhost::{DEFAULT_VHOST, Definitions, Permissions, UserAttributes, Vhost, VhostAttributes};
 use crate::accounting::definition_bytes;
@@ -87,6 +88,8 @@ impl Definitions {
                 self.set_global_parameter(name, Some(value.clone()));
             }
             MessagingRecord::RemoveGlobalParameter { name } => self.set_global_parameter(name, None),
+            MessagingRecord::Rule(rule) => self.set_rule(&rule.vhost, &rule.name, Some(Rule::clone(rule)))?,
+            MessagingRecord::RemoveRule { vhost, name } => self.set_rule(vhost, name, None)?,
         }
         Ok(())
     }
@@ -158,6 +161,9 @@ impl Definitions {
         {
             return Err(format!("vhost {name} still has queues"));
         }
+        for rule in vhost.rules.values() {
+            self.unindex_queue(&rule.to_queue());
+        }
         self.prefixes.remove_mut(&topic_name::normalized(&vhost.prefix));
         let of_permissions = vhost.permissions.values().flat_map(|permissions| &permissions.0);
         for pattern in vhost.policy_patterns.values().map(AsRef::as_ref).chain(of_permissions) {
@@ -181,6 +187,7 @@ impl Definitions {
                 is_durable: record.is_durable,
                 is_auto_delete: false,
                 is_delay_queue: true,
+                rule: None,
                 arguments: Table::default(),
                 storage: QueueStorage::Topic(Uuid(topic)),
                 settings: QueueSettings::default(),
@@ -234,6 +241,7 @@ impl Definitions {
             is_durable: record.is_durable,
             is_auto_delete: record.is_auto_delete,
             is_delay_queue: false,
+            rule: None,
             storage: if record.owns_topic { QueueStorage::Topic(topic) } else { QueueStorage::Source(topic) },
             settings: QueueSettings::of_valid(vhost, &name, kind, &arguments),
             arguments,
@@ -325,6 +333,20 @@ impl Definitions {
         Ok(())
     }
 
+    fn set_rule(&mut self, vhost: &str, name: &str, rule: Option<Rule>) -> Applied {
+        let rules = &mut self.vhost_mut(vhost)?.rules;
+        let before = replace(rules, name, rule);
+        let queue = rules.get(name).map(Rule::to_queue);
+        if let Some(before) = before {
+            self.unindex_queue(&before.to_queue());
+            self.release(&before.to_record());
+        }
+        if let Some(queue) = queue {
+            self.index_queue(Arc::new(queue));
+        }
+        Ok(())
+    }
+
     fn set_global_parameter(&mut self, name: &str, value: Option<String>) {
         if let Some(before) = replace(&mut self.global_parameters, name, value) {
             self.release(&MessagingRecord::GlobalParameter {
@@ -400,6 +422,7 @@ impl Vhost {
             )
             .chain(self.queues.values().map(|queue| queue.to_record()))
             .chain(self.bindings.all().map(|binding| MessagingRecord::Binding(binding.to_record(name))))
+            .chain(self.rules.values().map(|rule| rule.to_record()))
     }
 }
 

@@ -12,6 +12,7 @@ pub mod footprint;
 mod pattern;
 pub mod policy;
 pub mod queue;
+pub mod rule;
 mod settings;
 #[cfg(test)]
 mod tests;

@@ -1,8 +1,12 @@
 //! Queues and their settings.
 
+use std::sync::Arc;
+
 use broker_config::ids::{NodeId, ShardId};
 use wire::amqp::Table;
 use wire::kafka::{Str, Uuid};
+
+use crate::records::rule::Rule;
 
 /// The prefix of the share groups that hold the state of AMQP queues. Kafka clients cannot use these groups.
 pub const GROUP_PREFIX: &str = "__amqp";
@@ -59,6 +63,8 @@ pub struct QueueDefinition {
     pub is_auto_delete: bool,
     /// Whether it is the internal queue of an `x-delayed-message` exchange.
     pub is_delay_queue: bool,
+    /// The rule whose internal queue this is.
+    pub rule: Option<Arc<Rule>>,
     /// The arguments, as declared.
     pub arguments: Table,
     /// Where the messages are.

@@ -17,6 +17,7 @@ use super::queue::{QueueDefinition, QueueStorage, QueueType};
 use super::topic_permissions::TopicPermissions;
 use crate::limits::NAMESPACE_STEM_BYTES_MAX;
 use crate::namespaces::Namespaces;
+use crate::records::rule::Rule;
 use crate::topic_name;
 
 /// The name of the virtual host that exists without being created.
@@ -33,7 +34,7 @@ pub struct Definitions {
     pub(super) vhosts: RedBlackTreeMapSync<Str, Arc<Vhost>>,
     /// The prefixes of all virtual hosts, [normalized](topic_name::normalized).
     pub(super) prefixes: RedBlackTreeSetSync<String>,
-    /// The stored queues and the delay queues, by ID.
+    /// The stored queues, the delay queues and the queues of rules, by ID.
     pub(super) queues: RedBlackTreeMapSync<Uuid, Arc<QueueDefinition>>,
     /// The topic and the ID of each entry of `queues`.
     pub(super) topic_queues: RedBlackTreeSetSync<(Uuid, Uuid)>,
@@ -85,6 +86,11 @@ impl Definitions {
     pub fn queues_of_topic(&self, topic: &Uuid) -> impl Iterator<Item = &Arc<QueueDefinition>> + use<'_> {
         let pairs = self.topic_queues.range((*topic, Uuid::ZERO)..=(*topic, Uuid([u8::MAX; 16])));
         pairs.filter_map(|(_, id)| self.queues.get(id))
+    }
+
+    /// Returns the internal queues of the rules in a virtual host, in the order of their names.
+    pub fn rule_queues<'a>(&'a self, vhost: &'a Vhost) -> impl Iterator<Item = &'a Arc<QueueDefinition>> {
+        vhost.rules.values().filter_map(|rule| self.queues.get(&Uuid(rule.id)))
     }
 
     /// Returns the queue with which a topic was created, and with which it will be deleted.
@@ -178,6 +184,8 @@ pub struct Vhost {
     pub permissions: RedBlackTreeMapSync<Str, Arc<Permissions>>,
     /// The MQTT topic permissions by user name.
     pub topic_permissions: RedBlackTreeMapSync<Str, Arc<TopicPermissions>>,
+    /// The rules between MQTT and Kafka topics, by name.
+    pub rules: RedBlackTreeMapSync<Str, Arc<Rule>>,
     /// All settings of the namespace, including the attributes.
     pub(super) settings: Arc<Overrides>,
     /// The compiled pattern of each policy.
@@ -211,6 +219,7 @@ impl Vhost {
             policies: RedBlackTreeMapSync::new_sync(),
             permissions: RedBlackTreeMapSync::new_sync(),
             topic_permissions: RedBlackTreeMapSync::new_sync(),
+            rules: RedBlackTreeMapSync::new_sync(),
             settings: Arc::default(),
             policy_patterns: RedBlackTreeMapSync::new_sync(),
         }

@@ -28,12 +28,14 @@ impl MetadataImage {
         let readers =
             self.topics_with_prefix(prefix).flat_map(|topic| definitions.queues_of_topic(&topic.id));
         let vhosts = definitions.vhosts().filter(|vhost| vhost.prefix.starts_with(prefix));
-        let queue = readers.chain(vhosts.flat_map(|vhost| vhost.queues.values())).find_map(|queue| {
-            let (vhost, topic) = (definitions.vhost(&queue.vhost)?, self.topic_by_id(&queue.topic()?)?);
-            (!namespaces.have_same_owner(&vhost.prefix, &topic.name)).then(|| {
-                format!("queue '{}' in vhost '{}' uses topic '{}'", queue.name, vhost.name, topic.name)
-            })
-        });
+        let queue = readers
+            .chain(vhosts.flat_map(|vhost| vhost.queues.values().chain(definitions.rule_queues(vhost))))
+            .find_map(|queue| {
+                let (vhost, topic) = (definitions.vhost(&queue.vhost)?, self.topic_by_id(&queue.topic()?)?);
+                (!namespaces.have_same_owner(&vhost.prefix, &topic.name)).then(|| {
+                    format!("queue '{}' in vhost '{}' uses topic '{}'", queue.name, vhost.name, topic.name)
+                })
+            });
         let view = self.topics_with_prefix(prefix).find_map(|topic| {
             let views = self.views_of(&topic.name).map(|view| (view, &topic.name));
             let mut pairs = views.chain([(&topic.name, &self.source_of(topic).name)]);

@@ -3,6 +3,7 @@
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::TopicIdBytes;
+use super::rule::{Direction, Rule};
 
 /// One change to the definitions. A variant can be appended if it is no larger than the largest one.
 #[derive(Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -58,6 +59,10 @@ pub enum MessagingRecord {
     GlobalParameter { name: String, value: String },
     /// Deletes a global parameter.
     RemoveGlobalParameter { name: String },
+    /// Creates or replaces a rule.
+    Rule(Box<Rule>),
+    /// Deletes a rule.
+    RemoveRule { vhost: String, name: String },
 }
 
 /// The stored form of an [`Exchange`](crate::messaging::exchange::Exchange).
@@ -115,6 +120,7 @@ impl MessagingRecord {
                 | Self::RemovePolicy { .. }
                 | Self::RemovePermissions { .. }
                 | Self::RemoveTopicPermissions { .. }
+                | Self::RemoveRule { .. }
                 | Self::RemoveUser { .. }
                 | Self::RemoveGlobalParameter { .. }
         )
@@ -140,6 +146,7 @@ impl MessagingRecord {
             Self::RemoveExchange { vhost, name }
             | Self::RemoveQueue { vhost, name }
             | Self::RemovePolicy { vhost, name }
+            | Self::RemoveRule { vhost, name }
             | Self::RemoveTopicPermissions { vhost, user: name }
             | Self::RemovePermissions { vhost, user: name } => vhost.len() + name.len(),
             Self::Binding(binding) | Self::RemoveBinding(binding) => {
@@ -148,6 +155,10 @@ impl MessagingRecord {
             }
             Self::Policy { vhost, name, pattern, definition, .. } => {
                 vhost.len() + name.len() + pattern.len() + definition.len()
+            }
+            Self::Rule(rule) => {
+                let Rule { vhost, name, mqtt_topic, kafka_topic, owner, .. } = &**rule;
+                [vhost, name, mqtt_topic, kafka_topic, &owner.user, &owner.host].map(String::len).iter().sum()
             }
             Self::GlobalParameter { name, value } => name.len() + value.len(),
             Self::Permissions { vhost, user, patterns } => vhost.len() + user.len() + total(patterns),
@@ -201,6 +212,13 @@ impl std::fmt::Debug for MessagingRecord {
             Self::GlobalParameter { name, .. } | Self::RemoveGlobalParameter { name } => {
                 write!(f, "{verb} the global parameter {name:?}")
             }
+            Self::Rule(rule) => {
+                let Rule { vhost, name, mqtt_topic, kafka_topic, owner, .. } = &**rule;
+                let way = if matches!(rule.direction, Direction::ToKafka { .. }) { "to" } else { "from" };
+                write!(f, "set MQTT rule {name:?} in vhost {vhost:?}: ")?;
+                write!(f, "{mqtt_topic:?} {way} topic {kafka_topic}, owned by {:?}", owner.user)
+            }
+            Self::RemoveRule { vhost, name } => write!(f, "deleted MQTT rule {name:?} in vhost {vhost:?}"),
             Self::ClusterName { name } => write!(f, "set the cluster name to {name:?}"),
         }
     }

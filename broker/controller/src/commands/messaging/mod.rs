@@ -5,6 +5,7 @@
 
 mod global_parameters;
 mod routing;
+pub(super) mod rules;
 pub(super) mod topics;
 pub(super) mod users;
 mod vhosts;
@@ -14,6 +15,7 @@ use broker_metadata::messaging::arguments::check_name;
 use broker_metadata::messaging::bindings::Binding;
 use broker_metadata::messaging::declaration::{ExchangeDeclaration, QueueDeclaration};
 use broker_metadata::messaging::policy::Policy;
+use broker_metadata::messaging::rule::{Authority, Rule};
 use broker_metadata::messaging::topic_permissions::TopicPermissions;
 use broker_metadata::messaging::vhost::{Vhost, VhostAttributes};
 use broker_metadata::records::Record;
@@ -66,6 +68,13 @@ pub enum VhostChange {
     Bind(Binding),
     /// Removes a binding if it exists.
     Unbind(Binding),
+    /// Creates a rule unless an equivalent one exists. The controller sets both of its IDs, and limits
+    /// `partitions_from_end` to the partitions that exist.
+    CreateRule(Box<Rule>),
+    /// Gives the rule with this name another owner.
+    TransferRule(Str, Authority),
+    /// Deletes the rule with this name if it exists.
+    DeleteRule(Str),
     /// Creates or replaces a policy.
     PutPolicy(Policy),
     /// Deletes the policy with this name.
@@ -159,6 +168,11 @@ impl VhostChange {
             Self::Unbind(binding) => {
                 let removal = || MessagingRecord::RemoveBinding(binding.to_record(&vhost.name)).into();
                 Ok((Vec::from_iter(vhost.bindings.contains(binding).then(removal)), Effect::Done))
+            }
+            Self::CreateRule(rule) => rules::create(context, vhost, rule),
+            Self::TransferRule(name, owner) => rules::transfer(vhost, name, owner),
+            Self::DeleteRule(name) => {
+                Ok((Vec::from_iter(rules::removal(vhost, name).map(Record::from)), Effect::Done))
             }
             Self::PutPolicy(policy) => vhosts::put_policy(context, vhost, policy),
             Self::DeletePolicy(name) => vhosts::delete_policy(context, vhost, name),

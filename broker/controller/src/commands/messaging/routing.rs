@@ -138,6 +138,6 @@ fn exchange_removal(vhost: &Vhost, exchange: &Exchange) -> Vec<Record> {
     vec![MessagingRecord::RemoveExchange { vhost, name }.into()]
 }
 
-fn new_queue_id() -> Result<Uuid, CommandError> {
+pub(super) fn new_queue_id() -> Result<Uuid, CommandError> {
     random::uuid().map_err(|error| CommandError::new(ErrorCode::UnknownServerError, error.to_string()))
 }
