@@ -13,5 +13,10 @@ settings! {
         /// limit. Each message counts with its topic, its properties and about 300 more bytes.
         "mqtt.session.queued.bytes.max" => session_queued_bytes_max: i64 = Some("-1"),
             check: Check::AtLeast(-1), scope: Scope::ClusterWide;
+        /// Whether an MQTT 3.1 or 3.1.1 client is disconnected when it publishes to a topic that its topic
+        /// permissions deny. These versions cannot reject a message, so by default it is acknowledged and
+        /// dropped. Most clients repeat the message after each reconnect, and then deliver no other.
+        "mqtt.disconnect.on.denied.publish" => disconnect_on_denied_publish: bool = Some("false"),
+            scope: Scope::ClusterWide;
     }
 }
