@@ -16,11 +16,14 @@ use futures_util::future::LocalBoxFuture;
 use serde_json::{Value, json};
 use wire::kafka::ErrorCode;
 
+use crate::protocol::{Listing, SessionName};
 use crate::retained::{self, Page};
-use crate::{Mqtt, Publication, SessionError, SessionKey, SessionSummary, Subscription};
+use crate::{Mqtt, Publication, SessionError, SessionSummary, Subscription};
 
 /// The number of sessions in one response.
 const LISTED_SESSIONS_MAX: u64 = 20_000;
+/// The number of users that the error for an ambiguous client identifier names.
+const NAMED_USERS_MAX: usize = 10;
 /// The length to which a listing shortens payloads.
 const PREVIEW_BYTES_MAX: usize = 256;
 
@@ -68,7 +71,7 @@ impl From<SessionError> for CommandError {
 
 async fn list_sessions(mqtt: &Rc<Mqtt>, request: &Request) -> Reply {
     let count = request.body["count"].as_u64().unwrap_or(u64::MAX).min(LISTED_SESSIONS_MAX) as usize;
-    let sessions = mqtt.list_sessions(request.body["vhost"].as_str(), None, count + 1).await?;
+    let sessions = mqtt.list_sessions(listing_of(request), count + 1).await?;
     let (mut reply, mut rows) = (json!({ "has_more": sessions.len() > count }), Vec::new());
     for session in sessions.into_iter().take(count) {
         rows.push(session_row(&session));
@@ -79,18 +82,35 @@ async fn list_sessions(mqtt: &Rc<Mqtt>, request: &Request) -> Reply {
 }
 
 async fn describe_session(mqtt: &Rc<Mqtt>, request: &Request) -> Reply {
-    let (vhost, client_id) = (request.text("vhost")?, request.text("client_id")?);
-    let session = mqtt.list_sessions(Some(vhost), Some(client_id), 1).await?.pop();
-    let session = session.ok_or_else(|| no_session(vhost))?;
+    let session = find_session(mqtt, request).await?;
     let mut row = session_row(&session);
     row["filters"] = session.subscriptions.iter().map(subscription_row).collect();
     Ok(row)
 }
 
 async fn delete_session(mqtt: &Rc<Mqtt>, request: &Request) -> Reply {
+    let SessionSummary { key, user, .. } = find_session(mqtt, request).await?;
+    let existed = mqtt.delete_session(SessionName { key: key.into(), user }).await?;
+    if existed { Ok(Value::Null) } else { Err(no_session(request.text("vhost")?)) }
+}
+
+/// Returns the session that a request names. It can omit the user unless several users have the client identifier.
+async fn find_session(mqtt: &Rc<Mqtt>, request: &Request) -> Result<SessionSummary, CommandError> {
     let (vhost, client_id) = (request.text("vhost")?, request.text("client_id")?);
-    let key = SessionKey { vhost: vhost.to_owned(), client_id: client_id.to_owned() };
-    if mqtt.delete_session(key).await? { Ok(Value::Null) } else { Err(no_session(vhost)) }
+    let mut sessions = mqtt.list_sessions(listing_of(request), NAMED_USERS_MAX).await?;
+    if sessions.len() > 1 {
+        let users = sessions.iter().map(|session| session.user.as_str()).collect::<Vec<_>>().join(", ");
+        return Err(invalid(format!(
+            "Several users have a session with the client ID '{client_id}', including {users}; choose one with --owner."
+        )));
+    }
+    sessions.pop().ok_or_else(|| no_session(vhost))
+}
+
+fn listing_of(request: &Request) -> Listing {
+    let [vhost, client_id, user] =
+        ["vhost", "client_id", "user"].map(|field| request.body[field].as_str().map(str::to_owned));
+    Listing { vhost, client_id, user, after: None }
 }
 
 async fn list_retained(mqtt: &Rc<Mqtt>, request: &Request) -> Reply {
@@ -108,6 +128,7 @@ async fn clear_retained(mqtt: &Rc<Mqtt>, request: &Request) -> Reply {
         retained::store(
             mqtt,
             retained::deletion_of(publication),
+            None,
             Box::new(|is_stored| _ = sender.send(is_stored)),
         );
         receiver

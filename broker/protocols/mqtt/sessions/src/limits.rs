@@ -76,6 +76,8 @@ pub(crate) const GATEWAY_UNRESPONSIVE_TICKS: u32 = 8;
 pub(crate) const GATEWAY_LOST_TICKS: u32 = 40;
 /// The ticks without a request after which a coordinator discards the state that deduplicates a gateway's commands.
 pub(crate) const GATEWAY_FORGOTTEN_TICKS: u32 = 14_400;
+/// The ticks without progress after which the relays for a partition no longer delay any commands.
+pub(crate) const LANE_STALLED_TICKS: u32 = 4;
 /// The number of wills that a coordinator publishes together.
 pub(crate) const WILLS_PER_ROUND: usize = 256;
 /// How long a poll waits for deliveries. Polls are also the heartbeats of a gateway.
@@ -100,6 +102,8 @@ pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// How long a call to a coordinator is retried. A gateway then closes the connections whose sessions belong to that
 /// coordinator. If the call carried commands, all pending commands for that coordinator fail.
 pub(crate) const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a gateway waits for a coordinator before it saves its remaining memory for the other coordinators.
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a connection waits for its predecessor to finish its publications.
 pub(crate) const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The first delay before a connection asks again whether its predecessor has finished. It doubles each time.

@@ -17,7 +17,7 @@ impl PartitionSet {
         Self(((1_u128 << count) - 1) as u64)
     }
 
-    pub(crate) fn only(partition: i32) -> Self {
+    pub(crate) const fn only(partition: i32) -> Self {
         Self(1 << partition)
     }
 

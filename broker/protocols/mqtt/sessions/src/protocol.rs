@@ -8,12 +8,18 @@
 //! deliveries that it already has by their [`Sequence`].
 //!
 //! Coordinators send each other [`Relay`]s, which are stored by the sender and numbered like commands.
+//!
+//! The rkyv layouts are peer and disk formats. A variant can be appended if it keeps the size and the alignment of its
+//! enum. `format_tests.rs` has the variants that exist below cluster version 16.
 
+use std::hash::Hasher;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use broker_config::ids::ShardAddress;
+use broker_messaging::publish::fences::{Generation, Stamp};
 use rkyv::{Archive, Deserialize, Serialize};
+use siphasher::sip::SipHasher13;
 
 use crate::limits::ITEM_BYTES;
 pub(crate) use crate::partition_set::PartitionSet;
@@ -34,6 +40,13 @@ pub(crate) struct ConnectionId(pub(crate) u64);
 /// A session within its partition.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SessionId(pub(crate) u64);
+
+/// The full name of a session. Each user has its own session for a client identifier.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct SessionName {
+    pub(crate) key: Arc<SessionKey>,
+    pub(crate) user: String,
+}
 
 /// The position of a message in the queue of a session.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -63,6 +76,44 @@ pub(crate) enum Request {
         after: Option<SessionKey>,
     },
     Delete(SessionKey),
+    /// Replaces `Submit` from cluster version 16. The response does not wait for other partitions.
+    SubmitV2 {
+        batch: Arc<CommandBatch>,
+        first_epoch: Option<i32>,
+    },
+    /// Replaces `Relay` from cluster version 16. A sender that does not know of that version yet would acknowledge a
+    /// shared subscription before its routes exist.
+    RelayV2 {
+        source: i32,
+        relays: Vec<(u64, Relay)>,
+    },
+    /// Waits for the work that is pending when the request arrives, at a leader in `min_epoch` or later.
+    Await {
+        barrier: Barrier,
+        min_epoch: i32,
+    },
+    ListV2(Box<Listing>),
+    DeleteV2(SessionName),
+}
+
+/// Work that a coordinator finishes after it has responded to the commands that caused it.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Barrier {
+    /// All nodes route to the subscriptions of the coordinator.
+    Routes,
+    /// The same for a subscription that arrived as a relay, in a leader epoch that the caller does not know.
+    GroupRoutes,
+    /// This partition has committed its relays.
+    Lane(i32),
+}
+
+/// Selects the sessions that follow `after`, in the order of their names. `None` matches everything.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Default)]
+pub(crate) struct Listing {
+    pub(crate) vhost: Option<String>,
+    pub(crate) client_id: Option<String>,
+    pub(crate) user: Option<String>,
+    pub(crate) after: Option<SessionName>,
 }
 
 #[derive(Archive, Serialize, Deserialize, Debug)]
@@ -81,6 +132,31 @@ pub(crate) enum Response {
     Deleted {
         existed: bool,
     },
+    Submitted(Box<Submitted>),
+    Passed,
+    SessionsV2 {
+        sessions: Vec<SessionSummary>,
+        next: Option<SessionName>,
+    },
+}
+
+/// The response to [`Request::SubmitV2`].
+#[derive(Archive, Serialize, Deserialize, Debug)]
+pub(crate) struct Submitted {
+    /// See [`Response::Replies`].
+    pub(crate) replies: Vec<(u64, Reply)>,
+    pub(crate) outstanding: Outstanding,
+    /// The stamps of the batch's new connections, except those that have already lost their sessions.
+    pub(crate) stamps: Vec<(ConnectionId, Stamp)>,
+}
+
+/// The [`Barrier`]s that a coordinator would not pass at once.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, Default)]
+pub(crate) struct Outstanding {
+    /// The leader epoch of the coordinator.
+    pub(crate) epoch: i32,
+    pub(crate) busy_lanes: PartitionSet,
+    pub(crate) has_unconfirmed_routes: bool,
 }
 
 /// Consecutive commands of one gateway.
@@ -102,6 +178,10 @@ pub(crate) enum Command {
     /// A placeholder that always fails. It replaces a publication that was cancelled because an earlier one of the
     /// same connection failed, so that later commands keep their numbers.
     Withdrawn,
+    /// Like `Publish`, but fails if the publisher's connection is known to have been replaced.
+    Stamped(Arc<Publication>, Arc<Stamp>),
+    /// Reports the revocation of a connection's predecessor, without a publication.
+    Fence(Arc<Stamp>),
 }
 
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
@@ -147,6 +227,10 @@ pub(crate) enum Operation {
         publish_will: bool,
         expiry_s: Option<u32>,
     },
+    /// Like `Publish`, but only for these coordinators.
+    PublishTo(Arc<Publication>, u16, PartitionSet),
+    /// Precedes `Disconnect` if a publication of the connection has failed, because it may still arrive somewhere.
+    Revoke,
 }
 
 /// The result of a [`Command`].
@@ -178,6 +262,8 @@ pub(crate) enum Notice {
         below: ConnectionId,
         connections: Vec<ConnectionId>,
     },
+    /// Every connection that no earlier notice has closed still had its session in this generation.
+    Generation(Generation),
 }
 
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
@@ -231,6 +317,33 @@ pub(crate) enum Relay {
     /// A publication that the coordinator of the group must reassign, because the chosen member has left or is no
     /// longer authorized to read it.
     Return(Arc<GroupKey>, Arc<Publication>),
+    /// Like `Publish`. It is never rejected, because the sender committed it while the stamp was valid.
+    Stamped(Arc<Publication>, Arc<Stamp>),
+}
+
+impl Owner {
+    pub(crate) fn session_name(&self, key: &Arc<SessionKey>) -> SessionName {
+        SessionName { key: Arc::clone(key), user: self.name.clone() }
+    }
+
+    /// Returns [`Stamp::client`] for a session of this user. The hash is part of the disk and peer formats.
+    pub(crate) fn client_hash(&self, key: &SessionKey) -> u64 {
+        let mut hasher = SipHasher13::new();
+        for part in [&key.vhost, &self.name, &key.client_id] {
+            hasher.write(part.as_bytes());
+            // UTF-8 never contains this byte.
+            hasher.write(&[0xff]);
+        }
+        hasher.finish()
+    }
+}
+
+impl SessionName {
+    /// Returns a bound that precedes the sessions of all users with a client identifier.
+    pub(crate) fn before(vhost: &str, client_id: &str) -> Self {
+        let key = SessionKey { vhost: vhost.to_owned(), client_id: client_id.to_owned() };
+        Self { key: Arc::new(key), user: String::new() }
+    }
 }
 
 impl Sequence {
@@ -247,15 +360,23 @@ impl Sequence {
 
 impl Command {
     pub(crate) fn is_publication(&self) -> bool {
-        matches!(self, Self::Publish(_) | Self::Session(_, Operation::Publish(..)))
+        self.publication().is_some()
+    }
+
+    pub(crate) fn publication(&self) -> Option<&Arc<Publication>> {
+        match self {
+            Self::Publish(publication)
+            | Self::Stamped(publication, _)
+            | Self::Session(_, Operation::Publish(publication, _) | Operation::PublishTo(publication, ..)) => {
+                Some(publication)
+            }
+            _ => None,
+        }
     }
 
     /// Returns the estimated memory.
     pub(crate) fn bytes(&self) -> usize {
         let content_bytes = match self {
-            Self::Publish(publication) | Self::Session(_, Operation::Publish(publication, _)) => {
-                publication.bytes()
-            }
             Self::Connect(connect) => {
                 connect.key.client_id.len() + connect.will.as_ref().map_or(0, |will| will.publication.bytes())
             }
@@ -264,7 +385,7 @@ impl Command {
             Self::Session(_, Operation::Retained(page, _)) => {
                 page.iter().map(|retained| retained.bytes()).sum()
             }
-            Self::Session(..) | Self::Withdrawn => 0,
+            _ => self.publication().map_or(0, |publication| publication.bytes()),
         };
         ITEM_BYTES + content_bytes
     }
@@ -283,18 +404,18 @@ impl Notice {
 impl Relay {
     pub(crate) fn vhost(&self) -> &str {
         match self {
-            Self::Publish(publication) => &publication.origin.vhost,
+            Self::Publish(publication) | Self::Stamped(publication, _) => &publication.origin.vhost,
             Self::Member(group, ..) | Self::Assign(group, ..) | Self::Return(group, _) => &group.vhost,
         }
     }
 
-    /// Returns whether a partition receives this relay, out of `count` partitions.
-    pub(crate) fn is_for(&self, partition: i32, count: i32) -> bool {
+    /// Returns the partitions that receive this relay unless its record names them, out of `count` partitions.
+    pub(crate) fn receivers(&self, count: i32) -> PartitionSet {
         match self {
-            Self::Publish(_) => true,
-            Self::Assign(_, member, _) => member.partition == partition,
+            Self::Publish(_) | Self::Stamped(..) => PartitionSet::all(count),
+            Self::Assign(_, member, _) => PartitionSet::only(member.partition),
             Self::Member(group, ..) | Self::Return(group, _) => {
-                partition_for(&group.vhost, &group.filter, count) == partition
+                PartitionSet::only(partition_for(&group.vhost, &group.filter, count))
             }
         }
     }
@@ -302,9 +423,10 @@ impl Relay {
     /// Returns the estimated memory.
     pub(crate) fn bytes(&self) -> usize {
         match self {
-            Self::Publish(publication) | Self::Assign(_, _, publication) | Self::Return(_, publication) => {
-                publication.bytes()
-            }
+            Self::Publish(publication)
+            | Self::Stamped(publication, _)
+            | Self::Assign(_, _, publication)
+            | Self::Return(_, publication) => publication.bytes(),
             Self::Member(group, ..) => ITEM_BYTES + group.filter.len(),
         }
     }

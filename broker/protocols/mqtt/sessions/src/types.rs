@@ -11,7 +11,7 @@ pub use wire_mqtt::{Qos, Subscription};
 
 use crate::limits::PUBLICATION_OVERHEAD_BYTES;
 
-/// The name of a session. Each virtual host has its own client identifiers and topics.
+/// Together with a user, the name of a session. Each virtual host has its own client identifiers and topics.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SessionKey {
     pub vhost: String,

@@ -1,12 +1,15 @@
 //! Runs the timers of a coordinator, follows the metadata, and sends its relays.
 
+use std::pin::pin;
+
 use broker_config::ids::NodeId;
-use broker_server::join::join_all;
+use futures_util::future::{Either, select};
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use tracing::warn;
 
 use super::SessionCoordinator;
 use crate::limits::{LOG_SIZE_FACTOR_MAX, TICK_INTERVAL, TICKS_PER_REVIEW};
-use crate::protocol::{Relay, Request};
+use crate::protocol::{PartitionSet, Request};
 use crate::state::State;
 
 impl SessionCoordinator {
@@ -35,34 +38,51 @@ impl SessionCoordinator {
         }
     }
 
-    /// Sends one batch of relays at a time, each to all its receivers in parallel.
+    /// Keeps one batch of relays in flight in each lane that has any.
     pub(super) async fn run_relays(&self) -> Option<()> {
-        let count = self.mqtt.partition_count();
+        let (mut batches, mut sending) = (FuturesUnordered::new(), PartitionSet::EMPTY);
         loop {
-            self.wait_until(State::has_relays).await?;
-            let relays = self.state.borrow().next_relays();
-            self.commit().await?;
-            join_all((0..count).map(|index| {
-                self.send_relays(
-                    index,
-                    relays.iter().filter(|(_, relay)| relay.is_for(index, count)).cloned().collect(),
-                )
-            }))
-            .await;
-            let (last, _) = relays.last()?;
-            self.step(|state| state.finish_relays(*last)).await?;
-            self.changed.notify_all();
+            let busy = self.state.borrow().busy_lanes();
+            batches.extend((busy - sending).iter().map(|target| self.send_relays(target)));
+            sending |= busy;
+            let new_lane = self.wait_until(move |state| !(state.busy_lanes() - sending).is_empty());
+            if sending.is_empty() {
+                new_lane.await?;
+                continue;
+            }
+            match select(batches.next(), pin!(new_lane)).await {
+                Either::Left((finished, _)) => sending.remove(finished??),
+                Either::Right((is_serving, _)) => is_serving?,
+            }
         }
     }
 
-    async fn send_relays(&self, index: i32, relays: Vec<(u64, Relay)>) {
-        let request = || Request::Relay { source: self.log.partition.id.index, relays: relays.clone() };
-        while !relays.is_empty() && self.mqtt.call_coordinator(index, request).await.is_none() {}
+    /// Sends the next batch of a lane until its receiver has committed it. Returns `target`.
+    async fn send_relays(&self, target: i32) -> Option<i32> {
+        let relays = self.state.borrow().next_relays(target);
+        let Some(&(last, _)) = relays.last() else { return Some(target) };
+        self.commit().await?;
+        let request = || {
+            let (source, relays) = (self.log.partition.id.index, relays.clone());
+            if self.mqtt.is_upgraded() {
+                Request::RelayV2 { source, relays }
+            } else {
+                Request::Relay { source, relays }
+            }
+        };
+        while self.mqtt.call_coordinator(target, request).await.is_none() {}
+        self.step(|state| state.finish_relays(target, last)).await?;
+        self.changed.notify_all();
+        Some(target)
     }
 
     fn tick(&self, state: &mut State) {
         let image = self.log.shard.image();
         state.tick(|node| NodeId(node) == image.local_node() || image.is_live(NodeId(node)));
+        if !state.busy_lanes().is_empty() {
+            // Commands may be waiting for a lane that now counts as stalled.
+            self.changed.notify_all();
+        }
         state.sweep();
         state.journal.flush();
     }

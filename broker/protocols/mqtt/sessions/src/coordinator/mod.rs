@@ -183,6 +183,7 @@ impl Coordinator for SessionCoordinator {
         let mut state = self.state.borrow_mut();
         state.begin_step(reactor::wall_clock_ms(), false);
         state.is_upgraded = self.mqtt.is_upgraded();
+        state.begin_epoch(self.log.epoch.0);
         state.finish_load();
     }
 
@@ -216,5 +217,13 @@ impl Coordinator for SessionCoordinator {
 
 fn empty_state(mqtt: &Mqtt, log: &CoordinatorLog) -> State {
     let ledger = Rc::clone(&log.shard.ledger);
-    State::new(log.partition.id.index, mqtt.budgets, ledger, Rc::clone(&mqtt.counters), log.shard.image())
+    let mut state = State::new(
+        log.partition.id.index,
+        mqtt.budgets,
+        ledger,
+        Rc::clone(&mqtt.counters),
+        log.shard.image(),
+    );
+    state.partition_count = mqtt.partition_count();
+    state
 }

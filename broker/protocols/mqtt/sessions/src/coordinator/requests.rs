@@ -1,8 +1,13 @@
 //! Serves the requests of gateways, other coordinators and administrators. Each is cancel safe.
 
+use broker_messaging::publish::fences::Stamp;
+
 use super::SessionCoordinator;
 use crate::limits::POLL_WAIT;
-use crate::protocol::{ChannelId, Command, CommandBatch, Relay, Request, Response};
+use crate::protocol::{
+    Barrier, ChannelId, Command, CommandBatch, ConnectionId, Listing, Outstanding, Relay, Reply, Request,
+    Response, SessionName, Submitted,
+};
 use crate::{Qos, SessionKey};
 
 impl SessionCoordinator {
@@ -13,48 +18,102 @@ impl SessionCoordinator {
         }
         self.log.check_serving().ok()?;
         match request {
-            Request::Submit { batch, first_epoch } => self.submit(&batch, first_epoch).await,
+            Request::SubmitV2 { .. } if !self.mqtt.is_upgraded() => None,
+            Request::SubmitV2 { batch, first_epoch } => {
+                let (replies, stamps) = self.submit(&batch, first_epoch).await?;
+                let busy_lanes = self.state.borrow().busy_lanes();
+                let has_unconfirmed_routes = self.has_unconfirmed_routes();
+                let outstanding = Outstanding { epoch: self.log.epoch.0, busy_lanes, has_unconfirmed_routes };
+                Some(Response::Submitted(Box::new(Submitted { replies, outstanding, stamps })))
+            }
             Request::Poll { gateway, position } => self.poll(gateway, position).await,
-            Request::Relay { source, relays } => self.accept(source, &relays).await,
+            Request::RelayV2 { source, relays } => self.accept(source, &relays).await,
+            Request::Await { min_epoch, .. } if self.log.epoch.0 < min_epoch => None,
+            Request::Await { barrier, .. } => self.pass(barrier).await.map(|()| Response::Passed),
+            Request::ListV2(listing) => {
+                let (sessions, next) = self.step(|state| state.list(&listing)).await?;
+                Some(Response::SessionsV2 { sessions, next })
+            }
+            Request::DeleteV2(name) => self.delete(&name).await,
+            // The caller repeats these in their new form. `Submit` and `Relay` check again before they respond, so that
+            // no subscription is acknowledged without its routes once gateways may rely on routes.
+            Request::Submit { .. } | Request::Relay { .. } | Request::List { .. } | Request::Delete(_)
+                if self.mqtt.is_upgraded() =>
+            {
+                None
+            }
+            Request::Submit { batch, first_epoch } => {
+                let (replies, _) = self.submit(&batch, first_epoch).await?;
+                self.wait_until(|state| state.has_relayed_for(batch.gateway)).await?;
+                (!self.mqtt.is_upgraded()).then_some(Response::Replies(replies))
+            }
+            Request::Relay { source, relays } => {
+                self.accept(source, &relays).await.filter(|_| !self.mqtt.is_upgraded())
+            }
             Request::List { vhost, client_id, after } => {
-                let is_wanted = |key: &SessionKey| {
-                    vhost.as_ref().is_none_or(|vhost| *vhost == key.vhost)
-                        && client_id.as_ref().is_none_or(|client_id| *client_id == key.client_id)
-                };
-                let (sessions, next) = self.step(|state| state.list(after.as_ref(), is_wanted)).await?;
-                Some(Response::Sessions { sessions, next })
+                let after = after.map(|key| SessionName::before(&key.vhost, &format!("{}\0", key.client_id)));
+                let listing = Listing { vhost, client_id, user: None, after };
+                let (sessions, next) = self.step(|state| state.list(&listing)).await?;
+                Some(Response::Sessions { sessions, next: next.map(|name| SessionKey::clone(&name.key)) })
             }
             Request::Delete(key) => {
-                let existed = self.step(|state| state.delete(&key)).await?;
-                self.commit().await?;
-                Some(Response::Deleted { existed })
+                let name = self.state.borrow().names_with(&key).next().cloned();
+                self.delete(&name.unwrap_or_default()).await
             }
         }
     }
 
-    async fn submit(&self, batch: &CommandBatch, first_epoch: Option<i32>) -> Option<Response> {
+    async fn delete(&self, name: &SessionName) -> Option<Response> {
+        let existed = self.step(|state| state.delete(name)).await?;
+        self.commit().await?;
+        Some(Response::Deleted { existed })
+    }
+
+    async fn pass(&self, barrier: Barrier) -> Option<()> {
+        match barrier {
+            Barrier::Routes => self.confirm_routes().await,
+            Barrier::GroupRoutes => {
+                self.log.confirm_leadership().await.ok()?;
+                self.confirm_routes().await
+            }
+            Barrier::Lane(target) => {
+                let end = self.state.borrow().relay_end();
+                self.wait_until(|state| state.has_relayed_to(target, end)).await
+            }
+        }
+    }
+
+    /// Commits a batch, and returns its replies and the stamps of its new connections.
+    async fn submit(
+        &self,
+        batch: &CommandBatch,
+        first_epoch: Option<i32>,
+    ) -> Option<(Vec<(u64, Reply)>, Vec<(ConnectionId, Stamp)>)> {
         self.state.borrow_mut().heard_from(batch.gateway);
         let (follows_failover, writes_before) =
             (first_epoch != Some(self.log.epoch.0), self.started_writes.get());
         let replies = loop {
-            self.wait_until(|state| !state.is_congested()).await?;
+            self.wait_until(|state| !state.is_congested() && !state.waits_for_relays()).await?;
             if let Some(replies) = self.step(|state| state.submit(batch, follows_failover)).await? {
                 break replies;
             }
         };
+        let stamps = self.state.borrow().stamps_for(batch);
         self.commit().await?;
         // Without a commit, a deposed leader could confirm a publication that a subscriber of its successor misses.
-        let is_confirmed = |command: &Command| matches!(command, Command::Publish(publication) if publication.qos > Qos::AtMostOnce);
+        let is_confirmed = |command: &Command| {
+            command.publication().is_some_and(|publication| publication.qos > Qos::AtMostOnce)
+        };
         if self.committed_writes.get() <= writes_before && batch.commands.iter().any(is_confirmed) {
             self.log.confirm_leadership().await.ok()?;
         }
-        self.wait_until(|state| state.has_relayed_for(batch.gateway)).await?;
-        Some(Response::Replies(replies))
+        Some((replies, stamps))
     }
 
     async fn poll(&self, gateway: ChannelId, position: Option<u64>) -> Option<Response> {
         self.state.borrow_mut().heard_from(gateway);
         let position = self.step(|state| state.open_stream(gateway, position, reactor::random_u64())).await?;
+        self.state.borrow_mut().announce_generation(gateway);
         let _ = reactor::timeout(POLL_WAIT, self.wait_until(|state| state.has_notices(gateway))).await;
         let (position, notices) = self.state.borrow_mut().take_notices(gateway, position)?;
         // The stream may no longer be congested.

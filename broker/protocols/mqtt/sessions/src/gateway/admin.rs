@@ -1,38 +1,33 @@
 //! Lists and deletes the sessions of all coordinators. The caller authorizes these operations.
 
-use crate::protocol::{Request, Response, partition_for};
+use std::cmp::Reverse;
+
+use crate::protocol::{Listing, PartitionSet, Request, Response, SessionName, partition_for};
 use crate::{Mqtt, SessionError, SessionKey, SessionSummary};
 
 impl Mqtt {
-    /// Describes the `limit` sessions with the most queued messages, optionally only of one virtual host or with
-    /// one client identifier.
+    /// Describes the `limit` sessions of a listing that have the most queued messages.
     ///
     /// # Errors
-    /// Fails with [`SessionError::Unavailable`] if a coordinator does not respond.
-    pub async fn list_sessions(
+    /// Fails with [`SessionError::Unavailable`] if a coordinator that could have such sessions does not respond.
+    pub(crate) async fn list_sessions(
         &self,
-        vhost: Option<&str>,
-        client_id: Option<&str>,
+        mut listing: Listing,
         limit: usize,
     ) -> Result<Vec<SessionSummary>, SessionError> {
-        let mut all = Vec::<SessionSummary>::new();
-        for index in 0..self.partition_count() {
-            let mut after = None;
+        let partitions = match (&listing.vhost, &listing.client_id, self.partition_count()) {
+            (Some(vhost), Some(client_id), count @ 1..) => {
+                PartitionSet::only(partition_for(vhost, client_id, count))
+            }
+            (.., count) => PartitionSet::all(count),
+        };
+        let mut all = Vec::new();
+        for index in partitions.iter() {
             loop {
-                let request = || Request::List {
-                    vhost: vhost.map(str::to_owned),
-                    client_id: client_id.map(str::to_owned),
-                    after: after.clone(),
-                };
-                let Some(Response::Sessions { sessions, next }) = self.call_coordinator(index, request).await
-                else {
-                    return Err(SessionError::Unavailable);
-                };
-                all.extend(sessions);
-                all.sort_by(|a, b| b.queued_messages.cmp(&a.queued_messages).then_with(|| a.key.cmp(&b.key)));
+                all.extend(self.next_sessions(index, &mut listing).await?);
+                all.sort_by(|a, b| rank(a).cmp(&rank(b)));
                 all.truncate(limit);
-                after = next;
-                if after.is_none() {
+                if listing.after.is_none() {
                     break;
                 }
             }
@@ -40,16 +35,52 @@ impl Mqtt {
         Ok(all)
     }
 
-    /// Ends a session, closes its connection and publishes its will. Returns whether the session existed.
+    /// Ends a session that has been listed, closes its connection and publishes its will. Returns whether the session
+    /// still existed.
     ///
     /// # Errors
     /// Fails with [`SessionError::Unavailable`] if its coordinator does not respond.
-    pub async fn delete_session(&self, key: SessionKey) -> Result<bool, SessionError> {
-        let count @ 1.. = self.partition_count() else { return Ok(false) };
-        let index = partition_for(&key.vhost, &key.client_id, count);
-        match self.call_coordinator(index, || Request::Delete(key.clone())).await {
+    pub(crate) async fn delete_session(&self, name: SessionName) -> Result<bool, SessionError> {
+        let index = partition_for(&name.key.vhost, &name.key.client_id, self.partition_count());
+        let request = || {
+            if self.is_upgraded() {
+                Request::DeleteV2(name.clone())
+            } else {
+                Request::Delete(SessionKey::clone(&name.key))
+            }
+        };
+        match self.call_coordinator(index, request).await {
             Some(Response::Deleted { existed }) => Ok(existed),
             _ => Err(SessionError::Unavailable),
         }
     }
+
+    /// Returns the next page of one coordinator, and advances the listing.
+    async fn next_sessions(
+        &self,
+        index: i32,
+        listing: &mut Listing,
+    ) -> Result<Vec<SessionSummary>, SessionError> {
+        let request = || {
+            if self.is_upgraded() {
+                return Request::ListV2(Box::new(listing.clone()));
+            }
+            let Listing { vhost, client_id, after, .. } = listing.clone();
+            Request::List { vhost, client_id, after: after.map(|name| SessionKey::clone(&name.key)) }
+        };
+        let (mut sessions, next) = match self.call_coordinator(index, request).await {
+            Some(Response::SessionsV2 { sessions, next }) => (sessions, next),
+            Some(Response::Sessions { sessions, next }) => {
+                (sessions, next.map(|key| SessionName::before(&key.vhost, &key.client_id)))
+            }
+            _ => return Err(SessionError::Unavailable),
+        };
+        sessions.retain(|session| listing.user.as_ref().is_none_or(|user| *user == session.user));
+        listing.after = next;
+        Ok(sessions)
+    }
+}
+
+fn rank(session: &SessionSummary) -> (Reverse<u64>, &SessionKey, &str) {
+    (Reverse(session.queued_messages), &session.key, &session.user)
 }

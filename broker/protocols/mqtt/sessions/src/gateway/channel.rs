@@ -8,22 +8,34 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
+use broker_messaging::publish::fences::Generation;
 use broker_metadata::topic_name::MQTT_SESSIONS_TOPIC;
 use broker_server::rpc::HasLeader;
 use futures_channel::oneshot;
-use reactor::YieldBudget;
 use reactor::sync::Notify;
+use reactor::{Instant, YieldBudget};
 use tracing::warn;
 
+use super::barriers::Barriers;
 use super::inbox::SharedPublication;
 use super::pipeline::Fence;
 use super::session::Connection;
-use crate::limits::{BATCH_BYTES, ITEMS_PER_YIELD};
-use crate::protocol::{ChannelId, Command, CommandBatch, ConnectionId, Notice, Reply, Request, Response};
+use crate::limits::{BATCH_BYTES, ITEMS_PER_YIELD, STALL_TIMEOUT};
+use crate::protocol::{
+    ChannelId, Command, CommandBatch, ConnectionId, Notice, Outstanding, PartitionSet, Reply, Request,
+    Response,
+};
 use crate::{Mqtt, SessionError};
 
 pub(super) struct Channel {
-    partition: i32,
+    pub(super) partition: i32,
+    /// What the coordinator reported with its latest replies. It is `None` below cluster version 16.
+    pub(super) outstanding: Cell<Option<Outstanding>>,
+    /// The latest generation in which all connections without a close reason are known to have had their sessions.
+    pub(super) generation: Cell<Option<Generation>>,
+    pub(super) barriers: Barriers,
+    /// When the batch in flight was first sent.
+    unanswered_since: Cell<Option<Instant>>,
     id: Cell<ChannelId>,
     waiting: RefCell<VecDeque<(Command, Waiter)>>,
     /// The number of the next command.
@@ -57,12 +69,24 @@ impl Completion {
 }
 
 impl Waiter {
+    /// Returns a waiter, and a future for the reply that resolves it.
+    pub(super) fn future() -> (Self, impl Future<Output = Result<Reply, SessionError>>) {
+        let (sender, receiver) = oneshot::channel();
+        let reply = async {
+            match receiver.await.map_err(|_| SessionError::Unavailable)? {
+                Reply::Failed(error) => Err(error),
+                reply => Ok(reply),
+            }
+        };
+        (Self::Reply(sender), reply)
+    }
+
     fn is_fenced(&self) -> bool {
         let Self::Shared(completion) = self else { return false };
         completion.fence.as_ref().is_some_and(|(fence, number)| fence.blocks(*number))
     }
 
-    fn resolve(self, reply: Reply) {
+    pub(super) fn resolve(self, reply: Reply) {
         match self {
             Self::None => {}
             Self::Reply(sender) => drop(sender.send(reply)),
@@ -85,6 +109,10 @@ impl Channel {
     pub(super) fn start(mqtt: &Rc<Mqtt>, partition: i32) -> Rc<Self> {
         let channel = Rc::new(Self {
             partition,
+            outstanding: Cell::new(None),
+            generation: Cell::new(None),
+            barriers: Barriers::default(),
+            unanswered_since: Cell::new(None),
             id: Cell::new(ChannelId {
                 address: mqtt.messaging.context.address(),
                 nonce: reactor::random_u64(),
@@ -113,14 +141,25 @@ impl Channel {
         &self,
         command: Command,
     ) -> impl Future<Output = Result<Reply, SessionError>> + use<> {
-        let (sender, receiver) = oneshot::channel();
-        self.submit(command, Waiter::Reply(sender));
-        async {
-            match receiver.await.map_err(|_| SessionError::Unavailable)? {
-                Reply::Failed(error) => Err(error),
-                reply => Ok(reply),
-            }
+        let (waiter, reply) = Waiter::future();
+        self.submit(command, waiter);
+        reply
+    }
+
+    /// Returns the partitions for which the coordinator had pending relays at its latest replies.
+    pub(super) fn busy_lanes(&self) -> PartitionSet {
+        self.outstanding.get().unwrap_or_default().busy_lanes
+    }
+
+    /// Returns the partitions for which this channel is waiting in vain: its own, and the targets of its lanes.
+    pub(super) fn stalled(&self, mqtt: &Mqtt) -> PartitionSet {
+        let mut stalled = self.barriers.stalled_lanes();
+        if self.unanswered_since.get().is_some_and(|since| since.elapsed() >= STALL_TIMEOUT)
+            || (MQTT_SESSIONS_TOPIC, self.partition).leader(&mqtt.messaging.context).is_none()
+        {
+            stalled.insert(self.partition);
         }
+        stalled
     }
 
     /// Adds a connection, whose [`Command::Connect`] must be the next command.
@@ -146,16 +185,7 @@ impl Channel {
                 self.has_commands.notified().await;
             }
             let (batch, mut waiters) = self.next_batch();
-            let mut first_epoch = None;
-            let request = || {
-                first_epoch = first_epoch.or_else(|| {
-                    Some((MQTT_SESSIONS_TOPIC, self.partition).leader(&mqtt.messaging.context)?.epoch.0)
-                });
-                Request::Submit { batch: Arc::clone(&batch), first_epoch }
-            };
-            let (replies, otherwise) = if let Some(Response::Replies(replies)) =
-                mqtt.call_coordinator(self.partition, request).await
-            {
+            let (replies, otherwise) = if let Some(replies) = self.send_batch(&mqtt, &batch).await {
                 (replies, Reply::Done)
             } else {
                 // The abandoned commands may include disconnects. After the nonce changes, the coordinator times out
@@ -172,6 +202,38 @@ impl Channel {
                 self.resolved.update(|number| number + 1);
                 budget.step().await;
             }
+        }
+    }
+
+    /// Returns the replies to a batch, or `None` if no coordinator has responded in time.
+    async fn send_batch(&self, mqtt: &Mqtt, batch: &Arc<CommandBatch>) -> Option<Vec<(u64, Reply)>> {
+        let mut first_epoch = None;
+        let request = || {
+            first_epoch = first_epoch.or_else(|| {
+                Some((MQTT_SESSIONS_TOPIC, self.partition).leader(&mqtt.messaging.context)?.epoch.0)
+            });
+            let batch = Arc::clone(batch);
+            if mqtt.is_upgraded() {
+                Request::SubmitV2 { batch, first_epoch }
+            } else {
+                Request::Submit { batch, first_epoch }
+            }
+        };
+        self.unanswered_since.set(Some(reactor::now()));
+        let response = mqtt.call_coordinator(self.partition, request).await;
+        self.unanswered_since.set(None);
+        match response? {
+            Response::Submitted(submitted) => {
+                self.outstanding.set(Some(submitted.outstanding));
+                for (id, stamp) in submitted.stamps {
+                    self.with_connection(id, |connection| {
+                        *connection.stamp.borrow_mut() = Some(Arc::new(stamp))
+                    });
+                }
+                Some(submitted.replies)
+            }
+            Response::Replies(replies) => Some(replies),
+            _ => None,
         }
     }
 
@@ -195,14 +257,22 @@ impl Channel {
             while self.connections.borrow().is_empty() {
                 self.has_connections.notified().await;
             }
-            let request = || Request::Poll { gateway: self.id.get(), position };
+            let (mut gateway, resolved) = (self.id.get(), ConnectionId(self.resolved.get()));
+            let request = || {
+                gateway = self.id.get();
+                Request::Poll { gateway, position }
+            };
             let response = mqtt.call_coordinator(self.partition, request).await;
             let Some(Response::Notices { position: next, notices }) = response else {
                 self.give_up(&mqtt);
                 continue;
             };
             position = Some(next);
-            for notice in notices {
+            for mut notice in notices.into_iter().take_while(|_| gateway == self.id.get()) {
+                // A coordinator that has forgotten this gateway does not know which connections it has ended.
+                if let Notice::Reset { below, .. } = &mut notice {
+                    *below = resolved.max(*below);
+                }
                 self.dispatch(&mqtt, notice, &mut budget).await;
                 budget.step().await;
             }
@@ -225,6 +295,7 @@ impl Channel {
             }
             Notice::Close(id, reason) => self.with_connection(id, |connection| connection.close(reason)),
             Notice::Superseded(id) => self.with_connection(id, |connection| connection.supersede()),
+            Notice::Generation(generation) => self.generation.update(|known| known.max(Some(generation))),
             Notice::Reset { below, connections } => {
                 self.close_where(|id| id < below && connections.binary_search(&id).is_err());
             }

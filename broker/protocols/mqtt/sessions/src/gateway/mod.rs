@@ -6,9 +6,11 @@
 //! | `publishing`, `pipeline` | takes the publications of a connection to their destinations, in order |
 //! | `inbox` | the packets that wait to be written to a connection, and its deliveries in flight |
 //! | `channel` | exchanges the commands and notices of all connections with one coordinator |
+//! | `barriers` | waits for the relays and the routes of a coordinator |
 //! | `admin` | lists and deletes sessions |
 
 mod admin;
+mod barriers;
 mod channel;
 pub(crate) mod inbox;
 mod pipeline;
@@ -23,6 +25,7 @@ use broker_controller::command::Mode;
 use broker_controller::commands::ensure_topic::EnsureTopic;
 use broker_messaging::Message;
 use broker_messaging::mqtt::{PendingCopy, Subscribers};
+use broker_messaging::publish::fences::Stamp;
 use broker_metadata::topic_name::{MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC};
 use reactor::sync::Semaphore;
 use tracing::warn;
@@ -32,13 +35,13 @@ use self::channel::{Channel, Completion, Waiter};
 pub use self::inbox::{Delivery, Event};
 pub use self::session::Session;
 use crate::limits::{FLUSH_TIMEOUT, REQUEST_TIMEOUT, RETRY_DELAY};
-use crate::protocol::Command;
+use crate::protocol::{Command, PartitionSet};
 use crate::{Mqtt, Publication, SessionError, SessionKey, mapping};
 
 /// The state that the connections of a shard share.
 pub(crate) struct ShardState {
-    /// The channel to each coordinator, by partition index.
-    channels: OnceCell<Vec<Rc<Channel>>>,
+    /// The channel to each coordinator, by partition index. It starts at its first use.
+    channels: OnceCell<Vec<OnceCell<Rc<Channel>>>>,
     /// Whether all live nodes are known to have the internal topics.
     has_topics: Cell<bool>,
     /// Lets one connection at a time create those topics.
@@ -55,30 +58,45 @@ impl Mqtt {
     /// Waits briefly until the coordinators have committed the last commands of the connections, which a shutdown has
     /// closed.
     pub async fn flush(&self) {
-        let (started, channels) =
-            (reactor::now(), self.gateway.channels.get().map_or(&[][..], Vec::as_slice));
-        while !channels.iter().all(|channel| channel.is_idle()) && started.elapsed() < FLUSH_TIMEOUT {
+        let started = reactor::now();
+        while !self.started_channels().all(|channel| channel.is_idle()) && started.elapsed() < FLUSH_TIMEOUT {
             reactor::sleep(RETRY_DELAY).await;
         }
     }
 
     /// Returns the partitions from which this shard has awaited a response for too long.
-    pub(crate) fn stalled(&self) -> crate::protocol::PartitionSet {
-        crate::protocol::PartitionSet::EMPTY
+    pub(crate) fn stalled(&self) -> PartitionSet {
+        self.started_channels().fold(PartitionSet::EMPTY, |stalled, channel| stalled | channel.stalled(self))
     }
 
-    /// Sends a publication to all coordinators.
-    fn broadcast(self: &Rc<Self>, publication: &Arc<Publication>, completion: &Rc<Completion>) {
-        for channel in self.channels() {
-            channel.submit(Command::Publish(Arc::clone(publication)), Waiter::Shared(Rc::clone(completion)));
+    /// Sends a publication to the coordinators in `targets`, of which there must be at least one.
+    fn dispatch(
+        self: &Rc<Self>,
+        publication: &Arc<Publication>,
+        stamp: Option<&Arc<Stamp>>,
+        targets: PartitionSet,
+        completion: &Rc<Completion>,
+    ) {
+        assert!(!targets.is_empty(), "a completion needs a waiter");
+        for target in targets.iter() {
+            let command = match stamp {
+                Some(stamp) => Command::Stamped(Arc::clone(publication), Arc::clone(stamp)),
+                None => Command::Publish(Arc::clone(publication)),
+            };
+            self.channel(target).submit(command, Waiter::Shared(Rc::clone(completion)));
         }
     }
 
-    fn channels(self: &Rc<Self>) -> &[Rc<Channel>] {
-        self.gateway.channels.get_or_init(|| {
+    fn channel(self: &Rc<Self>, partition: i32) -> &Rc<Channel> {
+        let channels = self.gateway.channels.get_or_init(|| {
             assert!(self.partition_count() > 0, "channels are used only once the sessions topic exists");
-            (0..self.partition_count()).map(|index| Channel::start(self, index)).collect()
-        })
+            vec![OnceCell::new(); self.partition_count() as usize]
+        });
+        channels[partition as usize].get_or_init(|| Channel::start(self, partition))
+    }
+
+    fn started_channels(&self) -> impl Iterator<Item = &Rc<Channel>> {
+        self.gateway.channels.get().into_iter().flatten().filter_map(OnceCell::get)
     }
 
     /// Creates the internal topics, with the broker's own permissions, if they are missing.
@@ -119,12 +137,12 @@ impl Mqtt {
 impl Subscribers for Mqtt {
     fn publish(self: Rc<Self>, vhost: &str, message: &Message, copy: PendingCopy) {
         let origin = Arc::new(SessionKey { vhost: vhost.to_owned(), client_id: String::new() });
-        match mapping::from_message(origin, message) {
-            Some(publication) => self.broadcast(
-                &Arc::new(publication),
-                &Completion::new(None, Box::new(|is_stored| copy.finish(is_stored))),
-            ),
-            None => copy.finish(true),
+        let Some(publication) = mapping::from_message(origin, message) else { return copy.finish(true) };
+        let targets = self.targets(vhost, &publication.topic);
+        if targets.is_empty() {
+            return copy.finish(true);
         }
+        let completion = Completion::new(None, Box::new(|is_stored| copy.finish(is_stored)));
+        self.dispatch(&Arc::new(publication), None, targets, &completion);
     }
 }

@@ -1,11 +1,12 @@
 //! Decides when the PUBLISH and PUBREL packets of one connection go to the coordinators, and when they are acknowledged.
 //! Both happen in the order of the packets. It performs no I/O.
 //!
-//! A publication is normally *broadcast*: the gateway sends it to every coordinator. If the gateway fails midway, the
-//! client retransmits the publication, and the coordinators that already had it deliver it twice. A QoS 2 publication
-//! of a session that can be resumed is therefore *relayed*: the session's coordinator stores it together with its
-//! packet identifier, and forwards it to all coordinators. It is relayed only after the AMQP queues and the retained
-//! store have their copies, because retransmissions are ignored once the identifier is stored.
+//! A publication is normally *direct*: the gateway sends it to its *targets*, the coordinators that may have
+//! subscribers. If the gateway fails midway, the client retransmits the publication, and the coordinators that already
+//! had it deliver it twice. A QoS 2 publication of a session that can be resumed is therefore *relayed*: the session's
+//! coordinator stores it together with its packet identifier, and forwards it to the targets. It is relayed only after
+//! the AMQP queues and the retained store have their copies, because retransmissions are ignored once the identifier
+//! is stored.
 
 use std::cell::Cell;
 use std::collections::{BTreeSet, VecDeque};
@@ -14,7 +15,7 @@ use std::sync::Arc;
 
 use super::inbox::Event;
 use crate::limits::{IDLE_SLOTS, ITEM_BYTES};
-use crate::protocol::Operation;
+use crate::protocol::PartitionSet;
 use crate::{Publication, Qos};
 
 #[derive(Default)]
@@ -27,13 +28,20 @@ pub(super) struct Pipeline {
     pub(super) bytes: usize,
     /// Tracks the first failed publication. It is `None` unless `ConnectOptions::stops_at_failure` is set.
     pub(super) fence: Option<Rc<Fence>>,
+    /// The lanes of the session's coordinator that may still hold the will or the QoS 2 publications of a previous
+    /// connection. A direct publication must not overtake those.
+    pub(super) inherited: PartitionSet,
+    /// Whether a wait for a lane has timed out, so that no further publication can be dispatched in order.
+    pub(super) is_abandoned: bool,
+    /// Whether any packet has failed.
+    pub(super) has_had_failure: bool,
     slots: VecDeque<Slot>,
     /// The number of the first slot.
     start: u64,
     /// The number of the first slot that has not been dispatched.
     dispatched: u64,
-    /// One past the number of the last slot that was broadcast.
-    broadcast_end: u64,
+    /// One past the number of the last slot that was sent directly.
+    direct_end: u64,
     /// One past the number of the last slot that was relayed.
     relay_end: u64,
     /// The numbers of the slots that wait for a publisher confirm from AMQP queues.
@@ -47,13 +55,17 @@ pub(super) struct Pipeline {
 #[derive(Default)]
 pub(super) struct Fence(Cell<Option<u64>>);
 
-/// A step that the caller must take.
+/// A step that the caller must take. It reports the result with the number in the first field.
 #[derive(Debug)]
 pub(super) enum Action {
-    /// Sends a publication to every coordinator, and reports the result with this number.
-    Broadcast(u64, Arc<Publication>),
-    /// Sends an operation to the session's coordinator, and reports the result with this number.
-    Submit(u64, Operation),
+    /// Sends a publication to its targets, of which there may be none.
+    Send(u64, Arc<Publication>, PartitionSet),
+    /// Sends a publication with its packet identifier and its targets to the session's coordinator.
+    Relay(u64, Arc<Publication>, u16, PartitionSet),
+    /// Waits for lanes of the session's coordinator.
+    AwaitLanes(u64, PartitionSet),
+    /// Frees a packet identifier at the session's coordinator.
+    Release(u64, u16),
     Respond(Event),
     /// Closes the connection, because its reserved identifiers may differ from the stored ones.
     Close,
@@ -143,12 +155,13 @@ impl Pipeline {
         self.record_result(number, is_stored);
     }
 
-    pub(super) fn next_action(&mut self) -> Option<Action> {
+    /// Returns the next step. `targets` is called only once the retained store has a publication.
+    pub(super) fn next_action(&mut self, targets: impl Fn(&Publication) -> PartitionSet) -> Option<Action> {
         loop {
             let action = if self.can_finish() {
                 self.finish()
             } else if self.can_dispatch() {
-                self.dispatch()
+                self.dispatch(&targets)
             } else {
                 return None;
             };
@@ -166,6 +179,7 @@ impl Pipeline {
 
     fn record_result(&mut self, number: u64, is_stored: bool) {
         if !is_stored {
+            self.has_had_failure = true;
             self.slots[(number - self.start) as usize].has_failed = true;
             self.fence_of(number).inspect(|fence| fence.record_failure(number));
         }
@@ -183,39 +197,51 @@ impl Pipeline {
         self.is_resumable && publication.qos == Qos::ExactlyOnce
     }
 
-    /// Returns whether the next slot can be dispatched. A relayed publication waits until earlier broadcast ones have
+    /// Returns whether the next slot can be dispatched. A relayed publication waits until earlier direct ones have
     /// finished, and vice versa, because it could otherwise overtake them.
     fn can_dispatch(&self) -> bool {
         self.slots.get((self.dispatched - self.start) as usize).is_some_and(|slot| match &slot.packet {
             _ if slot.is_busy => false,
             Packet::Publish(publication) if self.is_relayed(publication) => {
-                self.start >= self.broadcast_end && self.is_confirmed(self.dispatched)
+                self.start >= self.direct_end && self.is_confirmed(self.dispatched)
             }
             Packet::Publish(_) => self.start >= self.relay_end,
             Packet::Repetition | Packet::Release { .. } => true,
         })
     }
 
-    fn dispatch(&mut self) -> Option<Action> {
+    fn dispatch(&mut self, targets: impl Fn(&Publication) -> PartitionSet) -> Option<Action> {
         let (number, index) = (self.dispatched, (self.dispatched - self.start) as usize);
         self.dispatched += 1;
         self.apply_fence(number);
         let slot = &self.slots[index];
         let action = match &slot.packet {
+            Packet::Publish(_) if self.is_abandoned => {
+                self.record_result(number, false);
+                return None;
+            }
             // The client learns of this failure, and may publish again.
             Packet::Publish(publication) if slot.has_failed && publication.qos > Qos::AtMostOnce => {
                 return None;
             }
             Packet::Publish(publication) if self.is_relayed(publication) => {
                 self.relay_end = self.dispatched;
-                Action::Submit(number, Operation::Publish(Arc::clone(publication), slot.packet_id))
+                Action::Relay(number, Arc::clone(publication), slot.packet_id, targets(publication))
             }
             Packet::Publish(publication) => {
-                self.broadcast_end = self.dispatched;
-                Action::Broadcast(number, Arc::clone(publication))
+                let targets = targets(publication);
+                let lanes = targets & self.inherited;
+                if lanes.is_empty() {
+                    self.direct_end = self.dispatched;
+                    Action::Send(number, Arc::clone(publication), targets)
+                } else {
+                    // The slot is dispatched again after the wait.
+                    (self.dispatched, self.inherited) = (number, self.inherited - lanes);
+                    Action::AwaitLanes(number, lanes)
+                }
             }
             Packet::Release { was_known: true } if self.is_resumable => {
-                Action::Submit(number, Operation::Release(slot.packet_id))
+                Action::Release(number, slot.packet_id)
             }
             Packet::Repetition | Packet::Release { .. } => return None,
         };
@@ -274,14 +300,15 @@ mod tests {
 
     fn actions(pipeline: &mut Pipeline) -> Vec<String> {
         let describe = |action| match action {
-            Action::Broadcast(number, _) => format!("broadcast {number}"),
-            Action::Submit(number, _) => format!("submit {number}"),
+            Action::Send(number, ..) => format!("send {number}"),
+            Action::AwaitLanes(number, _) => format!("await {number}"),
+            Action::Relay(number, ..) => format!("relay {number}"),
             Action::Respond(Event::Published { packet_id, is_stored, .. }) => {
                 format!("stored {packet_id} {is_stored}")
             }
             other => format!("{other:?}"),
         };
-        std::iter::from_fn(|| pipeline.next_action()).map(describe).collect()
+        std::iter::from_fn(|| pipeline.next_action(|_| PartitionSet::only(1))).map(describe).collect()
     }
 
     #[test]
@@ -291,7 +318,7 @@ mod tests {
         publish(&mut pipeline, Qos::AtLeastOnce, false, 8);
         assert!(actions(&mut pipeline).is_empty());
         pipeline.resolve(0, true);
-        assert_eq!(actions(&mut pipeline), ["broadcast 0", "broadcast 1"]);
+        assert_eq!(actions(&mut pipeline), ["send 0", "send 1"]);
         pipeline.resolve(1, false);
         pipeline.resolve(0, true);
         assert!(actions(&mut pipeline).is_empty());
@@ -301,17 +328,38 @@ mod tests {
     }
 
     #[test]
-    fn relayed_and_broadcast_publications_do_not_overtake_each_other() {
+    fn relayed_and_direct_publications_do_not_overtake_each_other() {
         let mut pipeline = Pipeline { is_resumable: true, ..Pipeline::default() };
         for (qos, packet_id) in [(Qos::AtMostOnce, 0), (Qos::ExactlyOnce, 7), (Qos::AtMostOnce, 0)] {
             publish(&mut pipeline, qos, false, packet_id);
         }
         pipeline.confirm(3, true);
-        assert_eq!(actions(&mut pipeline), ["broadcast 0"]);
+        assert_eq!(actions(&mut pipeline), ["send 0"]);
         pipeline.resolve(0, true);
-        assert_eq!(actions(&mut pipeline), ["submit 1"]);
+        assert_eq!(actions(&mut pipeline), ["relay 1"]);
         pipeline.resolve(1, true);
-        assert_eq!(actions(&mut pipeline), ["stored 7 true", "broadcast 2"]);
+        assert_eq!(actions(&mut pipeline), ["stored 7 true", "send 2"]);
+    }
+
+    #[test]
+    fn new_connection_waits_only_for_the_inherited_lanes_of_its_targets() {
+        let start = |lane| {
+            let mut pipeline = Pipeline { inherited: PartitionSet::only(lane), ..Pipeline::default() };
+            publish(&mut pipeline, Qos::AtLeastOnce, false, 7);
+            publish(&mut pipeline, Qos::AtLeastOnce, false, 8);
+            pipeline.confirm(2, true);
+            pipeline
+        };
+        assert_eq!(actions(&mut start(2)), ["send 0", "send 1"]);
+        for (has_timed_out, expected) in
+            [(false, ["send 0", "send 1"]), (true, ["stored 7 false", "stored 8 false"])]
+        {
+            let mut pipeline = start(1);
+            assert_eq!(actions(&mut pipeline), ["await 0"]);
+            pipeline.is_abandoned = has_timed_out;
+            pipeline.resolve(0, true);
+            assert_eq!(actions(&mut pipeline), expected);
+        }
     }
 
     #[test]
@@ -342,6 +390,7 @@ mod tests {
             let mut random = fastrand::Rng::with_seed(seed);
             let mut pipeline = Pipeline {
                 is_resumable: random.bool(),
+                inherited: PartitionSet::all(4),
                 fence: random.bool().then(Rc::default),
                 ..Pipeline::default()
             };
@@ -372,9 +421,12 @@ mod tests {
                     _ if requests.is_empty() => {}
                     _ => pipeline.resolve(requests.swap_remove(random.usize(..requests.len())), is_stored),
                 }
-                while let Some(action) = pipeline.next_action() {
+                while let Some(action) = pipeline.next_action(|_| PartitionSet::only(step % 8)) {
                     match action {
-                        Action::Broadcast(number, _) | Action::Submit(number, _) => requests.push(number),
+                        Action::Send(number, ..)
+                        | Action::Relay(number, ..)
+                        | Action::AwaitLanes(number, _)
+                        | Action::Release(number, _) => requests.push(number),
                         Action::Respond(
                             Event::Published { packet_id, .. } | Event::Completed { packet_id, .. },
                         ) => {

@@ -14,7 +14,7 @@ use super::channel::{Completion, Waiter};
 use super::pipeline::{Action, Pipeline};
 use super::session::{Connection, Session};
 use crate::limits::PUBLISHING_BYTES_MAX;
-use crate::protocol::Command;
+use crate::protocol::{Barrier, Command, Operation, PartitionSet};
 use crate::{Publication, Qos, SessionError, mapping, retained};
 
 /// Passes the publisher confirms of AMQP queues to a connection's pipeline. It keeps the state of a closed connection
@@ -48,9 +48,11 @@ impl Session {
         let publication = Arc::new(publication);
         let number =
             connection.update_pipeline(|pipeline| pipeline.publish(Arc::clone(&publication), packet_id));
+        let stamp = connection.current_stamp();
+        self.publisher.set_stamp(stamp.as_deref().copied());
         self.publisher.send(&routes, &message);
         if publication.retain {
-            retained::store(&connection.mqtt, publication, connection.resolver(number));
+            retained::store(&connection.mqtt, publication, stamp, connection.resolver(number));
         }
         Ok(())
     }
@@ -97,15 +99,19 @@ impl Connection {
     fn update_pipeline<T>(self: &Rc<Self>, change: impl FnOnce(&mut Pipeline) -> T) -> T {
         let bytes_before = self.pipeline.borrow().bytes;
         let result = change(&mut self.pipeline.borrow_mut());
-        let next_action = || self.pipeline.borrow_mut().next_action();
+        let targets =
+            |publication: &Publication| self.mqtt.targets(&publication.origin.vhost, &publication.topic);
+        let next_action = || self.pipeline.borrow_mut().next_action(targets);
         while let Some(action) = next_action() {
             match action {
-                Action::Broadcast(number, publication) => {
-                    self.mqtt.broadcast(&publication, &self.completion(number));
+                Action::Send(number, publication, targets) => self.send(number, &publication, targets),
+                Action::Relay(number, publication, packet_id, targets) => {
+                    self.relay(number, publication, packet_id, targets)
                 }
-                Action::Submit(number, operation) => {
-                    let waiter = Waiter::Shared(self.completion(number));
-                    self.channel.submit(Command::Session(self.id, operation), waiter);
+                Action::AwaitLanes(number, lanes) => self.await_lanes(number, lanes),
+                Action::Release(number, packet_id) => {
+                    let waiter = Waiter::Shared(self.completion(number, self.resolver(number)));
+                    self.channel.submit(Command::Session(self.id, Operation::Release(packet_id)), waiter);
                 }
                 Action::Respond(response) => self.receive(|inbox| inbox.respond(response)),
                 Action::Close => self.close(SessionError::Unavailable),
@@ -119,9 +125,82 @@ impl Connection {
         result
     }
 
-    fn completion(self: &Rc<Self>, number: u64) -> Rc<Completion> {
+    fn send(self: &Rc<Self>, number: u64, publication: &Arc<Publication>, targets: PartitionSet) {
+        self.spread_fence(publication, targets);
+        if targets.is_empty() {
+            self.pipeline.borrow_mut().resolve(number, true);
+        } else {
+            let completion = self.completion(number, self.resolver(number));
+            self.mqtt.dispatch(publication, self.current_stamp().as_ref(), targets, &completion);
+        }
+    }
+
+    fn relay(
+        self: &Rc<Self>,
+        number: u64,
+        publication: Arc<Publication>,
+        packet_id: u16,
+        targets: PartitionSet,
+    ) {
+        self.spread_fence(&publication, targets);
+        let operation = if self.mqtt.is_upgraded() {
+            Operation::PublishTo(publication, packet_id, targets)
+        } else {
+            Operation::Publish(publication, packet_id)
+        };
+        let connection = Rc::clone(self);
+        let done = Box::new(move |is_stored| {
+            let lanes = targets & connection.channel.busy_lanes();
+            if is_stored && !lanes.is_empty() {
+                connection.await_lanes(number, lanes);
+            } else {
+                connection.update_pipeline(|pipeline| pipeline.resolve(number, is_stored));
+            }
+        });
+        self.channel
+            .submit(Command::Session(self.id, operation), Waiter::Shared(self.completion(number, done)));
+    }
+
+    /// Resolves a slot once these partitions have committed what the session's coordinator has relayed so far.
+    ///
+    /// A timeout closes the connection instead of rejecting the slot, because a relayed publication is already stored.
+    fn await_lanes(self: &Rc<Self>, number: u64, lanes: PartitionSet) {
+        let connection = Rc::clone(self);
+        let done = Box::new(move |has_passed: bool| {
+            if !has_passed {
+                connection.pipeline.borrow_mut().is_abandoned = true;
+                connection.close(SessionError::Unavailable);
+            }
+            connection.update_pipeline(|pipeline| pipeline.resolve(number, true));
+        });
+        let completion = Completion::new(None, done);
+        for lane in lanes.iter() {
+            self.channel.await_barrier(
+                &self.mqtt,
+                Barrier::Lane(lane),
+                Waiter::Shared(Rc::clone(&completion)),
+            );
+        }
+    }
+
+    /// With the first retained publication, reports a revoked predecessor to the coordinators without subscribers. A
+    /// later subscriber could otherwise read the new retained message, and then receive an older one live.
+    fn spread_fence(&self, publication: &Publication, targets: PartitionSet) {
+        if publication.retain
+            && self.has_fence_to_spread.replace(false)
+            && let Some(stamp) = self.current_stamp()
+        {
+            for other in
+                (PartitionSet::all(self.mqtt.partition_count()) - targets - self.mqtt.stalled()).iter()
+            {
+                self.mqtt.channel(other).submit(Command::Fence(Arc::clone(&stamp)), Waiter::None);
+            }
+        }
+    }
+
+    fn completion(&self, number: u64, done: Box<dyn FnOnce(bool)>) -> Rc<Completion> {
         let fence = self.pipeline.borrow().fence_of(number).map(|fence| (Rc::clone(fence), number));
-        Completion::new(fence, self.resolver(number))
+        Completion::new(fence, done)
     }
 
     fn resolver(self: &Rc<Self>, number: u64) -> Box<dyn FnOnce(bool)> {

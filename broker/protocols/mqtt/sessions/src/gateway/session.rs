@@ -7,6 +7,7 @@ use std::sync::Arc;
 use broker_ledger::{Budget, Charge};
 use broker_messaging::auth::Client;
 use broker_messaging::publish::Publisher;
+use broker_messaging::publish::fences::Stamp;
 use futures_util::future::try_join_all;
 use reactor::sync::Notify;
 
@@ -27,7 +28,6 @@ use crate::{ConnectOptions, Mqtt, SessionError, SessionKey, Subscription, retain
 pub struct Session {
     pub(super) connection: Rc<Connection>,
     pub(super) publisher: Publisher,
-    key: Arc<SessionKey>,
 }
 
 /// The part of a [`Session`] that its channel and its unfinished publications refer to.
@@ -35,10 +35,17 @@ pub(super) struct Connection {
     pub(super) mqtt: Rc<Mqtt>,
     pub(super) channel: Rc<Channel>,
     pub(super) id: ConnectionId,
+    pub(super) key: Arc<SessionKey>,
+    /// See [`Self::current_stamp`].
+    pub(super) stamp: RefCell<Option<Arc<Stamp>>>,
+    /// [`Stamp::client`], for a connection that is older than cluster version 16.
+    client_hash: u64,
     pub(super) inbox: RefCell<Inbox>,
     pub(super) pipeline: RefCell<Pipeline>,
     /// The memory of the packets in `pipeline`.
     pub(super) pipeline_memory: RefCell<Charge>,
+    /// Whether the predecessor of the connection was revoked, and some coordinators may not know that.
+    pub(super) has_fence_to_spread: Cell<bool>,
     phase: Cell<Phase>,
     close_reason: Cell<Option<SessionError>>,
     is_superseded: Cell<bool>,
@@ -64,10 +71,11 @@ struct RetainedRead<'a>(&'a Connection);
 
 impl Session {
     /// Starts or resumes a session, and closes its previous connection on any node. Also returns whether the session
-    /// was resumed. Only a superuser may replace the session of another user, which is never resumed.
+    /// was resumed. The sessions of other users with the same client identifier are not affected.
     ///
     /// # Errors
-    /// Fails if the coordinator is unavailable or has no memory for the session, or if another user owns it.
+    /// Fails if the coordinator is unavailable or has no memory for the session, or, below cluster version 16, if
+    /// another user has the client identifier.
     pub async fn connect(
         mqtt: &Rc<Mqtt>,
         client: &Rc<Client>,
@@ -86,7 +94,7 @@ impl Session {
         let mut connect = Box::new(Connect { key, owner, clean_start, expiry_s, will, is_forced: false });
         let (mut busy_since, mut delay) = (None, TAKEOVER_DELAY_MIN);
         loop {
-            let session = Self::new(mqtt, client, &connect.key, receive_maximum);
+            let session = Self::new(mqtt, client, &connect, receive_maximum);
             let connection = &session.connection;
             connection.pipeline.borrow_mut().is_resumable = expiry_s > 0;
             connection.pipeline.borrow_mut().fence = stops_at_failure.then(Rc::default);
@@ -94,9 +102,9 @@ impl Session {
                 Reply::Busy => drop(session),
                 Reply::Resumed(reserved) => {
                     connection.pipeline.borrow_mut().reserved.extend(reserved);
-                    return Ok((session, true));
+                    return connection.begin().map(|()| (session, true));
                 }
-                _ => return Ok((session, false)),
+                _ => return connection.begin().map(|()| (session, false)),
             }
             connect.is_forced = busy_since.get_or_insert_with(reactor::now).elapsed() >= TAKEOVER_TIMEOUT;
             reactor::sleep(delay).await;
@@ -110,8 +118,12 @@ impl Session {
         &self,
         subscription: Subscription,
     ) -> impl Future<Output = Result<bool, SessionError>> + use<> {
+        let (connection, filter) = (Rc::clone(&self.connection), subscription.filter.clone());
         let reply = self.connection.request(Operation::Subscribe(Box::new(subscription)));
-        async { Ok(reply.await? != Reply::Existed) }
+        async move {
+            let is_new = reply.await? != Reply::Existed;
+            connection.await_routes(&filter).await.map(|()| is_new)
+        }
     }
 
     /// Removes a subscription, in the order of the calls. The future returns whether it existed.
@@ -148,7 +160,7 @@ impl Session {
                 continue;
             }
             let read =
-                Box::pin(retained::read(&connection.mqtt, &self.key.vhost, &subscription.filter, None));
+                Box::pin(retained::read(&connection.mqtt, &connection.key.vhost, &subscription.filter, None));
             let page = read.await.ok_or(SessionError::Unavailable)?;
             read_bytes += page.publications.iter().map(|publication| publication.bytes()).sum::<usize>();
             if page.next.is_some() {
@@ -175,8 +187,12 @@ impl Session {
             }
             let _guard = RetainedRead(connection);
             connection.request(Operation::BeginRetained).await?;
-            let read =
-                Box::pin(retained::read(&connection.mqtt, &self.key.vhost, &subscription.filter, after));
+            let read = Box::pin(retained::read(
+                &connection.mqtt,
+                &connection.key.vhost,
+                &subscription.filter,
+                after,
+            ));
             let page = read.await.ok_or(SessionError::Unavailable)?;
             if !page.publications.is_empty() {
                 connection
@@ -268,17 +284,21 @@ impl Session {
         self.connection.leave(publish_will, expiry_s);
     }
 
-    fn new(mqtt: &Rc<Mqtt>, client: &Rc<Client>, key: &Arc<SessionKey>, receive_maximum: u16) -> Self {
-        let channels = mqtt.channels();
-        let channel = &channels[partition_for(&key.vhost, &key.client_id, channels.len() as i32) as usize];
+    fn new(mqtt: &Rc<Mqtt>, client: &Rc<Client>, connect: &Connect, receive_maximum: u16) -> Self {
+        let key = &connect.key;
+        let channel = mqtt.channel(partition_for(&key.vhost, &key.client_id, mqtt.partition_count()));
         let empty_charge = |budget| mqtt.messaging.pool(budget).empty_charge(&client.owner);
         let connection = Rc::new_cyclic(|connection| Connection {
             mqtt: Rc::clone(mqtt),
             channel: Rc::clone(channel),
             id: channel.register(Weak::clone(connection)),
+            key: Arc::clone(key),
+            stamp: RefCell::new(None),
+            client_hash: connect.owner.client_hash(key),
             inbox: RefCell::new(Inbox::new(receive_maximum, empty_charge(Budget::MqttInboxes))),
             pipeline: RefCell::default(),
             pipeline_memory: RefCell::new(empty_charge(Budget::MqttPublishing)),
+            has_fence_to_spread: Cell::new(false),
             phase: Cell::new(Phase::Open),
             close_reason: Cell::new(None),
             is_superseded: Cell::new(false),
@@ -287,7 +307,7 @@ impl Session {
         });
         let results = Rc::new(QueueResults(Rc::clone(&connection)));
         let publisher = Publisher::new(&mqtt.messaging, client, results).without_mqtt();
-        Self { connection, publisher, key: Arc::clone(key) }
+        Self { connection, publisher }
     }
 }
 
@@ -306,6 +326,31 @@ impl Drop for RetainedRead<'_> {
 impl Connection {
     pub(super) fn is_open(&self) -> bool {
         self.phase.get() == Phase::Open
+    }
+
+    /// Returns the stamp for the next publication, or `None` below cluster version 16. It follows the generation of the
+    /// coordinator for as long as the connection has its session.
+    pub(super) fn current_stamp(&self) -> Option<Arc<Stamp>> {
+        let mut stamp = self.stamp.borrow_mut();
+        if let Some(generation) = self.channel.generation.get()
+            && self.close_reason.get().is_none()
+            && stamp.as_ref().is_none_or(|stamp| stamp.owned_at < generation)
+        {
+            let first = Stamp { home: self.channel.partition, client: self.client_hash, ..Stamp::default() };
+            Arc::make_mut(stamp.get_or_insert_with(|| Arc::new(first))).owned_at = generation;
+        }
+        stamp.clone()
+    }
+
+    /// Prepares a connection for publishing, once its coordinator has accepted it.
+    fn begin(&self) -> Result<(), SessionError> {
+        let (stamp, mut pipeline) = (self.stamp.borrow(), self.pipeline.borrow_mut());
+        if stamp.is_none() && self.channel.outstanding.get().is_some() {
+            return Err(self.close_reason.get().unwrap_or(SessionError::TakenOver));
+        }
+        pipeline.inherited = self.channel.busy_lanes();
+        self.has_fence_to_spread.set(stamp.as_ref().is_some_and(|stamp| stamp.fence > stamp.floor));
+        Ok(())
     }
 
     /// Changes the inbox of an open connection, and acts on the result.
@@ -345,6 +390,9 @@ impl Connection {
             && self.pipeline.borrow().is_empty()
         {
             self.phase.set(Phase::Left);
+            if self.pipeline.borrow().has_had_failure && self.stamp.borrow().is_some() {
+                self.submit(Operation::Revoke);
+            }
             let sent_below = self.inbox.borrow().sent_below;
             self.submit(Operation::Disconnect { sent_below, publish_will, expiry_s });
             self.channel.unregister(self.id);

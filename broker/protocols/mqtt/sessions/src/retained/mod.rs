@@ -17,6 +17,7 @@ use std::sync::Arc;
 use broker_config::ids::ShardAddress;
 use broker_coordinator::leaders::Leaders;
 use broker_ledger::Budget;
+use broker_messaging::publish::fences::Stamp;
 use broker_metadata::topic_name::MQTT_RETAINED_TOPIC;
 use broker_server::rpc;
 use reactor::Instant;
@@ -55,8 +56,27 @@ pub(crate) struct Request {
 
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
 enum Action {
-    Store { batch: BatchId, publications: Vec<Arc<Publication>> },
-    Read { vhost: String, filter: String, after: Option<String> },
+    Store {
+        batch: BatchId,
+        publications: Vec<Arc<Publication>>,
+    },
+    Read {
+        vhost: String,
+        filter: String,
+        after: Option<String>,
+    },
+    /// Replaces `Store` from cluster version 16.
+    StoreStamped {
+        batch: BatchId,
+        changes: Vec<Change>,
+    },
+}
+
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+struct Change {
+    publication: Arc<Publication>,
+    /// The stamp of the publisher, if it is an MQTT client.
+    stamp: Option<Arc<Stamp>>,
 }
 
 #[derive(Archive, Serialize, Deserialize, Debug)]
@@ -77,7 +97,7 @@ struct BatchId {
 }
 
 struct PendingChange {
-    publication: Arc<Publication>,
+    change: Change,
     deadline: Instant,
     done: Box<dyn FnOnce(bool)>,
 }
@@ -104,13 +124,23 @@ pub async fn read(mqtt: &Rc<Mqtt>, vhost: &str, filter: &str, after: Option<Stri
 /// Replaces the retained message of a topic, or deletes it if the payload is empty.
 ///
 /// The changes of a shard take effect in the order of their calls. `done` is called later, in the same order, with
-/// whether the change is known to be committed. The caller must limit the number of pending changes.
-pub(crate) fn store(mqtt: &Rc<Mqtt>, publication: Arc<Publication>, done: Box<dyn FnOnce(bool)>) {
+/// whether the change is known to be committed. The caller must limit the number of pending changes. A change
+/// fails if its stamp is that of a connection whose successor has stored a message.
+pub(crate) fn store(
+    mqtt: &Rc<Mqtt>,
+    publication: Arc<Publication>,
+    stamp: Option<Arc<Stamp>>,
+    done: Box<dyn FnOnce(bool)>,
+) {
     let mut pending = mqtt.retained.pending.borrow_mut();
     if pending.is_empty() {
         crate::spawn("mqtt-retain", send_pending(Rc::clone(mqtt)));
     }
-    pending.push_back(PendingChange { publication, deadline: reactor::now() + CALL_TIMEOUT, done });
+    pending.push_back(PendingChange {
+        change: Change { publication, stamp },
+        deadline: reactor::now() + CALL_TIMEOUT,
+        done,
+    });
 }
 
 /// Starts or stops this shard's runtime according to the current metadata.
@@ -135,11 +165,13 @@ pub(crate) async fn serve(mqtt: Rc<Mqtt>, request: Request) -> Response {
         Action::Read { vhost, filter, after } => {
             runtime.read(&vhost, &filter, after).await.map(Response::Page)
         }
-        Action::Store { batch, publications } => runtime.store(batch, publications).await.map(|results| {
-            let rejected = results.iter().filter(|is_accepted| !**is_accepted).count();
-            mqtt.counters.retained_rejected.add(rejected as u64);
-            Response::Stored(results)
-        }),
+        Action::Store { batch, publications } => {
+            let changes = publications.into_iter().map(|publication| Change { publication, stamp: None });
+            runtime.store(batch, changes.collect(), &mqtt.counters).await.map(Response::Stored)
+        }
+        Action::StoreStamped { batch, changes } => {
+            runtime.store(batch, changes, &mqtt.counters).await.map(Response::Stored)
+        }
     };
     response.unwrap_or(Response::Unavailable)
 }
@@ -148,22 +180,31 @@ async fn send_pending(mqtt: Rc<Mqtt>) {
     let retained = &mqtt.retained;
     let mut has_more = true;
     while has_more {
-        let (mut publications, mut bytes, mut deadline) = (Vec::new(), 0, reactor::now());
-        for change in &*retained.pending.borrow() {
-            bytes += change.publication.bytes();
-            if bytes > PAGE_BYTES && !publications.is_empty() {
+        let (mut changes, mut bytes, mut deadline) = (Vec::new(), 0, reactor::now());
+        for pending in &*retained.pending.borrow() {
+            bytes += pending.change.publication.bytes();
+            if bytes > PAGE_BYTES && !changes.is_empty() {
                 break;
             }
-            publications.push(Arc::clone(&change.publication));
-            deadline = change.deadline;
+            changes.push(pending.change.clone());
+            deadline = pending.deadline;
         }
         let batch = BatchId {
             gateway: mqtt.messaging.context.address(),
             incarnation: *retained.incarnation.get_or_init(reactor::random_u64),
             sequence: retained.next_sequence.replace(retained.next_sequence.get() + 1),
         };
-        let count = publications.len();
-        let results = match call(&mqtt, Action::Store { batch, publications }, deadline).await {
+        let count = changes.len();
+        // A stamp proves the cluster version, even if the metadata of this shard is behind.
+        let action = if mqtt.is_upgraded() || changes.iter().any(|change| change.stamp.is_some()) {
+            Action::StoreStamped { batch, changes }
+        } else {
+            Action::Store {
+                batch,
+                publications: changes.into_iter().map(|change| change.publication).collect(),
+            }
+        };
+        let results = match call(&mqtt, action, deadline).await {
             Response::Stored(results) => results,
             Response::Page(_) | Response::Unavailable => vec![false; count],
         };

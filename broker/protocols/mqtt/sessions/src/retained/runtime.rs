@@ -1,6 +1,6 @@
 //! Serves the retained messages for one leader epoch of `__mqtt_retained`.
 //!
-//! The key of a record is the format version, and its value is an rkyv archive of a list of publications. A
+//! The key of a record is its type, and its value is an rkyv archive of a list of publications or of fences. A
 //! publication with an empty payload deletes its topic.
 
 use std::cell::RefCell;
@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use broker_config::ids::ShardAddress;
 use broker_coordinator::log_runtime::{Coordinator, CoordinatorLog};
+use broker_messaging::publish::fences::{FenceChange, Fences};
 use broker_metadata::image::MetadataImage;
 use broker_metadata::namespaces::NamespaceQuota;
 use broker_metrics::discards::{Reason, Resource};
@@ -24,19 +25,34 @@ use wire::kafka::ErrorCode;
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
 use wire::kafka::compression::Codec;
 
-use super::limits::EXPIRY_SWEEP_INTERVAL;
+use super::limits::{EXPIRY_SWEEP_INTERVAL, MESSAGES_PER_STEP};
 use super::table::{Table, deletion_of};
-use super::{BatchId, Page};
-use crate::Publication;
+use super::{BatchId, Change, Page};
+use crate::{Counters, Publication};
 
-const FORMAT_VERSION: &[u8] = &[0];
+const MESSAGES_KEY: &[u8] = &[0];
+/// This record type needs cluster version 16.
+const FENCES_KEY: &[u8] = &[1];
 
 type Changes = Vec<Arc<Publication>>;
+
+pub(super) enum Record {
+    Messages(Changes),
+    Fences(Vec<FenceChange>),
+}
+
+/// The last fence and the last message that a snapshot has written.
+#[derive(Default)]
+pub(super) struct Cursor {
+    fence: Option<FenceChange>,
+    message: Option<Arc<Publication>>,
+}
 
 /// The leader's copy of the retained messages, which always matches the end of its log.
 pub(super) struct RetainedRuntime {
     pub(super) log: CoordinatorLog,
     table: RefCell<Table>,
+    fences: RefCell<Fences>,
     bytes_max: usize,
     /// The latest batch of each gateway in this leader epoch.
     latest_batches: RefCell<BTreeMap<ShardAddress, BatchId>>,
@@ -44,7 +60,13 @@ pub(super) struct RetainedRuntime {
 
 impl RetainedRuntime {
     pub(super) fn new(log: CoordinatorLog, bytes_max: usize) -> Self {
-        Self { log, table: RefCell::default(), bytes_max, latest_batches: RefCell::default() }
+        Self {
+            log,
+            table: RefCell::default(),
+            fences: RefCell::default(),
+            bytes_max,
+            latest_batches: RefCell::default(),
+        }
     }
 
     /// Returns the number of messages and their memory in bytes.
@@ -54,7 +76,12 @@ impl RetainedRuntime {
     }
 
     /// Commits the changes for which there is room, and returns for each change whether it was accepted.
-    pub(super) async fn store(&self, batch: BatchId, changes: Changes) -> Result<Vec<bool>, ErrorCode> {
+    pub(super) async fn store(
+        &self,
+        batch: BatchId,
+        changes: Vec<Change>,
+        counters: &Counters,
+    ) -> Result<Vec<bool>, ErrorCode> {
         let guard = self.log.write_lock.acquire(ClientKey::UNKNOWN).await;
         self.log.check_serving()?;
         let latest = self.latest_batches.borrow().get(&batch.gateway).copied();
@@ -65,6 +92,33 @@ impl RetainedRuntime {
         }
         self.latest_batches.borrow_mut().insert(batch.gateway, batch);
 
+        let is_current = self.check_stamps(&changes).await?;
+        let current = changes.into_iter().zip(&is_current).filter(|(_, is_current)| **is_current);
+        let results = self.append_fitting(current.map(|(change, _)| change.publication).collect()).await?;
+        drop(guard);
+        self.log.wait_for_commit(self.log.end_offset()).await?;
+        counters.retained_rejected.add(results.iter().filter(|fits| !**fits).count() as u64);
+        let mut results = results.into_iter();
+        Ok(is_current.into_iter().map(|is_current| is_current && results.next() == Some(true)).collect())
+    }
+
+    /// Stages the revocations that a batch reports, and returns for each change whether its stamp is still valid. The
+    /// caller must hold the write lock.
+    async fn check_stamps(&self, changes: &[Change]) -> Result<Vec<bool>, ErrorCode> {
+        let mut news = self.fences.borrow_mut().expired(reactor::wall_clock_ms());
+        for stamp in changes.iter().filter_map(|change| change.stamp.as_ref()) {
+            news.extend(self.fences.borrow().news(stamp));
+        }
+        self.append(Record::Fences(news)).await?;
+        let fences = self.fences.borrow();
+        Ok(changes
+            .iter()
+            .map(|change| change.stamp.as_ref().is_none_or(|stamp| fences.admits(stamp)))
+            .collect())
+    }
+
+    /// Stages the changes for which there is room, and returns which those are. The caller must hold the write lock.
+    async fn append_fitting(&self, changes: Changes) -> Result<Vec<bool>, ErrorCode> {
         let (image, is_disk_full) = (self.log.shard.image(), self.log.shard.store.is_full());
         // A large message is alone in its batch, and its estimated memory exceeds its encoded size.
         let is_too_large =
@@ -88,9 +142,7 @@ impl RetainedRuntime {
                 );
             }
         }
-        self.append(accepted).await?;
-        drop(guard);
-        self.log.wait_for_commit(self.log.end_offset()).await.map(|()| results)
+        self.append(Record::Messages(accepted)).await.map(|()| results)
     }
 
     /// Returns the next committed matches. Only the last page can be empty.
@@ -114,19 +166,23 @@ impl RetainedRuntime {
     }
 
     /// Stages and applies changes. The caller must hold the write lock.
-    async fn append(&self, changes: Changes) -> Result<(), ErrorCode> {
-        self.stage(&changes).await?;
-        self.replay(changes);
+    async fn append(&self, record: Record) -> Result<(), ErrorCode> {
+        self.stage(&record).await?;
+        self.replay(record);
         Ok(())
     }
 
-    async fn stage(&self, changes: &Changes) -> Result<(), ErrorCode> {
-        if changes.is_empty() {
-            return self.log.check_serving();
-        }
-        let value = rkyv::to_bytes::<Error>(changes).map_err(|_| ErrorCode::UnknownServerError)?;
+    async fn stage(&self, record: &Record) -> Result<(), ErrorCode> {
+        let (key, value) = match record {
+            Record::Messages(changes) if !changes.is_empty() => {
+                (MESSAGES_KEY, rkyv::to_bytes::<Error>(changes))
+            }
+            Record::Fences(changes) if !changes.is_empty() => (FENCES_KEY, rkyv::to_bytes::<Error>(changes)),
+            _ => return self.log.check_serving(),
+        };
+        let value = value.map_err(|_| ErrorCode::UnknownServerError)?;
         let (mut builder, timestamp) = (BatchBuilder::new_in(Vec::new(), Codec::None), self.log.now_ms());
-        builder.push(&NewRecord { timestamp, key: Some(FORMAT_VERSION), value: Some(&value), headers: &[] });
+        builder.push(&NewRecord { timestamp, key: Some(key), value: Some(&value), headers: &[] });
         self.log.stage(builder.build()).await
     }
 
@@ -142,7 +198,7 @@ impl RetainedRuntime {
                 return Ok(());
             }
             chunk.retain(|it| it.is_expired(now_ms) || image.messaging().vhost(&it.origin.vhost).is_none());
-            self.append(chunk.iter().map(|it| deletion_of(it)).collect()).await?;
+            self.append(Record::Messages(chunk.iter().map(|it| deletion_of(it)).collect())).await?;
             for deleted in &chunk {
                 let reason = if deleted.is_expired(now_ms) { Reason::Expired } else { Reason::Deleted };
                 self.log.shard.discards.count(reason, Resource::mqtt(&deleted.origin.vhost), 1);
@@ -160,32 +216,48 @@ impl RetainedRuntime {
 impl Coordinator for RetainedRuntime {
     const TASK_NAME: &'static str = "mqtt-coordinator";
 
-    type Record = Changes;
-    type Cursor = Option<Arc<Publication>>;
+    type Record = Record;
+    type Cursor = Cursor;
 
     fn log(&self) -> &CoordinatorLog {
         &self.log
     }
 
-    fn decode(key: Bytes, value: Option<Bytes>) -> Option<Changes> {
+    fn decode(key: Bytes, value: Option<Bytes>) -> Option<Record> {
         let mut aligned: AlignedVec = AlignedVec::new();
-        aligned.extend_from_slice(&value.filter(|_| key == FORMAT_VERSION)?);
-        rkyv::from_bytes::<_, Error>(&aligned).ok()
+        aligned.extend_from_slice(&value?);
+        match &key[..] {
+            MESSAGES_KEY => rkyv::from_bytes::<_, Error>(&aligned).ok().map(Record::Messages),
+            FENCES_KEY => rkyv::from_bytes::<_, Error>(&aligned).ok().map(Record::Fences),
+            _ => None,
+        }
     }
 
-    fn replay(&self, changes: Changes) {
-        let mut table = self.table.borrow_mut();
-        for change in changes {
-            let before = table.bytes;
-            table.apply(&change, &self.log.shard.ledger);
-            self.log.account(change.bytes(), before, table.bytes);
+    fn replay(&self, record: Record) {
+        let (mut table, mut fences) = (self.table.borrow_mut(), self.fences.borrow_mut());
+        match record {
+            Record::Messages(changes) => {
+                for change in changes {
+                    let before = table.bytes;
+                    table.apply(&change, &self.log.shard.ledger);
+                    self.log.account(change.bytes(), before, table.bytes);
+                }
+            }
+            Record::Fences(changes) => {
+                for change in changes {
+                    let before = fences.bytes();
+                    fences.apply(&change);
+                    self.log.account(size_of::<FenceChange>(), before, fences.bytes());
+                }
+            }
         }
     }
 
     async fn unload(&self) {
+        self.log.account(0, self.fences.take().bytes(), 0);
         while self.table.borrow().messages > 0 {
             let chunk = self.table.borrow().next_chunk(&mut None);
-            self.replay(chunk.iter().map(|it| deletion_of(it)).collect());
+            self.replay(Record::Messages(chunk.iter().map(|it| deletion_of(it)).collect()));
             reactor::yield_if_needed().await;
         }
     }
@@ -224,8 +296,15 @@ impl Coordinator for RetainedRuntime {
         if self.log.shard.store.is_full() {
             return Err(ErrorCode::KafkaStorageError);
         }
-        let chunk = self.table.borrow().next_chunk(cursor);
-        self.stage(&chunk).await.map(|()| !chunk.is_empty())
+        let next_fence =
+            || self.fences.borrow().next_after(cursor.fence).inspect(|next| cursor.fence = Some(*next));
+        let fences: Vec<_> = std::iter::from_fn(next_fence).take(MESSAGES_PER_STEP).collect();
+        if !fences.is_empty() {
+            return self.stage(&Record::Fences(fences)).await.map(|()| true);
+        }
+        let chunk = self.table.borrow().next_chunk(&mut cursor.message);
+        let has_more = !chunk.is_empty();
+        self.stage(&Record::Messages(chunk)).await.map(|()| has_more)
     }
 }
 

@@ -4,7 +4,6 @@
 //! reached yet is ignored, because the snapshot includes its result.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use broker_ledger::Budget;
 use reactor::resource::ClientKey;
@@ -37,19 +36,26 @@ impl State {
             }
             Record::Gateway(id, None) => drop(self.gateways.remove(id)),
             Record::Member(group, member, status) => self.groups.set_status(group, *member, *status),
-            Record::Relay(number, relay) => self.relays.insert(*number, relay, &self.ledger),
+            Record::Relay(number, relay) => {
+                self.relays.insert(*number, relay, relay.receivers(self.partition_count), &self.ledger);
+            }
+            Record::RelayTo(number, targets, relay) => {
+                self.relays.insert(*number, relay, *targets, &self.ledger)
+            }
+            Record::LaneCommitted(target, end) => self.relays.advance(*target, *end),
+            Record::Fence(change) => self.fences.apply(change),
             Record::RelaysCommitted(end) => self.relays.remove_below(*end),
             Record::RelaysApplied(source, end) => _ = self.relays.accepted.insert(*source, *end),
             Record::Will(number, due) => {
                 if let Some((old, _)) = self.wills.remove(number) {
                     let publication = &old.will.publication;
                     self.memory.remove(&publication.origin.vhost, publication.bytes());
-                    self.keys_with_due_will.remove(&publication.origin);
+                    self.keys_with_due_will.remove(&old.owner.session_name(&publication.origin));
                 }
                 if let Some(due) = due {
                     let publication = &due.will.publication;
                     self.memory.add(&publication.origin.vhost, publication.bytes());
-                    self.keys_with_due_will.insert(Arc::clone(&publication.origin));
+                    self.keys_with_due_will.insert(due.owner.session_name(&publication.origin));
                     let owner =
                         self.ledger.owner(&publication.origin.vhost, &due.owner.name, ClientKey::UNKNOWN);
                     let memory = owner.tally(Budget::MqttSessions, publication.bytes());
@@ -97,7 +103,7 @@ impl State {
         queue.in_flight = InFlight::default();
         self.next_session = self.next_session.max(SessionId(id.0 + 1));
         self.memory.add(&metadata.key.vhost, metadata.bytes());
-        self.by_key.insert(Arc::clone(&metadata.key), id);
+        self.by_key.insert(metadata.name(), id);
         self.deadlines.extend(metadata.deadline_ms().map(|deadline_ms| (deadline_ms, id)));
         if let Presence::Online { gateway, connection, .. } = metadata.presence {
             self.gateways.entry(gateway).or_default().connections.insert(connection, id);
@@ -121,7 +127,7 @@ impl State {
         let session = self.sessions.remove(&id)?;
         let metadata = &session.metadata;
         self.memory.remove(&metadata.key.vhost, metadata.bytes());
-        self.by_key.remove(&metadata.key);
+        self.by_key.remove(&metadata.name());
         if let Some(deadline_ms) = metadata.deadline_ms() {
             self.deadlines.remove(&(deadline_ms, id));
         }

@@ -6,8 +6,8 @@ use super::records::{Presence, Record};
 use super::{Session, State};
 use crate::limits::SUBSCRIPTIONS_MAX;
 use crate::protocol::{
-    ChannelId, Command, CommandBatch, ConnectionId, MemberStatus, Notice, Operation, Relay, Reply, Sequence,
-    SessionId,
+    ChannelId, Command, CommandBatch, ConnectionId, MemberStatus, Notice, Operation, PartitionSet, Reply,
+    Sequence, SessionId,
 };
 use crate::{Publication, Qos, SessionError, Subscription};
 
@@ -35,10 +35,17 @@ impl State {
             && !self.is_step_over()
         {
             let reply = match command {
-                Command::Publish(publication) if follows_failover && publication.qos == Qos::AtMostOnce => {
+                Command::Publish(publication) | Command::Stamped(publication, _)
+                    if follows_failover && publication.qos == Qos::AtMostOnce =>
+                {
                     Reply::Done
                 }
                 Command::Publish(publication) => self.publish(publication),
+                Command::Stamped(publication, stamp) => self.publish_stamped(publication, stamp),
+                Command::Fence(stamp) => {
+                    self.learn_fences(stamp);
+                    Reply::Done
+                }
                 Command::Withdrawn => Reply::Failed(SessionError::Unavailable),
                 Command::Connect(connect) => {
                     self.connect(batch.gateway, ConnectionId(progress.next), connect)
@@ -55,6 +62,9 @@ impl State {
             }
             progress.next += 1;
             self.step.work += 1;
+            if self.waits_for_relays() {
+                break;
+            }
         }
         if self.journal.records.len() > records_before {
             self.journal.push(Record::Gateway(batch.gateway, Some(progress.clone())));
@@ -68,7 +78,7 @@ impl State {
             .then(|| gateway.progress.replies.clone())
     }
 
-    fn session_of(&self, gateway: ChannelId, connection: ConnectionId) -> Option<SessionId> {
+    pub(super) fn session_of(&self, gateway: ChannelId, connection: ConnectionId) -> Option<SessionId> {
         self.gateways.get(&gateway)?.connections.get(&connection).copied()
     }
 
@@ -77,8 +87,17 @@ impl State {
             Operation::Subscribe(subscription) => return self.subscribe(id, subscription),
             Operation::Unsubscribe(filter) => return self.unsubscribe(id, filter),
             Operation::Publish(publication, packet_id) => {
-                return self.publish_once(id, publication, *packet_id);
+                return self.publish_once(
+                    id,
+                    publication,
+                    *packet_id,
+                    PartitionSet::all(self.partition_count),
+                );
             }
+            Operation::PublishTo(publication, packet_id, targets) => {
+                return self.publish_once(id, publication, *packet_id, *targets);
+            }
+            Operation::Revoke => self.revoke(id),
             Operation::Release(packet_id) => self.record(Record::Release(id, *packet_id)),
             Operation::Acknowledge(sequence) => {
                 self.record_deferred(Record::Dequeue(id, *sequence));
@@ -101,6 +120,9 @@ impl State {
     fn subscribe(&mut self, id: SessionId, subscription: &Subscription) -> Reply {
         let Session { metadata, subscriptions, .. } = &*self.sessions[&id];
         let existed = subscriptions.contains_key(subscription.filter.as_str());
+        if self.lacks_room_to_announce(id, &subscription.filter) {
+            return Reply::Failed(SessionError::QuotaExceeded);
+        }
         if !existed
             && (subscriptions.len() >= SUBSCRIPTIONS_MAX
                 || !self.memory.has_room(&metadata.key.vhost, self.budgets.sessions))
@@ -121,15 +143,21 @@ impl State {
         Reply::Existed
     }
 
-    fn publish_once(&mut self, id: SessionId, publication: &Arc<Publication>, packet_id: u16) -> Reply {
+    fn publish_once(
+        &mut self,
+        id: SessionId,
+        publication: &Arc<Publication>,
+        packet_id: u16,
+        targets: PartitionSet,
+    ) -> Reply {
         if self.sessions[&id].reserved.contains(&packet_id) {
             return Reply::Done;
         }
-        if !self.can_store() {
+        if !self.can_store() || !self.has_relay_room(targets) {
             return Reply::Failed(SessionError::QuotaExceeded);
         }
         self.record(Record::Reserve(id, packet_id));
-        self.relay(Relay::Publish(Arc::clone(publication)));
+        self.relay_publication(Arc::clone(publication), self.sessions[&id].metadata.client_hash(), targets);
         Reply::Done
     }
 

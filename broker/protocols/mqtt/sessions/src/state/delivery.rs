@@ -61,13 +61,16 @@ impl State {
                 return Reply::Failed(SessionError::QuotaExceeded);
             }
         }
+        if self.lacks_room_to_assign(publication) {
+            return Reply::Failed(SessionError::QuotaExceeded);
+        }
         self.route(publication);
         Reply::Done
     }
 
-    /// Returns whether the disk and the pending relays have room for new publications.
+    /// Returns whether the disk has room for new publications.
     pub(super) fn can_store(&self) -> bool {
-        !self.step.rejects_storage && self.relays.bytes < self.budgets.relays
+        !self.step.rejects_storage
     }
 
     /// Delivers a publication to the matching sessions and shared subscriptions of this partition.
@@ -206,7 +209,7 @@ impl State {
         self.filters.for_each_match(&publication.origin.vhost, &publication.topic, |id, subscribed| {
             let metadata = || &self.sessions[id].metadata;
             let is_queued = subscribed.qos.min(publication.qos) > Qos::AtMostOnce;
-            if (!subscribed.no_local || metadata().key != publication.origin)
+            if (!subscribed.no_local || !self.is_publisher(*id, publication))
                 && (!is_queued || self.access.may_read(metadata(), &publication.topic))
             {
                 matching.push((*id, *subscribed));

@@ -14,7 +14,9 @@ use super::State;
 use super::delivery::SubscriptionOptions;
 use crate::Publication;
 use crate::filter::FilterTree;
-use crate::protocol::{GroupKey, Member, MemberStatus, Relay, Sequence, SessionId};
+use crate::protocol::{
+    GroupKey, Member, MemberStatus, PartitionSet, Relay, Sequence, SessionId, partition_for,
+};
 
 /// The shared subscriptions whose publications this coordinator assigns. A group exists while it has members.
 #[derive(Default)]
@@ -62,12 +64,13 @@ impl Group {
         online.chain(self.offline.iter().map(|member| (*member, MemberStatus::Offline)))
     }
 
-    /// Chooses the connected members in turn, or the offline members if none is connected.
-    fn choose(&mut self) -> Option<Member> {
+    /// Returns whose turn it is among the connected members, or among the offline members if none is connected. Members
+    /// in `stalled` partitions are skipped if there are others.
+    fn next_member(&self, stalled: PartitionSet) -> Option<Member> {
         let members = if self.online.is_empty() { &self.offline } else { &self.online };
-        self.last_chosen =
-            *members.range((Excluded(self.last_chosen), Unbounded)).next().or(members.first())?;
-        Some(self.last_chosen)
+        let mut turns =
+            members.range((Excluded(self.last_chosen), Unbounded)).chain(members.range(..=self.last_chosen));
+        turns.clone().find(|member| !stalled.contains(member.partition)).or_else(|| turns.next()).copied()
     }
 }
 
@@ -85,6 +88,22 @@ impl State {
         }
     }
 
+    /// Returns whether a filter is shared, and the relays for the coordinator of its group have no memory left.
+    pub(super) fn lacks_room_to_announce(&self, id: SessionId, filter: &str) -> bool {
+        let group = || partition_for(&self.sessions[&id].metadata.key.vhost, filter, self.partition_count);
+        self.are_relays_overdrawn() && split_shared(filter).is_some() && self.relays.stalled.contains(group())
+    }
+
+    /// Returns whether a group would assign a publication to a member whose lane is full.
+    pub(super) fn lacks_room_to_assign(&self, publication: &Publication) -> bool {
+        let full = self.full_lanes();
+        !full.is_empty()
+            && self.groups.matching(publication).iter().any(|group| {
+                let member = self.groups.by_key[group].next_member(self.relays.stalled);
+                member.is_some_and(|member| full.contains(member.partition))
+            })
+    }
+
     /// Announces the status of a session to all its groups.
     pub(super) fn announce_all(&mut self, id: SessionId, status: MemberStatus) {
         let shared = self.sessions[&id].subscriptions.keys().filter(|filter| split_shared(filter).is_some());
@@ -95,12 +114,10 @@ impl State {
 
     /// Passes a publication to one member of a group of this coordinator.
     pub(super) fn assign(&mut self, group: &Arc<GroupKey>, publication: &Arc<Publication>) {
-        // `can_store` rejects publications once the pending relays reach their own budget. This second limit is
-        // needed because one accepted publication creates a relay for every group that it matches. It can be
-        // far higher, because those relays share their payload.
-        if self.relays.bytes >= 2 * self.budgets.backlog {
-            self.counters.dropped_messages.add(1);
-        } else if let Some(member) = self.groups.by_key.get_mut(group).and_then(Group::choose) {
+        if let Some(members) = self.groups.by_key.get_mut(group)
+            && let Some(member) = members.next_member(self.relays.stalled)
+        {
+            members.last_chosen = member;
             self.relay(Relay::Assign(Arc::clone(group), member, Arc::clone(publication)));
         }
     }

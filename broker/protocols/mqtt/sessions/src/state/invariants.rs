@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::State;
-use super::records::Presence;
+use super::records::{Presence, SessionMetadata};
 use crate::limits::CHECKED_ITEMS_MAX;
 
 impl State {
@@ -17,7 +17,11 @@ impl State {
         }
         let metadata = |id| self.sessions.get(id).map(|session| &session.metadata);
         for (key, id) in &self.by_key {
-            assert_eq!(metadata(id).map(|found| &found.key), Some(key), "a key leads to its session");
+            assert_eq!(
+                metadata(id).map(SessionMetadata::name).as_ref(),
+                Some(key),
+                "a key leads to its session"
+            );
         }
         for (&gateway, state) in &self.gateways {
             for (&connection, id) in &state.connections {

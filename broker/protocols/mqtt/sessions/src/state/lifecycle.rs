@@ -10,16 +10,23 @@ use crate::limits::{
     SMALL_WILL_BYTES_MAX,
 };
 use crate::protocol::{
-    ChannelId, Connect, ConnectionId, MemberStatus, Notice, Relay, Reply, Sequence, SessionId,
+    ChannelId, Connect, ConnectionId, MemberStatus, Notice, PartitionSet, Reply, Sequence, SessionId,
+    SessionName,
 };
 use crate::{Publication, SessionError, SessionKey};
 
 impl State {
     /// Ends a session for an administrator. Returns whether it existed.
-    pub(crate) fn delete(&mut self, key: &SessionKey) -> bool {
-        let Some(&id) = self.by_key.get(key) else { return false };
+    pub(crate) fn delete(&mut self, name: &SessionName) -> bool {
+        let Some(&id) = self.by_key.get(name) else { return false };
         self.terminate(id, SessionError::Deleted);
         true
+    }
+
+    /// Returns the sessions of all users with a key.
+    pub(crate) fn names_with(&self, key: &SessionKey) -> impl Iterator<Item = &SessionName> {
+        let following = self.by_key.range(SessionName::before(&key.vhost, &key.client_id)..);
+        following.map(|(name, _)| name).take_while(move |name| *name.key == *key)
     }
 
     /// Records that a request of a gateway has arrived.
@@ -30,6 +37,8 @@ impl State {
     /// Increments each gateway's count of ticks without a request, and removes gateways that have long been inactive.
     /// Unlike a clock, the count does not advance while this node is paused.
     pub(crate) fn tick(&mut self, is_node_live: impl Fn(i32) -> bool) {
+        self.relays.tick();
+        self.expire_fences();
         let mut forgotten = Vec::new();
         for (id, gateway) in &mut self.gateways {
             gateway.silent_ticks += 1;
@@ -51,6 +60,7 @@ impl State {
         while !self.is_step_over() {
             let now_ms = self.step.now_ms;
             if let Some(id) = self.next_lost_connection() {
+                self.revoke(id);
                 self.disconnect(id, true, None);
             } else if let Some(&(_, id)) = self.deadlines.first().filter(|(at_ms, _)| *at_ms <= now_ms) {
                 self.update_offline(id, self.sessions[&id].metadata.clone());
@@ -62,15 +72,13 @@ impl State {
     }
 
     /// Returns the sessions whose virtual hosts have been deleted.
-    pub(crate) fn orphans(&self, has_vhost: impl Fn(&str) -> bool) -> Vec<Arc<SessionKey>> {
-        let (mut orphans, mut from) = (Vec::new(), SessionKey::default());
-        while let Some((first, _)) = self.by_key.range::<SessionKey, _>(&from..).next() {
-            // This is the smallest key after all keys of the virtual host.
-            from.vhost = format!("{}\0", first.vhost);
-            if !has_vhost(&first.vhost) {
-                orphans.extend(
-                    self.by_key.range::<SessionKey, _>(&**first..&from).map(|(key, _)| Arc::clone(key)),
-                );
+    pub(crate) fn orphans(&self, has_vhost: impl Fn(&str) -> bool) -> Vec<SessionName> {
+        let (mut orphans, mut from) = (Vec::new(), SessionName::default());
+        while let Some((first, _)) = self.by_key.range(&from..).next() {
+            // This is the smallest name after all names of the virtual host.
+            from = SessionName::before(&format!("{}\0", first.key.vhost), "");
+            if !has_vhost(&first.key.vhost) {
+                orphans.extend(self.by_key.range(first..&from).map(|(name, _)| name.clone()));
             }
         }
         orphans
@@ -91,19 +99,24 @@ impl State {
         }
     }
 
-    /// Returns the wills that are due with their numbers, oldest first.
-    pub(crate) fn due_wills(&self) -> impl Iterator<Item = (u64, DueWill)> {
-        self.wills.iter().map(|(number, (due, _))| (*number, due.clone()))
+    /// Returns the wills that are due with their numbers, starting at `from`, oldest first.
+    pub(crate) fn due_wills(&self, from: u64) -> impl Iterator<Item = (u64, DueWill)> {
+        self.wills.range(from..).map(|(number, (due, _))| (*number, due.clone()))
     }
 
     pub(crate) fn has_due_wills(&self) -> bool {
         !self.wills.is_empty()
     }
 
-    /// Removes a due will, and atomically relays its publication, if any, to the subscribers of all coordinators.
-    pub(crate) fn finish_will(&mut self, number: u64, publication: Option<Arc<Publication>>) {
-        if let Some(publication) = publication {
-            self.relay(Relay::Publish(publication));
+    /// Removes a due will, and atomically relays its publication, if any, to the subscribers in `targets`.
+    pub(crate) fn finish_will(
+        &mut self,
+        number: u64,
+        publication: Option<Arc<Publication>>,
+        targets: PartitionSet,
+    ) {
+        if let (Some(publication), Some((due, _))) = (publication, self.wills.get(&number)) {
+            self.relay_publication(publication, due.client_hash(), targets);
             self.relays.wills_end = self.relays.end;
         }
         self.record(Record::Will(number, None));
@@ -115,17 +128,20 @@ impl State {
         connection: ConnectionId,
         connect: &Connect,
     ) -> Reply {
-        if let Some(metadata) = self.by_key.get(&connect.key).map(|id| &self.sessions[id].metadata)
+        // Below cluster version 16, a key has one session for all users, because an older node may become the leader.
+        let shared = if self.is_upgraded { None } else { self.names_with(&connect.key).next().cloned() };
+        let name = shared.unwrap_or_else(|| connect.owner.session_name(&connect.key));
+        if let Some(metadata) = self.by_key.get(&name).map(|id| &self.sessions[id].metadata)
             && metadata.owner.name != connect.owner.name
             && !connect.owner.is_superuser
             && self.access.is_protected(metadata)
         {
             return Reply::Failed(SessionError::OwnedByOtherUser);
         }
-        if !self.take_over(gateway, connect) {
+        if !self.take_over(&name, gateway, connect) {
             return Reply::Busy;
         }
-        if let Some(&id) = self.by_key.get(&connect.key) {
+        if let Some(&id) = self.by_key.get(&name) {
             let metadata = self.sessions[&id].metadata.clone();
             if connect.clean_start || metadata.owner.name != connect.owner.name {
                 self.end(id, metadata);
@@ -135,12 +151,17 @@ impl State {
         }
         // The previous connection's will must be published before any message of the new connection. Otherwise an
         // "offline" status in the will could overwrite the client's new "online" status.
-        if self.keys_with_due_will.contains(&connect.key) {
+        if self.has_due_will(&name) {
             return Reply::Busy;
         }
         let relay_end = &mut self.gateways.entry(gateway).or_default().relay_end;
         *relay_end = self.relays.wills_end.max(*relay_end);
-        let resumed = self.by_key.get(&connect.key).copied();
+        let resumed = self.by_key.get(&name).copied();
+        if let Some(id) = resumed
+            && self.sessions[&id].subscriptions.keys().any(|filter| self.lacks_room_to_announce(id, filter))
+        {
+            return Reply::Failed(SessionError::QuotaExceeded);
+        }
         // An existing session adds only its will. It resumes even if the sessions were created under a far higher limit,
         // and has some headroom for a large will.
         let will_bytes = connect.will.as_ref().map_or(0, |will| will.publication.bytes());
@@ -188,15 +209,24 @@ impl State {
         let metadata = self.sessions[&id].metadata.clone();
         if let Presence::Online { gateway, connection, .. } = metadata.presence {
             self.notify(gateway, Notice::Close(connection, reason));
+            self.revoke(id);
         }
         self.end(id, metadata);
+    }
+
+    fn has_due_will(&self, name: &SessionName) -> bool {
+        if self.is_upgraded {
+            return self.keys_with_due_will.contains(name);
+        }
+        let first = SessionName::before(&name.key.vhost, &name.key.client_id);
+        self.keys_with_due_will.range(first..).next().is_some_and(|due| due.key == name.key)
     }
 
     /// Closes the previous connection of a session. Returns `false` if the new connection must wait for that.
     ///
     /// Waiting lets the publications, acknowledgements and DISCONNECT of the previous connection arrive first.
-    fn take_over(&mut self, successor: ChannelId, connect: &Connect) -> bool {
-        let Some(&id) = self.by_key.get(&connect.key) else { return true };
+    fn take_over(&mut self, name: &SessionName, successor: ChannelId, connect: &Connect) -> bool {
+        let Some(&id) = self.by_key.get(name) else { return true };
         let Presence::Online { gateway, connection, .. } = self.sessions[&id].metadata.presence else {
             return true;
         };
@@ -208,6 +238,7 @@ impl State {
             return false;
         }
         self.notify(gateway, Notice::Close(connection, SessionError::TakenOver));
+        self.revoke(id);
         self.disconnect(id, true, None);
         true
     }

@@ -1,30 +1,35 @@
 //! Describes sessions for administrators, one page at a time.
 
-use std::ops::Bound::{Excluded, Unbounded};
+use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use super::records::Presence;
 use super::{Session, State};
 use crate::limits::{BATCH_BYTES, ITEM_BYTES};
+use crate::protocol::{Listing, SessionName};
 use crate::{SessionKey, SessionSummary};
 
 impl State {
-    /// Describes the wanted sessions that follow `after`. Also returns the key to continue from, if any may be left.
-    pub(crate) fn list(
-        &self,
-        after: Option<&SessionKey>,
-        is_wanted: impl Fn(&SessionKey) -> bool,
-    ) -> (Vec<SessionSummary>, Option<SessionKey>) {
+    /// Describes the next sessions of a listing. Also returns the name to continue after, if any may be left.
+    pub(crate) fn list(&self, listing: &Listing) -> (Vec<SessionSummary>, Option<SessionName>) {
+        let (vhost, client_id) = (listing.vhost.as_deref(), listing.client_id.as_deref());
+        let first = SessionName::before(vhost.unwrap_or(""), vhost.and(client_id).unwrap_or(""));
+        let start =
+            listing.after.as_ref().filter(|after| **after >= first).map_or(Included(&first), Excluded);
         let (mut page, mut bytes) = (Vec::new(), 0);
-        for (key, id) in self.by_key.range::<SessionKey, _>((after.map_or(Unbounded, Excluded), Unbounded)) {
+        for (name, id) in self.by_key.range::<SessionName, _>((start, Unbounded)) {
+            let has_client_id = client_id.is_none_or(|client_id| client_id == name.key.client_id);
+            if vhost.is_some_and(|vhost| vhost != name.key.vhost || !has_client_id) {
+                break;
+            }
             bytes += ITEM_BYTES;
-            if is_wanted(key) {
+            if has_client_id && listing.user.as_ref().is_none_or(|user| *user == name.user) {
                 let session = &self.sessions[id];
                 bytes += session.metadata.bytes();
                 bytes += session.subscriptions.keys().map(|filter| ITEM_BYTES + filter.len()).sum::<usize>();
                 page.push(summarize(session));
             }
             if bytes >= BATCH_BYTES {
-                return (page, Some(SessionKey::clone(key)));
+                return (page, Some(name.clone()));
             }
         }
         (page, None)

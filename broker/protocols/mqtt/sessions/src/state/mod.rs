@@ -12,6 +12,7 @@
 //! | `delivery`, `queue` | matching, queuing, flow control and the limits on backlogs |
 //! | `stream` | the notices for a gateway |
 //! | `relays`, `groups` | messages between coordinators, and shared subscriptions |
+//! | `fencing` | revokes connections, and rejects their late publications |
 //! | `access` | the permissions of owners, and the memory of each virtual host |
 //! | `listing` | descriptions for administrators |
 //! | `invariants` | the checks of debug builds |
@@ -20,6 +21,7 @@ mod access;
 mod apply;
 mod commands;
 mod delivery;
+mod fencing;
 mod groups;
 mod invariants;
 mod lifecycle;
@@ -37,6 +39,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use broker_ledger::{Ledger, Tally};
+use broker_messaging::publish::fences::{Fences, Generation};
 
 use self::access::{Access, SessionMemory};
 use self::delivery::SubscriptionOptions;
@@ -48,17 +51,19 @@ pub(crate) use self::snapshot::Cursor;
 use self::stream::Stream;
 use crate::filter::FilterTree;
 use crate::limits::{BATCH_BYTES, Budgets, DEFERRED_DEQUEUE_BYTES_MAX, DEFERRED_RECORDS_MAX, WORK_PER_STEP};
-use crate::protocol::{ChannelId, ConnectionId, SessionId};
+use crate::protocol::{ChannelId, ConnectionId, SessionId, SessionName};
 use crate::{Counters, SessionKey, Subscription, Usage};
 
 /// The state of one session coordinator.
 pub(crate) struct State {
     partition: i32,
+    /// The number of partitions of the topic, which the caller sets before it applies a record.
+    pub(crate) partition_count: i32,
     budgets: Budgets,
     ledger: Rc<Ledger>,
     counters: Rc<Counters>,
     sessions: BTreeMap<SessionId, Box<Session>>,
-    by_key: BTreeMap<Arc<SessionKey>, SessionId>,
+    by_key: BTreeMap<SessionName, SessionId>,
     next_session: SessionId,
     /// The subscriptions that are not shared.
     filters: FilterTree<SessionId, SubscriptionOptions>,
@@ -68,10 +73,13 @@ pub(crate) struct State {
     gateways: BTreeMap<ChannelId, GatewayState>,
     groups: Groups,
     relays: Relays,
+    fences: Fences,
+    /// The generation of the stamps that this coordinator issues.
+    generation: Generation,
     wills: BTreeMap<u64, (DueWill, Tally)>,
     /// The keys of the sessions that have an entry in `wills`. A key has at most one entry, because its client cannot
     /// reconnect while a will is due.
-    keys_with_due_will: BTreeSet<Arc<SessionKey>>,
+    keys_with_due_will: BTreeSet<SessionName>,
     /// The permissions, which the caller keeps current.
     pub(crate) access: Arc<dyn Access>,
     /// Whether the records of cluster version 16 may be written, which the caller keeps current.
@@ -105,6 +113,8 @@ struct Step {
     /// Whether publications that must be stored are rejected.
     rejects_storage: bool,
     work: usize,
+    /// The client in the stamp of the publication that is being routed, if it has one.
+    publisher: Option<u64>,
 }
 
 struct Session {
@@ -127,7 +137,7 @@ struct Session {
 struct GatewayState {
     progress: Progress,
     connections: BTreeMap<ConnectionId, SessionId>,
-    /// Replies to this gateway wait until all relays below this number are committed by their receivers.
+    /// Below cluster version 16, replies to this gateway wait until all relays below this number are finished.
     relay_end: u64,
     silent_ticks: u32,
     stream: Stream,
@@ -143,6 +153,7 @@ impl State {
     ) -> Self {
         Self {
             partition,
+            partition_count: 1,
             budgets,
             ledger,
             counters,
@@ -159,6 +170,8 @@ impl State {
             gateways: BTreeMap::new(),
             groups: Groups::default(),
             relays: Relays::default(),
+            fences: Fences::default(),
+            generation: Generation::default(),
             wills: BTreeMap::new(),
             deadlines: BTreeSet::new(),
             sweep_from: SessionId::default(),
@@ -171,7 +184,7 @@ impl State {
     /// Sets the wall clock time and the state of the disk for the following calls, and renews their work budget.
     pub(crate) fn begin_step(&mut self, now_ms: i64, is_disk_full: bool) {
         self.check_invariants();
-        self.step = Step { now_ms, rejects_storage: is_disk_full, work: 0 };
+        self.step = Step { now_ms, rejects_storage: is_disk_full, work: 0, publisher: None };
     }
 
     /// Prepares a replayed state for requests. Sends are not logged, so this assumes that the previous coordinator
@@ -183,7 +196,7 @@ impl State {
                 queue.assume_prefetch_sent();
             }
         }
-        self.relays.skip_numbers(self.step.now_ms);
+        self.relays.end = self.relays.end.max(self.first_unused_number());
         self.relays.wills_end = self.relays.end;
         for gateway in self.gateways.values_mut() {
             gateway.relay_end = self.relays.end;
@@ -197,7 +210,7 @@ impl State {
 
     /// Returns the bytes that count against the budgets for sessions, backlogs and relays.
     pub(crate) fn memory_bytes(&self) -> [usize; 3] {
-        [self.memory.total, self.messages.bytes(), self.relays.bytes]
+        [self.memory.total + self.fences.bytes(), self.messages.bytes(), self.relays.bytes]
     }
 
     pub(crate) fn usage(&self) -> Usage {

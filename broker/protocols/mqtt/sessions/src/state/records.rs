@@ -5,12 +5,13 @@
 
 use std::sync::Arc;
 
+use broker_messaging::publish::fences::FenceChange;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::limits::{ITEM_BYTES, SESSION_OVERHEAD_BYTES};
 use crate::protocol::{
-    ChannelId, ConnectionId, DeliveryOptions, GroupKey, Member, MemberStatus, Owner, Relay, Reply, Sequence,
-    SessionId,
+    ChannelId, ConnectionId, DeliveryOptions, GroupKey, Member, MemberStatus, Owner, PartitionSet, Relay,
+    Reply, Sequence, SessionId, SessionName,
 };
 use crate::{Publication, Qos, SessionKey, Subscription, Will};
 
@@ -48,6 +49,11 @@ pub(crate) enum Record {
     RelaysApplied(i32, u64),
     /// Adds or removes a will that is due.
     Will(u64, Option<Box<DueWill>>),
+    /// Like `Relay`, but only for these partitions. This and all later variants need cluster version 16.
+    RelayTo(u64, PartitionSet, Box<Relay>),
+    /// Notes that a partition has committed its relays before this number.
+    LaneCommitted(i32, u64),
+    Fence(Box<FenceChange>),
 }
 
 /// The part of a session that changes only when its client connects or disconnects, or when its will becomes due.
@@ -103,6 +109,7 @@ impl Record {
             Self::Subscribe(_, Subscription { filter, .. }) | Self::Unsubscribe(_, filter) => filter.len(),
             Self::Message(_, publication) => publication.bytes(),
             Self::Relay(_, relay) => relay.bytes(),
+            Self::RelayTo(.., relay) => relay.bytes(),
             Self::Member(group, ..) => group.filter.len(),
             Self::Will(_, Some(due)) => due.will.publication.bytes(),
             _ => 0,
@@ -119,7 +126,21 @@ impl Entry {
     }
 }
 
+impl DueWill {
+    pub(crate) fn client_hash(&self) -> u64 {
+        self.owner.client_hash(&self.will.publication.origin)
+    }
+}
+
 impl SessionMetadata {
+    pub(super) fn name(&self) -> SessionName {
+        self.owner.session_name(&self.key)
+    }
+
+    pub(super) fn client_hash(&self) -> u64 {
+        self.owner.client_hash(&self.key)
+    }
+
     /// Returns the estimated memory of the session, without its subscriptions and messages.
     pub(super) fn bytes(&self) -> usize {
         let will_bytes = self.will.as_ref().map_or(0, |will| will.publication.bytes());

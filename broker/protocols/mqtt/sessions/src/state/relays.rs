@@ -3,24 +3,32 @@
 //! A relay is committed atomically with the change that caused it, and is retried until its receivers have committed
 //! its effects. To detect duplicates, each receiver stores the number up to which it has applied each sender's
 //! relays.
+//!
+//! The relays for one receiver form a *lane*. Lanes advance independently, so a receiver without a leader delays only
+//! its own relays.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use broker_ledger::{Budget, Ledger, Tally};
 
 use super::State;
 use super::records::Record;
-use crate::limits::BATCH_BYTES;
-use crate::protocol::{ChannelId, Relay};
+use crate::Publication;
+use crate::limits::{BATCH_BYTES, LANE_STALLED_TICKS};
+use crate::protocol::{ChannelId, PartitionSet, Relay};
 
-/// An upper bound on the number of relays that a coordinator creates in a millisecond.
-const RELAYS_PER_MS: u64 = 1 << 16;
+/// An upper bound on the number of relays or revocations that a coordinator creates in a millisecond.
+const NUMBERS_PER_MS: u64 = 1 << 16;
 
 #[derive(Default)]
 pub(super) struct Relays {
     /// The outgoing relays by their numbers, which increase but may have gaps.
-    pub(super) pending: BTreeMap<u64, (Relay, Tally)>,
+    pub(super) pending: BTreeMap<u64, PendingRelay>,
+    /// The lanes that have relays, by their receiver.
+    lanes: BTreeMap<i32, Lane>,
+    /// The lanes that have made no progress for [`LANE_STALLED_TICKS`].
+    pub(super) stalled: PartitionSet,
     pub(super) bytes: usize,
     /// The number of the next outgoing relay.
     pub(super) end: u64,
@@ -30,44 +38,143 @@ pub(super) struct Relays {
     pub(super) accepted: BTreeMap<i32, u64>,
 }
 
+pub(super) struct PendingRelay {
+    pub(super) relay: Relay,
+    /// The receivers that have yet to commit the relay.
+    pub(super) remaining: PartitionSet,
+    memory: Tally,
+}
+
+#[derive(Default)]
+struct Lane {
+    numbers: BTreeSet<u64>,
+    bytes: usize,
+    idle_ticks: u32,
+}
+
 impl Relays {
     /// Returns the number of the oldest pending relay, or else of the next one.
     pub(super) fn start(&self) -> u64 {
         self.pending.keys().next().copied().unwrap_or(self.end)
     }
 
-    pub(super) fn insert(&mut self, number: u64, relay: &Relay, ledger: &Ledger) {
-        let memory = ledger.namespace_owner(relay.vhost()).tally(Budget::MqttRelays, relay.bytes());
-        if self.pending.insert(number, (relay.clone(), memory)).is_none() {
-            self.bytes += relay.bytes();
-        }
+    /// Adds a relay, unless a snapshot repeats one that is pending.
+    pub(super) fn insert(&mut self, number: u64, relay: &Relay, targets: PartitionSet, ledger: &Ledger) {
         self.end = self.end.max(number + 1);
+        if self.pending.contains_key(&number) {
+            return;
+        }
+        let memory = ledger.namespace_owner(relay.vhost()).tally(Budget::MqttRelays, relay.bytes());
+        self.bytes += memory.bytes();
+        for target in targets.iter() {
+            let lane = self.lanes.entry(target).or_default();
+            lane.numbers.insert(number);
+            lane.bytes += memory.bytes();
+        }
+        self.pending.insert(number, PendingRelay { relay: relay.clone(), remaining: targets, memory });
+    }
+
+    /// Removes the relays before `end` from one lane, and frees those that are in no other.
+    pub(super) fn advance(&mut self, target: i32, end: u64) {
+        let Some(lane) = self.lanes.get_mut(&target) else { return };
+        for number in lane.numbers.extract_if(..end, |_| true) {
+            let Some(pending) = self.pending.get_mut(&number) else {
+                unreachable!("a lane has only pending relays")
+            };
+            lane.bytes -= pending.memory.bytes();
+            lane.idle_ticks = 0;
+            self.stalled.remove(target);
+            pending.remaining.remove(target);
+            if pending.remaining.is_empty() {
+                self.bytes -= pending.memory.bytes();
+                self.pending.remove(&number);
+            }
+        }
+        if lane.numbers.is_empty() {
+            self.lanes.remove(&target);
+        }
     }
 
     pub(super) fn remove_below(&mut self, end: u64) {
-        self.bytes -=
-            self.pending.extract_if(..end, |_, _| true).map(|(_, (_, memory))| memory.bytes()).sum::<usize>();
+        for target in self.busy().iter() {
+            self.advance(target, end);
+        }
         self.end = self.end.max(end);
         assert!(self.start() <= self.end, "relay numbers are not reused");
     }
 
-    /// Advances the next relay number past any that could have been used by `now_ms`. After a restore from a backup,
-    /// a receiver's log can be more recent than the sender's, and the receiver would discard reused numbers as
-    /// duplicates.
-    pub(super) fn skip_numbers(&mut self, now_ms: i64) {
-        self.end = self.end.max(now_ms.unsigned_abs() * RELAYS_PER_MS);
+    pub(super) fn tick(&mut self) {
+        for (target, lane) in &mut self.lanes {
+            lane.idle_ticks += 1;
+            if lane.idle_ticks >= LANE_STALLED_TICKS {
+                self.stalled.insert(*target);
+            }
+        }
+    }
+
+    fn busy(&self) -> PartitionSet {
+        self.lanes.keys().copied().collect()
     }
 }
 
 impl State {
-    pub(crate) fn has_relays(&self) -> bool {
-        !self.relays.pending.is_empty()
+    /// Returns the partitions for which relays are pending.
+    pub(crate) fn busy_lanes(&self) -> PartitionSet {
+        self.relays.busy()
     }
 
-    /// Returns the oldest pending relays, up to the size of a batch.
-    pub(crate) fn next_relays(&self) -> Vec<(u64, Relay)> {
+    /// Returns whether none of these lanes is full.
+    pub(crate) fn has_relay_room(&self, targets: PartitionSet) -> bool {
+        !self.full_lanes().intersects(targets)
+    }
+
+    /// Returns whether commands must wait for a full lane that is making progress. Incoming relays must not, because
+    /// two coordinators would wait for each other.
+    pub(crate) fn waits_for_relays(&self) -> bool {
+        !(self.full_lanes() - self.relays.stalled).is_empty()
+    }
+
+    /// Returns whether the relays that cannot be rejected, such as those that other relays cause, have filled the
+    /// budget twice over. Their sources must then stop.
+    pub(super) fn are_relays_overdrawn(&self) -> bool {
+        self.relays.bytes / 2 >= self.budgets.relays
+    }
+
+    /// Returns the lanes that hold at least as much memory as is free. Stalled lanes thus leave room for the others.
+    pub(super) fn full_lanes(&self) -> PartitionSet {
+        let free_bytes = self.budgets.relays.saturating_sub(self.relays.bytes);
+        if self.relays.bytes < free_bytes {
+            return PartitionSet::EMPTY;
+        }
+        self.relays
+            .lanes
+            .iter()
+            .filter(|(_, lane)| lane.bytes >= free_bytes)
+            .map(|(target, _)| *target)
+            .collect()
+    }
+
+    /// Returns a number above any that this partition can have used for a relay or a revocation. After a restore from a
+    /// backup, a receiver's log can be more recent than the sender's, and the receiver would reject reused numbers.
+    pub(super) fn first_unused_number(&self) -> u64 {
+        self.step.now_ms.unsigned_abs() * NUMBERS_PER_MS
+    }
+
+    /// Returns the number of the next relay.
+    pub(crate) fn relay_end(&self) -> u64 {
+        self.relays.end
+    }
+
+    /// Returns whether a partition has committed its relays before `end`.
+    pub(crate) fn has_relayed_to(&self, target: i32, end: u64) -> bool {
+        self.relays.lanes.get(&target).and_then(|lane| lane.numbers.first()).is_none_or(|first| *first >= end)
+    }
+
+    /// Returns the oldest relays of a lane, up to the size of a batch.
+    pub(crate) fn next_relays(&self, target: i32) -> Vec<(u64, Relay)> {
         let (mut relays, mut bytes) = (Vec::new(), 0);
-        for (number, (relay, _)) in &self.relays.pending {
+        for number in self.relays.lanes.get(&target).into_iter().flat_map(|lane| &lane.numbers) {
+            let relay = &self.relays.pending[number].relay;
             relays.push((*number, relay.clone()));
             bytes += relay.bytes();
             if bytes >= BATCH_BYTES {
@@ -77,9 +184,14 @@ impl State {
         relays
     }
 
-    /// Removes the relays up to and including `last`, which all their receivers have committed.
-    pub(crate) fn finish_relays(&mut self, last: u64) {
-        self.record_deferred(Record::RelaysCommitted(last + 1));
+    /// Removes the relays of a lane up to and including `last`, which its receiver has committed.
+    pub(crate) fn finish_relays(&mut self, target: i32, last: u64) {
+        if self.is_upgraded {
+            self.record_deferred(Record::LaneCommitted(target, last + 1));
+        } else {
+            self.relays.advance(target, last + 1);
+            self.record_deferred(Record::RelaysCommitted(self.relays.start()));
+        }
     }
 
     /// Returns whether the relays that a gateway's commands have caused are finished.
@@ -97,6 +209,9 @@ impl State {
         {
             match relay {
                 Relay::Publish(publication) => self.route(publication),
+                Relay::Stamped(publication, stamp) => {
+                    self.on_behalf_of(stamp, |state| state.route(publication))
+                }
                 Relay::Member(group, member, status) => {
                     self.record(Record::Member(Arc::clone(group), *member, *status));
                 }
@@ -114,5 +229,29 @@ impl State {
 
     pub(super) fn relay(&mut self, relay: Relay) {
         self.record(Record::Relay(self.relays.end, relay));
+    }
+
+    /// Relays a publication of a client of this coordinator to the subscribers in `targets`.
+    pub(super) fn relay_publication(
+        &mut self,
+        publication: Arc<Publication>,
+        client: u64,
+        targets: PartitionSet,
+    ) {
+        if !targets.is_empty() {
+            let relay = match self.stamp(client) {
+                Some(stamp) => Relay::Stamped(publication, Arc::new(stamp)),
+                None => Relay::Publish(publication),
+            };
+            self.record(self.relay_record(self.relays.end, relay, targets));
+        }
+    }
+
+    pub(super) fn relay_record(&self, number: u64, relay: Relay, targets: PartitionSet) -> Record {
+        if self.is_upgraded {
+            Record::RelayTo(number, targets, Box::new(relay))
+        } else {
+            Record::Relay(number, relay)
+        }
     }
 }

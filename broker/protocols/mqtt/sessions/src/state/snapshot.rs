@@ -4,6 +4,8 @@
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
+use broker_messaging::publish::fences::FenceChange;
+
 use super::State;
 use super::records::{MessageId, Record};
 use crate::protocol::{GroupKey, Sequence, SessionId};
@@ -24,6 +26,8 @@ pub(crate) enum Cursor {
     Wills(u64),
     /// The groups after this one.
     Groups(Arc<GroupKey>),
+    /// The fences after this one.
+    Fences(Option<FenceChange>),
     Done,
 }
 
@@ -74,10 +78,11 @@ impl State {
                 Cursor::Messages(MessageId(id.0 + 1), end)
             }
             Cursor::Relays(from, end) => {
-                let Some((number, (relay, _))) = self.relays.pending.range(from..end).next() else {
+                let Some((number, pending)) = self.relays.pending.range(from..end).next() else {
                     return Cursor::Wills(0);
                 };
-                self.journal.push(Record::Relay(*number, relay.clone()));
+                let record = self.relay_record(*number, pending.relay.clone(), pending.remaining);
+                self.journal.push(record);
                 Cursor::Relays(number + 1, end)
             }
             Cursor::Wills(from) => {
@@ -89,12 +94,17 @@ impl State {
             }
             Cursor::Groups(after) => {
                 let Some((key, group)) = self.groups.by_key.range((Excluded(after), Unbounded)).next() else {
-                    return Cursor::Done;
+                    return Cursor::Fences(None);
                 };
                 for (member, status) in group.members() {
                     self.journal.push(Record::Member(Arc::clone(key), member, status));
                 }
                 Cursor::Groups(Arc::clone(key))
+            }
+            Cursor::Fences(after) => {
+                let Some(change) = self.fences.next_after(after) else { return Cursor::Done };
+                self.journal.push(Record::Fence(Box::new(change)));
+                Cursor::Fences(Some(change))
             }
             Cursor::Done => Cursor::Done,
         }

@@ -3,6 +3,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use broker_messaging::publish::fences::Generation;
+
 use super::State;
 use super::queue::InFlight;
 use crate::limits::{BATCH_BYTES, GATEWAY_UNRESPONSIVE_TICKS, STREAM_BYTES_MAX, STREAM_CONGESTED_BYTES};
@@ -16,6 +18,8 @@ pub(super) struct Stream {
     position: Option<u64>,
     notices: VecDeque<Notice>,
     bytes: usize,
+    /// The generation of the latest [`Notice::Generation`].
+    generation: Option<Generation>,
 }
 
 impl Stream {
@@ -59,7 +63,7 @@ impl Stream {
                     }
                 }
                 Notice::Close(..) | Notice::Superseded(_) => self.push(notice),
-                Notice::Release(..) | Notice::Reset { .. } => {}
+                Notice::Release(..) | Notice::Reset { .. } | Notice::Generation(_) => {}
             }
         }
     }
@@ -82,6 +86,16 @@ impl State {
             self.send_queued(id);
         }
         fresh_position
+    }
+
+    /// Adds the current generation to an open stream, if it has changed. It follows the `Close` or the `Reset` for
+    /// every connection that has been revoked.
+    pub(crate) fn announce_generation(&mut self, id: ChannelId) {
+        let stream = &mut self.gateways.entry(id).or_default().stream;
+        if self.is_upgraded && stream.is_open() && stream.generation != Some(self.generation) {
+            stream.generation = Some(self.generation);
+            stream.push(Notice::Generation(self.generation));
+        }
     }
 
     pub(crate) fn has_notices(&self, id: ChannelId) -> bool {

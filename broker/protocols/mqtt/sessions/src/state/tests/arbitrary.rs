@@ -75,8 +75,8 @@ fn any_command(random: &mut Rng, state: &State) -> Command {
 }
 
 fn publish_wills(harness: &mut Harness) {
-    for (number, due) in harness.state.due_wills().collect::<Vec<_>>() {
-        harness.step(|state| state.finish_will(number, Some(Arc::new(due.will.publication.clone()))));
+    for (number, due) in harness.state.due_wills(0).collect::<Vec<_>>() {
+        harness.step(|state| state.finish_will(number, Some(Arc::new(due.will.publication.clone())), ALL));
     }
     harness.relay();
 }
@@ -97,7 +97,7 @@ fn run(seed: u64) {
             3 => harness.state.access = Arc::new(Revoked(random.choice(CLIENTS).unwrap())),
             4 => harness.is_disk_full = random.u8(..4) == 0,
             5 => harness.position = None,
-            6 => _ = harness.step(|state| state.delete(&key(random.choice(CLIENTS).unwrap()))),
+            6 => _ = harness.step(|state| state.delete(&name(random.choice(CLIENTS).unwrap()))),
             7 => harness.state.heard_from(GATEWAY),
             8..11 => {
                 harness.now_ms += random.i64(0..2_000);

@@ -32,7 +32,7 @@ impl Harness {
     fn wait(&mut self, seconds: i64) -> usize {
         self.now_ms += 1_000 * seconds;
         while !self.step(State::expire) {}
-        self.state.due_wills().count()
+        self.state.due_wills(0).count()
     }
 }
 
@@ -49,7 +49,7 @@ fn takeover_waits_for_the_previous_connection_and_for_its_will() {
     assert!(harness.poll().contains(&Notice::Superseded(first)));
     assert_eq!(harness.connect(Connect { is_forced: true, ..client("a") }).1, Reply::Busy);
     assert_eq!(harness.wait(0), 1);
-    harness.step(|state| state.finish_will(0, None));
+    harness.step(|state| state.finish_will(0, None, ALL));
     assert_eq!(harness.connect(client("a")).1, Reply::Resumed(Vec::new()));
     let late = Command::Session(first, Operation::Publish(Arc::new(message("t")), 1));
     assert_eq!(harness.run(late), Reply::Failed(SessionError::Unavailable));
@@ -81,7 +81,7 @@ fn delayed_will_is_canceled_by_a_reconnect_and_survives_a_failover() {
     harness.fail_over();
     assert_eq!((harness.wait(1), harness.state.usage().sessions), (1, 1));
     assert_eq!((harness.wait(50), harness.state.usage().sessions), (1, 0));
-    harness.step(|state| state.finish_will(0, None));
+    harness.step(|state| state.finish_will(0, None, ALL));
     assert_eq!(harness.state.usage().bytes, 0);
 }
 
@@ -214,7 +214,7 @@ fn shared_subscription_skips_offline_members_and_takes_back_messages() {
         harness.publish(message(topic));
     }
     assert!(harness.deliveries().iter().map(|(_, recipient)| recipient.connection).eq([b, a, b]));
-    harness.step(|state| state.delete(&key("b")));
+    harness.step(|state| state.delete(&name("b")));
     harness.relay();
     assert_eq!(harness.topics(), ["1", "3"]);
 }
@@ -306,7 +306,7 @@ fn will_reaches_subscribers_on_a_full_disk_and_before_the_next_connack() {
     let (connection, _) = harness.connect(with_will(0));
     harness.is_disk_full = true;
     harness.lose(connection);
-    harness.step(|state| state.finish_will(0, Some(Arc::new(message("offline")))));
+    harness.step(|state| state.finish_will(0, Some(Arc::new(message("offline"))), ALL));
     let batch = harness.batch(vec![Command::Connect(Box::new(client("a")))]);
     harness.submit(&batch);
     assert!(!harness.state.has_relayed_for(GATEWAY));
@@ -349,7 +349,7 @@ fn replicated_state_counts_for_its_owners_also_after_a_failover() {
         assert_eq!(bob.held_by_namespace(Budget::MqttRelays), message_bytes);
         harness.fail_over();
     }
-    harness.step(|state| state.delete(&key("a")));
+    harness.step(|state| state.delete(&name("a")));
     harness.relay();
     assert_eq!(budgets.map(|budget| alice.held_by_namespace(budget)), [0; 3]);
 }

@@ -16,11 +16,13 @@ use super::access::Access;
 use super::records::{Record, SessionMetadata};
 use crate::limits::Budgets;
 use crate::protocol::{
-    ChannelId, Command, CommandBatch, Connect, ConnectionId, Notice, Operation, Owner, Reply, Sequence,
+    ChannelId, Command, CommandBatch, Connect, ConnectionId, Notice, Operation, Owner, PartitionSet, Reply,
+    Sequence, SessionName,
 };
 use crate::{Publication, Qos, SessionKey, Subscription};
 
 const GATEWAY: ChannelId = ChannelId { address: ShardAddress::new(NodeId(1), ShardId(0)), nonce: 7 };
+const ALL: PartitionSet = PartitionSet::only(0);
 const BUDGETS: Budgets = Budgets { sessions: 1 << 20, backlog: 1 << 20, relays: 1 << 20 };
 
 /// The only coordinator of a cluster, with one gateway.
@@ -96,11 +98,11 @@ impl Harness {
     }
 
     fn relay(&mut self) {
-        while let relays = self.state.next_relays()
+        while let relays = self.state.next_relays(0)
             && let Some((last, _)) = relays.last()
         {
             while !self.step(|state| state.accept(0, &relays)) {}
-            self.step(|state| state.finish_relays(*last));
+            self.step(|state| state.finish_relays(0, *last));
         }
     }
 
@@ -147,6 +149,10 @@ impl Harness {
 
 fn key(client_id: &str) -> Arc<SessionKey> {
     Arc::new(SessionKey { vhost: "/".to_owned(), client_id: client_id.to_owned() })
+}
+
+fn name(client_id: &str) -> SessionName {
+    client(client_id).owner.session_name(&key(client_id))
 }
 
 fn client(client_id: &str) -> Connect {

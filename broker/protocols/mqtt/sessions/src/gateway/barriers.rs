@@ -1,0 +1,95 @@
+//! Waits for work that a coordinator has passed on to other partitions or nodes.
+//!
+//! Such a wait has its own request, because a batch of commands must never wait for a third party. A channel has one
+//! request in flight for each [`Barrier`]. A waiter joins the next one, which covers everything before its call.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use reactor::{Instant, YieldBudget};
+use wire_mqtt::topic::split_shared;
+
+use super::channel::{Channel, Waiter};
+use super::session::Connection;
+use crate::limits::{ITEMS_PER_YIELD, STALL_TIMEOUT};
+use crate::protocol::{Barrier, PartitionSet, Reply, Request, Response, partition_for};
+use crate::{Mqtt, SessionError};
+
+/// The barriers of a channel for which a task is running.
+#[derive(Default)]
+pub(super) struct Barriers(RefCell<BTreeMap<Barrier, Round>>);
+
+struct Round {
+    started: Instant,
+    /// The waiters for the next request.
+    next: Vec<Waiter>,
+}
+
+impl Barriers {
+    /// Returns the targets of the lanes that have been awaited for too long.
+    pub(super) fn stalled_lanes(&self) -> PartitionSet {
+        let stalled = |(barrier, round): (&Barrier, &Round)| match barrier {
+            Barrier::Lane(target) if round.started.elapsed() >= STALL_TIMEOUT => Some(*target),
+            _ => None,
+        };
+        self.0.borrow().iter().filter_map(stalled).collect()
+    }
+
+    /// Returns the waiters of the next request, or forgets the barrier if there are none.
+    fn next_round(&self, barrier: Barrier) -> Option<Vec<Waiter>> {
+        let mut rounds = self.0.borrow_mut();
+        let round = rounds.remove(&barrier).filter(|round| !round.next.is_empty())?;
+        rounds.insert(barrier, Round { started: reactor::now(), next: Vec::new() });
+        Some(round.next)
+    }
+}
+
+impl Channel {
+    /// Resolves a waiter once the coordinator has passed a barrier, but never during this call.
+    pub(super) fn await_barrier(self: &Rc<Self>, mqtt: &Rc<Mqtt>, barrier: Barrier, waiter: Waiter) {
+        let mut rounds = self.barriers.0.borrow_mut();
+        let round = rounds.entry(barrier).or_insert_with(|| {
+            crate::spawn("mqtt-barrier", Rc::clone(self).run_barrier(Rc::clone(mqtt), barrier));
+            Round { started: reactor::now(), next: Vec::new() }
+        });
+        round.next.push(waiter);
+    }
+
+    async fn pass(self: &Rc<Self>, mqtt: &Rc<Mqtt>, barrier: Barrier) -> Result<(), SessionError> {
+        let (waiter, reply) = Waiter::future();
+        self.await_barrier(mqtt, barrier, waiter);
+        reply.await.map(drop)
+    }
+
+    async fn run_barrier(self: Rc<Self>, mqtt: Rc<Mqtt>, barrier: Barrier) {
+        let mut budget = YieldBudget::every(ITEMS_PER_YIELD);
+        while let Some(waiters) = self.barriers.next_round(barrier) {
+            let min_epoch = self.outstanding.get().unwrap_or_default().epoch;
+            let reply =
+                match mqtt.call_coordinator(self.partition, || Request::Await { barrier, min_epoch }).await {
+                    Some(Response::Passed) => Reply::Done,
+                    _ => Reply::Failed(SessionError::Unavailable),
+                };
+            for waiter in waiters {
+                waiter.resolve(reply.clone());
+                budget.step().await;
+            }
+        }
+    }
+}
+
+impl Connection {
+    /// Waits until a committed subscription receives the publications of all nodes.
+    pub(super) async fn await_routes(&self, filter: &str) -> Result<(), SessionError> {
+        let (mqtt, Some(outstanding)) = (&self.mqtt, self.channel.outstanding.get()) else { return Ok(()) };
+        if split_shared(filter).is_some() {
+            let group = partition_for(&self.key.vhost, filter, mqtt.partition_count());
+            self.channel.pass(mqtt, Barrier::Lane(group)).await?;
+            mqtt.channel(group).pass(mqtt, Barrier::GroupRoutes).await?;
+        } else if outstanding.has_unconfirmed_routes {
+            self.channel.pass(mqtt, Barrier::Routes).await?;
+        }
+        Ok(())
+    }
+}
