@@ -49,6 +49,8 @@ use crate::limits::{
     STORED_PROPERTIES_BYTES_MAX,
 };
 
+/// The header with the complete topic of an MQTT message, if that is too long for a routing key. Only the broker sets it.
+pub const MQTT_TOPIC_HEADER: &str = "x-mqtt-topic";
 pub(crate) const PROPERTIES_HEADER: &str = "amqp";
 const EXCHANGE_HEADER: &str = "amqp.exchange";
 const ROUTING_KEY_HEADER: &str = "amqp.key";
@@ -262,7 +264,7 @@ fn properties_of_kafka_record(record: &RecordView<'_>) -> Bytes {
     }
     for (name, value) in record.headers() {
         match short_string(name) {
-            None | Some(PROPERTIES_HEADER | EXCHANGE_HEADER | ROUTING_KEY_HEADER) => {}
+            None | Some(PROPERTIES_HEADER | EXCHANGE_HEADER | ROUTING_KEY_HEADER | MQTT_TOPIC_HEADER) => {}
             Some(GROUP_HEADER) if record.key.is_some() => {}
             Some(CONTENT_TYPE_HEADER) if value.and_then(short_string).is_some() => content_type = value,
             Some(name) => put_header(&mut headers, name, value),

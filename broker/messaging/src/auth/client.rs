@@ -67,13 +67,13 @@ impl Client {
         connection: Option<u64>,
     ) -> Result<Rc<Self>, Exception> {
         let topology = messaging.topology();
-        if topology.vhost(vhost).is_none() {
+        let Some(found) = topology.vhost(vhost) else {
             return Err(ReplyCode::NotAllowed.because(format!("vhost {vhost} not found")));
-        }
+        };
         let client = Self {
             owner: messaging.context.shard.ledger.owner(vhost, &user.name, user.key),
             user,
-            vhost: vhost.into(),
+            vhost: found.name.clone(),
             connection,
             mqtt_client_id: OnceCell::new(),
             grants: RefCell::default(),

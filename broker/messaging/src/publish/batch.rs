@@ -193,6 +193,16 @@ pub(super) fn prefix_of(batch: &Batch, count: u32, producer: Producer) -> Batch 
     Batch { header, bytes: Bytes::from(bytes) }
 }
 
+/// Returns the size of a batch that has only this message, if that exceeds `bytes_max`.
+pub(super) fn excessive_size(message: &Message, queue: &QueueDefinition, bytes_max: usize) -> Option<usize> {
+    if HEADER_LEN + record_bytes_max(message) <= bytes_max {
+        return None;
+    }
+    let mut builder = BatchBuilder::new(Codec::None);
+    message.push_to(&mut builder, queue, 0);
+    Some(builder.size()).filter(|bytes| *bytes > bytes_max)
+}
+
 /// Returns an upper bound on the size of a message's record, whose key and headers repeat parts of its properties.
 fn record_bytes_max(message: &Message) -> usize {
     let has_headers = message.properties().headers.is_some_and(|headers| !headers.is_empty());

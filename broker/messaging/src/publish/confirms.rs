@@ -96,6 +96,13 @@ impl Confirms {
         number
     }
 
+    /// Adds a message that is rejected without being sent.
+    pub(super) fn add_invalid(&self) {
+        let number = self.add(1);
+        self.resolve(number..number + 1, Outcome::Invalid);
+        self.report();
+    }
+
     /// Counts the memory of a copy until [`Self::release`].
     pub(super) fn charge(&self, bytes: usize) {
         self.memory.borrow_mut().add(bytes);

@@ -37,6 +37,7 @@ use broker_metadata::view::Operation;
 use broker_metrics::discards::{self, Reason};
 use broker_server::throttle;
 use reactor::Instant;
+use tracing::warn;
 use wire::amqp::properties::Properties;
 use wire::amqp::{Exception, ReplyCode};
 
@@ -53,6 +54,7 @@ pub use self::sender::Routes;
 use self::sender::{Destinations, Sender};
 use crate::auth::{Client, Resource, Role};
 use crate::limits::QUOTA_STEP_BYTES;
+use crate::message::MQTT_TOPIC_HEADER;
 use crate::topology::QueuePart;
 use crate::{Message, Messaging, Topology};
 
@@ -112,6 +114,7 @@ impl Publisher {
     }
 
     /// Authorizes, validates (`user_id`, `expiration`, `CC`, `BCC`) and routes a message, and removes its `BCC`.
+    /// Unless it comes from MQTT or from a shovel, it also loses the header `x-mqtt-topic`.
     pub fn route(&self, message: &mut Message) -> Result<Routes, Exception> {
         let topology = self.sender.messaging.topology();
         let properties = message.properties();
@@ -119,6 +122,9 @@ impl Publisher {
             return self.route_shoveled(&topology, message);
         }
         let has_extra_keys = validation::check(&topology, &self.client.user, &properties)?;
+        if self.reaches_mqtt && properties.header(MQTT_TOPIC_HEADER).is_some() {
+            message.edit_headers(|headers| headers.0.retain(|(name, _)| name != MQTT_TOPIC_HEADER));
+        }
         let mut last = self.last_route.borrow_mut();
         if !has_extra_keys
             && std::ptr::eq(last.topology.as_ptr(), Rc::as_ptr(&topology))
@@ -140,7 +146,7 @@ impl Publisher {
     }
 
     /// Copies a message into the pending batch of each destination. An unroutable message counts as stored, and may
-    /// be confirmed during this call.
+    /// be confirmed during this call. One that fails [`Routes::check_size`] is rejected, and reaches no destination.
     pub fn send(&self, routes: &Routes, message: &Message) {
         if self.has_quota.get() {
             self.uncharged_bytes.update(|bytes| bytes + message.bytes());
@@ -148,7 +154,17 @@ impl Publisher {
         if self.namespace_rate.is_limited() {
             self.namespace_rate.count(message.bytes());
         }
-        self.sender.send(routes, message);
+        match routes.check_size(message) {
+            Ok(()) => self.sender.send(routes, message),
+            Err(exception) => {
+                if self.sender.messaging.context.shard.log_limiter.allows() {
+                    let (vhost, user, cause) =
+                        (&self.client.vhost, &self.client.user.name, &exception.reason);
+                    warn!(?vhost, ?user, ?cause, "failed to store published messages");
+                }
+                self.sender.confirms.add_invalid();
+            }
+        }
     }
 
     /// Counts a message as discarded if it has no destination. A message that is returned to its client is exempt.

@@ -15,9 +15,10 @@ use broker_metadata::messaging::vhost::Vhost;
 use broker_metadata::topic_name::MQTT_SESSIONS_TOPIC;
 use bytes::Bytes;
 use smallvec::SmallVec;
+use wire::amqp::{Exception, ReplyCode};
 use wire::kafka::{Str, Uuid};
 
-use super::batch::{Entry, SharedMessage};
+use super::batch::{self, Entry, SharedMessage};
 use super::confirms::{ConfirmSink, Confirms, Origin};
 use super::outbox::{Outbox, Target};
 use super::pending_copy::PendingCopy;
@@ -44,6 +45,8 @@ pub(super) struct Destinations {
     pub(super) mqtt_vhost: Option<Str>,
     /// The properties before `BCC` was removed. A delay queue stores these, because its messages are routed again.
     pub(super) properties_with_bcc: Option<Bytes>,
+    /// The size of the largest batch that the commit log accepts, assuming that hosts are configured like this node.
+    pub(super) append_bytes_max: usize,
     pub(super) is_routable: bool,
     pub(super) counters: Option<Rc<ExchangeCounters>>,
 }
@@ -55,6 +58,7 @@ pub(super) enum Placement {
     Partitioned {
         topic: Uuid,
         partitions: usize,
+        /// The topic's `max.message.bytes`.
         batch_bytes_max: usize,
     },
 }
@@ -71,6 +75,40 @@ pub(super) struct Sender {
 }
 
 impl Routes {
+    /// Checks that a message fits into every destination. Otherwise the others would receive each of its retries.
+    ///
+    /// # Errors
+    /// Fails with `PRECONDITION_FAILED`, and names the destination and its limit.
+    pub fn check_size(&self, message: &Message) -> Result<(), Exception> {
+        let Some(destinations) = &self.0 else { return Ok(()) };
+        // Apart from their priority, the records of a message are the same in all ordinary queues.
+        let mut has_checked_queue = false;
+        for (queue, placement) in &destinations.queues {
+            let (bytes_max, setting) = match *placement {
+                Placement::Partitioned { batch_bytes_max, .. }
+                    if batch_bytes_max < destinations.append_bytes_max =>
+                {
+                    (batch_bytes_max, "max.message.bytes")
+                }
+                Placement::Fixed(_)
+                    if matches!(queue.storage, QueueStorage::Temporary { .. })
+                        || std::mem::replace(&mut has_checked_queue, true) =>
+                {
+                    continue;
+                }
+                _ => (destinations.append_bytes_max, "commit.log.bytes"),
+            };
+            if let Some(bytes) = batch::excessive_size(message, queue, bytes_max) {
+                let reason = format!(
+                    "the message needs {bytes} bytes in '{}', where {setting} allows {bytes_max}",
+                    queue.name
+                );
+                return Err(ReplyCode::PreconditionFailed.because(reason));
+            }
+        }
+        Ok(())
+    }
+
     /// Returns whether the message goes nowhere, not even to a delay queue or to MQTT subscribers.
     pub(super) fn drops_message(&self) -> bool {
         self.is_empty() && self.0.as_ref().is_none_or(|to| to.queues.is_empty() && to.mqtt_vhost.is_none())
@@ -110,7 +148,7 @@ impl Destinations {
             // All queues on a topic receive the one copy.
             QueueStorage::Source(id) => {
                 let topic = topology.image.topic_by_id(&id).filter(|_| topics.insert(id))?;
-                let batch_bytes_max = BATCH_BYTES_MAX.min(topic.config.max_message_bytes as usize);
+                let batch_bytes_max = topic.config.max_message_bytes as usize;
                 Some(Placement::Partitioned {
                     topic: id,
                     partitions: topic.partitions.len().max(1),
@@ -135,6 +173,7 @@ impl Destinations {
             queues,
             reply_vhost: found.has_reply_address.then(|| vhost.name.clone()),
             properties_with_bcc,
+            append_bytes_max: messaging.context.shard.store.append_bytes_max(),
             counters: None,
         }
     }
@@ -242,7 +281,7 @@ impl Sender {
                 let sticky = || (self.position.get() / STICKY_PARTITION_BYTES) as usize % partitions;
                 let partition = entry.message.partition_of_group(partitions).unwrap_or_else(sticky) as i32;
                 let outbox = Outbox::of(&self.messaging, Target::Source(topic, partition), entry.message);
-                outbox.push(&self.messaging, entry, batch_bytes_max)
+                outbox.push(&self.messaging, entry, batch_bytes_max.min(BATCH_BYTES_MAX))
             }
         };
         self.pause_if_congested(entry.number, outbox_bytes);

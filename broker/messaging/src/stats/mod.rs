@@ -166,6 +166,11 @@ impl Registry {
         self.connection_added.notify_all();
     }
 
+    /// Returns the time since the shard started.
+    pub fn uptime_ms(&self) -> i64 {
+        (reactor::wall_clock_ms() - self.started_ms.get()).max(0)
+    }
+
     /// Removes a connection, by its ID on this shard.
     pub fn remove_connection(&self, connection: u64) {
         self.connections.borrow_mut().remove(&connection);

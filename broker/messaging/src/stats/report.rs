@@ -250,7 +250,7 @@ pub fn local_node(messaging: &Messaging) -> NodeReport {
     });
     NodeReport {
         id: messaging.context.address().node.0,
-        uptime_ms: (reactor::wall_clock_ms() - messaging.stats.started_ms.get()).max(0),
+        uptime_ms: messaging.stats.uptime_ms(),
         process_id: std::process::id(),
         descriptors_max: reactor::process::descriptors_max(),
         blocked_reason: publish::disk_alarm(messaging).map(|reason| reason.to_string()),

@@ -20,6 +20,7 @@ use broker_messaging::shared_body::BodyReference;
 use broker_messaging::stats::ConnectionInfo;
 use broker_metadata::client_quotas::Quota;
 use broker_server::namespaces::{self, Charges, Subject};
+use broker_server::net::outgoing::OutgoingFrame;
 use broker_server::peer::Caller;
 use broker_server::throttle;
 use bytes::Bytes;
@@ -203,27 +204,56 @@ impl Output {
     /// # Errors
     /// Fails if the connection does, and then closes the output.
     pub async fn write_to(self: &Rc<Self>, stream: &ByteStream) -> io::Result<()> {
-        let stream = stream.charged_to(&self.client.owner);
-        while let Some(mut buffer) = self.begin_send().await {
-            let (bytes, bodies) = (buffer.len(), std::mem::take(&mut buffer.bodies));
+        while let Some(bytes) = self.begin_send().await {
             self.charge_deliveries();
-            let header = if self.wraps_frames.get() { None } else { stream.binary_header(bytes) };
-            let queued_bytes = || share_of(&bodies) + self.buffer.borrow().memory_bytes();
-            let sent = stream.send_framed(buffer.into_frame(header), queued_bytes).await;
+            // A broadcast makes every connection send at once, so the common case must need little memory.
+            let sent = if stream.is_websocket() || !self.buffer.borrow().bodies.is_empty() {
+                Box::pin(self.send_buffer(stream)).await
+            } else {
+                let encoded = self.buffer.take().encoded.into();
+                match stream.connection().try_send(encoded).await {
+                    Ok(rest) if rest.is_empty() => Ok(()),
+                    Ok(rest) => Box::pin(self.send_rest(stream, rest)).await,
+                    Err(error) => Err(error),
+                }
+            };
             self.sending.take();
             sent.inspect_err(|_| self.close())?;
             self.info.bytes.1.update(|total| total + bytes as u64);
-            drop(bodies);
             if self.is_consuming.get() && self.exceeds_share(2 * bytes) {
                 self.awaits_socket.set(true);
             }
             if self.awaits_socket.get() {
                 self.notify_progress();
-                Box::pin(self.wait_for_socket(&stream)).await;
+                Box::pin(self.wait_for_socket(stream)).await;
             }
             self.resume();
         }
         Ok(())
+    }
+
+    /// Empties the buffer, and sends it.
+    async fn send_buffer(&self, stream: &ByteStream) -> io::Result<()> {
+        let mut buffer = self.buffer.take();
+        let bodies = std::mem::take(&mut buffer.bodies);
+        let header = if self.wraps_frames.get() { None } else { stream.binary_header(buffer.len()) };
+        self.send_frame(stream, buffer.into_frame(header), &bodies).await
+    }
+
+    /// Sends the bytes that the socket has not accepted at once.
+    async fn send_rest(&self, stream: &ByteStream, parts: Vec<Bytes>) -> io::Result<()> {
+        let bytes = parts.iter().map(Bytes::len).sum();
+        self.send_frame(stream, OutgoingFrame::from_parts(parts, bytes, None), &[]).await
+    }
+
+    async fn send_frame(
+        &self,
+        stream: &ByteStream,
+        frame: OutgoingFrame,
+        bodies: &[BodyReference],
+    ) -> io::Result<()> {
+        let queued_bytes = || share_of(bodies) + self.buffer.borrow().memory_bytes();
+        stream.charged_to(&self.client.owner).send_framed(frame, queued_bytes).await
     }
 
     /// Waits until the socket is writable, unless there is more to send before that.
@@ -271,18 +301,19 @@ impl Output {
         buffer.len() - before
     }
 
-    /// Waits for frames and takes all of them. Returns `None` once the output is closed and empty.
-    async fn begin_send(&self) -> Option<OutputBuffer> {
+    /// Waits for frames, and returns their size. The caller must take the buffer before it yields.
+    /// Returns `None` once the output is closed and empty.
+    async fn begin_send(&self) -> Option<usize> {
         while self.buffered_bytes() == 0 {
             if self.is_closed.get() {
                 return None;
             }
             self.wake_writer.notified().await;
         }
-        let buffer = self.buffer.take();
+        let buffer = self.buffer.borrow();
         self.capacity_hint.set(buffer.encoded.len().min(limits::OUTPUT_CAPACITY_BYTES_MAX));
         self.sending.set((buffer.len(), self.response_bytes.take()));
-        Some(buffer)
+        Some(buffer.len())
     }
 
     /// Continues the deliveries and requests that were waiting for the client.

@@ -1,6 +1,8 @@
 //! Authorizes a client's use of topics. The user needs write (publish) or read (subscribe) permission on the exchange
 //! `amq.topic` in its virtual host. If the user has topic permissions, they must also allow the topic. Changes to
 //! either kind of permission apply from the next message on.
+//!
+//! No user may publish to `$SYS`, except to the topic on which a bridge reports its own state.
 
 use std::cell::{Ref, RefCell};
 use std::rc::Rc;
@@ -8,8 +10,10 @@ use std::sync::Arc;
 
 use broker_messaging::Messaging;
 use broker_messaging::auth::{Client, Resource};
+use broker_metadata::acls::audit::{self, Outcome, Subject};
 use broker_metadata::messaging::topic_permissions::{MQTT_EXCHANGE, TopicPermissions};
-use broker_metadata::messaging::vhost::Permission;
+use broker_metadata::messaging::vhost::{DEFAULT_VHOST, Permission};
+use broker_metadata::records::acl::Access as Operation;
 use wire_mqtt::topic;
 
 /// The permissions of one connection.
@@ -37,7 +41,26 @@ impl Access {
     pub(crate) fn may_publish(&self, name: &str) -> bool {
         let grants = self.grants();
         grants.may_write
+            && (!topic::is_system(name) || self.is_own_bridge_state(name))
             && grants.topics.as_ref().is_none_or(|topics| topics.may_write(self.client.identity(), name))
+    }
+
+    /// Returns whether the client may publish at all.
+    pub(crate) fn may_write_exchange(&self) -> bool {
+        self.grants().may_write
+    }
+
+    /// Returns whether a mosquitto bridge with this client's ID reports on a topic that it is connected.
+    pub(crate) fn is_own_bridge_state(&self, name: &str) -> bool {
+        let id = name.strip_prefix("$SYS/broker/connection/").and_then(|rest| rest.strip_suffix("/state"));
+        id.is_some() && id == self.client.mqtt_client_id.get().map(String::as_str)
+    }
+
+    /// Writes a denied use of a topic or filter to the audit log, as `VHOST:TOPIC` outside the default virtual host.
+    pub(crate) fn audit_denial(&self, operation: Operation, topic: &str) {
+        let vhost = self.client.vhost.as_str();
+        let name = if vhost == DEFAULT_VHOST { topic } else { &format!("{vhost}:{topic}") };
+        audit::record(&self.client.user.session, Outcome::Denied, operation, Subject::MqttTopic, name);
     }
 
     /// Returns whether the client may receive the messages of a topic, or of every topic that matches a filter.

@@ -1,30 +1,21 @@
-//! An open connection: the state that its tasks share, its keep-alive, and the order in which it closes.
-//!
-//! The reader always handles everything that the client has sent before it notices the end of the socket. A client
-//! may therefore publish, send DISCONNECT and close without reading.
+//! The state that the tasks of an open connection share.
 
 use std::cell::{Cell, OnceCell, RefCell};
-use std::future::pending;
-use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
-use broker_gateway::limits::{CLOSE_TIMEOUT, DRAIN_TIMEOUT};
-use broker_gateway::{ByteStream, ForcedClose, Gateway, Input, OpenConnection, Output};
+use broker_gateway::{ByteStream, ForcedClose, OpenConnection, Output};
 use broker_messaging::auth::Client;
 use broker_messaging::stats::ConnectionInfo;
-use broker_metrics::CloseReason;
-use broker_mqtt_sessions::{Mqtt, Session, SessionError, SessionKey};
-use futures_util::future::{Either, select};
-use reactor::{Instant, Priority, Shutdown, Task};
-use tracing::{debug, info};
+use broker_metadata::records::acl::Access as Operation;
+use broker_mqtt_sessions::{Mqtt, Session, SessionError, SessionKey, TrafficCounters};
+use reactor::Instant;
+use tracing::info;
 use wire_mqtt::{Encoder, Failure, ReasonCode};
 
 use crate::access::Access;
-use crate::delivery::{self, RetainedRequests};
-use crate::limits::{TAKEOVER_POLL_INTERVAL, TAKEOVER_READ_TIMEOUT, UNSENT_BYTES_MAX};
-use crate::reader::Reader;
+use crate::background::Background;
+use crate::limits::UNSENT_BYTES_MAX;
 
 /// The connection parameters that were negotiated in the handshake.
 pub(crate) struct Terms {
@@ -61,7 +52,9 @@ pub(crate) struct MqttConnection {
     pub(crate) terms: Terms,
     pub(crate) info: Rc<ConnectionInfo>,
     pub(crate) output: Rc<Output>,
-    pub(crate) retained_requests: RetainedRequests,
+    pub(crate) background: Background,
+    /// The counters of the virtual host.
+    pub(crate) traffic: Rc<TrafficCounters>,
     /// The number of PUBLISH packets that the session has accepted and not yet acknowledged.
     pub(crate) unacknowledged: Cell<u32>,
     /// The time at which the reader last started to wait for input.
@@ -70,8 +63,9 @@ pub(crate) struct MqttConnection {
     pub(crate) is_reader_busy: Cell<bool>,
     /// While a PUBLISH packet is only partly in the output, this holds the packets that must follow it.
     pub(crate) deferred: RefCell<Option<Vec<u8>>>,
-    stream: ByteStream,
-    forced_close: OnceCell<Failure>,
+    pub(crate) stream: ByteStream,
+    /// The first reason that was passed to [`Self::fail`].
+    pub(crate) forced_close: OnceCell<Failure>,
 }
 
 impl MqttConnection {
@@ -90,8 +84,9 @@ impl MqttConnection {
             session,
             access,
             terms,
+            traffic: mqtt.traffic.of(&info.vhost),
             info,
-            retained_requests: RetainedRequests::default(),
+            background: Background::default(),
             unacknowledged: Cell::new(0),
             heard_at: Cell::new(reactor::now()),
             is_reader_busy: Cell::new(true),
@@ -99,28 +94,6 @@ impl MqttConnection {
             stream,
             forced_close: OnceCell::new(),
         })
-    }
-
-    /// Serves the connection until it is closed.
-    pub(crate) async fn serve(self: &Rc<Self>, gateway: &Gateway, input: &mut Input) {
-        let (id, stats) = (self.info.peer.connection, &gateway.messaging.stats);
-        let _open = self.mqtt.counters.connections.enter();
-        stats.add_connection(Rc::clone(&self.info));
-        gateway.register(id, Rc::<Self>::downgrade(self));
-        // The gateway checks only registered connections, so it misses access that was revoked during the handshake.
-        if let Err(exception) = self.client().check_still_allowed(&gateway.messaging) {
-            self.force_close(ForcedClose::AccessRevoked(exception));
-        }
-        let deliveries = reactor::spawn(Priority::Latency, "mqtt-delivery", delivery::run(Rc::clone(self)));
-        let writer = reactor::spawn(Priority::Latency, "mqtt-writer", Rc::clone(self).write());
-        let ending =
-            select(pin!(Reader::new(self).run(input)), pin!(self.interrupted())).await.factor_first().0;
-        Box::pin(self.close(&ending, deliveries, writer)).await;
-        gateway.unregister(id);
-        stats.remove_connection(id);
-        if matches!(ending, Ending::Failed(_)) {
-            let _ = Box::pin(reactor::timeout(CLOSE_TIMEOUT, input.discard_rest())).await;
-        }
     }
 
     /// Closes the connection from a task other than the reader. Only the first reason counts.
@@ -152,121 +125,20 @@ impl MqttConnection {
             && !self.output.is_sealed()
     }
 
+    /// Counts and audits a PUBLISH or SUBSCRIBE for which the client lacks permission, and returns its error.
+    pub(crate) fn deny(&self, operation: Operation, topic: &str) -> Failure {
+        self.mqtt.counters.denied.add(1);
+        self.access.audit_denial(operation, topic);
+        let verb = if operation == Operation::Write { "publish" } else { "subscribe" };
+        ReasonCode::NotAuthorized.because(format!("the user may not {verb} to '{topic:.100}'"))
+    }
+
     /// Logs a PUBLISH or SUBSCRIBE that has failed without closing the connection.
     pub(crate) fn log_rejection(&self, failure: &Failure) {
         if self.mqtt.messaging.context.shard.log_limiter.allows() {
             let (user, client_id) = (self.info.user.as_str(), self.terms.key.client_id.as_str());
             info!(user, client_id, error = failure.to_string(), "rejected MQTT request");
         }
-    }
-
-    async fn write(self: Rc<Self>) {
-        if let Err(error) = self.output.write_to(&self.stream).await {
-            debug!(peer = %self.info.peer.address(), %error, "failed to send MQTT packets");
-            self.shut_down_socket();
-        }
-    }
-
-    /// Waits for a reason to close the connection that does not come from the reader.
-    async fn interrupted(&self) -> Ending {
-        let forced = pin!(async {
-            loop {
-                if let Some(reason) = self.info.close_reason.borrow().as_ref() {
-                    return ReasonCode::AdministrativeAction.because(reason);
-                }
-                if let Some(failure) = self.forced_close.get() {
-                    return failure.clone();
-                }
-                if let Some(error) = self.session.close_reason() {
-                    return session_failure(error);
-                }
-                select(self.info.close_requested.notified(), pin!(self.session.closed())).await;
-            }
-        });
-        match select(forced, select(pin!(self.keep_alive_expired()), pin!(self.taken_over()))).await {
-            Either::Left((failure, _)) => failure.into(),
-            Either::Right((either, _)) => either.factor_first().0.into(),
-        }
-    }
-
-    /// Waits until another connection requests this session, and then until the reader is idle, for at most
-    /// [`TAKEOVER_READ_TIMEOUT`]. A client that reconnects quickly may have left PUBLISH packets and its DISCONNECT
-    /// unread in this socket.
-    async fn taken_over(&self) -> Failure {
-        self.session.superseded().await;
-        let (started, mut quiet_polls) = (reactor::now(), 0);
-        // Require two idle polls: after the shard stalls, the timer can fire before a completed receive is handled.
-        while quiet_polls < 2 && started.elapsed() < TAKEOVER_READ_TIMEOUT {
-            let heard_at = self.heard_at.get();
-            reactor::sleep(TAKEOVER_POLL_INTERVAL).await;
-            let is_quiet = !self.is_reader_busy.get() && self.heard_at.get() == heard_at;
-            quiet_polls = if is_quiet { quiet_polls + 1 } else { 0 };
-        }
-        session_failure(SessionError::TakenOver)
-    }
-
-    /// Waits until the client has been silent for one and a half Keep Alive intervals (section 3.1.2.10).
-    async fn keep_alive_expired(&self) -> Failure {
-        let seconds = self.terms.keep_alive_s;
-        if seconds == 0 {
-            return pending().await;
-        }
-        let timeout = Duration::from_secs(seconds.into()) * 3 / 2;
-        while self.heard_at.get().elapsed() < timeout {
-            let sent_bytes = self.info.bytes.1.get();
-            reactor::sleep_until(self.heard_at.get() + timeout).await;
-            // A busy reader does not read the socket, so the client's packets may be waiting there. Restart the
-            // keep-alive timer in that case, unless the client has stopped reading the broker's output.
-            let is_reading = self.output.unsent_bytes() == 0 || self.info.bytes.1.get() > sent_bytes;
-            if self.is_reader_busy.get() && (is_reading || self.output.is_sealed()) {
-                self.heard_at.set(reactor::now());
-            }
-        }
-        ReasonCode::KeepAliveTimeout.because(format!("the client missed its keep-alive of {seconds} s"))
-    }
-
-    /// Detaches the session and sends the last packets.
-    async fn close(&self, ending: &Ending, deliveries: Task<()>, mut writer: Task<()>) {
-        self.retained_requests.cancel();
-        if let Ending::Failed(failure) = ending {
-            self.report_failure(failure);
-            // Wait for the pending PUBACK and PUBREC packets, or the client would resend those messages.
-            let is_drained = || self.unacknowledged.get() == 0 || self.session.close_reason().is_some();
-            if failure.code != ReasonCode::SessionTakenOver {
-                let _ = reactor::timeout(DRAIN_TIMEOUT, self.output.wait_until(is_drained)).await;
-            }
-            self.respond(|out| self.terms.encoder.disconnect(out, failure));
-        }
-        deliveries.cancel();
-        let (is_normal, session_expiry_s) = match *ending {
-            Ending::Requested { is_normal, session_expiry_s } => (is_normal, session_expiry_s),
-            Ending::Failed(_) | Ending::Lost => (false, None),
-        };
-        self.session.disconnect(!is_normal, session_expiry_s);
-        self.output.close();
-        if reactor::timeout(CLOSE_TIMEOUT, &mut writer).await.is_ok() {
-            self.stream.finish_sending().await;
-        } else {
-            self.shut_down_socket();
-            writer.await;
-        }
-    }
-
-    fn report_failure(&self, failure: &Failure) {
-        let shard = &self.mqtt.messaging.context.shard;
-        match failure.code {
-            ReasonCode::KeepAliveTimeout => shard.metrics.record_close(CloseReason::Idle),
-            code if code.is_violation() => shard.metrics.record_close(CloseReason::Malformed),
-            _ => {}
-        }
-        if shard.log_limiter.allows() {
-            let (peer, client_id) = (self.info.peer.address(), self.terms.key.client_id.as_str());
-            info!(%peer, client_id, error = failure.to_string(), "closing MQTT connection");
-        }
-    }
-
-    fn shut_down_socket(&self) {
-        let _ = self.stream.connection().stream.socket().shutdown(Shutdown::Both);
     }
 }
 

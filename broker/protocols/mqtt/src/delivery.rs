@@ -1,40 +1,14 @@
-//! Turns the events of a session into packets, and requests the retained messages of new subscriptions.
+//! Turns the events of a session into packets.
 
-use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
 use std::rc::Rc;
 
 use broker_gateway::limits::STEPS_PER_YIELD;
 use broker_mqtt_sessions::{Delivery, Event};
-use reactor::{Priority, Task, YieldBudget};
-use wire_mqtt::{AckKind, Envelope, Failure, Message, Qos, ReasonCode, Subscription};
+use reactor::YieldBudget;
+use wire_mqtt::{AckKind, Envelope, Failure, Message, Qos, ReasonCode};
 
-use crate::connection::{MqttConnection, session_failure};
-use crate::limits::{RETAINED_REQUESTS_BYTES_MAX, UNSENT_BYTES_MAX};
-
-/// The subscriptions that wait for their retained messages. A task of their own serves them, because the reader must
-/// meanwhile handle the client's acknowledgements.
-#[derive(Default)]
-pub(crate) struct RetainedRequests {
-    waiting: RefCell<VecDeque<Subscription>>,
-    waiting_bytes: Cell<usize>,
-    task: RefCell<Option<Task<()>>>,
-}
-
-impl RetainedRequests {
-    /// Stops sending retained messages, because the connection is closing.
-    pub(crate) fn cancel(&self) {
-        if let Some(task) = self.task.take() {
-            task.cancel();
-        }
-    }
-
-    fn pop(&self) -> Option<Subscription> {
-        let subscription = self.waiting.borrow_mut().pop_front()?;
-        self.waiting_bytes.update(|bytes| bytes - memory_of(&subscription));
-        Some(subscription)
-    }
-}
+use crate::connection::MqttConnection;
+use crate::limits::UNSENT_BYTES_MAX;
 
 /// Writes the session's events until the session is closed.
 pub(crate) async fn run(connection: Rc<MqttConnection>) {
@@ -59,21 +33,6 @@ pub(crate) async fn run(connection: Rc<MqttConnection>) {
 }
 
 impl MqttConnection {
-    /// Sends the retained messages of a subscription, after those of earlier subscriptions.
-    pub(crate) fn request_retained(self: &Rc<Self>, subscription: Subscription) -> Result<(), Failure> {
-        let requests = &self.retained_requests;
-        requests.waiting_bytes.update(|bytes| bytes + memory_of(&subscription));
-        requests.waiting.borrow_mut().push_back(subscription);
-        if requests.waiting_bytes.get() > RETAINED_REQUESTS_BYTES_MAX {
-            return Err(
-                ReasonCode::QuotaExceeded.because("too many subscriptions wait for retained messages")
-            );
-        }
-        let spawn = || reactor::spawn(Priority::Latency, "mqtt-retained", Rc::clone(self).send_retained());
-        requests.task.borrow_mut().get_or_insert_with(spawn);
-        Ok(())
-    }
-
     /// Responds to a PUBLISH packet with a QoS above 0. MQTT 3 has no negative acknowledgement, so an error closes
     /// such a connection instead.
     pub(crate) fn respond_to_publish(
@@ -93,17 +52,6 @@ impl MqttConnection {
             code,
         );
         Ok(())
-    }
-
-    async fn send_retained(self: Rc<Self>) {
-        let requests = &self.retained_requests;
-        while let Some(subscription) = requests.pop() {
-            if let Err(error) = self.session.send_retained(&subscription).await {
-                return self.fail(session_failure(error));
-            }
-            reactor::yield_if_needed().await;
-        }
-        drop((requests.waiting.take(), requests.task.take()));
     }
 
     /// Writes an event, and returns the part of its payload that is left for [`Self::finish_payload`].
@@ -169,6 +117,7 @@ impl MqttConnection {
             return &[];
         }
         self.mqtt.counters.sent.add(1);
+        self.traffic.sent.add(1);
         self.output.count_delivery(message.topic.len() + message.properties.len() + message.payload.len());
         rest
     }
@@ -194,8 +143,4 @@ impl MqttConnection {
 fn seconds_until(deadline_ms: i64) -> u32 {
     let remaining_ms = (deadline_ms - reactor::wall_clock_ms()).max(1) as u64;
     u32::try_from(remaining_ms.div_ceil(1_000)).unwrap_or(u32::MAX)
-}
-
-fn memory_of(subscription: &Subscription) -> usize {
-    size_of::<Subscription>() + subscription.filter.len()
 }

@@ -10,6 +10,7 @@ use broker_messaging::auth::{self, Client};
 use broker_messaging::stats::ConnectionInfo;
 use broker_messaging::temporary;
 use broker_metadata::messaging::vhost::DEFAULT_VHOST;
+use broker_metadata::records::acl::Access as Operation;
 use broker_metrics::CloseReason;
 use broker_mqtt_sessions::{ConnectOptions, Session, SessionError, SessionKey, Will};
 use broker_server::limits::AUTH_TIMEOUT;
@@ -18,6 +19,7 @@ use broker_server::net::handshake::{TIMED_OUT, report_rejection};
 use bytes::BytesMut;
 use reactor::sync::Notify;
 use wire::amqp::Table;
+use wire::kafka::Str;
 use wire_mqtt::properties::Property;
 use wire_mqtt::{Connect, Encoder, Failure, Header, ReasonCode, Version};
 
@@ -86,7 +88,7 @@ pub(crate) async fn open(
 impl Handshake<'_> {
     async fn negotiate(&mut self, connection: &Connection) -> Result<Rc<MqttConnection>, Rejection> {
         let packet = before_deadline(connection, self.read_connect()).await??;
-        let (connect, _) = Connect::decode(&packet)?;
+        let (mut connect, _) = Connect::decode(&packet)?;
         self.encoder.packet_bytes_max = connect.packet_bytes_max;
         let client_id = self.client_id(&connect)?;
         let (client, mechanism) = before_deadline(connection, self.authenticate(&connect)).await??;
@@ -96,8 +98,14 @@ impl Handshake<'_> {
         let mqtt = &self.protocol.mqtt;
         let key = Arc::new(SessionKey { vhost: client.vhost.to_string(), client_id });
         let access = Access::new(&mqtt.messaging, client);
+        // A mosquitto bridge has this will by default, and works without it.
+        connect.will.take_if(|will| {
+            access.is_own_bridge_state(will.message.topic) && !access.may_publish(will.message.topic)
+        });
         let will_topic = connect.will.as_ref().map(|will| will.message.topic);
         if let Some(topic) = will_topic.filter(|topic| !access.may_publish(topic)) {
+            mqtt.counters.denied.add(1);
+            access.audit_denial(Operation::Write, topic);
             let reason =
                 format!("user '{}' may not publish a will to '{topic:.100}'", access.client.user.name);
             return Err(ReasonCode::NotAuthorized.because(reason).into());
@@ -221,12 +229,17 @@ fn session_options(connect: &Connect<'_>, key: &Arc<SessionKey>, version: Versio
 }
 
 /// Returns the connection's entry for the management API.
-fn describe(connection: &Connection, client: &Client, mechanism: &str, terms: &Terms) -> ConnectionInfo {
+fn describe(
+    connection: &Connection,
+    client: &Client,
+    mechanism: &'static str,
+    terms: &Terms,
+) -> ConnectionInfo {
     ConnectionInfo {
         peer: Rc::clone(connection.peer()),
         user: client.user.name.clone(),
         vhost: client.vhost.clone(),
-        mechanism: mechanism.into(),
+        mechanism: Str::from_static(mechanism),
         client_properties: Table::default()
             .with("client_id", terms.key.client_id.as_str())
             .with("protocol", terms.encoder.version.name())

@@ -10,7 +10,13 @@ pub(crate) const CLIENT_ID_BYTES_MAX: usize = 1 << 10;
 pub(crate) const TOPIC_ALIASES_MAX: u16 = 32;
 /// The total size of the topic names that the aliases of one connection stand for.
 pub(crate) const ALIASED_TOPICS_BYTES_MAX: usize = 64 << 10;
-/// The maximum memory per connection for subscriptions whose retained messages are not yet sent.
+/// The reader pauses while SUBSCRIBE or UNSUBSCRIBE packets of this size wait behind those that are being committed.
+pub(crate) const PENDING_REQUESTS_BYTES_MAX: usize = 1 << 20;
+/// The size with which each filter of those packets counts, in addition to its text.
+pub(crate) const PENDING_FILTER_BYTES: usize = 256;
+/// How often the subscribers of `$SYS` receive the values that have changed. It is mosquitto's default.
+pub(crate) const STATISTICS_INTERVAL: Duration = Duration::from_secs(10);
+/// The maximum memory per connection for subscriptions that wait for the retained messages of earlier ones.
 pub(crate) const RETAINED_REQUESTS_BYTES_MAX: usize = 4 << 20;
 /// Deliveries pause while a connection has this many unsent bytes, and longer payloads are written in parts of this
 /// size. It is small because each subscriber has its own copy of these bytes, whereas queued messages are shared.

@@ -7,16 +7,15 @@ use std::sync::Arc;
 use broker_gateway::limits::STEPS_PER_YIELD;
 use broker_gateway::{Input, InputError};
 use broker_messaging::publish::blocked_reason_in;
-use broker_mqtt_sessions::{Publication, SessionError, SessionKey};
+use broker_mqtt_sessions::{Publication, SessionKey};
 use bytes::{Buf as _, Bytes};
 use reactor::YieldBudget;
 use wire::amqp::ReplyCode;
-use wire_mqtt::{
-    AckKind, Encoder, Failure, Header, Message, Packet, Qos, ReasonCode, RetainHandling, Subscription, topic,
-};
+use wire_mqtt::{AckKind, Encoder, Failure, Header, Message, Packet, Qos, ReasonCode};
 
 use crate::connection::{Ending, MqttConnection, session_failure};
 use crate::limits::{ALIASED_TOPICS_BYTES_MAX, PACKET_BYTES_MAX, TOPIC_ALIASES_MAX};
+use crate::rejection::Rejection;
 
 /// The reading side of a connection.
 pub(crate) struct Reader<'a> {
@@ -34,7 +33,8 @@ impl<'a> Reader<'a> {
     pub(crate) async fn run(mut self, input: &mut Input) -> Ending {
         let connection = self.connection;
         loop {
-            let incomplete_bytes = match self.handle_buffered(input).await {
+            // The box keeps this future out of the memory of an idle connection.
+            let incomplete_bytes = match Box::pin(self.handle_buffered(input)).await {
                 Ok(bytes) => bytes,
                 Err(ending) => return ending,
             };
@@ -73,9 +73,12 @@ impl<'a> Reader<'a> {
         Ok(0)
     }
 
-    /// Handles one packet. Rarely awaited futures are boxed, so that they add no memory to an idle connection.
+    /// Handles one packet. Rarely awaited futures are boxed, to keep this one cheap to allocate.
     async fn handle(&mut self, packet: Packet<'_>) -> Result<(), Ending> {
         let (connection, session) = (self.connection, &self.connection.session);
+        if connection.awaits_subscriptions(&packet) {
+            connection.output.wait_until(|| !connection.awaits_subscriptions(&packet)).await;
+        }
         if matches!(packet, Packet::Publish { .. } | Packet::Ack { kind: AckKind::Released, .. })
             && !session.is_ready()
         {
@@ -90,15 +93,17 @@ impl<'a> Reader<'a> {
                 if let Some(alias) = alias {
                     self.apply_alias(alias, &mut publication.topic)?;
                 }
-                if let Err(failure) = self.publish(publication, id) {
-                    Box::pin(self.reject(message.qos, id, failure)).await?;
+                if let Err(rejection) = self.publish(publication, id) {
+                    Box::pin(connection.reject(message.qos, id, rejection)).await?;
                 }
             }
             Packet::Ack { kind: AckKind::Released, id, .. } => session.release(id),
             Packet::Ack { kind: AckKind::Received, id, is_error: false } => session.received(id),
             Packet::Ack { id, .. } => session.acknowledge(id),
-            Packet::Subscribe { id, subscriptions } => Box::pin(self.subscribe(id, subscriptions)).await?,
-            Packet::Unsubscribe { id, filters } => Box::pin(self.unsubscribe(id, filters)).await?,
+            Packet::Subscribe { id, subscriptions } => {
+                Box::pin(connection.subscribe(id, subscriptions)).await
+            }
+            Packet::Unsubscribe { id, filters } => connection.unsubscribe(id, filters),
             Packet::PingRequest => connection.respond(Encoder::ping_response),
             Packet::Disconnect { session_expiry_s: Some(1..), .. } if !connection.terms.is_persistent => {
                 let reason = "DISCONNECT cannot extend a session whose expiry interval is 0";
@@ -133,15 +138,14 @@ impl<'a> Reader<'a> {
 
     /// Authorizes a message and passes it to the session. If the disk is full or the storage quota is exceeded, the
     /// message is rejected: pausing the reader instead would also block the acknowledgements that free space.
-    fn publish(&self, publication: Publication, id: u16) -> Result<(), Failure> {
+    fn publish(&self, publication: Publication, id: u16) -> Result<(), Rejection> {
         let (connection, name) = (self.connection, &publication.topic);
         connection.mqtt.counters.received.add(1);
+        connection.traffic.received.add(1);
         if !connection.session.is_repetition(publication.qos, id) {
-            if !connection.access.may_publish(name) {
-                return Err(self.deny("publish", name));
-            }
+            connection.authorize_publish(name)?;
             if let Some(reason) = blocked_reason_in(&connection.mqtt.messaging, &connection.info.vhost) {
-                return Err(ReasonCode::QuotaExceeded.because(reason.as_str()));
+                return Err(ReasonCode::QuotaExceeded.because(reason.as_str()).into());
             }
         }
         let is_acknowledged = publication.qos != Qos::AtMostOnce;
@@ -150,73 +154,6 @@ impl<'a> Reader<'a> {
             _ => ReasonCode::ImplementationSpecificError.because(exception.reason),
         })?;
         connection.unacknowledged.update(|count| count + u32::from(is_acknowledged));
-        Ok(())
-    }
-
-    /// Counts an operation for which the client lacks permission, and returns its error.
-    fn deny(&self, operation: &str, topic: &str) -> Failure {
-        self.connection.mqtt.counters.denied.add(1);
-        ReasonCode::NotAuthorized.because(format!("the user may not {operation} to '{topic:.100}'"))
-    }
-
-    /// Reports a message that was not published. Acknowledgements keep the order of their messages (section 4.6).
-    async fn reject(&self, qos: Qos, id: u16, failure: Failure) -> Result<(), Failure> {
-        let connection = self.connection;
-        connection.mqtt.counters.rejected.add(1);
-        connection.log_rejection(&failure);
-        if qos == Qos::AtMostOnce {
-            return Ok(());
-        }
-        connection.output.wait_until(|| connection.unacknowledged.get() == 0).await;
-        connection.respond_to_publish(qos, id, Err(failure))
-    }
-
-    async fn subscribe(&self, id: u16, requests: Vec<(Subscription, RetainHandling)>) -> Result<(), Failure> {
-        let (connection, mut submitted) = (self.connection, Vec::new());
-        for (mut subscription, mut handling) in requests {
-            if topic::split_shared(&subscription.filter).is_some() {
-                handling = RetainHandling::Never;
-            } else if connection.terms.is_bridge {
-                (subscription.no_local, subscription.retain_as_published) = (true, true);
-            }
-            let is_allowed = connection.access.may_subscribe(&subscription.filter);
-            let stored = is_allowed.then(|| connection.session.subscribe(subscription.clone()));
-            submitted.push((subscription, handling, stored));
-            reactor::yield_if_needed().await;
-        }
-        let (mut results, mut with_retained) = (Vec::new(), Vec::new());
-        for (subscription, handling, stored) in submitted {
-            let Some(stored) = stored else {
-                connection.log_rejection(&self.deny("subscribe", &subscription.filter));
-                results.push(Err(ReasonCode::NotAuthorized));
-                continue;
-            };
-            match stored.await {
-                Ok(is_new) => {
-                    results.push(Ok(subscription.qos));
-                    if handling == RetainHandling::Always || (handling == RetainHandling::IfNew && is_new) {
-                        with_retained.push(subscription);
-                    }
-                }
-                Err(SessionError::QuotaExceeded) => results.push(Err(ReasonCode::QuotaExceeded)),
-                Err(error) => return Err(session_failure(error)),
-            }
-        }
-        let send_suback = || connection.respond(|out| connection.terms.encoder.subscribed(out, id, &results));
-        let remaining =
-            connection.session.finish_subscribe(with_retained, send_suback).await.map_err(session_failure)?;
-        remaining.into_iter().try_for_each(|subscription| connection.request_retained(subscription))
-    }
-
-    async fn unsubscribe(&self, id: u16, filters: Vec<String>) -> Result<(), Failure> {
-        let (connection, mut codes) = (self.connection, Vec::new());
-        let submitted: Vec<_> =
-            filters.into_iter().map(|filter| connection.session.unsubscribe(filter)).collect();
-        for removal in submitted {
-            let existed = removal.await.map_err(session_failure)?;
-            codes.push(if existed { ReasonCode::Success } else { ReasonCode::NoSubscriptionExisted });
-        }
-        connection.respond(|out| connection.terms.encoder.unsubscribed(out, id, &codes));
         Ok(())
     }
 }

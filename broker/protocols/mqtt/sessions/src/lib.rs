@@ -29,6 +29,7 @@ mod protocol;
 pub mod retained;
 mod service;
 mod state;
+mod traffic;
 mod types;
 
 use std::rc::Rc;
@@ -39,11 +40,13 @@ use broker_messaging::Messaging;
 use broker_metadata::topic_name::MQTT_SESSIONS_TOPIC;
 use broker_metadata::version::MQTT_ON_THE_LOG;
 use reactor::{Priority, SchedulingGroup};
+use wire::kafka::Str;
 
 use self::coordinator::SessionCoordinator;
 pub use self::gateway::{Delivery, Event, Session};
 use self::limits::Budgets;
 pub use self::metrics::{Counters, MqttSnapshot};
+pub use self::traffic::{Traffic, TrafficByVhost, TrafficCounters};
 pub use self::types::{
     ConnectOptions, Publication, Qos, SessionError, SessionKey, SessionSummary, Subscription, Usage, Will,
 };
@@ -56,6 +59,8 @@ pub struct Mqtt {
     pub retained: retained::Retained,
     /// The counts for the shard's metrics.
     pub counters: Rc<Counters>,
+    /// The counts for `$SYS`.
+    pub traffic: TrafficByVhost,
     budgets: Budgets,
     gateway: gateway::ShardState,
     coordinators: Leaders<SessionCoordinator>,
@@ -68,6 +73,7 @@ impl Mqtt {
             messaging: Rc::clone(messaging),
             retained: retained::Retained::default(),
             counters: Rc::default(),
+            traffic: TrafficByVhost::default(),
             budgets: Budgets::of(&messaging.context.shard.ledger),
             gateway: gateway::ShardState::default(),
             coordinators: Leaders::default(),
@@ -98,6 +104,15 @@ impl Mqtt {
             retained_messages,
             retained_bytes,
         })
+    }
+
+    /// Returns the counts of a virtual host on this node. They can be a second old.
+    pub async fn node_traffic(&self, vhost: &Str) -> Traffic {
+        let total = self.traffic.node_total(&self.messaging.context, vhost, |context, vhost| {
+            let messaging = context.messaging.get::<Messaging>()?;
+            Some(Self::of(&messaging)?.traffic.of(vhost))
+        });
+        total.await
     }
 
     /// Returns the totals of the sessions that this shard coordinates.
@@ -155,6 +170,7 @@ impl Mqtt {
             self.coordinators
                 .update(&context.shard, MQTT_SESSIONS_TOPIC, |log| SessionCoordinator::new(&self, log));
             retained::follow_leadership(&self);
+            self.traffic.prune(&self.messaging);
             context.shard.wait_for_image(context.shard.image_version() + 1).await;
         }
     }

@@ -94,7 +94,7 @@ pub const SEGMENT_BYTES_MAX: reactor::Knob =
 // Gateways.
 
 /// The number of filters in a SUBSCRIBE whose retained messages are read before its SUBACK.
-pub(crate) const READS_BEFORE_SUBACK_MAX: usize = 64;
+pub const READS_BEFORE_SUBACK_MAX: usize = 64;
 /// The number of replies or deliveries that a channel handles between two yield checks.
 pub(crate) const ITEMS_PER_YIELD: u32 = 128;
 /// The delay before a failed call or write is repeated.
@@ -118,6 +118,8 @@ pub(crate) const RESPONSES_MAX: usize = 4_096;
 pub(crate) const INBOX_BYTES_MAX: usize = 16 << 20;
 /// The value of [`INBOX_BYTES_MAX`] while the inboxes of the shard use more than half of their memory.
 pub(crate) const INBOX_CONGESTED_BYTES: usize = 256 << 10;
+/// How long a shard reuses the counts of the other shards for `$SYS`.
+pub(crate) const TRAFFIC_CACHE_TIME: Duration = Duration::from_secs(1);
 /// The number of items for which the queues of an idle connection keep memory.
 pub(crate) const IDLE_SLOTS: usize = 16;
 

@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use broker_messaging::Message;
 use broker_messaging::limits::{CONVERTED_HEADERS_BYTES_MAX, EXPIRATION_MS_MAX};
-use broker_messaging::message::{put_header, short_string};
+use broker_messaging::message::{MQTT_TOPIC_HEADER, put_header, short_string};
 use broker_metadata::messaging::topic_permissions::MQTT_EXCHANGE;
 use bytes::Bytes;
 use wire::amqp::Value;
@@ -31,10 +31,8 @@ use crate::{Publication, Qos, SessionKey};
 
 const CORRELATION_HEADER: &str = "x-correlation-id";
 const RESPONSE_TOPIC_HEADER: &str = "x-reply-to-topic";
-/// The header with the complete topic name, if that is too long for a routing key.
-const TOPIC_HEADER: &str = "x-mqtt-topic";
 /// The headers that a user property must not set, because they would redirect the message or misstate its topic.
-const RESERVED_HEADERS: [&str; 3] = ["CC", "BCC", TOPIC_HEADER];
+const RESERVED_HEADERS: [&str; 3] = ["CC", "BCC", MQTT_TOPIC_HEADER];
 
 const ROUTING_KEY_BYTES_MAX: usize = u8::MAX as usize;
 const TRANSIENT: u8 = 1;
@@ -68,13 +66,14 @@ pub(crate) fn fit_routing_key(message: &mut Message) {
     }
 }
 
-/// Converts a message, and copies its body. Returns `None` if the routing key is not a valid topic name.
+/// Converts a message, and copies its body. Returns `None` if the routing key is not a valid topic name, or
+/// is in `$SYS`.
 pub(crate) fn from_message(origin: Arc<SessionKey>, message: &Message) -> Option<Publication> {
     let properties = message.properties();
     let expiration_ms = properties.expiration.and_then(|text| short_string(text)?.parse::<i64>().ok());
     Some(Publication {
         origin,
-        topic: topic::from_routing_key(&message.routing_key)?,
+        topic: topic::from_routing_key(&message.routing_key).filter(|name| !topic::is_system(name))?,
         payload: Bytes::copy_from_slice(&message.body),
         properties: mqtt_properties(&properties),
         qos: if properties.delivery_mode == Some(TRANSIENT) { Qos::AtMostOnce } else { Qos::AtLeastOnce },
@@ -87,7 +86,7 @@ pub(crate) fn from_message(origin: Arc<SessionKey>, message: &Message) -> Option
 fn amqp_properties(publication: &Publication) -> Bytes {
     let (mut headers, mut content_type, mut correlation_id) = (Vec::new(), None, None);
     if publication.topic.len() > ROUTING_KEY_BYTES_MAX {
-        put_header(&mut headers, TOPIC_HEADER, Some(publication.topic.as_bytes()));
+        put_header(&mut headers, MQTT_TOPIC_HEADER, Some(publication.topic.as_bytes()));
     }
     for property in properties::iter(&publication.properties) {
         match property {
@@ -203,6 +202,6 @@ mod tests {
         fit_routing_key(&mut message);
         assert_eq!(message.routing_key().len(), 254);
         let headers: Vec<_> = table::entries(message.properties().headers.unwrap()).collect();
-        assert_eq!(headers, [(TOPIC_HEADER.as_bytes(), ValueView::String(name.as_bytes()))]);
+        assert_eq!(headers, [(MQTT_TOPIC_HEADER.as_bytes(), ValueView::String(name.as_bytes()))]);
     }
 }

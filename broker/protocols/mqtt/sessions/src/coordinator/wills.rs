@@ -136,6 +136,7 @@ async fn send_to_queues(
     let mut message = mapping::to_message(publication);
     let routes = publisher.route(&mut message)?;
     mapping::fit_routing_key(&mut message);
+    routes.check_size(&message)?;
     publisher.set_stamp(stamp);
     publisher.send(&routes, &message);
     Ok(publisher)

@@ -32,7 +32,8 @@ impl Session {
     /// publication whose packet identifier has not been released is only acknowledged.
     ///
     /// # Errors
-    /// Fails if the user may not write to `amq.topic`, or to a Kafka topic that the message is routed to.
+    /// Fails if the user may not write to `amq.topic`, or to a Kafka topic that the message is routed to, or if
+    /// the message is too large for one of its targets. It then reaches none.
     pub fn publish(&self, publication: Publication, packet_id: u16) -> Result<(), Exception> {
         let connection = &self.connection;
         if !connection.is_open() {
@@ -45,6 +46,8 @@ impl Session {
         let mut message = mapping::to_message(&publication);
         let routes = self.publisher.route(&mut message)?;
         mapping::fit_routing_key(&mut message);
+        routes.check_size(&message)?;
+        retained::check_size(&connection.mqtt, &publication)?;
         let publication = Arc::new(publication);
         let number =
             connection.update_pipeline(|pipeline| pipeline.publish(Arc::clone(&publication), packet_id));

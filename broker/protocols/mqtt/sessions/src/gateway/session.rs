@@ -12,14 +12,17 @@ use futures_util::future::try_join_all;
 use reactor::sync::Notify;
 
 use super::channel::{Channel, Waiter};
-use super::inbox::{Admission, Event, Inbox};
+use super::inbox::{Admission, Event, Inbox, SharedPublication};
 use super::pipeline::Pipeline;
 use super::publishing::QueueResults;
 use crate::limits::{
     BATCH_BYTES, READS_BEFORE_SUBACK_MAX, TAKEOVER_DELAY_MIN, TAKEOVER_TIMEOUT, TICK_INTERVAL,
 };
-use crate::protocol::{Command, Connect, ConnectionId, Operation, Owner, Reply, partition_for};
-use crate::{ConnectOptions, Mqtt, SessionError, SessionKey, Subscription, retained};
+use crate::protocol::{
+    Command, Connect, ConnectionId, DeliveryOptions, Operation, Owner, Recipient, Reply, Sequence,
+    partition_for,
+};
+use crate::{ConnectOptions, Mqtt, Publication, Qos, SessionError, SessionKey, Subscription, retained};
 
 /// A connection's handle to its session, which stays valid when the session's coordinator changes.
 ///
@@ -205,6 +208,21 @@ impl Session {
             }
         }
         Ok(())
+    }
+
+    /// Delivers a message of the broker to this connection alone, at QoS 0 and without its coordinator.
+    pub fn deliver_directly(&self, publication: Publication, subscription_ids: Vec<u32>) {
+        let connection = &self.connection;
+        let options = DeliveryOptions { qos: Qos::AtMostOnce, retain: publication.retain, subscription_ids };
+        let recipient = Recipient {
+            connection: connection.id,
+            sequence: Sequence::default(),
+            is_duplicate: false,
+            options,
+        };
+        let shared =
+            SharedPublication::new(Arc::new(publication), &connection.mqtt.messaging.context.shard.ledger);
+        connection.receive(|inbox| inbox.deliver(&shared, recipient));
     }
 
     /// Finishes a delivery: after PUBACK, PUBCOMP or a PUBREC with an error, or in place of sending it. An unknown

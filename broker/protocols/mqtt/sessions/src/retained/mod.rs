@@ -22,6 +22,7 @@ use broker_metadata::topic_name::MQTT_RETAINED_TOPIC;
 use broker_server::rpc;
 use reactor::Instant;
 use rkyv::{Archive, Deserialize, Serialize};
+use wire::amqp::{Exception, ReplyCode};
 
 use self::limits::{CALL_TIMEOUT, PAGE_BYTES, RETRY_DELAY};
 use self::runtime::RetainedRuntime;
@@ -141,6 +142,18 @@ pub(crate) fn store(
         deadline: reactor::now() + CALL_TIMEOUT,
         done,
     });
+}
+
+/// Checks that a publication with the RETAIN flag fits in a record batch, assuming that the leader is configured like
+/// this node.
+pub(crate) fn check_size(mqtt: &Mqtt, publication: &Publication) -> Result<(), Exception> {
+    let (bytes, bytes_max) = (publication.bytes(), mqtt.messaging.context.shard.store.append_bytes_max());
+    if publication.retain && bytes > bytes_max {
+        let reason =
+            format!("the retained message needs {bytes} bytes, and commit.log.bytes allows {bytes_max}");
+        return Err(ReplyCode::PreconditionFailed.because(reason));
+    }
+    Ok(())
 }
 
 /// Starts or stops this shard's runtime according to the current metadata.
