@@ -1,24 +1,15 @@
 //! MQTT on one node, with `corelane mqtt`. The suite in `broker/tests/e2e/mqtt` covers the protocol with real clients.
 
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 use std::time::Duration;
 
-use bytes::BytesMut;
-use testkit::mqtt_packet::{
-    CONNACK, DUP, PUBACK, PUBCOMP, PUBREC, PUBREL, Packet, QOS_1, QOS_2, RETAIN, SUBACK,
-};
+use testkit::mqtt_client::Client;
+use testkit::mqtt_packet::{DUP, PUBCOMP, PUBREC, PUBREL, Packet, QOS_1, QOS_2, RETAIN, SUBACK};
 use testkit::{Broker, Bucket, Cli, LONG_TIMEOUT, eventually_within, free_port};
 
 struct Node {
     broker: Broker,
     mqtt_port: u16,
     cli: Cli,
-}
-
-struct Client {
-    stream: TcpStream,
-    input: BytesMut,
 }
 
 impl Node {
@@ -43,38 +34,7 @@ impl Node {
 
     #[track_caller]
     fn connect(&self, client_id: &str, expects_session: bool) -> Client {
-        let stream = TcpStream::connect(("127.0.0.1", self.mqtt_port)).unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-        let mut client = Client { stream, input: BytesMut::new() };
-        assert_eq!(client.call(&Packet::connect(client_id), CONNACK).body, [u8::from(expects_session), 0]);
-        client
-    }
-}
-
-impl Client {
-    #[track_caller]
-    fn call(&mut self, request: &Packet, response_type: u8) -> Packet {
-        self.stream.write_all(&request.encode()).unwrap();
-        let response = self.receive();
-        assert_eq!(response.first_byte, response_type, "{response:?}");
-        response
-    }
-
-    #[track_caller]
-    fn receive(&mut self) -> Packet {
-        loop {
-            if let Some(packet) = Packet::decode(&mut self.input) {
-                return packet;
-            }
-            let mut buffer = [0; 4096];
-            let bytes = self.stream.read(&mut buffer).unwrap();
-            assert!(bytes > 0, "the broker has closed the connection");
-            self.input.extend_from_slice(&buffer[..bytes]);
-        }
-    }
-
-    fn retain(&mut self, topic: &str, payload: &str) {
-        self.call(&Packet::publish(QOS_1 | RETAIN, 1, topic, payload), PUBACK);
+        Client::try_connect(self.mqtt_port, client_id, expects_session).unwrap()
     }
 }
 

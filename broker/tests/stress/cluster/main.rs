@@ -16,6 +16,7 @@ mod chaos;
 mod many_topics;
 mod membership;
 mod mixed_nodes;
+mod mqtt_sessions;
 mod proxy;
 mod queues;
 mod replica_faults;

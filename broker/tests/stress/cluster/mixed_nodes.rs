@@ -7,6 +7,7 @@ use testkit::records::{TIMEOUT, assert_topic_contains, client_config};
 use testkit::{Broker, eventually};
 
 use crate::membership::{cluster_command_ok, create_and_fill_topic, produce};
+use crate::mqtt_sessions::Fleet;
 use crate::{PARTITIONS, TOPIC, cluster_command};
 
 fn ready_with(settings: [&[&str]; 3]) -> [Broker; 3] {
@@ -31,10 +32,12 @@ fn rolling_upgrade_can_be_rolled_back_until_finalized() {
         node.try_restart()
     };
     let (mut nodes, mut sent) = (ready_with([&["cluster.version.max=13"]; 3]), Vec::new());
+    let mut fleet = Fleet::configure(&mut nodes);
     let steps = [(0, true), (1, true), (2, true), (0, false), (1, false), (0, true), (2, false), (0, false)];
     for (step, (node, is_old)) in steps.into_iter().enumerate() {
         if step == 3 {
             sent = create_and_fill_topic(&nodes[0]);
+            fleet.create_sessions();
         }
         if step == 7 {
             let (code, output) = cluster_command(&nodes[1], &["upgrade"]);
@@ -42,9 +45,14 @@ fn rolling_upgrade_can_be_rolled_back_until_finalized() {
             let error = nodes[1].cli().fails(r"amqp policy set limits [\w-.] max-length=10");
             assert!(error.contains("corelane cluster upgrade"), "{error}");
         }
-        install(&mut nodes[node], is_old).unwrap();
-        cluster_command_ok(&nodes[node], &["wait"]);
-        if step >= 3 {
+        let mut replace = || {
+            install(&mut nodes[node], is_old).unwrap();
+            cluster_command_ok(&nodes[node], &["wait"]);
+        };
+        if step < 3 {
+            replace();
+        } else {
+            fleet.publish_during(replace);
             produce(&nodes[node], TOPIC, PARTITIONS, 12, &mut sent);
         }
     }
@@ -54,8 +62,17 @@ fn rolling_upgrade_can_be_rolled_back_until_finalized() {
             && status.matches("supports cluster version 16").count() == 3,
         "{status}"
     );
-    assert!(cluster_command_ok(&nodes[2], &["upgrade"]).contains("cluster version 16"));
-    assert!(cluster_command_ok(&nodes[0], &["upgrade"]).contains("nothing to upgrade"));
+    fleet.publish_during(|| {
+        assert!(cluster_command_ok(&nodes[2], &["upgrade"]).contains("cluster version 16"));
+        assert!(cluster_command_ok(&nodes[0], &["upgrade"]).contains("nothing to upgrade"));
+        // Each coordinator now loads a log that has both formats.
+        for node in &mut nodes {
+            node.kill();
+            node.restart();
+            cluster_command_ok(node, &["wait"]);
+        }
+    });
+    fleet.verify();
     let error = install(&mut nodes[1], true).unwrap_err();
     assert!(old_binary.is_some() || error.contains("upgrade the node"), "{error}");
     let new_node = Broker::launch_joining(&[&nodes[0]], &["cluster.version.max=13"]);

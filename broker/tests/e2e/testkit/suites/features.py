@@ -31,7 +31,7 @@ def stomp(*arguments):
 
 @suite("memory", seconds=1800)
 def memory(*arguments):
-    """The resident memory of a small node under every protocol at once, with stalled consumers."""
+    """The resident memory of small nodes, with stalled consumers of every protocol and with a large MQTT backlog."""
     use_python(*requirements.CLIENTS)
     run_unittest(*arguments)
 
