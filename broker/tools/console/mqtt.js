@@ -1,4 +1,4 @@
-// The MQTT section, at #/mqtt/TAB/VHOST/NAME. NAME is a client ID, or the topic filter for retained messages.
+// The MQTT section, at #/mqtt/TAB/VHOST/NAME/USER. NAME is a client ID, or the topic filter for retained messages.
 
 import { action } from "./action.js";
 import { command, option, optionPerLine } from "./call.js";
@@ -11,15 +11,15 @@ const QOS = { key: "qos", title: "QoS" };
 const CLIENT_ID = {
   key: "client_id",
   title: "Client ID",
-  show: ({ vhost, client_id: id }) => h("a", { href: route("mqtt", "sessions", vhost, id), title: id }, id),
+  show: ({ vhost, client_id: id, user }) => h("a", { href: route("mqtt", "sessions", vhost, id, user), title: id }, id),
 };
 const yesOrNo = (flag) => (flag ? "yes" : "no");
 const flagColumn = (key, title) => ({ key, title, show: (row) => yesOrNo(row[key]) });
 const state = (row) => (row.state === "connected" ? statusLabel(true, row.state) : row.state);
 
-export function mqtt(requestedTab, vhost = "", name = "") {
+export function mqtt(requestedTab, vhost = "", name = "", user = "") {
   const tab = TABS.map((title) => title.toLowerCase()).find((title) => title === requestedTab) ?? "sessions";
-  const page = { sessions: name ? session : sessions, clients, retained, permissions }[tab](vhost, name);
+  const page = { sessions: name ? session : sessions, clients, retained, permissions }[tab](vhost, name, user);
   const links = TABS.map((title) => {
     const isCurrent = title.toLowerCase() === tab;
     return h("a", { href: route("mqtt", title.toLowerCase(), vhost), "aria-current": isCurrent && "page" }, title);
@@ -59,8 +59,8 @@ function sessions(vhost) {
   return listPage(form, table("Sessions", columns, { empty }), "session", vhost);
 }
 
-function session(vhost, clientId) {
-  const args = (verb) => command(`mqtt session ${verb}`, [clientId], option("--vhost", vhost));
+function session(vhost, clientId, user) {
+  const args = (verb) => command(`mqtt session ${verb}`, [clientId], option("--vhost", vhost), option("--user", user));
   const remove = action("Delete", `Delete session ${clientId}`, {
     warning: "Its subscriptions and queued messages are deleted, and its client is disconnected.",
     args: () => args("delete"),

@@ -23,7 +23,7 @@ const FENCE_BYTES: usize = 64;
 pub struct Generation {
     /// The leader epoch of the home.
     pub epoch: i32,
-    /// The number of revocations in that epoch.
+    /// A number that increases with each revocation in that epoch.
     pub count: u64,
 }
 

@@ -101,7 +101,7 @@ async fn find_session(mqtt: &Rc<Mqtt>, request: &Request) -> Result<SessionSumma
     if sessions.len() > 1 {
         let users = sessions.iter().map(|session| session.user.as_str()).collect::<Vec<_>>().join(", ");
         return Err(invalid(format!(
-            "Several users have a session with the client ID '{client_id}', including {users}; choose one with --owner."
+            "Several users have a session with the client ID '{client_id}', including {users}; choose one with --user."
         )));
     }
     sessions.pop().ok_or_else(|| no_session(vhost))

@@ -20,6 +20,8 @@
 mod admin;
 mod coordinator;
 mod filter;
+#[cfg(test)]
+mod format_tests;
 mod gateway;
 pub mod limits;
 pub mod mapping;

@@ -57,19 +57,27 @@ pub enum SessionCommand {
     #[command(visible_alias = "ls")]
     List(CountArgs),
     /// Show a session and its subscriptions
-    Describe {
-        /// Client ID
-        client_id: String,
-    },
+    Describe(SessionArgs),
     /// Delete a session with its subscriptions and queued messages, and disconnect its client
     #[command(visible_alias = "rm")]
     Delete {
-        /// Client ID
-        client_id: String,
+        /// The session to delete.
+        #[command(flatten)]
+        session: SessionArgs,
         /// Do not ask for confirmation
         #[arg(long, short)]
         yes: bool,
     },
+}
+
+/// Names a session within a virtual host.
+#[derive(Debug, Args)]
+pub struct SessionArgs {
+    /// Client ID
+    pub client_id: String,
+    /// User of the session; required if several users have this client ID
+    #[arg(long, value_name = "NAME")]
+    pub user: Option<String>,
 }
 
 /// Subcommands of `corelane mqtt retained`.

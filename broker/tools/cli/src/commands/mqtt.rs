@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::amqp::api::{Api, Target};
 use crate::args::mqtt::{
-    ClientCommand, MqttArgs, MqttCommand, PermissionCommand, RetainedCommand, SessionCommand,
+    ClientCommand, MqttArgs, MqttCommand, PermissionCommand, RetainedCommand, SessionArgs, SessionCommand,
 };
 use crate::operation;
 
@@ -69,8 +69,8 @@ fn list_clients(connection: &mut Connection, vhost: Option<&str>, count: Option<
 }
 
 fn session(connection: &mut Connection, vhost: Option<&str>, command: &SessionCommand) -> Result {
-    let mut call = |verb: &str, client_id: &str| {
-        let body = json!({ "vhost": vhost.unwrap_or(DEFAULT_VHOST), "client_id": client_id });
+    let mut call = |verb: &str, SessionArgs { client_id, user }: &SessionArgs| {
+        let body = json!({ "vhost": vhost.unwrap_or(DEFAULT_VHOST), "client_id": client_id, "user": user });
         let purpose = format!("{verb} session '{client_id}'");
         operation::call_on(connection, &format!("mqtt/{verb}-session"), &body, &purpose)
     };
@@ -84,16 +84,17 @@ fn session(connection: &mut Connection, vhost: Option<&str>, command: &SessionCo
             }
             output::list(rows, &SESSION_COLUMNS)
         }
-        SessionCommand::Describe { client_id } => output::print(&call("describe", client_id)?, |session| {
+        SessionCommand::Describe(session) => output::print(&call("describe", session)?, |session| {
             let keys = [&SESSION_COLUMNS[..], &["in_flight", "node", "will"]].concat();
             output::sections([
                 output::fields(session, &keys),
                 output::table(&session["filters"], &SUBSCRIPTION_COLUMNS),
             ])
         }),
-        SessionCommand::Delete { client_id, yes } => {
+        SessionCommand::Delete { session, yes } => {
+            let client_id = &session.client_id;
             output::confirm(*yes, &format!("Delete session '{client_id}' with its queued messages?"))?;
-            call("delete", client_id)?;
+            call("delete", session)?;
             output::print_message(&format!("deleted session '{client_id}'"))
         }
     }
