@@ -5,6 +5,11 @@ use crate::definition::{Check, Scope, settings};
 settings! {
     /// Settings for MQTT clients and their sessions.
     pub struct MqttSettings in MQTT {
+        /// How long a session may stay offline before it is deleted with its queued messages. This also applies to
+        /// existing sessions and to MQTT 3.1.1, and limits the Session Expiry Interval of MQTT 5. If not set, only
+        /// that interval ends a session.
+        "mqtt.session.expiry.max.seconds" => session_expiry_max_s: Option<u32> = None, check: Check::AtLeast(1),
+            scope: Scope::ClusterWide;
         /// The number of unacknowledged QoS 1 and 2 messages that one session may have; -1 means no limit. A
         /// session at this limit misses new messages, which its publishers and other sessions do not notice.
         "mqtt.session.queued.messages.max" => session_queued_messages_max: i64 = Some("100000"),

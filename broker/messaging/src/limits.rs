@@ -4,8 +4,8 @@ use std::time::Duration;
 
 // Authentication and permissions.
 
-/// The number of verified passwords that a shard remembers.
-pub(crate) const VERIFIED_PASSWORDS_MAX: usize = 4096;
+/// The number of correct passwords that a shard remembers, and of wrong ones. It exceeds the number of users.
+pub(crate) const VERIFIED_PASSWORDS_MAX: usize = 16_384;
 /// The number of names for which a client remembers that it has a permission, for each permission.
 pub(crate) const GRANTED_NAMES_MAX: usize = 64;
 

@@ -16,11 +16,12 @@ use crate::image::MetadataImage;
 use crate::min_isr::REPLICAS_MIN;
 
 /// Broker settings that are compared as they were configured.
-const STATIC: [&str; 9] = [
+const STATIC: [&str; 10] = [
     "amqp.loopback.users",
     "auto.create.topics.enable",
     "delete.topic.enable",
     "leader.election.wait.ms",
+    "mqtt.session.expiry.max.seconds",
     "offsets.retention.minutes",
     "offsets.topic.replication.factor",
     "storage.retention",

@@ -88,8 +88,8 @@ impl Client {
     /// Fails with `CONNECTION_FORCED`.
     pub fn check_still_allowed(&self, messaging: &Messaging) -> Result<(), Exception> {
         let (topology, code) = (messaging.topology(), ReplyCode::ConnectionForced);
-        if self.user.is_deleted(&topology.image) {
-            return Err(code.because(format!("user '{}' is deleted", self.user.name)));
+        if let Some(reason) = self.user.revocation(&topology.image) {
+            return Err(code.because(reason));
         }
         if topology.vhost(&self.vhost).is_none() {
             return Err(code.because(format!("vhost '{}' is down", self.vhost)));

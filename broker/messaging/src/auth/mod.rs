@@ -14,8 +14,11 @@ use broker_config::listener::Service;
 use broker_metadata::image::MetadataImage;
 use broker_metadata::session::{Principal, Session};
 use broker_metrics::CloseReason;
+use broker_security::auth::listener_security::EnabledMechanism;
+use broker_server::auth::verify_token;
 use broker_server::net::handshake::report_rejection;
 use broker_server::peer::Peer;
+use reactor::Instant;
 use reactor::resource::ClientKey;
 use tracing::info;
 use wire::kafka::Str;
@@ -36,14 +39,19 @@ pub struct User {
     /// Whether the user has every tag and permission without any record: the development user `guest`, a user in
     /// `super.users`, or the bootstrap user.
     pub is_superuser: bool,
+    /// When the token with which the user has logged in expires. The connection must then be closed.
+    pub expires_at: Option<Instant>,
     method: Method,
 }
 
 /// How a user was authenticated.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 enum Method {
     Password,
     Certificate,
+    Token,
+    /// By the certificate or token of the device with this name.
+    Device(Str),
     /// By a Kafka listener.
     Kafka,
     /// As the development user, which is not stored.
@@ -68,9 +76,32 @@ pub enum Role {
 /// Verifies a password, and on success sets the principal of an AMQP connection. A failure is counted and logged, and
 /// is reported only after `connection.failed.authentication.delay.ms`.
 pub async fn authenticate(messaging: &Messaging, peer: &Peer, name: &str, password: &[u8]) -> Option<User> {
-    let context = &messaging.context;
     let verified = verify(messaging, name, password).await;
-    match verified.and_then(|method| User::new(messaging, peer, name, method)) {
+    finish_login(messaging, peer, verified.and_then(|method| User::new(messaging, peer, name, method))).await
+}
+
+/// Like [`authenticate`], for a JWT that names the user. The caller must enforce [`User::expires_at`].
+pub async fn authenticate_token(
+    messaging: &Messaging,
+    peer: &Peer,
+    mechanism: &EnabledMechanism,
+    token: &[u8],
+) -> Option<User> {
+    let started = reactor::now();
+    let outcome = verify_token(&messaging.context, mechanism, token).await.and_then(|(name, lifetime)| {
+        Ok(User { expires_at: Some(started + lifetime), ..User::new(messaging, peer, &name, Method::Token)? })
+    });
+    finish_login(messaging, peer, outcome).await
+}
+
+/// Returns whether a user is stored, with or without a password.
+pub fn user_exists(image: &MetadataImage, name: &str) -> bool {
+    image.messaging().user(name).is_some() || has_password(image, name)
+}
+
+async fn finish_login(messaging: &Messaging, peer: &Peer, outcome: Result<User, String>) -> Option<User> {
+    let context = &messaging.context;
+    match outcome {
         Ok(user) => {
             // Each HTTP request has its own credentials, so it must not inherit the user of the previous one.
             if context.config.listeners[user.session.listener.0].protocol.service() != Service::Management {
@@ -112,14 +143,37 @@ impl User {
             session: Session { principal: Principal::from_user_name(name)?, ..peer.session.borrow().clone() },
             key: context.client_keys.key_for(peer.address(), name),
             is_superuser: method == Method::Guest || context.config.administrators.names.contains(name),
+            expires_at: None,
             method,
         })
+    }
+
+    /// Turns the holder of a certificate or token into a device that acts as `device_user`, and keeps no rights under
+    /// its own name. Other users are returned unchanged. A failure is counted and logged.
+    pub fn into_device(self, messaging: &Messaging, peer: &Peer, device_user: &str) -> Option<Self> {
+        if !matches!(self.method, Method::Certificate | Method::Token) {
+            return Some(self);
+        }
+        let user = Self::new(messaging, peer, device_user, Method::Device(self.name))
+            .and_then(|user| user.revocation(&messaging.topology().image).map_or(Ok(user), Err))
+            .inspect_err(|reason| {
+                report_rejection(&messaging.context, peer, CloseReason::Authentication, reason)
+            })
+            .ok()?;
+        peer.session.borrow_mut().principal = user.session.principal.clone();
+        // Each device keeps its own turn at memory and CPU time, also behind a shared address.
+        Some(Self { key: self.key, expires_at: self.expires_at, ..user })
+    }
+
+    /// Returns the name in the certificate or token of a [device](Self::into_device).
+    pub fn device(&self) -> Option<&str> {
+        if let Method::Device(name) = &self.method { Some(name.as_str()) } else { None }
     }
 
     /// Returns the user of a Kafka connection, for one request.
     pub fn of_kafka_client(session: Session, key: ClientKey, is_superuser: bool) -> Self {
         let name = session.principal.user().unwrap_or_default().into();
-        Self { name, session, key, is_superuser, method: Method::Kafka }
+        Self { name, session, key, is_superuser, expires_at: None, method: Method::Kafka }
     }
 
     /// Returns a user that has authenticated earlier from `address`, possibly on another node, for publishing its will.
@@ -140,14 +194,18 @@ impl User {
         self.is_superuser || role == Role::None || tags.iter().any(|tag| Role::from_tag(tag).includes(role))
     }
 
-    /// Returns whether the user was deleted after authenticating. The development user counts as deleted once a real
-    /// user has its name.
-    fn is_deleted(&self, image: &MetadataImage) -> bool {
-        match self.method {
+    /// Returns why the login is no longer valid, if so. The development user counts as deleted once a real user has
+    /// its name.
+    fn revocation(&self, image: &MetadataImage) -> Option<String> {
+        let is_deleted = match &self.method {
             Method::Password => !has_password(image, &self.name),
             Method::Guest => has_password(image, GUEST),
-            Method::Certificate | Method::Kafka => false,
-        }
+            Method::Device(name) if user_exists(image, name) => {
+                return Some(format!("device '{name}' is blocked because a user has its name"));
+            }
+            Method::Certificate | Method::Token | Method::Device(_) | Method::Kafka => false,
+        };
+        is_deleted.then(|| format!("user '{}' is deleted", self.name))
     }
 }
 

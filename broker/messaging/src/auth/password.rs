@@ -3,8 +3,11 @@
 use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeSet;
 use std::io;
+use std::rc::Rc;
 
 use broker_security::auth::crypto_pool::CryptoPool;
+use broker_security::limits::CRYPTO_JOBS_PER_SHARD;
+use reactor::resource::{ClientKey, FairSemaphore};
 use ring::{digest, hmac};
 use subtle::ConstantTimeEq as _;
 use wire::scram::Credential;
@@ -18,10 +21,25 @@ const SHA256_ALGORITHM: &str = "rabbit_password_hashing_sha256";
 /// The passwords that a shard has verified. Verifying one takes milliseconds, and every management request has one.
 ///
 /// An entry is a keyed hash of a credential and its password, so it cannot match after the credential has changed.
-#[derive(Default)]
 pub(crate) struct PasswordCache {
     key: OnceCell<hmac::Key>,
-    verified: RefCell<BTreeSet<Vec<u8>>>,
+    /// The wrong and the correct passwords. A fleet with an outdated password repeats it without end, and guesses must
+    /// not displace the correct ones.
+    verified: RefCell<[BTreeSet<Entry>; 2]>,
+    /// Logins wait here rather than in the crypto pool, so that each can use the results of those before it.
+    turns: Rc<FairSemaphore>,
+}
+
+type Entry = [u8; digest::SHA256_OUTPUT_LEN];
+
+impl Default for PasswordCache {
+    fn default() -> Self {
+        Self {
+            key: OnceCell::new(),
+            verified: RefCell::default(),
+            turns: FairSemaphore::new(CRYPTO_JOBS_PER_SHARD),
+        }
+    }
 }
 
 impl PasswordCache {
@@ -38,23 +56,40 @@ impl PasswordCache {
         let Some(text) = str::from_utf8(password).ok().filter(|text| !text.is_empty()) else {
             return Ok(false);
         };
-        let entry = self.entry(credential, password)?;
-        if self.verified.borrow().contains(&entry) {
-            return Ok(true);
+        let hash = || {
+            let (credential, text) = (credential.clone(), text.to_owned());
+            pool.run(move || credential.verify_password(&text))
+        };
+        self.get_or_compute(self.entry(credential, password)?, hash).await
+    }
+
+    async fn get_or_compute<F: Future<Output = io::Result<bool>>>(
+        &self,
+        entry: Entry,
+        hash: impl FnOnce() -> F,
+    ) -> io::Result<bool> {
+        let cached = || {
+            [true, false]
+                .into_iter()
+                .find(|matches| self.verified.borrow()[usize::from(*matches)].contains(&entry))
+        };
+        if let Some(matches) = cached() {
+            return Ok(matches);
         }
-        let (credential, text) = (credential.clone(), text.to_owned());
-        let matches = pool.run(move || credential.verify_password(&text)).await?;
-        if matches {
-            let mut verified = self.verified.borrow_mut();
-            if verified.len() >= VERIFIED_PASSWORDS_MAX {
-                verified.clear();
-            }
-            verified.insert(entry);
+        let _turn = self.turns.acquire(ClientKey::current()).await;
+        if let Some(matches) = cached() {
+            return Ok(matches);
         }
+        let matches = hash().await?;
+        let entries = &mut self.verified.borrow_mut()[usize::from(matches)];
+        if entries.len() >= VERIFIED_PASSWORDS_MAX {
+            entries.clear();
+        }
+        entries.insert(entry);
         Ok(matches)
     }
 
-    fn entry(&self, credential: &Credential, password: &[u8]) -> io::Result<Vec<u8>> {
+    fn entry(&self, credential: &Credential, password: &[u8]) -> io::Result<Entry> {
         let key = if let Some(key) = self.key.get() {
             key
         } else {
@@ -65,7 +100,9 @@ impl PasswordCache {
         signing.update(&password.len().to_be_bytes());
         signing.update(password);
         signing.update(&credential.stored_key);
-        Ok(signing.sign().as_ref().to_vec())
+        // The decoys of unknown users differ only in their salts. If they shared an entry, timing would reveal them.
+        signing.update(&credential.salt);
+        signing.sign().as_ref().try_into().map_err(io::Error::other)
     }
 }
 
@@ -125,7 +162,26 @@ mod tests {
                 assert!(!cache.verify(&pool, &old, b"new").await.unwrap());
                 assert!(!cache.verify(&pool, &new, b"old").await.unwrap());
             }
-            assert_eq!(cache.verified.borrow().len(), 1);
+            assert_eq!(cache.verified.borrow().each_ref().map(BTreeSet::len), [2, 1]);
+        };
+        reactor::Builder::new("test").run(run).unwrap();
+    }
+
+    #[test]
+    fn concurrent_identical_logins_share_their_hash() {
+        let run = || async {
+            for is_correct in [true, false] {
+                let (cache, hashes) = (PasswordCache::default(), std::cell::Cell::new(0));
+                let hash = || async {
+                    hashes.set(hashes.get() + 1);
+                    reactor::sleep(std::time::Duration::from_millis(1)).await;
+                    Ok(is_correct)
+                };
+                let logins = (0..20).map(|_| cache.get_or_compute(Entry::default(), hash));
+                let results = futures_util::future::join_all(logins).await;
+                assert!(results.into_iter().all(|result| result.unwrap() == is_correct));
+                assert!(hashes.get() <= CRYPTO_JOBS_PER_SHARD, "{hashes:?}");
+            }
         };
         reactor::Builder::new("test").run(run).unwrap();
     }

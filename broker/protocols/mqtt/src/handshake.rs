@@ -6,10 +6,9 @@ use std::sync::Arc;
 
 use broker_gateway::limits::CLOSE_TIMEOUT;
 use broker_gateway::{ByteStream, Input, InputError};
-use broker_messaging::auth::{self, Client};
+use broker_messaging::auth::Client;
 use broker_messaging::stats::ConnectionInfo;
 use broker_messaging::temporary;
-use broker_metadata::messaging::vhost::DEFAULT_VHOST;
 use broker_metadata::records::acl::Access as Operation;
 use broker_metrics::CloseReason;
 use broker_mqtt_sessions::{ConnectOptions, Session, SessionError, SessionKey, Will};
@@ -25,7 +24,8 @@ use wire_mqtt::{Connect, Encoder, Failure, Header, ReasonCode, Version};
 
 use crate::access::Access;
 use crate::connection::{MqttConnection, Terms, session_failure};
-use crate::limits::{CLIENT_ID_BYTES_MAX, PACKET_BYTES_MAX, TOPIC_ALIASES_MAX};
+use crate::limits::{PACKET_BYTES_MAX, TOPIC_ALIASES_MAX};
+use crate::login::Login;
 use crate::protocol::MqttProtocol;
 use crate::reader::to_publication;
 
@@ -90,8 +90,16 @@ impl Handshake<'_> {
         let packet = before_deadline(connection, self.read_connect()).await??;
         let (mut connect, _) = Connect::decode(&packet)?;
         self.encoder.packet_bytes_max = connect.packet_bytes_max;
-        let client_id = self.client_id(&connect)?;
-        let (client, mechanism) = before_deadline(connection, self.authenticate(&connect)).await??;
+        let (messaging, is_v5) = (&self.protocol.mqtt.messaging, self.encoder.is_v5());
+        let authenticating = Login::authenticate(messaging, &self.stream, &connect);
+        let login = before_deadline(connection, authenticating).await?.ok_or(Rejection::Login)?;
+        let (client_id, mechanism) = (login.client_id(&connect, is_v5)?, login.mechanism);
+        let client = Client::open(messaging, login.user, login.vhost, Some(connection.peer().connection))
+            .map_err(|exception| ReasonCode::NotAuthorized.because(exception.reason))?;
+        // An MQTT 3 client cannot be told about the limit, so its session follows later changes of the setting.
+        let expiry_max_s = messaging.context.shard.dynamic_settings().mqtt.session_expiry_max_s;
+        let shortened_expiry_s = expiry_max_s.filter(|max_s| is_v5 && *max_s < connect.session_expiry_s);
+        connect.session_expiry_s = shortened_expiry_s.unwrap_or(connect.session_expiry_s);
         self.input.authenticated(&self.protocol.gateway, &client.owner);
         client.mqtt_client_id.get_or_init(|| client_id.clone());
 
@@ -131,6 +139,7 @@ impl Handshake<'_> {
             Property::MaximumPacketSize(PACKET_BYTES_MAX as u32),
             Property::TopicAliasMaximum(TOPIC_ALIASES_MAX),
         ];
+        properties.extend(shortened_expiry_s.map(Property::SessionExpiry));
         if connect.client_id.is_empty() {
             properties.push(Property::AssignedClientIdentifier(&open.terms.key.client_id));
         }
@@ -159,39 +168,6 @@ impl Handshake<'_> {
                 _ => Rejection::Disconnected,
             })?;
         }
-    }
-
-    /// Returns the client's ID, or assigns one (section 3.1.3.1).
-    fn client_id(&self, connect: &Connect<'_>) -> Result<String, Failure> {
-        let invalid = ReasonCode::ClientIdentifierNotValid;
-        match connect.client_id.len() {
-            0 if connect.is_clean_start || self.encoder.is_v5() => {
-                Ok(format!("auto-{:016x}{:016x}", reactor::random_u64(), reactor::random_u64()))
-            }
-            0 => Err(invalid.because("a persistent session needs a client ID")),
-            1..=CLIENT_ID_BYTES_MAX => Ok(connect.client_id.to_owned()),
-            _ => Err(invalid.because(format!("the client ID is longer than {CLIENT_ID_BYTES_MAX} bytes"))),
-        }
-    }
-
-    /// Returns the client and its authentication mechanism.
-    ///
-    /// A user name of the form `VHOST:USER` selects the virtual host `VHOST`, if it exists. A client with a TLS
-    /// certificate and no password is authenticated as the user that the certificate identifies.
-    async fn authenticate(&self, connect: &Connect<'_>) -> Result<(Rc<Client>, &'static str), Rejection> {
-        let (messaging, peer) = (&self.protocol.mqtt.messaging, self.stream.connection().peer());
-        let (login, password) = (connect.user_name.unwrap_or_default(), connect.password.unwrap_or_default());
-        let (vhost, name) = [login.split_once(':'), login.rsplit_once(':')]
-            .into_iter()
-            .flatten()
-            .find(|(vhost, _)| messaging.topology().vhost(vhost).is_some())
-            .unwrap_or((DEFAULT_VHOST, login));
-        let is_implicit =
-            password.is_empty() && (name.is_empty() || auth::certificate_user(messaging, peer).is_some());
-        let credentials = (!is_implicit).then_some((name, password));
-        let (user, mechanism) = self.stream.login(messaging, credentials).await.ok_or(Rejection::Login)?;
-        let client = Client::open(messaging, user, vhost, Some(peer.connection));
-        Ok((client.map_err(|exception| ReasonCode::NotAuthorized.because(exception.reason))?, mechanism))
     }
 
     async fn refuse(&mut self, failure: &Failure) {

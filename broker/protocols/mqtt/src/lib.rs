@@ -17,6 +17,7 @@ mod delivery;
 mod handshake;
 mod lifecycle;
 mod limits;
+mod login;
 mod protocol;
 mod reader;
 mod rejection;
