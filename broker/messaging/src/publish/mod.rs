@@ -167,6 +167,11 @@ impl Publisher {
         }
     }
 
+    /// Returns the client that publishes.
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+
     /// Counts a message as discarded if it has no destination. A message that is returned to its client is exempt.
     pub fn count_if_dropped(&self, routes: &Routes, message: &Message) {
         if routes.drops_message() {

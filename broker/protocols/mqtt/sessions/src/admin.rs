@@ -128,6 +128,7 @@ async fn clear_retained(mqtt: &Rc<Mqtt>, request: &Request) -> Reply {
         retained::store(
             mqtt,
             retained::deletion_of(publication),
+            "",
             None,
             Box::new(|is_stored| _ = sender.send(is_stored)),
         );

@@ -106,7 +106,7 @@ async fn store_copies(
             return None;
         }
     };
-    let has_retain_failed = publication.retain && !retain(mqtt, &publication, stamp).await;
+    let has_retain_failed = publication.retain && !retain(mqtt, &publication, &owner.name, stamp).await;
     if has_retain_failed {
         report("it could not be stored as a retained message");
     }
@@ -142,11 +142,12 @@ async fn send_to_queues(
     Ok(publisher)
 }
 
-async fn retain(mqtt: &Rc<Mqtt>, publication: &Arc<Publication>, stamp: Option<Stamp>) -> bool {
+async fn retain(mqtt: &Rc<Mqtt>, publication: &Arc<Publication>, user: &str, stamp: Option<Stamp>) -> bool {
     let (sender, receiver) = oneshot::channel();
     retained::store(
         mqtt,
         Arc::clone(publication),
+        user,
         stamp.map(Arc::new),
         Box::new(move |is_stored| _ = sender.send(is_stored)),
     );

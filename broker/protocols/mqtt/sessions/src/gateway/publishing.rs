@@ -55,7 +55,8 @@ impl Session {
         self.publisher.set_stamp(stamp.as_deref().copied());
         self.publisher.send(&routes, &message);
         if publication.retain {
-            retained::store(&connection.mqtt, publication, stamp, connection.resolver(number));
+            let user = &self.publisher.client().user.name;
+            retained::store(&connection.mqtt, publication, user, stamp, connection.resolver(number));
         }
         Ok(())
     }

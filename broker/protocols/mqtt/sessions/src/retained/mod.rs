@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use broker_config::ids::ShardAddress;
 use broker_coordinator::leaders::Leaders;
-use broker_ledger::Budget;
+use broker_ledger::{Budget, Plan};
 use broker_messaging::publish::fences::Stamp;
 use broker_metadata::topic_name::MQTT_RETAINED_TOPIC;
 use broker_server::rpc;
@@ -76,6 +76,8 @@ enum Action {
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
 struct Change {
     publication: Arc<Publication>,
+    /// See [`table::Message::user`].
+    user: String,
     /// The stamp of the publisher, if it is an MQTT client.
     stamp: Option<Arc<Stamp>>,
 }
@@ -122,7 +124,7 @@ pub async fn read(mqtt: &Rc<Mqtt>, vhost: &str, filter: &str, after: Option<Stri
     }
 }
 
-/// Replaces the retained message of a topic, or deletes it if the payload is empty.
+/// Replaces the retained message of a topic, or deletes it if the payload is empty. It counts against the share of `user`.
 ///
 /// The changes of a shard take effect in the order of their calls. `done` is called later, in the same order, with
 /// whether the change is known to be committed. The caller must limit the number of pending changes. A change
@@ -130,6 +132,7 @@ pub async fn read(mqtt: &Rc<Mqtt>, vhost: &str, filter: &str, after: Option<Stri
 pub(crate) fn store(
     mqtt: &Rc<Mqtt>,
     publication: Arc<Publication>,
+    user: &str,
     stamp: Option<Arc<Stamp>>,
     done: Box<dyn FnOnce(bool)>,
 ) {
@@ -138,7 +141,7 @@ pub(crate) fn store(
         crate::spawn("mqtt-retain", send_pending(Rc::clone(mqtt)));
     }
     pending.push_back(PendingChange {
-        change: Change { publication, stamp },
+        change: Change { publication, user: user.to_owned(), stamp },
         deadline: reactor::now() + CALL_TIMEOUT,
         done,
     });
@@ -159,7 +162,8 @@ pub(crate) fn check_size(mqtt: &Mqtt, publication: &Publication) -> Result<(), E
 /// Starts or stops this shard's runtime according to the current metadata.
 pub(crate) fn follow_leadership(mqtt: &Rc<Mqtt>) {
     let shard = &mqtt.messaging.context.shard;
-    let bytes_max = shard.ledger.limit(Budget::MqttRetained);
+    let plan = Plan::of(&mqtt.messaging.context.config, shard.image().shards());
+    let bytes_max = plan.bytes(Budget::MqttRetained) as usize;
     mqtt.retained
         .leaders
         .update(shard, MQTT_RETAINED_TOPIC, |log| Rc::new(RetainedRuntime::new(log, bytes_max)));
@@ -179,7 +183,11 @@ pub(crate) async fn serve(mqtt: Rc<Mqtt>, request: Request) -> Response {
             runtime.read(&vhost, &filter, after).await.map(Response::Page)
         }
         Action::Store { batch, publications } => {
-            let changes = publications.into_iter().map(|publication| Change { publication, stamp: None });
+            let changes = publications.into_iter().map(|publication| Change {
+                publication,
+                user: String::new(),
+                stamp: None,
+            });
             runtime.store(batch, changes.collect(), &mqtt.counters).await.map(Response::Stored)
         }
         Action::StoreStamped { batch, changes } => {

@@ -1,6 +1,6 @@
 //! Serves the retained messages for one leader epoch of `__mqtt_retained`.
 //!
-//! The key of a record is its type, and its value is an rkyv archive of a list of publications or of fences. A
+//! The key of a record is its type, and its value is an rkyv archive of a list of messages or of fences. A
 //! publication with an empty payload deletes its topic.
 
 use std::cell::RefCell;
@@ -26,15 +26,16 @@ use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
 use wire::kafka::compression::Codec;
 
 use super::limits::{EXPIRY_SWEEP_INTERVAL, MESSAGES_PER_STEP};
-use super::table::{Table, deletion_of};
+use super::table::{Message, Table};
 use super::{BatchId, Change, Page};
 use crate::{Counters, Publication};
 
-const MESSAGES_KEY: &[u8] = &[0];
-/// This record type needs cluster version 16.
+/// Publications without users. The other record types need cluster version 16.
+const PUBLICATIONS_KEY: &[u8] = &[0];
 const FENCES_KEY: &[u8] = &[1];
+const MESSAGES_KEY: &[u8] = &[2];
 
-type Changes = Vec<Arc<Publication>>;
+type Changes = Vec<Message>;
 
 pub(super) enum Record {
     Messages(Changes),
@@ -94,7 +95,8 @@ impl RetainedRuntime {
 
         let is_current = self.check_stamps(&changes).await?;
         let current = changes.into_iter().zip(&is_current).filter(|(_, is_current)| **is_current);
-        let results = self.append_fitting(current.map(|(change, _)| change.publication).collect()).await?;
+        let messages = current.map(|(Change { publication, user, .. }, _)| Message { publication, user });
+        let results = self.append_fitting(messages.collect()).await?;
         drop(guard);
         self.log.wait_for_commit(self.log.end_offset()).await?;
         counters.retained_rejected.add(results.iter().filter(|fits| !**fits).count() as u64);
@@ -122,20 +124,23 @@ impl RetainedRuntime {
         let (image, is_disk_full) = (self.log.shard.image(), self.log.shard.store.is_full());
         // A large message is alone in its batch, and its estimated memory exceeds its encoded size.
         let is_too_large =
-            changes.iter().any(|change| change.bytes() > self.log.shard.store.append_bytes_max());
+            changes.iter().any(|change| change.publication.bytes() > self.log.shard.store.append_bytes_max());
         let results = if is_disk_full || is_too_large {
-            changes.iter().map(|change| change.payload.is_empty()).collect()
+            changes.iter().map(|change| change.publication.payload.is_empty()).collect()
         } else {
-            self.table.borrow().admit(&changes, self.bytes_max, |vhost| quota_bytes(&image, vhost))
+            self.table
+                .borrow_mut()
+                .admit(&changes, &self.log.shard.ledger, self.bytes_max, |vhost| quota_bytes(&image, vhost))
         };
         let mut accepted = Vec::with_capacity(changes.len());
         for (change, is_accepted) in changes.into_iter().zip(&results) {
             if *is_accepted {
                 accepted.push(change);
             } else if self.log.shard.log_limiter.allows() {
-                let vhost = &change.origin.vhost;
+                let (vhost, user) = (&change.publication.origin.vhost, &change.user);
                 warn!(
                     vhost,
+                    user,
                     is_disk_full,
                     is_too_large,
                     "no room for a retained MQTT message; clear some or free disk space"
@@ -174,8 +179,14 @@ impl RetainedRuntime {
 
     async fn stage(&self, record: &Record) -> Result<(), ErrorCode> {
         let (key, value) = match record {
-            Record::Messages(changes) if !changes.is_empty() => {
+            // Gateways send users only from cluster version 16.
+            Record::Messages(changes) if changes.iter().any(|change| !change.user.is_empty()) => {
                 (MESSAGES_KEY, rkyv::to_bytes::<Error>(changes))
+            }
+            Record::Messages(changes) if !changes.is_empty() => {
+                let publications: Vec<_> =
+                    changes.iter().map(|change| Arc::clone(&change.publication)).collect();
+                (PUBLICATIONS_KEY, rkyv::to_bytes::<Error>(&publications))
             }
             Record::Fences(changes) if !changes.is_empty() => (FENCES_KEY, rkyv::to_bytes::<Error>(changes)),
             _ => return self.log.check_serving(),
@@ -197,9 +208,11 @@ impl RetainedRuntime {
             if chunk.is_empty() {
                 return Ok(());
             }
-            chunk.retain(|it| it.is_expired(now_ms) || image.messaging().vhost(&it.origin.vhost).is_none());
-            self.append(Record::Messages(chunk.iter().map(|it| deletion_of(it)).collect())).await?;
-            for deleted in &chunk {
+            chunk.retain(|Message { publication: it, .. }| {
+                it.is_expired(now_ms) || image.messaging().vhost(&it.origin.vhost).is_none()
+            });
+            self.append(Record::Messages(chunk.iter().map(Message::deletion).collect())).await?;
+            for Message { publication: deleted, .. } in &chunk {
                 let reason = if deleted.is_expired(now_ms) { Reason::Expired } else { Reason::Deleted };
                 self.log.shard.discards.count(reason, Resource::mqtt(&deleted.origin.vhost), 1);
             }
@@ -227,6 +240,10 @@ impl Coordinator for RetainedRuntime {
         let mut aligned: AlignedVec = AlignedVec::new();
         aligned.extend_from_slice(&value?);
         match &key[..] {
+            PUBLICATIONS_KEY => {
+                let publications = rkyv::from_bytes::<Vec<Arc<Publication>>, Error>(&aligned).ok()?;
+                Some(Record::Messages(publications.into_iter().map(Message::without_user).collect()))
+            }
             MESSAGES_KEY => rkyv::from_bytes::<_, Error>(&aligned).ok().map(Record::Messages),
             FENCES_KEY => rkyv::from_bytes::<_, Error>(&aligned).ok().map(Record::Fences),
             _ => None,
@@ -240,7 +257,7 @@ impl Coordinator for RetainedRuntime {
                 for change in changes {
                     let before = table.bytes;
                     table.apply(&change, &self.log.shard.ledger);
-                    self.log.account(change.bytes(), before, table.bytes);
+                    self.log.account(change.publication.bytes(), before, table.bytes);
                 }
             }
             Record::Fences(changes) => {
@@ -257,7 +274,7 @@ impl Coordinator for RetainedRuntime {
         self.log.account(0, self.fences.take().bytes(), 0);
         while self.table.borrow().messages > 0 {
             let chunk = self.table.borrow().next_chunk(&mut None);
-            self.replay(Record::Messages(chunk.iter().map(|it| deletion_of(it)).collect()));
+            self.replay(Record::Messages(chunk.iter().map(Message::deletion).collect()));
             reactor::yield_if_needed().await;
         }
     }

@@ -5,6 +5,8 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::Arc;
 
 use broker_ledger::{Budget, Ledger, Tally};
+use reactor::resource::ClientKey;
+use rkyv::{Archive, Deserialize, Serialize};
 use wire_mqtt::topic::matches;
 
 use super::Page;
@@ -21,33 +23,55 @@ pub(super) struct Table {
     pub(super) bytes: usize,
 }
 
-struct Topics {
-    messages: BTreeMap<String, Arc<Publication>>,
-    /// The namespace is the owner, because a stored message does not name its user.
-    memory: Tally,
+type Topics = BTreeMap<String, (Message, Tally)>;
+
+/// A retained message, or the deletion of one if its payload is empty. The rkyv layout is a disk format.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(super) struct Message {
+    pub(super) publication: Arc<Publication>,
+    /// The publisher, against whose share the message counts. It is empty if the message is older than cluster version 16.
+    pub(super) user: String,
+}
+
+impl Message {
+    pub(super) fn without_user(publication: Arc<Publication>) -> Self {
+        Self { publication, user: String::new() }
+    }
+
+    pub(super) fn deletion(&self) -> Self {
+        Self::without_user(deletion_of(&self.publication))
+    }
+
+    /// Returns the memory that the topic occupies after this change, including the copy of its name in the key.
+    fn bytes(&self) -> usize {
+        let Self { publication, user } = self;
+        if publication.payload.is_empty() {
+            return 0;
+        }
+        size_of::<(Self, Tally)>() + publication.bytes() + publication.topic.len() + user.len()
+    }
 }
 
 impl Table {
-    /// Stores a message, or deletes its topic if the payload is empty.
-    pub(super) fn apply(&mut self, publication: &Arc<Publication>, ledger: &Ledger) {
+    /// Stores a message, or deletes its topic if the payload is empty. Returns the previous message of the topic.
+    pub(super) fn apply(&mut self, message: &Message, ledger: &Ledger) -> Option<Message> {
+        let publication = &message.publication;
         let (vhost, topic) = (&publication.origin.vhost, &publication.topic);
-        let topics = self.vhosts.entry(vhost.clone()).or_insert_with(|| Topics {
-            messages: BTreeMap::new(),
-            memory: ledger.namespace_owner(vhost).tally(Budget::MqttRetained, 0),
-        });
-        if let Some(previous) = topics.messages.remove(topic) {
-            topics.memory.resize(topics.memory.bytes() - entry_bytes(&previous));
-            self.bytes -= entry_bytes(&previous);
+        let topics = self.vhosts.entry(vhost.clone()).or_default();
+        let previous = topics.remove(topic).map(|(previous, _)| previous);
+        if let Some(previous) = &previous {
+            self.bytes -= previous.bytes();
             self.messages -= 1;
-            self.expiring_messages -= usize::from(previous.expires_at_ms.is_some());
+            self.expiring_messages -= usize::from(previous.publication.expires_at_ms.is_some());
         }
         if !publication.payload.is_empty() {
-            topics.messages.insert(topic.clone(), Arc::clone(publication));
-            topics.memory.resize(topics.memory.bytes() + entry_bytes(publication));
-            self.bytes += entry_bytes(publication);
+            let owner = ledger.owner(vhost, &message.user, ClientKey::UNKNOWN);
+            topics
+                .insert(topic.clone(), (message.clone(), owner.tally(Budget::MqttRetained, message.bytes())));
+            self.bytes += message.bytes();
             self.messages += 1;
             self.expiring_messages += usize::from(publication.expires_at_ms.is_some());
-        } else if topics.messages.is_empty() {
+        } else if topics.is_empty() {
             self.vhosts.remove(vhost);
         }
         assert!(self.expiring_messages <= self.messages, "only stored messages expire");
@@ -56,38 +80,41 @@ impl Table {
             self.vhosts.is_empty(),
             "a virtual host is listed while it has messages"
         );
+        previous
     }
 
-    /// Returns for each publication whether it fits if the accepted ones are applied in order.
+    /// Returns for each message whether it fits if the accepted ones are applied in order. It tries them, and then
+    /// restores the table, which must not change before they are staged.
     ///
-    /// A virtual host may use half of the part of `bytes_max` that other virtual hosts do not use, so that no tenant
-    /// starves another, and at most `quota_bytes(vhost)`. A change that needs no additional memory always fits.
+    /// A user may fill its [share](broker_ledger::Owner::room) of `bytes_max`, and a virtual host at most
+    /// `quota_bytes(vhost)`. A publication that is no larger than the one that it replaces always fits.
     pub(super) fn admit(
-        &self,
-        publications: &[Arc<Publication>],
+        &mut self,
+        messages: &[Message],
+        ledger: &Ledger,
         bytes_max: usize,
         quota_bytes: impl Fn(&str) -> usize,
     ) -> Vec<bool> {
-        let (mut total_bytes, mut vhost_sizes, mut entry_sizes) =
-            (self.bytes, BTreeMap::new(), BTreeMap::new());
-        let mut results = Vec::with_capacity(publications.len());
-        for publication in publications {
-            let (vhost, topic) = (&publication.origin.vhost, &publication.topic);
-            let topics = self.vhosts.get(vhost);
-            let stored = topics.and_then(|topics| topics.messages.get(topic));
-            let vhost_bytes =
-                vhost_sizes.entry(vhost).or_insert(topics.map_or(0, |topics| topics.memory.bytes()));
-            let old_bytes =
-                entry_sizes.entry((vhost, topic)).or_insert(stored.map_or(0, |it| entry_bytes(it)));
-            let (new_bytes, other_bytes) = (entry_bytes(publication), total_bytes - *vhost_bytes);
-            let needed_bytes = *vhost_bytes - *old_bytes + new_bytes;
-            let fits = new_bytes <= *old_bytes
-                || needed_bytes <= quota_bytes(vhost).min(bytes_max.saturating_sub(other_bytes) / 2);
+        let (mut results, mut undo) = (Vec::with_capacity(messages.len()), Vec::new());
+        for message in messages {
+            let vhost = &message.publication.origin.vhost;
+            let owner = ledger.owner(vhost, &message.user, ClientKey::UNKNOWN);
+            let quota_room = quota_bytes(vhost).saturating_sub(owner.held_by_namespace(Budget::MqttRetained));
+            let room = owner.room(Budget::MqttRetained, self.bytes, bytes_max).min(quota_room);
+            let fits = match self.vhosts.get(vhost).and_then(|topics| topics.get(&message.publication.topic))
+            {
+                Some((old, _)) => {
+                    message.bytes() == 0 || message.publication.bytes() <= old.publication.bytes() + room
+                }
+                None => message.bytes() <= room,
+            };
             if fits {
-                (total_bytes, *vhost_bytes, *old_bytes) =
-                    (other_bytes + needed_bytes, needed_bytes, new_bytes);
+                undo.push(self.apply(message, ledger).unwrap_or_else(|| message.deletion()));
             }
             results.push(fits);
+        }
+        for message in undo.iter().rev() {
+            self.apply(message, ledger);
         }
         results
     }
@@ -97,7 +124,7 @@ impl Table {
     /// Only topics that start with the levels before the filter's first wildcard are examined.
     pub(super) fn scan(&self, vhost: &str, filter: &str, after: Option<&str>, now_ms: i64) -> Page {
         let (mut page, mut page_bytes) = (Page::default(), 0);
-        let Some(Topics { messages, .. }) = self.vhosts.get(vhost) else { return page };
+        let Some(messages) = self.vhosts.get(vhost) else { return page };
         // The filter `a/#` also matches `a`, which sorts before all topics with the prefix `a/`.
         let exact =
             messages.get_key_value(filter.strip_suffix("/#").unwrap_or(filter)).filter(|_| after.is_none());
@@ -107,7 +134,9 @@ impl Table {
                 .range::<str, _>((start, Unbounded))
                 .take_while(move |(topic, _)| topic.starts_with(prefix))
         });
-        for (examined, (topic, publication)) in (1..).zip(exact.into_iter().chain(prefixed)) {
+        for (examined, (topic, (Message { publication, .. }, _))) in
+            (1..).zip(exact.into_iter().chain(prefixed))
+        {
             if matches(filter, topic) && !publication.is_expired(now_ms) {
                 page.publications.push(Arc::clone(publication));
                 page_bytes += publication.bytes();
@@ -121,22 +150,22 @@ impl Table {
     }
 
     /// Returns about a page of the messages that follow `cursor` in all virtual hosts, and advances the cursor.
-    pub(super) fn next_chunk(&self, cursor: &mut Option<Arc<Publication>>) -> Vec<Arc<Publication>> {
+    pub(super) fn next_chunk(&self, cursor: &mut Option<Arc<Publication>>) -> Vec<Message> {
         let (vhost, topic) = cursor.as_ref().map_or(("", ""), |last| (&*last.origin.vhost, &*last.topic));
         let following =
             self.vhosts.range::<str, _>((Included(vhost), Unbounded)).flat_map(|(name, topics)| {
                 let start = if name == vhost { Excluded(topic) } else { Unbounded };
-                topics.messages.range::<str, _>((start, Unbounded))
+                topics.range::<str, _>((start, Unbounded))
             });
         let (mut chunk, mut chunk_bytes) = (Vec::new(), 0);
-        for (_, publication) in following {
-            chunk_bytes += publication.bytes();
+        for (_, (message, _)) in following {
+            chunk_bytes += message.bytes();
             if chunk_bytes > PAGE_BYTES && !chunk.is_empty() {
                 break;
             }
-            chunk.push(Arc::clone(publication));
+            chunk.push(message.clone());
         }
-        *cursor = chunk.last().cloned();
+        *cursor = chunk.last().map(|last| Arc::clone(&last.publication));
         chunk
     }
 
@@ -152,11 +181,6 @@ pub(crate) fn deletion_of(publication: &Publication) -> Arc<Publication> {
     Arc::new(Publication { origin, topic, ..Publication::default() })
 }
 
-/// Returns the memory that a topic occupies after a change, including the copy of its name in the key.
-fn entry_bytes(publication: &Publication) -> usize {
-    if publication.payload.is_empty() { 0 } else { publication.bytes() + publication.topic.len() }
-}
-
 #[cfg(test)]
 mod tests {
     use broker_config::memory::MemoryScale;
@@ -164,13 +188,13 @@ mod tests {
     use super::*;
     use crate::SessionKey;
 
-    fn message(vhost: &str, topic: &str, payload_bytes: usize) -> Arc<Publication> {
-        Arc::new(Publication {
+    fn message(vhost: &str, topic: &str, payload_bytes: usize) -> Message {
+        Message::without_user(Arc::new(Publication {
             origin: Arc::new(SessionKey { vhost: vhost.to_owned(), client_id: String::new() }),
             topic: topic.to_owned(),
             payload: vec![0; payload_bytes].into(),
             ..Publication::default()
-        })
+        }))
     }
 
     #[test]
@@ -191,8 +215,8 @@ mod tests {
             }
             let mut cursor = None;
             while let chunk @ [_, ..] = &table.next_chunk(&mut cursor)[..] {
-                for publication in chunk {
-                    table.apply(&deletion_of(publication), &ledger);
+                for stored in chunk {
+                    table.apply(&stored.deletion(), &ledger);
                 }
             }
             assert_eq!((table.messages, table.bytes, table.vhosts().count()), (0, 0, 0));
@@ -200,19 +224,28 @@ mod tests {
     }
 
     #[test]
-    fn full_virtual_host_can_replace_and_delete_and_leaves_room_for_others() {
+    fn full_user_can_replace_and_delete_and_leaves_room_for_others() {
         let (mut table, ledger) = (Table::default(), Ledger::new(MemoryScale::STANDARD));
         table.apply(&message("a", "1", 40_000), &ledger);
         assert_eq!(ledger.namespace_owner("a").held(Budget::MqttRetained), table.bytes);
         let changes = [
             message("a", "2", 20_000),
-            message("b", "1", 25_000),
+            message("b", "1", 5_000),
+            Message { user: "other".to_owned(), ..message("a", "4", 5_000) },
             message("a", "1", 40_000),
             message("a", "1", 0),
             message("a", "2", 20_000),
             message("a", "3", 20_000),
         ];
-        assert_eq!(table.admit(&changes, 100_000, |_| usize::MAX), [false, true, true, true, true, false]);
-        assert_eq!(table.admit(&changes, 100_000, |_| 1_000), [false, false, true, true, false, false]);
+        let bytes_before = table.bytes;
+        assert_eq!(
+            table.admit(&changes, &ledger, 55_000, |_| usize::MAX),
+            [false, true, true, true, true, true, false]
+        );
+        assert_eq!(
+            table.admit(&changes, &ledger, 55_000, |_| 1_000),
+            [false, false, false, true, true, false, false]
+        );
+        assert_eq!((table.messages, table.bytes), (1, bytes_before));
     }
 }
