@@ -104,12 +104,19 @@ class Access(MqttTest):
         self.api("DELETE", f"users/{name}")
         client.expect_disconnect()
 
-    def test_another_user_does_not_inherit_a_session(self):
+    def test_each_user_has_its_own_session_for_a_client_id(self):
         self.session().subscribe(self.topic).disconnect()
         self.client().publish(self.topic, "secret")
-        client = self.unconnected()
-        client.connect(self.client_id, self.create_user()[1], clean=False)
-        self.assertFalse(client.session_present)
+        name, login = self.create_user()
+        other = self.session(login=login)
+        self.assertFalse(other.session_present)
+        self.session().expect("secret")
+        other.expect_silence()
+        session = (self.client_id, "--vhost", self.vhost)
+        self.assertIn(name, self.broker.cli("mqtt", "session", "delete", *session, "--yes", check=False))
+        self.broker.cli("mqtt", "session", "delete", *session, "--user", name, "--yes")
+        other.expect_disconnect()
+        self.assertEqual(self.broker.json("mqtt", "session", "describe", *session)["subscriptions"], 1)
 
     def test_commands_need_cluster_permissions(self):
         self.session().publish("a", "secret", retain=True)

@@ -1,0 +1,70 @@
+"""Tests that the failure of a coordinator or of a gateway harms only the clients that depend on it."""
+
+from testkit.environment import unique
+
+from mqtt_harness import MqttTest
+from raw_mqtt import PUBACK, PUBREC
+
+SESSIONS = "__mqtt_sessions"
+
+
+class LeaderlessCoordinator(MqttTest):
+    nodes = 3
+
+    def partitions(self):
+        return self.broker.json("topic", "describe", SESSIONS)["partitions"]
+
+    def client_ids(self, node_id, count):
+        """Returns new client IDs that a node coordinates, as the growth of its log shows."""
+
+        def log_end():
+            return sum(it["end"] for it in self.partitions() if it["leader"] == node_id)
+
+        found, end = [], log_end()
+        while len(found) < count:
+            self.raw(client_id := unique(), node=self.broker.nodes[0])
+            previous, end = end, log_end()
+            found += [client_id] * (end > previous)
+        return found
+
+    def test_it_delays_only_the_publishes_that_its_sessions_subscribe_to(self):
+        gateway, other, failing = self.broker.nodes
+        self.broker.cli("topic", "create", SESSIONS, "-p", 3, "-r", 1)
+        (victim,), (reader_id, writer_id, waiter_id) = self.client_ids(3, 1), self.client_ids(1, 3)
+        self.client(victim, clean=False).subscribe("delayed").disconnect()
+        failing.kill()
+
+        # A will and a QoS 2 message now wait in the outbox of a healthy coordinator.
+        self.client(writer_id, node=gateway, will={"topic": "delayed"}).vanish()
+        writer = self.client(writer_id, clean=False, node=gateway)
+        waiter = self.raw(waiter_id, clean=False, node=gateway)
+        waiter.publish("delayed", b"relayed", 2, 1)
+        waiter.publish("delayed", b"direct", 1, 2)
+
+        reader = self.client(reader_id, node=other).subscribe("live", 2)
+        writer.publish("live", "1", 1).publish("live", "2", 2)
+        self.channel(other, confirm=True).basic_publish("amq.topic", "live", b"3")
+        reader.expect("1", "2", "3")
+        self.assertEqual(self.broker.json("mqtt", "session", "describe", reader_id)["subscriptions"], 1)
+        waiter.expect_silence()
+
+        self.broker.start()
+        for acknowledgement in (PUBREC, PUBACK):
+            self.assertLess(waiter.expect(acknowledgement)[2:3], b"\x80")
+        self.client(victim, clean=False).expect("gone", "relayed", "direct")
+
+
+class ReplacedConnection(MqttTest):
+    nodes = 3
+
+    def test_paused_gateway_does_not_overtake_the_successor(self):
+        other, _, paused = self.broker.nodes
+        watcher = self.client(node=other).subscribe("doors/+")
+        doors = {f"doors/{number}": self.raw(f"doors/{number}", paused, clean=False) for number in range(8)}
+        paused.pause()
+        for number, (name, door) in enumerate(doors.items()):
+            door.publish(name, b"open", 1, retain=number % 2)
+            self.client(name, clean=False, node=other).publish(name, "closed", retain=True)
+        self.broker.start()
+        for subscriber in (watcher, self.client().subscribe("doors/+")):
+            subscriber.expect(*["closed"] * len(doors))
