@@ -130,6 +130,7 @@ impl MqttConnection {
         for part in rest.chunks(UNSENT_BYTES_MAX) {
             output.wait_until(|| output.unsent_bytes() <= UNSENT_BYTES_MAX || output.is_sealed()).await;
             output.put_delivery(|out| out.extend_from_slice(part));
+            self.session.note_progress();
         }
         output.put_response(|out| out.extend(self.deferred.take().unwrap_or_default()));
     }

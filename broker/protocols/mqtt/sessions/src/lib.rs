@@ -124,6 +124,9 @@ impl Mqtt {
             total.sessions += usage.sessions;
             total.subscriptions += usage.subscriptions;
             total.queued_messages += usage.queued_messages;
+            total.queued_bytes += usage.queued_bytes;
+            total.paged_messages += usage.paged_messages;
+            total.nearly_full_sessions += usage.nearly_full_sessions;
             total.bytes += usage.bytes;
         }
         total
@@ -139,7 +142,7 @@ impl Mqtt {
         let partitions = coordinators.len().max(1);
         [
             (Budget::MqttSessions, sessions, partitions),
-            (Budget::MqttBacklog, backlog, partitions),
+            (Budget::MqttBacklog, backlog, 1),
             (Budget::MqttRelays, relays, partitions),
             (Budget::MqttRetained, mqtt.map_or(0, |mqtt| mqtt.retained.totals().1), 1),
         ]

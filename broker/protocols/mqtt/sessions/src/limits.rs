@@ -18,8 +18,6 @@ pub(crate) const ITEM_BYTES: usize = 96;
 
 // Sessions.
 
-/// The number of queued messages of one session. Further messages are dropped.
-pub const QUEUED_MESSAGES_MAX: usize = 100_000;
 /// The memory of the largest will with which a session can resume regardless of the budget.
 pub(crate) const SMALL_WILL_BYTES_MAX: usize = 2 << 10;
 /// The number of subscriptions of one session.
@@ -33,11 +31,38 @@ pub const IN_FLIGHT_MESSAGES_MAX: u16 = 1_024;
 pub(crate) const PREFETCH_MESSAGES_MAX: usize = 4_096;
 /// The size of a session's unacknowledged messages at its gateway at which the coordinator stops sending more.
 pub(crate) const PREFETCH_BYTES_MAX: usize = 2 << 20;
-/// The limit on the distance between the sequence numbers of a session's oldest and newest unacknowledged deliveries.
-/// It keeps their 16-bit packet identifiers distinct.
-pub(crate) const IN_FLIGHT_SPAN_MAX: u64 = 32 << 10;
+/// The value of [`PREFETCH_BYTES_MAX`] while the inboxes of the gateway use more than half of their memory.
+pub(crate) const REDUCED_PREFETCH_BYTES: usize = 64 << 10;
+/// The size of the largest message that is sent to a gateway whose inboxes are full.
+pub(crate) const SMALL_MESSAGE_BYTES_MAX: usize = 4 << 10;
+/// The distance between the sequence numbers of consecutive entries. Their packet identifiers are consecutive too, and
+/// the gap has a number for every other identifier.
+pub(crate) const SEQUENCE_STRIDE: u64 = 1 << 16;
 /// The number of topics for which a session remembers that their retained message changed while it was being read.
 pub(crate) const SUPERSEDED_TOPICS_MAX: usize = 4_096;
+
+// Backlogs.
+
+/// The memory of a reference to a page.
+pub(crate) const PAGE_REF_BYTES: usize = 64;
+/// The size of an entry in a page.
+pub(crate) const STORED_ENTRY_BYTES: usize = 64;
+/// The size of a body in the log, in addition to its contents.
+pub(crate) const STORED_BODY_OVERHEAD_BYTES: usize = 96;
+/// The number of entries in a page.
+const PAGE_ENTRIES_MAX: reactor::Knob = reactor::Knob::new("MQTT_PAGE_ENTRIES_MAX", 1_024, 2..16);
+/// The number of entries in flight that a session may have, however many other sessions have.
+const WINDOW_MESSAGES_MIN: reactor::Knob = reactor::Knob::new("MQTT_WINDOW_MESSAGES_MIN", 16, 2..8);
+/// The smallest limit on the memory of a coordinator's references to pages.
+const PAGE_INDEX_BYTES_MIN: usize = 64 << 10;
+/// The size at which a write or a read of bodies and pages is full. The last item may exceed it.
+pub(crate) const PAGING_BATCH_BYTES: usize = 1 << 20;
+/// The number of pages that are read together to find the bodies that they need.
+pub(crate) const PAGES_PER_MARK: usize = 32;
+/// The number of retained messages for which a coordinator remembers that they are queued.
+pub(crate) const SHARED_RETAINED_MAX: usize = 1_024;
+/// The part of its limit from which a session counts as nearly full.
+pub(crate) const NEAR_LIMIT_PERCENT: usize = 80;
 
 // Coordinators.
 
@@ -120,6 +145,10 @@ pub(crate) const INBOX_BYTES_MAX: usize = 16 << 20;
 pub(crate) const INBOX_CONGESTED_BYTES: usize = 256 << 10;
 /// How long a shard reuses the counts of the other shards for `$SYS`.
 pub(crate) const TRAFFIC_CACHE_TIME: Duration = Duration::from_secs(1);
+/// How long a connection may hold large deliveries without any progress while the inboxes of its shard are full.
+pub(crate) const STALLED_INBOX_TIMEOUT: Duration = Duration::from_secs(30);
+/// The number of reads of retained messages that a shard has in progress. Each response can have a large message.
+pub(crate) const RETAINED_READS_MAX: u64 = 32;
 /// The number of items for which the queues of an idle connection keep memory.
 pub(crate) const IDLE_SLOTS: usize = 16;
 
@@ -128,7 +157,6 @@ pub(crate) const IDLE_SLOTS: usize = 16;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Budgets {
     pub(crate) sessions: usize,
-    pub(crate) backlog: usize,
     pub(crate) relays: usize,
 }
 
@@ -136,10 +164,43 @@ impl Budgets {
     pub(crate) fn of(ledger: &Ledger) -> Self {
         Self {
             sessions: ledger.limit(Budget::MqttSessions),
-            backlog: ledger.limit(Budget::MqttBacklog),
             // One large message in transit must not cause the rejection of others.
             relays: ledger.limit(Budget::MqttRelays) + LARGEST_MESSAGE_BYTES,
         }
+    }
+}
+
+/// The limits on the backlogs of one session coordinator. Like [`Budgets`], they do not affect a replay.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct BacklogLimits {
+    /// The coordinator's part of [`Budget::MqttBacklog`].
+    pub(crate) memory_bytes: usize,
+    /// The part of `memory_bytes` for references to pages.
+    pub(crate) index_bytes: usize,
+    pub(crate) page_entries: usize,
+    pub(crate) window_min: usize,
+    /// The number of queued messages from which a session misses new ones.
+    pub(crate) session_messages: usize,
+    /// The same for their size.
+    pub(crate) session_bytes: usize,
+}
+
+impl BacklogLimits {
+    pub(crate) fn with_memory(memory_bytes: usize) -> Self {
+        Self {
+            memory_bytes,
+            index_bytes: PAGE_INDEX_BYTES_MIN.max(memory_bytes / 2),
+            page_entries: PAGE_ENTRIES_MAX.count(),
+            window_min: WINDOW_MESSAGES_MIN.count(),
+            session_messages: usize::MAX,
+            session_bytes: usize::MAX,
+        }
+    }
+}
+
+impl Default for BacklogLimits {
+    fn default() -> Self {
+        Self::with_memory(1 << 30)
     }
 }
 

@@ -35,10 +35,13 @@ reactor::metrics! {
             "publishes and subscriptions to topics for which the user has no permission"
             "grows: a device is misconfigured; the log names its user and topic";
         dropped_messages: Counter => Mqtt Summed "corelane_mqtt_dropped_messages_total"
-            "messages that a subscriber lost because its backlog was at a limit"
+            "messages that a subscriber missed because its own queue was at its limit, or because it was too slow at QoS 0"
             "grows: a subscriber is too slow, or has been offline for too long";
         expired_messages: Counter => Mqtt Summed "corelane_mqtt_expired_messages_total"
             "queued messages that expired before their delivery"
+            "";
+        spilled_bytes: Counter => Mqtt Summed "corelane_mqtt_spilled_bytes_total"
+            "bytes written to move queued messages out of memory"
             "";
         wills: Counter => Mqtt Summed "corelane_mqtt_wills_total"
             "will messages that were published"
@@ -60,6 +63,15 @@ reactor::metrics! {
         queued_messages: usize = mqtt.usage.queued_messages => Mqtt Summed "corelane_mqtt_queued_messages"
             "messages that these sessions have not acknowledged"
             "keeps growing: find the session with `corelane mqtt session list`";
+        queued_bytes: u64 = mqtt.usage.queued_bytes => Mqtt Summed "corelane_mqtt_queued_bytes"
+            "size of the queued messages, counted for each session, as for storage quotas"
+            "";
+        paged_messages: usize = mqtt.usage.paged_messages => Mqtt Summed "corelane_mqtt_paged_messages"
+            "queued messages that are only on disk"
+            "";
+        nearly_full_sessions: usize = mqtt.usage.nearly_full_sessions => Mqtt Summed "corelane_mqtt_nearly_full_sessions"
+            "sessions at 80% or more of `mqtt.session.queued.messages.max` or `mqtt.session.queued.bytes.max`"
+            "above 0: find them with `corelane mqtt session list`";
         session_bytes: usize = mqtt.usage.bytes => Mqtt Summed "corelane_mqtt_session_bytes"
             "estimated memory of these sessions and their messages"
             "";

@@ -48,7 +48,7 @@ pub(crate) struct SessionName {
     pub(crate) user: String,
 }
 
-/// The position of a message in the queue of a session.
+/// The position of a message in the queue of a session. The numbers increase, but have gaps.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Sequence(pub(crate) u64);
 
@@ -94,6 +94,10 @@ pub(crate) enum Request {
     },
     ListV2(Box<Listing>),
     DeleteV2(SessionName),
+    /// Like `Poll`, from a gateway that is short of memory for deliveries.
+    PollUnderPressure(Box<(ChannelId, Option<u64>)>, Room),
+    /// Asks whether the publishers of a virtual host may continue after a [`Reply::StoredButFull`].
+    HasRoom(Box<str>),
 }
 
 /// Work that a coordinator finishes after it has responded to the commands that caused it.
@@ -138,6 +142,9 @@ pub(crate) enum Response {
         sessions: Vec<SessionSummary>,
         next: Option<SessionName>,
     },
+    HasRoom(bool),
+    /// Like `Relayed`, but the publishers that cause such relays must wait.
+    RelayedButFull(Shortage),
 }
 
 /// The response to [`Request::SubmitV2`].
@@ -157,6 +164,25 @@ pub(crate) struct Outstanding {
     pub(crate) epoch: i32,
     pub(crate) busy_lanes: PartitionSet,
     pub(crate) has_unconfirmed_routes: bool,
+}
+
+/// Where relays meet a lack of room.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Shortage {
+    AtReceiver,
+    /// At a partition to which the receiver relays. This is not passed on, so that coordinators cannot keep each
+    /// other's publishers waiting.
+    BeyondReceiver,
+}
+
+/// How much of a disk or of a memory budget is left.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Room {
+    #[default]
+    Free,
+    /// The work that is under way still fits, but its sources must slow down.
+    Low,
+    Exhausted,
 }
 
 /// Consecutive commands of one gateway.
@@ -244,6 +270,8 @@ pub(crate) enum Reply {
     /// The session had a subscription with this filter.
     Existed,
     Failed(SessionError),
+    /// The publication is stored, but further ones for this partition must wait until it has room.
+    StoredButFull(i32),
 }
 
 /// A message from a coordinator to a gateway.

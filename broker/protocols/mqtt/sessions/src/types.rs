@@ -3,6 +3,7 @@
 //! The rkyv layout is stored in the internal topics and sent between nodes, so it is part of cluster version 13.
 #![allow(missing_docs, reason = "the rkyv derives generate undocumented types")]
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -101,6 +102,12 @@ pub struct Usage {
     pub sessions: usize,
     pub subscriptions: usize,
     pub queued_messages: usize,
+    /// The size of the queued messages, each counted for every session that has it.
+    pub queued_bytes: u64,
+    /// The number of queued messages that are only on disk.
+    pub paged_messages: usize,
+    /// The number of sessions whose queues are near or at one of their limits.
+    pub nearly_full_sessions: usize,
     /// The estimated memory of the sessions and their messages.
     pub bytes: usize,
 }
@@ -110,6 +117,11 @@ impl Publication {
     pub fn bytes(&self) -> usize {
         let names = self.origin.vhost.len() + self.origin.client_id.len() + self.topic.len();
         PUBLICATION_OVERHEAD_BYTES + names + self.payload.len() + self.properties.len()
+    }
+
+    /// Returns a hash of the virtual host and the topic, which must not be stored or sent.
+    pub(crate) fn topic_hash(&self) -> u64 {
+        BuildHasherDefault::<DefaultHasher>::default().hash_one((&self.origin.vhost, &self.topic))
     }
 
     /// Returns whether the publication has expired at a wall clock time.

@@ -9,7 +9,7 @@ use tracing::warn;
 
 use super::SessionCoordinator;
 use crate::limits::{LOG_SIZE_FACTOR_MAX, TICK_INTERVAL, TICKS_PER_REVIEW};
-use crate::protocol::{PartitionSet, Request};
+use crate::protocol::{PartitionSet, Request, Response};
 use crate::state::State;
 
 impl SessionCoordinator {
@@ -30,9 +30,12 @@ impl SessionCoordinator {
         let shard = &self.log.shard;
         loop {
             let image = shard.image();
-            let orphans = self.state.borrow().orphans(|vhost| image.messaging().vhost(vhost).is_some());
-            for key in orphans {
-                self.step(|state| state.delete(&key)).await?;
+            // A session that is retired by its deletion needs a second one.
+            for _ in 0..2 {
+                let orphans = self.state.borrow().orphans(|vhost| image.messaging().vhost(vhost).is_some());
+                for key in orphans {
+                    self.step(|state| state.delete(&key)).await?;
+                }
             }
             shard.wait_for_image(image.version() + 1).await;
         }
@@ -42,7 +45,7 @@ impl SessionCoordinator {
     pub(super) async fn run_relays(&self) -> Option<()> {
         let (mut batches, mut sending) = (FuturesUnordered::new(), PartitionSet::EMPTY);
         loop {
-            let busy = self.state.borrow().busy_lanes();
+            let busy = self.state.borrow().active_lanes();
             batches.extend((busy - sending).iter().map(|target| self.send_relays(target)));
             sending |= busy;
             let new_lane = self.wait_until(move |state| !(state.busy_lanes() - sending).is_empty());
@@ -57,10 +60,16 @@ impl SessionCoordinator {
         }
     }
 
-    /// Sends the next batch of a lane until its receiver has committed it. Returns `target`.
+    /// Sends the next batch of a lane, and removes it once its receiver has committed it. Returns `target`.
+    ///
+    /// A receiver that is short of room gets an empty batch on each tick, until it reports that it has room again.
     async fn send_relays(&self, target: i32) -> Option<i32> {
+        if self.state.borrow().backlog.shortages.contains_key(&target) {
+            let _ =
+                reactor::timeout(TICK_INTERVAL, self.wait_until(|state| state.busy_lanes().contains(target)))
+                    .await;
+        }
         let relays = self.state.borrow().next_relays(target);
-        let Some(&(last, _)) = relays.last() else { return Some(target) };
         self.commit().await?;
         let request = || {
             let (source, relays) = (self.log.partition.id.index, relays.clone());
@@ -70,14 +79,24 @@ impl SessionCoordinator {
                 Request::Relay { source, relays }
             }
         };
-        while self.mqtt.call_coordinator(target, request).await.is_none() {}
-        self.step(|state| state.finish_relays(target, last)).await?;
+        let response = self.mqtt.call_coordinator(target, request).await;
+        self.step(|state| {
+            match response {
+                Some(Response::RelayedButFull(shortage)) => state.backlog.shortages.insert(target, shortage),
+                _ => state.backlog.shortages.remove(&target),
+            };
+            if let Some((last, _)) = relays.last().filter(|_| response.is_some()) {
+                state.finish_relays(target, *last);
+            }
+        })
+        .await?;
         self.changed.notify_all();
         Some(target)
     }
 
     fn tick(&self, state: &mut State) {
         let image = self.log.shard.image();
+        state.backlog.limits = self.backlog_limits();
         state.tick(|node| NodeId(node) == image.local_node() || image.is_live(NodeId(node)));
         if !state.busy_lanes().is_empty() {
             // Commands may be waiting for a lane that now counts as stalled.

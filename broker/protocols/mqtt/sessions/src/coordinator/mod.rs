@@ -10,6 +10,7 @@
 mod advertising;
 mod background;
 mod fragments;
+mod pager;
 mod requests;
 mod wills;
 
@@ -74,10 +75,11 @@ impl SessionCoordinator {
         reactor::yield_if_needed().await;
         self.wait_until(|state| !state.journal.is_full()).await?;
         let mut state = self.state.borrow_mut();
-        state.begin_step(reactor::wall_clock_ms(), self.log.shard.store.is_full());
-        state.access = self.log.shard.image();
         state.is_upgraded = self.mqtt.is_upgraded();
+        state.begin_step(reactor::wall_clock_ms(), self.disk_room());
+        state.access = self.log.shard.image();
         let result = step(&mut state);
+        self.report_discards(&mut state);
         if state.has_output() {
             self.changed.notify_all();
         }
@@ -181,9 +183,10 @@ impl Coordinator for SessionCoordinator {
     async fn resume(self: &Rc<Self>) {
         self.assembler.take();
         let mut state = self.state.borrow_mut();
-        state.begin_step(reactor::wall_clock_ms(), false);
         state.is_upgraded = self.mqtt.is_upgraded();
+        state.begin_step(reactor::wall_clock_ms(), self.disk_room());
         state.begin_epoch(self.log.epoch.0);
+        state.backlog.limits = self.backlog_limits();
         state.finish_load();
     }
 

@@ -3,10 +3,10 @@
 use broker_messaging::publish::fences::Stamp;
 
 use super::SessionCoordinator;
-use crate::limits::POLL_WAIT;
+use crate::limits::{POLL_WAIT, RETRY_DELAY};
 use crate::protocol::{
     Barrier, ChannelId, Command, CommandBatch, ConnectionId, Listing, Outstanding, Relay, Reply, Request,
-    Response, SessionName, Submitted,
+    Response, Room, SessionName, Submitted,
 };
 use crate::{Qos, SessionKey};
 
@@ -26,7 +26,9 @@ impl SessionCoordinator {
                 let outstanding = Outstanding { epoch: self.log.epoch.0, busy_lanes, has_unconfirmed_routes };
                 Some(Response::Submitted(Box::new(Submitted { replies, outstanding, stamps })))
             }
-            Request::Poll { gateway, position } => self.poll(gateway, position).await,
+            Request::Poll { gateway, position } => self.poll(gateway, position, Room::Free).await,
+            Request::PollUnderPressure(poll, room) => self.poll(poll.0, poll.1, room).await,
+            Request::HasRoom(vhost) => self.step(|state| state.has_room(&vhost)).await.map(Response::HasRoom),
             Request::RelayV2 { source, relays } => self.accept(source, &relays).await,
             Request::Await { min_epoch, .. } if self.log.epoch.0 < min_epoch => None,
             Request::Await { barrier, .. } => self.pass(barrier).await.map(|()| Response::Passed),
@@ -93,7 +95,11 @@ impl SessionCoordinator {
         let (follows_failover, writes_before) =
             (first_epoch != Some(self.log.epoch.0), self.started_writes.get());
         let replies = loop {
-            self.wait_until(|state| !state.is_congested() && !state.waits_for_relays()).await?;
+            self.wait_for_disk().await?;
+            self.wait_until(|state| {
+                !state.is_congested() && !state.waits_for_relays() && !state.awaits_spill()
+            })
+            .await?;
             if let Some(replies) = self.step(|state| state.submit(batch, follows_failover)).await? {
                 break replies;
             }
@@ -110,11 +116,14 @@ impl SessionCoordinator {
         Some((replies, stamps))
     }
 
-    async fn poll(&self, gateway: ChannelId, position: Option<u64>) -> Option<Response> {
+    async fn poll(&self, gateway: ChannelId, position: Option<u64>, room: Room) -> Option<Response> {
         self.state.borrow_mut().heard_from(gateway);
+        self.state.borrow_mut().set_room(gateway, room);
         let position = self.step(|state| state.open_stream(gateway, position, reactor::random_u64())).await?;
         self.state.borrow_mut().announce_generation(gateway);
-        let _ = reactor::timeout(POLL_WAIT, self.wait_until(|state| state.has_notices(gateway))).await;
+        // Only the next poll can report that the gateway has room again.
+        let wait = if room == Room::Exhausted { RETRY_DELAY } else { POLL_WAIT };
+        let _ = reactor::timeout(wait, self.wait_until(|state| state.has_notices(gateway))).await;
         let (position, notices) = self.state.borrow_mut().take_notices(gateway, position)?;
         // The stream may no longer be congested.
         self.changed.notify_all();
@@ -123,11 +132,19 @@ impl SessionCoordinator {
     }
 
     async fn accept(&self, source: i32, relays: &[(u64, Relay)]) -> Option<Response> {
-        loop {
-            self.wait_until(|state| !state.is_congested()).await?;
-            if self.step(|state| state.accept(source, relays)).await? {
-                return self.commit().await.map(|()| Response::Relayed);
-            }
+        let mut is_applied = relays.is_empty();
+        while !is_applied {
+            self.wait_for_disk().await?;
+            self.wait_until(|state| !state.is_congested() && !state.delays_relays()).await?;
+            is_applied = self.step(|state| state.accept(source, relays)).await?;
         }
+        self.commit().await?;
+        let state = self.state.borrow();
+        Some(
+            state
+                .shortage()
+                .filter(|_| state.is_upgraded)
+                .map_or(Response::Relayed, Response::RelayedButFull),
+        )
     }
 }

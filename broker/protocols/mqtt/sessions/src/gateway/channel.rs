@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
+use broker_ledger::Budget;
 use broker_messaging::publish::fences::Generation;
 use broker_metadata::topic_name::MQTT_SESSIONS_TOPIC;
 use broker_server::rpc::HasLeader;
@@ -17,13 +18,13 @@ use reactor::{Instant, YieldBudget};
 use tracing::warn;
 
 use super::barriers::Barriers;
-use super::inbox::SharedPublication;
+use super::inbox::room_in;
 use super::pipeline::Fence;
 use super::session::Connection;
-use crate::limits::{BATCH_BYTES, ITEMS_PER_YIELD, STALL_TIMEOUT};
+use crate::limits::{BATCH_BYTES, ITEMS_PER_YIELD, STALL_TIMEOUT, STALLED_INBOX_TIMEOUT};
 use crate::protocol::{
     ChannelId, Command, CommandBatch, ConnectionId, Notice, Outstanding, PartitionSet, Reply, Request,
-    Response,
+    Response, Room,
 };
 use crate::{Mqtt, SessionError};
 
@@ -253,14 +254,29 @@ impl Channel {
 
     async fn poll_notices(self: Rc<Self>, mqtt: Rc<Mqtt>) {
         let (mut position, mut budget) = (None, YieldBudget::every(ITEMS_PER_YIELD));
+        let mut checked_at = reactor::now();
         loop {
             while self.connections.borrow().is_empty() {
                 self.has_connections.notified().await;
             }
+            let room = if mqtt.is_upgraded() {
+                room_in(mqtt.messaging.pool(Budget::MqttInboxes))
+            } else {
+                Room::Free
+            };
+            if room == Room::Exhausted && checked_at.elapsed() >= STALLED_INBOX_TIMEOUT {
+                checked_at = reactor::now();
+                self.close_stalled();
+            }
             let (mut gateway, resolved) = (self.id.get(), ConnectionId(self.resolved.get()));
             let request = || {
                 gateway = self.id.get();
-                Request::Poll { gateway, position }
+                match room {
+                    Room::Free => Request::Poll { gateway, position },
+                    Room::Low | Room::Exhausted => {
+                        Request::PollUnderPressure(Box::new((gateway, position)), room)
+                    }
+                }
             };
             let response = mqtt.call_coordinator(self.partition, request).await;
             let Some(Response::Notices { position: next, notices }) = response else {
@@ -282,7 +298,8 @@ impl Channel {
     async fn dispatch(&self, mqtt: &Mqtt, notice: Notice, budget: &mut YieldBudget) {
         match notice {
             Notice::Deliver(publication, recipients) => {
-                let publication = SharedPublication::new(publication, &mqtt.messaging.context.shard.ledger);
+                let publication =
+                    mqtt.gateway.retained_copies.share(publication, &mqtt.messaging.context.shard.ledger);
                 for recipient in recipients {
                     self.with_connection(recipient.connection, |connection| {
                         connection.receive(|inbox| inbox.deliver(&publication, recipient));
@@ -313,6 +330,17 @@ impl Channel {
         let lost: Vec<_> = self.connections.borrow().keys().copied().filter(|id| is_lost(*id)).collect();
         for id in lost {
             self.with_connection(id, |connection| connection.close(SessionError::Unavailable));
+        }
+    }
+
+    /// Closes the connections that have kept large deliveries since the last call without any progress. The messages
+    /// stay in their sessions.
+    fn close_stalled(&self) {
+        let connections: Vec<_> = self.connections.borrow().values().filter_map(Weak::upgrade).collect();
+        for connection in connections {
+            if connection.inbox.borrow_mut().check_stalled() {
+                connection.close(SessionError::QuotaExceeded);
+            }
         }
     }
 

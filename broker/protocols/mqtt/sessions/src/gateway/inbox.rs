@@ -7,12 +7,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_ledger::{Budget, Charge, Ledger};
+use broker_ledger::{Budget, Charge, Ledger, Pool};
 
 use crate::limits::{
     IDLE_SLOTS, IN_FLIGHT_MESSAGES_MAX, INBOX_BYTES_MAX, INBOX_CONGESTED_BYTES, ITEM_BYTES, RESPONSES_MAX,
+    SMALL_MESSAGE_BYTES_MAX,
 };
-use crate::protocol::{DeliveryOptions, Recipient, Sequence};
+use crate::protocol::{DeliveryOptions, Recipient, Room, Sequence};
 use crate::{Publication, Qos};
 
 /// A packet that a connection must send.
@@ -83,6 +84,10 @@ pub(crate) struct Inbox {
     window: u16,
     /// The size of the publications in `deliveries` and `held`.
     bytes: usize,
+    /// The size of the publication that was removed last, which the connection may still be writing.
+    writing_bytes: usize,
+    /// Whether the inbox held large deliveries at the last check, and none has been written since.
+    pub(super) is_suspected: bool,
     in_flight: BTreeMap<u16, (Sequence, Stage)>,
     /// One past the highest sequence number that the coordinator has sent to this connection.
     end: Sequence,
@@ -133,6 +138,8 @@ impl Inbox {
             held: VecDeque::new(),
             window: receive_maximum.clamp(1, IN_FLIGHT_MESSAGES_MAX),
             bytes: 0,
+            writing_bytes: 0,
+            is_suspected: false,
             in_flight: BTreeMap::new(),
             end: Sequence::default(),
             sent_below: Sequence::default(),
@@ -150,6 +157,12 @@ impl Inbox {
 
     pub(crate) fn is_congested(&self) -> bool {
         self.bytes >= INBOX_CONGESTED_BYTES
+    }
+
+    /// Returns whether the inbox has held large deliveries since the last call without any progress.
+    pub(super) fn check_stalled(&mut self) -> bool {
+        let is_large = self.bytes + self.writing_bytes > SMALL_MESSAGE_BYTES_MAX;
+        std::mem::replace(&mut self.is_suspected, is_large) && is_large
     }
 
     pub(crate) fn respond(&mut self, response: Event) -> Admission {
@@ -188,6 +201,7 @@ impl Inbox {
 
     /// Removes the next packet to send.
     pub(crate) fn pop(&mut self) -> Option<Event> {
+        self.writing_bytes = 0;
         if let Some(response) = self.responses.pop_front() {
             return Some(response);
         }
@@ -199,7 +213,8 @@ impl Inbox {
         self.charge_entries();
         let (packet_id, next_stage) = match &event {
             Event::Message(delivery) => {
-                self.bytes -= delivery.shared.memory.bytes();
+                (self.writing_bytes, self.is_suspected) = (delivery.shared.memory.bytes(), false);
+                self.bytes -= self.writing_bytes;
                 (delivery.packet_id, Stage::Published(delivery.qos))
             }
             Event::Release(packet_id) => (*packet_id, Stage::Released),
@@ -233,11 +248,10 @@ impl Inbox {
 
     /// Returns whether a delivery at QoS 0 must be dropped. The fuller the shard is, the less a client may fall behind.
     fn is_full(&self) -> bool {
-        let pool = self.memory.pool();
-        match pool.used() {
-            total if total >= pool.limit() => self.bytes > 0,
-            total if total >= pool.limit() / 2 => self.is_congested(),
-            _ => self.bytes >= INBOX_BYTES_MAX,
+        match room_in(self.memory.pool()) {
+            Room::Exhausted => self.bytes > 0,
+            Room::Low => self.is_congested(),
+            Room::Free => self.bytes >= INBOX_BYTES_MAX,
         }
     }
 
@@ -297,5 +311,14 @@ impl Inbox {
         } else if entries * ITEM_BYTES > self.memory.bytes() {
             self.memory.resize(entries.next_power_of_two() * ITEM_BYTES);
         }
+    }
+}
+
+/// Returns how much of the memory for the inboxes of a shard is left.
+pub(super) fn room_in(pool: &Pool) -> Room {
+    match pool.used() {
+        total if total >= pool.limit() => Room::Exhausted,
+        total if total >= pool.limit() / 2 => Room::Low,
+        _ => Room::Free,
     }
 }

@@ -7,6 +7,7 @@
 //! | `inbox` | the packets that wait to be written to a connection, and its deliveries in flight |
 //! | `channel` | exchanges the commands and notices of all connections with one coordinator |
 //! | `barriers` | waits for the relays and the routes of a coordinator |
+//! | `sharing` | keeps one copy of a retained message for all connections |
 //! | `admin` | lists and deletes sessions |
 
 mod admin;
@@ -16,6 +17,7 @@ pub(crate) mod inbox;
 mod pipeline;
 mod publishing;
 mod session;
+mod sharing;
 
 use std::cell::{Cell, OnceCell};
 use std::rc::Rc;
@@ -34,7 +36,7 @@ use wire::kafka::{ErrorCode, Str};
 use self::channel::{Channel, Completion, Waiter};
 pub use self::inbox::{Delivery, Event};
 pub use self::session::Session;
-use crate::limits::{FLUSH_TIMEOUT, REQUEST_TIMEOUT, RETRY_DELAY};
+use crate::limits::{FLUSH_TIMEOUT, REQUEST_TIMEOUT, RETAINED_READS_MAX, RETRY_DELAY};
 use crate::protocol::{Command, PartitionSet};
 use crate::{Mqtt, Publication, SessionError, SessionKey, mapping};
 
@@ -46,11 +48,19 @@ pub(crate) struct ShardState {
     has_topics: Cell<bool>,
     /// Lets one connection at a time create those topics.
     topic_creation: Semaphore,
+    pub(crate) retained_reads: Semaphore,
+    pub(crate) retained_copies: sharing::RetainedCopies,
 }
 
 impl Default for ShardState {
     fn default() -> Self {
-        Self { channels: OnceCell::new(), has_topics: Cell::new(false), topic_creation: Semaphore::new(1) }
+        Self {
+            channels: OnceCell::new(),
+            has_topics: Cell::new(false),
+            topic_creation: Semaphore::new(1),
+            retained_reads: Semaphore::new(RETAINED_READS_MAX),
+            retained_copies: sharing::RetainedCopies::default(),
+        }
     }
 }
 

@@ -255,6 +255,11 @@ impl Session {
         None
     }
 
+    /// Reports that the client is still reading a long payload, so that it is not closed as stalled.
+    pub fn note_progress(&self) {
+        self.connection.inbox.borrow_mut().is_suspected = false;
+    }
+
     fn pop_event(&self) -> Option<Event> {
         let mut inbox = self.connection.inbox.borrow_mut();
         let limits = |inbox: &Inbox| (inbox.is_congested(), inbox.has_room_for_responses());

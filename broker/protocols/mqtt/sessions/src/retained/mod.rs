@@ -118,8 +118,15 @@ impl Retained {
 /// responded for 30 seconds.
 pub async fn read(mqtt: &Rc<Mqtt>, vhost: &str, filter: &str, after: Option<String>) -> Option<Page> {
     let action = Action::Read { vhost: vhost.to_owned(), filter: filter.to_owned(), after };
-    match call(mqtt, action, reactor::now() + CALL_TIMEOUT).await {
-        Response::Page(page) => Some(page),
+    let deadline = reactor::now() + CALL_TIMEOUT;
+    let _permit = mqtt.gateway.retained_reads.acquire(1).await;
+    match call(mqtt, action, deadline).await {
+        Response::Page(mut page) => {
+            for publication in &mut page.publications {
+                mqtt.gateway.retained_copies.deduplicate(publication);
+            }
+            Some(page)
+        }
         Response::Stored(_) | Response::Unavailable => None,
     }
 }

@@ -10,7 +10,7 @@ use reactor::resource::ClientKey;
 use wire_mqtt::topic::split_shared;
 
 use super::delivery::SubscriptionOptions;
-use super::queue::{InFlight, Queue};
+use super::queue::Queue;
 use super::records::{Presence, Record, SessionMetadata};
 use super::{Session, State};
 use crate::Subscription;
@@ -28,9 +28,16 @@ impl State {
             | Record::Received(id, _)
             | Record::Dequeue(id, _)
             | Record::Truncate(id, _)
+            | Record::Splice(id, _)
             | Record::Reserve(id, _)
             | Record::Release(id, _) => self.apply_to_messages(*id, record),
             Record::Message(id, publication) => self.messages.fill(*id, publication),
+            Record::Stored(bodies) => {
+                for (id, body) in bodies {
+                    self.messages.store(*id, *body);
+                }
+            }
+            Record::NextMessage(id) => self.messages.next_id = self.messages.next_id.max(*id),
             Record::Gateway(id, Some(progress)) => {
                 self.gateways.entry(*id).or_default().progress.clone_from(progress);
             }
@@ -79,16 +86,15 @@ impl State {
         };
         match record {
             Record::Enqueue(_, sequence, entry) => queue.insert(*sequence, entry, &mut self.messages),
-            Record::Received(_, sequence) => {
-                queue.entries.entry(*sequence).and_modify(|entry| entry.is_received = true);
-            }
+            Record::Received(_, sequence) => queue.mark_received(*sequence),
+            Record::Splice(_, splice) => queue.splice(splice, &mut self.messages),
             Record::Dequeue(_, sequence) => queue.remove(*sequence, &mut self.messages),
             Record::Truncate(_, start) => queue.truncate(*start, &mut self.messages),
             Record::Reserve(_, packet_id) => _ = reserved.insert(*packet_id),
             Record::Release(_, packet_id) => _ = reserved.remove(packet_id),
             _ => unreachable!("the record concerns the messages of a session"),
         }
-        backlog.resize(queue.bytes);
+        backlog.resize(queue.resident_bytes);
     }
 
     fn set_metadata(&mut self, id: SessionId, metadata: &SessionMetadata, end: Sequence) {
@@ -96,11 +102,14 @@ impl State {
             Some(old) => {
                 (old.memory.bytes() - old.metadata.bytes(), old.subscriptions, old.queue, old.reserved)
             }
-            None => (0, BTreeMap::new(), Queue::default(), BTreeSet::new()),
+            None => {
+                (0, BTreeMap::new(), Queue::new(self.messages.vhost(&metadata.key.vhost)), BTreeSet::new())
+            }
         };
         queue.end = queue.end.max(end);
         queue.sent_below = metadata.sent_below;
-        queue.in_flight = InFlight::default();
+        queue.rewind(&mut self.messages);
+        self.backlog.retired.extend(metadata.is_retired().then_some(id));
         self.next_session = self.next_session.max(SessionId(id.0 + 1));
         self.memory.add(&metadata.key.vhost, metadata.bytes());
         self.by_key.insert(metadata.name(), id);
@@ -112,7 +121,7 @@ impl State {
         let session = Session {
             metadata: metadata.clone(),
             memory: owner.tally(Budget::MqttSessions, metadata.bytes() + subscribed_bytes),
-            backlog: owner.tally(Budget::MqttBacklog, queue.bytes),
+            backlog: owner.tally(Budget::MqttBacklog, queue.resident_bytes),
             subscriptions,
             queue,
             reserved,
@@ -126,6 +135,7 @@ impl State {
     fn take_session(&mut self, id: SessionId) -> Option<Box<Session>> {
         let session = self.sessions.remove(&id)?;
         let metadata = &session.metadata;
+        self.backlog.retired.remove(&id);
         self.memory.remove(&metadata.key.vhost, metadata.bytes());
         self.by_key.remove(&metadata.name());
         if let Some(deadline_ms) = metadata.deadline_ms() {
@@ -147,6 +157,7 @@ impl State {
             self.memory.remove(&session.metadata.key.vhost, subscription_bytes(filter));
         }
         self.subscription_count -= session.subscriptions.len();
+        self.backlog.near_limit.remove(&id);
         session.queue.truncate(Sequence::default(), &mut self.messages);
     }
 

@@ -34,7 +34,8 @@ impl State {
         while let Some(command) = batch.commands.get((progress.next - batch.first) as usize)
             && !self.is_step_over()
         {
-            let reply = match command {
+            let relay_end = self.relays.end;
+            let mut reply = match command {
                 Command::Publish(publication) | Command::Stamped(publication, _)
                     if follows_failover && publication.qos == Qos::AtMostOnce =>
                 {
@@ -57,6 +58,11 @@ impl State {
                     }
                 }
             };
+            let must_wait = std::mem::take(&mut self.step.has_used_reserve)
+                || (self.relays.end > relay_end && !self.has_room_to_relay());
+            if must_wait && self.is_upgraded && reply == Reply::Done && command.is_publication() {
+                reply = Reply::StoredButFull(self.partition);
+            }
             if reply != Reply::Done {
                 progress.replies.push((progress.next, reply));
             }

@@ -8,15 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
+use broker_metrics::discards::Reason;
 use wire_mqtt::topic::split_shared;
 
 use super::State;
 use super::delivery::SubscriptionOptions;
-use crate::Publication;
 use crate::filter::FilterTree;
-use crate::protocol::{
-    GroupKey, Member, MemberStatus, PartitionSet, Relay, Sequence, SessionId, partition_for,
-};
+use crate::protocol::{GroupKey, Member, MemberStatus, PartitionSet, Relay, SessionId, partition_for};
+use crate::{Publication, Qos};
 
 /// The shared subscriptions whose publications this coordinator assigns. A group exists while it has members.
 #[derive(Default)]
@@ -119,6 +118,9 @@ impl State {
         {
             members.last_chosen = member;
             self.relay(Relay::Assign(Arc::clone(group), member, Arc::clone(publication)));
+        } else if publication.qos > Qos::AtMostOnce {
+            // The last member has returned the publication.
+            self.backlog.discarded.push((Reason::Deleted, Arc::clone(&publication.origin), 1));
         }
     }
 
@@ -146,26 +148,6 @@ impl State {
         } else {
             // The departure comes first, so that the member is not chosen again.
             self.relay(Relay::Member(Arc::clone(group), member, MemberStatus::Left));
-            self.relay(Relay::Return(Arc::clone(group), Arc::clone(publication)));
-        }
-    }
-
-    /// Returns the unacknowledged messages of an ending session to their groups.
-    pub(super) fn return_assigned(&mut self, id: SessionId) {
-        let queue = &self.sessions[&id].queue;
-        let returnable = queue
-            .entries
-            .iter()
-            .filter(|(sequence, entry)| entry.is_returnable(**sequence < queue.sent_below));
-        for sequence in returnable.map(|(sequence, _)| *sequence).collect::<Vec<_>>() {
-            self.return_entry(id, sequence);
-        }
-    }
-
-    /// Returns a queued message to its group. The caller removes it from the queue.
-    pub(super) fn return_entry(&mut self, id: SessionId, sequence: Sequence) {
-        let entry = &self.sessions[&id].queue.entries[&sequence];
-        if let (Some(group), Some(publication)) = (&entry.group, self.messages.get(entry.message)) {
             self.relay(Relay::Return(Arc::clone(group), Arc::clone(publication)));
         }
     }

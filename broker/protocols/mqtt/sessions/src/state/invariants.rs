@@ -11,7 +11,8 @@ use crate::limits::CHECKED_ITEMS_MAX;
 
 impl State {
     pub(super) fn check_invariants(&self) {
-        let items = self.sessions.len() + self.subscription_count + self.messages.entries;
+        let items =
+            self.sessions.len() + self.subscription_count + self.messages.entries + self.messages.pages;
         if !cfg!(debug_assertions) || items > CHECKED_ITEMS_MAX {
             return;
         }
@@ -38,10 +39,18 @@ impl State {
             deadlines.extend(session.metadata.deadline_ms().map(|deadline_ms| (deadline_ms, *id)));
             subscriptions += session.subscriptions.len();
             session.queue.check_invariants();
-            assert_eq!(session.backlog.bytes(), session.queue.bytes, "a backlog counts for its user");
+            assert_eq!(
+                session.backlog.bytes(),
+                session.queue.resident_bytes,
+                "a backlog counts for its user"
+            );
         }
         assert_eq!(self.deadlines, deadlines, "exactly the current deadlines are scheduled");
         assert_eq!(self.subscription_count, subscriptions, "each subscription is counted once");
-        self.messages.check_invariants(self.sessions.values().map(|session| &session.queue));
+        let queues = self.sessions.values().map(|session| &session.queue);
+        let in_flight: usize = queues.clone().map(|queue| queue.in_flight.count).sum();
+        assert_eq!(self.messages.entries_in_flight, in_flight, "each entry in flight is counted once");
+        self.messages
+            .check_invariants(queues.flat_map(|queue| &queue.entries).map(|(_, entry)| entry.message));
     }
 }

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use broker_metrics::discards::Reason;
+
 use super::State;
 use super::records::{DueWill, Presence, Record, SessionMetadata};
 use super::stream::Stream;
@@ -38,6 +40,7 @@ impl State {
     /// Unlike a clock, the count does not advance while this node is paused.
     pub(crate) fn tick(&mut self, is_node_live: impl Fn(i32) -> bool) {
         self.relays.tick();
+        self.review_backlogs();
         self.expire_fences();
         let mut forgotten = Vec::new();
         for (id, gateway) in &mut self.gateways {
@@ -92,7 +95,7 @@ impl State {
                 return;
             };
             self.sweep_from = SessionId(id.0 + 1);
-            self.remove_expired(id);
+            self.sweep_queue(id);
             if self.is_step_over() {
                 return;
             }
@@ -266,7 +269,7 @@ impl State {
         self.update(id, metadata);
     }
 
-    fn update(&mut self, id: SessionId, metadata: SessionMetadata) {
+    pub(super) fn update(&mut self, id: SessionId, metadata: SessionMetadata) {
         let queue = &self.sessions[&id].queue;
         self.record(Record::Session(
             id,
@@ -278,8 +281,9 @@ impl State {
     fn end(&mut self, id: SessionId, mut metadata: SessionMetadata) {
         self.make_will_due(&mut metadata);
         self.announce_all(id, MemberStatus::Left);
-        self.return_assigned(id);
-        self.record(Record::End(id));
+        let has_expired =
+            metadata.expiry_s > 0 && metadata.expires_at_ms().is_some_and(|at_ms| at_ms <= self.step.now_ms);
+        self.remove_or_retire(id, metadata, if has_expired { Reason::Expired } else { Reason::Deleted });
     }
 
     fn make_will_due(&mut self, metadata: &mut SessionMetadata) {

@@ -22,7 +22,10 @@ impl State {
                 break;
             }
             bytes += ITEM_BYTES;
-            if has_client_id && listing.user.as_ref().is_none_or(|user| *user == name.user) {
+            if has_client_id
+                && !self.backlog.retired.contains(id)
+                && listing.user.as_ref().is_none_or(|user| *user == name.user)
+            {
                 let session = &self.sessions[id];
                 bytes += session.metadata.bytes();
                 bytes += session.subscriptions.keys().map(|filter| ITEM_BYTES + filter.len()).sum::<usize>();
@@ -48,8 +51,8 @@ fn summarize(session: &Session) -> SessionSummary {
         expiry_s: metadata.expiry_s,
         expires_at_ms: metadata.expires_at_ms(),
         subscriptions: session.subscriptions().collect(),
-        queued_messages: queue.entries.len() as u64,
-        queued_bytes: queue.bytes as u64,
+        queued_messages: queue.len() as u64,
+        queued_bytes: queue.bytes() as u64,
         in_flight_messages: queue.in_flight.count as u64,
         has_will: metadata.will.is_some(),
     }

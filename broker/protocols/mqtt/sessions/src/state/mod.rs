@@ -9,7 +9,9 @@
 //! | `records`, `apply`, `snapshot` | the log format, its replay, and snapshots |
 //! | `commands` | applies the commands of gateways exactly once |
 //! | `lifecycle` | connections, takeovers, wills and session expiry |
-//! | `delivery`, `queue` | matching, queuing, flow control and the limits on backlogs |
+//! | `delivery`, `sending` | matching and queuing, and sending with flow control |
+//! | `queue`, `messages` | the queue of a session, and the messages that queues share |
+//! | `backlog`, `spill`, `fetch` | the limits on backlogs, and their moves between memory and the log |
 //! | `stream` | the notices for a gateway |
 //! | `relays`, `groups` | messages between coordinators, and shared subscriptions |
 //! | `fencing` | revokes connections, and rejects their late publications |
@@ -19,17 +21,22 @@
 
 mod access;
 mod apply;
+mod backlog;
 mod commands;
 mod delivery;
 mod fencing;
+mod fetch;
 mod groups;
 mod invariants;
 mod lifecycle;
 mod listing;
+mod messages;
 mod queue;
 pub(crate) mod records;
 mod relays;
+mod sending;
 mod snapshot;
+mod spill;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -42,16 +49,19 @@ use broker_ledger::{Ledger, Tally};
 use broker_messaging::publish::fences::{Fences, Generation};
 
 use self::access::{Access, SessionMemory};
+use self::backlog::Backlog;
 use self::delivery::SubscriptionOptions;
 use self::groups::Groups;
-use self::queue::{Messages, Queue};
+use self::messages::Messages;
+use self::queue::Queue;
 use self::records::{DueWill, Presence, Progress, Record, SessionMetadata};
 use self::relays::Relays;
 pub(crate) use self::snapshot::Cursor;
+pub(crate) use self::spill::{Bodies, Draft, Spill};
 use self::stream::Stream;
 use crate::filter::FilterTree;
 use crate::limits::{BATCH_BYTES, Budgets, DEFERRED_DEQUEUE_BYTES_MAX, DEFERRED_RECORDS_MAX, WORK_PER_STEP};
-use crate::protocol::{ChannelId, ConnectionId, SessionId, SessionName};
+use crate::protocol::{ChannelId, ConnectionId, Room, SessionId, SessionName};
 use crate::{Counters, SessionKey, Subscription, Usage};
 
 /// The state of one session coordinator.
@@ -70,6 +80,7 @@ pub(crate) struct State {
     subscription_count: usize,
     memory: SessionMemory,
     messages: Messages,
+    pub(crate) backlog: Backlog,
     gateways: BTreeMap<ChannelId, GatewayState>,
     groups: Groups,
     relays: Relays,
@@ -112,6 +123,9 @@ struct Step {
     now_ms: i64,
     /// Whether publications that must be stored are rejected.
     rejects_storage: bool,
+    disk: Room,
+    /// Whether the current command has added to something that is short of room.
+    has_used_reserve: bool,
     work: usize,
     /// The client in the stamp of the publication that is being routed, if it has one.
     publisher: Option<u64>,
@@ -123,7 +137,7 @@ struct Session {
     queue: Queue,
     /// The memory of `metadata` and `subscriptions`, in the account of the session's user.
     memory: Tally,
-    /// The same for `queue`. A message that several queues share counts in full for each, because each keeps it.
+    /// The same for the resident entries of `queue`. A message that several queues share counts in full for each.
     backlog: Tally,
     /// The packet identifiers of the client's QoS 2 publications that await their PUBREL.
     reserved: BTreeSet<u16>,
@@ -167,6 +181,7 @@ impl State {
             is_upgraded: false,
             keys_with_due_will: BTreeSet::new(),
             messages: Messages::default(),
+            backlog: Backlog::default(),
             gateways: BTreeMap::new(),
             groups: Groups::default(),
             relays: Relays::default(),
@@ -182,9 +197,9 @@ impl State {
     }
 
     /// Sets the wall clock time and the state of the disk for the following calls, and renews their work budget.
-    pub(crate) fn begin_step(&mut self, now_ms: i64, is_disk_full: bool) {
+    pub(crate) fn begin_step(&mut self, now_ms: i64, disk: Room) {
         self.check_invariants();
-        self.step = Step { now_ms, rejects_storage: is_disk_full, work: 0, publisher: None };
+        self.step = Step { now_ms, rejects_storage: self.is_out_of_room(disk), disk, ..Step::default() };
     }
 
     /// Prepares a replayed state for requests. Sends are not logged, so this assumes that the previous coordinator
@@ -203,9 +218,12 @@ impl State {
         }
     }
 
-    /// Returns whether urgent records or notices are waiting. New relays and wills come with urgent records.
+    /// Returns whether urgent records, notices or paging are waiting. New relays and wills come with urgent records.
     pub(crate) fn has_output(&self) -> bool {
-        self.journal.is_urgent || self.gateways.values().any(|gateway| !gateway.stream.is_empty())
+        self.journal.is_urgent
+            || self.gateways.values().any(|gateway| !gateway.stream.is_empty())
+            || self.needs_spill()
+            || self.needs_fetch()
     }
 
     /// Returns the bytes that count against the budgets for sessions, backlogs and relays.
@@ -217,7 +235,10 @@ impl State {
         Usage {
             sessions: self.sessions.len(),
             subscriptions: self.subscription_count,
-            queued_messages: self.messages.entries,
+            queued_messages: self.messages.entries + self.messages.paged_entries,
+            queued_bytes: self.backlog_bytes().map(|(_, bytes)| bytes).sum(),
+            paged_messages: self.messages.paged_entries,
+            nearly_full_sessions: self.backlog.near_limit.len(),
             bytes: self.memory_bytes().iter().sum(),
         }
     }
@@ -231,7 +252,7 @@ impl State {
     /// Makes a change that a failover may undo.
     fn record_deferred(&mut self, record: Record) {
         if let Record::Dequeue(id, sequence) = &record
-            && let Some(entry) = self.sessions.get(id).and_then(|session| session.queue.entries.get(sequence))
+            && let Some(entry) = self.sessions.get(id).and_then(|session| session.queue.get(*sequence))
         {
             self.journal.dequeued_bytes += entry.bytes as usize;
         }

@@ -1,26 +1,45 @@
-//! The queue of a session, and the messages that the queues of a partition share.
+//! The queue of a session.
+//!
+//! An entry is either *resident*, or in a *page* in the log. The ranges of the pages are disjoint and contain no
+//! resident entry. Only resident entries are sent, and sending never passes a page.
+//!
+//! # Packet identifiers
+//!
+//! The packet identifier of a delivery is derived from its sequence number, so it survives a failover without being
+//! logged. An entry whose identifier is still held by an earlier delivery is *renumbered* before it is sent, into the
+//! gap of [`SEQUENCE_STRIDE`] that follows it. An identifier is reused only after the removal of its previous holder
+//! is committed, so no coordinator can have sent an entry that needs renumbering.
 
-use std::collections::{BTreeMap, btree_map};
-use std::sync::Arc;
+use std::collections::{BTreeSet, VecDeque, vec_deque};
+use std::ops::Range;
+use std::rc::Rc;
 
-use super::records::{Entry, MessageId};
-use crate::Publication;
+use super::messages::{Messages, VhostBacklog};
+use super::records::{Entry, PageRef, Splice};
 use crate::limits::{
-    DEFERRED_DEQUEUE_BYTES_MAX, DEFERRED_RECORDS_MAX, IN_FLIGHT_SPAN_MAX, ITEM_BYTES, PREFETCH_BYTES_MAX,
-    PREFETCH_MESSAGES_MAX,
+    DEFERRED_DEQUEUE_BYTES_MAX, DEFERRED_RECORDS_MAX, IDLE_SLOTS, PREFETCH_BYTES_MAX, PREFETCH_MESSAGES_MAX,
+    SEQUENCE_STRIDE,
 };
 use crate::protocol::Sequence;
 
+/// The number of packet identifiers.
+const PACKET_IDS: u64 = u16::MAX as u64;
+
 /// The unacknowledged messages of one session at QoS 1 and 2.
-#[derive(Default)]
 pub(super) struct Queue {
-    pub(super) entries: BTreeMap<Sequence, Entry>,
-    pub(super) bytes: usize,
-    /// The sequence number of the next entry.
+    /// The resident entries, in order.
+    pub(super) entries: VecDeque<(Sequence, Entry)>,
+    pub(super) pages: VecDeque<PageRef>,
+    /// The size of the messages of the resident entries.
+    pub(super) resident_bytes: usize,
+    paged_entries: usize,
+    paged_bytes: usize,
+    /// One past the highest sequence number that was used.
     pub(super) end: Sequence,
     /// The client may have received the entries below this sequence number, so they do not expire.
     pub(super) sent_below: Sequence,
     pub(super) in_flight: InFlight,
+    pub(super) vhost: Rc<VhostBacklog>,
 }
 
 /// The entries that were sent in the current stream to the gateway of the current connection.
@@ -28,150 +47,320 @@ pub(super) struct Queue {
 pub(super) struct InFlight {
     end: Sequence,
     pub(super) count: usize,
-    bytes: usize,
+    pub(super) bytes: usize,
+    /// The number of consecutive packet identifiers, from that of `end` on, that are known to be free.
+    free_ids: u64,
 }
 
-/// The messages that are in at least one queue.
-#[derive(Default)]
-pub(super) struct Messages {
-    pub(super) by_id: BTreeMap<MessageId, Message>,
-    pub(super) next_id: MessageId,
-    /// The number of entries in all queues.
-    pub(super) entries: usize,
-    content_bytes: usize,
+/// The limits on the entries in flight of one session.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Window {
+    pub(super) messages: usize,
+    pub(super) bytes: usize,
+    /// The size of the largest message that may be sent.
+    pub(super) message_bytes: usize,
 }
 
-#[derive(Default)]
-pub(super) struct Message {
-    /// The content. It is `None` until its record is applied.
-    pub(super) publication: Option<Arc<Publication>>,
-    references: usize,
+/// What follows the entries in flight.
+pub(super) enum Next<'a> {
+    Entry(Sequence, &'a Entry),
+    Page(&'a PageRef),
+}
+
+impl Window {
+    pub(super) fn fits(self, entry: &Entry) -> bool {
+        entry.is_received || entry.bytes as usize <= self.message_bytes
+    }
+
+    /// Returns whether another message may follow `count` messages of `bytes` in total. A second one always may, so
+    /// that one large message without an acknowledgement does not stop the delivery.
+    pub(super) fn admits(self, count: usize, bytes: usize) -> bool {
+        count < 2 || (count < self.messages && bytes < self.bytes)
+    }
 }
 
 impl Queue {
+    pub(super) fn new(vhost: Rc<VhostBacklog>) -> Self {
+        Self {
+            entries: VecDeque::new(),
+            pages: VecDeque::new(),
+            resident_bytes: 0,
+            paged_entries: 0,
+            paged_bytes: 0,
+            end: Sequence::default(),
+            sent_below: Sequence::default(),
+            in_flight: InFlight::default(),
+            vhost,
+        }
+    }
+
+    /// Returns the number of entries, resident or not.
+    pub(super) fn len(&self) -> usize {
+        self.entries.len() + self.paged_entries
+    }
+
+    /// Returns the size of the messages of all entries.
+    pub(super) fn bytes(&self) -> usize {
+        self.resident_bytes + self.paged_bytes
+    }
+
+    pub(super) fn get(&self, sequence: Sequence) -> Option<&Entry> {
+        Some(&self.entries[self.find(sequence)?].1)
+    }
+
+    /// Returns the resident entries within a range, which is empty if its bounds are reversed.
+    pub(super) fn range(&self, range: Range<Sequence>) -> vec_deque::Iter<'_, (Sequence, Entry)> {
+        self.entries.range(self.position(range.start.min(range.end))..self.position(range.end))
+    }
+
+    /// Returns the index of the first page that ends after `sequence`.
+    pub(super) fn page_position(&self, sequence: Sequence) -> usize {
+        self.pages.partition_point(|page| page.end <= sequence)
+    }
+
+    /// Returns where the resident entries from `sequence` on are interrupted by a page, or else end.
+    pub(super) fn run_end(&self, sequence: Sequence) -> Sequence {
+        self.pages.get(self.page_position(sequence)).map_or(self.end, |page| page.first)
+    }
+
+    /// Returns the entries between those in flight and the first page.
+    pub(super) fn sendable(&self) -> vec_deque::Iter<'_, (Sequence, Entry)> {
+        self.range(self.in_flight.end..self.run_end(Sequence::default()))
+    }
+
     /// Adds an entry, unless a snapshot merely repeats it.
     pub(super) fn insert(&mut self, sequence: Sequence, entry: &Entry, messages: &mut Messages) {
-        if let btree_map::Entry::Vacant(slot) = self.entries.entry(sequence) {
-            assert!(sequence >= self.in_flight.end, "a new entry follows those that were sent");
-            slot.insert(entry.clone());
-            self.bytes += entry.bytes as usize;
-            self.end = self.end.max(sequence.next());
-            messages.add_reference(entry.message);
+        let index = if sequence >= self.end {
+            self.entries.len()
+        } else if self.find(sequence).is_some() || self.run_end(sequence) <= sequence {
+            return;
+        } else {
+            self.position(sequence)
+        };
+        assert!(sequence >= self.in_flight.end, "a new entry follows those that were sent");
+        if self.entries.is_empty() {
+            // A broadcast to a fleet adds one entry to each queue.
+            self.entries.reserve_exact(1);
+        }
+        self.entries.insert(index, (sequence, entry.clone()));
+        self.end = self.end.max(sequence.next());
+        self.count_added(entry, messages);
+    }
+
+    pub(super) fn mark_received(&mut self, sequence: Sequence) {
+        if let Some(index) = self.find(sequence) {
+            self.entries[index].1.is_received = true;
         }
     }
 
     pub(super) fn remove(&mut self, sequence: Sequence, messages: &mut Messages) {
-        let Some(entry) = self.entries.remove(&sequence) else { return };
-        self.bytes -= entry.bytes as usize;
-        if sequence < self.in_flight.end {
-            self.in_flight.count -= 1;
-            self.in_flight.bytes -= entry.bytes as usize;
+        let Some((_, entry)) = self.find(sequence).and_then(|index| self.entries.remove(index)) else {
+            return;
+        };
+        if self.count_removed(sequence, &entry, messages) {
+            messages.released_bytes += u64::from(entry.bytes);
         }
-        assert!(self.in_flight.count <= self.entries.len(), "only queued entries are in flight");
-        messages.remove_reference(entry.message);
+        self.shrink(IDLE_SLOTS);
     }
 
-    /// Removes the entries from `start` on.
+    /// Removes the entries and pages from `start` on.
     pub(super) fn truncate(&mut self, start: Sequence, messages: &mut Messages) {
-        while let Some((&last, _)) = self.entries.last_key_value().filter(|(last, _)| **last >= start) {
+        while let Some(&(last, _)) = self.entries.back().filter(|(last, _)| *last >= start) {
             self.remove(last, messages);
         }
+        self.splice(&Splice::removal(start..self.end.max(start)), messages);
     }
 
-    /// Returns the next entry to send, if the gateway has room for it.
-    pub(super) fn next_to_send(&self) -> Option<(Sequence, &Entry)> {
-        if self.in_flight.count >= PREFETCH_MESSAGES_MAX || self.in_flight.bytes >= PREFETCH_BYTES_MAX {
+    /// Replaces the entries and pages within a range.
+    pub(super) fn splice(&mut self, splice: &Splice, messages: &mut Messages) {
+        let (bytes_before, start) = (self.bytes(), self.position(splice.start));
+        // The rotation brings the range to the front, and the place of its replacement to the back.
+        let removed = self.position(splice.end) - start;
+        self.entries.rotate_left(start);
+        for _ in 0..removed {
+            if let Some((sequence, entry)) = self.entries.pop_front() {
+                self.count_removed(sequence, &entry, messages);
+            }
+        }
+        for paged in &splice.entries {
+            assert!(paged.sequence >= self.in_flight.end, "sending never passes a page");
+            self.entries.push_back((paged.sequence, paged.entry.clone()));
+            self.count_added(&paged.entry, messages);
+            messages.store(paged.entry.message, paged.body);
+        }
+        self.entries.rotate_right(start + splice.entries.len());
+        self.splice_pages(splice, messages);
+        self.end = self.end.max(splice.end);
+        messages.released_bytes += bytes_before.saturating_sub(self.bytes()) as u64;
+        self.shrink(0);
+    }
+
+    /// Frees most of the unused capacity, if there is room for more than `slots` entries.
+    pub(super) fn shrink(&mut self, slots: usize) {
+        if self.entries.capacity() > slots.max(4 * self.entries.len()) {
+            self.entries.shrink_to(2 * self.entries.len());
+        }
+    }
+
+    /// Returns what must be sent next, if the window has room for it.
+    pub(super) fn next_to_send(&self, window: Window) -> Option<Next<'_>> {
+        if !window.admits(self.in_flight.count, self.in_flight.bytes) {
             return None;
         }
-        let (&sequence, entry) = self.entries.range(self.in_flight.end..).next()?;
-        let (oldest, _) = self.entries.first_key_value()?;
-        (sequence.0 - oldest.0 < IN_FLIGHT_SPAN_MAX).then_some((sequence, entry))
+        match (self.entries.get(self.in_flight.count), self.pages.front()) {
+            (Some((sequence, entry)), page) if page.is_none_or(|page| *sequence < page.first) => {
+                Some(Next::Entry(*sequence, entry))
+            }
+            (_, page) => page.map(Next::Page),
+        }
     }
 
-    /// Records that the result of [`Self::next_to_send`] was sent.
-    pub(super) fn mark_sent(&mut self, sequence: Sequence, bytes: u32) {
-        assert!(sequence >= self.in_flight.end, "entries are sent in order");
+    /// Returns whether the packet identifier of the next entry is known to be free.
+    pub(super) fn has_free_id(&self, sequence: Sequence) -> bool {
+        id_distance(self.in_flight.end, sequence) < self.in_flight.free_ids
+    }
+
+    /// Finds the free packet identifiers from that of the next entry on, in linear time. Returns `false` if a delivery
+    /// holds that one. The caller must commit all earlier removals before the entry is sent.
+    pub(super) fn find_free_ids(&mut self, sequence: Sequence) -> bool {
+        let held = self.entries.range(..self.in_flight.count);
+        let free_ids = held.map(|(held, _)| id_distance(sequence, *held)).min().unwrap_or(PACKET_IDS);
+        if free_ids > 0 {
+            self.in_flight.free_ids = id_distance(self.in_flight.end, sequence) + free_ids;
+        }
+        free_ids > 0
+    }
+
+    /// Returns a sequence number for the next entry that keeps its position and has a free packet identifier. Entries
+    /// from before cluster version 16 have no gaps, and therefore no such number.
+    pub(super) fn renumbered(&self, sequence: Sequence) -> Option<Sequence> {
+        let held: BTreeSet<_> =
+            self.entries.range(..self.in_flight.count).map(|(held, _)| held.packet_id()).collect();
+        let following = self.entries.get(self.in_flight.count + 1).map(|(following, _)| *following);
+        let end = following.into_iter().chain(self.pages.front().map(|page| page.first)).min();
+        // The entries that follow need the identifiers in the first half of the gap soonest.
+        (sequence.0 + SEQUENCE_STRIDE / 2..end.map_or(u64::MAX, |end| end.0))
+            .map(Sequence)
+            .find(|candidate| !held.contains(&candidate.packet_id()))
+    }
+
+    /// Records that the next entry was sent, whose packet identifier was found to be free.
+    pub(super) fn mark_sent(&mut self, messages: &mut Messages) {
+        let (sequence, entry) = &self.entries[self.in_flight.count];
+        assert!(self.has_free_id(*sequence), "deliveries in flight have distinct packet identifiers");
+        self.in_flight.free_ids -= id_distance(self.in_flight.end, *sequence) + 1;
         self.in_flight.end = sequence.next();
         self.in_flight.count += 1;
-        self.in_flight.bytes += bytes as usize;
+        self.in_flight.bytes += entry.bytes as usize;
         self.sent_below = self.sent_below.max(sequence.next());
+        messages.entries_in_flight += 1;
+    }
+
+    /// Starts sending from the first entry again.
+    pub(super) fn rewind(&mut self, messages: &mut Messages) {
+        messages.entries_in_flight -= std::mem::take(&mut self.in_flight).count;
     }
 
     /// Marks the entries that the previous coordinator can have sent: those whose acknowledgements it had not yet
-    /// logged, and a full prefetch after them. Marked entries cannot be dropped to shorten the queue.
+    /// logged, and a full window after them, in which one message can have any size.
     pub(super) fn assume_prefetch_sent(&mut self) {
-        let mut bytes = 0;
-        for (sequence, entry) in self.entries.iter().take(DEFERRED_RECORDS_MAX + PREFETCH_MESSAGES_MAX) {
-            if bytes >= DEFERRED_DEQUEUE_BYTES_MAX + PREFETCH_BYTES_MAX {
+        let (mut bytes, mut largest, mut sent_below) = (0, 0, self.sent_below);
+        for (sequence, entry) in self.sendable().take(DEFERRED_RECORDS_MAX + PREFETCH_MESSAGES_MAX) {
+            if bytes - largest >= DEFERRED_DEQUEUE_BYTES_MAX + PREFETCH_BYTES_MAX {
                 break;
             }
             bytes += entry.bytes as usize;
-            self.sent_below = self.sent_below.max(sequence.next());
+            largest = largest.max(entry.bytes as usize);
+            sent_below = sent_below.max(sequence.next());
+        }
+        self.sent_below = sent_below;
+    }
+
+    /// Checks the totals and the order of the entries and pages, in linear time.
+    pub(super) fn check_invariants(&self) {
+        assert!(self.entries.iter().is_sorted_by(|a, b| a.0 < b.0), "entries are in order");
+        assert!(self.pages.iter().is_sorted_by(|a, b| a.end <= b.first), "pages are disjoint");
+        let below = |end: Sequence| {
+            self.range(Sequence::default()..end)
+                .fold((0, 0), |(count, bytes), (_, entry)| (count + 1, bytes + entry.bytes as usize))
+        };
+        assert_eq!(
+            below(self.end),
+            (self.entries.len(), self.resident_bytes),
+            "a queue's size matches its entries"
+        );
+        let InFlight { end, count, bytes, .. } = self.in_flight;
+        assert_eq!(below(end), (count, bytes), "the entries in flight are a prefix of the queue");
+        assert!(end <= self.sent_below, "an entry in flight does not expire");
+        for page in &self.pages {
+            assert!(end <= page.first, "sending never passes a page");
+            assert_eq!(self.range(page.first..page.end).len(), 0, "an entry is either resident or in a page");
         }
     }
 
-    /// Returns the entries that no connection has received.
-    pub(super) fn unsent(&self) -> btree_map::Range<'_, Sequence, Entry> {
-        self.entries.range(self.sent_below..)
+    /// Returns the index of the first entry that is not below `sequence`.
+    fn position(&self, sequence: Sequence) -> usize {
+        match self.entries.front() {
+            // Most clients acknowledge in order.
+            Some((first, _)) if *first >= sequence => 0,
+            _ => self.entries.partition_point(|(known, _)| *known < sequence),
+        }
     }
 
-    /// Checks the totals against the entries, in linear time.
-    pub(super) fn check_invariants(&self) {
-        let below = |end: Sequence| {
-            self.entries
-                .range(..end)
-                .fold((0, 0), |(count, bytes), (_, entry)| (count + 1, bytes + entry.bytes as usize))
-        };
-        assert_eq!(below(self.end), (self.entries.len(), self.bytes), "a queue's size matches its entries");
-        let InFlight { end, count, bytes } = self.in_flight;
-        assert_eq!(below(end), (count, bytes), "the entries in flight are a prefix of the queue");
-        assert!(end <= self.sent_below, "an entry in flight neither expires nor is dropped");
+    fn find(&self, sequence: Sequence) -> Option<usize> {
+        let index = self.position(sequence);
+        (self.entries.get(index)?.0 == sequence).then_some(index)
+    }
+
+    fn splice_pages(&mut self, splice: &Splice, messages: &mut Messages) {
+        let (start, pages_before) = (self.page_position(splice.start), self.pages.len());
+        let end = self.pages.partition_point(|page| page.first < splice.end);
+        for old in self.pages.drain(start..end) {
+            self.paged_entries -= old.count as usize;
+            self.paged_bytes -= old.bytes as usize;
+            self.vhost.remove(old.count as usize, old.bytes as usize);
+            messages.paged_entries -= old.count as usize;
+            if splice.page.is_none_or(|new| new.location != old.location) {
+                messages.released_bytes += u64::from(old.item_bytes);
+            }
+        }
+        if let Some(new) = splice.page {
+            if self.pages.len() == self.pages.capacity() {
+                self.pages.reserve_exact(1 + self.pages.len() / 4);
+            }
+            self.pages.insert(start, new);
+            self.paged_entries += new.count as usize;
+            self.paged_bytes += new.bytes as usize;
+            self.vhost.add(new.count as usize, new.bytes as usize);
+            messages.paged_entries += new.count as usize;
+        }
+        if self.pages.capacity() > self.pages.len() + self.pages.len() / 2 {
+            self.pages.shrink_to_fit();
+        }
+        messages.pages = messages.pages + self.pages.len() - pages_before;
+        self.vhost.pages.update(|pages| pages + self.pages.len() - pages_before);
+    }
+
+    fn count_added(&mut self, entry: &Entry, messages: &mut Messages) {
+        self.resident_bytes += entry.bytes as usize;
+        self.vhost.add(1, entry.bytes as usize);
+        messages.add_reference(entry.message);
+    }
+
+    /// Returns whether the body of the entry's message is stored.
+    fn count_removed(&mut self, sequence: Sequence, entry: &Entry, messages: &mut Messages) -> bool {
+        self.resident_bytes -= entry.bytes as usize;
+        self.vhost.remove(1, entry.bytes as usize);
+        if sequence < self.in_flight.end {
+            self.in_flight.count -= 1;
+            self.in_flight.bytes -= entry.bytes as usize;
+            messages.entries_in_flight -= 1;
+        }
+        messages.remove_reference(entry.message)
     }
 }
 
-impl Messages {
-    pub(super) fn get(&self, id: MessageId) -> Option<&Arc<Publication>> {
-        self.by_id.get(&id)?.publication.as_ref()
-    }
-
-    /// Sets the content of a message, if a queue refers to it.
-    pub(super) fn fill(&mut self, id: MessageId, publication: &Arc<Publication>) {
-        if let Some(message) = self.by_id.get_mut(&id).filter(|message| message.publication.is_none()) {
-            message.publication = Some(Arc::clone(publication));
-            self.content_bytes += publication.bytes();
-        }
-    }
-
-    /// Returns the estimated memory of the messages and their entries.
-    pub(super) fn bytes(&self) -> usize {
-        self.content_bytes + self.entries * ITEM_BYTES
-    }
-
-    /// Checks the reference counts against all queues, in linear time.
-    pub(super) fn check_invariants<'a>(&self, queues: impl Iterator<Item = &'a Queue>) {
-        let mut references = BTreeMap::<MessageId, usize>::new();
-        for entry in queues.flat_map(|queue| queue.entries.values()) {
-            *references.entry(entry.message).or_default() += 1;
-        }
-        assert_eq!(self.entries, references.values().sum::<usize>(), "each entry is counted once");
-        let stored = self.by_id.iter().map(|(id, message)| (*id, message.references));
-        assert!(stored.eq(references), "a message is kept for exactly the entries that refer to it");
-    }
-
-    fn add_reference(&mut self, id: MessageId) {
-        self.by_id.entry(id).or_default().references += 1;
-        self.next_id = self.next_id.max(MessageId(id.0 + 1));
-        self.entries += 1;
-    }
-
-    fn remove_reference(&mut self, id: MessageId) {
-        let btree_map::Entry::Occupied(mut message) = self.by_id.entry(id) else {
-            unreachable!("a message exists while an entry refers to it")
-        };
-        self.entries -= 1;
-        message.get_mut().references -= 1;
-        if message.get().references == 0 {
-            self.content_bytes -= message.remove().publication.map_or(0, |publication| publication.bytes());
-        }
-    }
+/// Returns the number of steps from the packet identifier of `from` to that of `to`, wrapping around.
+fn id_distance(from: Sequence, to: Sequence) -> u64 {
+    (u64::from(to.packet_id()) + PACKET_IDS - u64::from(from.packet_id())) % PACKET_IDS
 }

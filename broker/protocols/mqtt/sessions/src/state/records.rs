@@ -3,6 +3,7 @@
 //! A record sets or removes one item. A snapshot therefore consists of ordinary records, and may be interleaved with
 //! changes. The rkyv layout is a disk format: a change needs a new version in `coordinator/fragments.rs`.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use broker_messaging::publish::fences::FenceChange;
@@ -14,6 +15,9 @@ use crate::protocol::{
     Reply, Sequence, SessionId, SessionName,
 };
 use crate::{Publication, Qos, SessionKey, Subscription, Will};
+
+/// Starts the client identifier of a retired session. MQTT forbids this character, so no client can claim one.
+pub(super) const RETIRED_PREFIX: char = '\0';
 
 /// Identifies a stored message within a partition. Session queues share it by this ID.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,7 +37,7 @@ pub(crate) enum Record {
     /// Sets [`Entry::is_received`].
     Received(SessionId, Sequence),
     Dequeue(SessionId, Sequence),
-    /// Removes an entry and all later ones.
+    /// Removes an entry and all later ones. Only older versions write it.
     Truncate(SessionId, Sequence),
     /// Reserves the packet identifier of a QoS 2 publication from the client.
     Reserve(SessionId, u16),
@@ -54,6 +58,11 @@ pub(crate) enum Record {
     /// Notes that a partition has committed its relays before this number.
     LaneCommitted(i32, u64),
     Fence(Box<FenceChange>),
+    /// Replaces the contents of messages by their locations in the log.
+    Stored(Vec<(MessageId, StoredBody)>),
+    Splice(SessionId, Box<Splice>),
+    /// Notes that the IDs before this one may be in use, even if no resident entry has them.
+    NextMessage(MessageId),
 }
 
 /// The part of a session that changes only when its client connects or disconnects, or when its will becomes due.
@@ -78,12 +87,71 @@ pub(crate) enum Presence {
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Entry {
     pub(super) message: MessageId,
-    pub(super) bytes: u32,
+    pub(crate) bytes: u32,
     pub(super) options: DeliveryOptions,
     /// The shared subscription that has assigned the message.
     pub(super) group: Option<Arc<GroupKey>>,
     /// Whether the client has sent PUBREC, so that PUBREL is repeated in place of the message.
     pub(super) is_received: bool,
+}
+
+/// Where an item is in the log: its first offset (the high 48 bits), and its number of consecutive records.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Location(u64);
+
+impl Location {
+    pub(crate) fn new(first: i64, records: u16) -> Self {
+        Self((first as u64) << 16 | u64::from(records))
+    }
+
+    pub(crate) fn offsets(self) -> Range<i64> {
+        let first = (self.0 >> 16) as i64;
+        first..first + i64::from(self.0 as u16)
+    }
+}
+
+/// The content of a message that has left memory.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct StoredBody {
+    pub(crate) location: Location,
+    /// When the message expires, or `i64::MAX`.
+    pub(super) expires_at_ms: i64,
+}
+
+/// An entry in a page.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
+pub(crate) struct PageEntry {
+    pub(crate) sequence: Sequence,
+    pub(crate) entry: Entry,
+    pub(crate) body: StoredBody,
+}
+
+/// Describes the entries of a page that are still queued, which are those from `first` on.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct PageRef {
+    pub(crate) first: Sequence,
+    pub(super) end: Sequence,
+    pub(crate) location: Location,
+    pub(crate) oldest_body: Location,
+    /// The total size of the messages.
+    pub(super) bytes: u64,
+    /// When the last of the messages expires.
+    pub(super) expires_at_ms: i64,
+    /// The size of the page itself.
+    pub(crate) item_bytes: u32,
+    pub(super) count: u16,
+    /// Whether a shared subscription has assigned any of the messages.
+    pub(super) has_shared: bool,
+}
+
+/// Replaces the range `start..end` of a queue by resident entries, followed by a page. The result does not depend on
+/// what the range held, which a replay may not know yet.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Splice {
+    pub(super) start: Sequence,
+    pub(super) end: Sequence,
+    pub(super) entries: Vec<PageEntry>,
+    pub(super) page: Option<PageRef>,
 }
 
 /// The commands of a gateway that have been applied.
@@ -112,6 +180,8 @@ impl Record {
             Self::RelayTo(.., relay) => relay.bytes(),
             Self::Member(group, ..) => group.filter.len(),
             Self::Will(_, Some(due)) => due.will.publication.bytes(),
+            Self::Stored(bodies) => size_of_val(&bodies[..]),
+            Self::Splice(_, splice) => (1 + splice.entries.len()) * ITEM_BYTES,
             _ => 0,
         };
         ITEM_BYTES + content_bytes
@@ -122,7 +192,7 @@ impl Entry {
     /// Returns whether the message can be reassigned within its shared subscription. A QoS 2 message cannot once it has
     /// been sent (MQTT-4.8.2-5).
     pub(super) fn is_returnable(&self, was_sent: bool) -> bool {
-        self.group.is_some() && (self.options.qos == Qos::AtLeastOnce || !was_sent)
+        self.group.is_some() && !self.is_received && (self.options.qos == Qos::AtLeastOnce || !was_sent)
     }
 }
 
@@ -132,7 +202,39 @@ impl DueWill {
     }
 }
 
+impl PageRef {
+    /// Describes the last entries of the page at `location`. Returns `None` if there are none.
+    pub(crate) fn of(entries: &[PageEntry], location: Location, item_bytes: u32) -> Option<Self> {
+        Some(Self {
+            first: entries.first()?.sequence,
+            end: entries.last()?.sequence.next(),
+            location,
+            oldest_body: entries.iter().map(|paged| paged.body.location).min()?,
+            bytes: entries.iter().map(|paged| u64::from(paged.entry.bytes)).sum(),
+            expires_at_ms: entries.iter().map(|paged| paged.body.expires_at_ms).max()?,
+            item_bytes,
+            count: entries.len() as u16,
+            has_shared: entries.iter().any(|paged| paged.entry.group.is_some()),
+        })
+    }
+}
+
+impl Splice {
+    pub(super) fn removal(range: Range<Sequence>) -> Self {
+        Self { start: range.start, end: range.end, entries: Vec::new(), page: None }
+    }
+
+    pub(super) fn of_page(page: PageRef) -> Self {
+        Self { page: Some(page), ..Self::removal(page.first..page.end) }
+    }
+}
+
 impl SessionMetadata {
+    /// Returns whether the session has ended, and exists only to return its messages to shared subscriptions.
+    pub(super) fn is_retired(&self) -> bool {
+        self.key.client_id.starts_with(RETIRED_PREFIX)
+    }
+
     pub(super) fn name(&self) -> SessionName {
         self.owner.session_name(&self.key)
     }

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use broker_messaging::publish::fences::FenceChange;
 
 use super::State;
-use super::records::{MessageId, Record};
+use super::messages::Body;
+use super::records::{MessageId, Record, Splice};
 use crate::protocol::{GroupKey, Sequence, SessionId};
 
 /// The next item of a snapshot. The variants are in the order in which they are written.
@@ -20,6 +21,8 @@ pub(crate) enum Cursor {
     Subscriptions(SessionId, Box<str>),
     /// A range of a queue. Later entries were written after the session, and need no copy.
     Queue(SessionId, Sequence, Sequence),
+    /// The pages in a range of a queue.
+    Pages(SessionId, Sequence, Sequence),
     /// A range of messages. Later messages were written after all sessions, and need no copy.
     Messages(MessageId, MessageId),
     Relays(u64, u64),
@@ -53,6 +56,9 @@ impl State {
                     self.journal.push(Record::RelaysApplied(*source, *end));
                 }
                 self.journal.push(Record::RelaysCommitted(self.relays.start()));
+                if self.is_upgraded {
+                    self.journal.push(Record::NextMessage(self.messages.next_id));
+                }
                 Cursor::Session(SessionId::default())
             }
             Cursor::Session(from) => self
@@ -62,20 +68,13 @@ impl State {
                 self.snapshot_subscription(id, &after).unwrap_or(Cursor::Session(SessionId(id.0 + 1)))
             }
             Cursor::Queue(id, from, end) => {
-                let next =
-                    self.sessions.get(&id).and_then(|session| session.queue.entries.range(from..end).next());
-                let Some((sequence, entry)) = next else { return Cursor::Session(SessionId(id.0 + 1)) };
-                self.journal.push(Record::Enqueue(id, *sequence, entry.clone()));
-                Cursor::Queue(id, sequence.next(), end)
+                self.snapshot_entry(id, from, end).unwrap_or(Cursor::Pages(id, Sequence::default(), end))
+            }
+            Cursor::Pages(id, from, end) => {
+                self.snapshot_page(id, from, end).unwrap_or(Cursor::Session(SessionId(id.0 + 1)))
             }
             Cursor::Messages(from, end) => {
-                let Some((id, message)) = self.messages.by_id.range(from..end).next() else {
-                    return Cursor::Relays(0, self.relays.end);
-                };
-                if let Some(publication) = &message.publication {
-                    self.journal.push(Record::Message(*id, Arc::clone(publication)));
-                }
-                Cursor::Messages(MessageId(id.0 + 1), end)
+                self.snapshot_message(from, end).unwrap_or(Cursor::Relays(0, self.relays.end))
             }
             Cursor::Relays(from, end) => {
                 let Some((number, pending)) = self.relays.pending.range(from..end).next() else {
@@ -128,5 +127,28 @@ impl State {
         };
         self.journal.push(Record::Subscribe(id, subscribed.to_subscription(filter)));
         Some(Cursor::Subscriptions(id, filter.clone()))
+    }
+
+    fn snapshot_entry(&mut self, id: SessionId, from: Sequence, end: Sequence) -> Option<Cursor> {
+        let (sequence, entry) = self.sessions.get(&id)?.queue.range(from..end).next()?;
+        self.journal.push(Record::Enqueue(id, *sequence, entry.clone()));
+        Some(Cursor::Queue(id, sequence.next(), end))
+    }
+
+    fn snapshot_page(&mut self, id: SessionId, from: Sequence, end: Sequence) -> Option<Cursor> {
+        let queue = &self.sessions.get(&id)?.queue;
+        let page = queue.pages.get(queue.page_position(from)).filter(|page| page.first < end)?;
+        self.journal.push(Record::Splice(id, Box::new(Splice::of_page(*page))));
+        Some(Cursor::Pages(id, page.end, end))
+    }
+
+    fn snapshot_message(&mut self, from: MessageId, end: MessageId) -> Option<Cursor> {
+        let (&id, message) = self.messages.by_id.range(from..end).next()?;
+        match &message.body {
+            Body::Missing => {}
+            Body::Resident(publication) => self.journal.push(Record::Message(id, Arc::clone(publication))),
+            Body::Stored(body) => self.journal.push(Record::Stored(vec![(id, *body)])),
+        }
+        Some(Cursor::Messages(MessageId(id.0 + 1), end))
     }
 }

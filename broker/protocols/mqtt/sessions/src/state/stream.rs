@@ -6,9 +6,9 @@ use std::sync::Arc;
 use broker_messaging::publish::fences::Generation;
 
 use super::State;
-use super::queue::InFlight;
+use super::fetch::Line;
 use crate::limits::{BATCH_BYTES, GATEWAY_UNRESPONSIVE_TICKS, STREAM_BYTES_MAX, STREAM_CONGESTED_BYTES};
-use crate::protocol::{ChannelId, ConnectionId, Notice, Recipient};
+use crate::protocol::{ChannelId, ConnectionId, Notice, Recipient, Room};
 use crate::{Publication, Qos};
 
 #[derive(Default)]
@@ -18,6 +18,12 @@ pub(super) struct Stream {
     position: Option<u64>,
     notices: VecDeque<Notice>,
     bytes: usize,
+    /// The memory that the gateway had left for deliveries at its last poll.
+    pub(super) room: Room,
+    /// The sessions whose next message is on disk.
+    pub(super) awaiting_fetch: Line,
+    /// The sessions whose next message is too large for `room`.
+    pub(super) awaiting_room: Line,
     /// The generation of the latest [`Notice::Generation`].
     generation: Option<Generation>,
 }
@@ -29,6 +35,11 @@ impl Stream {
 
     pub(super) fn is_empty(&self) -> bool {
         self.notices.is_empty()
+    }
+
+    /// Returns whether sessions wait for messages from the disk, and the stream has room for them.
+    pub(super) fn needs_fetch(&self) -> bool {
+        !self.awaiting_fetch.is_empty() && self.bytes < STREAM_CONGESTED_BYTES / 2
     }
 
     pub(super) fn push(&mut self, notice: Notice) {
@@ -53,7 +64,8 @@ impl Stream {
     /// Restarts the stream at a new position. Keeps only the notices that cannot be regenerated from the session
     /// queues: deliveries at QoS 0, `Close` and `Superseded`.
     fn restart(&mut self, position: u64) {
-        let old = std::mem::replace(self, Self { position: Some(position), ..Self::default() });
+        let old =
+            std::mem::replace(self, Self { position: Some(position), room: self.room, ..Self::default() });
         for notice in old.notices {
             match notice {
                 Notice::Deliver(publication, mut recipients) => {
@@ -82,7 +94,7 @@ impl State {
         gateway.stream.restart(fresh_position);
         gateway.stream.push(Notice::Reset { below: ConnectionId(gateway.progress.next), connections });
         for id in sessions {
-            self.sessions.entry(id).and_modify(|session| session.queue.in_flight = InFlight::default());
+            self.sessions.entry(id).and_modify(|session| session.queue.rewind(&mut self.messages));
             self.send_queued(id);
         }
         fresh_position
@@ -95,6 +107,18 @@ impl State {
         if self.is_upgraded && stream.is_open() && stream.generation != Some(self.generation) {
             stream.generation = Some(self.generation);
             stream.push(Notice::Generation(self.generation));
+        }
+    }
+
+    /// Records how much memory a gateway has left for deliveries.
+    pub(crate) fn set_room(&mut self, id: ChannelId, room: Room) {
+        let stream = &mut self.gateways.entry(id).or_default().stream;
+        stream.room = room;
+        // Fetches release the sessions gradually, so that they do not fill the gateway's memory again at once.
+        while room < Room::Exhausted
+            && let Some(session) = stream.awaiting_room.pop()
+        {
+            stream.awaiting_fetch.push_back(session);
         }
     }
 

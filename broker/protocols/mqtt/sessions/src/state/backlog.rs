@@ -1,0 +1,299 @@
+//! The limits and totals of backlogs, and the items in the log that they still need (decision 0099).
+//!
+//! Memory is only a cache: `spill` moves queued messages to the log, and `fetch` reads them back. An entry leaves its
+//! queue only by its acknowledgement, its expiry, its return to a shared subscription, the end of its session, or the
+//! corruption of its last copy.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use broker_metrics::discards::Reason;
+
+use super::State;
+use super::fetch::Line;
+use super::messages::{Body, Messages, VhostBacklog};
+use super::queue::{Queue, Window};
+use super::records::{Location, MessageId, PageRef, Record, Splice};
+use crate::limits::{
+    BacklogLimits, ITEM_BYTES, NEAR_LIMIT_PERCENT, PAGE_REF_BYTES, PREFETCH_BYTES_MAX, PREFETCH_MESSAGES_MAX,
+    PUBLICATION_OVERHEAD_BYTES, REDUCED_PREFETCH_BYTES, SHARED_RETAINED_MAX, SMALL_MESSAGE_BYTES_MAX,
+    STORED_ENTRY_BYTES,
+};
+use crate::protocol::{ChannelId, PartitionSet, Room, Sequence, SessionId, Shortage};
+use crate::{Publication, SessionKey};
+
+/// The state of paging, none of which is durable.
+#[derive(Default)]
+pub(crate) struct Backlog {
+    /// The limits, which the caller keeps current.
+    pub(crate) limits: BacklogLimits,
+    /// The numbers of messages that sessions have lost since the caller last emptied this list.
+    pub(crate) discarded: Vec<(Reason, Arc<SessionKey>, usize)>,
+    /// The shortages that partitions have reported in their latest responses to relays.
+    pub(crate) shortages: BTreeMap<i32, Shortage>,
+    /// The memory that the last spill had to leave, because its entries were being delivered.
+    pub(super) pinned_bytes: usize,
+    /// The bodies of a fetch, during the step that finishes it. `None` stands for a lost one.
+    pub(super) fetched: BTreeMap<MessageId, Option<Arc<Publication>>>,
+    /// The gateway that the last fetch served, or `None` for the retired sessions.
+    pub(super) last_fetch: Option<ChannelId>,
+    pub(super) retired: BTreeSet<SessionId>,
+    /// The retired sessions that wait for a fetch.
+    pub(super) returning: Line,
+    /// The sessions that were near their limit at their last sweep.
+    pub(super) near_limit: BTreeSet<SessionId>,
+    /// The queued retained messages that further subscribers can share, by [`Publication::topic_hash`].
+    retained: BTreeMap<u64, (MessageId, Arc<Publication>)>,
+    retained_bytes: usize,
+}
+
+/// Some of the items to which the state refers.
+#[derive(Default)]
+pub(crate) struct References {
+    /// Bodies, with the sizes of their messages.
+    pub(crate) bodies: Vec<(Location, u32)>,
+    /// Pages, whose entries refer to further bodies.
+    pub(crate) pages: Vec<(SessionId, PageRef)>,
+    /// The session to continue from, if any is left.
+    pub(crate) next: Option<SessionId>,
+}
+
+/// The result of looking for the content of a message in memory.
+pub(super) enum Content<'a> {
+    Found(&'a Arc<Publication>),
+    OnDisk,
+    Lost,
+}
+
+impl Backlog {
+    pub(super) fn content<'a>(&'a self, id: MessageId, body: &'a Body) -> Content<'a> {
+        match (body, self.fetched.get(&id)) {
+            (Body::Resident(publication), _) | (_, Some(Some(publication))) => Content::Found(publication),
+            (Body::Missing, _) | (_, Some(None)) => Content::Lost,
+            (Body::Stored(_), None) => Content::OnDisk,
+        }
+    }
+
+    /// Returns the window of a session whose gateway has `room` for deliveries. Entries in flight cannot leave memory,
+    /// so one session gets at most as many as are still available to the others.
+    pub(super) fn window(&self, messages: &Messages, room: Room) -> Window {
+        let available =
+            (self.limits.memory_bytes / 8 / ITEM_BYTES).saturating_sub(messages.entries_in_flight);
+        Window {
+            messages: available.clamp(self.limits.window_min, PREFETCH_MESSAGES_MAX),
+            message_bytes: if room == Room::Exhausted { SMALL_MESSAGE_BYTES_MAX } else { usize::MAX },
+            bytes: match room {
+                Room::Free => PREFETCH_BYTES_MAX,
+                Room::Low => REDUCED_PREFETCH_BYTES,
+                Room::Exhausted => 0,
+            },
+        }
+    }
+
+    /// Returns whether a queue has reached a percentage of one of its limits.
+    pub(super) fn has_reached(&self, queue: &Queue, percent: usize) -> bool {
+        100 * queue.len() >= self.limits.session_messages.saturating_mul(percent)
+            || 100 * queue.bytes() >= self.limits.session_bytes.saturating_mul(percent)
+    }
+}
+
+impl State {
+    /// Returns whether the state refers to any item in the log.
+    pub(crate) fn has_items(&self) -> bool {
+        self.messages.pages + self.messages.stored > 0
+    }
+
+    /// Returns an estimate of the size of all items that the state has stopped referring to. It never decreases.
+    pub(crate) fn released_bytes(&self) -> u64 {
+        self.messages.released_bytes
+    }
+
+    /// Returns an upper estimate of the size of a snapshot. Sessions and subscriptions are charged for their indexes,
+    /// which a snapshot omits.
+    pub(crate) fn snapshot_bytes(&self) -> usize {
+        let [sessions, backlog, relays] = self.memory_bytes();
+        let indexes = (6 * self.sessions.len() + 2 * self.subscription_count) * ITEM_BYTES;
+        sessions.saturating_sub(indexes) + backlog + self.messages.index_bytes() + relays
+    }
+
+    /// Returns the bytes that count against the storage quota of each virtual host. A message counts for each session
+    /// that has queued it.
+    pub(crate) fn backlog_bytes(&self) -> impl Iterator<Item = (&str, u64)> {
+        self.messages.by_vhost.iter().map(|(name, vhost)| {
+            let overhead = vhost.entries.get() * (PUBLICATION_OVERHEAD_BYTES - STORED_ENTRY_BYTES);
+            (name.as_str(), vhost.bytes.get().saturating_sub(overhead) as u64)
+        })
+    }
+
+    /// Adds an urgent record that changes nothing.
+    pub(crate) fn force_write(&mut self) {
+        self.record(Record::NextMessage(self.messages.next_id));
+    }
+
+    /// Returns whether the publishers of a virtual host may continue.
+    pub(crate) fn has_room(&self, vhost: &str) -> bool {
+        self.has_room_to_relay() && self.has_room_for(self.messages.by_vhost.get(vhost).map(Rc::as_ref))
+    }
+
+    /// Returns why the publishers of other coordinators must stop causing relays to this one, if they must.
+    pub(crate) fn shortage(&self) -> Option<Shortage> {
+        if !self.has_room_for(None) || self.are_relays_overdrawn() {
+            return Some(Shortage::AtReceiver);
+        }
+        self.backlog
+            .shortages
+            .values()
+            .any(|shortage| *shortage == Shortage::AtReceiver)
+            .then_some(Shortage::BeyondReceiver)
+    }
+
+    /// Returns the partitions that have relays to receive, or a shortage whose end must be detected.
+    pub(crate) fn active_lanes(&self) -> PartitionSet {
+        self.busy_lanes() | self.backlog.shortages.keys().copied().collect::<PartitionSet>()
+    }
+
+    pub(super) fn has_room_to_relay(&self) -> bool {
+        self.backlog.shortages.is_empty() && self.shortage().is_none()
+    }
+
+    /// Returns the items to which the sessions from `from` on refer, up to the end of the step.
+    ///
+    /// A walk over all sessions finds every older item that is needed after its last step. That is because references
+    /// move only within a session, except for those to shared retained messages, which the first step covers.
+    pub(crate) fn references(&mut self, from: SessionId) -> References {
+        let mut found = References::default();
+        if from == SessionId::default() {
+            self.forget_delivered_retained();
+            for (id, publication) in self.backlog.retained.values() {
+                let stored = self.messages.body(*id).stored();
+                found.bodies.extend(stored.map(|body| (body.location, publication.bytes() as u32)));
+            }
+        }
+        for (id, session) in self.sessions.range(from..) {
+            let Queue { entries, pages, .. } = &session.queue;
+            for (_, entry) in entries {
+                let stored = self.messages.body(entry.message).stored();
+                found.bodies.extend(stored.map(|body| (body.location, entry.bytes)));
+            }
+            found.pages.extend(pages.iter().map(|page| (*id, *page)));
+            self.step.work += 1 + entries.len() + pages.len();
+            if self.is_step_over() {
+                found.next = Some(SessionId(id.0 + 1));
+                break;
+            }
+        }
+        found
+    }
+
+    /// Frees what backlogs no longer need, and lets retired sessions continue.
+    pub(super) fn review_backlogs(&mut self) {
+        self.forget_delivered_retained();
+        self.messages.by_vhost.retain(|_, vhost| Rc::strong_count(vhost) > 1);
+        self.backlog.pinned_bytes = self.backlog.pinned_bytes.min(2 * ITEM_BYTES * self.messages.entries);
+        for id in &self.backlog.retired {
+            self.backlog.returning.push_back(*id);
+        }
+    }
+
+    /// Returns whether publications that must be stored have to be rejected.
+    pub(super) fn is_out_of_room(&self, disk: Room) -> bool {
+        let BacklogLimits { memory_bytes, index_bytes, .. } = self.backlog.limits;
+        if self.is_upgraded {
+            disk == Room::Exhausted || self.messages.index_bytes() >= index_bytes
+        } else {
+            disk != Room::Free || self.messages.resident_bytes() >= memory_bytes
+        }
+    }
+
+    /// Returns whether the disk and the index of pages have room. One virtual host may use seven times as much of the
+    /// index as is free, and the last sixteenth is left for the publications that are under way.
+    pub(super) fn has_room_for(&self, vhost: Option<&VhostBacklog>) -> bool {
+        let free = (self.backlog.limits.index_bytes / 16 * 15).saturating_sub(self.messages.index_bytes());
+        self.step.disk == Room::Free && vhost.map_or(0, |vhost| vhost.pages.get()) * PAGE_REF_BYTES < 7 * free
+    }
+
+    /// Returns the queued message that equals a retained one. Otherwise returns the next ID, which the caller must use
+    /// at once.
+    pub(super) fn share_retained(&mut self, publication: &Arc<Publication>) -> MessageId {
+        let (backlog, hash) = (&mut self.backlog, publication.topic_hash());
+        if let Some((id, known)) = backlog.retained.get(&hash)
+            && self.messages.by_id.contains_key(id)
+            && known == publication
+        {
+            return *id;
+        }
+        backlog.retained_bytes -= backlog.retained.remove(&hash).map_or(0, |(_, old)| old.bytes());
+        while (backlog.retained.len() >= SHARED_RETAINED_MAX
+            || backlog.retained_bytes > backlog.limits.memory_bytes / 8)
+            && let Some((_, (_, old))) = backlog.retained.pop_first()
+        {
+            backlog.retained_bytes -= old.bytes();
+        }
+        backlog.retained.insert(hash, (self.messages.next_id, Arc::clone(publication)));
+        backlog.retained_bytes += publication.bytes();
+        self.messages.next_id
+    }
+
+    /// Removes the expired entries and pages at the start of a session's unsent messages, and compares its queue with
+    /// its limits. Other entries expire when their turn comes.
+    pub(super) fn sweep_queue(&mut self, id: SessionId) {
+        while !self.is_step_over() {
+            let (queue, now_ms) = (&self.sessions[&id].queue, self.step.now_ms);
+            if let Some((sequence, entry)) = queue.range(queue.sent_below..queue.end).next()
+                && self.messages.body(entry.message).is_expired(now_ms)
+            {
+                self.discard_entry(id, *sequence, Reason::Expired);
+            } else if let Some(&page) = queue.pages.iter().find(|page| page.first >= queue.sent_below)
+                && page.expires_at_ms <= now_ms
+            {
+                self.discard_page(id, &page, Reason::Expired);
+            } else {
+                break;
+            }
+        }
+        let Some(session) = self.sessions.get_mut(&id) else { return };
+        session.queue.shrink(0);
+        if self.backlog.has_reached(&session.queue, NEAR_LIMIT_PERCENT) {
+            self.backlog.near_limit.insert(id);
+        } else {
+            self.backlog.near_limit.remove(&id);
+        }
+        // The window may have grown without an acknowledgement from this session.
+        self.send_queued(id);
+    }
+
+    pub(super) fn discard_entry(&mut self, id: SessionId, sequence: Sequence, reason: Reason) {
+        self.count_discards(id, reason, 1);
+        self.record_deferred(Record::Dequeue(id, sequence));
+    }
+
+    pub(super) fn discard_page(&mut self, id: SessionId, page: &PageRef, reason: Reason) {
+        self.count_discards(id, reason, page.count as usize);
+        self.record(Record::Splice(id, Box::new(Splice::removal(page.first..page.end))));
+    }
+
+    pub(super) fn count_discards(&mut self, id: SessionId, reason: Reason, messages: usize) {
+        let key = &self.sessions[&id].metadata.key;
+        match reason {
+            _ if messages == 0 => return,
+            Reason::Expired => self.counters.expired_messages.add(messages as u64),
+            Reason::LengthLimit => {
+                self.counters.dropped_messages.add(messages as u64);
+                self.overflowed = Some(Arc::clone(key));
+            }
+            _ => {}
+        }
+        match self.backlog.discarded.last_mut() {
+            Some((last, other, total)) if *last == reason && other.vhost == key.vhost => *total += messages,
+            _ => self.backlog.discarded.push((reason, Arc::clone(key), messages)),
+        }
+    }
+
+    fn forget_delivered_retained(&mut self) {
+        let delivered =
+            self.backlog.retained.extract_if(.., |_, (id, _)| !self.messages.by_id.contains_key(id));
+        self.backlog.retained_bytes -=
+            delivered.map(|(_, (_, publication))| publication.bytes()).sum::<usize>();
+    }
+}
