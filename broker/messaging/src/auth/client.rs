@@ -1,7 +1,6 @@
 //! The permissions of a user in a virtual host.
 
 use std::cell::{OnceCell, RefCell};
-use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -51,8 +50,8 @@ struct Grants {
     /// The version of the image that `permissions` was read from.
     image_version: Option<u64>,
     permissions: Option<Arc<Permissions>>,
-    /// The matching names for each [`Permission`].
-    names: [BTreeSet<Box<str>>; 3],
+    /// The matching names for each [`Permission`], sorted. Most clients use one, for which a tree is wasteful.
+    names: [Vec<Box<str>>; 3],
 }
 
 impl Client {
@@ -200,15 +199,13 @@ impl Grants {
 
     fn allows(&mut self, permission: Permission, name: &str) -> bool {
         let names = &mut self.names[permission as usize];
-        if names.contains(name) {
-            return true;
-        }
+        let Err(index) = names.binary_search_by(|known| (**known).cmp(name)) else { return true };
         let is_allowed = self.permissions.as_ref().is_some_and(|patterns| patterns.allows(permission, name));
         if is_allowed {
             if names.len() >= GRANTED_NAMES_MAX {
                 names.clear();
             }
-            names.insert(name.into());
+            names.insert(index.min(names.len()), name.into());
         }
         is_allowed
     }

@@ -66,7 +66,11 @@ impl MqttConnection {
             Event::Published { packet_id, qos, is_stored } => {
                 let result = is_stored.then_some(()).ok_or_else(|| {
                     self.mqtt.counters.rejected.add(1);
-                    ReasonCode::QuotaExceeded.because("a message could not be stored")
+                    let failure = ReasonCode::QuotaExceeded.because(self.session.failed_target().explain());
+                    if self.terms.encoder.is_v5() {
+                        self.log_rejection(&failure);
+                    }
+                    failure
                 });
                 if let Err(failure) = self.respond_to_publish(qos, packet_id, result) {
                     self.fail(failure);

@@ -67,36 +67,40 @@ impl MqttConnection {
 
     /// Waits for a reason to close the connection that does not come from the reader.
     async fn interrupted(&self) -> Ending {
-        let forced = pin!(async {
-            loop {
-                if let Some(reason) = self.info.close_reason.borrow().as_ref() {
-                    return ReasonCode::AdministrativeAction.because(reason);
-                }
-                if let Some(failure) = self.forced_close.get() {
-                    return failure.clone();
-                }
-                if let Some(error) = self.session.close_reason() {
-                    return session_failure(error);
-                }
-                select(self.info.close_requested.notified(), pin!(self.session.closed())).await;
+        let mut keep_alive = pin!(self.keep_alive_expired());
+        loop {
+            if let Some(failure) = self.forced_failure() {
+                return failure.into();
             }
-        });
-        match select(forced, select(pin!(self.keep_alive_expired()), pin!(self.taken_over()))).await {
-            Either::Left((failure, _)) => failure.into(),
-            Either::Right((either, _)) => either.factor_first().0.into(),
+            if self.session.is_superseded() {
+                return self.taken_over().await.into();
+            }
+            let changed = select(self.info.close_requested.notified(), self.session.changed());
+            if let Either::Right((failure, _)) = select(changed, &mut keep_alive).await {
+                return failure.into();
+            }
         }
     }
 
-    /// Waits until another connection requests this session, and then until the reader is idle, for at most
+    fn forced_failure(&self) -> Option<Failure> {
+        if let Some(reason) = self.info.close_reason.borrow().as_ref() {
+            return Some(ReasonCode::AdministrativeAction.because(reason));
+        }
+        self.forced_close.get().cloned().or_else(|| self.session.close_reason().map(session_failure))
+    }
+
+    /// Once another connection has requested this session, waits until the reader is idle, for at most
     /// [`TAKEOVER_READ_TIMEOUT`]. A client that reconnects quickly may have left PUBLISH packets and its DISCONNECT
     /// unread in this socket.
     async fn taken_over(&self) -> Failure {
-        self.session.superseded().await;
         let (started, mut quiet_polls) = (reactor::now(), 0);
         // Require two idle polls: after the shard stalls, the timer can fire before a completed receive is handled.
         while quiet_polls < 2 && started.elapsed() < TAKEOVER_READ_TIMEOUT {
             let heard_at = self.heard_at.get();
             reactor::sleep(TAKEOVER_POLL_INTERVAL).await;
+            if let Some(failure) = self.forced_failure() {
+                return failure;
+            }
             let is_quiet = !self.is_reader_busy.get() && self.heard_at.get() == heard_at;
             quiet_polls = if is_quiet { quiet_polls + 1 } else { 0 };
         }

@@ -33,8 +33,9 @@ impl Protocol for MqttProtocol {
 
     async fn serve(self: &Rc<Self>, connection: &Connection) {
         let opening = Box::pin(handshake::open(self, connection));
-        if let Some((open, mut input)) = connection.activity.unless_closed(opening).await.flatten() {
-            open.serve(&self.gateway, &mut input).await;
+        let mut opened = connection.activity.unless_closed(opening).await.flatten();
+        if let Some((open, input)) = &mut opened {
+            open.serve(&self.gateway, input).await;
         }
     }
 }

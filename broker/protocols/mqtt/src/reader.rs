@@ -101,7 +101,7 @@ impl<'a> Reader<'a> {
             Packet::Ack { kind: AckKind::Received, id, is_error: false } => session.received(id),
             Packet::Ack { id, .. } => session.acknowledge(id),
             Packet::Subscribe { id, subscriptions } => {
-                Box::pin(connection.subscribe(id, subscriptions)).await
+                Box::pin(connection.subscribe(id, subscriptions)).await;
             }
             Packet::Unsubscribe { id, filters } => connection.unsubscribe(id, filters),
             Packet::PingRequest => connection.respond(Encoder::ping_response),

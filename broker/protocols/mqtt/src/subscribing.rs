@@ -11,6 +11,7 @@ use broker_mqtt_sessions::SessionError;
 use broker_mqtt_sessions::limits::READS_BEFORE_SUBACK_MAX;
 use broker_server::join::join_all;
 use futures_util::FutureExt as _;
+use futures_util::future::OptionFuture;
 use wire_mqtt::{Packet, Qos, ReasonCode, RetainHandling, Subscription, topic};
 
 use crate::background::{Background, PendingSubscribe, PendingUnsubscribe};
@@ -105,12 +106,16 @@ impl MqttConnection {
 
     async fn committed(self: &Rc<Self>, packet: PendingSubscribe) -> Result<Subscribed, SessionError> {
         let mut subscribed = Subscribed { id: packet.id, ..Subscribed::default() };
-        for (subscription, handling, commit) in packet.filters {
-            let Some(commit) = commit else {
+        // Awaiting them together lets them share the wait for the routes of other nodes.
+        let commits = packet.filters.into_iter().map(|(subscription, handling, commit)| {
+            OptionFuture::from(commit).map(move |result| (subscription, handling, result))
+        });
+        for (subscription, handling, result) in join_all(commits).await {
+            let Some(result) = result else {
                 subscribed.results.push(Err(ReasonCode::NotAuthorized));
                 continue;
             };
-            match commit.await {
+            match result {
                 Ok(is_new) => {
                     subscribed.results.push(Ok(subscription.qos));
                     self.watch_statistics(&subscription);

@@ -113,28 +113,28 @@ pub fn bind(address: SocketAddr) -> std::io::Result<TcpListener> {
     TcpListener::bind(address, &ListenOptions { reuse_port: true, backlog: limits::LISTEN_BACKLOG })
 }
 
-async fn serve<P: Protocol>(
-    context: Rc<Context>,
-    stream: Rc<TcpStream>,
+/// Waits for the accept rate, and applies `max.connections.per.ip`. Returns `None` if the connection is rejected.
+async fn admit_address(
+    context: &Context,
+    stream: &Rc<TcpStream>,
     peer: SocketAddr,
     listener: ListenerId,
-    protocol: Rc<P>,
     permit: ConnectionPermit,
     wait: Duration,
-) {
+) -> Option<ConnectionPermit> {
     if !wait.is_zero() {
         context.shard.metrics.accept_throttle_us.add(wait.as_micros() as u64);
         reactor::sleep(wait).await;
     }
-    if let Some(_permit) = permit.with_address(peer.ip()).await {
-        connection::serve(&context, stream, peer, listener, &protocol).await;
-    } else {
-        pass_to_cluster(&context, listener, stream);
+    let permit = permit.with_address(peer.ip()).await;
+    if permit.is_none() {
+        pass_to_cluster(context, listener, Rc::clone(stream));
         context.shard.metrics.record_close(CloseReason::ConnectionsPerIpMax);
         if context.shard.log_limiter.allows() {
             info!(%peer, "closed connection: max.connections.per.ip reached");
         }
     }
+    permit
 }
 
 /// The Linux error number for "too many open files" in a process.
@@ -285,9 +285,15 @@ pub async fn accept<P: Protocol>(
                 {
                     info!(%peer, %error, "failed to set TCP_NODELAY");
                 }
-                let serve = serve(context.clone(), Rc::new(stream), peer, id, protocol.clone(), permit, wait);
                 // The client ID is unknown until the first request.
                 let group = scheduling_group_for(context.client_keys.key_for(peer, ""));
+                let (context, protocol, stream) = (context.clone(), protocol.clone(), Rc::new(stream));
+                let serve = async move {
+                    let permit = admit_address(&context, &stream, peer, id, permit, wait).await;
+                    if permit.is_some() {
+                        connection::serve(&context, stream, peer, id, &protocol).await;
+                    }
+                };
                 reactor::spawn_in_group(group, Priority::Latency, "connection-reader", serve).detach();
                 // Do not let a burst of new connections starve existing ones.
                 if reactor::should_yield() {

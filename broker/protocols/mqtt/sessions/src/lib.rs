@@ -45,7 +45,7 @@ use reactor::{Priority, SchedulingGroup};
 use wire::kafka::Str;
 
 use self::coordinator::SessionCoordinator;
-pub use self::gateway::{Delivery, Event, Session};
+pub use self::gateway::{Delivery, Event, FailedTarget, Session};
 use self::limits::Budgets;
 pub use self::metrics::{Counters, MqttSnapshot};
 pub use self::traffic::{Traffic, TrafficByVhost, TrafficCounters};

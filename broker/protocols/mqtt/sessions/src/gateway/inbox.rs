@@ -297,6 +297,10 @@ impl Inbox {
             self.in_flight.len() <= usize::from(self.window),
             "deliveries stay within the Receive Maximum"
         );
+        // Most devices never have two deliveries waiting.
+        if self.deliveries.capacity() == 0 {
+            self.deliveries.reserve_exact(1);
+        }
         self.deliveries.push_back(event);
         self.charge_entries();
         Admission::Accepted

@@ -35,6 +35,7 @@ use wire::kafka::{ErrorCode, Str};
 
 use self::channel::{Channel, Completion, Waiter};
 pub use self::inbox::{Delivery, Event};
+pub use self::publishing::FailedTarget;
 pub use self::session::Session;
 use crate::limits::{FLUSH_TIMEOUT, REQUEST_TIMEOUT, RETAINED_READS_MAX, RETRY_DELAY};
 use crate::protocol::{Command, PartitionSet};

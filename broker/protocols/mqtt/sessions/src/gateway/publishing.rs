@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use broker_ledger::Budget;
-use broker_messaging::publish::ConfirmSink;
+use broker_messaging::publish::{ConfirmSink, Publisher};
 use futures_util::future::select;
 use wire::amqp::Exception;
 
@@ -17,12 +17,40 @@ use crate::limits::PUBLISHING_BYTES_MAX;
 use crate::protocol::{Barrier, Command, Operation, PartitionSet};
 use crate::{Publication, Qos, SessionError, mapping, retained};
 
+/// The kind of target that has not stored a publication.
+#[derive(Debug, Clone, Copy, Default)]
+pub enum FailedTarget {
+    /// A session coordinator.
+    #[default]
+    Sessions,
+    /// An AMQP queue or a Kafka topic.
+    Queue,
+    /// The leader of the retained messages.
+    Retained,
+}
+
+impl FailedTarget {
+    /// Returns the reason for the log.
+    pub fn explain(self) -> &'static str {
+        match self {
+            Self::Sessions => {
+                "the coordinator of a subscriber's session is unavailable or has no room for a message"
+            }
+            Self::Queue => "a bound queue or Kafka topic is full or unavailable, or has rejected a message",
+            Self::Retained => "the retained messages are at their limit or unavailable",
+        }
+    }
+}
+
 /// Passes the publisher confirms of AMQP queues to a connection's pipeline. It keeps the state of a closed connection
 /// alive until they have arrived.
-pub(super) struct QueueResults(pub(super) Rc<Connection>);
+struct QueueResults(Rc<Connection>);
 
 impl ConfirmSink for QueueResults {
     fn confirm(&self, last: u64, is_stored: bool) {
+        if !is_stored {
+            self.0.failed_target.set(FailedTarget::Queue);
+        }
         self.0.update_pipeline(|pipeline| pipeline.confirm(last, is_stored));
     }
 }
@@ -44,7 +72,7 @@ impl Session {
             return Ok(());
         }
         let mut message = mapping::to_message(&publication);
-        let routes = self.publisher.route(&mut message)?;
+        let routes = self.publisher().route(&mut message)?;
         mapping::fit_routing_key(&mut message);
         routes.check_size(&message)?;
         retained::check_size(&connection.mqtt, &publication)?;
@@ -52,11 +80,17 @@ impl Session {
         let number =
             connection.update_pipeline(|pipeline| pipeline.publish(Arc::clone(&publication), packet_id));
         let stamp = connection.current_stamp();
-        self.publisher.set_stamp(stamp.as_deref().copied());
-        self.publisher.send(&routes, &message);
+        self.publisher().set_stamp(stamp.as_deref().copied());
+        self.publisher().send(&routes, &message);
         if publication.retain {
-            let user = &self.publisher.client().user.name;
-            retained::store(&connection.mqtt, publication, user, stamp, connection.resolver(number));
+            let user = &self.publisher().client().user.name;
+            retained::store(
+                &connection.mqtt,
+                publication,
+                user,
+                stamp,
+                connection.resolver(number, FailedTarget::Retained),
+            );
         }
         Ok(())
     }
@@ -76,7 +110,7 @@ impl Session {
 
     /// Returns whether the caller may publish or release. If not, it must first wait for [`Self::ready`].
     pub fn is_ready(&self) -> bool {
-        self.connection.has_room() && self.connection.shard_has_room() && self.publisher.is_ready()
+        self.connection.has_room() && self.connection.shard_has_room() && self.publisher().is_ready()
     }
 
     /// Waits until [`Self::is_ready`], or until the session is closed. The caller must keep taking events meanwhile.
@@ -90,11 +124,23 @@ impl Session {
                 } else if !connection.shard_has_room() {
                     connection.mqtt.messaging.pool(Budget::MqttPublishing).wait_for_room().await;
                 } else {
-                    Box::pin(self.publisher.ready()).await;
+                    Box::pin(self.publisher().ready()).await;
                 }
             }
         };
         select(pin!(ready), pin!(self.closed())).await;
+    }
+
+    /// Returns the target that has most recently failed to store a publication.
+    pub fn failed_target(&self) -> FailedTarget {
+        self.connection.failed_target.get()
+    }
+
+    fn publisher(&self) -> &Publisher {
+        self.publisher.get_or_init(|| {
+            let results = Rc::new(QueueResults(Rc::clone(&self.connection)));
+            Box::new(Publisher::new(&self.connection.mqtt.messaging, &self.client, results).without_mqtt())
+        })
     }
 }
 
@@ -114,7 +160,9 @@ impl Connection {
                 }
                 Action::AwaitLanes(number, lanes) => self.await_lanes(number, lanes),
                 Action::Release(number, packet_id) => {
-                    let waiter = Waiter::Shared(self.completion(number, self.resolver(number)));
+                    let waiter = Waiter::Shared(
+                        self.completion(number, self.resolver(number, FailedTarget::Sessions)),
+                    );
                     self.channel.submit(Command::Session(self.id, Operation::Release(packet_id)), waiter);
                 }
                 Action::Respond(response) => self.receive(|inbox| inbox.respond(response)),
@@ -134,7 +182,7 @@ impl Connection {
         if targets.is_empty() {
             self.pipeline.borrow_mut().resolve(number, true);
         } else {
-            let completion = self.completion(number, self.resolver(number));
+            let completion = self.completion(number, self.resolver(number, FailedTarget::Sessions));
             self.mqtt.dispatch(publication, self.current_stamp().as_ref(), targets, &completion);
         }
     }
@@ -158,7 +206,7 @@ impl Connection {
             if is_stored && !lanes.is_empty() {
                 connection.await_lanes(number, lanes);
             } else {
-                connection.update_pipeline(|pipeline| pipeline.resolve(number, is_stored));
+                connection.resolve(number, FailedTarget::Sessions, is_stored);
             }
         });
         self.channel
@@ -207,9 +255,17 @@ impl Connection {
         Completion::new(fence, done)
     }
 
-    fn resolver(self: &Rc<Self>, number: u64) -> Box<dyn FnOnce(bool)> {
+    fn resolver(self: &Rc<Self>, number: u64, target: FailedTarget) -> Box<dyn FnOnce(bool)> {
         let connection = Rc::clone(self);
-        Box::new(move |is_stored| connection.update_pipeline(|pipeline| pipeline.resolve(number, is_stored)))
+        Box::new(move |is_stored| connection.resolve(number, target, is_stored))
+    }
+
+    fn resolve(self: &Rc<Self>, number: u64, target: FailedTarget, is_stored: bool) {
+        // A publication that was withdrawn after an earlier failure is not the cause.
+        if !is_stored && !self.pipeline.borrow().fence_of(number).is_some_and(|fence| fence.blocks(number)) {
+            self.failed_target.set(target);
+        }
+        self.update_pipeline(|pipeline| pipeline.resolve(number, is_stored));
     }
 
     fn has_room(&self) -> bool {

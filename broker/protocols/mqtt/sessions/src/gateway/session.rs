@@ -1,6 +1,6 @@
 //! A connection's handle to its session.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use reactor::sync::Notify;
 use super::channel::{Channel, Waiter};
 use super::inbox::{Admission, Event, Inbox, SharedPublication};
 use super::pipeline::Pipeline;
-use super::publishing::QueueResults;
+use super::publishing::FailedTarget;
 use crate::limits::{
     BATCH_BYTES, READS_BEFORE_SUBACK_MAX, TAKEOVER_DELAY_MIN, TAKEOVER_TIMEOUT, TICK_INTERVAL,
 };
@@ -30,7 +30,9 @@ use crate::{ConnectOptions, Mqtt, Publication, Qos, SessionError, SessionKey, Su
 /// case, its publications are finished first.
 pub struct Session {
     pub(super) connection: Rc<Connection>,
-    pub(super) publisher: Publisher,
+    pub(super) client: Rc<Client>,
+    /// Created by the first publication, because many connections only subscribe.
+    pub(super) publisher: OnceCell<Box<Publisher>>,
 }
 
 /// The part of a [`Session`] that its channel and its unfinished publications refer to.
@@ -49,6 +51,7 @@ pub(super) struct Connection {
     pub(super) pipeline_memory: RefCell<Charge>,
     /// Whether the predecessor of the connection was revoked, and some coordinators may not know that.
     pub(super) has_fence_to_spread: Cell<bool>,
+    pub(super) failed_target: Cell<FailedTarget>,
     phase: Cell<Phase>,
     close_reason: Cell<Option<SessionError>>,
     is_superseded: Cell<bool>,
@@ -294,12 +297,15 @@ impl Session {
         }
     }
 
-    /// Waits until another connection asks for the session. The session stays usable for a few seconds, in which the
-    /// caller must handle the packets that have already arrived, and disconnect. This is cancel safe.
-    pub async fn superseded(&self) {
-        while !self.connection.is_superseded.get() {
-            self.connection.has_progressed.notified().await;
-        }
+    /// Returns whether another connection has asked for the session. The session stays usable for a few seconds, in
+    /// which the caller must handle the packets that have already arrived, and disconnect.
+    pub fn is_superseded(&self) -> bool {
+        self.connection.is_superseded.get()
+    }
+
+    /// Waits until [`Self::close_reason`] or [`Self::is_superseded`] may have changed. This is cancel safe.
+    pub fn changed(&self) -> impl Future<Output = ()> + Unpin {
+        self.connection.has_progressed.notified()
     }
 
     /// Handles a DISCONNECT, which may replace the Session Expiry Interval.
@@ -322,15 +328,14 @@ impl Session {
             pipeline: RefCell::default(),
             pipeline_memory: RefCell::new(empty_charge(Budget::MqttPublishing)),
             has_fence_to_spread: Cell::new(false),
+            failed_target: Cell::default(),
             phase: Cell::new(Phase::Open),
             close_reason: Cell::new(None),
             is_superseded: Cell::new(false),
             has_events: Notify::new(),
             has_progressed: Notify::new(),
         });
-        let results = Rc::new(QueueResults(Rc::clone(&connection)));
-        let publisher = Publisher::new(&mqtt.messaging, client, results).without_mqtt();
-        Self { connection, publisher }
+        Self { connection, client: Rc::clone(client), publisher: OnceCell::new() }
     }
 }
 
