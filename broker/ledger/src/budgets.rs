@@ -27,8 +27,6 @@ pub const PARKED_BYTES_MAX: Knob = Knob::new("PARKED_BYTES_MAX", 12 * MIB, KIB..
 pub const SESSION_BYTES_MAX: Knob = Knob::new("SESSION_BYTES_MAX", 8 * MIB, KIB..16 * KIB);
 /// The standard size of [`Budget::MqttBacklog`].
 pub const MQTT_BACKLOG_BYTES_MAX: Knob = Knob::new("MQTT_BACKLOG_BYTES_MAX", 256 * MIB, 32 * KIB..128 * KIB);
-/// The standard size of [`Budget::MqttBacklog`], for simulations that set it.
-pub const MQTT_BACKLOG_BYTES_MAX: Knob = Knob::new("MQTT_BACKLOG_BYTES_MAX", 256 * MIB, 32 * KIB..128 * KIB);
 
 macro_rules! setting {
     ($name:literal, $section:ident.$field:ident) => {

@@ -18,7 +18,7 @@ class LeaderlessCoordinator(MqttTest):
         """Returns new client IDs that a node coordinates, as the growth of its log shows."""
 
         def log_end():
-            return sum(it["end"] for it in self.partitions() if it["leader"] == node_id)
+            return sum(it["end"] or 0 for it in self.partitions() if it["leader"] == node_id)
 
         found, end = [], log_end()
         while len(found) < count:
