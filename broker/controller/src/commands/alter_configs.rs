@@ -12,6 +12,7 @@ use broker_config::{definition, group_config, kafka_settings};
 use broker_metadata::describe;
 use broker_metadata::image::{MetadataImage, Topic};
 use broker_metadata::records::Record;
+use broker_metadata::version::MQTT_ON_THE_LOG;
 use broker_metadata::view::{Access, AccessError, Operation, TopicRef};
 use broker_metadata::{internal_topic, topic_name};
 use wire::kafka::{ErrorCode, Str};
@@ -102,6 +103,10 @@ impl Command for AlterConfigs {
             if current.get(name) != Some(value) {
                 resource.check(name, value)?;
                 check_backup_schedule(context, name, value)?;
+                // An older node would ignore the setting.
+                if name.starts_with("mqtt.") {
+                    context.require_version(MQTT_ON_THE_LOG, name)?;
+                }
             }
         }
         if let Resource::Topic(topic) = resource {
