@@ -58,13 +58,20 @@ class ReplacedConnection(MqttTest):
     nodes = 3
 
     def test_paused_gateway_does_not_overtake_the_successor(self):
-        other, _, paused = self.broker.nodes
-        watcher = self.client(node=other).subscribe("doors/+")
-        doors = {f"doors/{number}": self.raw(f"doors/{number}", paused, clean=False) for number in range(8)}
-        paused.pause()
-        for number, (name, door) in enumerate(doors.items()):
-            door.publish(name, b"open", 1, retain=number % 2)
-            self.client(name, clean=False, node=other).publish(name, "closed", retain=True)
+        *others, gateway = self.broker.nodes
+        watcher = self.client(node=others[0]).subscribe("door")
+        door = self.raw_session(node=gateway)
+        # The gateway cannot finish the first message, and holds the second one behind it.
+        for node in others:
+            node.pause()
+        for packet_id in (1, 2):
+            door.publish("door", b"open", 1, packet_id, retain=True)
+            door.expect_silence(0.2)
+        gateway.pause()
+        for node in others:
+            node.resume()
+        self.session(node=others[0]).publish("door", "closed", retain=True)
         self.broker.start()
-        for subscriber in (watcher, self.client().subscribe("doors/+")):
-            subscriber.expect(*["closed"] * len(doors))
+        self.client(node=gateway).publish("barrier", "", retain=True).publish("door", "end")
+        watcher.expect("closed", "end")
+        self.client().subscribe("door").expect("closed")
