@@ -269,7 +269,7 @@ fn corrected_target(
         is_long_down || rejects_replicas(node)
     };
     let min_replicas =
-        internal_topic::configured_layout(&topic.name, config).map_or(0, |(_, replicas)| replicas as usize);
+        internal_topic::configured_layout(&topic.name, config, image).map_or(0, |(_, replicas)| replicas as usize);
     if partition.reassignment.is_none()
         && partition.replicas.len() >= min_replicas
         && !partition.replicas.iter().any(|replica| must_replace(&replica.node))

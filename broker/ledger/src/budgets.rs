@@ -12,8 +12,8 @@ use storage::limits::{COLD_INDEX_BYTES_MAX, OPEN_INDEX_BYTES_MAX};
 use crate::declaration::Counts::{
     AboveDefault, OnGateway, OnMqttGateway, OnQueueHost, OnSessionHost, WithBucket, WithTiering,
 };
-use crate::declaration::Scope::{Node, NodeWithShardFloor, SessionPartition};
-use crate::declaration::Size::{Fraction, NodeOrShards, Scaled, Tiers};
+use crate::declaration::Scope::{Node, NodeWithShardFloor};
+use crate::declaration::Size::{Fraction, NodeOrShards, Scaled, Spare, Tiers};
 use crate::declaration::{Bounds, Declaration, Meter, Setting, Size};
 
 const KIB: u64 = 1 << 10;
@@ -235,7 +235,7 @@ budgets! {
         holds: "The cluster's temporary queues and their bindings",
         full: "Declarations fail";
 
-    // MQTT. A new coordinator loads its whole partition, so the maxima also bound the time of a failover.
+    // MQTT. A node divides its memory for sessions and relays among the coordinators that it may have to lead.
 
     MqttPublishing "mqtt_publishing" = pool(scaled(1, 32, 32)).counts(OnMqttGateway),
         holds: "Publishes that are not yet committed",
@@ -243,16 +243,20 @@ budgets! {
     MqttInboxes "mqtt_inboxes" = pool(scaled(2, 128, 512)).counts(OnMqttGateway),
         holds: "Deliveries that wait for their connections",
         full: "Deliveries at QoS 0 are dropped, and others slow down";
-    MqttSessions "mqtt_sessions" = reported(scaled(3, 96, 384)).per(SessionPartition).counts(OnSessionHost),
+    MqttSessions "mqtt_sessions" =
+        reported(Spare { divisor: 4, divisor_max: 32 }).per(Node).counts(OnMqttGateway).in_headroom(),
         holds: "Sessions, subscriptions and wills",
         full: "New sessions and subscriptions are rejected";
+    MqttRoutes "mqtt_routes" = reported(fraction(48, 2, 4096)).per(Node).counts(OnMqttGateway).in_headroom(),
+        holds: "Which coordinators have subscribers for each topic filter of the cluster",
+        full: "Publishes also go to coordinators without subscribers";
     MqttBacklog "mqtt_backlog" =
         reported(Scaled(Bounds { knob: Some(MQTT_BACKLOG_BYTES_MAX), ..bounds(32, 256, 1024) }))
             .counts(OnMqttGateway).in_headroom(),
         holds: "Recently queued messages, and the index of those on disk",
         full: "Messages move to the disk; publishers wait if the index is full";
     MqttRelays "mqtt_relays" =
-        reported(scaled(1, 32, 128)).per(SessionPartition).counts(OnSessionHost).in_headroom(),
+        reported(scaled(4, 128, 512)).per(Node).counts(OnSessionHost).in_headroom(),
         holds: "Messages between coordinators, for QoS 2 and shared subscriptions",
         full: "Publishes are rejected";
     MqttRetained "mqtt_retained" =

@@ -47,6 +47,13 @@ pub(crate) enum Size {
         min: u64,
         max: u64,
     },
+    /// The node's memory divided by `divisor`. It is less, down to the memory divided by `divisor_max`, if the other
+    /// budgets would fall below [`MemoryScale::ONE_EIGHTH`], so that it does not cost the node a shard. Only one budget
+    /// may have this rule.
+    Spare {
+        divisor: u64,
+        divisor_max: u64,
+    },
 }
 
 /// A size in bytes that is `standard` times the [`MemoryScale`], between `min` and `max`.
@@ -68,8 +75,6 @@ pub(crate) enum Scope {
     Node,
     /// The node, but each shard may use this much of it, regardless of the others.
     NodeWithShardFloor(Bounds),
-    /// Each partition of `__mqtt_sessions`. After failovers, one node can lead all of them.
-    SessionPartition,
 }
 
 /// When a budget counts towards the startup sum.

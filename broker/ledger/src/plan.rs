@@ -3,7 +3,6 @@
 use broker_config::BrokerConfig;
 use broker_config::listener::Service;
 use broker_config::memory::MemoryScale;
-use broker_metadata::internal_topic::MQTT_SESSION_PARTITIONS;
 
 use crate::Budget;
 use crate::declaration::{Counts, Scope, Size};
@@ -15,6 +14,8 @@ const BUDGETED_EIGHTHS: u64 = 6;
 const TOTAL_EIGHTHS: u64 = 7;
 /// The same for budgets above their standard size, which compete with the page cache.
 const GROWN_EIGHTHS: u64 = 4;
+/// The memory from which a [`Size::Spare`] is derived if that of the node is unknown.
+const ASSUMED_MEMORY_BYTES: u64 = 8 << 30;
 
 /// The sizes of a node's budgets.
 #[derive(Clone, Copy)]
@@ -46,10 +47,9 @@ impl<'a> Plan<'a> {
         let smallest = Self::smallest(config, memory_bytes, shards);
         let fits = |plan: &Self| {
             let share = |eighths: u64| memory_bytes / 8 * eighths / plan.shards;
-            let total_eighths =
-                if plan.scale > MemoryScale::STANDARD { GROWN_EIGHTHS } else { TOTAL_EIGHTHS };
             let budgeted_bytes = plan.sum(|budget| !budget.declaration().is_in_headroom);
-            plan.shard_bytes() <= share(total_eighths)
+            plan.shard_bytes() <= share(TOTAL_EIGHTHS)
+ && (plan.scale <= MemoryScale::STANDARD || plan.sum_without_spare() <= share(GROWN_EIGHTHS))
                 && (plan.scale == MemoryScale::MIN || budgeted_bytes <= share(BUDGETED_EIGHTHS))
         };
         MemoryScale::ascending().map(|scale| Self { scale, ..smallest }).take_while(fits).last()
@@ -84,6 +84,10 @@ impl<'a> Plan<'a> {
         self.sum(|_| true)
     }
 
+    fn sum_without_spare(&self) -> u64 {
+        self.sum(|budget| !matches!(budget.declaration().size, Size::Spare { .. }))
+    }
+
     fn sum(&self, includes: fn(&Budget) -> bool) -> u64 {
         let counted = |budget: Budget| {
             let bytes = match budget.declaration().counts {
@@ -102,7 +106,6 @@ impl<'a> Plan<'a> {
             Scope::Shard => bytes,
             Scope::Node => bytes / self.shards,
             Scope::NodeWithShardFloor(floor) => (bytes / self.shards).max(bytes.min(floor.at(self.scale))),
-            Scope::SessionPartition => bytes * MQTT_SESSION_PARTITIONS as u64 / self.shards,
         }
     }
 
@@ -133,6 +136,13 @@ impl<'a> Plan<'a> {
             Size::Scaled(bounds) => bounds.at(scale),
             Size::Tiers(_) => budget.tiers_at(scale).iter().sum(),
             Size::NodeOrShards { node, shard } => node.at(scale).max(shard.at(scale) * self.shards),
+            Size::Spare { divisor, divisor_max } => {
+                let memory_bytes = self.memory_bytes.unwrap_or(ASSUMED_MEMORY_BYTES);
+                let others = Self { memory_bytes: Some(memory_bytes), scale: MemoryScale::ONE_EIGHTH, ..*self };
+                let share = memory_bytes / 8 * TOTAL_EIGHTHS / self.shards;
+                let spare_bytes = share.saturating_sub(others.sum_without_spare()) * self.shards;
+                spare_bytes.clamp(memory_bytes / divisor_max, memory_bytes / divisor)
+            }
             Size::Fraction { divisor, min, max } => {
                 let parts = if matches!(declaration.scope, Scope::Shard) { self.shards } else { 1 };
                 match self.memory_bytes {

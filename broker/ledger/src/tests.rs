@@ -79,7 +79,7 @@ fn all_protocols_fit_in_512_mib() {
     assert!(required_mib <= 512, "{required_mib} MiB");
 }
 
-/// A lower scale after an upgrade would shorten MQTT backlogs, and the memory that reaches one eighth decides the
+/// A lower scale after an upgrade could leave state above its limit, and the memory that reaches one eighth decides the
 /// default number of shards. The expected values come from the last version without the ledger.
 #[test]
 fn scales_are_no_lower_than_in_earlier_versions() {
@@ -125,6 +125,20 @@ fn budgets_follow_memory_in_both_directions() {
 }
 
 #[test]
+fn mqtt_sessions_get_a_quarter_of_the_memory_unless_shards_need_it() {
+    let config = config(&[ALL_PROTOCOLS]);
+    let sessions_mib = |memory_mib: u64, shards| {
+        let plan = Plan::fit(&config, memory_mib * MIB, shards).unwrap();
+        let bytes = Plan::of(&plan.to_config(), shards).bytes(Budget::MqttSessions);
+        assert_eq!(bytes, plan.bytes(Budget::MqttSessions), "the shards use the planned size");
+        bytes / MIB
+    };
+    assert_eq!([1, 2, 4].map(|shards| sessions_mib(8 << 10, shards)), [2 << 10; 3]);
+    assert!((1_500..=2 << 10).contains(&sessions_mib(8 << 10, 8)));
+    assert_eq!(sessions_mib(512, 1), 16);
+}
+
+#[test]
 fn only_default_limits_grow_with_memory() {
     let limits_mib = |memory_mib: u64| {
         let config = Plan::smallest(&config(&["groups.bytes=2097152"]), memory_mib * MIB, 2).to_config();
@@ -156,6 +170,7 @@ fn reference_table_matches_the_declarations() {
                 scales.map(|scale| mib(bounds.at(scale)))
             }
             Size::Tiers(_) => scales.map(|scale| mib(budget.bytes_at(scale) as u64)),
+            Size::Spare { divisor, divisor_max } => [format!("1/{divisor_max}"), format!("1/{divisor}"), "none".to_owned()],
             Size::Fraction { divisor, min, max } => {
                 [mib(min), format!("1/{divisor}"), if max == u64::MAX { "none".to_owned() } else { mib(max) }]
             }
@@ -163,7 +178,6 @@ fn reference_table_matches_the_declarations() {
         let scope = match declaration.scope {
             Scope::Shard => "shard",
             Scope::Node | Scope::NodeWithShardFloor(_) => "node",
-            Scope::SessionPartition => "partition",
         };
         let (name, mark) = (budget.name(), if declaration.meter == Meter::None { "†" } else { "" });
         let setting = declaration.setting.map(|setting| format!(" (`{}`)", setting.name)).unwrap_or_default();

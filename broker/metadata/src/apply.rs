@@ -60,7 +60,7 @@ impl<'a> Replay<'a> {
 
     /// Sets the image's version at the end of a snapshot. See [`MetadataImage::at_version`].
     pub fn set_version(&mut self, version: u64) {
-        self.0.image.version = version;
+        self.0.image.set_snapshot_version(version);
     }
 
     /// Completes the image.

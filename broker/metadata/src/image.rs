@@ -160,6 +160,8 @@ pub struct MetadataImage {
     /// See [`Record::InitialVersion`](crate::records::Record::InitialVersion).
     pub(crate) initial_version: Option<u8>,
     pub(crate) nodes: BTreeMap<NodeId, Node>,
+    /// See [`Self::term_of`].
+    pub(crate) terms: BTreeMap<NodeId, u64>,
     pub(crate) topics: TopicTable,
     pub(crate) views: ViewIndex,
     pub(crate) override_sets: OverrideSets,
@@ -226,6 +228,7 @@ impl MetadataImage {
             cluster_version: version::IMPLIED,
             initial_version: None,
             nodes: BTreeMap::new(),
+            terms: BTreeMap::new(),
             topics: TopicTable::new(),
             views: ViewIndex::default(),
             override_sets: OverrideSets::default(),
@@ -329,6 +332,12 @@ impl MetadataImage {
     /// Returns whether the node exists and is not fenced.
     pub fn is_live(&self, id: NodeId) -> bool {
         self.node(id).is_some_and(|node| !node.is_fenced)
+    }
+
+    /// Returns a number that differs after each fencing, unfencing or restart of a node, even if the caller has
+    /// skipped images. It also changes with a snapshot, so it cannot be stored or compared between processes.
+    pub fn term_of(&self, id: NodeId) -> u64 {
+        self.terms.get(&id).copied().unwrap_or_default()
     }
 
     /// Returns the incarnation id of the node's most recently registered process.
@@ -508,8 +517,14 @@ impl MetadataImage {
     /// Overrides the version. Used after loading a snapshot, whose batches do not correspond to the batches
     /// that it replaces.
     #[must_use]
-    pub fn at_version(self, version: u64) -> Self {
-        Self { version, ..self }
+    pub fn at_version(mut self, version: u64) -> Self {
+        self.set_snapshot_version(version);
+        self
+    }
+
+    pub(crate) fn set_snapshot_version(&mut self, version: u64) {
+        self.version = version;
+        self.terms = self.nodes.keys().map(|id| (*id, version)).collect();
     }
 
     /// Returns the name of a different topic that collides with `name` because '.' and '_' are

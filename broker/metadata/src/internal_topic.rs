@@ -15,10 +15,12 @@ use broker_config::BrokerConfig;
 use broker_config::topic_config::Overrides;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 
+use crate::image::MetadataImage;
 use crate::topic_name::{
     self, HALF_CHECKS_TOPIC, MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC, OFFSETS_TOPIC, SHARE_TOPIC,
     TRANSACTIONS_TOPIC,
 };
+use crate::version;
 use crate::view::Operation;
 
 /// Checks whether clients may perform `operation` on `topic`.
@@ -70,14 +72,14 @@ pub fn check_overrides(topic: &str, overrides: &Overrides) -> Result<(), String>
 
 /// Returns the configured partition count and replication factor of an internal topic, or `None` for
 /// other topics.
-pub fn configured_layout(topic: &str, config: &BrokerConfig) -> Option<(i32, i16)> {
+pub fn configured_layout(topic: &str, config: &BrokerConfig, image: &MetadataImage) -> Option<(i32, i16)> {
     match topic {
         OFFSETS_TOPIC => {
             Some((config.group.offsets_topic_partitions, config.group.offsets_topic_replication_factor))
         }
         TRANSACTIONS_TOPIC => Some((config.transaction.partitions, config.transaction.replication_factor)),
         SHARE_TOPIC => Some((config.queue.state_partitions, config.queue.state_replication_factor)),
-        MQTT_SESSIONS_TOPIC => Some((MQTT_SESSION_PARTITIONS, config.queue.state_replication_factor)),
+        MQTT_SESSIONS_TOPIC => Some((mqtt_session_partitions(config, image), config.queue.state_replication_factor)),
         MQTT_RETAINED_TOPIC => Some((1, config.queue.state_replication_factor)),
         // A checker needs its committed offsets too, so further replicas would not make it more available.
         HALF_CHECKS_TOPIC => Some((1, config.group.offsets_topic_replication_factor)),
@@ -85,8 +87,18 @@ pub fn configured_layout(topic: &str, config: &BrokerConfig) -> Option<(i32, i16
     }
 }
 
-/// The default partition count of `__mqtt_sessions`. It is low because every partition receives every publication.
-pub const MQTT_SESSION_PARTITIONS: i32 = 4;
+/// The lowest default partition count of `__mqtt_sessions`.
+const MQTT_SESSION_PARTITIONS_MIN: i32 = 4;
+/// The highest partition count of `__mqtt_sessions`. Routes have one bit for each partition.
+const MQTT_SESSION_PARTITIONS_MAX: i32 = 64;
+
+/// Returns the partition count for a new `__mqtt_sessions`, by default one for each shard of the cluster.
+fn mqtt_session_partitions(config: &BrokerConfig, image: &MetadataImage) -> i32 {
+    // Older nodes send every publication to every partition.
+    let nodes = image.assignable_nodes().filter(|_| image.cluster_version() >= version::MQTT_ON_THE_LOG);
+    let shards: i32 = nodes.map(|node| node.shards as i32).sum();
+    CFG.unwrap_or(shards.clamp(MQTT_SESSION_PARTITIONS_MIN, MQTT_SESSION_PARTITIONS_MAX))
+}
 
 /// Kafka's default partition count for coordinator topics, which is allowed regardless of the configuration.
 const DEFAULT_COORDINATOR_PARTITIONS: i32 = 50;
@@ -98,7 +110,7 @@ const DEFAULT_COORDINATOR_PARTITIONS: i32 = 50;
 /// # Errors
 /// Returns a message for the client. The error code is `POLICY_VIOLATION`.
 pub fn check_partitions(topic: &str, partitions: usize, configured: i32) -> Result<(), String> {
-    let max_partitions = configured.max(DEFAULT_COORDINATOR_PARTITIONS);
+    let max_partitions = if topic == MQTT_SESSIONS_TOPIC { MQTT_SESSION_PARTITIONS_MAX } else { configured.max(DEFAULT_COORDINATOR_PARTITIONS) };
     if topic_name::has_coordinator(topic) && partitions > max_partitions as usize {
         let config_prefix = match topic {
             OFFSETS_TOPIC => "offsets.topic",

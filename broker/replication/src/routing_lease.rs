@@ -16,7 +16,8 @@ use crate::limits::{METADATA_CHECK_INTERVAL, METADATA_LEASE_DURATION};
 #[derive(Default)]
 pub(crate) struct RoutingLease {
     pub(crate) expires_at: Cell<Instant>,
-    fenced_nodes: RefCell<Vec<NodeId>>,
+    /// The nodes that serve clients, with their terms, as of the last check.
+    terms: RefCell<Vec<(NodeId, u64)>>,
     fenced_leases_expire_at: Cell<Instant>,
 }
 
@@ -36,12 +37,13 @@ impl ReplicaManager {
         }
     }
 
-    /// Records when the leases of newly fenced nodes expire.
+    /// Records when the leases of newly fenced or removed nodes expire.
     pub(crate) fn record_fenced_nodes(&self) {
         let (lease, image) = (&self.routing_lease, self.shard.image());
-        let fenced = image.nodes().filter(|node| node.is_fenced && !node.roles.is_voter_only);
-        let previous = lease.fenced_nodes.replace(fenced.map(|node| node.id).collect());
-        if lease.fenced_nodes.borrow().iter().any(|node| !previous.contains(node)) {
+        let nodes = image.nodes().filter(|node| !node.roles.is_voter_only);
+        let previous = lease.terms.replace(nodes.map(|node| (node.id, image.term_of(node.id))).collect());
+        let is_newly_fenced = |term: &(NodeId, u64)| !image.is_live(term.0) && !previous.contains(term);
+        if lease.terms.borrow().iter().any(is_newly_fenced) || previous.iter().any(|(id, _)| image.node(*id).is_none()) {
             // A node that still has a controller needs two checks to notice that its metadata is behind.
             let last_renewal = reactor::now() + 2 * METADATA_CHECK_INTERVAL;
             lease.fenced_leases_expire_at.set(last_renewal + METADATA_LEASE_DURATION);

@@ -105,7 +105,7 @@ pub(super) fn create(context: &mut CommandContext<'_>, topic: &CreateTopic) -> D
     internal_topic::check_partitions(
         name,
         replicas.len(),
-        internal_topic::configured_layout(name, context.config).unwrap_or_default().0,
+        internal_topic::configured_layout(name, context.config, context.image).unwrap_or_default().0,
     )
     .map_err(|text| CommandError::new(ErrorCode::PolicyViolation, text))?;
     let overrides = new_overrides(context, topic)?;
@@ -157,7 +157,7 @@ fn assign_replicas(context: &CommandContext<'_>, topic: &CreateTopic) -> Result<
         return manual_replicas(context.image, topic);
     }
     let log = &context.config.log;
-    let defaults = internal_topic::configured_layout(&topic.name, context.config)
+    let defaults = internal_topic::configured_layout(&topic.name, context.config, context.image)
         .unwrap_or((log.num_partitions, log.default_replication_factor));
     let factor = match topic.replication_factor {
         -1 if is_in_memory => 1,

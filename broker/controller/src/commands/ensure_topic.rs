@@ -23,7 +23,7 @@ impl Command for EnsureTopic {
             return Ok(Decision { records: Vec::new(), response: existing(context.image, topic) });
         }
         context.view().authorize_topic(&self.0, Operation::AutoCreate)?;
-        let topic = auto_create_spec(context.config, &self.0);
+        let topic = auto_create_spec(context.config, context.image, &self.0);
         let topic = super::namespaces::prepare_topic(context.image, &topic)?;
         create(context, &topic)
     }
@@ -31,9 +31,9 @@ impl Command for EnsureTopic {
 
 /// Returns the specification of an auto-created topic: the broker defaults, or the configured layout of an
 /// internal topic.
-fn auto_create_spec(config: &BrokerConfig, name: &Str) -> CreateTopic {
+fn auto_create_spec(config: &BrokerConfig, image: &MetadataImage, name: &Str) -> CreateTopic {
     let (partitions, replication_factor) =
-        internal_topic::configured_layout(name, config).unwrap_or((-1, -1));
+        internal_topic::configured_layout(name, config, image).unwrap_or((-1, -1));
     CreateTopic { name: name.detached(), partitions, replication_factor, ..CreateTopic::default() }
 }
 

@@ -53,6 +53,7 @@ impl ImageBuilder<'_> {
             .get_mut(&node)
             .ok_or_else(|| inconsistent("liveness record for an unknown node"))?;
         entry.is_fenced = !is_live;
+        self.image.terms.insert(node, self.image.version);
         if is_live {
             self.bump_memory_epochs(node)?;
         }
@@ -177,6 +178,7 @@ impl ImageBuilder<'_> {
         }
         self.image.node_overrides.remove(&node);
         self.image.next_slots.remove(&node);
+        self.image.terms.remove(&node);
         self.image.nodes.remove(&node).map(drop).ok_or_else(|| inconsistent("cannot remove an unknown node"))
     }
 
