@@ -10,6 +10,10 @@ settings! {
         /// that interval ends a session.
         "mqtt.session.expiry.max.seconds" => session_expiry_max_s: Option<u32> = None, check: Check::AtLeast(1),
             scope: Scope::ClusterWide;
+        /// The number of partitions of the internal topic that stores MQTT sessions, and so the number of cores that
+        /// can serve them. By default it is the number of shards in the cluster, but at least 4 and at most 64.
+        /// Cannot be changed after the first MQTT client has connected.
+        "mqtt.session.partitions" => session_partitions: Option<i32> = None, check: Check::Between(1, 64);
         /// The number of unacknowledged QoS 1 and 2 messages that one session may have; -1 means no limit. A
         /// session at this limit misses new messages, which its publishers and other sessions do not notice.
         "mqtt.session.queued.messages.max" => session_queued_messages_max: i64 = Some("100000"),

@@ -268,8 +268,8 @@ fn corrected_target(
             && image.live_leader(partition).is_some();
         is_long_down || rejects_replicas(node)
     };
-    let min_replicas =
-        internal_topic::configured_layout(&topic.name, config, image).map_or(0, |(_, replicas)| replicas as usize);
+    let min_replicas = internal_topic::configured_layout(&topic.name, config, image)
+        .map_or(0, |(_, replicas)| replicas as usize);
     if partition.reassignment.is_none()
         && partition.replicas.len() >= min_replicas
         && !partition.replicas.iter().any(|replica| must_replace(&replica.node))

@@ -49,7 +49,7 @@ impl<'a> Plan<'a> {
             let share = |eighths: u64| memory_bytes / 8 * eighths / plan.shards;
             let budgeted_bytes = plan.sum(|budget| !budget.declaration().is_in_headroom);
             plan.shard_bytes() <= share(TOTAL_EIGHTHS)
- && (plan.scale <= MemoryScale::STANDARD || plan.sum_without_spare() <= share(GROWN_EIGHTHS))
+                && (plan.scale <= MemoryScale::STANDARD || plan.sum_without_spare() <= share(GROWN_EIGHTHS))
                 && (plan.scale == MemoryScale::MIN || budgeted_bytes <= share(BUDGETED_EIGHTHS))
         };
         MemoryScale::ascending().map(|scale| Self { scale, ..smallest }).take_while(fits).last()
@@ -138,7 +138,8 @@ impl<'a> Plan<'a> {
             Size::NodeOrShards { node, shard } => node.at(scale).max(shard.at(scale) * self.shards),
             Size::Spare { divisor, divisor_max } => {
                 let memory_bytes = self.memory_bytes.unwrap_or(ASSUMED_MEMORY_BYTES);
-                let others = Self { memory_bytes: Some(memory_bytes), scale: MemoryScale::ONE_EIGHTH, ..*self };
+                let others =
+                    Self { memory_bytes: Some(memory_bytes), scale: MemoryScale::ONE_EIGHTH, ..*self };
                 let share = memory_bytes / 8 * TOTAL_EIGHTHS / self.shards;
                 let spare_bytes = share.saturating_sub(others.sum_without_spare()) * self.shards;
                 spare_bytes.clamp(memory_bytes / divisor_max, memory_bytes / divisor)

@@ -170,7 +170,9 @@ fn reference_table_matches_the_declarations() {
                 scales.map(|scale| mib(bounds.at(scale)))
             }
             Size::Tiers(_) => scales.map(|scale| mib(budget.bytes_at(scale) as u64)),
-            Size::Spare { divisor, divisor_max } => [format!("1/{divisor_max}"), format!("1/{divisor}"), "none".to_owned()],
+            Size::Spare { divisor, divisor_max } => {
+                [format!("1/{divisor_max}"), format!("1/{divisor}"), "none".to_owned()]
+            }
             Size::Fraction { divisor, min, max } => {
                 [mib(min), format!("1/{divisor}"), if max == u64::MAX { "none".to_owned() } else { mib(max) }]
             }

@@ -79,7 +79,9 @@ pub fn configured_layout(topic: &str, config: &BrokerConfig, image: &MetadataIma
         }
         TRANSACTIONS_TOPIC => Some((config.transaction.partitions, config.transaction.replication_factor)),
         SHARE_TOPIC => Some((config.queue.state_partitions, config.queue.state_replication_factor)),
-        MQTT_SESSIONS_TOPIC => Some((mqtt_session_partitions(config, image), config.queue.state_replication_factor)),
+        MQTT_SESSIONS_TOPIC => {
+            Some((mqtt_session_partitions(config, image), config.queue.state_replication_factor))
+        }
         MQTT_RETAINED_TOPIC => Some((1, config.queue.state_replication_factor)),
         // A checker needs its committed offsets too, so further replicas would not make it more available.
         HALF_CHECKS_TOPIC => Some((1, config.group.offsets_topic_replication_factor)),
@@ -97,7 +99,10 @@ fn mqtt_session_partitions(config: &BrokerConfig, image: &MetadataImage) -> i32 
     // Older nodes send every publication to every partition.
     let nodes = image.assignable_nodes().filter(|_| image.cluster_version() >= version::MQTT_ON_THE_LOG);
     let shards: i32 = nodes.map(|node| node.shards as i32).sum();
-    CFG.unwrap_or(shards.clamp(MQTT_SESSION_PARTITIONS_MIN, MQTT_SESSION_PARTITIONS_MAX))
+    config
+        .mqtt
+        .session_partitions
+        .unwrap_or(shards.clamp(MQTT_SESSION_PARTITIONS_MIN, MQTT_SESSION_PARTITIONS_MAX))
 }
 
 /// Kafka's default partition count for coordinator topics, which is allowed regardless of the configuration.
@@ -110,7 +115,11 @@ const DEFAULT_COORDINATOR_PARTITIONS: i32 = 50;
 /// # Errors
 /// Returns a message for the client. The error code is `POLICY_VIOLATION`.
 pub fn check_partitions(topic: &str, partitions: usize, configured: i32) -> Result<(), String> {
-    let max_partitions = if topic == MQTT_SESSIONS_TOPIC { MQTT_SESSION_PARTITIONS_MAX } else { configured.max(DEFAULT_COORDINATOR_PARTITIONS) };
+    let max_partitions = if topic == MQTT_SESSIONS_TOPIC {
+        MQTT_SESSION_PARTITIONS_MAX
+    } else {
+        configured.max(DEFAULT_COORDINATOR_PARTITIONS)
+    };
     if topic_name::has_coordinator(topic) && partitions > max_partitions as usize {
         let config_prefix = match topic {
             OFFSETS_TOPIC => "offsets.topic",

@@ -43,7 +43,9 @@ impl ReplicaManager {
         let nodes = image.nodes().filter(|node| !node.roles.is_voter_only);
         let previous = lease.terms.replace(nodes.map(|node| (node.id, image.term_of(node.id))).collect());
         let is_newly_fenced = |term: &(NodeId, u64)| !image.is_live(term.0) && !previous.contains(term);
-        if lease.terms.borrow().iter().any(is_newly_fenced) || previous.iter().any(|(id, _)| image.node(*id).is_none()) {
+        if lease.terms.borrow().iter().any(is_newly_fenced)
+            || previous.iter().any(|(id, _)| image.node(*id).is_none())
+        {
             // A node that still has a controller needs two checks to notice that its metadata is behind.
             let last_renewal = reactor::now() + 2 * METADATA_CHECK_INTERVAL;
             lease.fenced_leases_expire_at.set(last_renewal + METADATA_LEASE_DURATION);

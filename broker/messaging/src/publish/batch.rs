@@ -15,6 +15,7 @@ use wire::kafka::record_batch::{self, Batch, BatchHeader, HEADER_LEN};
 use wire::kafka::record_view::{RecordView, RecordViews};
 
 use super::confirms::{Confirms, Outcome};
+use super::fences::Stamp;
 use crate::Message;
 use crate::limits::{COPIED_HEADERS_BYTES_MAX, COPY_OVERHEAD_BYTES};
 
@@ -145,6 +146,14 @@ impl Claims {
         let first = &self.0.first()?.confirms;
         (first.is_ordered.get() && self.0.iter().all(|claim| Rc::ptr_eq(&claim.confirms, first)))
             .then_some(first)
+    }
+
+    /// Returns the distinct stamps of the senders.
+    pub(super) fn stamps(&self) -> Vec<Stamp> {
+        let mut stamps: Vec<_> = self.0.iter().filter_map(|claim| claim.confirms.stamp.get()).collect();
+        stamps.sort_unstable();
+        stamps.dedup();
+        stamps
     }
 
     pub(super) fn charged_bytes(&self) -> usize {

@@ -8,6 +8,7 @@ use std::rc::Rc;
 use broker_ledger::Charge;
 use reactor::sync::Notify;
 
+use super::fences::Stamp;
 use crate::limits::{IDLE_CONFIRM_SLOTS, UNCONFIRMED_BYTES_MAX, UNCONFIRMED_MESSAGES_MAX};
 
 /// Receives the results of a [`Publisher`](super::Publisher). Its methods must not call the publisher.
@@ -54,6 +55,8 @@ pub(super) struct Confirms {
     pub(super) is_ordered: Cell<bool>,
     /// The first outcome of a copy that was neither stored nor dead-lettered.
     pub(super) first_failure: Cell<Option<Outcome>>,
+    /// The fencing token of an MQTT connection.
+    pub(super) stamp: Cell<Option<Stamp>>,
 }
 
 #[derive(Default)]
@@ -83,6 +86,7 @@ impl Confirms {
             progress: Notify::new(),
             is_ordered: Cell::new(false),
             first_failure: Cell::new(None),
+            stamp: Cell::new(None),
         })
     }
 

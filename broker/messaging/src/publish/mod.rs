@@ -24,6 +24,7 @@ mod receiver;
 pub(crate) mod routing;
 mod sender;
 mod shoveled;
+mod stamped;
 mod validation;
 
 use std::cell::{Cell, RefCell};
@@ -62,6 +63,7 @@ use crate::{Message, Messaging, Topology};
 #[derive(Default)]
 pub(crate) struct Publishing {
     outboxes: Outboxes,
+    stamped: stamped::StampedAppends,
     /// The hosts that have rejected a batch because their disk is full, and have not recovered since.
     full_hosts: RefCell<BTreeSet<ShardAddress>>,
     /// The parts on this shard that have rejected a batch because the disks of their followers are full.
@@ -79,7 +81,6 @@ pub struct Publisher {
     uncharged_bytes: Cell<usize>,
     throttled_until: Cell<Option<Instant>>,
     namespace_rate: NamespaceRate,
-    reaches_mqtt: bool,
 }
 
 /// A cache of the last routing result that depended only on the exchange, the routing key and the topology.
@@ -103,14 +104,20 @@ impl Publisher {
             uncharged_bytes: Cell::new(0),
             throttled_until: Cell::new(None),
             namespace_rate: NamespaceRate::new(&messaging.context, &client.vhost),
-            reaches_mqtt: true,
         }
     }
 
     /// Leaves out MQTT subscribers, for a caller that sends them its messages in their original form.
     #[must_use]
-    pub fn without_mqtt(self) -> Self {
-        Self { reaches_mqtt: false, ..self }
+    pub fn without_mqtt(mut self) -> Self {
+        self.sender.is_mqtt = true;
+        self
+    }
+
+    /// Sets the fencing token of an MQTT connection. Its unfinished messages fail at every queue that has a message
+    /// of a successor. A stamp needs cluster version 16, and a publisher [without MQTT](Self::without_mqtt).
+    pub fn set_stamp(&self, stamp: Option<fences::Stamp>) {
+        self.sender.confirms.stamp.set(stamp);
     }
 
     /// Authorizes, validates (`user_id`, `expiration`, `CC`, `BCC`) and routes a message, and removes its `BCC`.
@@ -266,7 +273,7 @@ impl Publisher {
             router.keys.iter().try_for_each(|key| client.authorize_routing_key(topology, &name, key))?;
             router.route(exchange)
         };
-        found.reaches_mqtt &= self.reaches_mqtt;
+        found.reaches_mqtt &= !self.sender.is_mqtt;
         for queue in found.queues.values() {
             client.authorize_source(messaging, queue, Operation::Write)?;
         }
@@ -280,7 +287,7 @@ impl Publisher {
             }
         }
         let counters = Some(messaging.stats.exchange(&client.vhost, &exchange.name));
-        let destinations = Destinations::new(messaging, topology, vhost, &found, message);
+        let destinations = Destinations::new(&self.sender, topology, vhost, &found, message);
         Ok((Destinations { is_routable, counters, ..destinations }.into(), found.depends_on_headers))
     }
 }

@@ -15,7 +15,6 @@ use broker_coordinator::producer_ids;
 use broker_ledger::Budget;
 use broker_metadata::messaging::queue::{Overflow, QueueStorage};
 use reactor::injected_bugs::{InjectedBug, is_injected};
-use reactor::resource::ClientKey;
 use reactor::{Instant, Priority};
 use tracing::warn;
 use wire::kafka::batch_builder::Producer;
@@ -24,7 +23,8 @@ use wire::kafka::{ErrorCode, Uuid};
 
 use super::batch::{self, Entry, PendingBatch, Records};
 use super::confirms::{Origin, Outcome};
-use super::{forwarder, receiver};
+use super::forwarder;
+use super::receiver::{self, Senders};
 use crate::dead_letter::{self, DeathReason};
 use crate::limits::{PUBLISH_BACKOFF_MAX, PUBLISH_BACKOFF_MIN, PUBLISH_TIMEOUT};
 use crate::store::StoreError;
@@ -35,10 +35,19 @@ use crate::{Message, Messaging, Topology};
 /// the target needs to remember only one producer for it.
 #[derive(Default)]
 pub(super) struct Outboxes {
-    /// Forwarded messages have their own outboxes, because a full disk still accepts them.
-    by_target: RefCell<BTreeMap<(Target, Origin), Rc<Outbox>>>,
+    by_target: RefCell<BTreeMap<Key, Rc<Outbox>>>,
     /// The number of outboxes at which the obsolete ones are next removed.
     sweep_at: Cell<usize>,
+}
+
+/// Identifies an outbox.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    target: Target,
+    /// Forwarded messages have their own outboxes, because a full disk still accepts them.
+    origin: Origin,
+    /// So do the messages of MQTT clients, because a batch fails if one of its connections has been replaced.
+    is_mqtt: bool,
 }
 
 /// The place to which an outbox appends.
@@ -73,18 +82,18 @@ struct Failure {
 
 impl Outbox {
     /// Returns the outbox that takes a message to a target, and creates it if necessary.
-    pub(super) fn of(messaging: &Messaging, target: Target, message: &Message) -> Rc<Self> {
+    pub(super) fn of(messaging: &Messaging, target: Target, message: &Message, is_mqtt: bool) -> Rc<Self> {
         let origin = if message.forwarded.is_some() { Origin::Broker } else { Origin::Client };
         let Outboxes { by_target, sweep_at } = &messaging.publishing.outboxes;
         let mut by_target = by_target.borrow_mut();
         if by_target.len() > sweep_at.get() {
             let topology = messaging.topology();
-            by_target.retain(|(target, _), outbox| {
+            by_target.retain(|Key { target, .. }, outbox| {
                 Rc::strong_count(outbox) > 1 || target.part(&topology).is_some()
             });
             sweep_at.set(2 * by_target.len());
         }
-        Rc::clone(by_target.entry((target, origin)).or_insert_with(|| {
+        Rc::clone(by_target.entry(Key { target, origin, is_mqtt }).or_insert_with(|| {
             Rc::new(Self {
                 target,
                 waiting: RefCell::default(),
@@ -133,7 +142,8 @@ impl Outbox {
                 }
                 sender => {
                     let is_shoveled = sender.is_some_and(|sender| sender.origin == Origin::Client);
-                    self.deliver(&messaging, records, client, deadline, is_shoveled).await
+                    let senders = Senders { client, stamps: claims.stamps() };
+                    self.deliver(&messaging, records, &senders, deadline, is_shoveled).await
                 }
             };
             self.in_flight_bytes.set(0);
@@ -158,7 +168,7 @@ impl Outbox {
         &self,
         messaging: &Rc<Messaging>,
         records: Records,
-        client: ClientKey,
+        senders: &Senders,
         mut deadline: Instant,
         is_shoveled: bool,
     ) -> Result<(), Failure> {
@@ -181,7 +191,7 @@ impl Outbox {
         let mut count = whole.header.record_count as u32;
         while count > 0 {
             let Err(error) =
-                self.append(messaging, batch.clone(), client, deadline, &mut may_be_stored).await
+                self.append(messaging, batch.clone(), senders, deadline, &mut may_be_stored).await
             else {
                 break;
             };
@@ -216,7 +226,7 @@ impl Outbox {
         &self,
         messaging: &Rc<Messaging>,
         mut batch: Batch,
-        client: ClientKey,
+        senders: &Senders,
         deadline: Instant,
         may_be_stored: &mut bool,
     ) -> Result<(), StoreError> {
@@ -224,7 +234,7 @@ impl Outbox {
         while let remaining = deadline.since(reactor::now())
             && !remaining.is_zero()
         {
-            let attempt = reactor::timeout(remaining, self.attempt(messaging, &batch, client));
+            let attempt = reactor::timeout(remaining, self.attempt(messaging, &batch, senders));
             result = attempt.await.unwrap_or(Err(StoreError::Unavailable));
             match result {
                 Err(StoreError::Unavailable) => *may_be_stored = true,
@@ -259,7 +269,7 @@ impl Outbox {
         &self,
         messaging: &Rc<Messaging>,
         batch: &Batch,
-        client: ClientKey,
+        senders: &Senders,
     ) -> Result<(), StoreError> {
         let part = self.target.part(&messaging.topology()).ok_or(StoreError::Deleted)?;
         if let Target::Source(topic, _) = self.target
@@ -268,7 +278,7 @@ impl Outbox {
         {
             return Err(StoreError::Failed(ErrorCode::MessageTooLarge.code()));
         }
-        match receiver::append_on_host(messaging, part, batch.bytes.clone(), client).await {
+        match receiver::append_on_host(messaging, part, batch.bytes.clone(), senders).await {
             // This shard's topology decides. The host may not know a new temporary queue yet, and other queues may
             // still read a source topic.
             Err(StoreError::Deleted) => Err(StoreError::Unavailable),

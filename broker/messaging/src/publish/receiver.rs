@@ -12,8 +12,9 @@ use bytes::Bytes;
 use reactor::Priority;
 use reactor::resource::ClientKey;
 use rkyv::{Archive, Deserialize, Serialize};
-use wire::kafka::{Str, Uuid};
+use wire::kafka::{ErrorCode, Str, Uuid};
 
+use super::fences::Stamp;
 use crate::limits::DISK_PROBE_INTERVAL;
 use crate::store::StoreError;
 use crate::topology::{HostOf, QueuePart};
@@ -27,6 +28,24 @@ pub(crate) enum Request {
     /// Fails with [`StoreError::DiskFull`] if the shard's disk is full, or if its followers still lack the space for a
     /// rejected batch.
     CheckDisk,
+    /// Needs cluster version 16.
+    AppendStamped(Box<StampedAppend>),
+}
+
+/// A [`Request::Append`] that fails with `FENCED_INSTANCE_ID` if one of its MQTT connections has been replaced.
+#[derive(Archive, Serialize, Deserialize, Debug)]
+pub(crate) struct StampedAppend {
+    part: QueuePart,
+    batch: Bytes,
+    client: u32,
+    stamps: Vec<Stamp>,
+}
+
+/// What a host is told about the senders of a batch.
+pub(super) struct Senders {
+    /// The client that is charged for the append.
+    pub(super) client: ClientKey,
+    pub(super) stamps: Vec<Stamp>,
 }
 
 /// The response to a [`Request`].
@@ -64,6 +83,7 @@ pub(crate) async fn serve(messaging: Rc<Messaging>, request: Request) -> Respons
             append(&messaging, part, batch, ClientKey::from_bits(client)).await
         }
         Request::CheckDisk => check_disk(&messaging),
+        Request::AppendStamped(request) => append_stamped(&messaging, *request).await,
     })
 }
 
@@ -72,9 +92,19 @@ pub(super) async fn append_on_host(
     messaging: &Rc<Messaging>,
     part: QueuePart,
     batch: Bytes,
-    client: ClientKey,
+    senders: &Senders,
 ) -> Result<(), StoreError> {
-    let request = Request::Append { part, batch, client: client.to_bits() };
+    let client = senders.client.to_bits();
+    let request = if senders.stamps.is_empty() {
+        Request::Append { part, batch, client }
+    } else {
+        Request::AppendStamped(Box::new(StampedAppend {
+            part,
+            batch,
+            client,
+            stamps: senders.stamps.clone(),
+        }))
+    };
     let result = result_of(rpc::call_leader(&messaging.context, HostOf(messaging, part), request).await);
     if result == Err(StoreError::DiskFull)
         && let Some(host) = messaging.topology().host_of(part)
@@ -84,6 +114,14 @@ pub(super) async fn append_on_host(
             .detach();
     }
     result
+}
+
+async fn append_stamped(messaging: &Rc<Messaging>, request: StampedAppend) -> Result<(), StoreError> {
+    let StampedAppend { part, batch, client, stamps } = request;
+    let admission = messaging.publishing.stamped.admit(part, stamps, reactor::wall_clock_ms());
+    let admission = admission.ok_or(StoreError::Failed(ErrorCode::FencedInstanceId.code()))?;
+    admission.wait_for_predecessors().await;
+    append(messaging, part, batch, ClientKey::from_bits(client)).await
 }
 
 async fn append(

@@ -67,6 +67,8 @@ pub(super) enum Placement {
 pub(super) struct Sender {
     pub(super) messaging: Rc<Messaging>,
     pub(super) confirms: Rc<Confirms>,
+    /// Whether the messages come from an MQTT client.
+    pub(super) is_mqtt: bool,
     owner: Owner,
     /// The shard's memory for unconfirmed messages.
     pool: Pool,
@@ -137,28 +139,30 @@ impl From<Destinations> for Routes {
 impl Destinations {
     /// Finds the outboxes for the result of routing, and removes `BCC` from the message.
     pub(super) fn new(
-        messaging: &Messaging,
+        sender: &Sender,
         topology: &Topology,
         vhost: &Vhost,
         found: &Found<'_>,
         message: &mut Message,
     ) -> Self {
+        let messaging = &sender.messaging;
         let mut topics = BTreeSet::new();
-        let mut place = |queue: &QueueDefinition| match queue.storage {
-            // All queues on a topic receive the one copy.
-            QueueStorage::Source(id) => {
-                let topic = topology.image.topic_by_id(&id).filter(|_| topics.insert(id))?;
-                let batch_bytes_max = topic.config.max_message_bytes as usize;
-                Some(Placement::Partitioned {
-                    topic: id,
-                    partitions: topic.partitions.len().max(1),
-                    batch_bytes_max,
-                })
-            }
-            QueueStorage::Topic(_) | QueueStorage::Temporary { .. } => {
-                Some(Placement::Fixed(Outbox::of(messaging, Target::Queue(queue.id), message)))
-            }
-        };
+        let mut place =
+            |queue: &QueueDefinition| match queue.storage {
+                // All queues on a topic receive the one copy.
+                QueueStorage::Source(id) => {
+                    let topic = topology.image.topic_by_id(&id).filter(|_| topics.insert(id))?;
+                    let batch_bytes_max = topic.config.max_message_bytes as usize;
+                    Some(Placement::Partitioned {
+                        topic: id,
+                        partitions: topic.partitions.len().max(1),
+                        batch_bytes_max,
+                    })
+                }
+                QueueStorage::Topic(_) | QueueStorage::Temporary { .. } => Some(Placement::Fixed(
+                    Outbox::of(messaging, Target::Queue(queue.id), message, sender.is_mqtt),
+                )),
+            };
         let queues: SmallVec<_> =
             found.queues.values().filter_map(|queue| Some((Arc::clone(queue), place(queue)?))).collect();
         let properties_with_bcc = message.properties().header(BCC).map(|_| message.properties.clone());
@@ -190,6 +194,7 @@ impl Sender {
         Self {
             messaging: Rc::clone(messaging),
             confirms: Confirms::new(origin, sink, pool.empty_charge(owner)),
+            is_mqtt: false,
             owner: owner.clone(),
             pool,
             position: Cell::new(reactor::random_u64()),
@@ -280,7 +285,12 @@ impl Sender {
             Placement::Partitioned { topic, partitions, batch_bytes_max } => {
                 let sticky = || (self.position.get() / STICKY_PARTITION_BYTES) as usize % partitions;
                 let partition = entry.message.partition_of_group(partitions).unwrap_or_else(sticky) as i32;
-                let outbox = Outbox::of(&self.messaging, Target::Source(topic, partition), entry.message);
+                let outbox = Outbox::of(
+                    &self.messaging,
+                    Target::Source(topic, partition),
+                    entry.message,
+                    self.is_mqtt,
+                );
                 outbox.push(&self.messaging, entry, batch_bytes_max.min(BATCH_BYTES_MAX))
             }
         };

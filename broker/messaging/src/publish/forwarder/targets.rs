@@ -113,7 +113,7 @@ pub(super) fn send(sender: &Sender, source: &QueueDefinition, target: Target, mu
         reaches_mqtt: target == Target::Mqtt,
         ..Found::default()
     };
-    let destinations = Destinations::new(&sender.messaging, &topology, vhost, &found, &mut message);
+    let destinations = Destinations::new(sender, &topology, vhost, &found, &mut message);
     sender.send(&destinations.into(), &message);
     true
 }

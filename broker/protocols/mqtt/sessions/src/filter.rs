@@ -1,127 +1,125 @@
 //! Matches topic names against topic filters (MQTT 5, section 4.7).
 
 use std::collections::BTreeMap;
-use std::iter::once;
-use std::str::Split;
+use std::rc::Rc;
 
-/// An index of the filters of all virtual hosts. Each filter has a map from `K` to `V`.
-///
-/// The operations recurse once per level, so the number of levels must have been limited.
-pub(crate) struct FilterTree<K, V> {
-    children: Children<Self>,
-    values: BTreeMap<K, V>,
+use wire_mqtt::topic::matches;
+
+use crate::routes::{RouteKey, keys};
+
+/// A leaf key, with a subscriber and its filter. Those are `None` only in the lower bound of a range.
+type Leaf<K> = (RouteKey, Option<(K, Rc<str>)>);
+
+/// An index of the filters of all virtual hosts, by their [route keys](keys). Each filter has a map from `K` to `V`.
+pub(crate) struct FilterIndex<K, V> {
+    leaves: BTreeMap<Leaf<K>, V>,
+    /// The number of entries that need each branch key.
+    branches: BTreeMap<RouteKey, u32>,
+    pub(crate) changes: KeyChanges,
 }
 
-/// The next levels by name. Most levels have only one, for which a map would allocate more than a level is charged.
-enum Children<T> {
-    One(Box<str>, Box<T>),
-    /// None, or at least two.
-    Map(BTreeMap<Box<str>, Box<T>>),
+/// The route keys that have appeared in an index or disappeared from it.
+#[derive(Default)]
+pub(crate) struct KeyChanges {
+    /// Whether changes are recorded, which they are not during a load.
+    pub(crate) is_enabled: bool,
+    /// The keys that have changed since the owner last took them.
+    pub(crate) keys: Vec<RouteKey>,
+    /// The number of times that a key has appeared.
+    pub(crate) additions: u64,
 }
 
-impl<K, V> Default for FilterTree<K, V> {
+impl<K, V> Default for FilterIndex<K, V> {
     fn default() -> Self {
-        Self { children: Children::NONE, values: BTreeMap::new() }
+        Self { leaves: BTreeMap::new(), branches: BTreeMap::new(), changes: KeyChanges::default() }
     }
 }
 
-impl<K: Ord, V> FilterTree<K, V> {
-    pub(crate) fn insert(&mut self, vhost: &str, filter: &str, key: K, value: V) {
-        let mut node = self;
-        for level in once(vhost).chain(filter.split('/')) {
-            node = node.children.get_or_insert(level);
+impl<K: Ord, V> FilterIndex<K, V> {
+    /// Adds an entry, or replaces its value.
+    pub(crate) fn insert(&mut self, vhost: &str, filter: Rc<str>, key: K, value: V) {
+        let mut branches = Vec::new();
+        let leaf = keys::of_filter(vhost, &filter, |branch| branches.push(branch));
+        if self.changes.is_enabled && self.first_leaf_from(leaf) != Some(leaf) {
+            self.changes.record(leaf, true);
         }
-        node.values.insert(key, value);
+        if self.leaves.insert((leaf, Some((key, filter))), value).is_some() {
+            return;
+        }
+        for branch in branches {
+            let count = self.branches.entry(branch).or_default();
+            *count += 1;
+            if *count == 1 {
+                self.changes.record(branch, true);
+            }
+        }
     }
 
-    pub(crate) fn remove(&mut self, vhost: &str, filter: &str, key: &K) {
-        self.remove_at(once(vhost).chain(filter.split('/')), key);
+    /// Removes an entry, if it exists.
+    pub(crate) fn remove(&mut self, vhost: &str, filter: Rc<str>, key: K) {
+        let mut branches = Vec::new();
+        let leaf = keys::of_filter(vhost, &filter, |branch| branches.push(branch));
+        if self.leaves.remove(&(leaf, Some((key, filter)))).is_none() {
+            return;
+        }
+        if self.changes.is_enabled && self.first_leaf_from(leaf) != Some(leaf) {
+            self.changes.record(leaf, false);
+        }
+        for branch in branches {
+            let Some(count) = self.branches.get_mut(&branch) else { unreachable!("the entry was counted") };
+            *count -= 1;
+            if *count == 0 {
+                self.branches.remove(&branch);
+                self.changes.record(branch, false);
+            }
+        }
     }
 
-    /// Calls `visit` with the entries of every filter that matches a topic name.
+    /// Calls `visit` with the entries of every filter that matches a topic name. The caller must check their virtual
+    /// host, of which the index knows only a hash.
     pub(crate) fn for_each_match(&self, vhost: &str, topic: &str, mut visit: impl FnMut(&K, &V)) {
-        if let Some(root) = self.children.get(vhost) {
-            root.walk(topic.split('/'), !topic.starts_with('$'), &mut visit);
-        }
-    }
-
-    fn remove_at<'a>(&mut self, mut levels: impl Iterator<Item = &'a str>, key: &K) {
-        let Some(level) = levels.next() else {
-            self.values.remove(key);
+        if self.leaves.is_empty() {
             return;
-        };
-        let Some(child) = self.children.get_mut(level) else { return };
-        child.remove_at(levels, key);
-        if child.children.is_empty() && child.values.is_empty() {
-            self.children.remove(level);
         }
+        let visit_leaf = |leaf: RouteKey| {
+            let mut matched = "";
+            for ((_, entry), value) in
+                self.leaves.range((leaf, None)..).take_while(|((found, _), _)| *found == leaf)
+            {
+                if let Some((key, filter)) = entry
+                    && (**filter == *matched || matches(filter, topic))
+                {
+                    matched = filter;
+                    visit(key, value);
+                }
+            }
+        };
+        keys::search(vhost, topic, |branch| self.branches.contains_key(&branch), visit_leaf);
     }
 
-    fn walk(&self, mut levels: Split<'_, char>, allows_wildcards: bool, visit: &mut impl FnMut(&K, &V)) {
-        let wildcard = |name| self.children.get(name).filter(|_| allows_wildcards);
-        if let Some(rest) = wildcard("#") {
-            rest.values.iter().for_each(|(key, value)| visit(key, value));
-        }
-        let Some(level) = levels.next() else {
-            return self.values.iter().for_each(|(key, value)| visit(key, value));
-        };
-        for child in wildcard("+").into_iter().chain(self.children.get(level)) {
-            child.walk(levels.clone(), true, visit);
-        }
+    /// Returns the lowest route key that is not below `from`.
+    pub(crate) fn first_key_from(&self, from: RouteKey) -> Option<RouteKey> {
+        let branch = self.branches.range(from..).next().map(|(branch, _)| *branch);
+        branch.into_iter().chain(self.first_leaf_from(from)).min()
+    }
+
+    fn first_leaf_from(&self, from: RouteKey) -> Option<RouteKey> {
+        self.leaves.range((from, None)..).next().map(|((leaf, _), _)| *leaf)
     }
 }
 
-impl<T: Default> Children<T> {
-    const NONE: Self = Self::Map(BTreeMap::new());
-
-    fn is_empty(&self) -> bool {
-        matches!(self, Self::Map(map) if map.is_empty())
-    }
-
-    fn get(&self, level: &str) -> Option<&T> {
-        match self {
-            Self::One(name, child) => (**name == *level).then_some(&**child),
-            Self::Map(map) => map.get(level).map(Box::as_ref),
-        }
-    }
-
-    fn get_mut(&mut self, level: &str) -> Option<&mut T> {
-        match self {
-            Self::One(name, child) => (**name == *level).then_some(&mut **child),
-            Self::Map(map) => map.get_mut(level).map(Box::as_mut),
-        }
-    }
-
-    fn get_or_insert(&mut self, level: &str) -> &mut T {
-        *self = match std::mem::replace(self, Self::NONE) {
-            Self::Map(map) if map.is_empty() => Self::One(level.into(), Box::default()),
-            Self::One(name, child) if *name != *level => Self::Map(BTreeMap::from([(name, child)])),
-            unchanged => unchanged,
-        };
-        match self {
-            Self::One(_, child) => child,
-            Self::Map(map) => map.entry(level.into()).or_default(),
-        }
-    }
-
-    /// Removes a level that exists.
-    fn remove(&mut self, level: &str) {
-        let Self::Map(map) = self else {
-            *self = Self::NONE;
-            return;
-        };
-        map.remove(level);
-        if map.len() == 1
-            && let Some((name, child)) = map.pop_first()
-        {
-            *self = Self::One(name, child);
+impl KeyChanges {
+    fn record(&mut self, key: RouteKey, is_added: bool) {
+        if self.is_enabled {
+            self.keys.push(key);
+            self.additions += u64::from(is_added);
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use wire_mqtt::topic::matches;
+    use std::collections::BTreeSet;
 
     use super::*;
 
@@ -129,9 +127,9 @@ mod tests {
 
     #[test]
     fn filters_match_as_in_the_specification() {
-        let mut tree = FilterTree::default();
+        let mut index = FilterIndex::default();
         for filter in FILTERS {
-            tree.insert("/", filter, filter, ());
+            index.insert("/", filter.into(), filter, ());
         }
         for (topic, expected) in [
             ("a", &["#", "+", "a", "a/#"][..]),
@@ -141,18 +139,48 @@ mod tests {
             ("$SYS/a", &["$SYS/#"]),
         ] {
             let mut found = Vec::new();
-            tree.for_each_match("/", topic, |filter, ()| found.push(*filter));
-            tree.for_each_match("other", topic, |filter, ()| found.push(*filter));
+            index.for_each_match("/", topic, |filter, ()| found.push(*filter));
+            index.for_each_match("other", topic, |filter, ()| found.push(*filter));
             found.sort_unstable();
             assert_eq!(found, expected, "{topic}");
-            assert!(FILTERS.iter().filter(|filter| matches(filter, topic)).eq(expected), "{topic}");
         }
-        for (index, filter) in FILTERS.into_iter().enumerate() {
-            let mut found = 0;
-            tree.for_each_match("/", "a/b/c", |_, ()| found += 1);
-            assert_eq!(found, FILTERS[index..].iter().filter(|filter| matches(filter, "a/b/c")).count());
-            tree.remove("/", filter, &filter);
+    }
+
+    #[test]
+    fn random_changes_keep_matches_and_route_keys_exact() {
+        let seed = fastrand::u64(..);
+        let mut random = fastrand::Rng::with_seed(seed);
+        let mut pick =
+            |levels: [&[&'static str]; 4]| levels.map(|level| level[random.usize(..level.len())]).concat();
+        let (mut index, mut model, mut advertised) =
+            (FilterIndex::default(), BTreeSet::new(), BTreeSet::new());
+        index.changes.is_enabled = true;
+        for round in 0..3_000 {
+            let filter = pick([&["a", "+", "$a"], &["", "/", "/+"], &["", "/a", "/+"], &["", "/#"]]);
+            let entry = (round % 2, filter.clone());
+            if round % 5 == 0 {
+                index.insert("/", filter.into(), entry.clone(), ());
+                model.insert(entry);
+            } else {
+                model.remove(&entry);
+                index.remove("/", filter.into(), entry);
+            }
+            let (topic, mut found) =
+                (pick([&["a", "b", "$a"], &["", "/"], &["", "/a"], &["", "/b"]]), Vec::new());
+            index.for_each_match("/", &topic, |entry, ()| found.push(entry.clone()));
+            found.sort_unstable();
+            assert!(model.iter().filter(|(_, filter)| matches(filter, &topic)).eq(&found), "seed {seed}");
+
+            advertised = &advertised ^ &index.changes.keys.drain(..).collect::<BTreeSet<_>>();
+            let mut needed = BTreeSet::new();
+            for (_, filter) in &model {
+                let leaf = keys::of_filter("/", filter, |branch| _ = needed.insert(branch));
+                needed.insert(leaf);
+            }
+            let swept = std::iter::successors(index.first_key_from(RouteKey::MIN), |key| {
+                index.first_key_from(key.next()?)
+            });
+            assert!(advertised == needed && swept.eq(needed), "seed {seed}");
         }
-        assert!(tree.children.is_empty());
     }
 }

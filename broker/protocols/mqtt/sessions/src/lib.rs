@@ -2,8 +2,8 @@
 //!
 //! The shard that holds a client's connection is its *gateway*. The client's session belongs to a *session
 //! coordinator*: the leader of the partition of `__mqtt_sessions` that the client identifier hashes to. A gateway sends
-//! each publication to every coordinator. A coordinator matches it against its subscriptions, stores it once if a
-//! subscriber needs that, and sends one copy to each gateway that has recipients.
+//! each publication to the coordinators that may have subscribers. A coordinator matches it against its subscriptions,
+//! stores it once if a subscriber needs that, and sends one copy to each gateway that has recipients.
 //!
 //! | module | runs on | purpose |
 //! |---|---|---|
@@ -13,11 +13,14 @@
 //! | `coordinator` | coordinator | writes that state to the log, and serves requests |
 //! | [`retained`] | both | the last retained message of each topic |
 //! | `filter` | coordinator | an index of topic filters |
+//! | `routes` | both | which coordinators have subscribers of a topic |
+//! | `capacity` | coordinator | divides the memory of a node among its coordinators |
 //! | `admin` | any | the operations behind `corelane mqtt` |
 //! | [`mapping`] | both | converts publications to AMQP messages and back |
 #![forbid(unsafe_code)]
 
 mod admin;
+mod capacity;
 mod coordinator;
 mod filter;
 #[cfg(test)]
@@ -29,21 +32,24 @@ mod metrics;
 mod partition_set;
 mod protocol;
 pub mod retained;
+mod routes;
 mod service;
 mod state;
 mod traffic;
 mod types;
 
+use std::cell::Cell;
 use std::rc::Rc;
 
 use broker_coordinator::leaders::Leaders;
-use broker_ledger::{Budget, Report};
+use broker_ledger::{Budget, Plan, Report};
 use broker_messaging::Messaging;
 use broker_metadata::topic_name::MQTT_SESSIONS_TOPIC;
 use broker_metadata::version::MQTT_ON_THE_LOG;
 use reactor::{Priority, SchedulingGroup};
 use wire::kafka::Str;
 
+use self::capacity::Capacity;
 use self::coordinator::SessionCoordinator;
 pub use self::gateway::{Delivery, Event, FailedTarget, Session};
 use self::limits::Budgets;
@@ -63,7 +69,10 @@ pub struct Mqtt {
     pub counters: Rc<Counters>,
     /// The counts for `$SYS`.
     pub traffic: TrafficByVhost,
-    budgets: Budgets,
+    capacity: Capacity,
+    /// The limits of each coordinator, which depend on the metadata.
+    budgets: Cell<Budgets>,
+    routing: gateway::routing::Routing,
     gateway: gateway::ShardState,
     coordinators: Leaders<SessionCoordinator>,
 }
@@ -71,12 +80,16 @@ pub struct Mqtt {
 impl Mqtt {
     /// Creates the state of a shard. It has no timers or topics until the cluster has had an MQTT client.
     pub fn start(messaging: &Rc<Messaging>) -> Rc<Self> {
+        let context = &messaging.context;
+        let capacity = Capacity::of(&Plan::of(&context.config, context.mesh.shards()));
         let mqtt = Rc::new(Self {
             messaging: Rc::clone(messaging),
             retained: retained::Retained::default(),
             counters: Rc::default(),
             traffic: TrafficByVhost::default(),
-            budgets: Budgets::of(&messaging.context.shard.ledger),
+            budgets: Cell::new(capacity.per_coordinator(&context.shard.image())),
+            capacity,
+            routing: gateway::routing::Routing::default(),
             gateway: gateway::ShardState::default(),
             coordinators: Leaders::default(),
         });
@@ -133,24 +146,24 @@ impl Mqtt {
     }
 
     /// Returns the memory of the replicated state that a shard leads, which is none once MQTT has stopped there.
-    pub fn memory_reports(messaging: &Messaging) -> [Report; 4] {
-        let (mqtt, ledger) = (Self::of(messaging), &messaging.context.shard.ledger);
+    pub fn memory_reports(messaging: &Messaging) -> [Report; 5] {
+        let (mqtt, context) = (Self::of(messaging), &messaging.context);
         let coordinators = mqtt.as_ref().map(|mqtt| mqtt.coordinators.all()).unwrap_or_default();
         let [sessions, backlog, relays] = std::array::from_fn(|index| {
             coordinators.iter().map(|led| led.memory_bytes()[index]).sum::<usize>()
         });
-        let partitions = coordinators.len().max(1);
+        let plan = Plan::of(&context.config, context.mesh.shards());
+        let (each, count) =
+            (Capacity::of(&plan).per_coordinator(&context.shard.image()), coordinators.len().max(1));
+        let whole =
+            |budget, used_bytes| Report { budget, used_bytes, limit_bytes: plan.bytes(budget) as usize };
         [
-            (Budget::MqttSessions, sessions, partitions),
-            (Budget::MqttBacklog, backlog, 1),
-            (Budget::MqttRelays, relays, partitions),
-            (Budget::MqttRetained, mqtt.map_or(0, |mqtt| mqtt.retained.totals().1), 1),
+            Report { budget: Budget::MqttSessions, used_bytes: sessions, limit_bytes: count * each.sessions },
+            Report { budget: Budget::MqttRelays, used_bytes: relays, limit_bytes: count * each.relays },
+            whole(Budget::MqttBacklog, backlog),
+            whole(Budget::MqttRoutes, mqtt.as_ref().map_or(0, |mqtt| mqtt.routing.bytes())),
+            whole(Budget::MqttRetained, mqtt.map_or(0, |mqtt| mqtt.retained.totals().1)),
         ]
-        .map(|(budget, used_bytes, count)| Report {
-            budget,
-            used_bytes,
-            limit_bytes: count * ledger.limit(budget),
-        })
     }
 
     /// Returns the number of session coordinators. It is 0 until their topic is created, and then never changes.
@@ -164,14 +177,11 @@ impl Mqtt {
         self.messaging.context.shard.image().cluster_version() >= MQTT_ON_THE_LOG
     }
 
-    /// Returns the partitions that may have subscribers of a topic.
-    fn targets(&self, _vhost: &str, _topic: &str) -> protocol::PartitionSet {
-        protocol::PartitionSet::all(self.partition_count())
-    }
-
     async fn follow_leadership(self: Rc<Self>) {
         let context = &self.messaging.context;
         while !context.stopping.has_begun() {
+            self.budgets.set(self.capacity.per_coordinator(&context.shard.image()));
+            self.follow_term();
             self.coordinators
                 .update(&context.shard, MQTT_SESSIONS_TOPIC, |log| SessionCoordinator::new(&self, log));
             retained::follow_leadership(&self);

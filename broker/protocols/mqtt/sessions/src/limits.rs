@@ -2,17 +2,18 @@
 
 use std::time::Duration;
 
-use broker_ledger::{Budget, Ledger};
-use broker_messaging::limits::LARGEST_MESSAGE_BYTES;
-
 // Memory estimates.
 
 /// The memory of a publication, in addition to its contents.
 pub(crate) const PUBLICATION_OVERHEAD_BYTES: usize = 256;
 /// The memory of a session, in addition to its names and its will.
-pub(crate) const SESSION_OVERHEAD_BYTES: usize = 2 << 10;
-/// The memory of a subscription, for each level of its filter.
-pub(crate) const FILTER_LEVEL_BYTES: usize = 256;
+pub(crate) const SESSION_OVERHEAD_BYTES: usize = 1_280;
+/// The memory of a subscription, in addition to its filter.
+pub(crate) const SUBSCRIPTION_OVERHEAD_BYTES: usize = 160;
+/// The memory of a `+` that is not the last level of its filter.
+pub(crate) const BRANCH_BYTES: usize = 32;
+/// The memory of a shared subscription at the coordinator of its group, in addition to two copies of its filter.
+pub(crate) const GROUP_BYTES: usize = 768;
 /// The memory of a command, a record, a queue entry or a delivery, without its publication.
 pub(crate) const ITEM_BYTES: usize = 96;
 
@@ -116,6 +117,15 @@ pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 pub const SEGMENT_BYTES_MAX: reactor::Knob =
     reactor::Knob::new("MQTT_SEGMENT_BYTES_MAX", 8 << 20, 8_000..64_000);
 
+// Routes.
+
+/// The number of route keys in a page, and the number that are applied between two yield checks.
+pub(crate) const ROUTE_PAGE_KEYS: Knob = Knob::new("MQTT_ROUTE_PAGE_KEYS", 1_024, 1..8);
+/// The number of changed keys that may wait for a node. Beyond it, the node is sent all keys instead.
+pub(crate) const CHANGED_ROUTES_MAX: Knob = Knob::new("MQTT_CHANGED_ROUTES_MAX", 32 << 10, 4..32);
+/// How long the first attempt to update the routes of a node may take. It doubles up to [`REQUEST_TIMEOUT`].
+pub(crate) const ROUTE_UPDATE_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+
 // Gateways.
 
 /// The number of filters in a SUBSCRIBE whose retained messages are read before its SUBACK.
@@ -160,20 +170,10 @@ pub(crate) struct Budgets {
     pub(crate) relays: usize,
 }
 
-impl Budgets {
-    pub(crate) fn of(ledger: &Ledger) -> Self {
-        Self {
-            sessions: ledger.limit(Budget::MqttSessions),
-            // One large message in transit must not cause the rejection of others.
-            relays: ledger.limit(Budget::MqttRelays) + LARGEST_MESSAGE_BYTES,
-        }
-    }
-}
-
 /// The limits on the backlogs of one session coordinator. Like [`Budgets`], they do not affect a replay.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct BacklogLimits {
-    /// The coordinator's part of [`Budget::MqttBacklog`].
+    /// The coordinator's part of the budget `mqtt_backlog`.
     pub(crate) memory_bytes: usize,
     /// The part of `memory_bytes` for references to pages.
     pub(crate) index_bytes: usize,

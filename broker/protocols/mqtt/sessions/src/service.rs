@@ -10,7 +10,7 @@ use broker_shard::rpc::{ShardRequest, ShardResponse};
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::limits::{COORDINATOR_TIMEOUT, REQUEST_TIMEOUT, RETRY_DELAY};
-use crate::{Mqtt, protocol, retained};
+use crate::{Mqtt, protocol, retained, routes};
 
 pub(crate) struct MqttService;
 
@@ -19,18 +19,22 @@ pub(crate) enum Request {
     /// A request to the session coordinator of the partition with this index.
     Sessions(i32, protocol::Request),
     Retained(retained::Request),
+    /// Needs cluster version 16.
+    Routes(Box<routes::Request>),
 }
 
 #[derive(Archive, Serialize, Deserialize)]
 pub(crate) enum Response {
     Sessions(protocol::Response),
     Retained(retained::Response),
+    Routes(Box<routes::Response>),
 }
 
 /// The fields of [`Request::Sessions`].
 struct CoordinatorRequest(i32, protocol::Request);
 
 broker_server::rpc_requests! { MqttService:
+    Request::Routes(routes::Request) => Response::Routes(Box<routes::Response>),
     Request::Retained(retained::Request) => Response::Retained(retained::Response),
 }
 
@@ -60,6 +64,11 @@ impl Service for MqttService {
                 let coordinator = mqtt.coordinators.current(index)?;
                 let timeout = context.shard.disk_timeout(REQUEST_TIMEOUT);
                 reactor::timeout(timeout, coordinator.serve(request)).await.ok()?.map(Response::Sessions)
+            }),
+            Request::Routes(request) => Box::pin(async move {
+                let response =
+                    reactor::timeout(REQUEST_TIMEOUT, mqtt.serve_routes(*request)).await.ok()??;
+                Some(Response::Routes(Box::new(response)))
             }),
             Request::Retained(request) => {
                 Box::pin(async move { Some(Response::Retained(retained::serve(mqtt, request).await)) })

@@ -37,6 +37,7 @@ pub(crate) struct SessionCoordinator {
     mqtt: Rc<Mqtt>,
     log: CoordinatorLog,
     state: RefCell<State>,
+    advertising: advertising::Advertising,
     assembler: RefCell<Assembler>,
     /// The number of writes that were started.
     started_writes: Cell<u64>,
@@ -53,6 +54,7 @@ impl SessionCoordinator {
             mqtt: Rc::clone(mqtt),
             state: RefCell::new(empty_state(mqtt, &log)),
             log,
+            advertising: advertising::Advertising::default(),
             assembler: RefCell::default(),
             started_writes: Cell::new(0),
             committed_writes: Cell::new(0),
@@ -78,6 +80,8 @@ impl SessionCoordinator {
         state.is_upgraded = self.mqtt.is_upgraded();
         state.begin_step(reactor::wall_clock_ms(), self.disk_room());
         state.access = self.log.shard.image();
+        state.budgets = self.mqtt.budgets.get();
+        state.set_topic(self.log.partition.id.topic.0);
         let result = step(&mut state);
         self.report_discards(&mut state);
         if state.has_output() {
@@ -165,6 +169,7 @@ impl Coordinator for SessionCoordinator {
 
     async fn unload(&self) {
         let mut state = self.state.replace(empty_state(&self.mqtt, &self.log));
+        state.track_routes(false);
         while state.unload_session() {
             reactor::yield_if_needed().await;
         }
@@ -222,7 +227,7 @@ fn empty_state(mqtt: &Mqtt, log: &CoordinatorLog) -> State {
     let ledger = Rc::clone(&log.shard.ledger);
     let mut state = State::new(
         log.partition.id.index,
-        mqtt.budgets,
+        mqtt.budgets.get(),
         ledger,
         Rc::clone(&mqtt.counters),
         log.shard.image(),

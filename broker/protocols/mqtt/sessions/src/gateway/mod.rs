@@ -16,6 +16,7 @@ mod channel;
 pub(crate) mod inbox;
 mod pipeline;
 mod publishing;
+pub(crate) mod routing;
 mod session;
 mod sharing;
 

@@ -4,6 +4,7 @@
 //! reached yet is ignored, because the snapshot includes its result.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use broker_ledger::Budget;
 use reactor::resource::ClientKey;
@@ -14,13 +15,14 @@ use super::queue::Queue;
 use super::records::{Presence, Record, SessionMetadata};
 use super::{Session, State};
 use crate::Subscription;
-use crate::limits::FILTER_LEVEL_BYTES;
+use crate::limits::{BRANCH_BYTES, GROUP_BYTES, SUBSCRIPTION_OVERHEAD_BYTES};
 use crate::protocol::{Sequence, SessionId};
 
 impl State {
     pub(crate) fn apply(&mut self, record: &Record) {
         match record {
             Record::Session(id, metadata, end) => self.set_metadata(*id, metadata, *end),
+            Record::Topic(topic) => self.apply_topic(**topic),
             Record::End(id) => self.remove_session(*id),
             Record::Subscribe(id, subscription) => self.add_subscription(*id, subscription),
             Record::Unsubscribe(id, filter) => self.remove_subscription(*id, filter),
@@ -153,7 +155,7 @@ impl State {
         let Some(mut session) = self.take_session(id) else { return };
         self.step.work += session.subscriptions.len() + session.queue.entries.len();
         for filter in session.subscriptions.keys() {
-            self.filters.remove(&session.metadata.key.vhost, filter, &id);
+            self.filters.remove(&session.metadata.key.vhost, Rc::clone(filter), id);
             self.memory.remove(&session.metadata.key.vhost, subscription_bytes(filter));
         }
         self.subscription_count -= session.subscriptions.len();
@@ -164,10 +166,11 @@ impl State {
     fn add_subscription(&mut self, id: SessionId, subscription: &Subscription) {
         let Some(session) = self.sessions.get_mut(&id) else { return };
         let (filter, subscribed) = (subscription.filter.as_str(), SubscriptionOptions::of(subscription));
+        let text = Rc::<str>::from(filter);
         if split_shared(filter).is_none() {
-            self.filters.insert(&session.metadata.key.vhost, filter, id, subscribed);
+            self.filters.insert(&session.metadata.key.vhost, Rc::clone(&text), id, subscribed);
         }
-        if session.subscriptions.insert(filter.into(), subscribed).is_none() {
+        if session.subscriptions.insert(text, subscribed).is_none() {
             self.subscription_count += 1;
             session.memory.resize(session.memory.bytes() + subscription_bytes(filter));
             self.memory.add(&session.metadata.key.vhost, subscription_bytes(filter));
@@ -176,9 +179,9 @@ impl State {
 
     fn remove_subscription(&mut self, id: SessionId, filter: &str) {
         if let Some(session) = self.sessions.get_mut(&id)
-            && session.subscriptions.remove(filter).is_some()
+            && let Some((text, _)) = session.subscriptions.remove_entry(filter)
         {
-            self.filters.remove(&session.metadata.key.vhost, filter, &id);
+            self.filters.remove(&session.metadata.key.vhost, text, id);
             self.subscription_count -= 1;
             session.memory.resize(session.memory.bytes() - subscription_bytes(filter));
             self.memory.remove(&session.metadata.key.vhost, subscription_bytes(filter));
@@ -186,7 +189,8 @@ impl State {
     }
 }
 
-/// Returns the estimated memory of a subscription, whose filter is both in its session and in an index.
+/// Returns the estimated memory of a subscription. Its session and the index share its filter.
 fn subscription_bytes(filter: &str) -> usize {
-    2 * filter.len() + FILTER_LEVEL_BYTES * filter.split('/').count()
+    let group_bytes = split_shared(filter).map_or(0, |_| GROUP_BYTES + 2 * filter.len());
+    SUBSCRIPTION_OVERHEAD_BYTES + filter.len() + BRANCH_BYTES * filter.matches("+/").count() + group_bytes
 }

@@ -188,10 +188,11 @@ impl State {
     fn matching(&self, publication: &Publication) -> Vec<(SessionId, SubscriptionOptions)> {
         let mut matching = Vec::new();
         self.filters.for_each_match(&publication.origin.vhost, &publication.topic, |id, subscribed| {
-            let metadata = || &self.sessions[id].metadata;
+            let metadata = &self.sessions[id].metadata;
             let is_queued = subscribed.qos.min(publication.qos) > Qos::AtMostOnce;
-            if (!subscribed.no_local || !self.is_publisher(*id, publication))
-                && (!is_queued || self.access.may_read(metadata(), &publication.topic))
+            if metadata.key.vhost == publication.origin.vhost
+                && (!subscribed.no_local || !self.is_publisher(*id, publication))
+                && (!is_queued || self.access.may_read(metadata, &publication.topic))
             {
                 matching.push((*id, *subscribed));
             }

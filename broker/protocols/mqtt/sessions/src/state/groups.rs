@@ -13,7 +13,7 @@ use wire_mqtt::topic::split_shared;
 
 use super::State;
 use super::delivery::SubscriptionOptions;
-use crate::filter::FilterTree;
+use crate::filter::FilterIndex;
 use crate::protocol::{GroupKey, Member, MemberStatus, PartitionSet, Relay, SessionId, partition_for};
 use crate::{Publication, Qos};
 
@@ -21,7 +21,7 @@ use crate::{Publication, Qos};
 #[derive(Default)]
 pub(super) struct Groups {
     pub(super) by_key: BTreeMap<Arc<GroupKey>, Group>,
-    filters: FilterTree<Arc<GroupKey>, ()>,
+    pub(super) filters: FilterIndex<Arc<GroupKey>, ()>,
 }
 
 #[derive(Default)]
@@ -44,15 +44,16 @@ impl Groups {
         }
         if group.online.is_empty() && group.offline.is_empty() {
             self.by_key.remove(key);
-            self.filters.remove(&key.vhost, filter, key);
+            self.filters.remove(&key.vhost, filter.into(), Arc::clone(key));
         } else {
-            self.filters.insert(&key.vhost, filter, Arc::clone(key), ());
+            self.filters.insert(&key.vhost, filter.into(), Arc::clone(key), ());
         }
     }
 
     pub(super) fn matching(&self, publication: &Publication) -> Vec<Arc<GroupKey>> {
         let (mut matching, vhost) = (Vec::new(), &publication.origin.vhost);
         self.filters.for_each_match(vhost, &publication.topic, |key, ()| matching.push(Arc::clone(key)));
+        matching.retain(|key| key.vhost == *vhost);
         matching
     }
 }

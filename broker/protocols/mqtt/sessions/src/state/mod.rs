@@ -16,6 +16,8 @@
 //! | `relays`, `groups` | messages between coordinators, and shared subscriptions |
 //! | `fencing` | revokes connections, and rejects their late publications |
 //! | `access` | the permissions of owners, and the memory of each virtual host |
+//! | `interest` | the keys that other nodes route by |
+//! | `restore` | notices that the log comes from a backup |
 //! | `listing` | descriptions for administrators |
 //! | `invariants` | the checks of debug builds |
 
@@ -27,6 +29,7 @@ mod delivery;
 mod fencing;
 mod fetch;
 mod groups;
+mod interest;
 mod invariants;
 mod lifecycle;
 mod listing;
@@ -35,6 +38,7 @@ mod queue;
 pub(crate) mod records;
 mod relays;
 mod sending;
+mod restore;
 mod snapshot;
 mod spill;
 mod stream;
@@ -59,7 +63,7 @@ use self::relays::Relays;
 pub(crate) use self::snapshot::Cursor;
 pub(crate) use self::spill::{Bodies, Draft, Spill};
 use self::stream::Stream;
-use crate::filter::FilterTree;
+use crate::filter::FilterIndex;
 use crate::limits::{BATCH_BYTES, Budgets, DEFERRED_DEQUEUE_BYTES_MAX, DEFERRED_RECORDS_MAX, WORK_PER_STEP};
 use crate::protocol::{ChannelId, ConnectionId, Room, SessionId, SessionName};
 use crate::{Counters, SessionKey, Subscription, Usage};
@@ -69,14 +73,17 @@ pub(crate) struct State {
     partition: i32,
     /// The number of partitions of the topic, which the caller sets before it applies a record.
     pub(crate) partition_count: i32,
-    budgets: Budgets,
+    /// The ID of the topic in which the log was written. It is unknown before cluster version 16.
+    topic: Option<[u8; 16]>,
+    /// The limits, which the caller keeps current.
+    pub(crate) budgets: Budgets,
     ledger: Rc<Ledger>,
     counters: Rc<Counters>,
     sessions: BTreeMap<SessionId, Box<Session>>,
     by_key: BTreeMap<SessionName, SessionId>,
     next_session: SessionId,
     /// The subscriptions that are not shared.
-    filters: FilterTree<SessionId, SubscriptionOptions>,
+    filters: FilterIndex<SessionId, SubscriptionOptions>,
     subscription_count: usize,
     memory: SessionMemory,
     messages: Messages,
@@ -133,7 +140,7 @@ struct Step {
 
 struct Session {
     metadata: SessionMetadata,
-    subscriptions: BTreeMap<Box<str>, SubscriptionOptions>,
+    subscriptions: BTreeMap<Rc<str>, SubscriptionOptions>,
     queue: Queue,
     /// The memory of `metadata` and `subscriptions`, in the account of the session's user.
     memory: Tally,
@@ -168,13 +175,14 @@ impl State {
         Self {
             partition,
             partition_count: 1,
+            topic: None,
             budgets,
             ledger,
             counters,
             sessions: BTreeMap::new(),
             by_key: BTreeMap::new(),
             next_session: SessionId::default(),
-            filters: FilterTree::default(),
+            filters: FilterIndex::default(),
             subscription_count: 0,
             memory: SessionMemory::default(),
             access,

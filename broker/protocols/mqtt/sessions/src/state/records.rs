@@ -63,6 +63,8 @@ pub(crate) enum Record {
     Splice(SessionId, Box<Splice>),
     /// Notes that the IDs before this one may be in use, even if no resident entry has them.
     NextMessage(MessageId),
+    /// The ID of the topic in which the following records were written. A change releases all packet identifiers.
+    Topic(Box<[u8; 16]>),
 }
 
 /// The part of a session that changes only when its client connects or disconnects, or when its will becomes due.

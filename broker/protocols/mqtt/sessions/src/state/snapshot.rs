@@ -49,6 +49,9 @@ impl State {
     pub(super) fn snapshot_item(&mut self, cursor: Cursor) -> Cursor {
         match cursor {
             Cursor::Start => {
+                if let Some(topic) = self.topic {
+                    self.journal.push(Record::Topic(Box::new(topic)));
+                }
                 for (id, gateway) in &self.gateways {
                     self.journal.push(Record::Gateway(*id, Some(gateway.progress.clone())));
                 }
@@ -126,7 +129,7 @@ impl State {
             return Some(Cursor::Queue(id, Sequence::default(), session.queue.end));
         };
         self.journal.push(Record::Subscribe(id, subscribed.to_subscription(filter)));
-        Some(Cursor::Subscriptions(id, filter.clone()))
+        Some(Cursor::Subscriptions(id, Box::from(&**filter)))
     }
 
     fn snapshot_entry(&mut self, id: SessionId, from: Sequence, end: Sequence) -> Option<Cursor> {

@@ -1,0 +1,35 @@
+//! The route keys that a coordinator advertises: those of its sessions' ordinary subscriptions, also while they are
+//! offline, and those of the shared subscriptions whose publications it assigns.
+//!
+//! Only urgent records change them.
+
+use super::State;
+use crate::routes::RouteKey;
+
+impl State {
+    /// Starts or stops recording the keys that change.
+    pub(crate) fn track_routes(&mut self, is_enabled: bool) {
+        self.filters.changes.is_enabled = is_enabled;
+        self.groups.filters.changes.is_enabled = is_enabled;
+    }
+
+    /// Returns a number that grows with each added key. It is 1 for the keys that precede [`Self::track_routes`].
+    pub(crate) fn routes_version(&self) -> u64 {
+        1 + self.filters.changes.additions + self.groups.filters.changes.additions
+    }
+
+    pub(crate) fn has_changed_routes(&self) -> bool {
+        !self.filters.changes.keys.is_empty() || !self.groups.filters.changes.keys.is_empty()
+    }
+
+    pub(crate) fn take_changed_routes(&mut self) -> Vec<RouteKey> {
+        let mut keys = std::mem::take(&mut self.filters.changes.keys);
+        keys.extend(std::mem::take(&mut self.groups.filters.changes.keys));
+        keys
+    }
+
+    /// Returns the lowest key that is not below `from`.
+    pub(crate) fn first_route_from(&self, from: RouteKey) -> Option<RouteKey> {
+        self.filters.first_key_from(from).into_iter().chain(self.groups.filters.first_key_from(from)).min()
+    }
+}
