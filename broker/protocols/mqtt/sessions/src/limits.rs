@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use reactor::Knob;
+
 // Memory estimates.
 
 /// The memory of a publication, in addition to its contents.
@@ -51,9 +53,9 @@ pub(crate) const STORED_ENTRY_BYTES: usize = 64;
 /// The size of a body in the log, in addition to its contents.
 pub(crate) const STORED_BODY_OVERHEAD_BYTES: usize = 96;
 /// The number of entries in a page.
-const PAGE_ENTRIES_MAX: reactor::Knob = reactor::Knob::new("MQTT_PAGE_ENTRIES_MAX", 1_024, 2..16);
+const PAGE_ENTRIES_MAX: Knob = Knob::new("MQTT_PAGE_ENTRIES_MAX", 1_024, 2..16);
 /// The number of entries in flight that a session may have, however many other sessions have.
-const WINDOW_MESSAGES_MIN: reactor::Knob = reactor::Knob::new("MQTT_WINDOW_MESSAGES_MIN", 16, 2..8);
+const WINDOW_MESSAGES_MIN: Knob = Knob::new("MQTT_WINDOW_MESSAGES_MIN", 16, 2..8);
 /// The smallest limit on the memory of a coordinator's references to pages.
 const PAGE_INDEX_BYTES_MIN: usize = 64 << 10;
 /// The size at which a write or a read of bodies and pages is full. The last item may exceed it.
@@ -114,8 +116,7 @@ pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 // The log.
 
 /// The size of the largest segment of the sessions topic. On a full disk, the cleaner needs room to rewrite one.
-pub const SEGMENT_BYTES_MAX: reactor::Knob =
-    reactor::Knob::new("MQTT_SEGMENT_BYTES_MAX", 8 << 20, 8_000..64_000);
+pub const SEGMENT_BYTES_MAX: Knob = Knob::new("MQTT_SEGMENT_BYTES_MAX", 8 << 20, 8_000..64_000);
 
 // Routes.
 

@@ -34,7 +34,7 @@ impl Default for Advertiser {
 impl Advertiser {
     /// Notes keys that were added or removed. A sweep replaces them if they become too many.
     pub(crate) fn note_changes(&mut self, keys: &[RouteKey]) {
-        if self.changed.len() + keys.len() > CHANGED_ROUTES_MAX.get() as usize {
+        if self.changed.len() + keys.len() > CHANGED_ROUTES_MAX.count() {
             (self.changed, self.sweep_from) = (BTreeSet::new(), Some(RouteKey::MIN));
         } else {
             self.changed.extend(keys);
@@ -58,7 +58,7 @@ impl Advertiser {
         let changes = changed.map(|key| (key, first_key_from(key) == Some(key))).collect();
         let page = self.sweep_from.filter(|_| self.token.is_some()).map(|first| {
             let mut rest = std::iter::successors(first_key_from(first), |key| first_key_from(key.next()?));
-            let keys: Vec<_> = rest.by_ref().take(ROUTE_PAGE_KEYS.get() as usize).collect();
+            let keys: Vec<_> = rest.by_ref().take(ROUTE_PAGE_KEYS.count()).collect();
             let last = rest.next().and(keys.last().copied()).unwrap_or(RouteKey::MAX);
             self.sweep_from = last.next();
             Page { first, last, keys }

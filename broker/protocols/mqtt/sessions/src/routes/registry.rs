@@ -65,7 +65,7 @@ impl Registry {
         if is_new && page.is_some_and(|page| page.first == RouteKey::MIN) {
             self.lacking.remove(update.partition);
         }
-        let (listed, step) = (page.map_or(&[][..], |page| &page.keys), ROUTE_PAGE_KEYS.get() as usize);
+        let (listed, step) = (page.map_or(&[][..], |page| &page.keys), ROUTE_PAGE_KEYS.count());
         let items = update.changes.iter().copied().chain(listed.iter().map(|key| (*key, true)));
         for (key, is_present) in items.skip(cursor.items).take(step) {
             cursor.items += 1;
@@ -87,7 +87,7 @@ impl Registry {
             return CopiedPage::default();
         }
         let mut rest = self.table.entries_from(from).map(|(key, found)| (key, found & complete));
-        let page = rest.by_ref().take(ROUTE_PAGE_KEYS.get() as usize);
+        let page = rest.by_ref().take(ROUTE_PAGE_KEYS.count());
         let entries = page.filter(|(_, found)| !found.is_empty()).collect();
         CopiedPage { complete, entries, next: rest.next().map(|(key, _)| key) }
     }
@@ -120,7 +120,7 @@ impl Registry {
     fn remove_unlisted(&mut self, partition: PartitionSet, page: &Page, cursor: &mut Cursor) -> bool {
         let entries = self.table.entries_from(cursor.scan_from.unwrap_or(page.first));
         let mut rest = entries.take_while(|(key, _)| *key <= page.last);
-        let scanned = rest.by_ref().take(ROUTE_PAGE_KEYS.get() as usize);
+        let scanned = rest.by_ref().take(ROUTE_PAGE_KEYS.count());
         let unlisted: Vec<_> = scanned
             .filter(|(key, found)| found.intersects(partition) && page.keys.binary_search(key).is_err())
             .collect();
