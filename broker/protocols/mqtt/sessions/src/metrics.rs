@@ -43,6 +43,9 @@ reactor::metrics! {
         spilled_bytes: Counter => Mqtt Summed "corelane_mqtt_spilled_bytes_total"
             "bytes written to move queued messages out of memory"
             "";
+        expired_sessions: Counter => Mqtt Summed "corelane_mqtt_expired_sessions_total"
+            "persistent sessions that ended because they were offline for too long"
+            "";
         wills: Counter => Mqtt Summed "corelane_mqtt_wills_total"
             "will messages that were published"
             "jumps: many clients have lost their connections";

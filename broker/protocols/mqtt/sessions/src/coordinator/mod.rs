@@ -79,6 +79,7 @@ impl SessionCoordinator {
         let mut state = self.state.borrow_mut();
         state.is_upgraded = self.mqtt.is_upgraded();
         state.begin_step(reactor::wall_clock_ms(), self.disk_room());
+        state.expiry_max_s = self.log.shard.dynamic_settings().mqtt.session_expiry_max_s;
         state.access = self.log.shard.image();
         state.budgets = self.mqtt.budgets.get();
         state.set_topic(self.log.partition.id.topic.0);

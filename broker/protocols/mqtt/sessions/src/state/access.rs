@@ -4,12 +4,12 @@
 //! delivers one to a member of a shared subscription. Otherwise, messages that the gateway will discard would fill
 //! the session's queue, or be lost to the authorized members.
 
-use std::collections::BTreeMap;
-
-use broker_messaging::auth::GUEST;
+use broker_ledger::{Accounts, Budget, Owner};
+use broker_messaging::auth::{GUEST, user_exists};
 use broker_metadata::image::MetadataImage;
 use broker_metadata::messaging::topic_permissions::{Identity, MQTT_EXCHANGE, OTHER_USERS};
 use broker_metadata::messaging::vhost::Permission;
+use reactor::resource::ClientKey;
 
 use super::records::SessionMetadata;
 
@@ -17,6 +17,9 @@ use super::records::SessionMetadata;
 pub(crate) trait Access {
     /// Returns whether the owner of a session may receive the messages of a topic.
     fn may_read(&self, session: &SessionMetadata, topic: &str) -> bool;
+
+    /// Returns whether the owner of a session still exists.
+    fn has_owner(&self, session: &SessionMetadata) -> bool;
 
     /// Returns whether other users, except superusers, are forbidden to take over the session's client identifier.
     fn is_protected(&self, session: &SessionMetadata) -> bool;
@@ -26,7 +29,8 @@ pub(crate) trait Access {
 #[derive(Default)]
 pub(super) struct SessionMemory {
     pub(super) total: usize,
-    by_vhost: BTreeMap<String, usize>,
+    /// The shard's accounts would include other partitions, each of which has its own limit.
+    accounts: Accounts,
 }
 
 impl Access for MetadataImage {
@@ -43,6 +47,14 @@ impl Access for MetadataImage {
             && topics.is_none_or(|topics| topics.may_read_all(identity, topic))
     }
 
+    /// A superuser need not be stored, and neither does the holder of a certificate who has a role in a namespace.
+    fn has_owner(&self, SessionMetadata { key, owner, .. }: &SessionMetadata) -> bool {
+        let (user, vhost) = (owner.name.as_str(), self.messaging().vhost(&key.vhost));
+        owner.is_superuser
+            || vhost.is_some_and(|vhost| vhost.permissions.contains_key(user))
+            || user_exists(self, user)
+    }
+
     /// Superuser status does not protect the sessions of the development user [`GUEST`], so that its devices can
     /// reconnect as real users with the same client identifiers.
     fn is_protected(&self, SessionMetadata { key, owner, .. }: &SessionMetadata) -> bool {
@@ -53,23 +65,12 @@ impl Access for MetadataImage {
 }
 
 impl SessionMemory {
-    pub(super) fn add(&mut self, vhost: &str, bytes: usize) {
-        self.total += bytes;
-        *self.by_vhost.entry(vhost.to_owned()).or_default() += bytes;
+    pub(super) fn owner(&mut self, vhost: &str, user: &str) -> Owner {
+        self.accounts.user(vhost, user, ClientKey::UNKNOWN)
     }
 
-    pub(super) fn remove(&mut self, vhost: &str, bytes: usize) {
-        let Some(used) = self.by_vhost.get_mut(vhost) else { unreachable!("the memory was added before") };
-        self.total -= bytes;
-        *used -= bytes;
-        if *used == 0 {
-            self.by_vhost.remove(vhost);
-        }
-    }
-
-    /// Returns whether a virtual host uses less than half of the part of `bytes_max` that other virtual hosts do not
-    /// use.
-    pub(super) fn has_room(&self, vhost: &str, bytes_max: usize) -> bool {
-        self.total + self.by_vhost.get(vhost).unwrap_or(&0) < bytes_max
+    /// Returns whether a user holds less than its share of `bytes_max`.
+    pub(super) fn has_room(&self, owner: &Owner, bytes_max: usize) -> bool {
+        owner.room(Budget::MqttSessions, self.total, bytes_max) > 0
     }
 }

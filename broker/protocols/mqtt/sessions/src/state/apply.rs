@@ -58,15 +58,14 @@ impl State {
             Record::Will(number, due) => {
                 if let Some((old, _)) = self.wills.remove(number) {
                     let publication = &old.will.publication;
-                    self.memory.remove(&publication.origin.vhost, publication.bytes());
+                    self.memory.total -= publication.bytes();
                     self.keys_with_due_will.remove(&old.owner.session_name(&publication.origin));
                 }
                 if let Some(due) = due {
                     let publication = &due.will.publication;
-                    self.memory.add(&publication.origin.vhost, publication.bytes());
+                    self.memory.total += publication.bytes();
                     self.keys_with_due_will.insert(due.owner.session_name(&publication.origin));
-                    let owner =
-                        self.ledger.owner(&publication.origin.vhost, &due.owner.name, ClientKey::UNKNOWN);
+                    let owner = self.memory.owner(&publication.origin.vhost, &due.owner.name);
                     let memory = owner.tally(Budget::MqttSessions, publication.bytes());
                     self.wills.insert(*number, ((**due).clone(), memory));
                 }
@@ -113,7 +112,7 @@ impl State {
         queue.rewind(&mut self.messages);
         self.backlog.retired.extend(metadata.is_retired().then_some(id));
         self.next_session = self.next_session.max(SessionId(id.0 + 1));
-        self.memory.add(&metadata.key.vhost, metadata.bytes());
+        self.memory.total += metadata.bytes();
         self.by_key.insert(metadata.name(), id);
         self.deadlines.extend(metadata.deadline_ms().map(|deadline_ms| (deadline_ms, id)));
         if let Presence::Online { gateway, connection, .. } = metadata.presence {
@@ -122,7 +121,10 @@ impl State {
         let owner = self.ledger.owner(&metadata.key.vhost, &metadata.owner.name, ClientKey::UNKNOWN);
         let session = Session {
             metadata: metadata.clone(),
-            memory: owner.tally(Budget::MqttSessions, metadata.bytes() + subscribed_bytes),
+            memory: self
+                .memory
+                .owner(&metadata.key.vhost, &metadata.owner.name)
+                .tally(Budget::MqttSessions, metadata.bytes() + subscribed_bytes),
             backlog: owner.tally(Budget::MqttBacklog, queue.resident_bytes),
             subscriptions,
             queue,
@@ -138,7 +140,7 @@ impl State {
         let session = self.sessions.remove(&id)?;
         let metadata = &session.metadata;
         self.backlog.retired.remove(&id);
-        self.memory.remove(&metadata.key.vhost, metadata.bytes());
+        self.memory.total -= metadata.bytes();
         self.by_key.remove(&metadata.name());
         if let Some(deadline_ms) = metadata.deadline_ms() {
             self.deadlines.remove(&(deadline_ms, id));
@@ -156,7 +158,7 @@ impl State {
         self.step.work += session.subscriptions.len() + session.queue.entries.len();
         for filter in session.subscriptions.keys() {
             self.filters.remove(&session.metadata.key.vhost, Rc::clone(filter), id);
-            self.memory.remove(&session.metadata.key.vhost, subscription_bytes(filter));
+            self.memory.total -= subscription_bytes(filter);
         }
         self.subscription_count -= session.subscriptions.len();
         self.backlog.near_limit.remove(&id);
@@ -173,7 +175,7 @@ impl State {
         if session.subscriptions.insert(text, subscribed).is_none() {
             self.subscription_count += 1;
             session.memory.resize(session.memory.bytes() + subscription_bytes(filter));
-            self.memory.add(&session.metadata.key.vhost, subscription_bytes(filter));
+            self.memory.total += subscription_bytes(filter);
         }
     }
 
@@ -184,7 +186,7 @@ impl State {
             self.filters.remove(&session.metadata.key.vhost, text, id);
             self.subscription_count -= 1;
             session.memory.resize(session.memory.bytes() - subscription_bytes(filter));
-            self.memory.remove(&session.metadata.key.vhost, subscription_bytes(filter));
+            self.memory.total -= subscription_bytes(filter);
         }
     }
 }

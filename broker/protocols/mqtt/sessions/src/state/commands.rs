@@ -124,14 +124,14 @@ impl State {
     }
 
     fn subscribe(&mut self, id: SessionId, subscription: &Subscription) -> Reply {
-        let Session { metadata, subscriptions, .. } = &*self.sessions[&id];
+        let Session { memory, subscriptions, .. } = &*self.sessions[&id];
         let existed = subscriptions.contains_key(subscription.filter.as_str());
         if self.lacks_room_to_announce(id, &subscription.filter) {
             return Reply::Failed(SessionError::QuotaExceeded);
         }
         if !existed
             && (subscriptions.len() >= SUBSCRIPTIONS_MAX
-                || !self.memory.has_room(&metadata.key.vhost, self.budgets.sessions))
+                || !self.memory.has_room(memory.owner(), self.budgets.sessions))
         {
             return Reply::Failed(SessionError::QuotaExceeded);
         }

@@ -87,7 +87,7 @@ impl State {
         orphans
     }
 
-    /// Checks the next few sessions for expired messages.
+    /// Checks whether the next few sessions are abandoned or have expired messages.
     pub(crate) fn sweep(&mut self) {
         for _ in 0..SESSIONS_PER_SWEEP {
             let Some((&id, _)) = self.sessions.range(self.sweep_from..).next() else {
@@ -95,7 +95,9 @@ impl State {
                 return;
             };
             self.sweep_from = SessionId(id.0 + 1);
-            self.sweep_queue(id);
+            if !self.end_if_abandoned(id) {
+                self.sweep_queue(id);
+            }
             if self.is_step_over() {
                 return;
             }
@@ -146,7 +148,8 @@ impl State {
         }
         if let Some(&id) = self.by_key.get(&name) {
             let metadata = self.sessions[&id].metadata.clone();
-            if connect.clean_start || metadata.owner.name != connect.owner.name {
+            if connect.clean_start || metadata.owner.name != connect.owner.name || self.has_expired(&metadata)
+            {
                 self.end(id, metadata);
             } else if metadata.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= self.step.now_ms) {
                 self.update_offline(id, metadata);
@@ -170,7 +173,8 @@ impl State {
         let will_bytes = connect.will.as_ref().map_or(0, |will| will.publication.bytes());
         let needs_room = resumed.is_none() || will_bytes > SMALL_WILL_BYTES_MAX;
         let headroom = resumed.map_or(0, |_| self.budgets.sessions);
-        if needs_room && !self.memory.has_room(&connect.key.vhost, self.budgets.sessions + headroom) {
+        let owner = self.memory.owner(&connect.key.vhost, &connect.owner.name);
+        if needs_room && !self.memory.has_room(&owner, self.budgets.sessions + headroom) {
             return Reply::Failed(SessionError::QuotaExceeded);
         }
         let metadata = SessionMetadata {
@@ -278,11 +282,11 @@ impl State {
         ));
     }
 
-    fn end(&mut self, id: SessionId, mut metadata: SessionMetadata) {
+    pub(super) fn end(&mut self, id: SessionId, mut metadata: SessionMetadata) {
         self.make_will_due(&mut metadata);
         self.announce_all(id, MemberStatus::Left);
-        let has_expired =
-            metadata.expiry_s > 0 && metadata.expires_at_ms().is_some_and(|at_ms| at_ms <= self.step.now_ms);
+        let has_expired = metadata.expiry_s > 0 && self.has_expired(&metadata);
+        self.counters.expired_sessions.add(u64::from(has_expired));
         self.remove_or_retire(id, metadata, if has_expired { Reason::Expired } else { Reason::Deleted });
     }
 

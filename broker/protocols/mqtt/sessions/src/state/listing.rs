@@ -29,7 +29,7 @@ impl State {
                 let session = &self.sessions[id];
                 bytes += session.metadata.bytes();
                 bytes += session.subscriptions.keys().map(|filter| ITEM_BYTES + filter.len()).sum::<usize>();
-                page.push(summarize(session));
+                page.push(summarize(session, self.ends_at_ms(&session.metadata)));
             }
             if bytes >= BATCH_BYTES {
                 return (page, Some(name.clone()));
@@ -39,7 +39,7 @@ impl State {
     }
 }
 
-fn summarize(session: &Session) -> SessionSummary {
+fn summarize(session: &Session, expires_at_ms: Option<i64>) -> SessionSummary {
     let Session { metadata, queue, .. } = session;
     SessionSummary {
         key: SessionKey::clone(&metadata.key),
@@ -49,7 +49,7 @@ fn summarize(session: &Session) -> SessionSummary {
             Presence::Offline { .. } => None,
         },
         expiry_s: metadata.expiry_s,
-        expires_at_ms: metadata.expires_at_ms(),
+        expires_at_ms,
         subscriptions: session.subscriptions().collect(),
         queued_messages: queue.len() as u64,
         queued_bytes: queue.bytes() as u64,

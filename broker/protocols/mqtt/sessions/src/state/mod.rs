@@ -15,12 +15,14 @@
 //! | `stream` | the notices for a gateway |
 //! | `relays`, `groups` | messages between coordinators, and shared subscriptions |
 //! | `fencing` | revokes connections, and rejects their late publications |
-//! | `access` | the permissions of owners, and the memory of each virtual host |
+//! | `access` | the permissions of owners, and their shares of the memory |
+//! | `abandoned` | the sessions of deleted users, and the limit on session expiry |
 //! | `interest` | the keys that other nodes route by |
 //! | `restore` | notices that the log comes from a backup |
 //! | `listing` | descriptions for administrators |
 //! | `invariants` | the checks of debug builds |
 
+mod abandoned;
 mod access;
 mod apply;
 mod backlog;
@@ -37,8 +39,8 @@ mod messages;
 mod queue;
 pub(crate) mod records;
 mod relays;
-mod sending;
 mod restore;
+mod sending;
 mod snapshot;
 mod spill;
 mod stream;
@@ -102,6 +104,8 @@ pub(crate) struct State {
     pub(crate) access: Arc<dyn Access>,
     /// Whether the records of cluster version 16 may be written, which the caller keeps current.
     pub(crate) is_upgraded: bool,
+    /// The value of `mqtt.session.expiry.max.seconds`, which the caller keeps current.
+    pub(crate) expiry_max_s: Option<u32>,
     /// The offline sessions by [`SessionMetadata::deadline_ms`].
     deadlines: BTreeSet<(i64, SessionId)>,
     /// The session at which the next sweep starts.
@@ -196,6 +200,7 @@ impl State {
             fences: Fences::default(),
             generation: Generation::default(),
             wills: BTreeMap::new(),
+            expiry_max_s: None,
             deadlines: BTreeSet::new(),
             sweep_from: SessionId::default(),
             overflowed: None,

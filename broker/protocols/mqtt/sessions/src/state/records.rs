@@ -262,7 +262,7 @@ impl SessionMetadata {
         will_ms.into_iter().chain(self.expires_at_ms()).min()
     }
 
-    fn after_disconnect(&self, delay_s: u32) -> Option<i64> {
+    pub(super) fn after_disconnect(&self, delay_s: u32) -> Option<i64> {
         let Presence::Offline { since_ms } = self.presence else { return None };
         Some(since_ms + 1_000 * i64::from(delay_s))
     }

@@ -2,6 +2,7 @@
 
 mod arbitrary;
 mod cases;
+mod fleets;
 mod random;
 
 use std::rc::Rc;
@@ -42,6 +43,10 @@ struct Revoked(&'static str);
 impl Access for Revoked {
     fn may_read(&self, session: &SessionMetadata, _topic: &str) -> bool {
         self.is_protected(session)
+    }
+
+    fn has_owner(&self, _session: &SessionMetadata) -> bool {
+        true
     }
 
     fn is_protected(&self, session: &SessionMetadata) -> bool {
