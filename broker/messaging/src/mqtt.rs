@@ -16,8 +16,15 @@ use crate::{Message, Messaging, changes};
 /// The exchange that MQTT clients publish to and subscribe to.
 pub const EXCHANGE: &str = "amq.topic";
 
+/// Exists for as long as a session coordinator has no room for more messages of a virtual host.
+pub struct Block;
+
 /// The MQTT subscribers of the cluster, as one shard reaches them.
 pub trait Subscribers: 'static {
+    /// Returns the block that applies to a message, if any. Its sender must keep only a weak reference, and send nothing
+    /// more until the block is gone.
+    fn block_for(&self, vhost: &str, message: &Message) -> Option<Rc<Block>>;
+
     /// Sends a message of another protocol to the subscribers in a virtual host, in the order of the calls.
     fn publish(self: Rc<Self>, vhost: &str, message: &Message, copy: PendingCopy);
 }

@@ -160,19 +160,23 @@ impl Claims {
         self.0.iter().map(|claim| claim.charged_bytes).sum()
     }
 
-    /// Reports that the first `stored` messages are stored, and that the others have the outcome `rest`.
-    pub(super) fn resolve(self, stored: u32, rest: Outcome) {
-        let mut stored = u64::from(stored);
+    /// Reports that the first `stored` messages are stored, and that the others have the outcome `rest`. Returns the
+    /// number of those whose senders are not told, because the queue `is_temporary`.
+    pub(super) fn resolve(self, stored: u32, rest: Outcome, is_temporary: bool) -> u64 {
+        let (mut stored, mut ignored) = (u64::from(stored), 0);
         for Claim { confirms, numbers, .. } in &self.0 {
             let middle = numbers.end.min(numbers.start + stored);
             stored -= middle - numbers.start;
             confirms.resolve(numbers.start..middle, Outcome::Stored);
-            confirms.resolve(middle..numbers.end, rest);
+            let is_ignored = is_temporary && confirms.ignores_temporary_queues.get();
+            ignored += if is_ignored { numbers.end - middle } else { 0 };
+            confirms.resolve(middle..numbers.end, if is_ignored { Outcome::Stored } else { rest });
         }
         // Releasing afterwards lets one confirm cover several claims.
         for claim in self.0 {
             claim.confirms.release(claim.charged_bytes);
         }
+        ignored
     }
 }
 

@@ -53,6 +53,8 @@ pub(super) struct Confirms {
     pub(super) progress: Notify,
     /// Whether all messages must fail once one has, so that the sender can repeat them in order.
     pub(super) is_ordered: Cell<bool>,
+    /// Whether a copy that a temporary queue does not store is discarded, instead of failing its message.
+    pub(super) ignores_temporary_queues: Cell<bool>,
     /// The first outcome of a copy that was neither stored nor dead-lettered.
     pub(super) first_failure: Cell<Option<Outcome>>,
     /// The fencing token of an MQTT connection.
@@ -85,6 +87,7 @@ impl Confirms {
             memory: RefCell::new(memory),
             progress: Notify::new(),
             is_ordered: Cell::new(false),
+            ignores_temporary_queues: Cell::new(false),
             first_failure: Cell::new(None),
             stamp: Cell::new(None),
         })

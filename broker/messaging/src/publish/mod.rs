@@ -108,6 +108,9 @@ impl Publisher {
     }
 
     /// Leaves out MQTT subscribers, for a caller that sends them its messages in their original form.
+    ///
+    /// A temporary queue cannot fail such a message. MQTT 3 reports a failure by closing the connection, so any reader
+    /// could otherwise disconnect all devices with a length limit.
     #[must_use]
     pub fn without_mqtt(mut self) -> Self {
         self.sender.is_mqtt = true;

@@ -14,6 +14,7 @@ use std::rc::Rc;
 use broker_coordinator::producer_ids;
 use broker_ledger::Budget;
 use broker_metadata::messaging::queue::{Overflow, QueueStorage};
+use broker_metrics::discards::{Reason, Resource};
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::{Instant, Priority};
 use tracing::warn;
@@ -21,7 +22,7 @@ use wire::kafka::batch_builder::Producer;
 use wire::kafka::record_batch::Batch;
 use wire::kafka::{ErrorCode, Uuid};
 
-use super::batch::{self, Entry, PendingBatch, Records};
+use super::batch::{self, Claims, Entry, PendingBatch, Records};
 use super::confirms::{Origin, Outcome};
 use super::forwarder;
 use super::receiver::{self, Senders};
@@ -151,8 +152,8 @@ impl Outbox {
             let bytes = claims.charged_bytes();
             self.pending_bytes.update(|pending| pending - bytes);
             match result {
-                Ok(()) => claims.resolve(0, Outcome::Stored),
-                Err(Failure { stored, outcome }) => claims.resolve(stored, outcome),
+                Ok(()) => _ = claims.resolve(0, Outcome::Stored, false),
+                Err(failure) => self.report_failure(&messaging, claims, &failure),
             }
             if self.pending_bytes.get() == 0 {
                 break;
@@ -161,6 +162,18 @@ impl Outbox {
         }
         let unsent = self.waiting.take();
         assert!(unsent.is_empty(), "an outbox stops only when it has sent every batch");
+    }
+
+    /// Passes a failure to the senders of a batch, and counts the messages of those that ignore it as discarded.
+    fn report_failure(&self, messaging: &Messaging, claims: Claims, failure: &Failure) {
+        let topology = messaging.topology();
+        let queue = self.target.part(&topology).and_then(|part| topology.queue_by_id(&Uuid(part.queue)));
+        let queue = queue.filter(|queue| matches!(queue.storage, QueueStorage::Temporary { .. }));
+        let ignored = claims.resolve(failure.stored, failure.outcome, queue.is_some());
+        if let Some(queue) = queue.filter(|_| ignored > 0 && failure.outcome != Outcome::DeadLettered) {
+            let reason = if failure.outcome == Outcome::Rejected { Reason::LengthLimit } else { Reason::SlowSubscriber };
+            messaging.context.shard.discards.count(reason, Resource::queue(&queue.vhost, &queue.name), ignored);
+        }
     }
 
     /// Sends a batch, and then as much of it as a full queue accepts.

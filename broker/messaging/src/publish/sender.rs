@@ -4,9 +4,9 @@
 //! congested, it also waits for the result of that message. An unavailable queue thus stops the senders that use it
 //! after one message each, and others continue.
 
-use std::cell::{Cell, OnceCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeSet;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use broker_ledger::{Budget, Owner, Pool};
@@ -74,6 +74,8 @@ pub(super) struct Sender {
     pool: Pool,
     /// The bytes sent so far, from a random start. It selects the partition of messages without a group.
     position: Cell<u64>,
+    /// The last block that a message for MQTT subscribers has met.
+    mqtt_block: RefCell<Weak<mqtt::Block>>,
 }
 
 impl Routes {
@@ -198,6 +200,7 @@ impl Sender {
             owner: owner.clone(),
             pool,
             position: Cell::new(reactor::random_u64()),
+            mqtt_block: RefCell::default(),
         }
     }
 
@@ -227,6 +230,9 @@ impl Sender {
         if let Some((vhost, service)) = mqtt {
             let copy = pending_copy();
             self.pause_if_congested(number, 0);
+            if let Some(block) = service.block_for(vhost, message) {
+                self.mqtt_block.replace(Rc::downgrade(&block));
+            }
             service.publish(vhost, message, copy);
         }
         let (timestamp_ms, shared) = (reactor::wall_clock_ms(), OnceCell::new());
@@ -254,7 +260,7 @@ impl Sender {
     }
 
     pub(super) fn is_ready(&self) -> bool {
-        self.confirms.has_room() && self.shard_has_room() && self.may_route()
+        self.confirms.has_room() && self.shard_has_room() && self.may_route() && self.mqtt_block.borrow().strong_count() == 0
     }
 
     /// Returns whether this shard is known to have the current queues and bindings.

@@ -3,7 +3,8 @@
 //!
 //! After its `handshake`, a `connection` has these tasks, which its `lifecycle` starts and ends:
 //!
-//! - The `reader` decodes packets, checks their `access`, and passes them to the session.
+//! - The `reader` decodes packets, checks their `access`, and passes them to the session. Publishes wait in `parking`
+//!   while there is no room for them.
 //! - The `delivery` task encodes the session's events for as long as the output buffer has capacity. The backlog of a
 //!   slow client therefore stays in its session, which limits it.
 //! - The writer of `broker_gateway` sends whatever has accumulated in that buffer.
@@ -18,6 +19,7 @@ mod handshake;
 mod lifecycle;
 mod limits;
 mod login;
+mod parking;
 mod protocol;
 mod reader;
 mod rejection;

@@ -27,3 +27,7 @@ pub(crate) const UNSENT_BYTES_MAX: usize = 32 << 10;
 pub(crate) const TAKEOVER_READ_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often a connection whose session is being taken over checks whether its reader is idle.
 pub(crate) const TAKEOVER_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The time after which a publish that must wait is first checked again.
+pub(crate) const PARKED_POLL_INTERVAL_MIN: Duration = Duration::from_millis(2);
+/// The longest time between two checks of a publish that must wait.
+pub(crate) const PARKED_POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);

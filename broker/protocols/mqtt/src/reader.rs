@@ -6,48 +6,57 @@ use std::sync::Arc;
 
 use broker_gateway::limits::STEPS_PER_YIELD;
 use broker_gateway::{Input, InputError};
-use broker_messaging::publish::blocked_reason_in;
 use broker_mqtt_sessions::{Publication, SessionKey};
 use bytes::{Buf as _, Bytes};
 use reactor::YieldBudget;
-use wire::amqp::ReplyCode;
-use wire_mqtt::{AckKind, Encoder, Failure, Header, Message, Packet, Qos, ReasonCode};
+use wire_mqtt::{AckKind, Encoder, Failure, Header, Message, Packet, ReasonCode};
 
 use crate::connection::{Ending, MqttConnection, session_failure};
 use crate::limits::{ALIASED_TOPICS_BYTES_MAX, PACKET_BYTES_MAX, TOPIC_ALIASES_MAX};
-use crate::rejection::Rejection;
+use crate::parking::Parking;
 
 /// The reading side of a connection.
 pub(crate) struct Reader<'a> {
     connection: &'a Rc<MqttConnection>,
     /// The topic names by Topic Alias.
     aliases: BTreeMap<u16, String>,
+    parking: Parking<'a>,
 }
 
 impl<'a> Reader<'a> {
     pub(crate) fn new(connection: &'a Rc<MqttConnection>) -> Self {
-        Self { connection, aliases: BTreeMap::new() }
+        Self { connection, aliases: BTreeMap::new(), parking: Parking::new(connection) }
     }
 
     /// Handles packets until the client disconnects or an error ends the connection.
     pub(crate) async fn run(mut self, input: &mut Input) -> Ending {
         let connection = self.connection;
-        loop {
+        let ending = loop {
             // The box keeps this future out of the memory of an idle connection.
             let incomplete_bytes = match Box::pin(self.handle_buffered(input)).await {
                 Ok(bytes) => bytes,
-                Err(ending) => return ending,
+                Err(ending) => break ending,
             };
             connection.heard_at.set(reactor::now());
             connection.is_reader_busy.set(false);
-            match input.receive(incomplete_bytes).await {
-                Ok(bytes) => connection.info.bytes.0.update(|total| total + bytes as u64),
-                Err(InputError::Closed) => return Ending::Lost,
-                Err(error) => return ReasonCode::ServerBusy.because(error.to_string()).into(),
+            let received = if self.parking.is_empty() {
+                Ok(input.receive(incomplete_bytes).await)
+            } else {
+                Box::pin(self.parking.receive(input, incomplete_bytes)).await
+            };
+            match received {
+                Ok(Ok(bytes)) => connection.info.bytes.0.update(|total| total + bytes as u64),
+                Ok(Err(InputError::Closed)) => break Ending::Lost,
+                Ok(Err(error)) => break ReasonCode::ServerBusy.because(error.to_string()).into(),
+                Err(ending) => break ending,
             }
             connection.is_reader_busy.set(true);
             reactor::yield_if_needed().await;
+        };
+        if !self.parking.is_empty() && !matches!(ending, Ending::Failed(_)) {
+            Box::pin(self.parking.finish()).await;
         }
+        ending
     }
 
     /// Handles all complete packets. Returns the size of the next one, or 0 if that is unknown.
@@ -79,7 +88,7 @@ impl<'a> Reader<'a> {
         if connection.awaits_subscriptions(&packet) {
             connection.output.wait_until(|| !connection.awaits_subscriptions(&packet)).await;
         }
-        if matches!(packet, Packet::Publish { .. } | Packet::Ack { kind: AckKind::Released, .. })
+        if matches!(packet, Packet::Ack { kind: AckKind::Released, .. })
             && !session.is_ready()
         {
             Box::pin(session.ready()).await;
@@ -93,11 +102,14 @@ impl<'a> Reader<'a> {
                 if let Some(alias) = alias {
                     self.apply_alias(alias, &mut publication.topic)?;
                 }
-                if let Err(rejection) = self.publish(publication, id) {
-                    Box::pin(connection.reject(message.qos, id, rejection)).await?;
-                }
+                connection.mqtt.counters.received.add(1);
+                connection.traffic.received.add(1);
+                self.parking.publish(publication, id).await?;
             }
-            Packet::Ack { kind: AckKind::Released, id, .. } => session.release(id),
+            Packet::Ack { kind: AckKind::Released, id, .. } => {
+                self.parking.release(id);
+                session.release(id);
+            }
             Packet::Ack { kind: AckKind::Received, id, is_error: false } => session.received(id),
             Packet::Ack { id, .. } => session.acknowledge(id),
             Packet::Subscribe { id, subscriptions } => {
@@ -133,27 +145,6 @@ impl<'a> Reader<'a> {
             let reason = format!("the topic names with an alias exceed {ALIASED_TOPICS_BYTES_MAX} bytes");
             return Err(ReasonCode::QuotaExceeded.because(reason));
         }
-        Ok(())
-    }
-
-    /// Authorizes a message and passes it to the session. If the disk is full or the storage quota is exceeded, the
-    /// message is rejected: pausing the reader instead would also block the acknowledgements that free space.
-    fn publish(&self, publication: Publication, id: u16) -> Result<(), Rejection> {
-        let (connection, name) = (self.connection, &publication.topic);
-        connection.mqtt.counters.received.add(1);
-        connection.traffic.received.add(1);
-        if !connection.session.is_repetition(publication.qos, id) {
-            connection.authorize_publish(name)?;
-            if let Some(reason) = blocked_reason_in(&connection.mqtt.messaging, &connection.info.vhost) {
-                return Err(ReasonCode::QuotaExceeded.because(reason.as_str()).into());
-            }
-        }
-        let is_acknowledged = publication.qos != Qos::AtMostOnce;
-        connection.session.publish(publication, id).map_err(|exception| match exception.code {
-            ReplyCode::AccessRefused => ReasonCode::NotAuthorized.because(exception.reason),
-            _ => ReasonCode::ImplementationSpecificError.because(exception.reason),
-        })?;
-        connection.unacknowledged.update(|count| count + u32::from(is_acknowledged));
         Ok(())
     }
 }

@@ -11,6 +11,7 @@
 //! | `protocol`, `service` | both | the messages between gateways and coordinators, and their dispatch |
 //! | `state` | coordinator | all decisions about sessions, as a state machine without I/O |
 //! | `coordinator` | coordinator | writes that state to the log, and serves requests |
+//! | `cleaning` | replica | frees the disk space of delivered backlogs |
 //! | [`retained`] | both | the last retained message of each topic |
 //! | `filter` | coordinator | an index of topic filters |
 //! | `routes` | both | which coordinators have subscribers of a topic |
@@ -21,6 +22,7 @@
 
 mod admin;
 mod capacity;
+mod cleaning;
 mod coordinator;
 mod filter;
 #[cfg(test)]
@@ -75,6 +77,7 @@ pub struct Mqtt {
     routing: gateway::routing::Routing,
     gateway: gateway::ShardState,
     coordinators: Leaders<SessionCoordinator>,
+    promises: cleaning::Promises,
 }
 
 impl Mqtt {
@@ -92,9 +95,15 @@ impl Mqtt {
             routing: gateway::routing::Routing::default(),
             gateway: gateway::ShardState::default(),
             coordinators: Leaders::default(),
+            promises: cleaning::Promises::default(),
         });
         broker_messaging::mqtt::register::<service::MqttService>(messaging, &mqtt);
         admin::register(&mqtt);
+        let this = Rc::downgrade(&mqtt);
+        messaging.context.namespace_storage.count_backlogs(move || {
+            let coordinators = this.upgrade().map(|mqtt| mqtt.coordinators.all()).unwrap_or_default();
+            coordinators.iter().flat_map(|coordinator| coordinator.backlog_bytes()).collect()
+        });
         spawn("mqtt-leadership", Rc::clone(&mqtt).follow_leadership());
         mqtt
     }
@@ -185,6 +194,7 @@ impl Mqtt {
             self.coordinators
                 .update(&context.shard, MQTT_SESSIONS_TOPIC, |log| SessionCoordinator::new(&self, log));
             retained::follow_leadership(&self);
+            self.promises.follow_replicas(&context.shard);
             self.traffic.prune(&self.messaging);
             context.shard.wait_for_image(context.shard.image_version() + 1).await;
         }

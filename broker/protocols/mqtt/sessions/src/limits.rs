@@ -81,8 +81,8 @@ pub(crate) const DEFERRED_RECORDS_MAX: usize = 1_024;
 pub(crate) const DEFERRED_DEQUEUE_BYTES_MAX: usize = 2 << 20;
 /// The padding that is added to the size of the state when snapshots are scheduled, so that a small state with a high
 /// message throughput does not cause frequent snapshots.
-pub(crate) const SNAPSHOT_SLACK_BYTES: usize = 8 << 20;
-/// The size of the largest state of which a snapshot is written while the disk is full.
+pub(crate) const SNAPSHOT_SLACK_BYTES: reactor::Knob = reactor::Knob::new("MQTT_SNAPSHOT_SLACK_BYTES", 8 << 20, 0..16_000);
+/// The size of the largest state of which a snapshot is written on a full disk without checking the free space.
 pub(crate) const FULL_DISK_SNAPSHOT_BYTES_MAX: usize = 2 << 20;
 /// The size of the deliveries for a responsive gateway at which publishers wait for it.
 pub(crate) const STREAM_CONGESTED_BYTES: usize = 2 << 20;
@@ -126,6 +126,37 @@ pub(crate) const ROUTE_PAGE_KEYS: Knob = Knob::new("MQTT_ROUTE_PAGE_KEYS", 1_024
 pub(crate) const CHANGED_ROUTES_MAX: Knob = Knob::new("MQTT_CHANGED_ROUTES_MAX", 32 << 10, 4..32);
 /// How long the first attempt to update the routes of a node may take. It doubles up to [`REQUEST_TIMEOUT`].
 pub(crate) const ROUTE_UPDATE_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+/// The size at which a batch of items is full. Reading one item reads its whole batch.
+pub(crate) const ITEM_BATCH_BYTES: reactor::Knob = reactor::Knob::new("MQTT_ITEM_BATCH_BYTES", 16 << 10, 200..4_000);
+/// The delay before a read of an item is repeated after an I/O error.
+pub(crate) const ITEM_READ_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The number of words, of 64 offsets each, that one round of the reclaimer marks. They take about 1 MiB.
+pub(crate) const MARKED_WORDS_MAX: reactor::Knob = reactor::Knob::new("MQTT_MARKED_WORDS_MAX", 1 << 15, 2..40);
+/// A sweep is due once this fraction of the size of the log has been delivered or discarded.
+pub(crate) const SWEEP_RELEASED_DIVISOR: u64 = 8;
+/// The pause after a round of a sweep, as a multiple of the time that its marking took.
+pub(crate) const SWEEP_IDLE_FACTOR: u32 = 9;
+/// The shortest pause after a round of a sweep.
+pub(crate) const SWEEP_INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// The time after which a sweep is due however little it may free.
+pub(crate) const SWEEP_INTERVAL_MAX: Duration = Duration::from_secs(600);
+/// How long a round waits for the cleaners of the replicas. A later sweep completes their work.
+pub(crate) const CLEANING_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a round waits for one response of a replica.
+pub(crate) const CLEANING_CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often a round asks a replica whether its cleaner has finished.
+pub(crate) const CLEANING_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The disk space that is promised to a coordinator, as a multiple of the size of its snapshot: a last move of messages
+/// to disk, a journal, the snapshot, and the journal that is written during it.
+pub(crate) const PROMISED_SNAPSHOTS: u64 = 4;
+/// Promises are rounded down to a multiple of this size. The reserve covers the remainder.
+pub(crate) const PROMISE_STEP_BYTES: u64 = 1 << 20;
+/// How often an unchanged promise is repeated.
+pub(crate) const PROMISE_INTERVAL: Duration = Duration::from_secs(30);
+/// The fraction of `free.bytes.min` that publications may use which are in transit when the disk becomes full.
+pub(crate) const FULL_DISK_INTAKE_DIVISOR: u64 = 8;
+/// The eighths of `free.bytes.min` that a large snapshot must leave free. Coordinators cannot write below four.
+pub(crate) const SNAPSHOT_FLOOR_EIGHTHS: u64 = 5;
 
 // Gateways.
 
@@ -148,6 +179,13 @@ pub(crate) const TAKEOVER_DELAY_MIN: Duration = Duration::from_millis(2);
 pub(crate) const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The size of a connection's unfinished publications at which the connection must stop publishing.
 pub(crate) const PUBLISHING_BYTES_MAX: usize = 2 << 20;
+/// The size of a connection's parked publishes at which its reader pauses, unless the client has deliveries to
+/// acknowledge. [`PUBLISHING_BYTES_MAX`] applies then.
+pub(crate) const PARKED_BYTES_MAX: usize = 256 << 10;
+/// The fraction of a shard's memory for publications that parked publishes may use.
+pub(crate) const PARKED_POOL_DIVISOR: usize = 4;
+/// How often a gateway asks a full coordinator whether it has room again.
+pub(crate) const ROOM_PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// The number of unsent acknowledgements at which a connection may not publish.
 pub(crate) const RESPONSES_MAX: usize = 4_096;
 /// The size of the unsent deliveries of a connection from which deliveries at QoS 0 are dropped.

@@ -19,6 +19,9 @@ reactor::metrics! {
         connections: Gauge => Mqtt Summed "corelane_mqtt_connections"
             "open MQTT connections"
             "";
+        waiting_publishers: Gauge => Mqtt Summed "corelane_mqtt_waiting_publishers"
+            "connections whose publishes wait for disk space, a storage quota or memory"
+            "stays above 0: check the disks and `corelane namespace list`, and drain or delete the largest sessions";
         received: Counter => Mqtt Summed "corelane_mqtt_received_messages_total"
             "PUBLISH packets from clients"
             "";

@@ -10,7 +10,7 @@ use broker_shard::rpc::{ShardRequest, ShardResponse};
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::limits::{COORDINATOR_TIMEOUT, REQUEST_TIMEOUT, RETRY_DELAY};
-use crate::{Mqtt, protocol, retained, routes};
+use crate::{Mqtt, cleaning, protocol, retained, routes};
 
 pub(crate) struct MqttService;
 
@@ -21,6 +21,7 @@ pub(crate) enum Request {
     Retained(retained::Request),
     /// Needs cluster version 16.
     Routes(Box<routes::Request>),
+    Cleaning(Box<cleaning::Request>),
 }
 
 #[derive(Archive, Serialize, Deserialize)]
@@ -28,12 +29,14 @@ pub(crate) enum Response {
     Sessions(protocol::Response),
     Retained(retained::Response),
     Routes(Box<routes::Response>),
+    Cleaning(Box<cleaning::Response>),
 }
 
 /// The fields of [`Request::Sessions`].
 struct CoordinatorRequest(i32, protocol::Request);
 
 broker_server::rpc_requests! { MqttService:
+    Request::Cleaning(cleaning::Request) => Response::Cleaning(Box<cleaning::Response>),
     Request::Routes(routes::Request) => Response::Routes(Box<routes::Response>),
     Request::Retained(retained::Request) => Response::Retained(retained::Response),
 }
@@ -69,6 +72,9 @@ impl Service for MqttService {
                 let response =
                     reactor::timeout(REQUEST_TIMEOUT, mqtt.serve_routes(*request)).await.ok()??;
                 Some(Response::Routes(Box::new(response)))
+            }),
+            Request::Cleaning(request) => Box::pin(async move {
+                Some(Response::Cleaning(Box::new(mqtt.promises.serve(&context.shard, *request).await?)))
             }),
             Request::Retained(request) => {
                 Box::pin(async move { Some(Response::Retained(retained::serve(mqtt, request).await)) })

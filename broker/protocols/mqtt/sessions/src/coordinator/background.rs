@@ -8,7 +8,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tracing::warn;
 
 use super::SessionCoordinator;
-use crate::limits::{LOG_SIZE_FACTOR_MAX, TICK_INTERVAL, TICKS_PER_REVIEW};
+use crate::limits::{TICK_INTERVAL, TICKS_PER_REVIEW};
 use crate::protocol::{PartitionSet, Request, Response};
 use crate::state::State;
 
@@ -19,6 +19,7 @@ impl SessionCoordinator {
                 reactor::sleep(TICK_INTERVAL).await;
                 self.step(|state| self.tick(state)).await?;
                 while !self.step(State::expire).await? {}
+                self.check_space();
             }
             self.report_overflow();
             self.reclaim_disk();
@@ -110,14 +111,6 @@ impl SessionCoordinator {
         if let Some(key) = self.state.borrow_mut().overflowed.take() {
             let (vhost, client_id) = (&key.vhost, &key.client_id);
             warn!(?vhost, ?client_id, "dropped messages of an MQTT session whose backlog is too large");
-        }
-    }
-
-    /// Makes a snapshot due if the log is far larger than the state, as it is after a backlog has been delivered.
-    fn reclaim_disk(&self) {
-        let threshold = self.log.snapshot_threshold();
-        if self.log.partition.log.size_bytes() > LOG_SIZE_FACTOR_MAX * threshold as u64 {
-            self.account(threshold);
         }
     }
 }

@@ -4,19 +4,48 @@
 //! write is the rkyv archive of a list of records, and each of its fragments is a batch. Integers are big-endian.
 //!
 //! ```text
-//! key:   version 2 | position in the write 8 | size of the write 8
-//! value: the bytes at that position
+//! key of a fragment:       version 3 | replay from 8 | kept from 8 | position in the write 4 | size of the write 4
+//!   below cluster version 16: version 2 | position in the write 8 | size of the write 8
+//! key of an item:          version 4 | replay from 8 | kept from 8
+//!   after a batch's first:    version 4
 //! ```
+//!
+//! The version has 2 bytes. The value is the bytes of the write at that position, or of the item. Every batch thus
+//! begins with the [`Starts`] that were current when it was written.
 
-use bytes::{Buf, Bytes};
+use bytes::{Buf, BufMut, Bytes};
 use rkyv::util::AlignedVec;
+use storage::types::Offset;
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
 use wire::kafka::compression::Codec;
-use wire::kafka::record_batch::{BatchError, HEADER_LEN};
+use wire::kafka::record_batch::{Batch, BatchError, HEADER_LEN};
+use wire::kafka::record_view::RecordViews;
 
 use crate::limits::ITEM_BYTES;
 
-const VERSION: u16 = 2;
+/// The approximate size of an item's record without its value.
+pub(super) const ITEM_RECORD_BYTES: usize = 12;
+
+const LEGACY_VERSION: u16 = 2;
+const FRAGMENT_VERSION: u16 = 3;
+const ITEM_VERSION: u16 = 4;
+const KEY_BYTES_MAX: usize = 26;
+
+/// The offsets from which a log can be loaded. One that is below the log start offset stands for that.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Starts {
+    /// The start of the last committed snapshot.
+    pub(super) replay_from: Offset,
+    /// The start of the snapshot before it, or on a full disk of the same. Only items are kept below this offset.
+    pub(super) kept_from: Offset,
+}
+
+/// A record of the log.
+pub(crate) enum LogRecord {
+    Fragment(Fragment),
+    /// An item of this size, which a load skips.
+    Item(usize),
+}
 
 /// A part of a write.
 #[derive(Clone)]
@@ -40,19 +69,61 @@ impl Fragment {
         })
     }
 
-    pub(super) fn encode_batch(&self, timestamp: i64) -> Result<Bytes, BatchError> {
-        let key = [&VERSION.to_be_bytes()[..], &self.position.to_be_bytes(), &self.write_bytes.to_be_bytes()]
-            .concat();
+    /// Encodes the fragment, in the format from before cluster version 16 if there are no `starts`.
+    pub(super) fn encode_batch(&self, starts: Option<Starts>, timestamp: i64) -> Result<Bytes, BatchError> {
+        let key = if let Some(starts) = starts {
+            assert!(u32::try_from(self.write_bytes).is_ok(), "an archive has 32-bit offsets");
+            let mut key = starts.begin_key(FRAGMENT_VERSION);
+            key.put_u32(self.position as u32);
+            key.put_u32(self.write_bytes as u32);
+            key
+        } else {
+            [&LEGACY_VERSION.to_be_bytes()[..], &self.position.to_be_bytes(), &self.write_bytes.to_be_bytes()].concat()
+        };
         let buffer = Vec::with_capacity(HEADER_LEN + ITEM_BYTES + self.bytes.len());
         let mut builder = BatchBuilder::new_in(buffer, Codec::None);
         builder.push(&NewRecord { timestamp, key: Some(&key), value: Some(&self.bytes), headers: &[] });
         builder.build()
     }
+}
 
+impl LogRecord {
     /// Decodes a record, or returns `None` if it is malformed or has an unknown version.
     pub(super) fn decode(mut key: Bytes, bytes: Bytes) -> Option<Self> {
-        key.try_get_u16().ok().filter(|version| *version == VERSION)?;
-        Some(Self { position: key.try_get_u64().ok()?, write_bytes: key.try_get_u64().ok()?, bytes })
+        let (position, write_bytes) = match key.try_get_u16().ok()? {
+            LEGACY_VERSION => (key.try_get_u64().ok()?, key.try_get_u64().ok()?),
+            FRAGMENT_VERSION => {
+                Starts::take(&mut key)?;
+                (key.try_get_u32().ok()?.into(), key.try_get_u32().ok()?.into())
+            }
+            ITEM_VERSION => return Some(Self::Item(bytes.len())),
+            _ => return None,
+        };
+        Some(Self::Fragment(Fragment { position, write_bytes, bytes }))
+    }
+}
+
+impl Starts {
+    /// Returns the offsets with which a batch was written, unless it is empty or malformed.
+    pub(super) fn of(batch: &Batch) -> Option<Self> {
+        let mut key = RecordViews::new(&batch.header, &batch.bytes[HEADER_LEN..]).next()?.ok()?.key?;
+        match key.try_get_u16().ok()? {
+            LEGACY_VERSION => Some(Self::default()),
+            FRAGMENT_VERSION | ITEM_VERSION => Self::take(&mut key),
+            _ => None,
+        }
+    }
+
+    fn take(key: &mut impl Buf) -> Option<Self> {
+        Some(Self { replay_from: Offset(key.try_get_i64().ok()?), kept_from: Offset(key.try_get_i64().ok()?) })
+    }
+
+    fn begin_key(self, version: u16) -> Vec<u8> {
+        let mut key = Vec::with_capacity(KEY_BYTES_MAX);
+        key.put_u16(version);
+        key.put_i64(self.replay_from.0);
+        key.put_i64(self.kept_from.0);
+        key
     }
 }
 
@@ -71,9 +142,45 @@ impl Assembler {
     }
 }
 
+/// Encodes a batch with one record for each item, or part of an item.
+pub(super) fn encode_items(values: &[Bytes], starts: Starts, timestamp: i64) -> Result<Bytes, BatchError> {
+    let bytes: usize = values.iter().map(|value| ITEM_RECORD_BYTES + value.len()).sum();
+    let mut builder = BatchBuilder::new_in(Vec::with_capacity(HEADER_LEN + ITEM_BYTES + bytes), Codec::None);
+    let mut key = starts.begin_key(ITEM_VERSION);
+    for value in values {
+        builder.push(&NewRecord { timestamp, key: Some(&key), value: Some(value), headers: &[] });
+        key.truncate(size_of_val(&ITEM_VERSION));
+    }
+    builder.build()
+}
+
+pub(super) fn is_item(key: &[u8]) -> bool {
+    key.starts_with(&ITEM_VERSION.to_be_bytes())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_kind_of_batch_says_where_a_load_begins() {
+        let (starts, value) = (Starts { replay_from: Offset(9), kept_from: Offset(4) }, Bytes::from("value"));
+        let fragment = Fragment::split(&value, 3).last().unwrap();
+        for (batch, expected) in [
+            (fragment.encode_batch(None, 0), Starts::default()),
+            (fragment.encode_batch(Some(starts), 0), starts),
+            (encode_items(&[value.clone(), value], starts, 0), starts),
+        ] {
+            let batch = wire::kafka::record_batch::single_batch(&batch.unwrap()).unwrap();
+            assert_eq!(Starts::of(&batch), Some(expected));
+            for record in wire::kafka::record::Records::new(&batch, usize::MAX).unwrap().map(Result::unwrap) {
+                match LogRecord::decode(record.key.unwrap(), record.value.unwrap()).unwrap() {
+                    LogRecord::Fragment(read) => assert_eq!((read.position, read.write_bytes), (3, 5)),
+                    LogRecord::Item(bytes) => assert_eq!(bytes, 5),
+                }
+            }
+        }
+    }
 
     #[test]
     fn only_complete_writes_are_loaded() {

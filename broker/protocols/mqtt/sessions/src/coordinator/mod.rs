@@ -11,23 +11,28 @@ mod advertising;
 mod background;
 mod fragments;
 mod pager;
+mod items;
+mod reclaim;
 mod requests;
+mod space;
 mod wills;
 
 use std::cell::{Cell, RefCell};
 use std::pin::pin;
 use std::rc::Rc;
 
-use broker_coordinator::log_runtime::{Coordinator, CoordinatorLog};
+use broker_coordinator::log_runtime::{Coordinator, CoordinatorLog, ReadFailure};
 use bytes::Bytes;
 use futures_util::future::{join, join5, select};
-use reactor::sync::Notify;
+use reactor::sync::{Notify, Semaphore};
 use rkyv::rancor::{Error, Panic, ResultExt};
+use storage::types::Offset;
+use wire::kafka::record_batch::BatchError;
 use tracing::error;
 use wire::kafka::ErrorCode;
 
-use self::fragments::{Assembler, Fragment};
-use crate::limits::{FRAGMENT_BYTES_MAX, FULL_DISK_SNAPSHOT_BYTES_MAX, RETRY_DELAY, SNAPSHOT_SLACK_BYTES};
+use self::fragments::{Assembler, Fragment, LogRecord, Starts};
+use crate::limits::{FRAGMENT_BYTES_MAX, RETRY_DELAY};
 use crate::state::records::Record;
 use crate::state::{Cursor, State};
 use crate::{Mqtt, Usage};
@@ -42,8 +47,14 @@ pub(crate) struct SessionCoordinator {
     /// The number of writes that were started.
     started_writes: Cell<u64>,
     committed_writes: Cell<u64>,
-    /// The size of the state that [`Self::account`] last reported to `log`.
-    accounted_bytes: Cell<usize>,
+    /// The offsets that new batches name. Those of the last committed batch apply.
+    starts: Cell<Starts>,
+    /// Held while a write or an item is staged, so that its batches are consecutive and `starts` only grows in the log.
+    /// The log's write lock cannot do this, because a snapshot holds it while it waits for the writer.
+    staging: Semaphore,
+    guards: Rc<items::Guards>,
+    reclaimer: reclaim::Reclaimer,
+    space: space::Space,
     /// Notified whenever the state or the progress of the writer changes.
     changed: Notify,
 }
@@ -58,7 +69,7 @@ impl SessionCoordinator {
             assembler: RefCell::default(),
             started_writes: Cell::new(0),
             committed_writes: Cell::new(0),
-            accounted_bytes: Cell::new(0),
+starts: Cell::default(), staging: Semaphore::new(1), guards: Rc::default(), reclaimer: reclaim::Reclaimer::default(), space: space::Space::default(),
             changed: Notify::new(),
         })
     }
@@ -70,6 +81,11 @@ impl SessionCoordinator {
 
     pub(crate) fn usage(&self) -> Usage {
         self.state.borrow().usage()
+    }
+
+    /// Returns the size of the backlogs in each virtual host.
+    pub(crate) fn backlog_bytes(&self) -> Vec<(String, u64)> {
+        self.state.borrow().backlog_bytes().map(|(vhost, bytes)| (vhost.to_owned(), bytes)).collect()
     }
 
     /// Runs one step of the state machine, once the journal has room.
@@ -107,7 +123,7 @@ impl SessionCoordinator {
         }
     }
 
-    /// Writes the journal. As the only writer, it needs no write lock.
+    /// Writes the journal.
     async fn run_writer(&self) -> Option<()> {
         loop {
             self.wait_until(|state| state.journal.is_urgent).await?;
@@ -116,48 +132,99 @@ impl SessionCoordinator {
             if journal.is_full() {
                 self.changed.notify_all();
             }
-            self.stage(journal.records).await;
+            self.stage(journal.records).await?;
             self.log.wait_for_commit(self.log.end_offset()).await.ok()?;
             self.committed_writes.set(self.started_writes.get());
             self.changed.notify_all();
         }
     }
 
-    async fn stage(&self, records: Vec<Record>) {
+    async fn stage(&self, records: Vec<Record>) -> Option<()> {
         let write = Bytes::from_owner(rkyv::to_bytes::<Panic>(&records).always_ok());
-        let bytes_max = (self.log.shard.store.append_bytes_max() / 2).clamp(1, FRAGMENT_BYTES_MAX);
-        for fragment in Fragment::split(&write, bytes_max) {
-            while self.log.stage(fragment.encode_batch(self.log.now_ms())).await.is_err() {
-                reactor::sleep(RETRY_DELAY).await;
-            }
-            reactor::yield_if_needed().await;
+        let _staging = self.staging.acquire(1).await;
+        let starts = self.has_item_format().then(|| self.starts.get());
+        for fragment in Fragment::split(&write, self.fragment_bytes_max()) {
+            self.stage_batch(|| fragment.encode_batch(starts, self.log.now_ms())).await?;
         }
         self.account(write.len());
+        Some(())
     }
 
-    /// Reports appended bytes and the size of the state, which decide when the next snapshot is due.
-    fn account(&self, appended_bytes: usize) {
-        let slack_bytes = if self.log.shard.store.is_full() { 0 } else { SNAPSHOT_SLACK_BYTES };
-        let bytes = self.usage().bytes + slack_bytes;
-        self.log.account(appended_bytes, self.accounted_bytes.replace(bytes), bytes);
+    /// Stages a batch, and returns its offset. The caller must hold `staging`.
+    async fn stage_batch(&self, encode: impl Fn() -> Result<Bytes, BatchError>) -> Option<Offset> {
+        loop {
+            if let Ok(offset) = self.log.stage_at(encode()).await {
+                self.log.shard.store.refresh_scarce_space();
+                reactor::yield_if_needed().await;
+                return Some(offset);
+            }
+            self.log.check_serving().ok()?;
+            reactor::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    fn fragment_bytes_max(&self) -> usize {
+        (self.log.shard.store.append_bytes_max() / 2).clamp(1, FRAGMENT_BYTES_MAX)
+    }
+
+    /// Returns whether the log may have items, so that its batches must say where a load begins.
+    fn has_item_format(&self) -> bool {
+        self.starts.get() != Starts::default() || self.mqtt.is_upgraded() || self.state.borrow().has_items()
     }
 }
 
 impl Coordinator for SessionCoordinator {
     const TASK_NAME: &'static str = "mqtt-coordinator";
+    const KEEPS_OLD_RECORDS: bool = true;
 
-    type Record = Fragment;
+    type Record = LogRecord;
     type Cursor = Cursor;
 
     fn log(&self) -> &CoordinatorLog {
         &self.log
     }
 
-    fn decode(key: Bytes, value: Option<Bytes>) -> Option<Fragment> {
-        Fragment::decode(key, value?)
+    fn decode(key: Bytes, value: Option<Bytes>) -> Option<LogRecord> {
+        LogRecord::decode(key, value?)
     }
 
-    fn replay(&self, fragment: Fragment) {
+    async fn load_starts(&self) -> Result<[Offset; 2], String> {
+        let (start, end) = (self.log.partition.log.start_offset(), self.log.end_offset());
+        // If the last batch is unreadable, an earlier one names the same snapshot or an older one. The load reports it.
+        for offset in (0..62).map(|exponent| Offset(end.0 - (1 << exponent))).take_while(|offset| *offset >= start) {
+            let batches = match self.log.read_batches(offset, 1).await {
+                Err(ReadFailure::Unavailable(cause)) => return Err(cause),
+                read => read.unwrap_or_default(),
+            };
+            if let Some(starts) = batches.first().and_then(Starts::of) {
+                self.starts.set(starts);
+                break;
+            }
+        }
+        let Starts { replay_from, kept_from } = self.starts.get();
+        Ok([replay_from.max(start), kept_from.max(start)])
+    }
+
+    fn on_snapshot_due(&self) {
+        self.space.is_snapshotting.set(self.log.can_trim() && self.has_space_for_snapshot());
+    }
+
+    async fn trim(&self, previous: Option<Offset>, latest: Offset) -> Result<(), ErrorCode> {
+        let result = if self.has_item_format() {
+            self.release_journal(latest).await.ok_or(ErrorCode::NotCoordinator)
+        } else {
+            self.log.trim_to(previous).await
+        };
+        self.space.is_snapshotting.set(false);
+        self.changed.notify_all();
+        result
+    }
+
+    fn replay(&self, record: LogRecord) {
+        let fragment = match record {
+            LogRecord::Fragment(fragment) => fragment,
+            LogRecord::Item(bytes) => return self.account(bytes),
+        };
         let Some(write) = self.assembler.borrow_mut().push(&fragment) else { return };
         let Ok(records) = rkyv::from_bytes::<Vec<Record>, Error>(&write) else {
             return self.report_corrupt_load();
@@ -204,7 +271,7 @@ impl Coordinator for SessionCoordinator {
         };
         let tasks = join5(
             self.run_writer(),
-            self.run_ticks(),
+            join(self.run_ticks(), self.run_reclaimer()),
             self.run_relays(),
             self.run_wills(),
             join(self.follow_vhosts(), self.run_advertising()),
@@ -214,8 +281,7 @@ impl Coordinator for SessionCoordinator {
     }
 
     async fn stage_snapshot_chunk(&self, cursor: &mut Cursor) -> Result<bool, ErrorCode> {
-        // A large snapshot would use up the reserve that clients need to connect and to drain their backlogs.
-        if self.log.shard.store.is_full() && self.usage().bytes > FULL_DISK_SNAPSHOT_BYTES_MAX {
+        if !self.space.is_snapshotting.get() {
             return Err(ErrorCode::KafkaStorageError);
         }
         let is_complete = self.step(|state| state.snapshot(cursor)).await.ok_or(ErrorCode::NotCoordinator)?;

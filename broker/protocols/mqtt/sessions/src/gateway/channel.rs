@@ -186,7 +186,8 @@ impl Channel {
                 self.has_commands.notified().await;
             }
             let (batch, mut waiters) = self.next_batch();
-            let (replies, otherwise) = if let Some(replies) = self.send_batch(&mqtt, &batch).await {
+            let (replies, otherwise) = if let Some(mut replies) = self.send_batch(&mqtt, &batch).await {
+                mqtt.block_where_full(&batch, &mut replies);
                 (replies, Reply::Done)
             } else {
                 // The abandoned commands may include disconnects. After the nonce changes, the coordinator times out

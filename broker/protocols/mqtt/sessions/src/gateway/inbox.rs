@@ -151,6 +151,10 @@ impl Inbox {
         self.responses.is_empty() && self.deliveries.is_empty()
     }
 
+    pub(crate) fn has_in_flight(&self) -> bool {
+        !self.in_flight.is_empty()
+    }
+
     pub(crate) fn has_room_for_responses(&self) -> bool {
         self.responses.len() < RESPONSES_MAX
     }

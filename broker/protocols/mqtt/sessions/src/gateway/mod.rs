@@ -8,10 +8,12 @@
 //! | `channel` | exchanges the commands and notices of all connections with one coordinator |
 //! | `barriers` | waits for the relays and the routes of a coordinator |
 //! | `sharing` | keeps one copy of a retained message for all connections |
+//! | `blocking` | makes publishers wait while a coordinator has no room |
 //! | `admin` | lists and deletes sessions |
 
 mod admin;
 mod barriers;
+mod blocking;
 mod channel;
 pub(crate) mod inbox;
 mod pipeline;
@@ -27,7 +29,7 @@ use std::sync::Arc;
 use broker_controller::command::Mode;
 use broker_controller::commands::ensure_topic::EnsureTopic;
 use broker_messaging::Message;
-use broker_messaging::mqtt::{PendingCopy, Subscribers};
+use broker_messaging::mqtt::{Block, PendingCopy, Subscribers};
 use broker_messaging::publish::fences::Stamp;
 use broker_metadata::topic_name::{MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC};
 use reactor::sync::Semaphore;
@@ -35,6 +37,7 @@ use tracing::warn;
 use wire::kafka::{ErrorCode, Str};
 
 use self::channel::{Channel, Completion, Waiter};
+pub use self::blocking::{Obstacle, ParkedCharge};
 pub use self::inbox::{Delivery, Event};
 pub use self::publishing::FailedTarget;
 pub use self::session::Session;
@@ -50,6 +53,9 @@ pub(crate) struct ShardState {
     has_topics: Cell<bool>,
     /// Lets one connection at a time create those topics.
     topic_creation: Semaphore,
+    blocks: blocking::Blocks,
+    /// The total of all [`ParkedCharge`]s.
+    parked_bytes: Cell<usize>,
     pub(crate) retained_reads: Semaphore,
     pub(crate) retained_copies: sharing::RetainedCopies,
 }
@@ -59,7 +65,7 @@ impl Default for ShardState {
         Self {
             channels: OnceCell::new(),
             has_topics: Cell::new(false),
-            topic_creation: Semaphore::new(1),
+            topic_creation: Semaphore::new(1), blocks: blocking::Blocks::default(), parked_bytes: Cell::new(0),
             retained_reads: Semaphore::new(RETAINED_READS_MAX),
             retained_copies: sharing::RetainedCopies::default(),
         }
@@ -147,6 +153,11 @@ impl Mqtt {
 }
 
 impl Subscribers for Mqtt {
+    fn block_for(&self, vhost: &str, message: &Message) -> Option<Rc<Block>> {
+        let topic = self.has_blocks(vhost).then(|| wire_mqtt::topic::from_routing_key(&message.routing_key))??;
+        self.block_of(vhost, &topic)
+    }
+
     fn publish(self: Rc<Self>, vhost: &str, message: &Message, copy: PendingCopy) {
         let origin = Arc::new(SessionKey { vhost: vhost.to_owned(), client_id: String::new() });
         let Some(publication) = mapping::from_message(origin, message) else { return copy.finish(true) };

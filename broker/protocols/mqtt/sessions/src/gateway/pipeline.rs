@@ -193,7 +193,7 @@ impl Pipeline {
         self.unconfirmed.front().is_none_or(|first| *first > number)
     }
 
-    fn is_relayed(&self, publication: &Publication) -> bool {
+    pub(super) fn is_relayed(&self, publication: &Publication) -> bool {
         self.is_resumable && publication.qos == Qos::ExactlyOnce
     }
 
