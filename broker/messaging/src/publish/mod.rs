@@ -114,6 +114,7 @@ impl Publisher {
     #[must_use]
     pub fn without_mqtt(mut self) -> Self {
         self.sender.is_mqtt = true;
+        self.sender.confirms.ignores_temporary_queues.set(true);
         self
     }
 

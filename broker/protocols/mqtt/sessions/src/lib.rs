@@ -53,7 +53,7 @@ use wire::kafka::Str;
 
 use self::capacity::Capacity;
 use self::coordinator::SessionCoordinator;
-pub use self::gateway::{Delivery, Event, FailedTarget, Session};
+pub use self::gateway::{Delivery, Event, FailedTarget, Obstacle, ParkedCharge, Session};
 use self::limits::Budgets;
 pub use self::metrics::{Counters, MqttSnapshot};
 pub use self::traffic::{Traffic, TrafficByVhost, TrafficCounters};

@@ -386,6 +386,13 @@ impl Sequence {
     }
 }
 
+impl CommandBatch {
+    /// Returns the publication of the command with this number, if it has one.
+    pub(crate) fn publication(&self, number: u64) -> Option<&Arc<Publication>> {
+        self.commands.get(number.checked_sub(self.first)? as usize)?.publication()
+    }
+}
+
 impl Command {
     pub(crate) fn is_publication(&self) -> bool {
         self.publication().is_some()

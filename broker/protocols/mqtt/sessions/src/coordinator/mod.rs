@@ -10,8 +10,8 @@
 mod advertising;
 mod background;
 mod fragments;
-mod pager;
 mod items;
+mod pager;
 mod reclaim;
 mod requests;
 mod space;
@@ -27,9 +27,9 @@ use futures_util::future::{join, join5, select};
 use reactor::sync::{Notify, Semaphore};
 use rkyv::rancor::{Error, Panic, ResultExt};
 use storage::types::Offset;
-use wire::kafka::record_batch::BatchError;
 use tracing::error;
 use wire::kafka::ErrorCode;
+use wire::kafka::record_batch::BatchError;
 
 use self::fragments::{Assembler, Fragment, LogRecord, Starts};
 use crate::limits::{FRAGMENT_BYTES_MAX, RETRY_DELAY};
@@ -69,7 +69,11 @@ impl SessionCoordinator {
             assembler: RefCell::default(),
             started_writes: Cell::new(0),
             committed_writes: Cell::new(0),
-starts: Cell::default(), staging: Semaphore::new(1), guards: Rc::default(), reclaimer: reclaim::Reclaimer::default(), space: space::Space::default(),
+            starts: Cell::default(),
+            staging: Semaphore::new(1),
+            guards: Rc::default(),
+            reclaimer: reclaim::Reclaimer::default(),
+            space: space::Space::default(),
             changed: Notify::new(),
         })
     }
@@ -191,7 +195,9 @@ impl Coordinator for SessionCoordinator {
     async fn load_starts(&self) -> Result<[Offset; 2], String> {
         let (start, end) = (self.log.partition.log.start_offset(), self.log.end_offset());
         // If the last batch is unreadable, an earlier one names the same snapshot or an older one. The load reports it.
-        for offset in (0..62).map(|exponent| Offset(end.0 - (1 << exponent))).take_while(|offset| *offset >= start) {
+        for offset in
+            (0..62).map(|exponent| Offset(end.0 - (1 << exponent))).take_while(|offset| *offset >= start)
+        {
             let batches = match self.log.read_batches(offset, 1).await {
                 Err(ReadFailure::Unavailable(cause)) => return Err(cause),
                 read => read.unwrap_or_default(),
@@ -270,7 +276,7 @@ impl Coordinator for SessionCoordinator {
             }
         };
         let tasks = join5(
-            self.run_writer(),
+            join(self.run_writer(), self.run_pager()),
             join(self.run_ticks(), self.run_reclaimer()),
             self.run_relays(),
             self.run_wills(),

@@ -8,10 +8,10 @@ use std::cell::Cell;
 
 use super::SessionCoordinator;
 use crate::limits::{
-    FULL_DISK_INTAKE_DIVISOR, FULL_DISK_SNAPSHOT_BYTES_MAX, LOG_SIZE_FACTOR_MAX, PROMISED_SNAPSHOTS,
-    PROMISE_STEP_BYTES, SEGMENT_BYTES_MAX, SNAPSHOT_FLOOR_EIGHTHS, SNAPSHOT_SLACK_BYTES,
+    FULL_DISK_INTAKE_DIVISOR, FULL_DISK_SNAPSHOT_BYTES_MAX, LOG_SIZE_FACTOR_MAX, PROMISE_STEP_BYTES,
+    PROMISED_SNAPSHOTS, SEGMENT_BYTES_MAX, SNAPSHOT_FLOOR_EIGHTHS, SNAPSHOT_SLACK_BYTES,
 };
-use crate::protocol::Room;
+use crate::protocol::{CommandBatch, Reply, Room};
 
 /// A coordinator's use of the disk.
 #[derive(Default)]
@@ -19,7 +19,7 @@ pub(super) struct Space {
     /// The size of the state that [`SessionCoordinator::account`] last reported to the log.
     accounted_bytes: Cell<usize>,
     /// The size of the publications that were stored since the disk became full.
-    pub(super) intake_bytes: Cell<u64>,
+    intake_bytes: Cell<u64>,
     /// Whether a snapshot is being written, or the journal before it is being released.
     pub(super) is_snapshotting: Cell<bool>,
 }
@@ -30,7 +30,8 @@ impl SessionCoordinator {
     pub(super) fn disk_room(&self) -> Room {
         let (context, log) = (&self.mqtt.messaging.context, self.log.partition.log.id());
         // Followers append this topic from their reserve, so they cannot stop their leader themselves.
-        let has_full_followers = context.replica_manager.as_ref().is_some_and(|replicas| replicas.lacks_writable_followers(log));
+        let has_full_followers =
+            context.replica_manager.as_ref().is_some_and(|replicas| replicas.lacks_writable_followers(log));
         if !self.log.shard.store.is_full() && !has_full_followers {
             self.space.intake_bytes.set(0);
             return Room::Free;
@@ -40,9 +41,17 @@ impl SessionCoordinator {
         if intake < intake_max { Room::Low } else { Room::Exhausted }
     }
 
+    /// Counts the publications of a batch that were stored although there was no room.
+    pub(super) fn count_intake(&self, batch: &CommandBatch, replies: &[(u64, Reply)]) {
+        let stored = replies.iter().filter(|(_, reply)| matches!(reply, Reply::StoredButFull(_)));
+        let bytes: usize = stored.filter_map(|(number, _)| Some(batch.publication(*number)?.bytes())).sum();
+        self.space.intake_bytes.update(|intake| intake + bytes as u64);
+    }
+
     /// On a full disk, waits while the next snapshot is due before the last one has freed its space.
     pub(super) async fn wait_for_disk(&self) -> Option<()> {
-        let is_outrun = || self.space.is_snapshotting.get() && self.log.appended_bytes() >= self.log.snapshot_threshold();
+        let is_outrun =
+            || self.space.is_snapshotting.get() && self.log.appended_bytes() >= self.log.snapshot_threshold();
         self.wait_until(|_| !is_outrun() || self.disk_room() == Room::Free).await
     }
 
@@ -78,14 +87,16 @@ impl SessionCoordinator {
         let free_bytes = || reactor::fs::free_space(&self.log.partition.log.dir()).unwrap_or(0);
         !self.log.shard.store.is_full()
             || bytes <= FULL_DISK_SNAPSHOT_BYTES_MAX
-            || (self.has_item_format() && free_bytes() >= self.reserve_bytes() / 8 * SNAPSHOT_FLOOR_EIGHTHS + bytes as u64)
+            || (self.has_item_format()
+                && free_bytes() >= self.reserve_bytes() / 8 * SNAPSHOT_FLOOR_EIGHTHS + bytes as u64)
     }
 
     /// Returns the disk space, beyond the reserve, that each replica needs so that the backlogs can be delivered.
     pub(super) fn needed_disk_bytes(&self) -> u64 {
         let state = self.state.borrow();
         let rewritten = if state.has_items() { SEGMENT_BYTES_MAX.get() } else { 0 };
-        let bytes = PROMISED_SNAPSHOTS * state.snapshot_bytes() as u64 + rewritten.saturating_sub(self.reserve_bytes() / 2);
+        let bytes = PROMISED_SNAPSHOTS * state.snapshot_bytes() as u64
+            + rewritten.saturating_sub(self.reserve_bytes() / 2);
         bytes - bytes % PROMISE_STEP_BYTES
     }
 

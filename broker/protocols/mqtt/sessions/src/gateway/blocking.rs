@@ -16,7 +16,7 @@ use wire::kafka::Str;
 use super::session::Session;
 use crate::limits::{PARKED_BYTES_MAX, PARKED_POOL_DIVISOR, PUBLISHING_BYTES_MAX, ROOM_PROBE_INTERVAL};
 use crate::protocol::{CommandBatch, Reply, Request, Response};
-use crate::{Mqtt, Publication};
+use crate::{Mqtt, Publication, SessionError};
 
 /// The reason why a publish must wait.
 #[derive(Debug)]
@@ -38,14 +38,25 @@ pub struct ParkedCharge {
 }
 
 impl Mqtt {
-    /// Blocks the partitions that the replies to a batch report as full. A publication that was stored has succeeded.
-    pub(super) fn block_where_full(self: &Rc<Self>, batch: &CommandBatch, replies: &mut [(u64, Reply)]) {
+    /// Blocks the partitions that a coordinator's replies report as full. A publication that was stored has succeeded.
+    pub(super) fn block_where_full(
+        self: &Rc<Self>,
+        sender: i32,
+        batch: &CommandBatch,
+        replies: &mut [(u64, Reply)],
+    ) {
         for (number, reply) in replies {
-            if let Reply::StoredButFull(partition) = *reply {
-                *reply = Reply::Done;
-                if let Some(publication) = batch.publication(*number) {
-                    self.block(&publication.origin.vhost, partition);
+            let partition = match *reply {
+                Reply::StoredButFull(partition) => {
+                    *reply = Reply::Done;
+                    partition
                 }
+                // If another limit was the cause, the first probe ends the block.
+                Reply::Failed(SessionError::QuotaExceeded) if self.is_upgraded() => sender,
+                _ => continue,
+            };
+            if let Some(publication) = batch.publication(*number) {
+                self.block(&publication.origin.vhost, partition);
             }
         }
     }
@@ -71,12 +82,9 @@ impl Mqtt {
     }
 
     async fn probe_room(self: Rc<Self>, vhost: String, partition: i32) {
-        loop {
+        let request = || Request::HasRoom(vhost.as_str().into());
+        while let Some(Response::HasRoom(false)) = self.call_coordinator(partition, request).await {
             reactor::sleep(ROOM_PROBE_INTERVAL).await;
-            let response = self.call_coordinator(partition, || Request::HasRoom(vhost.as_str().into())).await;
-            if !matches!(response, Some(Response::HasRoom(false))) {
-                break;
-            }
         }
         let mut blocks = self.gateway.blocks.0.borrow_mut();
         let blocked = blocks.entry(vhost.clone()).or_default();
@@ -97,14 +105,21 @@ impl Session {
             return Some(Obstacle::Space(reason));
         }
         let is_home_blocked = |blocked: &BTreeMap<_, _>| {
-            connection.pipeline.borrow().is_relayed(publication) && blocked.contains_key(&connection.channel.partition)
+            connection.pipeline.borrow().is_relayed(publication)
+                && blocked.contains_key(&connection.channel.partition)
         };
-        if mqtt.block_of(vhost, topic).is_some() || mqtt.gateway.blocks.0.borrow().get(vhost).is_some_and(is_home_blocked) {
-            return Some(Obstacle::Space(Str::from_static("there is no room for the backlogs of its subscribers")));
+        if mqtt.block_of(vhost, topic).is_some()
+            || mqtt.gateway.blocks.0.borrow().get(vhost).is_some_and(is_home_blocked)
+        {
+            return Some(Obstacle::Space(Str::from_static(
+                "there is no room for the backlogs of its subscribers",
+            )));
         }
         // Publications for a stalled coordinator, and those behind them, must leave memory for all others.
         let pool = mqtt.messaging.pool(Budget::MqttPublishing);
-        let may_stall = || !connection.pipeline.borrow().is_empty() || mqtt.stalled().intersects(mqtt.targets(vhost, topic));
+        let may_stall = || {
+            !connection.pipeline.borrow().is_empty() || mqtt.stalled().intersects(mqtt.targets(vhost, topic))
+        };
         (pool.used() > pool.limit() / 2 && may_stall()).then_some(Obstacle::Memory)
     }
 
@@ -115,12 +130,20 @@ impl Session {
 
     /// Charges a publication that must wait to `owner`, unless the shard or the connection, which has `parked_bytes`,
     /// is at its limit. A client whose acknowledgements may be behind its publishes has higher limits.
-    pub fn charge_parked(&self, publication: &Publication, parked_bytes: usize, owner: &Owner) -> Option<ParkedCharge> {
+    pub fn charge_parked(
+        &self,
+        publication: &Publication,
+        parked_bytes: usize,
+        owner: &Owner,
+    ) -> Option<ParkedCharge> {
         let (mqtt, bytes) = (&self.connection.mqtt, publication.bytes());
         let pool = mqtt.messaging.pool(Budget::MqttPublishing);
         let part = pool.limit() / PARKED_POOL_DIVISOR;
-        let (own_max, shard_max) =
-            if self.awaits_acknowledgement() { (PUBLISHING_BYTES_MAX, part) } else { (PARKED_BYTES_MAX, part / 2) };
+        let (own_max, shard_max) = if self.awaits_acknowledgement() {
+            (PUBLISHING_BYTES_MAX, part)
+        } else {
+            (PARKED_BYTES_MAX, part / 2)
+        };
         let total = mqtt.gateway.parked_bytes.get() + bytes;
         (parked_bytes < own_max && total <= shard_max).then(|| {
             mqtt.gateway.parked_bytes.set(total);

@@ -187,7 +187,7 @@ impl Channel {
             }
             let (batch, mut waiters) = self.next_batch();
             let (replies, otherwise) = if let Some(mut replies) = self.send_batch(&mqtt, &batch).await {
-                mqtt.block_where_full(&batch, &mut replies);
+                mqtt.block_where_full(self.partition, &batch, &mut replies);
                 (replies, Reply::Done)
             } else {
                 // The abandoned commands may include disconnects. After the nonce changes, the coordinator times out
