@@ -315,6 +315,17 @@ groups:
           summary: 'Messages in {{ $labels.job }} were discarded for the reason {{ $labels.reason }}'
           description: '`corelane discards` names the topics and queues. See docs/reference/discards.md.'
 
+      - alert: CorelaneMqttPublishesDenied
+        expr: >-
+          sum by (job) (increase(corelane_discarded_messages_total{reason="denied"}[30m]) > 0
+          or (corelane_discarded_messages_total{reason="denied"} > 0
+          unless corelane_discarded_messages_total offset 30m))
+        for: 0s
+        labels: { severity: warning }
+        annotations:
+          summary: 'MQTT clients of {{ $labels.job }} publish to forbidden topics, and are not told that their messages are dropped'
+          description: 'The audit log names the users and topics. See "Rejected messages" in docs/reference/mqtt.md.'
+
       - alert: CorelaneQueueMemoryHigh
         expr: max by (job, instance) (corelane_memory_used_bytes{kind="queues"} / corelane_memory_limit_bytes{kind="queues"}) > 0.8
         for: 5m

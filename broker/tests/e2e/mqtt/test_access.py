@@ -69,7 +69,7 @@ class Access(MqttTest):
         old_client = self.unconnected(level=4)
         old_client.connect(self.client_id, login)
         old_client.publish("devices/other", b"denied", 1)
-        old_client.expect_close()
+        old_client.expect(PUBACK)
         client.publish(f"devices/{name}/state", "allowed")
         watcher.subscribe("#").expect("allowed")
 

@@ -40,6 +40,18 @@ class Mapping(MqttTest):
         method, properties, _ = self.amqp.basic_get(self.client_id, auto_ack=True)
         self.assertEqual((len(method.routing_key), properties.headers), (255, {"x-mqtt-topic": topic}))
 
+    def test_other_protocols_cannot_set_the_topic_header(self):
+        self.broker.cli("topic", "create", self.topic, "--partitions", 1)
+        self.bind("#", **{"x-source": self.topic})
+        headers, key = {"x-mqtt-topic": "forged", "unit": "C"}, f"{self.topic}.a"
+        for exchange, routing_key in (("amq.topic", key), ("amq.topic", key), ("", self.client_id)):
+            self.amqp.basic_publish(exchange, routing_key, b"", pika.BasicProperties(headers=headers))
+        body = {"routing_key": key, "properties": {"headers": headers}, "payload": "", "payload_encoding": "string"}
+        self.api("POST", "exchanges/%2F/amq.topic/publish", body)
+        self.broker.cli("produce", self.topic, "--header", "x-mqtt-topic=forged", "--header", "unit=C", stdin="a\n")
+        for _ in range(5):
+            self.assertEqual(self.amqp.basic_get(self.client_id, auto_ack=True)[1].headers, {"unit": "C"})
+
     def test_routing_key_that_is_no_topic_name_reaches_no_subscriber(self):
         client, channel = self.client().subscribe(f"{self.topic}/#"), self.channel(confirm=True)
         for word in ("c++", "#", "\0", "*"):

@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import unittest
 
+from testkit.cases import corelane_only
 from testkit.certificates import authority
 from testkit.environment import TIMEOUT, WORK
 from testkit.ports import free_port
@@ -43,22 +44,41 @@ class MosquittoClients(MqttTest):
             server.publish(server.receive().properties.ResponseTopic, "pong")
             self.assertEqual(output.result(), ["pong"])
 
-    # CI does not install the server, because its package starts a service on the MQTT port.
-    @unittest.skipUnless(shutil.which("mosquitto"), "needs the mosquitto server")
-    def test_bridge_forwards_a_message_and_does_not_get_it_back(self):
-        client = self.client().subscribe(self.topic).subscribe(f"$SYS/broker/connection/{self.client_id}/state")
-        lines = [f"user {getpass.getuser()}", "allow_anonymous true", "connection edge"]
-        lines += [f"address 127.0.0.1:{self.broker.next_node().mqtt_port}", f"topic {self.topic} both 1"]
-        lines += [f"remote_clientid {self.client_id}"]
-        lines += [f"remote_username {self.login[0]}", f"remote_password {self.login[1]}"]
+
+# CI does not install the server, because its package starts a service on the MQTT port.
+@unittest.skipUnless(shutil.which("mosquitto"), "needs the mosquitto server")
+class MosquittoBridge(MqttTest):
+    def check_bridge(self, login, *lines):
+        """Starts a bridge, checks that each side gets every message once, and returns its server."""
+        client = self.client().publish(f"{self.topic}/ready", "ready", retain=True).subscribe(self.topic)
+        lines = [f"user {getpass.getuser()}", "allow_anonymous true", "connection edge", *lines]
+        lines += [f"address 127.0.0.1:{self.broker.next_node().mqtt_port}", f"topic {self.topic}/# both 2"]
+        lines += [f"remote_username {login[0]}", f"remote_password {login[1]}"]
         lines += [f"bridge_cafile {authority()}"] * self.broker.secure
         self.addCleanup((edge := Mosquitto(WORK, free_port(), lines)).kill)
         edge.start()
-        client.expect("1")
         local = Client(5, "local", True, "tcp")
         self.addCleanup(local.disconnect)
         local.connect(edge.port)
-        local.subscribe(self.topic).publish(self.topic, "up")
-        client.expect("up")
-        client.publish(self.topic, "down")
-        local.expect("up", "down")
+        self.assertEqual(local.subscribe(f"{self.topic}/#").texts(1), ["ready"])
+        for publisher, qos in itertools.product((local, client), range(3)):
+            publisher.publish(self.topic, text := self.unique(), qos)
+            self.assertEqual((local.texts(1), client.texts(1)), ([text], [text]))
+        local.expect_silence()
+        client.expect_silence()
+        return edge
+
+    def test_bridge_reports_its_state(self):
+        for version in ("mqttv311", "mqttv50"):
+            name = self.unique()
+            watcher = self.client().subscribe(f"$SYS/broker/connection/{name}/state")
+            self.check_bridge(self.login, f"remote_clientid {name}", f"bridge_protocol_version {version}").kill()
+            watcher.expect("1", "0")
+
+    @corelane_only
+    def test_default_bridge_needs_permission_only_for_its_topics(self):
+        user, filters = self.unique(), [f"{self.topic}/#"]
+        self.api("PUT", f"users/{user}", {"password": "secret", "tags": ""})
+        self.api("PUT", f"permissions/%2F/{user}", {"configure": "", "write": ".*", "read": ".*"})
+        self.api("PUT", f"mqtt-permissions/%2F/{user}", {"write": filters, "read": filters})
+        self.check_bridge((user, "secret"))

@@ -59,8 +59,8 @@ class TopicPermissions(AccessTest):
             device.expect(PUBCOMP)
         watcher.expect("first", "second")
 
-    def test_mqtt_3_client_is_closed_instead_of_acknowledged(self):
-        self.restrict()
+    def test_mqtt_3_client_that_may_not_write_to_the_exchange_is_closed(self):
+        self.api("PUT", f"permissions/{self.vhost}/{self.user}", {"configure": "", "write": "", "read": ""})
         self.level = 4
         device = self.raw(login=self.device)
         device.publish("other", b"", 1)
@@ -140,6 +140,32 @@ class TopicPermissions(AccessTest):
 
 class SecuredNode(AccessTest):
     nodes, secure, settings = 1, True, {"listener.name.mqtts.ssl.client.auth": "requested"}
+
+    def test_denied_mqtt_3_publish_is_acknowledged_dropped_counted_and_audited(self):
+        self.restrict(write=["own"])
+        self.level, node = 4, self.broker.nodes[0]
+        watcher, device = self.client().subscribe("#"), self.raw(login=self.device)
+        for packet_id, (name, qos) in enumerate([("own", 1), ("other", 1), ("other", 2), ("own", 1)], 1):
+            device.publish(name, name.encode(), qos, packet_id)
+        for packet_id, response in enumerate([PUBACK, PUBACK, PUBREC, PUBACK], 1):
+            self.assertEqual(device.expect(response), u16(packet_id))
+        device.send(PUBREL, u16(3))
+        device.expect(PUBCOMP)
+        watcher.expect("own", "own")
+        self.eventually(lambda: node.metric('corelane_discarded_messages_total{reason="denied"') == 2)
+        self.eventually(lambda: f'operation=Write resource=MqttTopic name="{self.vhost}:other"' in node.log_text())
+
+    def test_setting_disconnects_instead_except_for_the_state_of_a_bridge(self):
+        self.restrict()
+        self.broker.cli("config", "set", "mqtt.disconnect.on.denied.publish=true")
+        self.addCleanup(self.broker.cli, "config", "set", "mqtt.disconnect.on.denied.publish=false")
+        self.level, state = 4, "$SYS/broker/connection/a/state"
+        watcher, device = self.client().subscribe(state), self.raw("a", login=self.device, will_topic=state)
+        device.publish(state, b"1", 1)
+        device.expect(PUBACK)
+        device.publish("other", b"", 1)
+        self.assert_closed(device)
+        watcher.expect_silence()
 
     def test_empty_password_is_no_login(self):
         self.add_user("passwordless", password="")
