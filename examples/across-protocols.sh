@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # A sensor publishes over MQTT, a worker takes the messages over AMQP, and analytics then replays them over Kafka.
+# Finally, a Kafka producer sends a command back to the sensor.
 # See docs/guides/across-protocols.md.
 # Usage: examples/across-protocols.sh [LOOPBACK_ADDRESS], with corelane on the PATH. The broker uses the default ports
 # of that address, so pass one such as 127.0.0.2 if another broker is running.
@@ -23,7 +24,7 @@ done
 echo "== A Kafka topic keeps the readings, and an AMQP queue delivers them from there"
 corelane topic create readings --partitions 1 --config retention.ms=30d
 corelane amqp queue declare work --arg x-source=readings
-corelane amqp bind amq.topic work --key 'sensors.#'
+corelane mqtt rule to-kafka up 'sensors/#' readings --key-level 2
 
 echo "== The sensor publishes over MQTT"
 printf '%s\n' 21.5 22.0 23.1 | tee published | mosquitto_pub -h "$host" -q 1 -t sensors/kitchen/temperature -l
@@ -40,3 +41,15 @@ echo "the queue is empty"
 echo "== Analytics replays the same readings over Kafka"
 kcat -b "$CORELANE_BOOTSTRAP" -C -t readings -o beginning -e -q | tee replayed
 cmp published replayed
+
+echo "== The sensor subscribes to its commands and goes offline"
+corelane topic create commands --partitions 1
+corelane mqtt rule from-kafka down commands 'commands/{key}'
+sensor=(mosquitto_sub -h "$host" -i kitchen -c -q 1 -t commands/kitchen)
+"${sensor[@]}" -E
+
+echo "== A Kafka producer sends a command, which the sensor receives when it returns"
+echo kitchen:calibrate | kcat -b "$CORELANE_BOOTSTRAP" -P -t commands -K :
+"${sensor[@]}" -C 1 -W 30 | tee received
+[ "$(cat received)" = calibrate ]
+corelane mqtt rule list

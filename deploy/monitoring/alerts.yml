@@ -306,8 +306,8 @@ groups:
       # This rule also covers the resources that have no series of their own.
       - alert: CorelaneMessagesDiscarded
         expr: >-
-          sum by (job, reason) (increase(corelane_discarded_messages_total{reason=~"overtaken|delivery_limit|dead_letter_cycle|forward_.*|slow_subscriber|corrupt"}[30m]) > 0
-          or (corelane_discarded_messages_total{reason=~"overtaken|delivery_limit|dead_letter_cycle|forward_.*|slow_subscriber|corrupt"} > 0
+          sum by (job, reason) (increase(corelane_discarded_messages_total{reason=~"overtaken|delivery_limit|dead_letter_cycle|forward_.*|rule_skipped|slow_subscriber|corrupt"}[30m]) > 0
+          or (corelane_discarded_messages_total{reason=~"overtaken|delivery_limit|dead_letter_cycle|forward_.*|rule_skipped|slow_subscriber|corrupt"} > 0
           unless corelane_discarded_messages_total offset 30m))
         for: 0s
         labels: { severity: warning }
@@ -423,6 +423,22 @@ groups:
         annotations:
           summary: 'Records were deleted before queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} had delivered them'
           description: 'Raise the retention of its topic, or add consumers. See "A queue loses records to retention" in docs/operations/troubleshooting.md.'
+
+      - alert: CorelaneMqttRulePaused
+        expr: max by (job) (corelane_mqtt_rules_paused) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: 'An MQTT rule in {{ $labels.job }} is paused because its owner lacks a permission'
+          description: '`corelane mqtt rule list` names the rule and the reason. See "Repair a rule" in docs/guides/mqtt-rules.md.'
+
+      - alert: CorelaneMqttRuleStalled
+        expr: max by (job) (corelane_mqtt_rule_stalled_partitions) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: 'An MQTT rule in {{ $labels.job }} cannot publish its Kafka records'
+          description: '`corelane mqtt rule list` names the rule and the reason. See "Repair a rule" in docs/guides/mqtt-rules.md.'
 
       - alert: CorelaneAmqpDeadLettersWaiting
         expr: sum by (job, vhost, queue) (corelane_amqp_queue_dead_letter_waiting_messages) > 0

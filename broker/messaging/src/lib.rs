@@ -63,6 +63,8 @@ pub struct Messaging {
     pub unsent_bodies: shared_body::SharedBodies,
     /// The number of connections that have had a consumer, and so share the pool of `unread`.
     pub consuming_connections: Cell<usize>,
+    /// The rules between MQTT topics and Kafka topics.
+    pub rules: publish::rules::Rules,
     passwords: auth::PasswordCache,
     topology: RefCell<Option<Rc<Topology>>>,
     barrier: changes::Barrier,
@@ -89,6 +91,7 @@ impl Messaging {
             unsent_bodies: shared_body::SharedBodies::default(),
             consuming_connections: Cell::new(0),
             passwords: auth::PasswordCache::default(),
+            rules: publish::rules::Rules::default(),
             topology: RefCell::default(),
             barrier: changes::Barrier::default(),
             publishing: publish::Publishing::default(),
@@ -105,6 +108,7 @@ impl Messaging {
         auth::start(&messaging);
         consume::start(&messaging);
         host::start(&messaging);
+        publish::rules::start(&messaging);
         stats::start(&messaging);
         store::start_file_maintenance(&messaging);
         messaging

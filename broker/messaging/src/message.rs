@@ -32,6 +32,7 @@ use std::fmt::{self, Write as _};
 use std::ops::Range;
 
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
+use broker_metadata::messaging::rule::{Rule, Variable};
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 use smallvec::SmallVec;
@@ -46,7 +47,7 @@ use wire::kafka::reserved_headers::{self, ReservedHeaders};
 
 use crate::limits::{
     CONVERTED_HEADERS_BYTES_MAX, COPIED_HEADERS_BYTES_MAX, COPIED_HEADERS_MAX, DELAY_MS_MAX,
-    STORED_PROPERTIES_BYTES_MAX,
+    EXPIRATION_MS_MAX, STORED_PROPERTIES_BYTES_MAX,
 };
 
 /// The header with the complete topic of an MQTT message, if that is too long for a routing key. Only the broker sets it.
@@ -129,6 +130,16 @@ impl Message {
         (1..=DELAY_MS_MAX).contains(&delay_ms).then_some(delay_ms)
     }
 
+    /// Returns a copy whose record has this key.
+    pub(crate) fn with_group(&self, key: &Bytes) -> Self {
+        let mut copy = self.clone();
+        copy.edit_headers(|headers| {
+            headers.0.retain(|(name, _)| name != GROUP_HEADER);
+            headers.set(GROUP_HEADER, Value::String(key.clone()));
+        });
+        copy
+    }
+
     /// Returns the partition that a Kafka producer would choose for the message's record, if that has a key.
     pub(crate) fn partition_of_group(&self, partitions: usize) -> Option<usize> {
         let mut numbers = Numbers::default();
@@ -194,7 +205,32 @@ impl Message {
         };
         let routing_key = routing_key.unwrap_or_else(|| queue.name.as_bytes().clone());
         let forwarded = find(FORWARDED_HEADER).and_then(|text| short_string(text)?.parse().ok());
-        Self { exchange: exchange.unwrap_or_default(), routing_key, properties, body, forwarded }
+        let message =
+            Self { exchange: exchange.unwrap_or_default(), routing_key, properties, body, forwarded };
+        match &queue.rule {
+            Some(rule) if !rule.is_to_kafka() => message.addressed_by(rule, record),
+            _ => message,
+        }
+    }
+
+    /// Prepares the message of a record for MQTT subscribers: it gets QoS 1, the rest of its time to live, and the routing
+    /// key of the rule's topic. That key is empty if the record yields no valid topic.
+    fn addressed_by(self, rule: &Rule, record: &RecordView<'_>) -> Self {
+        let topic = rule.topic_for(|variable| match variable {
+            Variable::Key => record.key,
+            Variable::Header(name) => record.header(name),
+        });
+        let ttl_ms =
+            record.header(EXPIRATION_HEADER).and_then(|text| short_string(text)?.trim().parse::<i64>().ok());
+        let expiration = ttl_ms.filter(|ttl_ms| *ttl_ms >= 0 && record.timestamp >= 0).map(|ttl_ms| {
+            let expires_at_ms = record.timestamp.saturating_add(ttl_ms);
+            (expires_at_ms - reactor::wall_clock_ms()).clamp(0, EXPIRATION_MS_MAX).to_string()
+        });
+        let (expiration, mut encoded) = (expiration.as_deref().map(str::as_bytes), Vec::new());
+        Properties { delivery_mode: Some(properties::PERSISTENT), expiration, ..self.properties() }
+            .encode(&mut encoded);
+        let routing_key = wire_mqtt::topic::to_routing_key(topic.unwrap_or_default().as_bytes()).into();
+        Self { routing_key, properties: encoded.into(), ..self }
     }
 }
 

@@ -9,7 +9,7 @@ use broker_server::rpc::Service;
 use broker_shard::rpc::{ShardRequest, ShardResponse};
 use bytes::Bytes;
 
-pub use crate::publish::PendingCopy;
+pub use crate::publish::{Fence, PendingCopy};
 use crate::service::{MessagingService, Request, Response};
 use crate::{Message, Messaging, changes};
 

@@ -105,9 +105,12 @@ impl Topology {
         vhost.queues.values().chain(self.temporary.queues(&vhost.name))
     }
 
-    /// Returns whether any virtual host has a queue.
+    /// Returns whether any virtual host has a queue, including that of a rule.
     pub(crate) fn has_queues(&self) -> bool {
-        self.image.messaging().vhosts().any(|vhost| self.queues(vhost).next().is_some())
+        self.image
+            .messaging()
+            .vhosts()
+            .any(|vhost| !vhost.rules.is_empty() || self.queues(vhost).next().is_some())
     }
 
     /// Returns the stored bindings of a virtual host, followed by those of its temporary queues.

@@ -4,7 +4,7 @@ import { action } from "./action.js";
 import { command, option, optionPerLine } from "./call.js";
 import { count, duration, field, formValues, h, route, size, statusLabel, table, tiles } from "./view.js";
 
-const TABS = ["Sessions", "Clients", "Retained", "Permissions"];
+const TABS = ["Sessions", "Clients", "Retained", "Permissions", "Rules"];
 const ROWS_MAX = 1000;
 const VHOST = { key: "vhost", title: "Virtual host" };
 const QOS = { key: "qos", title: "QoS" };
@@ -19,7 +19,7 @@ const state = (row) => (row.state === "connected" ? statusLabel(true, row.state)
 
 export function mqtt(requestedTab, vhost = "", name = "", user = "") {
   const tab = TABS.map((title) => title.toLowerCase()).find((title) => title === requestedTab) ?? "sessions";
-  const page = { sessions: name ? session : sessions, clients, retained, permissions }[tab](vhost, name, user);
+  const page = { sessions: name ? session : sessions, clients, retained, permissions, rules }[tab](vhost, name, user);
   const links = TABS.map((title) => {
     const isCurrent = title.toLowerCase() === tab;
     return h("a", { href: route("mqtt", title.toLowerCase(), vhost), "aria-current": isCurrent && "page" }, title);
@@ -127,4 +127,57 @@ function permissions(vhost) {
   });
   const refresh = async (read) => list.show(...(await read(command("mqtt permission list", [], option("--vhost", vhost)))));
   return { tools: [set], parts: [selector("permissions", vhost), list], refresh };
+}
+
+function rules(vhost) {
+  const owner = { name: "owner", label: "Owner", placeholder: "Yourself" };
+  const topic = { name: "topic", label: "Kafka topic", required: true };
+  const create = (label, verb, ends, setting, settingArgs) =>
+    action(label, `Create a rule: ${label}`, {
+      fields: [
+        { name: "rule", label: "Name", required: true },
+        { name: "vhost", label: "Virtual host", value: vhost || "/" },
+        ...ends,
+        setting,
+        owner,
+      ],
+      args(form) {
+        const options = [option("--vhost", form.vhost), settingArgs(form), option("--owner", form.owner)];
+        return command(`mqtt rule ${verb}`, [form.rule, ...ends.map((end) => form[end.name])], ...options);
+      },
+    });
+  const toKafka = create(
+    "MQTT to Kafka",
+    "to-kafka",
+    [{ name: "filter", label: "MQTT topic filter", placeholder: "sensors/#", required: true }, topic],
+    { name: "level", label: "Level of the key", type: "number", min: 1, placeholder: "The whole topic" },
+    (form) => option("--key-level", form.level),
+  );
+  const fromKafka = create(
+    "Kafka to MQTT",
+    "from-kafka",
+    [topic, { name: "template", label: "MQTT topic", placeholder: "devices/{key}/{header:NAME}", required: true }],
+    { name: "beginning", label: "Also publish existing records", type: "checkbox" },
+    (form) => option("--from-beginning", form.beginning),
+  );
+  function actions(row) {
+    const args = (verb, ...rest) => command(`mqtt rule ${verb}`, [row.name], option("--vhost", row.vhost), ...rest);
+    const transfer = action("Transfer", `Transfer rule ${row.name}`, {
+      fields: [owner],
+      args: (form) => args("transfer", option("--owner", form.owner)),
+    });
+    const remove = action("Delete", `Delete rule ${row.name}`, {
+      warning: "Its messages are no longer passed on. The Kafka topic stays.",
+      args: () => args("delete"),
+    });
+    return h("div", { class: "bar" }, transfer, remove);
+  }
+  const status = (row) => statusLabel(!row.reason, row.reason ? `${row.state}: ${row.reason}` : row.state);
+  const ends = ["direction", { key: "mqtt_topic", title: "MQTT topic" }, "kafka_topic", "key"];
+  const columns = ["name", VHOST, ...ends, "owner", { key: "state", show: status }, "lag"];
+  const list = table("Rules", [...columns, { title: "Actions", show: actions }], {
+    empty: "No rules. A rule writes MQTT messages to a Kafka topic, or publishes Kafka records to devices.",
+  });
+  const refresh = async (read) => list.show(...(await read(command("mqtt rule list", [], option("--vhost", vhost)))));
+  return { tools: [toKafka, fromKafka], parts: [selector("rules", vhost), list], refresh };
 }

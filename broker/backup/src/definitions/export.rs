@@ -10,6 +10,7 @@ use broker_metadata::records::messaging::MessagingRecord;
 use broker_metadata::topic_name::TRANSACTIONS_TOPIC;
 use serde_json::Value;
 
+use super::rule::RuleDefinition;
 use super::{
     AclDefinition, Definition, ExchangeDefinition, QueueDefinition, ScramDefinition, StoredQueue,
     StoredTopic, TopicDefinition, UserDefinition,
@@ -208,6 +209,7 @@ fn messaging(record: MessagingRecord, purpose: Purpose<'_>) -> Option<Definition
             routing_key: binding.routing_key,
             arguments: BASE64.encode(binding.arguments),
         },
+        MessagingRecord::Rule(rule) => Definition::MqttRule(RuleDefinition::new(*rule, is_backup)),
         // Users are listed with their credentials, and all other records are removals.
         _ => return None,
     })

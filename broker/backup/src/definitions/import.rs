@@ -196,6 +196,10 @@ fn plan(context: &mut CommandContext<'_>, definition: &Definition, origin: Origi
                 change_vhost(context, vhost, VhostChange::Bind(binding))
             }
         }
+        Definition::MqttRule(rule) => match rule.stored.filter(|_| origin == Origin::Backup) {
+            Some(stored) => Ok(attach(image, stored, rule.to_rule().to_record())),
+            None => change_vhost(context, &rule.vhost, VhostChange::CreateRule(Box::new(rule.to_rule()))),
+        },
         Definition::Acl(acl) => add_acl(context, acl),
     }
 }
@@ -233,6 +237,9 @@ fn exists(image: &MetadataImage, definition: &Definition) -> bool {
         }
         Definition::Permissions { vhost, user, .. } => {
             messaging.vhost(vhost).is_some_and(|vhost| vhost.permissions.contains_key(user.as_str()))
+        }
+        Definition::MqttRule(rule) => {
+            messaging.vhost(&rule.vhost).is_some_and(|vhost| vhost.rules.contains_key(rule.name.as_str()))
         }
         Definition::User(_)
         | Definition::Exchange(_)

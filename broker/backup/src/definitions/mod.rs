@@ -5,6 +5,7 @@
 
 pub(crate) mod export;
 pub(crate) mod import;
+mod rule;
 
 use std::num::NonZeroU32;
 
@@ -80,6 +81,7 @@ pub(crate) enum Definition {
         routing_key: String,
         arguments: String,
     },
+    MqttRule(rule::RuleDefinition),
     GroupConfig {
         name: String,
         configs: Overrides,
@@ -199,6 +201,7 @@ impl Definition {
             Self::Exchange(exchange) => ("Exchange", &exchange.name),
             Self::Queue(queue) => ("Queue", &queue.name),
             Self::Binding { destination, .. } => ("Binding to", destination),
+            Self::MqttRule(rule) => ("MQTT rule", &rule.name),
             Self::Acl(acl) => ("ACL of", &acl.principal),
         };
         format!("{kind} '{name:.255}'")

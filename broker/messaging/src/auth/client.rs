@@ -10,7 +10,7 @@ use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
 use broker_metadata::messaging::vhost::{Permission, Permissions};
 use broker_metadata::view::{Operation, TopicRef};
 use wire::amqp::{Exception, ReplyCode};
-use wire::kafka::Str;
+use wire::kafka::{Str, Uuid};
 
 use super::User;
 use crate::limits::GRANTED_NAMES_MAX;
@@ -141,6 +141,16 @@ impl Client {
         operation: Operation,
     ) -> Result<(), Exception> {
         let QueueStorage::Source(id) = queue.storage else { return Ok(()) };
+        self.authorize_kafka_topic(messaging, id, operation)
+    }
+
+    /// Checks the Kafka ACL on the topic with this ID, and fails with `ACCESS_REFUSED`.
+    pub(crate) fn authorize_kafka_topic(
+        &self,
+        messaging: &Messaging,
+        id: Uuid,
+        operation: Operation,
+    ) -> Result<(), Exception> {
         let topology = messaging.topology();
         let image = &topology.image;
         // A deleted topic has nothing left to protect.

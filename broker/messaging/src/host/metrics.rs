@@ -27,7 +27,7 @@ pub(super) fn count_if_deleted(
     reason: Reason,
     messages: u64,
 ) {
-    if messaging.topology().queue_by_id(&queue.id).is_none() {
+    if !only_appends(queue) && messaging.topology().queue_by_id(&queue.id).is_none() {
         let name = if queue.is_delay_queue { Resource::exchange } else { Resource::queue };
         messaging.context.shard.discards.count(reason, name(&queue.vhost, &queue.name), messages);
     }
@@ -35,6 +35,9 @@ pub(super) fn count_if_deleted(
 
 fn report(host: &Host) -> Option<QueueReport> {
     let (queue, status) = (host.queue(), host.status()?);
+    if only_appends(&queue) {
+        return None;
+    }
     if queue.is_delay_queue {
         let (in_backoff, due) =
             (status.depth.ready + status.depth.unacknowledged, status.depth.dead_letters_waiting);
@@ -50,11 +53,16 @@ fn report(host: &Host) -> Option<QueueReport> {
         ready: if queue.kind == QueueType::Stream { 0 } else { status.depth.ready },
         in_flight: status.depth.unacknowledged,
         dead_letters_waiting: status.depth.dead_letters_waiting,
-        consumers: status.consumers.len() as u64,
+        consumers: status.consumers.len() as u64 + u64::from(queue.rule.is_some()),
         ..QueueGauges::default()
     };
     let new_events = take_increase(host, status.counters);
     Some(QueueReport { name: (queue.vhost.clone(), queue.name.clone()), gauges, new_events })
+}
+
+/// Returns whether a queue belongs to a rule to Kafka, and so has no messages of its own.
+fn only_appends(queue: &QueueDefinition) -> bool {
+    queue.rule.as_ref().is_some_and(|rule| rule.is_to_kafka())
 }
 
 /// Returns the increase of each counter since the previous call. A canceled delivery lowers a counter, which then

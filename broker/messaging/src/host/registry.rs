@@ -9,7 +9,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker_metadata::messaging::queue::QueueDefinition;
+use broker_metadata::messaging::queue::{QueueDefinition, QueueType};
 use broker_metrics::discards::Reason;
 use reactor::sync::Notify;
 use wire::kafka::Uuid;
@@ -184,7 +184,9 @@ async fn scan(messaging: &Rc<Messaging>, topology: &Topology, has_new_image: boo
     }
     for vhost in topology.image.messaging().vhosts() {
         let delay_queues = vhost.exchanges.values().filter_map(|exchange| exchange.delay_queue.as_ref());
-        let stored = has_new_image.then(|| vhost.queues.values().chain(delay_queues));
+        let rules =
+            topology.image.messaging().rule_queues(vhost).filter(|queue| queue.kind != QueueType::Stream);
+        let stored = has_new_image.then(|| vhost.queues.values().chain(delay_queues).chain(rules));
         for queue in stored.into_iter().flatten().chain(topology.temporary.queues(&vhost.name)) {
             for part in topology.parts_of(queue) {
                 if topology.host_of(part).is_some_and(|host| host.address == messaging.context.address()) {

@@ -1,6 +1,6 @@
 //! Turns the results of batches into confirms, in the order in which the messages were sent.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::rc::Rc;
@@ -9,6 +9,7 @@ use broker_ledger::Charge;
 use reactor::sync::Notify;
 
 use super::fences::Stamp;
+use super::pending_copy::Fence;
 use crate::limits::{IDLE_CONFIRM_SLOTS, UNCONFIRMED_BYTES_MAX, UNCONFIRMED_MESSAGES_MAX};
 
 /// Receives the results of a [`Publisher`](super::Publisher). Its methods must not call the publisher.
@@ -55,9 +56,11 @@ pub(super) struct Confirms {
     pub(super) is_ordered: Cell<bool>,
     /// Whether a copy that a temporary queue does not store is discarded, instead of failing its message.
     pub(super) ignores_temporary_queues: Cell<bool>,
+    /// Cancels the later copies of an ordered sender for MQTT subscribers.
+    pub(super) mqtt_fence: OnceCell<Rc<Fence>>,
     /// The first outcome of a copy that was neither stored nor dead-lettered.
     pub(super) first_failure: Cell<Option<Outcome>>,
-    /// The fencing token of an MQTT connection.
+    /// The fencing token of an MQTT connection or of a rule.
     pub(super) stamp: Cell<Option<Stamp>>,
 }
 
@@ -88,6 +91,7 @@ impl Confirms {
             progress: Notify::new(),
             is_ordered: Cell::new(false),
             ignores_temporary_queues: Cell::new(false),
+            mqtt_fence: OnceCell::new(),
             first_failure: Cell::new(None),
             stamp: Cell::new(None),
         })

@@ -12,6 +12,7 @@
 //! | [`fences`] | rejects the messages of an MQTT connection that has been replaced |
 //! | `receiver` | appends batches on the host, and reports full disks |
 //! | `forwarder` | publishes dead letters and delayed messages, which have no client |
+//! | [`rules`] | connects MQTT topics and Kafka topics |
 
 mod batch;
 mod confirms;
@@ -22,6 +23,7 @@ mod outbox;
 mod pending_copy;
 mod receiver;
 pub(crate) mod routing;
+pub mod rules;
 mod sender;
 mod shoveled;
 mod stamped;
@@ -46,7 +48,7 @@ pub use self::confirms::ConfirmSink;
 use self::confirms::Origin;
 use self::namespace_rate::NamespaceRate;
 use self::outbox::Outboxes;
-pub use self::pending_copy::PendingCopy;
+pub use self::pending_copy::{Fence, PendingCopy};
 pub(crate) use self::receiver::disk_alarm;
 pub(crate) use self::receiver::{Request, Response, serve};
 pub use self::receiver::{blocked_reason, blocked_reason_in};
@@ -281,10 +283,13 @@ impl Publisher {
         for queue in found.queues.values() {
             client.authorize_source(messaging, queue, Operation::Write)?;
         }
-        let mut is_routable = found.has_reply_address || !found.queues.is_empty();
+        for rule in found.rules.iter().filter_map(|queue| queue.rule.as_ref()) {
+            rules::check_running(messaging, rule)?;
+        }
+        let mut is_routable = found.is_routable();
         if found.queues.values().any(|queue| queue.is_delay_queue) {
             let eventual = Router::new(topology, vhost, message).without_delay().route(exchange);
-            is_routable = eventual.has_reply_address || !eventual.queues.is_empty();
+            is_routable = eventual.is_routable();
             for queue in eventual.queues.values().filter(|queue| !found.queues.contains_key(&queue.id)) {
                 client.authorize_source(messaging, queue, Operation::Write)?;
                 forwarder::authorize(topology, queue)?;

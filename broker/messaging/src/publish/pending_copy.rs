@@ -1,8 +1,11 @@
 //! Tracks a copy of a message that does not pass through an outbox.
 
+use std::cell::Cell;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use super::confirms::{Confirms, Outcome};
+use super::fences::Stamp;
 
 /// A direct reply, or the copy of a message for MQTT subscribers. It delays the confirm, and counts against the memory
 /// limits of its publisher and its shard, until it is finished.
@@ -11,6 +14,23 @@ pub struct PendingCopy {
     confirms: Rc<Confirms>,
     number: u64,
     bytes: usize,
+}
+
+/// The number of a publisher's first failed message. The channels to the session coordinators share the fence, so that
+/// they can cancel later messages as soon as any destination reports a failure.
+#[derive(Default)]
+pub struct Fence(Cell<Option<u64>>);
+
+impl Fence {
+    /// Records that the message with this number was not stored.
+    pub fn record_failure(&self, number: u64) {
+        self.0.update(|first| Some(first.map_or(number, |first| first.min(number))));
+    }
+
+    /// Returns whether a message before the one with this number has failed.
+    pub fn blocks(&self, number: u64) -> bool {
+        self.0.get().is_some_and(|first| first < number)
+    }
 }
 
 impl PendingCopy {
@@ -22,6 +42,19 @@ impl PendingCopy {
     /// Returns the memory that is charged for the copy.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// Returns the fence of the sender and the number of the message, if it must not overtake a failed one.
+    pub fn fence(&self) -> Option<(Rc<Fence>, u64)> {
+        self.confirms
+            .is_ordered
+            .get()
+            .then(|| (Rc::clone(self.confirms.mqtt_fence.get_or_init(Rc::default)), self.number))
+    }
+
+    /// Returns the stamp by which coordinators reject the copy once its sender has been replaced.
+    pub fn stamp(&self) -> Option<Arc<Stamp>> {
+        self.confirms.stamp.get().map(Arc::new)
     }
 
     /// Reports whether the copy has reached its requester, or is committed for all subscribers.

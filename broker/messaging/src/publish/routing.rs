@@ -36,12 +36,21 @@ pub(super) struct Router<'a, 'm> {
 pub(super) struct Found<'a> {
     /// The queues by ID, including the delay queues of exchanges.
     pub(super) queues: BTreeMap<Uuid, &'a Arc<QueueDefinition>>,
+    /// The queues of the matching rules to Kafka, in the order of their names.
+    pub(super) rules: Vec<&'a Arc<QueueDefinition>>,
     /// Whether the message has reached the default exchange with a direct reply-to address as its routing key.
     pub(super) has_reply_address: bool,
     /// Whether the message has passed the exchange to which MQTT clients subscribe.
     pub(super) reaches_mqtt: bool,
     /// Whether the message has passed an exchange that looks at headers or other properties.
     pub(super) depends_on_headers: bool,
+}
+
+impl Found<'_> {
+    /// Returns whether a mandatory message stays with the broker.
+    pub(super) fn is_routable(&self) -> bool {
+        self.has_reply_address || !self.queues.is_empty() || !self.rules.is_empty()
+    }
 }
 
 impl<'a, 'm> Router<'a, 'm> {
@@ -67,6 +76,13 @@ impl<'a, 'm> Router<'a, 'm> {
                     pending.extend(self.vhost.exchanges.get(name).map(Arc::as_ref));
                 }
             });
+        }
+        if found.reaches_mqtt
+            && !self.vhost.rules.is_empty()
+            && let Some(name) = wire_mqtt::topic::from_routing_key(&self.message.routing_key)
+        {
+            let matching = self.vhost.rules.values().filter(|rule| rule.key_for(&name).is_some());
+            found.rules.extend(matching.filter_map(|rule| self.topology.queue_by_id(&Uuid(rule.id))));
         }
         found
     }

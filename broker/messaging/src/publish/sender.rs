@@ -60,6 +60,8 @@ pub(super) enum Placement {
         partitions: usize,
         /// The topic's `max.message.bytes`.
         batch_bytes_max: usize,
+        /// The key that a rule gives to the record.
+        key: Option<Bytes>,
     },
 }
 
@@ -102,7 +104,8 @@ impl Routes {
                 }
                 _ => (destinations.append_bytes_max, "commit.log.bytes"),
             };
-            if let Some(bytes) = batch::excessive_size(message, queue, bytes_max) {
+            let keyed = placement.keyed(message);
+            if let Some(bytes) = batch::excessive_size(keyed.as_ref().unwrap_or(message), queue, bytes_max) {
                 let reason = format!(
                     "the message needs {bytes} bytes in '{}', where {setting} allows {bytes_max}",
                     queue.name
@@ -149,24 +152,29 @@ impl Destinations {
     ) -> Self {
         let messaging = &sender.messaging;
         let mut topics = BTreeSet::new();
-        let mut place =
-            |queue: &QueueDefinition| match queue.storage {
-                // All queues on a topic receive the one copy.
-                QueueStorage::Source(id) => {
-                    let topic = topology.image.topic_by_id(&id).filter(|_| topics.insert(id))?;
-                    let batch_bytes_max = topic.config.max_message_bytes as usize;
-                    Some(Placement::Partitioned {
-                        topic: id,
-                        partitions: topic.partitions.len().max(1),
-                        batch_bytes_max,
-                    })
-                }
-                QueueStorage::Topic(_) | QueueStorage::Temporary { .. } => Some(Placement::Fixed(
-                    Outbox::of(messaging, Target::Queue(queue.id), message, sender.is_mqtt),
-                )),
-            };
+        let mut place = |queue: &QueueDefinition| match queue.storage {
+            // All queues on a topic receive the one copy.
+            QueueStorage::Source(id) => {
+                let topic = topology.image.topic_by_id(&id).filter(|_| topics.insert(id))?;
+                let batch_bytes_max = topic.config.max_message_bytes as usize;
+                Some(Placement::Partitioned {
+                    topic: id,
+                    partitions: topic.partitions.len().max(1),
+                    batch_bytes_max,
+                    key: queue.rule.as_ref().and_then(|rule| {
+                        let name = wire_mqtt::topic::from_routing_key(&message.routing_key)?;
+                        Some(Bytes::copy_from_slice(rule.key_for(&name)?.as_bytes()))
+                    }),
+                })
+            }
+            QueueStorage::Topic(_) | QueueStorage::Temporary { .. } => {
+                Some(Placement::Fixed(Outbox::of(messaging, Target::Queue(queue.id), message, sender.is_mqtt)))
+            }
+        };
+        // Rules come first, so that the one copy for a topic has their key.
+        let targets = found.rules.iter().chain(found.queues.values());
         let queues: SmallVec<_> =
-            found.queues.values().filter_map(|queue| Some((Arc::clone(queue), place(queue)?))).collect();
+            targets.filter_map(|queue| Some((Arc::clone(queue), place(queue)?))).collect();
         let properties_with_bcc = message.properties().header(BCC).map(|_| message.properties.clone());
         if properties_with_bcc.is_some() {
             message.edit_headers(|headers| headers.0.retain(|(name, _)| name != BCC));
@@ -182,6 +190,13 @@ impl Destinations {
             append_bytes_max: messaging.context.shard.store.append_bytes_max(),
             counters: None,
         }
+    }
+}
+
+impl Placement {
+    /// Returns the copy of a message that a rule stores, or `None` for any other destination.
+    fn keyed(&self, message: &Message) -> Option<Message> {
+        if let Self::Partitioned { key: Some(key), .. } = self { Some(message.with_group(key)) } else { None }
     }
 }
 
@@ -241,10 +256,13 @@ impl Sender {
             let with_bcc = destinations.properties_with_bcc.as_ref().filter(|_| queue.is_delay_queue);
             let with_bcc =
                 with_bcc.map(|properties| Message { properties: properties.clone(), ..message.clone() });
-            let shared = (is_wide && with_bcc.is_none())
+            let edited =
+                placement.keyed(message).inspect(|_| self.messaging.rules.sent_to_kafka.add(1)).or(with_bcc);
+            let shared = (is_wide && edited.is_none())
                 .then(|| shared.get_or_init(|| SharedMessage::new(message, timestamp_ms)));
+            let message = edited.as_ref().unwrap_or(message);
             let entry = Entry {
-                message: with_bcc.as_ref().unwrap_or(message),
+                message,
                 shared,
                 queue,
                 timestamp_ms,
@@ -257,6 +275,11 @@ impl Sender {
         }
         self.position
             .update(|position| position.wrapping_add((COPY_OVERHEAD_BYTES + message.bytes()) as u64));
+    }
+
+    /// Gives the next number to a message that cannot be sent now, and reports its failure.
+    pub(super) fn fail_next(&self) {
+        PendingCopy::new(&self.confirms, self.confirms.add(1), 0).finish(false);
     }
 
     pub(super) fn is_ready(&self) -> bool {
@@ -288,7 +311,7 @@ impl Sender {
     fn push(&self, placement: &Placement, entry: &Entry<'_>) {
         let outbox_bytes = match *placement {
             Placement::Fixed(ref outbox) => outbox.push(&self.messaging, entry, BATCH_BYTES_MAX),
-            Placement::Partitioned { topic, partitions, batch_bytes_max } => {
+            Placement::Partitioned { topic, partitions, batch_bytes_max, .. } => {
                 let sticky = || (self.position.get() / STICKY_PARTITION_BYTES) as usize % partitions;
                 let partition = entry.message.partition_of_group(partitions).unwrap_or_else(sticky) as i32;
                 let outbox = Outbox::of(

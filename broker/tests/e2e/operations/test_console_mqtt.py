@@ -39,8 +39,13 @@ class MqttConsole(ConsoleTestCase):
         self.run_action("Set topic permissions", user="*", write="sensors/{username}/#\nalerts")
         self.assertEqual(cli_json(self.node, "mqtt permission list")[0]["write"], ["sensors/{username}/#", "alerts"])
 
+        cli_json(self.node, "topic create events")
+        self.navigate("mqtt/rules")
+        self.run_action("Create a rule: MQTT to Kafka", rule="up", filter="meters/#", topic="events", level="2")
+        self.run_action("Create a rule: Kafka to MQTT", rule="down", topic="events", template="d/{key}", beginning=True)
+
         pages = {"sessions": MARKUP, "sessions/%2F/valve": "commands/valve", "clients": "valve"}
-        pages |= {"retained": MARKUP, "permissions": "alerts"}
+        pages |= {"retained": MARKUP, "rules": "meters/#", "permissions": "alerts"}
         for variant, width in (("dark-phone", 340), ("light", 1280)):
             self.press("Theme")
             self.page.set_viewport_size({"width": width, "height": 860})
@@ -50,6 +55,11 @@ class MqttConsole(ConsoleTestCase):
                 self.check_accessibility(f"{variant}-mqtt-{page}")
         self.run_action("Delete the topic permissions")
         self.assertEqual(cli_json(self.node, "mqtt permission list"), [])
+
+        self.navigate("mqtt/rules")
+        self.run_action("Transfer rule up")
+        self.run_action("Delete rule down")
+        self.assertEqual([row["key"] for row in cli_json(self.node, "mqtt rule list")], ["level 2"])
 
         self.navigate("mqtt/retained")
         self.run_action("Clear the retained messages of sensors/attic")

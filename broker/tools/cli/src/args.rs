@@ -94,7 +94,7 @@ pub enum Command {
     Queue(CommandGroup<queues::QueueCommand>),
     /// Manage AMQP queues, exchanges, bindings, connections, virtual hosts and users
     Amqp(amqp::AmqpArgs),
-    /// Manage MQTT clients, sessions, retained messages and topic permissions
+    /// Manage MQTT clients, sessions, retained messages, topic permissions and rules
     Mqtt(mqtt::MqttArgs),
     /// Send dead letters back to their topics, or move a backlog to another topic
     Redrive(RedriveArgs),

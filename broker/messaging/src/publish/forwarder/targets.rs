@@ -16,6 +16,7 @@ use wire::kafka::Str;
 use super::lanes::Target;
 use crate::dead_letter::Cycle;
 use crate::publish::routing::{Found, Router};
+use crate::publish::rules;
 use crate::publish::sender::{Destinations, Sender};
 use crate::{Message, Topology};
 
@@ -44,9 +45,16 @@ impl Routing {
         let found = vhost.exchanges.get(name).map(|exchange| router.route(exchange)).unwrap_or_default();
         let cycle = (!source.is_delay_queue).then(|| Cycle::of(message));
         let mut routing = Self::default();
-        for queue in found.queues.values() {
+        let mut topics_of_rules = Vec::new();
+        for queue in found.rules.iter().chain(found.queues.values()) {
+            if topics_of_rules.contains(&queue.storage) {
+                continue;
+            }
             if cycle.as_ref().is_some_and(|cycle| cycle.includes(topology, queue)) {
                 routing.cycles += 1;
+            } else if queue.rule.is_some() {
+                topics_of_rules.push(queue.storage);
+                routing.targets.push(Target::Queue(queue.id));
             } else if authorize(topology, queue).is_err() {
                 routing.denied.push(queue.name.clone());
             } else if let QueueStorage::Source(topic) = queue.storage {
@@ -88,7 +96,8 @@ impl Target {
             Self::Topic(id) => {
                 topology.image.topic_by_id(&id)?;
                 let queues = topology.image.messaging().queues_of_topic(&id);
-                let sharing = queues.filter(|queue| queue.storage == QueueStorage::Source(id));
+                let sharing =
+                    queues.filter(|queue| queue.storage == QueueStorage::Source(id) && queue.rule.is_none());
                 topology.queue_by_id(&sharing.max_by_key(|queue| queue.settings.priority_max)?.id)
             }
             Self::Exchange | Self::Nowhere | Self::Mqtt | Self::Reply => None,
@@ -107,6 +116,12 @@ pub(super) fn send(sender: &Sender, source: &QueueDefinition, target: Target, mu
     let Some(vhost) = topology.vhost(&source.vhost).filter(|_| target.exists(&topology)) else {
         return false;
     };
+    if let Target::Queue(id) = target
+        && rules::pause_reason(&sender.messaging, id).is_some()
+    {
+        sender.fail_next();
+        return true;
+    }
     let found = Found {
         queues: target.queue(&topology).map(|queue| (queue.id, queue)).into_iter().collect(),
         has_reply_address: target == Target::Reply,

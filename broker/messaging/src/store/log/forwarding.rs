@@ -20,6 +20,7 @@ use super::reading::ReadHint;
 use crate::dead_letter::{self, DeathReason};
 use crate::limits::{BATCH_BYTES_MAX, STORE_RETRY_DELAY};
 use crate::publish::forwarder::{self, Forwarding, Load, Source};
+use crate::publish::rules::to_mqtt;
 use crate::store::{HolderId, Settlement, Store as _, StoreError, StoreFuture, TakeLimits};
 use crate::{Message, Messaging};
 
@@ -28,6 +29,10 @@ const HOLDER: HolderId = HolderId(u64::MAX);
 
 /// Forwards messages for as long as the future is polled.
 pub(super) async fn run(messaging: &Rc<Messaging>, store: &Rc<LogStore>) {
+    if store.definition().rule.is_some() {
+        let (queue, partition) = (store.definition(), store.share.partition().id.index);
+        return Box::pin(to_mqtt::run(messaging, &**store, &queue, partition)).await;
+    }
     store.forwarding.restore(&store.driver_state().forwarding);
     let save = |checkpoint: Vec<u8>| {
         if !store.is_closed() && messaging.topology().has_resumption() {

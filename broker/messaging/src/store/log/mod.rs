@@ -22,6 +22,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
+use broker_metadata::messaging::rule::Direction;
 use broker_queue::{AcquiredRange, Departure, Outcome};
 use broker_server::context::Context;
 use broker_server::queue::amqp::SharePartition;
@@ -91,10 +92,11 @@ pub(super) async fn open(
     partition: i32,
 ) -> Result<Rc<dyn Store>, StoreError> {
     let id = PartitionId { topic: queue.topic().ok_or(StoreError::Deleted)?, index: partition };
-    let share = match SharePartition::open(&messaging.context, id, &queue, skips_backlog(&queue)).await {
-        Err(ErrorCode::GroupIdNotFound) => return Err(StoreError::Deleted),
-        opened => opened?,
-    };
+    let share =
+        match SharePartition::open(&messaging.context, id, &queue, skips_backlog(&queue, partition)).await {
+            Err(ErrorCode::GroupIdNotFound) => return Err(StoreError::Deleted),
+            opened => opened?,
+        };
     let store = Rc::new(LogStore {
         id: messaging.read_cache.new_store_id(),
         context: Rc::clone(&messaging.context),
@@ -131,7 +133,8 @@ pub(crate) fn stateless_target(
     let id = PartitionId { topic: queue.topic()?, index: partition };
     // The state must record where the time to live of a new policy starts.
     let may_have_new_ttl = queue.settings.policy.is_some() && queue.settings.message_ttl_ms.is_some();
-    let needs_state = length_limit::is_set(&queue.settings) || may_have_new_ttl || skips_backlog(queue);
+    let needs_state =
+        length_limit::is_set(&queue.settings) || may_have_new_ttl || skips_backlog(queue, partition);
     messaging.context.shard.partition(id).filter(|_| !needs_state)
 }
 
@@ -321,7 +324,10 @@ impl LogStore {
 }
 
 /// Returns whether a new queue on an existing topic starts at the end of its log.
-fn skips_backlog(queue: &QueueDefinition) -> bool {
+fn skips_backlog(queue: &QueueDefinition, partition: i32) -> bool {
+    if let Some(Direction::ToMqtt { partitions_from_end }) = queue.rule.as_ref().map(|rule| rule.direction) {
+        return (partition as u32) < partitions_from_end;
+    }
     let start = queue.arguments.get("x-stream-offset").and_then(wire::amqp::Value::as_str);
     matches!(queue.storage, QueueStorage::Source(_)) && start == Some("next")
 }

@@ -3,6 +3,8 @@
 //! Listing sessions requires `Describe` on the cluster. All other operations require `Alter`, including the listing
 //! of retained messages, because it reveals payloads regardless of topic permissions.
 
+mod rules;
+
 use std::rc::{Rc, Weak};
 
 use broker_controller::command::CommandError;
@@ -31,6 +33,7 @@ struct Admin(Weak<Mqtt>);
 
 /// Registers the operations `mqtt/*` on this shard.
 pub(crate) fn register(mqtt: &Rc<Mqtt>) {
+    rules::register(&mqtt.messaging);
     mqtt.messaging.context.operations.register("mqtt", Rc::new(Admin(Rc::downgrade(mqtt))));
 }
 

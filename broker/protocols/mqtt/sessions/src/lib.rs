@@ -124,6 +124,7 @@ impl Mqtt {
         let (usage, (retained_messages, retained_bytes)) = (self.usage(), self.retained.totals());
         MqttSnapshot::of(&metrics::Sources {
             counters: &self.counters,
+            rules: &self.messaging.rules,
             usage,
             retained_messages,
             retained_bytes,

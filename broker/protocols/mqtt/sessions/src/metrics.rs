@@ -1,5 +1,6 @@
 //! The metrics of a shard's MQTT connections, sessions and retained messages.
 
+use broker_messaging::publish::rules::Rules;
 use reactor::metrics::{Counter, Gauge};
 
 use crate::types::Usage;
@@ -7,6 +8,7 @@ use crate::types::Usage;
 /// What an [`MqttSnapshot`] is read from.
 pub(crate) struct Sources<'a> {
     pub(crate) counters: &'a Counters,
+    pub(crate) rules: &'a Rules,
     pub(crate) usage: Usage,
     pub(crate) retained_messages: usize,
     pub(crate) retained_bytes: usize,
@@ -80,6 +82,18 @@ reactor::metrics! {
             "above 0: find them with `corelane mqtt session list`";
         session_bytes: usize = mqtt.usage.bytes => Mqtt Summed "corelane_mqtt_session_bytes"
             "estimated memory of these sessions and their messages"
+            "";
+        rules_paused: usize = mqtt.rules.paused_count() => Mqtt Summed "corelane_mqtt_rules_paused"
+            "rules of the whole cluster whose owner lacks a permission"
+            "above 0: `corelane mqtt rule list` names the permission";
+        rule_stalls: usize = mqtt.rules.stalled_count() => Mqtt Summed "corelane_mqtt_rule_stalled_partitions"
+            "partitions whose next record a rule has been unable to pass to MQTT for 5 seconds"
+            "above 0: check `corelane status`, disks and namespace quotas";
+        to_kafka: u64 = mqtt.rules.sent_to_kafka.get() => Mqtt Summed "corelane_mqtt_to_kafka_messages_total"
+            "messages that rules have sent to Kafka topics"
+            "";
+        from_kafka: u64 = mqtt.rules.sent_to_mqtt.get() => Mqtt Summed "corelane_mqtt_from_kafka_messages_total"
+            "records that rules have published to MQTT topics"
             "";
         retained_messages: usize = mqtt.retained_messages => Mqtt Summed "corelane_mqtt_retained_messages"
             "retained messages of the whole cluster, on the node that leads `__mqtt_retained`"

@@ -4,6 +4,7 @@ import time
 
 from confluent_kafka import Consumer, TopicPartition
 from confluent_kafka.admin import AdminClient
+from pika import BasicProperties
 from pika.exceptions import NackError
 
 from testkit.cases import ClusterTest, corelane_only, slow
@@ -185,6 +186,21 @@ class Order(ForwardingTest):
         for body in bodies:
             self.publish("", queue, body)
         self.assertEqual(self.bodies(target, 101), ["full", *bodies])
+
+    def test_later_batches_do_not_overtake_the_first_failure_of_a_target_without_a_limit(self):
+        # A round has several batches. The compacted topic rejects the whole one that has the message without a key.
+        topic, configs = unique("compacted"), ("cleanup.policy=compact", "max.message.bytes=20000")
+        self.broker.cli("topic", "create", topic, "--partitions", 1, *(f"--config={config}" for config in configs))
+        if self.broker.secure:
+            self.broker.cli("acl", "allow", "__amqp", "write", "--topic", topic)
+        target = self.queue(arguments={"x-source": topic})
+        queue, channel = self.queue(arguments=to(target)), self.channel(confirm=True)
+        for number in range(30):
+            headers = None if number == 1 else {"x-message-group": str(number)}
+            channel.basic_publish("", queue, str(number).ljust(3000), BasicProperties(headers=headers))
+            tag = channel.basic_get(queue)[0].delivery_tag
+        channel.basic_nack(tag, multiple=True, requeue=False)
+        self.assertEqual([int(body) for body in self.bodies(target, 29)], [0, *range(2, 30)])
 
 
 @slow

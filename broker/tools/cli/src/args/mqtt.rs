@@ -12,12 +12,14 @@ see `corelane amqp user` and `corelane amqp vhost`.
 Examples:
   corelane mqtt session list
   corelane mqtt retained list 'sensors/#'
+  corelane mqtt rule to-kafka up 'sensors/#' readings --key-level 2
+  corelane mqtt rule from-kafka down commands 'devices/{key}/set'
   corelane mqtt permission set sensor --write 'sensors/{username}/#'")]
 pub struct MqttArgs {
     /// The subcommand to run.
     #[command(subcommand)]
     pub verb: MqttCommand,
-    /// Virtual host [default: /, but all virtual hosts when listing clients, sessions and permissions]
+    /// Virtual host [default: /, but all virtual hosts when listing clients, sessions, permissions and rules]
     #[arg(long, global = true, value_name = "NAME")]
     pub vhost: Option<String>,
     /// Connection options.
@@ -40,6 +42,9 @@ pub enum MqttCommand {
     /// Restrict the topics that users may publish and subscribe to
     #[command(subcommand)]
     Permission(PermissionCommand),
+    /// Connect MQTT topics and Kafka topics, in either direction
+    #[command(subcommand)]
+    Rule(RuleCommand),
 }
 
 /// Subcommands of `corelane mqtt client`.
@@ -78,6 +83,69 @@ pub struct SessionArgs {
     /// User of the session; required if several users have this client ID
     #[arg(long, value_name = "NAME")]
     pub user: Option<String>,
+}
+
+/// Subcommands of `corelane mqtt rule`.
+#[derive(Debug, Subcommand)]
+pub enum RuleCommand {
+    /// List rules with their state and lag
+    #[command(visible_alias = "ls")]
+    List,
+    /// Create a rule that writes the messages of an MQTT topic filter to a Kafka topic
+    ToKafka {
+        /// Name of the rule
+        name: String,
+        /// MQTT topic filter, such as 'sensors/#'
+        filter: String,
+        /// Kafka topic, which must exist
+        topic: String,
+        /// Use this level of the MQTT topic as the key, counted from 1 [default: the whole topic]
+        #[arg(long, value_name = "N")]
+        key_level: Option<u16>,
+        /// The owner.
+        #[command(flatten)]
+        owner: OwnerArgs,
+    },
+    /// Create a rule that publishes the records of a Kafka topic to MQTT subscribers
+    FromKafka {
+        /// Name of the rule
+        name: String,
+        /// Kafka topic, which must exist
+        topic: String,
+        /// MQTT topic with the variables {key} and {header:NAME}, such as 'devices/{key}/set'
+        template: String,
+        /// Also publish the records that the topic already has
+        #[arg(long)]
+        from_beginning: bool,
+        /// The owner.
+        #[command(flatten)]
+        owner: OwnerArgs,
+    },
+    /// Give a rule another owner, and keep its position
+    Transfer {
+        /// Name of the rule
+        name: String,
+        /// The new owner.
+        #[command(flatten)]
+        owner: OwnerArgs,
+    },
+    /// Delete a rule; its Kafka topic stays
+    #[command(visible_alias = "rm")]
+    Delete {
+        /// Name of the rule
+        name: String,
+        /// Do not ask for confirmation
+        #[arg(long, short)]
+        yes: bool,
+    },
+}
+
+/// The owner of a rule.
+#[derive(Debug, Args)]
+pub struct OwnerArgs {
+    /// User whose permissions the rule uses [default: the user of this command]
+    #[arg(long, value_name = "USER")]
+    pub owner: Option<String>,
 }
 
 /// Subcommands of `corelane mqtt retained`.

@@ -2,6 +2,8 @@
 //!
 //! Clients and permissions are resources of the management API. The other commands invoke the operations `mqtt/*`.
 
+mod rule;
+
 use std::ops::ControlFlow;
 
 use broker_client::client_settings;
@@ -41,6 +43,7 @@ pub(crate) fn run(args: &MqttArgs) -> Result {
         MqttCommand::Client(ClientCommand::List(limit)) => list_clients(connection, vhost, limit.count),
         MqttCommand::Session(command) => session(connection, vhost, command),
         MqttCommand::Retained(command) => retained(connection, vhost.unwrap_or(DEFAULT_VHOST), command),
+        MqttCommand::Rule(command) => rule::run(connection, vhost, command),
         MqttCommand::Permission(command) => permission(connection, vhost, command),
     }
 }

@@ -9,6 +9,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use broker_ledger::Budget;
+use broker_messaging::mqtt::Fence;
 use broker_messaging::publish::fences::Generation;
 use broker_metadata::topic_name::MQTT_SESSIONS_TOPIC;
 use broker_server::rpc::HasLeader;
@@ -20,6 +21,7 @@ use tracing::warn;
 use super::barriers::Barriers;
 use super::inbox::room_in;
 use super::pipeline::Fence;
+use super::inbox::SharedPublication;
 use super::session::Connection;
 use crate::limits::{BATCH_BYTES, ITEMS_PER_YIELD, STALL_TIMEOUT, STALLED_INBOX_TIMEOUT};
 use crate::protocol::{

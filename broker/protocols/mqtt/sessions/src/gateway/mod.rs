@@ -165,7 +165,8 @@ impl Subscribers for Mqtt {
         if targets.is_empty() {
             return copy.finish(true);
         }
-        let completion = Completion::new(None, Box::new(|is_stored| copy.finish(is_stored)));
-        self.dispatch(&Arc::new(publication), None, targets, &completion);
+        let stamp = copy.stamp();
+        let completion = Completion::new(copy.fence(), Box::new(|is_stored| copy.finish(is_stored)));
+        self.dispatch(&Arc::new(publication), stamp.as_ref(), targets, &completion);
     }
 }

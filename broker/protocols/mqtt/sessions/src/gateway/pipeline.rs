@@ -8,10 +8,11 @@
 //! the AMQP queues and the retained store have their copies, because retransmissions are ignored once the identifier
 //! is stored.
 
-use std::cell::Cell;
 use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
+
+use broker_messaging::mqtt::Fence;
 
 use super::inbox::Event;
 use crate::limits::{IDLE_SLOTS, ITEM_BYTES};
@@ -50,11 +51,6 @@ pub(super) struct Pipeline {
     confirmed: u64,
 }
 
-/// The slot number of a connection's first failed publication at QoS 1 or 2. The channels share the fence, so that they
-/// can cancel later publications as soon as any destination reports a failure.
-#[derive(Default)]
-pub(super) struct Fence(Cell<Option<u64>>);
-
 /// A step that the caller must take. It reports the result with the number in the first field.
 #[derive(Debug)]
 pub(super) enum Action {
@@ -86,16 +82,6 @@ enum Packet {
     Release {
         was_known: bool,
     },
-}
-
-impl Fence {
-    pub(super) fn record_failure(&self, number: u64) {
-        self.0.update(|first| Some(first.map_or(number, |first| first.min(number))));
-    }
-
-    pub(super) fn blocks(&self, number: u64) -> bool {
-        self.0.get().is_some_and(|first| first < number)
-    }
 }
 
 impl Pipeline {

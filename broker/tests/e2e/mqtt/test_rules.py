@@ -1,0 +1,288 @@
+"""Rules between MQTT topics and Kafka topics: keys, order, owners, failovers and backups."""
+
+import json
+import threading
+
+import pika
+from confluent_kafka import Producer
+from confluent_kafka.admin import AdminClient, NewPartitions
+
+from testkit.cases import Broker, corelane_only, slow
+from testkit.environment import TIMEOUT, WORK, unique
+from testkit.polling import eventually
+
+from mqtt_harness import MqttTest, numbers
+
+
+class RuleTest(MqttTest):
+    """`self.topic` names both a Kafka topic and the first level of the test's MQTT topics."""
+
+    def setUp(self):
+        super().setUp()
+        self.broker.cli("topic", "create", self.topic, "--partitions", 3, "--config", "max.message.bytes=20000000")
+
+    def rule(self, *args, **options):
+        return self.broker.cli("mqtt", "rule", *args, **options)
+
+    def to_kafka(self, *options):
+        self.rule("to-kafka", name := unique("up"), f"{self.topic}/#", self.topic, *options)
+        return name
+
+    def from_kafka(self, *options, template="{key}"):
+        self.rule("from-kafka", name := unique("down"), self.topic, f"{self.topic}/{template}", *options)
+        return name
+
+    def row(self, name):
+        return next(row for row in self.broker.json("mqtt", "rule", "list") if row["name"] == name)
+
+    def await_state(self, name, state, lag):
+        eventually(lambda: self.row(name).items() >= {"state": state, "lag": lag}.items(), f"{state} with lag {lag}")
+
+    def producer(self, settings=None):
+        defaults = {"partitioner": "murmur2", "enable.idempotence": True, "message.max.bytes": 20000000, "log_level": 0}
+        return Producer(self.broker.kafka_config() | defaults | (settings or {}))
+
+    def produce(self, *values, key="k", **options):
+        producer, errors = self.producer({"compression.type": "lz4"}), []
+        producer.list_topics(self.topic, TIMEOUT)
+        for value in values:
+            producer.produce(self.topic, value, key, on_delivery=lambda error, _: errors.append(error), **options)
+        producer.flush(TIMEOUT)
+        self.assertEqual(errors, [None] * len(values))
+
+    def records(self):
+        lines = self.broker.cli("consume", self.topic, "--from", "beginning", "--exit", "--json").splitlines()
+        return [json.loads(line) for line in lines]
+
+    def contents(self):
+        return sorted((record["key"], record["value"]) for record in self.records())
+
+    def device(self):
+        return self.session().subscribe(f"{self.topic}/#")
+
+    def metric(self, name):
+        return sum(node.metric(name) for node in self.broker.nodes)
+
+
+@corelane_only
+class Rules(RuleTest):
+    def test_level_is_the_key_and_selects_the_partition_of_a_kafka_producer(self):
+        self.to_kafka("--key-level", 2)
+        keys = ["kitchen", "cellar", "attic", "10.0.0.1", "long" * 100]
+        for key in keys:
+            self.client(level=4).publish(f"{self.topic}/{key}/t", "old")
+            self.client().publish(f"{self.topic}/{key}/h", "new", UserProperty=("x-message-group", "forged"))
+            self.produce("kafka", key=key)
+        self.assertEqual(self.contents(), sorted((key, value) for key in keys for value in ("old", "new", "kafka")))
+        self.assertEqual(len({(record["key"], record["partition"]) for record in self.records()}), len(keys))
+
+    def test_topic_gets_one_keyed_copy_from_any_protocol(self):
+        self.to_kafka()
+        channel, key = self.channel(confirm=True), f"{self.topic}.a"
+        channel.queue_declare(view := unique(), durable=True, arguments={"x-source": self.topic})
+        channel.queue_bind(view, "amq.topic", key)
+        channel.basic_publish("amq.topic", key, "amqp")
+        channel.queue_declare(key, durable=True, arguments={"x-dead-letter-exchange": "amq.topic"})
+        channel.basic_publish("", key, "dead", pika.BasicProperties(expiration="0"))
+        eventually(lambda: len(self.records()) > 1)
+        self.assertEqual(self.contents(), [(f"{self.topic}/a", "amqp"), (f"{self.topic}/a", "dead")])
+
+    def test_offline_device_gets_new_records_in_order(self):
+        self.device().disconnect()
+        self.produce("before the rule")
+        name = self.from_kafka()
+        self.produce(*numbers(3000))
+        self.await_state(name, "running", 0)
+        self.session().expect(*numbers(3000))
+
+    def test_header_selects_the_topic_of_an_existing_record(self):
+        device = self.device()
+        self.produce("on", headers={"site": "v1.0", "x-expiration": "600000"})
+        self.from_kafka("--from-beginning", template="{header:site}/{key}/set")
+        message = device.receive()
+        self.assertEqual((message.topic, message.qos), (f"{self.topic}/v1.0/k/set", 1))
+        self.assertIn(message.properties.MessageExpiryInterval, range(500, 601))
+
+    def test_unusable_records_are_counted_and_a_tombstone_is_an_empty_message(self):
+        series, device = 'corelane_discarded_messages_total{reason="rule_skipped"', self.device()
+        name, before = self.from_kafka(template="{key}/set"), self.metric(series)
+        for key in (None, "a/b", "#", b"\xff"):
+            self.produce("skipped", key=key, partition=0)
+        self.produce(bytes(17 << 20), None, "last", partition=0)
+        device.expect("", "last")
+        self.await_state(name, "running", 0)
+        eventually(lambda: self.metric(series) == before + 5)
+
+    def test_only_committed_transactions_are_published(self):
+        device, producer, name = self.device(), self.producer({"transactional.id": unique()}), self.from_kafka()
+        producer.init_transactions(TIMEOUT)
+        for value, finish in (("aborted", producer.abort_transaction), ("committed", producer.commit_transaction)):
+            producer.begin_transaction()
+            producer.produce(self.topic, value, "k")
+            producer.flush(TIMEOUT)
+            device.expect_silence()
+            finish(TIMEOUT)
+        device.expect("committed")
+        self.await_state(name, "running", 0)
+
+    def test_added_partition_is_published(self):
+        device, admin, name = self.device(), AdminClient(self.broker.kafka_config()), self.from_kafka()
+        admin.create_partitions([NewPartitions(self.topic, 4)])[self.topic].result()
+        self.produce("new", partition=3)
+        device.expect("new")
+        self.await_state(name, "running", 0)
+
+    def test_opposite_rules_on_the_same_topics_do_not_loop(self):
+        self.to_kafka("--key-level", 2)
+        name = self.from_kafka()
+        self.device().publish(f"{self.topic}/k", "once").expect("once", "once")
+        self.await_state(name, "running", 0)
+        self.assertEqual(self.contents(), [("k", "once")])
+
+    def test_topic_can_be_deleted_only_after_its_rules(self):
+        device, names = self.device(), [self.to_kafka(), self.from_kafka()]
+        self.assertIn("other settings", self.rule("to-kafka", names[0], "other", self.topic, check=False))
+        self.assertIn("internal", self.rule("from-kafka", unique(), "__mqtt_sessions", "leak", check=False))
+        for name in names:
+            self.assertIn("MQTT rule", self.broker.cli("topic", "delete", self.topic, "--yes", check=False))
+            self.rule("delete", name, "--yes")
+        self.produce("kafka")
+        device.publish(f"{self.topic}/k", "mqtt").expect("mqtt")
+        self.assertEqual(self.contents(), [("k", "kafka")])
+        self.broker.cli("topic", "delete", self.topic, "--yes")
+
+
+class Owners(RuleTest):
+    secure = True
+
+    def create_user(self, acl=None):
+        self.api("PUT", f"users/{(name := unique('user'))}", {"password": self.broker.password, "tags": ""})
+        self.api("PUT", f"permissions/%2F/{name}", {"configure": "", "write": ".*", "read": ".*"})
+        if acl:
+            self.broker.cli("acl", "allow", name, acl, "--topic", self.topic)
+        return name
+
+    def test_owner_needs_permissions_at_both_ends(self):
+        cases = (("to-kafka", "write", "a/#", self.topic), ("from-kafka", "read", self.topic, "a/{key}"))
+        for verb, access, *ends in cases:
+            create = (verb, unique(), *ends, "--owner")
+            self.assertIn(f"{access} access to Kafka topic", self.rule(*create, self.create_user(), check=False))
+            owner = self.create_user(access)
+            self.broker.cli("mqtt", "permission", "set", owner, "--write", "a/+", "--read", "a/+")
+            self.assertIn("access to topic 'a/#'", self.rule(*create, owner, check=False))
+
+    def test_rule_to_kafka_acknowledges_nothing_while_it_is_paused(self):
+        owner, login, topic = self.create_user("write"), (self.create_user(), self.broker.password), f"{self.topic}/k"
+        name, device = self.to_kafka("--owner", owner), self.device()
+        self.client(login=login).publish(topic, "a")
+        self.broker.cli("mqtt", "permission", "set", owner, "--none")
+        self.await_state(name, "paused", None)
+        self.assertGreaterEqual(self.client(login=login).try_publish(topic, "rejected"), 0x80)
+        old = self.client(login=login, level=4)
+        old.paho.publish(topic, "rejected", 1)
+        old.expect_disconnect()
+        self.assertTrue(old.responses.empty())
+
+        channel, queue = self.channel(confirm=True), f"{self.topic}.k"
+        channel.queue_declare(queue, durable=True, arguments={"x-dead-letter-exchange": "amq.topic"})
+        channel.basic_publish("", queue, "dead", pika.BasicProperties(expiration="0"))
+        device.expect("a", "dead")
+        self.assertEqual(self.contents(), [(topic, "a")])
+        self.broker.cli("mqtt", "permission", "delete", owner, "--yes")
+        self.client(login=login).publish(topic, "b")
+        eventually(lambda: self.contents() == [(topic, "a"), (topic, "b"), (topic, "dead")])
+
+    def test_rule_from_kafka_keeps_its_position_until_it_has_a_new_owner(self):
+        owner, device = self.create_user("read"), self.device()
+        name = self.from_kafka("--owner", owner)
+        for revoke in (("acl", "deny", "USER", "read", "--topic", self.topic), ("user", "delete", "USER", "--yes")):
+            self.broker.cli(*(owner if word == "USER" else word for word in revoke))
+            eventually(lambda: self.metric("corelane_mqtt_rules_paused") == len(self.broker.nodes))
+            self.produce(*numbers(5))
+            self.await_state(name, "paused", 5)
+            device.expect_silence()
+            self.rule("transfer", name, "--owner", owner := self.create_user("read"))
+            device.expect(*numbers(5))
+            eventually(lambda: self.metric("corelane_mqtt_rules_paused") == 0)
+        logs = "".join(node.log_text() for node in self.broker.nodes)
+        self.assertRegex(logs, f"audit.*admin.*set MQTT rule.*{name}.*{owner}")
+
+
+@slow
+class Backups(RuleTest):
+    nodes, secure = 1, False
+    settings = {"remote.log.storage.system.enable": "true", "remote.log.storage.url": f"file://{WORK}/rule-backups"}
+
+    def replace_broker(self, settings):
+        self.broker.nodes[0].kill()
+        self.broker = Broker(1, settings, False, self.protocols)
+        self.addCleanup(self.broker.destroy)
+        self.broker.start()
+
+    def test_rules_and_positions_survive_a_restart_and_a_restore(self):
+        self.api("PUT", "users/owner", {"password": unique(), "tags": ""})
+        self.api("PUT", "permissions/%2F/owner", {"configure": "", "write": ".*", "read": ".*"})
+        self.device().disconnect()
+        self.to_kafka("--key-level", 2)
+        name = self.from_kafka("--owner", "owner")
+        self.produce("sent")
+        self.await_state(name, "running", 0)
+        self.api("DELETE", "permissions/%2F/owner")
+        self.produce("waiting")
+        self.broker.nodes[0].stop()
+        self.broker.start()
+        self.await_state(name, "paused", 1)
+        self.broker.cli("backup", "create", "--cluster")
+
+        self.replace_broker(self.settings)
+        self.broker.cli("backup", "restore", "--cluster")
+        self.await_state(name, "paused", 1)
+        self.rule("transfer", name)
+        self.session().expect("sent", "waiting")
+        self.broker.cli("backup", "export", file := WORK / unique("definitions"))
+
+        self.replace_broker({})
+        self.broker.cli("backup", "import", file)
+        self.await_state(name, "running", 0)
+        self.device().publish(f"{self.topic}/k", "echo").expect("echo", "echo")
+
+
+class Failovers(RuleTest):
+    nodes = 3
+
+    def test_records_of_a_key_are_only_repeated_as_a_whole_sequence(self):
+        self.device().disconnect()
+        name, producer, keys = self.from_kafka(), self.producer(), numbers(6)
+        is_done, count = threading.Event(), 0
+
+        def produce():
+            nonlocal count
+            while not is_done.wait(0.03):
+                for key in keys:
+                    producer.produce(self.topic, str(count), key)
+                count += 1
+
+        (thread := threading.Thread(target=produce)).start()
+        self.addCleanup(is_done.set)
+        for number, (node, fault) in enumerate(zip(self.broker.nodes, ("pause", "kill", "pause")), 1):
+            sent = self.metric("corelane_mqtt_from_kafka_messages_total")
+            eventually(lambda sent=sent: self.metric("corelane_mqtt_from_kafka_messages_total") > sent + 50)
+            getattr(node, fault)()
+            eventually(lambda number=number: number not in self.leaders() and self.row(name)["state"] == "running")
+            self.broker.start()
+        is_done.set()
+        thread.join()
+        self.assertEqual(producer.flush(2 * TIMEOUT), 0)
+        self.await_state(name, "running", 0)
+
+        self.client().publish(f"{self.topic}/end", "")
+        device, latest = self.session(), dict.fromkeys(keys, -1)
+        while (message := device.receive()).payload:
+            key, value = message.topic.split("/")[1], int(message.payload)
+            self.assertLessEqual(value, latest[key] + 1, f"key {key} skips a record")
+            latest[key] = value
+        self.assertEqual(latest, dict.fromkeys(keys, count - 1))
+
+    def leaders(self):
+        topics = AdminClient(self.broker.kafka_config() | {"log_level": 0}).list_topics(timeout=TIMEOUT).topics
+        return {partition.leader for partition in topics[self.topic].partitions.values()}
