@@ -52,7 +52,7 @@ function listPage(form, list, noun, vhost, names = []) {
 }
 
 function sessions(vhost) {
-  const backlog = ["subscriptions", "queued", "size_bytes", "expires_in_ms"];
+  const backlog = ["subscriptions", "queued", "size_bytes", "percent_full", "expires_in_ms"];
   const columns = [CLIENT_ID, VHOST, "user", { key: "state", show: state }, flagColumn("persistent"), ...backlog];
   const empty = "No sessions. To accept MQTT clients, start the broker with --enable mqtt.";
   const form = selector("sessions", vhost, { label: "Client ID" });
@@ -76,6 +76,7 @@ function session(vhost, clientId, user) {
       Queued: count(row.queued),
       "In flight": count(row.in_flight),
       Size: size(row.size_bytes),
+      "Limit used": row.percent_full === null ? "no limit" : `${row.percent_full}%`,
       "Expires in": duration(row.expires_in_ms),
       Will: yesOrNo(row.will),
     });

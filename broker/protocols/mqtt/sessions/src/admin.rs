@@ -77,7 +77,7 @@ async fn list_sessions(mqtt: &Rc<Mqtt>, request: &Request) -> Reply {
     let sessions = mqtt.list_sessions(listing_of(request), count + 1).await?;
     let (mut reply, mut rows) = (json!({ "has_more": sessions.len() > count }), Vec::new());
     for session in sessions.into_iter().take(count) {
-        rows.push(session_row(&session));
+        rows.push(session_row(mqtt, &session));
         reactor::yield_if_needed().await;
     }
     reply["rows"] = rows.into();
@@ -86,7 +86,7 @@ async fn list_sessions(mqtt: &Rc<Mqtt>, request: &Request) -> Reply {
 
 async fn describe_session(mqtt: &Rc<Mqtt>, request: &Request) -> Reply {
     let session = find_session(mqtt, request).await?;
-    let mut row = session_row(&session);
+    let mut row = session_row(mqtt, &session);
     row["filters"] = session.subscriptions.iter().map(subscription_row).collect();
     Ok(row)
 }
@@ -165,7 +165,11 @@ async fn read_page(mqtt: &Rc<Mqtt>, request: &Request) -> Result<Page, CommandEr
     retained::read(mqtt, request.text("vhost")?, filter, after).await.ok_or_else(retained_unavailable)
 }
 
-fn session_row(session: &SessionSummary) -> Value {
+fn session_row(mqtt: &Mqtt, session: &SessionSummary) -> Value {
+    let settings = &mqtt.messaging.context.shard.dynamic_settings().mqtt;
+    let limits = [settings.session_queued_messages_max, settings.session_queued_bytes_max];
+    let [messages_max, bytes_max] = limits.map(|limit| u64::try_from(limit).ok());
+    let percent = |used: u64, limit: Option<u64>| Some((100 * used).checked_div(limit?).unwrap_or(100));
     json!({
         "vhost": session.key.vhost,
         "client_id": session.key.client_id,
@@ -177,6 +181,9 @@ fn session_row(session: &SessionSummary) -> Value {
         "subscriptions": session.subscriptions.len(),
         "queued": session.queued_messages,
         "size_bytes": session.queued_bytes,
+        "queued_limit": messages_max,
+        "size_limit_bytes": bytes_max,
+        "percent_full": percent(session.queued_messages, messages_max).max(percent(session.queued_bytes, bytes_max)),
         "in_flight": session.in_flight_messages,
         "will": session.has_will,
     })

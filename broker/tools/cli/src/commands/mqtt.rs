@@ -23,7 +23,7 @@ type Result<T = ()> = std::result::Result<T, CliError>;
 const DEFAULT_VHOST: &str = "/";
 const CLIENT_COLUMNS: [&str; 7] =
     ["vhost", "client_id", "user", "address", "protocol", "in_bytes", "out_bytes"];
-const SESSION_COLUMNS: [&str; 9] = [
+const SESSION_COLUMNS: [&str; 10] = [
     "vhost",
     "client_id",
     "user",
@@ -32,6 +32,7 @@ const SESSION_COLUMNS: [&str; 9] = [
     "subscriptions",
     "queued",
     "size_bytes",
+    "percent_full",
     "expires_in_ms",
 ];
 const SUBSCRIPTION_COLUMNS: [&str; 5] = ["filter", "qos", "no_local", "retain_as_published", "identifier"];
@@ -88,7 +89,9 @@ fn session(connection: &mut Connection, vhost: Option<&str>, command: &SessionCo
             output::list(rows, &SESSION_COLUMNS)
         }
         SessionCommand::Describe(session) => output::print(&call("describe", session)?, |session| {
-            let keys = [&SESSION_COLUMNS[..], &["in_flight", "node", "will"]].concat();
+            let keys =
+                [&SESSION_COLUMNS[..], &["queued_limit", "size_limit_bytes", "in_flight", "node", "will"]]
+                    .concat();
             output::sections([
                 output::fields(session, &keys),
                 output::table(&session["filters"], &SUBSCRIPTION_COLUMNS),

@@ -1,10 +1,11 @@
-//! Checks that no sequence of commands, late batches, failovers and lost writes violates an invariant or leaks memory.
+//! Checks that no sequence of commands, late batches, failovers, paging and lost writes violates an invariant or leaks
+//! memory.
 
 use fastrand::Rng;
 
 use super::*;
 use crate::Will;
-use crate::state::Cursor;
+use crate::limits::SEQUENCE_STRIDE;
 
 const CLIENTS: [&str; 3] = ["a", "b", "c"];
 const FILTERS: [&str; 4] = ["#", "x", "$share/g/#", "$share/h/y"];
@@ -17,7 +18,7 @@ fn any_message(random: &mut Rng) -> Publication {
     Publication {
         qos: any_qos(random),
         retain: random.bool(),
-        // A few large messages exceed the backlog budget.
+        // A few large messages fill batches and windows.
         payload: vec![0; if random.u8(..4) == 0 { 300_000 } else { 1 }].into(),
         expires_at_ms: random.bool().then(|| random.i64(0..30_000)),
         ..message(random.choice(["x", "y"]).unwrap())
@@ -41,7 +42,10 @@ fn any_connect(random: &mut Rng) -> Connect {
 }
 
 fn any_operation(random: &mut Rng) -> Operation {
-    let (filter, sequence) = (random.choice(FILTERS).unwrap(), Sequence(random.u64(..10)));
+    let (filter, sequence) = (
+        random.choice(FILTERS).unwrap(),
+        Sequence(random.u64(..10) * random.choice([1, SEQUENCE_STRIDE]).unwrap()),
+    );
     let subscription = Box::new(Subscription { qos: any_qos(random), ..subscription(filter) });
     match random.u8(..14) {
         0..4 => Operation::Subscribe(subscription),
@@ -83,17 +87,23 @@ fn publish_wills(harness: &mut Harness) {
 
 fn run(seed: u64) {
     let (mut random, mut harness, mut batches) = (Rng::with_seed(seed), Harness::new(), Vec::new());
-    for _ in 0..400 {
-        match random.u8(..50) {
+    for _ in 0..700 {
+        match random.u8(..92) {
             0 => harness.fail_over(),
             1 if seed.is_multiple_of(3) && !harness.log.is_empty() => {
+                harness.items.is_corrupt = true;
                 harness.log.remove(random.usize(..harness.log.len()));
             }
             2 => {
-                let (start, mut cursor) = (harness.log.len(), Cursor::Start);
-                while !harness.step(|state| state.snapshot(&mut cursor)) {}
-                harness.log.drain(..start);
+                harness.state.is_upgraded = true;
+                harness.shrink_memory(&mut random);
             }
+            50..65 => _ = harness.advance_spill(),
+            65..72 => _ = harness.advance_fetch(),
+            72..78 => _ = harness.advance_mark(),
+            78..90 => (0..random.u8(..8)).for_each(|_| harness.advance_snapshot()),
+            90 => harness.state.set_room(GATEWAY, random.choice([Room::Free, Room::Exhausted]).unwrap()),
+            91 => harness.page(),
             3 => harness.state.access = Arc::new(Revoked(random.choice(CLIENTS).unwrap())),
             4 => harness.is_disk_full = random.u8(..4) == 0,
             5 => harness.position = None,
@@ -120,7 +130,10 @@ fn run(seed: u64) {
     while harness.step(State::unload_session) {}
     publish_wills(&mut harness);
     let usage = harness.state.usage();
-    assert_eq!((usage.subscriptions, usage.queued_messages, usage.bytes), (0, 0, 0));
+    assert_eq!(
+        (usage.subscriptions, usage.queued_messages, usage.bytes),
+        (0, 0, harness.state.fences.bytes())
+    );
 }
 
 #[test]

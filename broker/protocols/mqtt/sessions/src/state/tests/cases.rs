@@ -9,11 +9,11 @@ use crate::protocol::Recipient;
 use crate::{SessionError, Will};
 
 impl Harness {
-    fn publish(&mut self, publication: Publication) -> Reply {
+    pub(super) fn publish(&mut self, publication: Publication) -> Reply {
         self.run(Command::Publish(Arc::new(publication)))
     }
 
-    fn deliveries(&mut self) -> Vec<(String, Recipient)> {
+    pub(super) fn deliveries(&mut self) -> Vec<(String, Recipient)> {
         let mut deliveries = Vec::new();
         for notice in self.poll() {
             if let Notice::Deliver(publication, recipients) = notice {
@@ -24,7 +24,7 @@ impl Harness {
         deliveries
     }
 
-    fn topics(&mut self) -> Vec<String> {
+    pub(super) fn topics(&mut self) -> Vec<String> {
         self.deliveries().into_iter().map(|(topic, _)| topic).collect()
     }
 
@@ -125,45 +125,14 @@ fn only_unsent_messages_expire() {
     assert_eq!(harness.topics(), ["sent", "kept"]);
 }
 
-#[test]
-fn largest_backlogs_make_room_for_the_others() {
-    let mut harness = Harness::new();
-    for (client_id, filter) in [("quiet", "command"), ("first", "flood"), ("second", "flood")] {
-        let connection = harness.subscriber(client_id, filter);
-        harness.lose(connection);
-    }
-    for _ in 0..3 {
-        harness.publish(message("command"));
-        for _ in 0..200 {
-            harness.publish(Publication { payload: vec![0; 10_000].into(), ..message("flood") });
-            assert!(harness.state.messages.bytes() <= BUDGETS.backlog);
-        }
-    }
-    harness.connect(client("quiet"));
-    assert_eq!((harness.topics().len(), harness.state.usage().sessions), (3, 3));
-}
-
-/// Returns a harness with one connected subscriber, whose 100 queued messages exactly fill the backlog budget.
+/// Returns a harness with one connected subscriber that has 100 queued messages.
 fn slow_subscriber_of_large_messages() -> (Harness, ConnectionId) {
     let mut harness = Harness::new();
-    harness.state.budgets.backlog = usize::MAX;
     let connection = harness.subscriber("slow", "#");
     for _ in 0..100 {
         harness.publish(Publication { payload: vec![0; 128 << 10].into(), ..message("image") });
     }
-    harness.state.budgets.backlog = harness.state.messages.bytes();
     (harness, connection)
-}
-
-#[test]
-fn full_backlog_after_a_failover_is_shortened_without_ending_its_session() {
-    let (mut harness, _) = slow_subscriber_of_large_messages();
-    harness.poll();
-    harness.fail_over();
-    harness.publish(message("overflow"));
-    let usage = harness.state.usage();
-    assert_eq!((usage.sessions, usage.subscriptions), (1, 1));
-    assert!((80..100).contains(&usage.queued_messages), "{} messages remain", usage.queued_messages);
 }
 
 #[test]
@@ -243,21 +212,6 @@ fn rest_of_a_batch_does_not_overtake_a_rejected_publication() {
 }
 
 #[test]
-fn stalled_subscribers_do_not_displace_a_small_backlog() {
-    let mut harness = Harness::new();
-    let quiet = harness.subscriber("quiet", "command");
-    harness.lose(quiet);
-    harness.publish(message("command"));
-    for name in ["a", "b", "c", "d"] {
-        harness.subscriber(name, name);
-        harness.publish(Publication { payload: vec![0; BUDGETS.backlog / 3].into(), ..message(name) });
-        harness.poll();
-    }
-    harness.connect(client("quiet"));
-    assert_eq!(harness.topics(), ["command"]);
-}
-
-#[test]
 fn unreadable_messages_are_not_queued_and_go_to_other_members() {
     let mut harness = Harness::new();
     let revoked = harness.subscriber("revoked", "$share/g/job");
@@ -294,9 +248,10 @@ fn many_matching_subscriptions_cost_bounded_memory() {
     }
     harness.publish(message(&topic));
     assert_eq!(harness.deliveries()[0].1.options.subscription_ids.len(), crate::limits::SUBSCRIPTION_IDS_MAX);
-    let large = Arc::new(Publication { payload: vec![0; BUDGETS.backlog / 4].into(), ..message("large") });
+    let large = Arc::new(Publication { payload: vec![0; BUDGETS.relays / 4].into(), ..message("large") });
     harness.step(|state| state.publish(&large));
-    assert!(harness.state.relays.bytes < 3 * BUDGETS.backlog);
+    assert!(harness.state.waits_for_relays());
+    assert_eq!(harness.step(|state| state.publish(&large)), Reply::Failed(SessionError::QuotaExceeded));
 }
 
 #[test]

@@ -1,8 +1,11 @@
 //! Drives the state machine as a coordinator does, with its log in memory.
 
 mod arbitrary;
+mod backlogs;
 mod cases;
 mod fleets;
+mod isolation;
+mod pager;
 mod random;
 
 use std::rc::Rc;
@@ -18,23 +21,26 @@ use super::records::{Record, SessionMetadata};
 use crate::limits::Budgets;
 use crate::protocol::{
     ChannelId, Command, CommandBatch, Connect, ConnectionId, Notice, Operation, Owner, PartitionSet, Reply,
-    Sequence, SessionName,
+    Room, Sequence, SessionName,
 };
 use crate::{Publication, Qos, SessionKey, Subscription};
 
 const GATEWAY: ChannelId = ChannelId { address: ShardAddress::new(NodeId(1), ShardId(0)), nonce: 7 };
 const ALL: PartitionSet = PartitionSet::only(0);
-const BUDGETS: Budgets = Budgets { sessions: 1 << 20, backlog: 1 << 20, relays: 1 << 20 };
+const BUDGETS: Budgets = Budgets { sessions: 1 << 20, relays: 1 << 20 };
 
 /// The only coordinator of a cluster, with one gateway.
 struct Harness {
     state: State,
     log: Vec<Record>,
+    items: pager::Items,
+    jobs: pager::Jobs,
     now_ms: i64,
     is_disk_full: bool,
     next_command: u64,
     position: Option<u64>,
     polls: u64,
+    epoch: i32,
 }
 
 /// Grants everything, except to the session with this client identifier.
@@ -61,17 +67,27 @@ impl Harness {
         Self {
             state,
             log: Vec::new(),
+            items: pager::Items::default(),
+            jobs: pager::Jobs::default(),
             now_ms: 0,
             is_disk_full: false,
             next_command: 0,
             position: None,
             polls: 0,
+            epoch: 0,
         }
+    }
+
+    fn upgraded() -> Self {
+        let mut harness = Self::new();
+        harness.state.is_upgraded = true;
+        harness.fail_over();
+        harness
     }
 
     /// Runs a step, and commits the journal if it is urgent.
     fn step<T>(&mut self, step: impl FnOnce(&mut State) -> T) -> T {
-        self.state.begin_step(self.now_ms, self.is_disk_full);
+        self.state.begin_step(self.now_ms, if self.is_disk_full { Room::Exhausted } else { Room::Free });
         let result = step(&mut self.state);
         if self.state.journal.is_urgent {
             self.log.extend(std::mem::take(&mut self.state.journal).records);
@@ -79,12 +95,22 @@ impl Harness {
         result
     }
 
-    fn fail_over(&mut self) {
+    fn replay(&self) -> State {
         let ledger = Rc::clone(&self.state.ledger);
-        self.state = State::new(0, self.state.budgets, ledger, Rc::default(), Arc::new(Revoked("")));
+        let mut state = State::new(0, self.state.budgets, ledger, Rc::default(), Arc::new(Revoked("")));
+        (state.is_upgraded, state.partition_count) = (self.state.is_upgraded, self.state.partition_count);
+        state.backlog.limits = self.state.backlog.limits;
         for record in &self.log {
-            self.state.apply(record);
+            state.apply(record);
         }
+        state
+    }
+
+    fn fail_over(&mut self) {
+        (self.state, self.jobs) = (self.replay(), pager::Jobs::default());
+        self.epoch += 1;
+        let epoch = self.epoch;
+        self.step(|state| state.begin_epoch(epoch));
         self.step(State::finish_load);
     }
 

@@ -1,4 +1,4 @@
-//! Checks exactly-once delivery under random failovers, lost responses, reconnects and snapshots.
+//! Checks exactly-once delivery under random failovers, lost responses, reconnects, snapshots and paging.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,6 @@ use broker_ledger::{Budget, Ledger, Owner};
 
 use super::*;
 use crate::gateway::inbox::{Admission, Event, Inbox, SharedPublication};
-use crate::state::Cursor;
 
 thread_local! {
     static LEDGER: Ledger = Ledger::new(MemoryScale::STANDARD);
@@ -30,8 +29,6 @@ struct World {
     harness: Harness,
     subscribers: [Subscriber; 2],
     commands: Vec<Command>,
-    /// The position in the log at which the current snapshot starts, and its progress.
-    snapshot: Option<(usize, Cursor)>,
 }
 
 impl Subscriber {
@@ -66,14 +63,13 @@ impl World {
             reserved: BTreeSet::new(),
             received: Vec::new(),
         });
-        Self { harness, subscribers, commands: Vec::new(), snapshot: None }
+        Self { harness, subscribers, commands: Vec::new() }
     }
 
     fn submit(&mut self, fails_over: bool) {
         let batch = self.harness.batch(std::mem::take(&mut self.commands));
         self.harness.submit(&batch);
         if fails_over {
-            self.snapshot = None;
             self.harness.fail_over();
             self.harness.submit(&batch);
         }
@@ -105,23 +101,21 @@ impl World {
         }
     }
 
+    fn disconnect(&mut self, index: usize) {
+        let subscriber = &mut self.subscribers[index];
+        let sent_below = std::mem::replace(&mut subscriber.inbox, new_inbox(1)).sent_below;
+        let connection = std::mem::replace(&mut subscriber.connection, ConnectionId(u64::MAX));
+        self.commands.push(Command::Session(
+            connection,
+            Operation::Disconnect { sent_below, publish_will: false, expiry_s: None },
+        ));
+    }
+
     fn reconnect(&mut self, index: usize) {
         let subscriber = &mut self.subscribers[index];
         (subscriber.connection, _) =
             self.harness.connect(Connect { is_forced: true, ..client(subscriber.client_id) });
         subscriber.inbox = new_inbox(2);
-    }
-
-    /// Writes one item of a snapshot. After the last, deletes the log before that snapshot.
-    fn advance_snapshot(&mut self) {
-        let (start, cursor) = self.snapshot.take().unwrap_or((self.harness.log.len(), Cursor::Start));
-        match self.harness.step(|state| state.snapshot_item(cursor)) {
-            Cursor::Done => {
-                self.harness.step(|state| state.journal.flush());
-                self.harness.log.drain(..start);
-            }
-            cursor => self.snapshot = Some((start, cursor)),
-        }
     }
 }
 
@@ -136,8 +130,13 @@ fn run(seed: u64) {
             Command::Publish(publication)
         }
     };
-    for _ in 0..2_000 {
-        match random.u8(..40) {
+    let upgrade_at = random.u32(..800);
+    for step in 0..2_000 {
+        if step == upgrade_at {
+            world.harness.state.is_upgraded = true;
+            world.harness.shrink_memory(&mut random);
+        }
+        match random.u8(..55) {
             0..2 => {
                 published += 1;
                 world.commands.push(publish(published));
@@ -152,11 +151,22 @@ fn run(seed: u64) {
             5..7 => world.harness.relay(),
             7..12 => world.submit(random.u8(..10) == 0),
             12..17 => world.poll(),
-            17..28 => world.advance_snapshot(),
+            17..28 => world.harness.advance_snapshot(),
+            28..34 => _ = world.harness.advance_spill(),
+            34..39 => _ = world.harness.advance_fetch(),
+            39..42 => _ = world.harness.advance_mark(),
+            42 => world.disconnect(random.usize(..2)),
+            43 => world
+                .harness
+                .state
+                .set_room(GATEWAY, random.choice([Room::Free, Room::Low, Room::Exhausted]).unwrap()),
             _ => world.commands.extend(world.subscribers[random.usize(..2)].read()),
         }
     }
-    for _ in 0..4 * published {
+    world.submit(false);
+    (0..2).for_each(|index| world.reconnect(index));
+    for _ in 0..5 * published {
+        world.harness.page();
         world.submit(false);
         world.harness.relay();
         world.poll();
@@ -167,6 +177,7 @@ fn run(seed: u64) {
         assert!(subscriber.reserved.is_empty());
     }
     assert_eq!(world.harness.state.messages.bytes(), 0);
+    assert!(world.harness.items.end > 0, "the run has paged");
 }
 
 #[test]

@@ -1,0 +1,261 @@
+//! Checks backlogs that exceed memory, their limits, and packet identifiers.
+
+use broker_metrics::discards::Reason;
+
+use super::*;
+use crate::SessionError;
+use crate::limits::{BacklogLimits, PAGE_REF_BYTES, PREFETCH_BYTES_MAX};
+use crate::protocol::Recipient;
+
+const MEMORY_BYTES: usize = 64 << 10;
+
+impl Harness {
+    fn with_little_memory() -> Self {
+        let mut harness = Self::upgraded();
+        harness.state.backlog.limits = BacklogLimits::with_memory(MEMORY_BYTES);
+        harness
+    }
+
+    fn sleeper(&mut self, client_id: &str, filter: &str) {
+        let connection = self.subscriber(client_id, filter);
+        self.lose(connection);
+    }
+
+    /// Publishes copies of a message, whose topics get their numbers as a further level.
+    fn queue_copies(&mut self, count: usize, template: &Publication) {
+        for number in 0..count {
+            let topic = format!("{}/{number}", template.topic);
+            assert_eq!(self.publish(Publication { topic, ..template.clone() }), Reply::Done);
+            self.page();
+        }
+    }
+
+    /// Acknowledges all deliveries until no more arrive, and returns their topics.
+    fn drain(&mut self) -> Vec<String> {
+        let (mut topics, mut idle_rounds) = (Vec::new(), 0);
+        while idle_rounds < 3 {
+            self.step(State::review_backlogs);
+            self.page();
+            self.relay();
+            let deliveries = self.deliveries();
+            idle_rounds = if deliveries.is_empty() { idle_rounds + 1 } else { 0 };
+            self.acknowledge_all(&deliveries);
+            topics.extend(deliveries.into_iter().map(|(topic, _)| topic));
+        }
+        topics
+    }
+
+    fn acknowledge_all(&mut self, deliveries: &[(String, Recipient)]) {
+        let commands = deliveries
+            .iter()
+            .map(|(_, to)| Command::Session(to.connection, Operation::Acknowledge(to.sequence)));
+        let batch = self.batch(commands.collect());
+        self.submit(&batch);
+    }
+
+    fn discards(&self) -> Vec<(Reason, usize)> {
+        self.state.backlog.discarded.iter().map(|(reason, _, count)| (*reason, *count)).collect()
+    }
+}
+
+fn sized(topic: &str, bytes: usize) -> Publication {
+    Publication { payload: vec![0; bytes].into(), ..message(topic) }
+}
+
+fn numbered(topic: &str, count: usize) -> Vec<String> {
+    (0..count).map(|number| format!("{topic}/{number}")).collect()
+}
+
+#[test]
+fn backlogs_far_beyond_memory_are_stored_once_and_delivered_completely() {
+    let mut harness = Harness::with_little_memory();
+    harness.sleeper("a", "#");
+    harness.sleeper("b", "#");
+    harness.queue_copies(300, &sized("t", 20_000));
+    assert!(harness.state.messages.bytes() < MEMORY_BYTES / 4 && harness.state.messages.pages <= 16);
+    assert_eq!(harness.items.bodies.len(), 300);
+    for client_id in ["a", "b"] {
+        harness.fail_over();
+        harness.connect(client(client_id));
+        assert_eq!(harness.drain(), numbered("t", 300));
+        while harness.advance_mark() {}
+    }
+    assert_eq!(
+        (harness.items.bodies.len(), harness.items.pages.len(), harness.state.usage().queued_bytes),
+        (0, 0, 0)
+    );
+}
+
+#[test]
+fn subscribers_that_never_acknowledge_pin_little_memory_and_delay_nobody() {
+    let mut harness = Harness::with_little_memory();
+    for name in ["a", "b", "c"] {
+        harness.subscriber(name, "stalled/#");
+    }
+    harness.poll();
+    harness.queue_copies(1_000, &message("stalled"));
+    assert!(harness.state.messages.bytes() < MEMORY_BYTES && !harness.state.awaits_spill());
+    harness.poll();
+    harness.subscriber("reader", "t/#");
+    harness.queue_copies(100, &message("t"));
+    assert_eq!(harness.drain(), numbered("t", 100));
+}
+
+#[test]
+fn session_at_its_own_limit_misses_new_messages_alone() {
+    let base = BacklogLimits::with_memory(MEMORY_BYTES);
+    for limits in
+        [BacklogLimits { session_messages: 10, ..base }, BacklogLimits { session_bytes: 100_000, ..base }]
+    {
+        let mut harness = Harness::upgraded();
+        harness.state.backlog.limits = limits;
+        harness.sleeper("full", "#");
+        harness.sleeper("other", "new/#");
+        harness.queue_copies(10, &sized("old", 10_000));
+        harness.queue_copies(3, &message("new"));
+        harness.step(State::sweep);
+        assert_eq!(
+            (harness.discards(), harness.state.usage().nearly_full_sessions),
+            (vec![(Reason::LengthLimit, 3)], 1)
+        );
+        for (client_id, expected) in [("full", numbered("old", 10)), ("other", numbered("new", 3))] {
+            harness.connect(client(client_id));
+            assert_eq!(harness.drain(), expected);
+        }
+    }
+}
+
+#[test]
+fn full_memory_rejects_publications_until_the_upgrade() {
+    let mut harness = Harness::new();
+    harness.state.backlog.limits = BacklogLimits::with_memory(MEMORY_BYTES);
+    harness.sleeper("a", "#");
+    harness.queue_copies(4, &sized("old", MEMORY_BYTES / 4));
+    assert_eq!(harness.publish(message("t")), Reply::Failed(SessionError::QuotaExceeded));
+    assert!(!harness.state.has_items());
+    harness.state.is_upgraded = true;
+    harness.queue_copies(9, &sized("new", MEMORY_BYTES / 4));
+    harness.connect(client("a"));
+    assert_eq!(harness.drain(), [numbered("old", 4), numbered("new", 9)].concat());
+}
+
+#[test]
+fn full_index_asks_only_its_own_virtual_host_to_wait() {
+    let mut harness = Harness::with_little_memory();
+    harness.state.backlog.limits.page_entries = 1;
+    harness.state.backlog.limits.index_bytes = 16 * PAGE_REF_BYTES;
+    harness.sleeper("a", "#");
+    harness.queue_copies(14, &sized("t", MEMORY_BYTES));
+    assert_eq!(harness.publish(message("t/14")), Reply::StoredButFull(0));
+    assert!(!harness.state.has_room("/") && harness.state.has_room("other"));
+    harness.connect(client("a"));
+    assert_eq!(harness.drain(), numbered("t", 15));
+    assert!(harness.state.has_room("/"));
+}
+
+#[test]
+fn expired_pages_are_dropped_without_being_read() {
+    let mut harness = Harness::with_little_memory();
+    harness.sleeper("a", "#");
+    harness.queue_copies(50, &Publication { expires_at_ms: Some(1), ..sized("t", 5_000) });
+    harness.now_ms = 1;
+    harness.step(State::sweep);
+    assert_eq!((harness.discards(), harness.state.usage().queued_messages), (vec![(Reason::Expired, 50)], 0));
+}
+
+#[test]
+fn lost_items_are_counted_and_do_not_stop_the_delivery() {
+    let mut harness = Harness::with_little_memory();
+    harness.state.backlog.limits.page_entries = 1;
+    harness.sleeper("a", "#");
+    harness.queue_copies(4, &sized("t", MEMORY_BYTES));
+    harness.items.is_corrupt = true;
+    harness.items.pages.pop_first();
+    harness.items.bodies.retain(|_, (_, publication)| publication.topic != "t/2");
+    harness.connect(client("a"));
+    assert_eq!(harness.drain(), ["t/1", "t/3"]);
+    assert_eq!(harness.discards(), [(Reason::Corrupt, 2)]);
+}
+
+#[test]
+fn ended_session_returns_its_paged_backlog_to_its_group_across_a_failover() {
+    let mut harness = Harness::with_little_memory();
+    harness.sleeper("a", "$share/g/#");
+    harness.queue_copies(100, &sized("t", 20_000));
+    harness.subscriber("b", "$share/g/#");
+    assert_eq!(harness.connect(Connect { clean_start: true, ..client("a") }).1, Reply::Done);
+    harness.page();
+    assert!((1..BUDGETS.relays).contains(&harness.state.relays.bytes));
+    harness.fail_over();
+    assert_eq!(harness.drain(), numbered("t", 100));
+    assert_eq!(harness.state.usage().sessions, 2);
+}
+
+#[test]
+fn retained_message_is_stored_once_and_survives_a_mark_that_it_overtakes() {
+    let mut harness = Harness::with_little_memory();
+    let [late, early] = ["late", "early"].map(|client_id| harness.subscriber(client_id, "#"));
+    let request = |connection| {
+        let page = vec![Arc::new(sized("image", MEMORY_BYTES))];
+        Command::Session(connection, Operation::Retained(page, Box::new(subscription("#"))))
+    };
+    harness.run(request(early));
+    harness.page();
+    harness.advance_mark();
+    harness.run(request(late));
+    harness.page();
+    assert_eq!(harness.items.bodies.len(), 1);
+    harness.step(|state| state.delete(&name("early")));
+    while harness.advance_mark() {}
+    assert_eq!(harness.drain(), ["image"]);
+}
+
+#[test]
+fn gateway_without_memory_gets_only_small_messages() {
+    let mut harness = Harness::with_little_memory();
+    harness.state.set_room(GATEWAY, Room::Exhausted);
+    for (name, bytes) in [("large", 20_000), ("small", 10)] {
+        harness.subscriber(name, &format!("{name}/#"));
+        harness.queue_copies(5, &sized(name, bytes));
+    }
+    assert_eq!(harness.drain(), numbered("small", 5));
+    harness.state.set_room(GATEWAY, Room::Low);
+    assert_eq!(harness.drain(), numbered("large", 5));
+}
+
+#[test]
+fn unacknowledged_large_message_does_not_stop_the_delivery() {
+    let mut harness = Harness::upgraded();
+    harness.subscriber("a", "#");
+    harness.publish(sized("large", PREFETCH_BYTES_MAX));
+    assert_eq!(harness.topics(), ["large"]);
+    harness.queue_copies(5, &message("t"));
+    assert_eq!(harness.drain(), numbered("t", 5));
+}
+
+#[test]
+fn unacknowledged_message_keeps_its_packet_identifier_when_the_others_wrap_around() {
+    let mut harness = Harness::new();
+    harness.subscriber("a", "#");
+    harness.publish(message("stuck"));
+    let identify = |deliveries: &[(String, Recipient)]| -> Vec<_> {
+        deliveries.iter().map(|(topic, to)| (topic.clone(), to.sequence.packet_id())).collect()
+    };
+    let mut unacknowledged = identify(&harness.deliveries());
+    harness.state.is_upgraded = true;
+    let batch = harness.batch(vec![Command::Publish(Arc::new(message("bulk"))); 65_530]);
+    harness.submit(&batch);
+    harness.queue_copies(10, &message("t"));
+    while let deliveries = harness.deliveries()
+        && !deliveries.is_empty()
+    {
+        let (bulk, last): (Vec<_>, Vec<_>) = deliveries.into_iter().partition(|(topic, _)| topic == "bulk");
+        harness.acknowledge_all(&bulk);
+        unacknowledged.extend(identify(&last));
+    }
+    assert!(unacknowledged[1..].iter().map(|(topic, _)| topic).eq(&numbered("t", 10)));
+    assert_eq!(unacknowledged.iter().map(|(_, id)| id).collect::<std::collections::BTreeSet<_>>().len(), 11);
+    harness.step(|state| state.journal.flush());
+    harness.fail_over();
+    assert_eq!(identify(&harness.deliveries()), unacknowledged);
+}
