@@ -244,7 +244,7 @@ budgets! {
         holds: "Deliveries that wait for their connections",
         full: "Deliveries at QoS 0 are dropped, and others slow down";
     MqttSessions "mqtt_sessions" =
-        reported(Spare { divisor: 4, divisor_max: 32 }).per(Node).counts(OnMqttGateway).in_headroom(),
+        reported(Spare { quarters: 3, max: u64::MAX }).per(Node).counts(OnMqttGateway).in_headroom(),
         holds: "Sessions, subscriptions and wills",
         full: "New sessions and subscriptions are rejected";
     MqttRoutes "mqtt_routes" = reported(fraction(48, 2, 4096)).per(Node).counts(OnMqttGateway).in_headroom(),
@@ -252,7 +252,7 @@ budgets! {
         full: "Publishes also go to coordinators without subscribers";
     MqttBacklog "mqtt_backlog" =
         reported(Scaled(Bounds { knob: Some(MQTT_BACKLOG_BYTES_MAX), ..bounds(32, 256, 1024) }))
-            .counts(OnMqttGateway).in_headroom(),
+            .counts(OnSessionHost).in_headroom(),
         holds: "Recently queued messages, and the index of those on disk",
         full: "Messages move to the disk; publishers wait if the index is full";
     MqttRelays "mqtt_relays" =
@@ -260,7 +260,7 @@ budgets! {
         holds: "Messages between coordinators, for QoS 2 and shared subscriptions",
         full: "Publishes are rejected";
     MqttRetained "mqtt_retained" =
-        reported(fraction(12, 4, 4096)).per(Node).counts(OnMqttGateway),
+        reported(Spare { quarters: 1, max: 4096 * MIB }).per(Node).counts(OnMqttGateway).in_headroom(),
         holds: "Retained messages",
         full: "New ones are rejected";
 }

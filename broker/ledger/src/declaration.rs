@@ -4,6 +4,9 @@ use broker_config::BrokerConfig;
 use broker_config::memory::MemoryScale;
 use reactor::Knob;
 
+/// The least and the most memory of a node that counts as [spare](Size::Spare), as fractions (1/N).
+pub(crate) const SPARE_DIVISORS: [u64; 2] = [24, 3];
+
 /// How a budget is sized and counted.
 #[derive(Clone, Copy)]
 pub(crate) struct Declaration {
@@ -47,12 +50,11 @@ pub(crate) enum Size {
         min: u64,
         max: u64,
     },
-    /// The node's memory divided by `divisor`. It is less, down to the memory divided by `divisor_max`, if the other
-    /// budgets would fall below [`MemoryScale::ONE_EIGHTH`], so that it does not cost the node a shard. Only one budget
-    /// may have this rule.
+    /// Some quarters of the node's spare memory, up to `max` bytes. That is what the other budgets leave at
+    /// [`MemoryScale::ONE_EIGHTH`], within [`SPARE_DIVISORS`]. A large budget with this rule costs the node no shard.
     Spare {
-        divisor: u64,
-        divisor_max: u64,
+        quarters: u64,
+        max: u64,
     },
 }
 

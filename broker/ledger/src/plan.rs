@@ -5,7 +5,7 @@ use broker_config::listener::Service;
 use broker_config::memory::MemoryScale;
 
 use crate::Budget;
-use crate::declaration::{Counts, Scope, Size};
+use crate::declaration::{Counts, SPARE_DIVISORS, Scope, Size};
 
 /// The eighths of the memory that the budgets may take. The rest is headroom for partitions, metadata, connections,
 /// the messages that exceed a budget, and the budgets that are rarely full.
@@ -136,13 +136,14 @@ impl<'a> Plan<'a> {
             Size::Scaled(bounds) => bounds.at(scale),
             Size::Tiers(_) => budget.tiers_at(scale).iter().sum(),
             Size::NodeOrShards { node, shard } => node.at(scale).max(shard.at(scale) * self.shards),
-            Size::Spare { divisor, divisor_max } => {
+            Size::Spare { quarters, max } => {
                 let memory_bytes = self.memory_bytes.unwrap_or(ASSUMED_MEMORY_BYTES);
                 let others =
                     Self { memory_bytes: Some(memory_bytes), scale: MemoryScale::ONE_EIGHTH, ..*self };
                 let share = memory_bytes / 8 * TOTAL_EIGHTHS / self.shards;
                 let spare_bytes = share.saturating_sub(others.sum_without_spare()) * self.shards;
-                spare_bytes.clamp(memory_bytes / divisor_max, memory_bytes / divisor)
+                let [least, most] = SPARE_DIVISORS.map(|divisor| memory_bytes / 4 * quarters / divisor);
+                (spare_bytes / 4 * quarters).clamp(least, most).min(max)
             }
             Size::Fraction { divisor, min, max } => {
                 let parts = if matches!(declaration.scope, Scope::Shard) { self.shards } else { 1 };

@@ -9,7 +9,7 @@ use broker_config::{BrokerConfig, Sources};
 
 use super::*;
 use crate::budgets::DESCRIPTIONS;
-use crate::declaration::Scope;
+use crate::declaration::{SPARE_DIVISORS, Scope};
 
 const MIB: u64 = 1 << 20;
 const ALL_PROTOCOLS: &str = "enable=amqp,mqtt,stomp";
@@ -117,7 +117,7 @@ fn hosting_for_peers_limits_growth_but_shrinks_nothing() {
 #[test]
 fn budgets_follow_memory_in_both_directions() {
     let config = config(&[ALL_PROTOCOLS]);
-    let plans = [512, 2 << 10, 6 << 10, 16 << 10].map(|mib| Plan::fit(&config, mib * MIB, 1).unwrap());
+    let plans = [512, 2 << 10, 7 << 10, 16 << 10].map(|mib| Plan::fit(&config, mib * MIB, 1).unwrap());
     assert_eq!(plans[2].scale(), MemoryScale::STANDARD);
     for budget in [Budget::AmqpTemporary, Budget::MqttSessions, Budget::MessageIds] {
         assert!(plans.is_sorted_by(|less, more| less.bytes(budget) < more.bytes(budget)), "{budget:?}");
@@ -162,6 +162,7 @@ fn defaults_of_properties_match_their_budgets() {
 #[test]
 fn reference_table_matches_the_declarations() {
     let mib = |bytes: u64| ((bytes as f64 / MIB as f64 * 10.0).round() / 10.0).to_string();
+    let maximum = |bytes| if bytes == u64::MAX { "none".to_owned() } else { mib(bytes) };
     let row = |(&budget, (holds, when_full)): (&Budget, &(&str, &str))| {
         let declaration = budget.declaration();
         let scales = [MemoryScale::MIN, MemoryScale::STANDARD, MemoryScale::MAX];
@@ -170,12 +171,11 @@ fn reference_table_matches_the_declarations() {
                 scales.map(|scale| mib(bounds.at(scale)))
             }
             Size::Tiers(_) => scales.map(|scale| mib(budget.bytes_at(scale) as u64)),
-            Size::Spare { divisor, divisor_max } => {
-                [format!("1/{divisor_max}"), format!("1/{divisor}"), "none".to_owned()]
+            Size::Spare { quarters, max } => {
+                let [least, most] = SPARE_DIVISORS.map(|divisor| format!("1/{}", 4 * divisor / quarters));
+                [least, most, maximum(max)]
             }
-            Size::Fraction { divisor, min, max } => {
-                [mib(min), format!("1/{divisor}"), if max == u64::MAX { "none".to_owned() } else { mib(max) }]
-            }
+            Size::Fraction { divisor, min, max } => [mib(min), format!("1/{divisor}"), maximum(max)],
         };
         let scope = match declaration.scope {
             Scope::Shard => "shard",

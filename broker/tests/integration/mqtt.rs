@@ -82,9 +82,11 @@ fn retained_messages_survive_the_trimming_of_their_log_and_a_crash() {
 #[test]
 fn restore_recovers_sessions_and_retained_messages_but_never_replaces_them() {
     let bucket = Bucket::new();
-    let [original, empty, used] = [(); 3].map(|()| Node::start(&[&bucket.settings()[1], "cores=1"]));
+    let [original, mut empty, used] = [(); 3].map(|()| Node::start(&[&bucket.settings()[1], "cores=1"]));
     original.connect("reader", false).call(&Packet::subscribe("home/#"), SUBACK);
     original.connect("device", false).retain("home/kept", "21.5");
+    original.connect("billing", false).call(&Packet::subscribe("meter"), SUBACK);
+    original.connect("meter", false).call(&Packet::publish(QOS_2, 7, "meter", "old"), PUBREC);
     original.cli.ok("backup create --cluster");
 
     used.connect("device", false);
@@ -92,4 +94,10 @@ fn restore_recovers_sessions_and_retained_messages_but_never_replaces_them() {
     empty.cli.ok("backup restore --cluster");
     assert_eq!(empty.connect("reader", true).receive().payload(), "21.5");
     assert_eq!(empty.cli.json("mqtt retained list")[0]["preview"], "21.5");
+
+    // The meter has released its packet ID since the backup. Only the restore releases it here, not the restart.
+    empty.connect("meter", true).call(&Packet::publish(QOS_2, 7, "meter", "new"), PUBREC);
+    empty.crash_and_restart();
+    empty.connect("meter", true).call(&Packet::publish(QOS_2 | DUP, 7, "meter", "new"), PUBREC);
+    assert_eq!(empty.cli.json("mqtt session describe billing")["queued"], 2);
 }
