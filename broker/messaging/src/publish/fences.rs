@@ -10,6 +10,7 @@
 
 use std::collections::BTreeMap;
 
+use reactor::injected_bugs::{InjectedBug, is_injected};
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// The minimum time before the fence of a client is merged into the floor of its home. By then, every connection that
@@ -72,6 +73,7 @@ impl Fences {
     /// Returns whether a publication with this stamp may take effect.
     pub fn admits(&self, stamp: &Stamp) -> bool {
         stamp.owned_at >= self.floor(stamp.home).max(self.fence(stamp.home, stamp.client))
+            || is_injected(InjectedBug::MqttAdmitsReplacedConnection)
     }
 
     /// Returns the changes that a receiver must apply before a publication with this stamp takes effect.

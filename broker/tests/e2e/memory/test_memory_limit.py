@@ -138,10 +138,11 @@ class SmallNode(BrokerTest):
         print("highest use of budgets:", {kind: round(peak, 2) for kind, peak in peaks.items()})
         # The backlog of a stalled consumer stays in its queue, because a full budget would close connections.
         self.assertTrue(0 < peaks.pop("amqp_unread") < 1)
+        # MQTT backlogs move to the disk from a quarter of their budget. Half of the subscribers have one.
+        self.assertTrue(0.1 < peaks.pop("mqtt_backlog") <= 0.5)
+        self.assertEqual(self.node.metric("corelane_mqtt_queued_messages"), MESSAGES // 2)
         # Deliveries slow down from a quarter of a budget, so a load that stays below that proves nothing.
         self.assertGreater(min(peaks.values()), 0.25, peaks)
-        # The node has enough slack to hide one budget that is not enforced.
-        self.assertTrue(0.75 < peaks["mqtt_backlog"] <= 1, peaks)
         # Overflow starts at the limit, which the last message or read from disk exceeds.
         self.assertTrue(0.75 < peaks["amqp_temporary"] <= 1.05, peaks)
         self.assertGreater(self.node.metric("corelane_amqp_temporary_overflow_bytes"), 0)

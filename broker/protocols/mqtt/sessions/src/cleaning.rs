@@ -49,7 +49,8 @@ pub(crate) struct Promises(RefCell<BTreeMap<PartitionId, Log>>);
 impl Promises {
     /// Serves a request. Returns `None` unless this shard has a replica in the sender's epoch.
     pub(crate) async fn serve(&self, shard: &Shard, request: Request) -> Option<Response> {
-        let id = PartitionId { topic: shard.image().topic(MQTT_SESSIONS_TOPIC)?.id, index: request.partition };
+        let id =
+            PartitionId { topic: shard.image().topic(MQTT_SESSIONS_TOPIC)?.id, index: request.partition };
         let partition = shard.partition(id)?;
         let log = &partition.log;
         let end = request.live.as_ref().map(|live| Offset(live.window.end));
@@ -71,10 +72,14 @@ impl Promises {
             if log.epoch_at(last).map(|epoch| epoch.0) != expected {
                 return None;
             }
-            let words = words.into_iter().map(|(first, mask, bytes)| LiveWord { first, mask, bytes }).collect();
+            let words =
+                words.into_iter().map(|(first, mask, bytes)| LiveWord { first, mask, bytes }).collect();
             log.set_live_records(LiveRecords { window, words });
         }
         let status = log.poll_cleaning();
+        if status == CleaningStatus::InProgress {
+            reactor::coverage::reached("MQTT cleaning in progress");
+        }
         Some(Response {
             is_cleaning: status == CleaningStatus::InProgress,
             needs_repetition: status == CleaningStatus::Postponed || end > Some(log.high_watermark()),

@@ -81,7 +81,8 @@ pub(crate) const DEFERRED_RECORDS_MAX: usize = 1_024;
 pub(crate) const DEFERRED_DEQUEUE_BYTES_MAX: usize = 2 << 20;
 /// The padding that is added to the size of the state when snapshots are scheduled, so that a small state with a high
 /// message throughput does not cause frequent snapshots.
-pub(crate) const SNAPSHOT_SLACK_BYTES: reactor::Knob = reactor::Knob::new("MQTT_SNAPSHOT_SLACK_BYTES", 8 << 20, 0..16_000);
+pub const SNAPSHOT_SLACK_BYTES: reactor::Knob =
+    reactor::Knob::new("MQTT_SNAPSHOT_SLACK_BYTES", 8 << 20, 0..16_000);
 /// The size of the largest state of which a snapshot is written on a full disk without checking the free space.
 pub(crate) const FULL_DISK_SNAPSHOT_BYTES_MAX: usize = 2 << 20;
 /// The size of the deliveries for a responsive gateway at which publishers wait for it.
@@ -127,11 +128,13 @@ pub(crate) const CHANGED_ROUTES_MAX: Knob = Knob::new("MQTT_CHANGED_ROUTES_MAX",
 /// How long the first attempt to update the routes of a node may take. It doubles up to [`REQUEST_TIMEOUT`].
 pub(crate) const ROUTE_UPDATE_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// The size at which a batch of items is full. Reading one item reads its whole batch.
-pub(crate) const ITEM_BATCH_BYTES: reactor::Knob = reactor::Knob::new("MQTT_ITEM_BATCH_BYTES", 16 << 10, 200..4_000);
+pub(crate) const ITEM_BATCH_BYTES: reactor::Knob =
+    reactor::Knob::new("MQTT_ITEM_BATCH_BYTES", 16 << 10, 200..4_000);
 /// The delay before a read of an item is repeated after an I/O error.
 pub(crate) const ITEM_READ_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The number of words, of 64 offsets each, that one round of the reclaimer marks. They take about 1 MiB.
-pub(crate) const MARKED_WORDS_MAX: reactor::Knob = reactor::Knob::new("MQTT_MARKED_WORDS_MAX", 1 << 15, 2..40);
+pub(crate) const MARKED_WORDS_MAX: reactor::Knob =
+    reactor::Knob::new("MQTT_MARKED_WORDS_MAX", 1 << 15, 2..40);
 /// A sweep is due once this fraction of the size of the log has been delivered or discarded.
 pub(crate) const SWEEP_RELEASED_DIVISOR: u64 = 8;
 /// The pause after a round of a sweep, as a multiple of the time that its marking took.

@@ -22,8 +22,10 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
+use broker_coordinator::limits::SNAPSHOT_APPENDED_MIN;
 use broker_ledger::budgets::MQTT_BACKLOG_BYTES_MAX;
 use broker_metadata::topic_name::MQTT_SESSIONS_TOPIC;
+use broker_mqtt_sessions::limits::{SEGMENT_BYTES_MAX, SNAPSHOT_SLACK_BYTES};
 use futures_util::FutureExt as _;
 use reactor::coverage;
 use reactor::injected_bugs::InjectedBug;
@@ -54,7 +56,7 @@ const PAGING_EVENTS: [&str; 7] = [
     "MQTT bodies loaded",
     "MQTT snapshot with items",
     "MQTT items released",
-    "live records cleaned",
+    "MQTT cleaning in progress",
 ];
 /// Further events that must occur at least once in a batch of runs.
 const REQUIRED_EVENTS: [&str; 10] = [
@@ -63,11 +65,11 @@ const REQUIRED_EVENTS: [&str; 10] = [
     "releases repeated",
     "deliveries repeated",
     "probes delivered",
+    "logs cleaned",
     "crashes during paging",
     "MQTT page absorbed",
     "MQTT load with items",
     "MQTT session retired",
-    "MQTT partition skipped",
 ];
 
 type Workload = harness::Workload<Plan>;
@@ -178,6 +180,9 @@ fn run_plan(
         options.has_mqtt = true;
         if has_low_memory {
             sim.set_knob(&MQTT_BACKLOG_BYTES_MAX, random.range(32 << 10..128 << 10));
+            sim.set_knob(&SEGMENT_BYTES_MAX, random.range(8 << 10..64 << 10));
+            sim.set_knob(&SNAPSHOT_SLACK_BYTES, random.range(2 << 10..16 << 10));
+            sim.set_knob(&SNAPSHOT_APPENDED_MIN, 40);
         }
     };
     harness::run(plan, injected, prepare, async move |workload, faults| {
@@ -186,6 +191,7 @@ fn run_plan(
         if times_reached("MQTT item missing") > 0 {
             workload.fail("a coordinator needed a spilled item that its log does not have");
         }
+        workload.count("logs cleaned", cleaned_logs());
         for (event, times) in coverage::counts() {
             workload.count(event, times as usize);
         }
@@ -235,6 +241,11 @@ async fn crash_after(workload: &Workload, faults: &mut Faults, event: &str, clie
 
 fn times_reached(event: &str) -> u64 {
     coverage::counts().get(event).copied().unwrap_or(0)
+}
+
+/// Returns the number of replicas of the sessions topic that the cleaner has rewritten.
+fn cleaned_logs() -> usize {
+    inspect::replicas(MQTT_SESSIONS_TOPIC).iter().filter(|replica| replica.log.cleaned_up_to().0 > 0).count()
 }
 
 /// Returns the partition that holds a session of the default virtual host.

@@ -25,8 +25,8 @@ use super::clients::Device;
 use super::history::Message;
 use super::probes::Prober;
 use super::{
-    PAGING_EVENTS, Plan, Workload, coordinator_of, crash_after, partition_of, run_plan, subscribed,
-    times_reached,
+    PAGING_EVENTS, Plan, Workload, cleaned_logs, coordinator_of, crash_after, partition_of, run_plan,
+    subscribed, times_reached,
 };
 use crate::history::Counts;
 
@@ -48,7 +48,7 @@ pub(crate) fn backlog_survives_cleaning(seed: u64, injected: Option<InjectedBug>
         workload
             .within("a backlog", publish(&mut Device::new(workload, "publisher".to_owned()), 0..500))
             .await;
-        workload.within("the cleaner", until(|| times_reached("live records cleaned") > 0)).await;
+        workload.within("the cleaner", until(|| cleaned_logs() > 0)).await;
         for end in [250, 500] {
             faults.cluster.power_cut(coordinator_of("sleeper").unwrap_or(0)).await;
             sleep(3 * SECOND).await;

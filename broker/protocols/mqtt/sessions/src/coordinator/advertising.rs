@@ -13,6 +13,7 @@ use broker_metadata::image::MetadataImage;
 use broker_server::rpc;
 use futures_channel::oneshot;
 use futures_util::future::select;
+use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::sync::Notify;
 
 use super::SessionCoordinator;
@@ -68,7 +69,7 @@ impl SessionCoordinator {
         let (version, shard) = (self.state.borrow().routes_version(), &self.log.shard);
         let has_version =
             |id: PeerId| peers.borrow().get(&id).is_some_and(|peer| peer.borrow().confirmed >= version);
-        while confirmed.get() < version {
+        while confirmed.get() < version && !is_injected(InjectedBug::MqttSubackBeforeRoutes) {
             self.wait_until(|_| live_peers(&shard.image()).all(has_version)).await?;
             let image = shard.image();
             if let Some(replicas) = &self.mqtt.messaging.context.replica_manager {

@@ -140,7 +140,11 @@ impl SessionCoordinator {
                 let (start, mut records) = (self.log.end_offset(), 0_u16);
                 for part in first.chunks(record_bytes_max) {
                     let offset = self.stage_items(&[first.slice_ref(part)]).await?;
-                    assert_eq!(offset, start.0 + i64::from(records), "the records of an item are consecutive");
+                    assert_eq!(
+                        offset,
+                        start.0 + i64::from(records),
+                        "the records of an item are consecutive"
+                    );
                     records += 1;
                 }
                 locations.push(Location::new(start.0, records));
@@ -155,7 +159,8 @@ impl SessionCoordinator {
 
     /// Reads items, in the order of `locations`. They must be reachable when the future is first polled.
     pub(super) async fn read_items(&self, locations: &[Location]) -> Option<Vec<Item>> {
-        let mut order: Vec<_> = locations.iter().map(|location| location.offsets().start).zip(0_usize..).collect();
+        let mut order: Vec<_> =
+            locations.iter().map(|location| location.offsets().start).zip(0_usize..).collect();
         order.sort_unstable();
         let _guard = order.first().map(|(offset, _)| self.guards.add(*offset));
         let mut items: Vec<_> = locations.iter().map(|_| Item::Lost).collect();
@@ -168,7 +173,9 @@ impl SessionCoordinator {
     }
 
     async fn stage_items(&self, values: &[Bytes]) -> Option<i64> {
-        let offset = self.stage_batch(|| fragments::encode_items(values, self.starts.get(), self.log.now_ms())).await?;
+        let offset = self
+            .stage_batch(|| fragments::encode_items(values, self.starts.get(), self.log.now_ms()))
+            .await?;
         self.account(values.iter().map(|value| ITEM_RECORD_BYTES + value.len()).sum());
         Some(offset.0)
     }
@@ -195,9 +202,11 @@ impl SessionCoordinator {
             let bytes_max = if offset == read.offsets.end { (2 * read.bytes).min(BATCH_BYTES) } else { 0 };
             *read = ReadAhead { offsets: offset..offset, ..ReadAhead::default() };
             for batch in self.log.read_batches(Offset(offset), bytes_max.max(1)).await? {
-                let records = RecordViews::new(&batch.header, &batch.bytes[HEADER_LEN..]).map_while(Result::ok);
+                let records =
+                    RecordViews::new(&batch.header, &batch.bytes[HEADER_LEN..]).map_while(Result::ok);
                 let items = records.filter(|record| record.key.is_some_and(fragments::is_item));
-                read.values.extend(items.filter_map(|item| Some((item.offset, batch.bytes.slice_ref(item.value?)))));
+                read.values
+                    .extend(items.filter_map(|item| Some((item.offset, batch.bytes.slice_ref(item.value?)))));
                 read.offsets.end = batch.header.next_offset();
                 read.bytes += batch.bytes.len();
             }
@@ -220,6 +229,7 @@ impl SessionCoordinator {
         }
         let is_permanent = matches!(failure, Corrupt(_) | Missing(_));
         if is_permanent {
+            reactor::coverage::reached("MQTT item missing");
             self.log.wait_for_failover().await;
         } else {
             if matches!(failure, Io(_)) && self.log.partition.has_other_replicas() {

@@ -266,6 +266,9 @@ impl Coordinator for SessionCoordinator {
         state.begin_step(reactor::wall_clock_ms(), self.disk_room());
         state.begin_epoch(self.log.epoch.0);
         state.backlog.limits = self.backlog_limits();
+        if state.has_items() {
+            reactor::coverage::reached("MQTT load with items");
+        }
         state.finish_load();
     }
 

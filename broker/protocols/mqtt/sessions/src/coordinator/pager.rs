@@ -10,6 +10,7 @@ use broker_ledger::Budget;
 use broker_metrics::discards::Resource;
 use bytes::Bytes;
 use futures_util::future::join;
+use reactor::injected_bugs::{InjectedBug, is_injected};
 use rkyv::rancor::{Error, Panic, ResultExt};
 
 use super::SessionCoordinator;
@@ -46,6 +47,9 @@ impl SessionCoordinator {
             found.pages.retain(|(_, page)| {
                 page.oldest_body.offsets().start < window.end && page.location.offsets().start > window.start
             });
+            if is_injected(InjectedBug::MqttReclaimsPagedBodies) {
+                found.pages.clear();
+            }
             for pages in found.pages.chunks(PAGES_PER_MARK) {
                 for entries in self.read_pages(pages).await?.into_iter().flatten() {
                     for paged in entries {
@@ -55,6 +59,9 @@ impl SessionCoordinator {
                 }
             }
             next = found.next;
+        }
+        if is_injected(InjectedBug::MqttReclaimsBeforeCommit) {
+            return Some(());
         }
         // Acknowledgements are deferred records.
         self.step(|state| state.journal.flush()).await?;

@@ -98,6 +98,9 @@ impl SessionCoordinator {
     /// Makes loads begin at a committed snapshot, and releases the journal before the previous one. On a full disk, it
     /// releases that one too, and waits for the round.
     pub(super) async fn release_journal(&self, snapshot: Offset) -> Option<()> {
+        if self.state.borrow().has_items() {
+            reactor::coverage::reached("MQTT snapshot with items");
+        }
         let is_full = self.disk_room() != Room::Free;
         let kept_from = if is_full { snapshot } else { self.starts.get().replay_from };
         self.starts.set(Starts { replay_from: snapshot, kept_from });
@@ -171,6 +174,7 @@ impl SessionCoordinator {
             // A backup may hold the log.
             self.reclaimer.missed_by.borrow_mut().insert(self.log.shard.image().local_node());
         }
+        reactor::coverage::reached("MQTT items released");
         let mut next_start = window.end;
         if log.start_offset().0 < window.end {
             let last_segment = self.clean_replicas(marks).await;
@@ -203,7 +207,8 @@ impl SessionCoordinator {
     /// of them has the segment in which the window ends.
     async fn clean_replicas(&self, marks: Marks) -> i64 {
         let (window, started, mut busy) = (marks.window(), reactor::now(), self.replicas());
-        let epochs = self.log.partition.log.epochs().iter().map(|(epoch, start)| (epoch.0, start.0)).collect();
+        let epochs =
+            self.log.partition.log.epochs().iter().map(|(epoch, start)| (epoch.0, start.0)).collect();
         let mut last_segment = window.end;
         let mut live = Some(Live { window, words: marks.into_words(), epochs });
         let missed_by = &self.reclaimer.missed_by;
@@ -234,8 +239,12 @@ impl SessionCoordinator {
         if replicas.len() == self.replicas().len() {
             self.reclaimer.promise.set(Some((reactor::now(), promised_bytes)));
         }
-        let request =
-            Request { partition: self.log.partition.id.index, leader_epoch: self.log.epoch.0, promised_bytes, live };
+        let request = Request {
+            partition: self.log.partition.id.index,
+            leader_epoch: self.log.epoch.0,
+            promised_bytes,
+            live,
+        };
         let reachable = replicas.into_iter().filter(|replica| self.is_reachable(replica.node));
         let requests = reachable.map(|replica| (replica, request.clone())).collect();
         rpc::gather(&self.mqtt.messaging.context, requests, CLEANING_CALL_TIMEOUT).await
@@ -244,7 +253,11 @@ impl SessionCoordinator {
     fn replicas(&self) -> Vec<ShardAddress> {
         let (image, id) = (self.log.shard.image(), self.log.partition.id);
         let partition = image.topic_by_id(&id.topic).and_then(|topic| topic.partition(id.index));
-        partition.iter().flat_map(|partition| partition.replicas.iter()).map(|replica| image.address_of(replica)).collect()
+        partition
+            .iter()
+            .flat_map(|partition| partition.replicas.iter())
+            .map(|replica| image.address_of(replica))
+            .collect()
     }
 
     fn is_reachable(&self, node: NodeId) -> bool {

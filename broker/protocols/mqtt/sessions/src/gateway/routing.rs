@@ -12,6 +12,7 @@ use broker_metadata::topic_name::MQTT_SESSIONS_TOPIC;
 use broker_metadata::version::MQTT_ON_THE_LOG;
 use broker_server::join::join_all;
 use broker_server::rpc;
+use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::sync::Semaphore;
 use tracing::warn;
 
@@ -55,6 +56,10 @@ impl Mqtt {
         let Some(sessions) = image.topic(MQTT_SESSIONS_TOPIC) else { return PartitionSet::EMPTY };
         let all = PartitionSet::all(sessions.partitions.len() as i32);
         match &self.routing.installed.borrow().1 {
+            _ if is_injected(InjectedBug::MqttPublishesToAll) => all,
+            Some(table) if is_injected(InjectedBug::MqttRoutesWithoutLease) => {
+                table.targets(all, vhost, topic)
+            }
             Some(table) if table.term == local_term(&image, sessions) && self.has_routing_lease() => {
                 table.targets(all, vhost, topic)
             }

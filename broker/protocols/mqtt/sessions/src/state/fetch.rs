@@ -90,6 +90,9 @@ impl State {
 
     /// Sends the bodies of a fetch, which are in the order of [`Fetch::bodies`], and are `None` if they are lost.
     pub(crate) fn finish_fetch(&mut self, fetch: &Fetch, bodies: Vec<Option<Arc<Publication>>>) {
+        if !bodies.is_empty() {
+            reactor::coverage::reached("MQTT bodies loaded");
+        }
         self.backlog.fetched = fetch.bodies.keys().copied().zip(bodies).collect();
         for id in &fetch.sessions {
             self.send_queued(*id);
@@ -116,6 +119,7 @@ impl State {
             let rest = PageRef::of(&entries[count..], page.location, page.item_bytes);
             entries.truncate(count);
             entries.shrink_to_fit();
+            reactor::coverage::reached("MQTT page promoted");
             self.count_discards(id, Reason::Expired, expired);
             self.record(Record::Splice(
                 id,

@@ -115,6 +115,7 @@ impl State {
     }
 
     fn retire(&mut self, id: SessionId, metadata: SessionMetadata) {
+        reactor::coverage::reached("MQTT session retired");
         for subscription in self.sessions[&id].subscriptions().collect::<Vec<_>>() {
             self.record(Record::Unsubscribe(id, subscription.filter));
         }

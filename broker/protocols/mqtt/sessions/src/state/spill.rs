@@ -12,6 +12,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use broker_metrics::discards::Reason;
+use reactor::injected_bugs::{InjectedBug, is_injected};
 
 use super::messages::Body;
 use super::records::{Location, MessageId, PageEntry, PageRef, Presence, Record, Splice, StoredBody};
@@ -117,6 +118,7 @@ impl State {
         let stored = bodies.into_iter().zip(locations).map(|((id, publication), location)| {
             (id, StoredBody { location, expires_at_ms: publication.expires_at_ms.unwrap_or(i64::MAX) })
         });
+        reactor::coverage::reached("MQTT bodies spilled");
         self.record(Record::Stored(stored.collect()));
     }
 
@@ -165,7 +167,14 @@ impl State {
             && queue.range(range).map(|(sequence, entry)| (*sequence, entry)).eq(drafted)
             && session.acknowledgeable_below() <= page.first
         {
+            reactor::coverage::reached("MQTT page written");
+            if !draft.absorbed.is_empty() {
+                reactor::coverage::reached("MQTT page absorbed");
+            }
             self.record(Record::Splice(draft.session, Box::new(Splice::of_page(page))));
+            if is_injected(InjectedBug::MqttEvictsBacklog) {
+                self.discard_page(draft.session, &page, Reason::LengthLimit);
+            }
             self.send_queued(draft.session);
         }
     }
