@@ -65,9 +65,10 @@ const FRESH_SEEDS: u64 = 3;
 /// The number of new seeds from which every common event must have been covered.
 const SEEDS_FOR_COVERAGE: u64 = 20;
 /// Coverage counters for rare events. They must be non-zero only in runs of at least `SEEDS_FOR_RARE` seeds.
-const RARE_EVENTS: [&str; 13] = [
+const RARE_EVENTS: [&str; 14] = [
     "replays with references and writeback",
     "compaction passes",
+    "windows of cleaned logs",
     "records compacted away",
     "compactions without space",
     "rejected for lack of space",
@@ -131,6 +132,8 @@ fn nothing_acknowledged_is_lost_and_nothing_unflushed_is_shown() {
     let mut count = 0;
     let fresh =
         (first..).map(|seed| if seed.is_multiple_of(3) { seed | run::WITHOUT_FALLOCATE } else { seed });
+    let fresh =
+        fresh.map(|seed| if seed.is_multiple_of(4) { seed | compaction::WITH_LIVE_RECORDS } else { seed });
     for seed in REGRESSION_SEEDS.into_iter().chain(fresh) {
         let coverage = run_seed(seed).coverage;
         match &mut total {

@@ -1,6 +1,6 @@
 //! The reference model of the store: every batch in staging order, and what has been acknowledged or read.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -81,6 +81,8 @@ pub(crate) struct ModelLog {
     pub(crate) idempotent: Option<IdempotentProducer>,
     /// Whether the log went offline in this incarnation.
     pub(crate) offline: bool,
+    /// The offsets that the cleaner may remove, if it goes by live records.
+    pub(crate) released: Option<BTreeSet<i64>>,
 }
 
 impl ModelLog {
@@ -90,7 +92,7 @@ impl ModelLog {
     }
 
     pub(crate) fn is_compacted(&self) -> bool {
-        self.spec.config.compaction.is_some()
+        self.spec.config.compaction.is_some() || self.released.is_some()
     }
 
     /// Adds a batch that was staged at offset `base`.
@@ -145,6 +147,7 @@ impl ModelLog {
     /// Empties the log and restarts it at offset `start`.
     pub(crate) fn reset(&mut self, start: i64) {
         self.batches.clear();
+        self.released.iter_mut().for_each(BTreeSet::clear);
         (self.first, self.start, self.start_max, self.read_end) = (start, start, start, start);
         self.replica.committed = start;
     }
@@ -157,6 +160,7 @@ pub(crate) struct Model {
     pub(crate) issued: u64,
     pub(crate) next_crc_salt: u64,
     pub(crate) next_producer: i64,
+    pub(crate) has_live_records: bool,
 }
 
 impl Model {
@@ -182,6 +186,7 @@ impl Model {
             truncating: None,
             idempotent: None,
             offline: false,
+            released: self.has_live_records.then(BTreeSet::new),
         };
         if idempotent && !log.is_replicated() {
             log.idempotent = Some(producer);

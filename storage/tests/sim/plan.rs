@@ -271,5 +271,5 @@ pub(crate) fn log_config(random: &Random, compaction: Option<CompactionPlan>) ->
         retention_bytes: random.one_in(3).then(|| random.range(50_000..400_000)),
         ..LogConfig::default()
     };
-    if compaction.is_some() { CompactionPlan::config(random, config) } else { config }
+    if let Some(compaction) = compaction { compaction.config(random, config) } else { config }
 }

@@ -25,7 +25,7 @@ use crate::workload::{self, Controls, Shard};
 
 /// Coverage counters. Each must be non-zero across a set of runs, to prove that the simulation exercised that
 /// path.
-pub(crate) const COVERAGE_EVENTS: [&str; 37] = [
+pub(crate) const COVERAGE_EVENTS: [&str; 38] = [
     "acknowledged",
     "duplicates",
     "reads",
@@ -36,6 +36,7 @@ pub(crate) const COVERAGE_EVENTS: [&str; 37] = [
     "logs recreated",
     "rolled",
     "compaction passes",
+    "windows of cleaned logs",
     "records compacted away",
     "compactions without space",
     "rejected for lack of space",
@@ -168,7 +169,10 @@ pub(crate) fn run(seed: u64, injected_bug: Option<InjectedBug>) -> Outcome {
     let run = Run {
         simulation,
         machine,
-        model: Rc::new(RefCell::new(Model::default())),
+        model: Rc::new(RefCell::new(Model {
+            has_live_records: seed & crate::compaction::WITH_LIVE_RECORDS != 0,
+            ..Model::default()
+        })),
         coverage,
         random: Rc::new(Random::new(seed, "workload")),
         plan,
@@ -543,6 +547,14 @@ impl Run {
                 if !is_final {
                     spawn(Priority::Latency, "maintenance", workload::run_maintenance(shard.clone()))
                         .detach();
+                    if shard.model.borrow().has_live_records {
+                        spawn(
+                            Priority::Latency,
+                            "release",
+                            crate::compaction::release_records(shard.clone()),
+                        )
+                        .detach();
+                    }
                     for _ in 0..2 {
                         spawn(Priority::Latency, "replicate", crate::replica::replicate(shard.clone()))
                             .detach();
@@ -637,7 +649,7 @@ async fn check_recovered_shard(shard: &Shard) {
             let next = if model_log.is_compacted() {
                 let (next, read) = checks::compaction::check(model_log, from.0, bytes, None);
                 records.extend(read);
-                if next == model_log.end() {
+                if next == model_log.end() && model_log.released.is_none() {
                     checks::compaction::check_full_scan(model_log, model_log.start, &records);
                 }
                 next

@@ -452,6 +452,9 @@ async fn recreate_log(shard: &Shard, id: u64) {
 
 fn check_segment_count(shard: &Shard, id: u64) {
     // The bound does not apply to compacted logs, because compaction shrinks their segments.
+    if shard.model.borrow().has_live_records {
+        return;
+    }
     let Some(log) = shard.log(id).filter(|log| log.config().compaction.is_none()) else { return };
     checks::bounds::segments(
         &log,

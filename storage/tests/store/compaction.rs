@@ -2,6 +2,7 @@
 //! truncation into compacted segments.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 
@@ -12,8 +13,8 @@ use reactor::{File, OpenOptions, sleep};
 use storage::limits::{ROLLED_UNWRITTEN_MAX, SEGMENT_OPEN_MS_MIN, SEGMENT_ROLL_BYTES_MIN};
 use storage::types::{LeaderEpoch, Offset, Timestamp};
 use storage::{
-    CleanerConfig, Compaction, Log, LogConfig, LogSpec, NeededOffsets, Replicas, Store, StoreOptions,
-    VerifyCursor, VerifyOutcome, Weight,
+    CleanerConfig, CleaningStatus, Compaction, LiveRecords, LiveWord, Log, LogConfig, LogSpec, NeededOffsets,
+    Replicas, Store, StoreOptions, VerifyCursor, VerifyOutcome, Weight,
 };
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
 use wire::kafka::compression::Codec;
@@ -547,6 +548,78 @@ fn compaction_by_offset_retains_only_needed_records() {
             sleep(Duration::from_secs(1)).await;
             assert_eq!(offsets(&log).await, expected, "the offsets belong to an earlier leader epoch");
             store.close().await.unwrap();
+        });
+    });
+}
+
+fn uncompacted_spec(segment_bytes: u64) -> LogSpec {
+    spec_with(1, LogConfig { segment_bytes, retention_ms: None, ..LogConfig::default() })
+}
+
+/// Declares the live records of a window, each of `bytes`, and returns the status once the cleaner has stopped.
+async fn clean(log: &Log, window: Range<i64>, bytes: u32, is_live: impl Fn(&i64) -> bool) -> CleaningStatus {
+    let mut words = BTreeMap::new();
+    for offset in window.clone().filter(is_live) {
+        let first = offset - offset % LiveWord::OFFSETS;
+        let word = words.entry(first).or_insert(LiveWord { first, mask: 0, bytes: 0 });
+        (word.mask, word.bytes) = (word.mask | 1 << (offset - first), word.bytes + bytes);
+    }
+    log.set_live_records(LiveRecords { window, words: words.into_values().collect() });
+    loop {
+        match log.poll_cleaning() {
+            CleaningStatus::InProgress => sleep(Duration::from_millis(5)).await,
+            status => return status,
+        }
+    }
+}
+
+#[test]
+fn live_records_clean_only_the_sparse_segments_of_their_window() {
+    for_each_seed(|simulation, machine| {
+        run_on(simulation, machine, || async {
+            let (store, _) = open(sim_options(), &[]).await;
+            let log = store.create_log(uncompacted_spec(20_000)).unwrap();
+            fill(&store, &log, 20).await;
+            let [start, middle, end] = [500, 1_000, 1_500].map(|offset| log.segment_base(Offset(offset)).0);
+            // A tenth of the records is live in the first half of the window, and nine tenths in the second.
+            let is_live = |offset: &i64| (offset % 10 == 3) == (*offset < middle);
+            assert_eq!(clean(&log, start..end, 120, is_live).await, CleaningStatus::Postponed);
+            store.set_cleaner(Some(CLEANER));
+            assert_eq!(clean(&log, start..end, 120, is_live).await, CleaningStatus::Done);
+            let mut expected: Vec<_> =
+                (0..start).chain((start..middle).filter(is_live)).chain(middle..2_000).collect();
+            assert_eq!(offsets(&log).await, expected);
+
+            let passes = store.stats().compaction_passes;
+            assert_eq!(clean(&log, start..middle, 1, is_live).await, CleaningStatus::Done);
+            assert_eq!(store.stats().compaction_passes, passes, "only the estimate has fallen");
+
+            assert_eq!(clean(&log, 0..start, 120, |offset| *offset == 7).await, CleaningStatus::Done);
+            expected.retain(|offset| *offset == 7 || *offset >= start);
+            assert_eq!(offsets(&log).await, expected);
+            assert_eq!(log.cleaned_up_to(), Offset(middle), "an earlier window does not lower it");
+            store.close().await.unwrap();
+        });
+    });
+}
+
+#[test]
+fn full_disk_recovers_once_a_third_of_interleaved_records_is_released() {
+    for_each_seed(|simulation, machine| {
+        simulation.set_capacity(machine, 12 << 20);
+        run_on(simulation, machine, || async {
+            let (store, _) = open(StoreOptions { free_bytes_min: 1 << 20, ..sim_options() }, &[]).await;
+            // The outputs exceed the quarter of the reserve that compaction by key may use.
+            let log = store.create_log(uncompacted_spec(500_000)).unwrap();
+            while store.admit(13_000, Weight::Light).await.is_ok() {
+                append(&store, &log, &keyed(0..3, Some(4_000), Codec::None)).await;
+            }
+            assert!(store.is_full());
+            store.set_cleaner(Some(CLEANER));
+            let (window, is_live) = (0..log.end_offset().0, |offset: &i64| offset % 3 > 0);
+            assert_eq!(clean(&log, window.clone(), 4_020, is_live).await, CleaningStatus::Done);
+            until(|| !store.is_full()).await;
+            assert!(offsets(&log).await.into_iter().filter(is_live).eq(window.filter(is_live)));
         });
     });
 }

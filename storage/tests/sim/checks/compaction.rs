@@ -72,12 +72,19 @@ pub(crate) fn check(log: &ModelLog, from: i64, bytes: Bytes, consumer: Option<i6
         .flat_map(|batch| batch.records.iter());
     let mut last: Option<BTreeMap<&Bytes, &Record>> = None;
     for record in sent.filter(is_missing) {
+        let is_deleted = record.offset < log.start_max || log.retention_passes > 0;
+        if let Some(released) = &log.released {
+            assert!(
+                is_deleted || released.contains(&record.offset),
+                "log {id}: a live record was removed: {record:?}"
+            );
+            continue;
+        }
         let last =
             last.get_or_insert_with(|| latest_by_key(committed(log).flat_map(|batch| batch.records.iter())));
         let last = record.key.as_ref().and_then(|key| last.get(key));
         let is_removable =
             last.is_some_and(|last| last.offset > record.offset || is_expired_tombstone(log, record));
-        let is_deleted = record.offset < log.start_max || log.retention_passes > 0;
         assert!(is_removable || is_deleted, "log {id}: the latest record of a key was removed: {record:?}");
     }
     (next, read)
