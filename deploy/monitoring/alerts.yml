@@ -326,6 +326,25 @@ groups:
           summary: 'MQTT clients of {{ $labels.job }} publish to forbidden topics, and are not told that their messages are dropped'
           description: 'The audit log names the users and topics. See "Rejected messages" in docs/reference/mqtt.md.'
 
+      - alert: CorelaneMqttSessionsNearlyFull
+        expr: sum by (job) (corelane_mqtt_nearly_full_sessions) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $value }} MQTT sessions in {{ $labels.job }} have used 80% of their queue limit'
+          description: '`corelane mqtt session list` names them. Raise the limit, or delete the sessions of clients that are gone. See "Backlogs" in docs/reference/mqtt.md.'
+
+      - alert: CorelaneMqttSessionsMissMessages
+        expr: >-
+          sum by (job, vhost) (increase(corelane_resource_discarded_messages_total{reason="length_limit",vhost!="",queue="",exchange=""}[30m]) > 0
+          or (corelane_resource_discarded_messages_total{reason="length_limit",vhost!="",queue="",exchange=""} > 0
+          unless corelane_resource_discarded_messages_total offset 30m))
+        for: 0s
+        labels: { severity: warning }
+        annotations:
+          summary: 'MQTT sessions in virtual host {{ $labels.vhost }} are at their queue limit and have missed messages'
+          description: '`corelane mqtt session list` names them. See "Backlogs" in docs/reference/mqtt.md.'
+
       - alert: CorelaneQueueMemoryHigh
         expr: max by (job, instance) (corelane_memory_used_bytes{kind="queues"} / corelane_memory_limit_bytes{kind="queues"}) > 0.8
         for: 5m

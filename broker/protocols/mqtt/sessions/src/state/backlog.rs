@@ -17,8 +17,8 @@ use super::queue::{Queue, Window};
 use super::records::{Location, MessageId, PageRef, Record, Splice};
 use crate::limits::{
     BacklogLimits, ITEM_BYTES, NEAR_LIMIT_PERCENT, PAGE_REF_BYTES, PREFETCH_BYTES_MAX, PREFETCH_MESSAGES_MAX,
-    PUBLICATION_OVERHEAD_BYTES, REDUCED_PREFETCH_BYTES, SHARED_RETAINED_MAX, SMALL_MESSAGE_BYTES_MAX,
-    STORED_ENTRY_BYTES,
+    PUBLICATION_OVERHEAD_BYTES, REDUCED_PREFETCH_BYTES, SESSION_OVERHEAD_BYTES, SHARED_RETAINED_MAX,
+    SMALL_MESSAGE_BYTES_MAX, STORED_ENTRY_BYTES, SUBSCRIPTION_OVERHEAD_BYTES,
 };
 use crate::protocol::{ChannelId, PartitionSet, Room, Sequence, SessionId, Shortage};
 use crate::{Publication, SessionKey};
@@ -113,7 +113,8 @@ impl State {
     /// which a snapshot omits.
     pub(crate) fn snapshot_bytes(&self) -> usize {
         let [sessions, backlog, relays] = self.memory_bytes();
-        let indexes = (6 * self.sessions.len() + 2 * self.subscription_count) * ITEM_BYTES;
+        let indexes = self.sessions.len() * (SESSION_OVERHEAD_BYTES - 4 * ITEM_BYTES)
+            + self.subscription_count * (SUBSCRIPTION_OVERHEAD_BYTES - ITEM_BYTES);
         sessions.saturating_sub(indexes) + backlog + self.messages.index_bytes() + relays
     }
 
@@ -124,11 +125,6 @@ impl State {
             let overhead = vhost.entries.get() * (PUBLICATION_OVERHEAD_BYTES - STORED_ENTRY_BYTES);
             (name.as_str(), vhost.bytes.get().saturating_sub(overhead) as u64)
         })
-    }
-
-    /// Adds an urgent record that changes nothing.
-    pub(crate) fn force_write(&mut self) {
-        self.record(Record::NextMessage(self.messages.next_id));
     }
 
     /// Returns whether the publishers of a virtual host may continue.
