@@ -135,7 +135,7 @@ impl Publisher {
             return self.route_shoveled(&topology, message);
         }
         let has_extra_keys = validation::check(&topology, &self.client.user, &properties)?;
-        if self.reaches_mqtt && properties.header(MQTT_TOPIC_HEADER).is_some() {
+        if !self.sender.is_mqtt && properties.header(MQTT_TOPIC_HEADER).is_some() {
             message.edit_headers(|headers| headers.0.retain(|(name, _)| name != MQTT_TOPIC_HEADER));
         }
         let mut last = self.last_route.borrow_mut();

@@ -60,6 +60,9 @@ class ReplacedConnection(MqttTest):
     def test_paused_gateway_does_not_overtake_the_successor(self):
         *others, gateway = self.broker.nodes
         watcher = self.client(node=others[0]).subscribe("door")
+        channel = self.channel(others[0])
+        channel.queue_declare("history", durable=True)
+        channel.queue_bind("history", "amq.topic", "door")
         door = self.raw_session(node=gateway)
         # The gateway cannot finish the first message, and holds the second one behind it.
         for node in others:
@@ -75,3 +78,5 @@ class ReplacedConnection(MqttTest):
         self.client(node=gateway).publish("barrier", "", retain=True).publish("door", "end")
         watcher.expect("closed", "end")
         self.client().subscribe("door").expect("closed")
+        history = list(iter(lambda: channel.basic_get("history", auto_ack=True)[2], None))
+        self.assertEqual(history[-2:], [b"closed", b"end"])
