@@ -38,8 +38,10 @@ impl MqttConnection {
         let token_expiry = self.client().user.expires_at.map(|deadline| {
             reactor::spawn(Priority::Latency, "mqtt-token", Rc::clone(self).close_at_token_expiry(deadline))
         });
-        let ending =
-            select(pin!(Reader::new(self).run(input)), pin!(self.interrupted())).await.factor_first().0;
+        let ending = {
+            let mut reader = Reader::new(self);
+            select(pin!(reader.run(input)), pin!(self.interrupted())).await.factor_first().0
+        };
         if let Some(task) = token_expiry {
             task.cancel();
         }

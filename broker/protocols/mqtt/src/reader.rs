@@ -29,7 +29,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Handles packets until the client disconnects or an error ends the connection.
-    pub(crate) async fn run(mut self, input: &mut Input) -> Ending {
+    pub(crate) async fn run(&mut self, input: &mut Input) -> Ending {
         let connection = self.connection;
         let ending = loop {
             // The box keeps this future out of the memory of an idle connection.
@@ -88,9 +88,7 @@ impl<'a> Reader<'a> {
         if connection.awaits_subscriptions(&packet) {
             connection.output.wait_until(|| !connection.awaits_subscriptions(&packet)).await;
         }
-        if matches!(packet, Packet::Ack { kind: AckKind::Released, .. })
-            && !session.is_ready()
-        {
+        if matches!(packet, Packet::Ack { kind: AckKind::Released, .. }) && !session.is_ready() {
             Box::pin(session.ready()).await;
         }
         if let Some(error) = session.close_reason() {
