@@ -443,6 +443,14 @@ groups:
           summary: 'Records were deleted before queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} had delivered them'
           description: 'Raise the retention of its topic, or add consumers. See "A queue loses records to retention" in docs/operations/troubleshooting.md.'
 
+      - alert: CorelaneMqttMemoryHigh
+        expr: max by (job, instance, kind) (corelane_memory_used_bytes{kind=~"mqtt_sessions|mqtt_retained"} / corelane_memory_limit_bytes) > 0.65
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $value | humanizePercentage }} of the budget {{ $labels.kind }} is in use on {{ $labels.instance }}'
+          description: 'One user can fill 77%. Add memory, expire abandoned sessions, or clear retained messages. See docs/guides/mqtt-fleets.md.'
+
       - alert: CorelaneMqttRulePaused
         expr: max by (job) (corelane_mqtt_rules_paused) > 0
         for: 1m

@@ -8,6 +8,7 @@ mod password;
 mod topics;
 
 use std::net::SocketAddr;
+use std::rc::Rc;
 
 pub use broker_config::amqp::GUEST;
 use broker_config::listener::Service;
@@ -295,7 +296,10 @@ async fn verify(messaging: &Messaging, name: &str, password: &[u8]) -> Result<Me
         // Hash the password even for an unknown user, so that all failures take the same time.
         (image.users().credential_or_decoy(name, None), has_credential)
     };
-    let verifying = messaging.passwords.verify(&context.crypto_pool, &credential, password);
+    let verifying = messaging.passwords.verify(&credential, password, |credential, text| {
+        let context = Rc::clone(context);
+        async move { context.crypto_pool.run(move || credential.verify_password(&text)).await }
+    });
     let matches = verifying.await.map_err(|error| error.to_string())? && has_credential;
     // The credential may have changed in the meantime.
     let image = &messaging.topology().image;

@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use std::io;
 use std::rc::Rc;
 
-use broker_security::auth::crypto_pool::CryptoPool;
 use broker_security::limits::CRYPTO_JOBS_PER_SHARD;
+use futures_channel::oneshot;
+use reactor::Priority;
 use reactor::resource::{ClientKey, FairSemaphore};
 use ring::{digest, hmac};
 use subtle::ConstantTimeEq as _;
@@ -25,7 +26,7 @@ pub(crate) struct PasswordCache {
     key: OnceCell<hmac::Key>,
     /// The wrong and the correct passwords. A fleet with an outdated password repeats it without end, and guesses must
     /// not displace the correct ones.
-    verified: RefCell<[BTreeSet<Entry>; 2]>,
+    verified: Rc<RefCell<[BTreeSet<Entry>; 2]>>,
     /// Logins wait here rather than in the crypto pool, so that each can use the results of those before it.
     turns: Rc<FairSemaphore>,
 }
@@ -36,38 +37,27 @@ impl Default for PasswordCache {
     fn default() -> Self {
         Self {
             key: OnceCell::new(),
-            verified: RefCell::default(),
+            verified: Rc::default(),
             turns: FairSemaphore::new(CRYPTO_JOBS_PER_SHARD),
         }
     }
 }
 
 impl PasswordCache {
-    /// Returns whether the credential was derived from `password`.
+    /// Returns whether the credential was derived from `password`. Unless that is known, it calls `hash` to find out.
     ///
     /// # Errors
-    /// Fails if the crypto thread or the kernel's random numbers are unavailable.
-    pub(super) async fn verify(
+    /// Fails if `hash` fails, or if the kernel's random numbers are unavailable.
+    pub(super) async fn verify<F: Future<Output = io::Result<bool>> + 'static>(
         &self,
-        pool: &CryptoPool,
         credential: &Credential,
         password: &[u8],
+        hash: impl FnOnce(Credential, String) -> F,
     ) -> io::Result<bool> {
         let Some(text) = str::from_utf8(password).ok().filter(|text| !text.is_empty()) else {
             return Ok(false);
         };
-        let hash = || {
-            let (credential, text) = (credential.clone(), text.to_owned());
-            pool.run(move || credential.verify_password(&text))
-        };
-        self.get_or_compute(self.entry(credential, password)?, hash).await
-    }
-
-    async fn get_or_compute<F: Future<Output = io::Result<bool>>>(
-        &self,
-        entry: Entry,
-        hash: impl FnOnce() -> F,
-    ) -> io::Result<bool> {
+        let entry = self.entry(credential, password)?;
         let cached = || {
             [true, false]
                 .into_iter()
@@ -76,17 +66,28 @@ impl PasswordCache {
         if let Some(matches) = cached() {
             return Ok(matches);
         }
-        let _turn = self.turns.acquire(ClientKey::current()).await;
+        let turn = self.turns.acquire(ClientKey::current()).await;
         if let Some(matches) = cached() {
             return Ok(matches);
         }
-        let matches = hash().await?;
-        let entries = &mut self.verified.borrow_mut()[usize::from(matches)];
-        if entries.len() >= VERIFIED_PASSWORDS_MAX {
-            entries.clear();
-        }
-        entries.insert(entry);
-        Ok(matches)
+        let (hashing, verified) = (hash(credential.clone(), text.to_owned()), Rc::clone(&self.verified));
+        let (done, outcome) = oneshot::channel();
+        // In a long queue, the client whose turn has come is the one about to time out. A separate task keeps the
+        // result for its next attempt.
+        let job = async move {
+            let result = hashing.await.inspect(|matches| {
+                let entries = &mut verified.borrow_mut()[usize::from(*matches)];
+                if entries.len() >= VERIFIED_PASSWORDS_MAX {
+                    entries.clear();
+                }
+                entries.insert(entry);
+            });
+            drop(turn);
+            let _ = done.send(result);
+        };
+        reactor::spawn_with_context(reactor::scheduling_context(), Priority::Latency, "password-check", job)
+            .detach();
+        outcome.await.map_err(io::Error::other)?
     }
 
     fn entry(&self, credential: &Credential, password: &[u8]) -> io::Result<Entry> {
@@ -130,7 +131,7 @@ pub(super) fn matches_imported_hash(algorithm: &str, hash: &[u8], password: &[u8
 mod tests {
     use std::num::NonZeroU32;
 
-    use broker_config::ids::ShardId;
+    use futures_util::FutureExt as _;
     use wire::scram::Hash;
 
     use super::*;
@@ -148,39 +149,51 @@ mod tests {
         }
     }
 
+    /// A cache, with the number of hashes that it has requested.
+    #[derive(Default)]
+    struct Counting {
+        cache: PasswordCache,
+        hashes: std::cell::Cell<usize>,
+    }
+
+    impl Counting {
+        async fn verify(&self, stored: &str, sent: &str) -> bool {
+            let salted = Hash::Sha256.salt_password(stored, b"salt", NonZeroU32::MIN);
+            let credential = Credential::new(Hash::Sha256, b"salt", NonZeroU32::MIN, &salted);
+            let hash = |credential: Credential, text: String| {
+                self.hashes.update(|count| count + 1);
+                std::future::ready(Ok(credential.verify_password(&text)))
+            };
+            self.cache.verify(&credential, sent.as_bytes(), hash).await.unwrap()
+        }
+    }
+
     #[test]
     fn cached_password_does_not_match_a_changed_credential() {
-        let credential = |password| {
-            let salted = Hash::Sha256.salt_password(password, b"salt", NonZeroU32::MIN);
-            Credential::new(Hash::Sha256, b"salt", NonZeroU32::MIN, &salted)
-        };
-        let run = move || async move {
-            let (cache, pool) = (PasswordCache::default(), CryptoPool::for_shard(ShardId(0)));
-            let (old, new) = (credential("old"), credential("new"));
+        let run = || async {
+            let cache = Counting::default();
             for _ in 0..2 {
-                assert!(cache.verify(&pool, &old, b"old").await.unwrap());
-                assert!(!cache.verify(&pool, &old, b"new").await.unwrap());
-                assert!(!cache.verify(&pool, &new, b"old").await.unwrap());
+                assert!(cache.verify("old", "old").await);
+                assert!(!cache.verify("old", "new").await);
+                assert!(!cache.verify("new", "old").await);
             }
-            assert_eq!(cache.verified.borrow().each_ref().map(BTreeSet::len), [2, 1]);
+            assert_eq!(cache.hashes.get(), 3);
         };
         reactor::Builder::new("test").run(run).unwrap();
     }
 
     #[test]
-    fn concurrent_identical_logins_share_their_hash() {
+    fn identical_logins_share_a_hash_even_if_its_client_has_left() {
         let run = || async {
-            for is_correct in [true, false] {
-                let (cache, hashes) = (PasswordCache::default(), std::cell::Cell::new(0));
-                let hash = || async {
-                    hashes.set(hashes.get() + 1);
-                    reactor::sleep(std::time::Duration::from_millis(1)).await;
-                    Ok(is_correct)
-                };
-                let logins = (0..20).map(|_| cache.get_or_compute(Entry::default(), hash));
-                let results = futures_util::future::join_all(logins).await;
-                assert!(results.into_iter().all(|result| result.unwrap() == is_correct));
-                assert!(hashes.get() <= CRYPTO_JOBS_PER_SHARD, "{hashes:?}");
+            for sent in ["right", "wrong"] {
+                let cache = Counting::default();
+                for _ in 0..CRYPTO_JOBS_PER_SHARD {
+                    assert_eq!(cache.verify("right", sent).now_or_never(), None);
+                }
+                let results =
+                    futures_util::future::join_all((0..20).map(|_| cache.verify("right", sent))).await;
+                assert_eq!(results, [sent == "right"; 20]);
+                assert_eq!(cache.hashes.get(), CRYPTO_JOBS_PER_SHARD);
             }
         };
         reactor::Builder::new("test").run(run).unwrap();

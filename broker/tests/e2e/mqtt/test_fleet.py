@@ -114,7 +114,7 @@ class Anonymous(MqttTest):
 
 
 class Leftovers(FleetTest):
-    settings = {"memory.bytes": 384 << 20, "cores": 1}
+    settings = {"memory.bytes": 512 << 20, "cores": 1}
 
     def abandon_session(self, **options):
         self.session(**options).subscribe(self.topic).disconnect()
@@ -140,11 +140,11 @@ class Leftovers(FleetTest):
         self.await_discard("deleted")
 
     def test_retained_share_leaves_room_for_others_also_after_a_restart(self):
-        fleet, other, payload = self.create_user("fleet"), self.create_user("other"), bytes(512 << 10)
+        fleet, other, payload = self.create_user("fleet"), self.create_user("other"), bytes(64 << 10)
         client = self.client(login=fleet)
         stored = next(n for n in itertools.count() if client.try_publish(f"r/{n}", payload, retain=True) >= 0x80)
-        # The budget of 32 MiB holds 64 of these messages.
-        self.assertEqual(stored, 49)
+        limit = self.broker.nodes[0].metric('corelane_memory_limit_bytes{shard="0",kind="mqtt_retained"')
+        self.assertAlmostEqual(stored * len(payload) / limit, 0.765, delta=0.015)
         for node in self.broker.nodes:
             node.kill()
         self.broker.start()

@@ -292,19 +292,23 @@ fn session_resumes_on_a_node_with_a_far_smaller_budget() {
 fn replicated_state_counts_for_its_owners_also_after_a_failover() {
     let mut harness = Harness::new();
     let [alice, bob] = ["alice", "bob"].map(|user| harness.state.ledger.owner("/", user, ClientKey::UNKNOWN));
-    let budgets = [Budget::MqttSessions, Budget::MqttBacklog, Budget::MqttRelays];
+    let held_by =
+        |harness: &mut Harness, user: &str| harness.state.memory.owner("/", user).held(Budget::MqttSessions);
+    let budgets = [Budget::MqttBacklog, Budget::MqttRelays];
     let connection = harness.subscriber("a", "t");
     harness.lose(connection);
     harness.publish(message("t"));
     harness.step(|state| state.relay(crate::protocol::Relay::Publish(Arc::new(message("u")))));
     let (session_bytes, message_bytes) = (harness.state.memory.total, message("t").bytes());
     for _ in 0..2 {
-        assert_eq!(budgets.map(|budget| alice.held(budget)), [session_bytes, message_bytes, 0]);
-        assert_eq!(budgets.map(|budget| bob.held(budget)), [0; 3]);
+        assert_eq!(budgets.map(|budget| alice.held(budget)), [message_bytes, 0]);
+        assert_eq!([held_by(&mut harness, "alice"), held_by(&mut harness, "bob")], [session_bytes, 0]);
+        assert_eq!(budgets.map(|budget| bob.held(budget)), [0; 2]);
         assert_eq!(bob.held_by_namespace(Budget::MqttRelays), message_bytes);
         harness.fail_over();
     }
     harness.step(|state| state.delete(&name("a")));
     harness.relay();
-    assert_eq!(budgets.map(|budget| alice.held_by_namespace(budget)), [0; 3]);
+    assert_eq!(budgets.map(|budget| alice.held_by_namespace(budget)), [0; 2]);
+    assert_eq!(held_by(&mut harness, "alice"), 0);
 }
