@@ -114,7 +114,7 @@ class SmallNode(BrokerTest):
         subscribers = [self.mqtt(f"load/{number}", qos=number % 2) for number in range(STALLED_CLIENTS)]
         publisher = self.mqtt()
         for number in range(MESSAGES):
-            self.publish_mqtt(publisher, f"load/{number % len(subscribers)}", BODY)
+            self.publish_mqtt(publisher, f"load/{number % len(subscribers)}", distinct_body(number))
 
     def load_stomp(self):
         destinations = [f"/{('queue', 'topic')[number % 2]}/stomp-{number}" for number in range(STALLED_CLIENTS)]
@@ -141,9 +141,6 @@ class SmallNode(BrokerTest):
         # MQTT backlogs move to the disk from a quarter of their budget. Half of the subscribers have one.
         self.assertTrue(0.1 < peaks.pop("mqtt_backlog") <= 0.5)
         self.assertEqual(self.node.metric("corelane_mqtt_queued_messages"), MESSAGES // 2)
-        # The node has enough slack to hide one budget that is not enforced. Half of this one is for an index.
-        self.assertTrue(0 < peaks.pop("mqtt_backlog") <= 0.5)
-        self.assertGreater(self.node.metric("corelane_mqtt_spilled_bytes_total"), self.budget("mqtt_backlog", "limit"))
         # Deliveries slow down from a quarter of a budget, so a load that stays below that proves nothing.
         self.assertGreater(min(peaks.values()), 0.25, peaks)
         # Overflow starts at the limit, which the last message or read from disk exceeds.

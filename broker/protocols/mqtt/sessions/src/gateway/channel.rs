@@ -19,9 +19,9 @@ use reactor::{Instant, YieldBudget};
 use tracing::warn;
 
 use super::barriers::Barriers;
+use super::inbox::SharedPublication;
 use super::inbox::room_in;
 use super::pipeline::Fence;
-use super::inbox::SharedPublication;
 use super::session::Connection;
 use crate::limits::{BATCH_BYTES, ITEMS_PER_YIELD, STALL_TIMEOUT, STALLED_INBOX_TIMEOUT};
 use crate::protocol::{
@@ -302,7 +302,7 @@ impl Channel {
         match notice {
             Notice::Deliver(publication, recipients) => {
                 let publication =
-                    mqtt.gateway.retained_copies.share(publication, &mqtt.messaging.context.shard.ledger);
+                    mqtt.gateway.large_messages.share(publication, &mqtt.messaging.context.shard.ledger);
                 for recipient in recipients {
                     self.with_connection(recipient.connection, |connection| {
                         connection.receive(|inbox| inbox.deliver(&publication, recipient));

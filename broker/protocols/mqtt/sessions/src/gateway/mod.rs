@@ -7,7 +7,7 @@
 //! | `inbox` | the packets that wait to be written to a connection, and its deliveries in flight |
 //! | `channel` | exchanges the commands and notices of all connections with one coordinator |
 //! | `barriers` | waits for the relays and the routes of a coordinator |
-//! | `sharing` | keeps one copy of a retained message for all connections |
+//! | `sharing` | keeps one copy of a large message for all connections |
 //! | `blocking` | makes publishers wait while a coordinator has no room |
 //! | `admin` | lists and deletes sessions |
 
@@ -36,8 +36,8 @@ use reactor::sync::Semaphore;
 use tracing::warn;
 use wire::kafka::{ErrorCode, Str};
 
-use self::channel::{Channel, Completion, Waiter};
 pub use self::blocking::{Obstacle, ParkedCharge};
+use self::channel::{Channel, Completion, Waiter};
 pub use self::inbox::{Delivery, Event};
 pub use self::publishing::FailedTarget;
 pub use self::session::Session;
@@ -57,7 +57,7 @@ pub(crate) struct ShardState {
     /// The total of all [`ParkedCharge`]s.
     parked_bytes: Cell<usize>,
     pub(crate) retained_reads: Semaphore,
-    pub(crate) retained_copies: sharing::RetainedCopies,
+    pub(crate) large_messages: sharing::LargeMessages,
 }
 
 impl Default for ShardState {
@@ -65,9 +65,11 @@ impl Default for ShardState {
         Self {
             channels: OnceCell::new(),
             has_topics: Cell::new(false),
-            topic_creation: Semaphore::new(1), blocks: blocking::Blocks::default(), parked_bytes: Cell::new(0),
+            topic_creation: Semaphore::new(1),
+            blocks: blocking::Blocks::default(),
+            parked_bytes: Cell::new(0),
             retained_reads: Semaphore::new(RETAINED_READS_MAX),
-            retained_copies: sharing::RetainedCopies::default(),
+            large_messages: sharing::LargeMessages::default(),
         }
     }
 }
@@ -154,7 +156,8 @@ impl Mqtt {
 
 impl Subscribers for Mqtt {
     fn block_for(&self, vhost: &str, message: &Message) -> Option<Rc<Block>> {
-        let topic = self.has_blocks(vhost).then(|| wire_mqtt::topic::from_routing_key(&message.routing_key))??;
+        let topic =
+            self.has_blocks(vhost).then(|| wire_mqtt::topic::from_routing_key(&message.routing_key))??;
         self.block_of(vhost, &topic)
     }
 

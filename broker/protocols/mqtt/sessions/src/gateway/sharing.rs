@@ -1,7 +1,7 @@
-//! Keeps one copy of a large retained message on a shard, however many of its clients receive it.
+//! Keeps one copy of a large message on a shard, however many of its clients receive it.
 //!
-//! A fleet that downloads a firmware image subscribes at different times, so each client's copy arrives separately: first
-//! from the retained store, and then from its coordinator.
+//! A fleet that downloads a firmware image subscribes or resumes at different times, so each client's copy arrives
+//! separately, from the retained store or from its coordinator.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -11,12 +11,12 @@ use std::sync::{self, Arc};
 use broker_ledger::Ledger;
 
 use super::inbox::SharedPublication;
-use crate::Publication;
 use crate::limits::SMALL_MESSAGE_BYTES_MAX;
+use crate::{Publication, Qos};
 
-/// The large retained messages that a shard has in memory, by [`Publication::topic_hash`].
+/// The latest large message of each topic that a shard has in memory, by [`Publication::topic_hash`].
 #[derive(Default)]
-pub(crate) struct RetainedCopies {
+pub(crate) struct LargeMessages {
     by_topic: RefCell<BTreeMap<u64, Known>>,
     /// The size of `by_topic` after the freed messages were last removed from it.
     live: Cell<usize>,
@@ -28,7 +28,7 @@ struct Known {
     in_inboxes: rc::Weak<SharedPublication>,
 }
 
-impl RetainedCopies {
+impl LargeMessages {
     /// Replaces a publication by an equal one that is already in memory, if there is one.
     pub(crate) fn deduplicate(&self, publication: &mut Arc<Publication>) {
         if !is_worth_sharing(publication) {
@@ -62,7 +62,7 @@ impl RetainedCopies {
 }
 
 fn is_worth_sharing(publication: &Publication) -> bool {
-    publication.retain && publication.bytes() > SMALL_MESSAGE_BYTES_MAX
+    (publication.retain || publication.qos > Qos::AtMostOnce) && publication.bytes() > SMALL_MESSAGE_BYTES_MAX
 }
 
 #[cfg(test)]
@@ -74,7 +74,7 @@ mod tests {
 
     #[test]
     fn only_equal_retained_messages_share_their_memory() {
-        let (copies, ledger) = (RetainedCopies::default(), Ledger::new(MemoryScale::STANDARD));
+        let (copies, ledger) = (LargeMessages::default(), Ledger::new(MemoryScale::STANDARD));
         let image = |byte| {
             Arc::new(Publication {
                 retain: true,

@@ -123,7 +123,7 @@ pub async fn read(mqtt: &Rc<Mqtt>, vhost: &str, filter: &str, after: Option<Stri
     match call(mqtt, action, deadline).await {
         Response::Page(mut page) => {
             for publication in &mut page.publications {
-                mqtt.gateway.retained_copies.deduplicate(publication);
+                mqtt.gateway.large_messages.deduplicate(publication);
             }
             Some(page)
         }
