@@ -2,9 +2,7 @@
 
 import json
 import os
-import pathlib
 import subprocess
-import tempfile
 import threading
 import time
 
@@ -35,16 +33,6 @@ def cli_json(node, line):
 
 def run(*args):
     subprocess.run(args, check=True, capture_output=True)
-
-
-def small_disk(case):
-    """Mounts a 400 MB file system for the duration of the test and returns its path."""
-    disk = pathlib.Path(tempfile.mkdtemp(dir=WORK))
-    image = disk.with_suffix(".img")
-    run("mkfs.ext4", "-q", image, "400M")
-    run("mount", "-o", "loop", image, disk)
-    case.addCleanup(run, "umount", "--lazy", disk)
-    return disk
 
 
 def await_ready(nodes):

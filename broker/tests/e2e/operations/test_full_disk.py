@@ -1,7 +1,6 @@
 """A disk that is full of messages which the broker must copy before it can delete them."""
 
 import contextlib
-import os
 import shutil
 import time
 import unittest
@@ -10,10 +9,9 @@ import pika
 from confluent_kafka import AcknowledgeType, Producer, ShareConsumer
 
 from testkit.cases import Broker, close_quietly
+from testkit.disks import leave_free, small_disk
 from testkit.environment import TIMEOUT
 from testkit.polling import eventually
-
-from helpers import small_disk
 
 RESERVE_BYTES = 16 << 20
 # The space for messages, which is several times what they may borrow from the reserve.
@@ -35,8 +33,7 @@ class OneNode(unittest.TestCase):
 
     def shrink_disks(self):
         for disk in self.disks:
-            with open(disk / "ballast", "wb") as file:
-                os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(disk).free - RESERVE_BYTES - USABLE_BYTES)
+            leave_free(disk, RESERVE_BYTES + USABLE_BYTES)
 
     def channel(self, blocked_seconds=TIMEOUT):
         connection = pika.BlockingConnection(self.broker.parameters(blocked_connection_timeout=blocked_seconds))

@@ -16,11 +16,12 @@ import urllib.request
 import pika
 
 from testkit.certificates import openssl
+from testkit.disks import small_disk
 from testkit.environment import ROOT, WORK
 from testkit.ports import free_port
 from testkit.security import NODE_PORTS, PROTOCOLS, SECRET, BrokerTestCase, Node, eventually, run_cli, write_file
 
-from helpers import await_ready, cli_json_lines, leave_open, run, settle, share_consumer, small_disk, transactional
+from helpers import await_ready, cli_json_lines, leave_open, run, settle, share_consumer, transactional
 
 MONITORING_DIR = ROOT / "deploy/monitoring"
 RULES = (MONITORING_DIR / "alerts.yml").read_text()

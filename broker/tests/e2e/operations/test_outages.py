@@ -11,7 +11,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from testkit.security import BrokerTestCase, eventually
 
-from helpers import await_ready, cli_json, cli_json_lines, leave_open, run, small_disk, transactional
+from helpers import await_ready, cli_json, cli_json_lines, leave_open, run, transactional
 
 
 class Outages(BrokerTestCase):
