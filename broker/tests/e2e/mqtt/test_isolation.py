@@ -9,7 +9,7 @@ SESSIONS = "__mqtt_sessions"
 
 
 class LeaderlessCoordinator(MqttTest):
-    nodes = 3
+    nodes, settings = 3, {"share.coordinator.state.topic.replication.factor": 1}
 
     def partitions(self):
         return self.broker.json("topic", "describe", SESSIONS)["partitions"]
@@ -30,6 +30,7 @@ class LeaderlessCoordinator(MqttTest):
     def test_it_delays_only_the_publishes_that_its_sessions_subscribe_to(self):
         gateway, other, failing = self.broker.nodes
         self.broker.cli("topic", "create", SESSIONS, "-p", 3, "-r", 1)
+        self.broker.cli("topic", "create", "__mqtt_retained", "-p", 1, "-r", 3)
         (victim,), (reader_id, writer_id, waiter_id) = self.client_ids(3, 1), self.client_ids(1, 3)
         self.client(victim, clean=False).subscribe("delayed").disconnect()
         failing.kill()
@@ -64,6 +65,8 @@ class ReplacedConnection(MqttTest):
         channel.queue_declare("history", durable=True)
         channel.queue_bind("history", "amq.topic", "door")
         door = self.raw_session(node=gateway)
+        door.publish("door", b"unknown", 1, retain=True)
+        door.expect(PUBACK)
         # The gateway cannot finish the first message, and holds the second one behind it.
         for node in others:
             node.pause()
@@ -76,7 +79,7 @@ class ReplacedConnection(MqttTest):
         self.session(node=others[0]).publish("door", "closed", retain=True)
         self.broker.start()
         self.client(node=gateway).publish("barrier", "", retain=True).publish("door", "end")
-        watcher.expect("closed", "end")
+        watcher.expect("unknown", "closed", "end")
         self.client().subscribe("door").expect("closed")
         history = list(iter(lambda: channel.basic_get("history", auto_ack=True)[2], None))
         self.assertEqual(history[-2:], [b"closed", b"end"])
