@@ -459,6 +459,14 @@ groups:
           summary: 'An MQTT rule in {{ $labels.job }} is paused because its owner lacks a permission'
           description: '`corelane mqtt rule list` names the rule and the reason. See "Repair a rule" in docs/guides/mqtt-rules.md.'
 
+      - alert: CorelaneMqttPublishersWaiting
+        expr: sum by (job) (corelane_mqtt_waiting_publishers) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: 'MQTT publishers in {{ $labels.job }} are waiting for room'
+          description: 'Check the disks and `corelane namespace list`. See "Full disks and quotas" in docs/reference/mqtt.md.'
+
       - alert: CorelaneMqttRuleStalled
         expr: max by (job) (corelane_mqtt_rule_stalled_partitions) > 0
         for: 5m

@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
+from testkit.disks import small_disk
 from testkit.security import BrokerTestCase, eventually
 
 from helpers import await_ready, cli_json, cli_json_lines, leave_open, run, transactional
