@@ -18,7 +18,7 @@ use reactor::sync::Notify;
 
 use super::SessionCoordinator;
 use crate::limits::{REQUEST_TIMEOUT, RETRY_DELAY, ROUTE_UPDATE_TIMEOUT_MIN};
-use crate::routes::{Advertiser, REGISTRY_SHARD, Receipt, Request, Response, Update};
+use crate::routes::{Advertiser, Position, REGISTRY_SHARD, Receipt, Request, Response, Update};
 use crate::state::State;
 
 /// A node and its term.

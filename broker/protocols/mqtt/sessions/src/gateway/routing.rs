@@ -129,7 +129,7 @@ impl Mqtt {
             reactor::yield_if_needed().await;
             let image = self.messaging.context.shard.image();
             let epoch = image.topic(MQTT_SESSIONS_TOPIC)?.partition(update.partition)?.leader_epoch;
-            let writer = self.route_writer().filter(|_| epoch.0 == update.position.0)?;
+            let writer = self.route_writer().filter(|_| epoch.0 == update.position.leader_epoch)?;
             if writer.registry.borrow_mut().apply(update, &mut cursor)? {
                 if writer.registry.borrow().has_overflowed && !writer.has_warned.replace(true) {
                     let limit_bytes = self.capacity.routes;

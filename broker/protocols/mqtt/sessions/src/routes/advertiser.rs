@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Page, Receipt, RouteKey, Update};
+use super::{Page, Position, Receipt, RouteKey, Update};
 use crate::limits::{CHANGED_ROUTES_MAX, ROUTE_PAGE_KEYS};
 
 /// The progress of one node.
@@ -50,7 +50,7 @@ impl Advertiser {
     pub(crate) fn next_update(
         &mut self,
         partition: i32,
-        position: (i32, u64),
+        position: Position,
         version: u64,
         first_key_from: impl Fn(RouteKey) -> Option<RouteKey>,
     ) -> Update {

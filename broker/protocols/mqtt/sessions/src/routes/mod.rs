@@ -51,13 +51,22 @@ pub(crate) enum Response {
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
 pub(crate) struct Update {
     pub(crate) partition: i32,
-    /// The leader epoch of the coordinator, and the number of the update in that epoch.
-    pub(crate) position: (i32, u64),
+    pub(crate) position: Position,
     /// The [`Receipt::token`] under which the node has applied all earlier updates, or `None` to ask for it.
     token: Option<u64>,
     /// Keys, and whether the partition now has them.
     changes: Vec<(RouteKey, bool)>,
     page: Option<Page>,
+}
+
+/// The order of a partition's updates.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Position {
+    pub(crate) leader_epoch: i32,
+    /// The version of the coordinator's metadata. Unlike the epoch of an unreplicated partition, a restart raises it.
+    pub(crate) image_version: u64,
+    /// The number of updates that the coordinator has created.
+    pub(crate) number: u64,
 }
 
 /// All keys of a partition from `first` to `last`, in ascending order. The pages of a *sweep* cover all keys.

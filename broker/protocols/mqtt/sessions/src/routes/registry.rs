@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{CopiedPage, Page, RouteKey, RouteTable, Term, Update};
+use super::{CopiedPage, Page, Position, RouteKey, RouteTable, Term, Update};
 use crate::limits::ROUTE_PAGE_KEYS;
 use crate::partition_set::PartitionSet;
 
@@ -16,7 +16,7 @@ pub(crate) struct Registry {
     /// See [`Receipt::token`](super::Receipt::token).
     pub(crate) token: u64,
     /// The [`Update::position`] of each partition's latest update.
-    positions: BTreeMap<i32, (i32, u64)>,
+    positions: BTreeMap<i32, Position>,
     bytes_max: usize,
     /// The partitions of which a key did not fit, since their last sweep began.
     lacking: PartitionSet,

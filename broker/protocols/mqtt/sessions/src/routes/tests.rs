@@ -9,14 +9,18 @@ use crate::limits::{CHANGED_ROUTES_MAX, ROUTE_PAGE_KEYS};
 #[derive(Default)]
 struct Leader {
     partition: i32,
-    position: (i32, u64),
+    position: Position,
     keys: BTreeSet<RouteKey>,
     advertiser: Advertiser,
 }
 
 impl Leader {
     fn new(partition: i32, epoch: i32, filters: &[&str]) -> Self {
-        let mut leader = Self { partition, position: (epoch, 0), ..Self::default() };
+        let mut leader = Self {
+            partition,
+            position: Position { leader_epoch: epoch, ..Position::default() },
+            ..Self::default()
+        };
         for filter in filters {
             leader.toggle(filter);
         }
@@ -41,7 +45,7 @@ impl Leader {
     }
 
     fn next_update(&mut self) -> Update {
-        self.position.1 += 1;
+        self.position.number += 1;
         self.advertiser
             .next_update(self.partition, self.position, 1, |from| self.keys.range(from..).next().copied())
     }
@@ -100,7 +104,7 @@ fn partition_is_skipped_only_after_its_whole_sweep() {
     leader.toggle_many(0..2 * ROUTE_PAGE_KEYS.get());
     while leader.advertiser.has_work() {
         assert_eq!((targets(&registry, "other"), leader.advertiser.confirmed), (vec![0], 0));
-        leader.toggle(&format!("during/{}", leader.position.1));
+        leader.toggle(&format!("during/{}", leader.position.number));
         leader.send_one(&mut registry);
     }
     assert!(leader.is_known_to(&registry) && leader.advertiser.confirmed == 1);
