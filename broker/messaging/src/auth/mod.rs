@@ -173,7 +173,7 @@ impl User {
         let user = Self::new(messaging, peer, device_user, Method::Device(self.name))
             .and_then(|user| user.revocation(&messaging.topology().image).map_or(Ok(user), Err))
             .inspect_err(|reason| {
-                report_rejection(&messaging.context, peer, CloseReason::Authentication, reason)
+                report_rejection(&messaging.context, peer, CloseReason::Authentication, reason);
             })
             .ok()?;
         peer.session.borrow_mut().principal = user.session.principal.clone();
