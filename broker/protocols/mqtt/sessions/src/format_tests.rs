@@ -9,14 +9,14 @@ use broker_config::ids::{NodeId, ShardAddress, ShardId};
 use rkyv::rancor::Error;
 use rkyv::{Archive, Serialize};
 
-use crate::protocol::{self, ChannelId, ConnectionId, GroupKey, Member, Sequence, SessionId};
+use crate::protocol::{self, ConnectionId, GroupKey, Member, Sequence, SessionId};
 use crate::{Publication, Qos, SessionError, SessionKey, SessionSummary, Subscription, Will};
 
 const GATEWAY: ChannelId = ChannelId { address: ShardAddress::new(NodeId(1), ShardId(2)), nonce: 3 };
 const MEMBER: Member = Member { partition: 4, session: SessionId(5) };
 
 #[derive(Archive, Serialize, Debug, Clone)]
-struct LinkId {
+struct ChannelId {
     address: ShardAddress,
     nonce: u64,
 }
@@ -24,7 +24,7 @@ struct LinkId {
 #[derive(Archive, Serialize, Debug, Clone)]
 enum Request {
     Submit { batch: Arc<CommandBatch>, first_epoch: Option<i32> },
-    Poll { gateway: LinkId, position: Option<u64> },
+    Poll { gateway: ChannelId, position: Option<u64> },
     Relay { source: i32, relays: Vec<(u64, Relay)> },
     List { vhost: Option<String>, client_id: Option<String>, after: Option<SessionKey> },
     Delete(SessionKey),
@@ -41,7 +41,7 @@ enum Response {
 
 #[derive(Archive, Serialize, Debug, Clone)]
 struct CommandBatch {
-    gateway: LinkId,
+    gateway: ChannelId,
     first: u64,
     commands: Vec<Command>,
 }
@@ -149,7 +149,7 @@ enum Record {
     Truncate(SessionId, Sequence),
     Reserve(SessionId, u16),
     Release(SessionId, u16),
-    Gateway(LinkId, Option<Progress>),
+    Gateway(ChannelId, Option<Progress>),
     Member(Arc<GroupKey>, Member, MemberStatus),
     Relay(u64, Relay),
     RelaysCommitted(u64),
@@ -169,7 +169,7 @@ struct SessionMetadata {
 
 #[derive(Archive, Serialize, Debug, Clone)]
 enum Presence {
-    Online { gateway: LinkId, connection: ConnectionId },
+    Online { gateway: ChannelId, connection: ConnectionId },
     Offline { since_ms: i64 },
 }
 

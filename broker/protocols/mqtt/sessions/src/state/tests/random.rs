@@ -87,7 +87,7 @@ impl World {
                 Notice::Release(connection, sequence) => {
                     self.receive(connection, |inbox| inbox.release(sequence));
                 }
-                Notice::Close(..) | Notice::Superseded(_) | Notice::Reset { .. } => {}
+                Notice::Close(..) | Notice::Superseded(_) | Notice::Reset { .. } | Notice::Generation(_) => {}
             }
         }
     }
