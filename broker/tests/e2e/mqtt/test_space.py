@@ -5,6 +5,7 @@ import itertools
 import os
 import select
 import unittest
+from concurrent.futures import ThreadPoolExecutor, wait
 
 from testkit.cases import Broker, corelane_only, slow
 from testkit.disks import leave_free, small_disk
@@ -207,12 +208,14 @@ class FullDisk(OwnBroker):
             self.broker.nodes[0].kill()
             self.broker.start()
             (publisher := self.raw()).publish("0", payload(count), 1)
+        channel = self.channel(self.broker.nodes[-1], confirm=True)
+        amqp = ThreadPoolExecutor().submit(list, (channel.basic_publish("amq.topic", "7", PADDING) for _ in range(50)))
+        self.assertFalse(wait([amqp], 2).done, "an AMQP publisher waits too")
         # The other backlogs share their segments with these.
         for index in range(4):
             drain(self.raw(topics[index], clean=False), range(index, count, 8))
         publisher.expect(PUBACK)
-        for number in range(50):
-            publish(publisher, "7", number)
+        amqp.result(TIMEOUT)
         for index in range(4, 8):
             drain(self.raw(topics[index], clean=False), range(index, count, 8))
 
