@@ -65,6 +65,7 @@ impl SessionCoordinator {
 
     /// Waits until all nodes route to the current subscriptions. This is cancel safe.
     pub(super) async fn confirm_routes(&self) -> Option<()> {
+        self.log.check_serving().ok()?;
         let Advertising { peers, confirmed, .. } = &self.advertising;
         let (version, shard) = (self.state.borrow().routes_version(), &self.log.shard);
         let has_version =
@@ -83,7 +84,8 @@ impl SessionCoordinator {
     }
 
     pub(super) fn has_unconfirmed_routes(&self) -> bool {
-        self.advertising.confirmed.get() < self.state.borrow().routes_version()
+        // A stopped coordinator has dropped its state.
+        self.log.is_stopped() || self.advertising.confirmed.get() < self.state.borrow().routes_version()
     }
 
     /// Starts the task of a node, which runs until the result is dropped.
@@ -128,8 +130,12 @@ impl SessionCoordinator {
 
     fn next_update(&self, advertiser: &mut Advertiser) -> Update {
         self.advertising.updates.update(|count| count + 1);
-        let (state, position) = (self.state.borrow(), (self.log.epoch.0, self.advertising.updates.get()));
-        let partition = self.log.partition.id.index;
+        let position = Position {
+            leader_epoch: self.log.epoch.0,
+            image_version: self.log.shard.image_version(),
+            number: self.advertising.updates.get(),
+        };
+        let (state, partition) = (self.state.borrow(), self.log.partition.id.index);
         advertiser
             .next_update(partition, position, state.routes_version(), |from| state.first_route_from(from))
     }
