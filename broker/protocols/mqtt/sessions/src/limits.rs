@@ -105,6 +105,8 @@ pub(crate) const GATEWAY_UNRESPONSIVE_TICKS: u32 = 8;
 pub(crate) const GATEWAY_LOST_TICKS: u32 = 40;
 /// The ticks without a request after which a coordinator discards the state that deduplicates a gateway's commands.
 pub(crate) const GATEWAY_FORGOTTEN_TICKS: u32 = 14_400;
+/// The size of the relays for a partition from which the publishers of shared subscriptions wait for them.
+pub(crate) const LANE_CONGESTED_BYTES: usize = 256 << 10;
 /// The ticks without progress after which the relays for a partition no longer delay any commands.
 pub(crate) const LANE_STALLED_TICKS: u32 = 4;
 /// The number of wills that a coordinator publishes together.

@@ -272,6 +272,9 @@ pub(crate) enum Reply {
     Failed(SessionError),
     /// The publication is stored, but further ones for this partition must wait until it has room.
     StoredButFull(i32),
+    /// The publication is stored, but waits in the congested lane to this partition. The gateway slows its publisher
+    /// down by acknowledging it only after [`Barrier::Lane`].
+    Queued(i32),
 }
 
 /// A message from a coordinator to a gateway.

@@ -25,8 +25,8 @@ use super::pipeline::Fence;
 use super::session::Connection;
 use crate::limits::{BATCH_BYTES, ITEMS_PER_YIELD, STALL_TIMEOUT, STALLED_INBOX_TIMEOUT};
 use crate::protocol::{
-    ChannelId, Command, CommandBatch, ConnectionId, Notice, Outstanding, PartitionSet, Reply, Request,
-    Response, Room,
+    Barrier, ChannelId, Command, CommandBatch, ConnectionId, Notice, Outstanding, PartitionSet, Reply,
+    Request, Response, Room,
 };
 use crate::{Mqtt, SessionError};
 
@@ -202,7 +202,10 @@ impl Channel {
             let mut replies = replies.into_iter().peekable();
             for waiter in waiters {
                 let reply = replies.next_if(|(number, _)| *number == self.resolved.get());
-                waiter.resolve(reply.map_or_else(|| otherwise.clone(), |(_, reply)| reply));
+                match reply.map_or_else(|| otherwise.clone(), |(_, reply)| reply) {
+                    Reply::Queued(lane) => self.await_barrier(&mqtt, Barrier::Lane(lane), waiter),
+                    reply => waiter.resolve(reply),
+                }
                 self.resolved.update(|number| number + 1);
                 budget.step().await;
             }
@@ -231,7 +234,7 @@ impl Channel {
                 self.outstanding.set(Some(submitted.outstanding));
                 for (id, stamp) in submitted.stamps {
                     self.with_connection(id, |connection| {
-                        *connection.stamp.borrow_mut() = Some(Arc::new(stamp))
+                        *connection.stamp.borrow_mut() = Some(Arc::new(stamp));
                     });
                 }
                 Some(submitted.replies)

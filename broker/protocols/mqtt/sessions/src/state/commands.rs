@@ -1,5 +1,6 @@
 //! Applies the commands of gateways exactly once.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::records::{Presence, Record};
@@ -10,6 +11,8 @@ use crate::protocol::{
     Sequence, SessionId,
 };
 use crate::{Publication, Qos, SessionError, Subscription};
+
+const UNAVAILABLE: Reply = Reply::Failed(SessionError::Unavailable);
 
 impl State {
     /// Applies the commands of a batch that have not been applied yet, and returns the replies to the batch. Returns
@@ -30,38 +33,35 @@ impl State {
             *reply == Reply::Failed(SessionError::QuotaExceeded)
                 && batch.commands.get((number - batch.first) as usize).is_some_and(Command::is_publication)
         });
+        // A full lane fails only the later publications with the same publisher and topic.
+        let flow =
+            |number| batch.publication(number).map(|publication| (&publication.origin, &publication.topic));
+        let mut broken_flows: BTreeSet<_> = progress
+            .replies
+            .iter()
+            .filter(|(_, reply)| *reply == UNAVAILABLE)
+            .filter_map(|(number, _)| flow(*number))
+            .collect();
         let (records_before, relays_before) = (self.journal.records.len(), self.relays.end);
         while let Some(command) = batch.commands.get((progress.next - batch.first) as usize)
             && !self.is_step_over()
         {
             let relay_end = self.relays.end;
-            let mut reply = match command {
-                Command::Publish(publication) | Command::Stamped(publication, _)
-                    if follows_failover && publication.qos == Qos::AtMostOnce =>
-                {
-                    Reply::Done
-                }
-                Command::Publish(publication) => self.publish(publication),
-                Command::Stamped(publication, stamp) => self.publish_stamped(publication, stamp),
-                Command::Fence(stamp) => {
-                    self.learn_fences(stamp);
-                    Reply::Done
-                }
-                Command::Withdrawn => Reply::Failed(SessionError::Unavailable),
-                Command::Connect(connect) => {
-                    self.connect(batch.gateway, ConnectionId(progress.next), connect)
-                }
-                Command::Session(connection, operation) => {
-                    match self.session_of(batch.gateway, *connection) {
-                        Some(id) => self.operate(id, operation),
-                        None => Reply::Failed(SessionError::Unavailable),
-                    }
-                }
+            let mut reply = if flow(progress.next).is_some_and(|flow| broken_flows.contains(&flow)) {
+                UNAVAILABLE
+            } else {
+                self.execute(batch.gateway, progress.next, command, follows_failover)
             };
             let must_wait = std::mem::take(&mut self.step.has_used_reserve)
                 || (self.relays.end > relay_end && !self.has_room_to_relay());
-            if must_wait && self.is_upgraded && reply == Reply::Done && command.is_publication() {
-                reply = Reply::StoredButFull(self.partition);
+            if reply == UNAVAILABLE {
+                broken_flows.extend(flow(progress.next));
+            } else if self.is_upgraded && reply == Reply::Done && command.is_publication() {
+                if must_wait {
+                    reply = Reply::StoredButFull(self.partition);
+                } else if !matches!(command, Command::Session(..)) {
+                    reply = self.relays.congested_since(relay_end).map_or(Reply::Done, Reply::Queued);
+                }
             }
             if reply != Reply::Done {
                 progress.replies.push((progress.next, reply));
@@ -86,6 +86,33 @@ impl State {
 
     pub(super) fn session_of(&self, gateway: ChannelId, connection: ConnectionId) -> Option<SessionId> {
         self.gateways.get(&gateway)?.connections.get(&connection).copied()
+    }
+
+    fn execute(
+        &mut self,
+        gateway: ChannelId,
+        number: u64,
+        command: &Command,
+        follows_failover: bool,
+    ) -> Reply {
+        match command {
+            Command::Publish(publication) | Command::Stamped(publication, _)
+                if follows_failover && publication.qos == Qos::AtMostOnce =>
+            {
+                Reply::Done
+            }
+            Command::Publish(publication) => self.publish(publication),
+            Command::Stamped(publication, stamp) => self.publish_stamped(publication, stamp),
+            Command::Fence(stamp) => {
+                self.learn_fences(stamp);
+                Reply::Done
+            }
+            Command::Withdrawn => UNAVAILABLE,
+            Command::Connect(connect) => self.connect(gateway, ConnectionId(number), connect),
+            Command::Session(connection, operation) => {
+                self.session_of(gateway, *connection).map_or(UNAVAILABLE, |id| self.operate(id, operation))
+            }
+        }
     }
 
     fn operate(&mut self, id: SessionId, operation: &Operation) -> Reply {
@@ -159,7 +186,10 @@ impl State {
         if self.sessions[&id].reserved.contains(&packet_id) {
             return Reply::Done;
         }
-        if !self.can_store() || !self.has_relay_room(targets) {
+        if !self.has_relay_room(targets) {
+            return UNAVAILABLE;
+        }
+        if !self.can_store() {
             return Reply::Failed(SessionError::QuotaExceeded);
         }
         self.record(Record::Reserve(id, packet_id));

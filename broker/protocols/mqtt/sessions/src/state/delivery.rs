@@ -51,6 +51,7 @@ impl SubscriptionOptions {
 
 impl State {
     /// Routes a publication from a gateway. Fails with `QuotaExceeded` if it must be stored and there is no room.
+    /// Fails with `Unavailable` if it needs a full lane.
     pub(super) fn publish(&mut self, publication: &Arc<Publication>) -> Reply {
         if !self.can_store() {
             let is_queued = |(_, subscribed): &(_, SubscriptionOptions)| {
@@ -63,7 +64,7 @@ impl State {
             }
         }
         if self.lacks_room_to_assign(publication) {
-            return Reply::Failed(SessionError::QuotaExceeded);
+            return Reply::Failed(SessionError::Unavailable);
         }
         self.route(publication);
         Reply::Done

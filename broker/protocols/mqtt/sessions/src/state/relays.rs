@@ -15,7 +15,7 @@ use broker_ledger::{Budget, Ledger, Tally};
 use super::State;
 use super::records::Record;
 use crate::Publication;
-use crate::limits::{BATCH_BYTES, LANE_STALLED_TICKS};
+use crate::limits::{BATCH_BYTES, LANE_CONGESTED_BYTES, LANE_STALLED_TICKS};
 use crate::protocol::{ChannelId, PartitionSet, Relay};
 
 /// An upper bound on the number of relays or revocations that a coordinator creates in a millisecond.
@@ -110,6 +110,13 @@ impl Relays {
                 self.stalled.insert(*target);
             }
         }
+    }
+
+    /// Returns the longest lane of the relays from `start` on, if it is congested.
+    pub(super) fn congested_since(&self, start: u64) -> Option<i32> {
+        let targets = self.pending.range(start..).flat_map(|(_, pending)| pending.remaining.iter());
+        let (bytes, target) = targets.map(|target| (self.lanes[&target].bytes, target)).max()?;
+        (bytes >= LANE_CONGESTED_BYTES).then_some(target)
     }
 
     fn busy(&self) -> PartitionSet {

@@ -31,6 +31,14 @@ impl Harness {
         self.run(Command::Session(connection, operation))
     }
 
+    /// Adds a session of partition 1 to the group `$share/g/t`.
+    fn add_remote_member(&mut self) {
+        let group = Arc::new(GroupKey { vhost: "/".to_owned(), filter: "$share/g/t".to_owned() });
+        let joining =
+            Relay::Member(group, Member { partition: 1, session: SessionId(0) }, MemberStatus::Online);
+        self.step(|state| state.accept(1, &[(0, joining)]));
+    }
+
     fn tick_times(&mut self, count: u32) {
         (0..count).for_each(|_| self.step(|state| state.tick(|_| true)));
     }
@@ -172,20 +180,34 @@ fn stalled_lane_rejects_only_its_own_publications() {
     harness.tick_times(LANE_STALLED_TICKS);
     assert!(!harness.state.waits_for_relays());
     let replies = [1, 2, 2].map(|lane| harness.relay_to(connection, &[lane], 1_000));
-    assert_eq!(replies, [Reply::Failed(SessionError::QuotaExceeded), Reply::Done, Reply::Done]);
+    assert_eq!(replies, [Reply::Failed(SessionError::Unavailable), Reply::Done, Reply::Done]);
 }
 
 #[test]
 fn group_skips_the_members_of_a_stalled_partition() {
     let mut harness = Harness::upgraded();
     harness.subscriber("a", "$share/g/t");
-    let group = Arc::new(GroupKey { vhost: "/".to_owned(), filter: "$share/g/t".to_owned() });
-    let joining = Relay::Member(group, Member { partition: 1, session: SessionId(0) }, MemberStatus::Online);
-    harness.step(|state| state.accept(1, &[(0, joining)]));
+    harness.add_remote_member();
     for _ in 0..2 {
         (0..4).for_each(|_| _ = harness.run(Command::Publish(Arc::new(message("t")))));
         harness.tick_times(LANE_STALLED_TICKS);
     }
     assert_eq!(harness.state.next_relays(1).len(), 2);
     assert_eq!(harness.backlogs(), ["alice 6"]);
+}
+
+#[test]
+fn group_behind_a_stalled_lane_slows_and_then_rejects_only_its_own_publishers() {
+    let mut harness = Harness::upgraded();
+    harness.subscriber("a", "other");
+    harness.add_remote_member();
+    let publish = |(topic, bytes)| {
+        Command::Publish(Arc::new(Publication { payload: vec![0; bytes].into(), ..message(topic) }))
+    };
+    let batch =
+        harness.batch([("t", 0), ("t", BUDGETS.relays / 2), ("t", 0), ("other", 0)].map(publish).to_vec());
+    let expected =
+        [(batch.first + 1, Reply::Queued(1)), (batch.first + 2, Reply::Failed(SessionError::Unavailable))];
+    assert_eq!(harness.submit(&batch), expected);
+    assert_eq!(harness.backlogs(), ["alice 1"]);
 }
