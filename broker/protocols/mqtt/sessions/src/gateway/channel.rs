@@ -19,9 +19,7 @@ use reactor::{Instant, YieldBudget};
 use tracing::warn;
 
 use super::barriers::Barriers;
-use super::inbox::SharedPublication;
 use super::inbox::room_in;
-use super::pipeline::Fence;
 use super::session::Connection;
 use crate::limits::{BATCH_BYTES, ITEMS_PER_YIELD, STALL_TIMEOUT, STALLED_INBOX_TIMEOUT};
 use crate::protocol::{
