@@ -5,7 +5,7 @@ import threading
 
 import pika
 from confluent_kafka import Producer
-from confluent_kafka.admin import AdminClient, NewPartitions
+from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
 
 from testkit.cases import Broker, corelane_only, slow
 from testkit.environment import TIMEOUT, WORK, unique
@@ -59,6 +59,11 @@ class RuleTest(MqttTest):
 
     def device(self):
         return self.session().subscribe(f"{self.topic}/#")
+
+    def leaders(self):
+        admin = AdminClient(self.broker.kafka_config() | {"log_level": 0})
+        partitions = admin.list_topics(self.topic, TIMEOUT).topics[self.topic].partitions
+        return [partitions[index].leader for index in sorted(partitions)]
 
     def metric(self, name):
         return sum(node.metric(name) for node in self.broker.nodes)
@@ -283,6 +288,43 @@ class Failovers(RuleTest):
             latest[key] = value
         self.assertEqual(latest, dict.fromkeys(keys, count - 1))
 
-    def leaders(self):
-        topics = AdminClient(self.broker.kafka_config() | {"log_level": 0}).list_topics(timeout=TIMEOUT).topics
-        return {partition.leader for partition in topics[self.topic].partitions.values()}
+
+class CoordinatorOutages(RuleTest):
+    """The only replica of the only session coordinator is on node 3."""
+
+    nodes = 3
+
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        admin = AdminClient(cls.broker.kafka_config())
+        admin.create_topics([NewTopic("__mqtt_sessions", 1, replica_assignment=[[3]])])["__mqtt_sessions"].result()
+
+    def stall(self, *values):
+        """Leaves node 1 with records that it cannot pass on, after ten others. Returns the rule and the partition."""
+        self.device().disconnect()
+        name, partition = self.from_kafka(), self.leaders().index(1)
+        self.produce(*numbers(10), partition=partition)
+        self.await_state(name, "running", 0)
+        self.broker.nodes[2].kill()
+        self.produce(*values, partition=partition)
+        eventually(lambda: self.broker.nodes[0].metric("corelane_mqtt_rule_stalled_partitions") == 1)
+        self.await_state(name, "stalled", len(values))
+        return name, partition
+
+    def test_failed_round_is_repeated_before_later_records(self):
+        self.stall(*numbers(100)[10:])
+        eventually(lambda: "session coordinator is unavailable" in self.broker.nodes[0].log_text(), "a failure", 90)
+        self.broker.start()
+        self.session().expect(*numbers(100))
+
+    def test_deposed_leader_cannot_repeat_an_old_record_after_a_new_one(self):
+        name, partition = self.stall("old")
+        self.broker.nodes[0].pause()
+        self.broker.nodes[2].start()
+        eventually(lambda: self.leaders()[partition] > 1)
+        self.produce("new", partition=partition)
+        self.await_state(name, "running", 0)
+        (device := self.session()).expect(*numbers(10), "old", "new")
+        self.broker.start()
+        device.expect_silence(2)

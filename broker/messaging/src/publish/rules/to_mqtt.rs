@@ -100,6 +100,8 @@ impl Worker<'_> {
             }
             let Ok(taken) = self.store.take(HOLDER, limits).await else { return };
             if !self.round(&sender, &stored, taken).await {
+                // If the coordinator is full, each retry would only add duplicates for the subscribers of the others.
+                sender.ready().await;
                 return;
             }
             self.wait.set(None);
