@@ -156,7 +156,7 @@ impl Connection {
             match action {
                 Action::Send(number, publication, targets) => self.send(number, &publication, targets),
                 Action::Relay(number, publication, packet_id, targets) => {
-                    self.relay(number, publication, packet_id, targets)
+                    self.relay(number, publication, packet_id, targets);
                 }
                 Action::AwaitLanes(number, lanes) => self.await_lanes(number, lanes),
                 Action::Release(number, packet_id) => {

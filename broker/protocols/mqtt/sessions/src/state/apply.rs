@@ -49,7 +49,7 @@ impl State {
                 self.relays.insert(*number, relay, relay.receivers(self.partition_count), &self.ledger);
             }
             Record::RelayTo(number, targets, relay) => {
-                self.relays.insert(*number, relay, *targets, &self.ledger)
+                self.relays.insert(*number, relay, *targets, &self.ledger);
             }
             Record::LaneCommitted(target, end) => self.relays.advance(*target, *end),
             Record::Fence(change) => self.fences.apply(change),

@@ -217,7 +217,7 @@ impl State {
             match relay {
                 Relay::Publish(publication) => self.route(publication),
                 Relay::Stamped(publication, stamp) => {
-                    self.on_behalf_of(stamp, |state| state.route(publication))
+                    self.on_behalf_of(stamp, |state| state.route(publication));
                 }
                 Relay::Member(group, member, status) => {
                     self.record(Record::Member(Arc::clone(group), *member, *status));
