@@ -320,6 +320,20 @@ class Monitoring(BrokerTestCase):
         cli_json_lines(node, "config set backup.interval.ms=1000")
         self.await_alerts(*alerts)
 
+    def test_alerts_fire_for_paused_and_stalled_mqtt_rules(self):
+        node = self.start_node({})
+        cli_json_lines(node, "namespace create acme --storage 1KiB")
+        cli_json_lines(node, "topic create acme.commands -p 1")
+        cli_json_lines(node, "produce acme.commands", "\n".join(map(str, range(5000))))
+        cli_json_lines(node, "amqp permission set ann --vhost acme --configure .* --write .* --read .*")
+        self.start_prometheus([node])
+        self.await_alerts("NamespaceFull")
+        cli_json_lines(node, "mqtt rule from-kafka down acme.commands all --from-beginning --owner ann --vhost acme")
+        self.await_alerts("MqttRuleStalled")
+        self.assertNotIn("MqttRulePaused", self.fired())
+        cli_json_lines(node, "amqp permission delete ann --vhost acme -y")
+        self.await_alerts("MqttRulePaused")
+
     def test_every_tiering_alert_fires(self):
         bucket, copy = WORK / "tiering-bucket", WORK / "tiering-copy"
         bucket.mkdir()

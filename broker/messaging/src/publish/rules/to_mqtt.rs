@@ -95,7 +95,7 @@ impl Worker<'_> {
             }
             self.wait.update(|since| since.or_else(|| Some(reactor::now())));
             sender.ready().await;
-            if blocked_reason_in(self.messaging, &self.queue.vhost).is_some() {
+            if self.lacks_space() {
                 return;
             }
             let Ok(taken) = self.store.take(HOLDER, limits).await else { return };
@@ -164,6 +164,15 @@ impl Worker<'_> {
         let (vhost, found) =
             (topology.vhost(&self.queue.vhost)?, Found { reaches_mqtt: true, ..Found::default() });
         Some(Destinations::new(sender, &topology, vhost, &found, &mut Message::default()).into())
+    }
+
+    /// Returns whether the rule must wait for a disk or quota like any publisher. It must not if its own progress is what
+    /// frees the space. The coordinators still stop it when they are full.
+    fn lacks_space(&self) -> bool {
+        let topology = self.messaging.topology();
+        let topic = self.queue.topic().and_then(|id| topology.image.topic_by_id(&id));
+        topic.is_some_and(|topic| !topic.config.retention_consumed)
+            && blocked_reason_in(self.messaging, &self.queue.vhost).is_some()
     }
 
     fn is_paused(&self) -> bool {
