@@ -41,19 +41,14 @@ impl Access {
     pub(crate) fn may_publish(&self, name: &str) -> bool {
         let grants = self.grants();
         grants.may_write
-            && (!topic::is_system(name) || self.is_own_bridge_state(name))
+            && (!topic::is_system(name)
+                || bridge_of(name).is_some_and(|id| Some(id) == self.client.identity().client_id))
             && grants.topics.as_ref().is_none_or(|topics| topics.may_write(self.client.identity(), name))
     }
 
     /// Returns whether the client may publish at all.
     pub(crate) fn may_write_exchange(&self) -> bool {
         self.grants().may_write
-    }
-
-    /// Returns whether a mosquitto bridge with this client's ID reports on a topic that it is connected.
-    pub(crate) fn is_own_bridge_state(&self, name: &str) -> bool {
-        let id = name.strip_prefix("$SYS/broker/connection/").and_then(|rest| rest.strip_suffix("/state"));
-        id.is_some() && id == self.client.mqtt_client_id.get().map(String::as_str)
     }
 
     /// Writes a denied use of a topic or filter to the audit log, as `VHOST:TOPIC` outside the default virtual host.
@@ -99,4 +94,9 @@ impl Access {
         }
         self.grants.borrow()
     }
+}
+
+/// Returns the client ID in a topic on which a mosquitto bridge reports its state, or `None` for any other topic.
+pub(crate) fn bridge_of(name: &str) -> Option<&str> {
+    name.strip_prefix("$SYS/broker/connection/")?.strip_suffix("/state")
 }

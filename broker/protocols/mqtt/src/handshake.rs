@@ -22,7 +22,7 @@ use wire::kafka::Str;
 use wire_mqtt::properties::Property;
 use wire_mqtt::{Connect, Encoder, Failure, Header, ReasonCode, Version};
 
-use crate::access::Access;
+use crate::access::{Access, bridge_of};
 use crate::connection::{MqttConnection, Terms, session_failure};
 use crate::limits::{PACKET_BYTES_MAX, TOPIC_ALIASES_MAX};
 use crate::login::Login;
@@ -108,7 +108,7 @@ impl Handshake<'_> {
         let access = Access::new(&mqtt.messaging, client);
         // A mosquitto bridge has this will by default, and works without it.
         connect.will.take_if(|will| {
-            access.is_own_bridge_state(will.message.topic) && !access.may_publish(will.message.topic)
+            bridge_of(will.message.topic).is_some() && !access.may_publish(will.message.topic)
         });
         let will_topic = connect.will.as_ref().map(|will| will.message.topic);
         if let Some(topic) = will_topic.filter(|topic| !access.may_publish(topic)) {

@@ -8,6 +8,7 @@ use broker_metadata::records::acl::Access as Operation;
 use broker_metrics::discards::{Reason, Resource};
 use wire_mqtt::{Failure, Qos, ReasonCode};
 
+use crate::access::bridge_of;
 use crate::connection::MqttConnection;
 
 /// The reason why a message is not published.
@@ -33,7 +34,7 @@ impl MqttConnection {
             return Ok(());
         }
         let failure = self.deny(Operation::Write, name);
-        Err(if self.access.is_own_bridge_state(name) {
+        Err(if bridge_of(name).is_some() {
             Rejection::BridgeState(failure)
         } else if self.access.may_write_exchange() {
             Rejection::Denied(failure)

@@ -54,7 +54,8 @@ class SystemTopics(MqttTest):
         client.subscribe(state).subscribe(VERSION).receive()
         for name in (VERSION, state):
             self.assertEqual(client.try_publish(name, "forged", retain=True), NOT_AUTHORIZED)
-            self.assertEqual(self.unconnected().connect("a", self.login, will_topic=name), NOT_AUTHORIZED)
+        self.assertEqual(self.unconnected().connect("a", self.login, will_topic=VERSION), NOT_AUTHORIZED)
+        self.raw(will_topic=state).close()
         channel = self.channel(confirm=True, vhost=self.vhost)
         channel.exchange_bind("amq.topic", "amq.fanout")
         for exchange in ("amq.topic", "amq.fanout"):
