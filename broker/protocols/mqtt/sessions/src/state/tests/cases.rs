@@ -251,7 +251,7 @@ fn many_matching_subscriptions_cost_bounded_memory() {
     let large = Arc::new(Publication { payload: vec![0; BUDGETS.relays / 4].into(), ..message("large") });
     harness.step(|state| state.publish(&large));
     assert!(harness.state.waits_for_relays());
-    assert_eq!(harness.step(|state| state.publish(&large)), Reply::Failed(SessionError::QuotaExceeded));
+    assert_eq!(harness.step(|state| state.publish(&large)), Reply::Failed(SessionError::Unavailable));
 }
 
 #[test]
