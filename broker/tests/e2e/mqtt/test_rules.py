@@ -200,7 +200,7 @@ class Owners(RuleTest):
     def test_rule_from_kafka_keeps_its_position_until_it_has_a_new_owner(self):
         owner, device = self.create_user("read"), self.device()
         name = self.from_kafka("--owner", owner)
-        for revoke in (("acl", "deny", "USER", "read", "--topic", self.topic), ("user", "delete", "USER", "--yes")):
+        for revoke in (("acl", "deny", "USER", "read", "--topic", self.topic), ("user", "delete", "USER")):
             self.broker.cli(*(owner if word == "USER" else word for word in revoke))
             eventually(lambda: self.metric("corelane_mqtt_rules_paused") == len(self.broker.nodes))
             self.produce(*numbers(5))
@@ -217,6 +217,10 @@ class Owners(RuleTest):
 class Backups(RuleTest):
     nodes, secure = 1, False
     settings = {"remote.log.storage.system.enable": "true", "remote.log.storage.url": f"file://{WORK}/rule-backups"}
+
+    @classmethod
+    def configure(cls, _nodes):
+        (WORK / "rule-backups").mkdir()
 
     def replace_broker(self, settings):
         self.broker.nodes[0].kill()
