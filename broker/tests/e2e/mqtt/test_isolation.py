@@ -1,37 +1,23 @@
 """Tests that the failure of a coordinator or of a gateway harms only the clients that depend on it."""
 
-from testkit.environment import unique
-
 from mqtt_harness import MqttTest
 from raw_mqtt import PUBACK, PUBREC
 
 SESSIONS = "__mqtt_sessions"
+# Three client IDs of one letter for each of three partitions. Their hash is part of the disk format.
+CLIENT_IDS = ["fgn", "ach", "bde"]
 
 
 class LeaderlessCoordinator(MqttTest):
     nodes, settings = 3, {"share.coordinator.state.topic.replication.factor": 1}
 
-    def partitions(self):
-        return self.broker.json("topic", "describe", SESSIONS)["partitions"]
-
-    def client_ids(self, node_id, count):
-        """Returns new client IDs that a node coordinates, as the growth of its log shows."""
-
-        def log_end():
-            return sum(it["end"] or 0 for it in self.partitions() if it["leader"] == node_id)
-
-        found, end = [], log_end()
-        while len(found) < count:
-            self.raw(client_id := unique(), node=self.broker.nodes[0])
-            previous, end = end, log_end()
-            found += [client_id] * (end > previous)
-        return found
-
     def test_it_delays_only_the_publishes_that_its_sessions_subscribe_to(self):
         gateway, other, failing = self.broker.nodes
         self.broker.cli("topic", "create", SESSIONS, "-p", 3, "-r", 1)
         self.broker.cli("topic", "create", "__mqtt_retained", "-p", 1, "-r", 3)
-        (victim,), (reader_id, writer_id, waiter_id) = self.client_ids(3, 1), self.client_ids(1, 3)
+        partitions = self.broker.json("topic", "describe", SESSIONS)["partitions"]
+        by_node = {partition["leader"]: CLIENT_IDS[index] for index, partition in enumerate(partitions)}
+        victim, (reader_id, writer_id, waiter_id) = by_node[3][0], by_node[1]
         self.client(victim, clean=False).subscribe("delayed").disconnect()
         failing.kill()
 
