@@ -1,5 +1,10 @@
 """Tests that every node routes to a subscription from its SUBACK on."""
 
+import pika
+
+from testkit.cases import slow
+from testkit.polling import eventually
+
 from mqtt_harness import MqttTest
 
 
@@ -35,3 +40,22 @@ class ConfiguredPartitions(MqttTest):
         for device in devices:
             publisher.publish(f"commands/{device}", device)
             self.assertEqual(self.client(device, clean=False).texts(1), [device])
+
+
+@slow
+class RestartDuringOutage(MqttTest):
+    nodes, settings = 5, {"cores": 1}
+
+    def test_node_copies_the_routes_of_a_partition_without_a_leader(self):
+        self.broker.cli("topic", "create", "__mqtt_sessions", "-p", 1, "-r", 1)
+        self.session().subscribe("commands").disconnect()
+        others = list(self.broker.nodes)
+        others.pop(self.broker.json("topic", "describe", "__mqtt_sessions")["partitions"][0]["leader"] - 1).kill()
+        others[0].kill()
+        others[0].start()
+        # Wait for the copy. An earlier publish would go to the partition, and wait for it.
+        eventually(lambda: others[0].metric('corelane_memory_used_bytes{shard="0",kind="mqtt_routes"}') > 0)
+        self.channel(others[0], confirm=True).basic_publish("amq.topic", "unrelated", b"")
+        self.channel(others[0]).basic_publish("amq.topic", "commands", b"reboot", pika.BasicProperties(delivery_mode=2))
+        self.broker.start()
+        self.session().expect("reboot")
