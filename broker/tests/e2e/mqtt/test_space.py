@@ -161,6 +161,7 @@ class Cleaning(OwnBroker):
     def test_backup_of_a_cleaned_log_restores_its_backlogs(self):
         (bucket := WORK / unique("bucket")).mkdir()
         settings = {"mqtt.session.partitions": 1, "remote.log.storage.url": f"file://{bucket}"}
+        settings["memory.bytes"] = "540MiB"
         self.create_broker(1, settings).start()
         self.pin_and_drain()
         self.broker.cli("backup", "create", "--cluster")

@@ -7,6 +7,7 @@
 use std::cell::Cell;
 
 use super::SessionCoordinator;
+use super::fragments::Starts;
 use crate::limits::{
     FULL_DISK_INTAKE_DIVISOR, FULL_DISK_SNAPSHOT_BYTES_MAX, LOG_SIZE_FACTOR_MAX, PROMISE_STEP_BYTES,
     PROMISED_SNAPSHOTS, SEGMENT_BYTES_MAX, SNAPSHOT_FLOOR_EIGHTHS, SNAPSHOT_SLACK_BYTES,
@@ -62,19 +63,23 @@ impl SessionCoordinator {
         self.log.account(appended_bytes, self.space.accounted_bytes.replace(bytes), bytes);
     }
 
-    /// Makes a snapshot due if the journal is far larger than the state, as it is after a backlog has been delivered.
+    /// Makes a snapshot due if the journal is far larger than the state, as it is after a backlog has been delivered, or
+    /// if a full disk still has two snapshots.
     pub(super) fn reclaim_disk(&self) {
         self.account(0);
         let threshold = self.log.snapshot_threshold();
-        let journal_bytes = self.log.partition.log.estimated_bytes_from(self.starts.get().kept_from);
-        if journal_bytes > LOG_SIZE_FACTOR_MAX * threshold as u64 && !self.space.is_snapshotting.get() {
+        let Starts { replay_from, kept_from } = self.starts.get();
+        let journal_bytes = self.log.partition.log.estimated_bytes_from(kept_from);
+        let is_due = journal_bytes > LOG_SIZE_FACTOR_MAX * threshold as u64
+            || (kept_from < replay_from && self.disk_room() != Room::Free);
+        if is_due && !self.space.is_snapshotting.get() {
             self.account(threshold);
         }
     }
 
     /// Starts the work that frees disk space. It runs on every tick, because publishers may be waiting for it.
     pub(super) fn check_space(&self) {
-        if self.log.shard.store.is_full() && self.has_item_format() {
+        if self.disk_room() != Room::Free && self.has_item_format() {
             self.reclaim_disk();
         }
         self.wake_reclaimer_if_due();
