@@ -3,7 +3,7 @@
 //! The log starts at a snapshot that is interleaved with changes. A change to a session that the snapshot has not
 //! reached yet is ignored, because the snapshot includes its result.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use broker_ledger::Budget;
@@ -11,6 +11,7 @@ use reactor::resource::ClientKey;
 use wire_mqtt::topic::split_shared;
 
 use super::delivery::SubscriptionOptions;
+use super::filter_map::FilterMap;
 use super::queue::Queue;
 use super::records::{Presence, Record, SessionMetadata};
 use super::{Session, State};
@@ -103,9 +104,12 @@ impl State {
             Some(old) => {
                 (old.memory.bytes() - old.metadata.bytes(), old.subscriptions, old.queue, old.reserved)
             }
-            None => {
-                (0, BTreeMap::new(), Queue::new(self.messages.vhost(&metadata.key.vhost)), BTreeSet::new())
-            }
+            None => (
+                0,
+                FilterMap::default(),
+                Queue::new(self.messages.vhost(&metadata.key.vhost)),
+                BTreeSet::new(),
+            ),
         };
         queue.end = queue.end.max(end);
         queue.sent_below = metadata.sent_below;

@@ -30,6 +30,7 @@ mod commands;
 mod delivery;
 mod fencing;
 mod fetch;
+mod filter_map;
 mod groups;
 mod interest;
 mod invariants;
@@ -57,6 +58,7 @@ use broker_messaging::publish::fences::{Fences, Generation};
 use self::access::{Access, SessionMemory};
 use self::backlog::Backlog;
 use self::delivery::SubscriptionOptions;
+use self::filter_map::FilterMap;
 use self::groups::Groups;
 use self::messages::Messages;
 use self::queue::Queue;
@@ -144,7 +146,7 @@ struct Step {
 
 struct Session {
     metadata: SessionMetadata,
-    subscriptions: BTreeMap<Rc<str>, SubscriptionOptions>,
+    subscriptions: FilterMap<SubscriptionOptions>,
     queue: Queue,
     /// The memory of `metadata` and `subscriptions`, in the account of the session's user.
     memory: Tally,

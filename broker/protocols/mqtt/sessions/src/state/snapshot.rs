@@ -123,9 +123,7 @@ impl State {
 
     fn snapshot_subscription(&mut self, id: SessionId, after: &str) -> Option<Cursor> {
         let session = self.sessions.get(&id)?;
-        let Some((filter, subscribed)) =
-            session.subscriptions.range::<str, _>((Excluded(after), Unbounded)).next()
-        else {
+        let Some((filter, subscribed)) = session.subscriptions.first_after(after) else {
             return Some(Cursor::Queue(id, Sequence::default(), session.queue.end));
         };
         self.journal.push(Record::Subscribe(id, subscribed.to_subscription(filter)));
