@@ -296,13 +296,15 @@ class Failovers(RuleTest):
 class CoordinatorOutages(RuleTest):
     """The only replica of the only session coordinator is on node 3."""
 
-    nodes = 3
+    nodes, settings = 3, {"share.coordinator.state.topic.replication.factor": 1}
 
     @classmethod
     def setUpClass(cls):
         super().setUpClass()
         admin = AdminClient(cls.broker.kafka_config())
         admin.create_topics([NewTopic("__mqtt_sessions", 1, replica_assignment=[[3]])])["__mqtt_sessions"].result()
+        for topic in ("__mqtt_retained", "__share_group_state"):
+            cls.broker.cli("topic", "create", topic, "-p", 1, "-r", 3)
 
     def stall(self, *values):
         """Leaves node 1 with records that it cannot pass on, after ten others. Returns the rule and the partition."""
@@ -318,7 +320,9 @@ class CoordinatorOutages(RuleTest):
 
     def test_failed_round_is_repeated_before_later_records(self):
         self.stall(*numbers(100)[10:])
-        eventually(lambda: "session coordinator is unavailable" in self.broker.nodes[0].log_text(), "a failure", 90)
+        node = self.broker.nodes[0]
+        start = len(node.log_text())
+        eventually(lambda: "session coordinator is unavailable" in node.log_text()[start:], "a failure", 90)
         self.broker.start()
         self.session().expect(*numbers(100))
 

@@ -41,8 +41,8 @@ class MqttConsole(ConsoleTestCase):
 
         cli_json(self.node, "topic create events")
         self.navigate("mqtt/rules")
-        self.run_action("Create a rule: MQTT to Kafka", rule="up", filter="meters/#", topic="events", level="2")
-        self.run_action("Create a rule: Kafka to MQTT", rule="down", topic="events", template="d/{key}", beginning=True)
+        self.run_action("MQTT to Kafka", rule="up", filter="meters/#", topic="events", level="2")
+        self.run_action("Kafka to MQTT", rule="down", topic="events", template="d/{key}", beginning=True)
 
         pages = {"sessions": MARKUP, "sessions/%2F/valve": "commands/valve", "clients": "valve"}
         pages |= {"retained": MARKUP, "rules": "meters/#", "permissions": "alerts"}
