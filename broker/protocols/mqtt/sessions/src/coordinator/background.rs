@@ -97,7 +97,6 @@ impl SessionCoordinator {
 
     fn tick(&self, state: &mut State) {
         let image = self.log.shard.image();
-        state.backlog.limits = self.backlog_limits();
         state.tick(|node| NodeId(node) == image.local_node() || image.is_live(NodeId(node)));
         if !state.busy_lanes().is_empty() {
             // Commands may be waiting for a lane that now counts as stalled.

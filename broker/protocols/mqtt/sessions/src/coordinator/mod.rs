@@ -98,6 +98,7 @@ impl SessionCoordinator {
         self.wait_until(|state| !state.journal.is_full()).await?;
         let mut state = self.state.borrow_mut();
         state.is_upgraded = self.mqtt.is_upgraded();
+        state.backlog.limits = self.backlog_limits();
         state.begin_step(reactor::wall_clock_ms(), self.disk_room());
         state.expiry_max_s = self.log.shard.dynamic_settings().mqtt.session_expiry_max_s;
         state.access = self.log.shard.image();
@@ -263,9 +264,9 @@ impl Coordinator for SessionCoordinator {
         self.assembler.take();
         let mut state = self.state.borrow_mut();
         state.is_upgraded = self.mqtt.is_upgraded();
+        state.backlog.limits = self.backlog_limits();
         state.begin_step(reactor::wall_clock_ms(), self.disk_room());
         state.begin_epoch(self.log.epoch.0);
-        state.backlog.limits = self.backlog_limits();
         if state.has_items() {
             reactor::coverage::reached("MQTT load with items");
         }

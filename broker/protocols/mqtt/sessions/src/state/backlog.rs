@@ -123,7 +123,7 @@ impl State {
     pub(crate) fn backlog_bytes(&self) -> impl Iterator<Item = (&str, u64)> {
         self.messages.by_vhost.iter().map(|(name, vhost)| {
             let overhead = vhost.entries.get() * (PUBLICATION_OVERHEAD_BYTES - STORED_ENTRY_BYTES);
-            (name.as_str(), vhost.bytes.get().saturating_sub(overhead) as u64)
+            (name.as_str(), vhost.live_bytes.get().saturating_sub(overhead) as u64)
         })
     }
 

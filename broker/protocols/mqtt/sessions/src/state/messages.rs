@@ -47,7 +47,8 @@ pub(super) enum Body {
 #[derive(Default)]
 pub(super) struct VhostBacklog {
     pub(super) entries: Cell<usize>,
-    pub(super) bytes: Cell<usize>,
+    /// The size of the queued messages, most of which can be on disk.
+    pub(super) live_bytes: Cell<usize>,
     pub(super) pages: Cell<usize>,
 }
 
@@ -156,11 +157,11 @@ impl Messages {
 impl VhostBacklog {
     pub(super) fn add(&self, entries: usize, bytes: usize) {
         self.entries.update(|total| total + entries);
-        self.bytes.update(|total| total + bytes);
+        self.live_bytes.update(|total| total + bytes);
     }
 
     pub(super) fn remove(&self, entries: usize, bytes: usize) {
         self.entries.update(|total| total - entries);
-        self.bytes.update(|total| total - bytes);
+        self.live_bytes.update(|total| total - bytes);
     }
 }
