@@ -6,6 +6,7 @@ use broker_metadata::messaging::rule::{Authority, Direction, Rule};
 use broker_metadata::messaging::vhost::Vhost;
 use broker_metadata::records::messaging::MessagingRecord;
 use broker_metadata::version::MQTT_ON_THE_LOG;
+use broker_metadata::view::{Operation, TopicRef};
 use wire::amqp::{Exception, ReplyCode};
 use wire::kafka::ErrorCode;
 
@@ -46,7 +47,7 @@ pub(super) fn create(context: &CommandContext<'_>, vhost: &Vhost, wanted: &Rule)
         ))
         .into());
     }
-    let topic = find_topic(context.image, vhost, &wanted.kafka_topic)?;
+    let topic = find_topic(context, vhost, &wanted.kafka_topic)?;
     let mut rule = Rule {
         id: routing::new_queue_id()?.0,
         vhost: vhost.name.to_string(),
@@ -86,9 +87,15 @@ fn is_equivalent(current: &Rule, wanted: &Rule) -> bool {
         && current.owner.user == wanted.owner.user
 }
 
-fn find_topic<'a>(image: &'a MetadataImage, vhost: &Vhost, name: &str) -> Result<&'a Topic, Exception> {
-    let topic =
-        image.topic(name).ok_or_else(|| ReplyCode::NotFound.because(format!("no topic '{name:.255}'")))?;
+fn find_topic<'a>(
+    context: &'a CommandContext<'_>,
+    vhost: &Vhost,
+    name: &str,
+) -> Result<&'a Topic, Exception> {
+    let missing =
+        |_| ReplyCode::NotFound.because(format!("no topic '{name:.255}', or no ACL to describe it"));
+    let topic = context.view().find(TopicRef::Name(name), Operation::Describe).map_err(missing)?;
+    let image = context.image;
     let problem = if !image.namespaces().have_same_owner(&vhost.prefix, name) {
         "is not in the namespace of the vhost"
     } else if topic.internal {
