@@ -193,7 +193,7 @@ impl Device {
         while !(self.workload.is_draining() && in_flight.is_empty()) {
             let free_id = (1..=WINDOW).find(|id| in_flight.iter().all(|packet| packet.packet_id() != *id));
             if let Some(packet_id) = free_id.filter(|_| !self.workload.is_draining()) {
-                pause(&self.random, *self.random.pick(&[100, 300_000])).await;
+                pause(&self.random, *self.random.pick(&[100, 100, 100, 300_000])).await;
                 let number = self.workload.history.borrow().published[index];
                 self.workload.history.borrow_mut().published[index] += 1;
                 let packet =

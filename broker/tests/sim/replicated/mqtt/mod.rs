@@ -82,6 +82,7 @@ struct Plan {
     has_low_memory: bool,
     /// Whether clients keep their connections unless the script or the broker closes them.
     is_scripted: bool,
+    settings: &'static [(&'static str, &'static str)],
 }
 
 impl RunPlan for Plan {
@@ -120,7 +121,7 @@ impl RunPlan for Plan {
 pub(crate) fn run(seed: u64, injected: Option<InjectedBug>) -> Counts {
     let (nodes, has_low_memory) = (harness::node_count(seed), !seed.is_multiple_of(5));
     run_plan(
-        Plan { seed, nodes, has_low_memory, is_scripted: false },
+        Plan { seed, nodes, has_low_memory, is_scripted: false, settings: &[] },
         injected,
         async move |workload, faults| {
             let mut subscribers = Vec::new();
@@ -138,6 +139,8 @@ pub(crate) fn run(seed: u64, injected: Option<InjectedBug>) -> Counts {
             };
             let publishers = spawn_all((0..PUBLISHERS.len()).map(publisher));
 
+            let has_backlog = || workload.history.borrow().published.iter().sum::<u64>() >= 150;
+            workload.within("the first backlogs", until(has_backlog)).await;
             faults.inject_random().await;
             for _ in 0..2 {
                 let event = *faults.random.pick(&PAGING_EVENTS);
@@ -176,8 +179,9 @@ fn run_plan(
     script: impl AsyncFnOnce(&Rc<Workload>, &mut Faults) + 'static,
 ) -> Counts {
     let (random, has_low_memory) = (Random::new(plan.seed, "MQTT limits"), plan.has_low_memory);
+    let settings = plan.settings;
     let prepare = |sim: &Simulation, options: &mut NodeOptions| {
-        options.has_mqtt = true;
+        (options.has_mqtt, options.settings) = (true, settings);
         if has_low_memory {
             sim.set_knob(&MQTT_BACKLOG_BYTES_MAX, random.range(32 << 10..128 << 10));
             sim.set_knob(&SEGMENT_BYTES_MAX, random.range(8 << 10..64 << 10));

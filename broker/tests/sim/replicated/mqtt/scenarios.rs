@@ -7,17 +7,12 @@ use std::rc::Rc;
 
 use broker_metadata::topic_name::{MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC};
 use futures_util::FutureExt as _;
-use futures_util::future::join;
 use reactor::injected_bugs::InjectedBug;
 use reactor::sim::Link;
 use reactor::sleep;
 use testkit::mqtt_packet::{PUBACK, PUBCOMP, PUBREC, PUBREL, Packet, QOS_1, QOS_2, RETAIN};
-use wire::kafka::alter_partition_reassignments::{
-    AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
-};
 
 use super::super::fault_injector::Faults;
-use super::super::faults::address;
 use super::super::harness::{self, Scenario};
 use super::super::inspect::{self, leader_of};
 use super::super::test_cluster::{SECOND, spawn_all, until};
@@ -25,24 +20,34 @@ use super::clients::Device;
 use super::history::Message;
 use super::probes::Prober;
 use super::{
-    PAGING_EVENTS, Plan, Workload, cleaned_logs, coordinator_of, crash_after, partition_of, run_plan,
-    subscribed, times_reached,
+    PAGING_EVENTS, Plan, Workload, cleaned_logs, coordinator_of, crash_after, run_plan, subscribed,
+    times_reached,
 };
 use crate::history::Counts;
 
 /// Each scenario, with the injected bugs that it must detect.
-pub(crate) const SCENARIOS: [(Scenario, &[InjectedBug]); 6] = [
-    (backlog_survives_cleaning, &[InjectedBug::MqttEvictsBacklog, InjectedBug::MqttReclaimsPagedBodies]),
-    (power_fails_after_releases, &[InjectedBug::MqttReclaimsBeforeCommit]),
+pub(crate) const SCENARIOS: [(Scenario, &[InjectedBug]); 7] = [
+    (backlog_survives_cleaning, &[InjectedBug::MqttReclaimsPagedBodies]),
+    (power_fails_after_releases, &[]),
+    (isolated_leader_ends_a_session, &[InjectedBug::MqttReclaimsBeforeCommit]),
     (route_travels_slowly, &[InjectedBug::MqttSubackBeforeRoutes]),
     (gateway_misses_a_subscription, &[InjectedBug::MqttRoutesWithoutLease]),
     (replaced_connection_returns, &[InjectedBug::MqttAdmitsReplacedConnection]),
     (coordinator_has_no_leader, &[InjectedBug::MqttPublishesToAll]),
 ];
 
+/// The setting with which the MQTT topics have one replica.
+const UNREPLICATED: &[(&str, &str)] = &[("share.coordinator.state.topic.replication.factor", "1")];
+
 /// A backlog of several times the memory is cleaned around, and loses its coordinator before and during its delivery.
-pub(crate) fn backlog_survives_cleaning(seed: u64, injected: Option<InjectedBug>) -> Counts {
-    let plan = Plan { seed, nodes: harness::node_count(seed), has_low_memory: true, is_scripted: true };
+fn backlog_survives_cleaning(seed: u64, injected: Option<InjectedBug>) -> Counts {
+    let plan = Plan {
+        seed,
+        nodes: harness::node_count(seed),
+        has_low_memory: true,
+        is_scripted: true,
+        settings: &[],
+    };
     run_plan(plan, injected, async |workload, faults| {
         let mut sleeper = subscribed(workload, "sleeper", "0").await;
         workload
@@ -63,7 +68,13 @@ pub(crate) fn backlog_survives_cleaning(seed: u64, injected: Option<InjectedBug>
 
 /// The power fails whenever space has been released behind a subscriber that stays a constant distance behind.
 fn power_fails_after_releases(seed: u64, injected: Option<InjectedBug>) -> Counts {
-    let plan = Plan { seed, nodes: harness::node_count(seed), has_low_memory: true, is_scripted: true };
+    let plan = Plan {
+        seed,
+        nodes: harness::node_count(seed),
+        has_low_memory: true,
+        is_scripted: true,
+        settings: &[],
+    };
     run_plan(plan, injected, async |workload, faults| {
         let (mut reader, shared) = (subscribed(workload, "reader", "0").await, Rc::clone(workload));
         let mut publisher = Device::new(workload, "publisher".to_owned());
@@ -90,9 +101,32 @@ fn power_fails_after_releases(seed: u64, injected: Option<InjectedBug>) -> Count
     })
 }
 
+/// A leader that is cut off ends a session, which it cannot commit. It later leads again, and needs that backlog.
+fn isolated_leader_ends_a_session(seed: u64, injected: Option<InjectedBug>) -> Counts {
+    let plan = Plan { seed, nodes: 3, has_low_memory: true, is_scripted: true, settings: &[] };
+    run_plan(plan, injected, async |workload, faults| {
+        let mut sleeper = subscribed(workload, "sleeper", "0").await;
+        workload
+            .within("a backlog", publish(&mut Device::new(workload, "publisher".to_owned()), 0..250))
+            .await;
+        settle(workload).await;
+        let leader = coordinator_of("sleeper").unwrap();
+        faults.set_peer_links(leader, Link::Partitioned).await;
+        let ending = Device::new(workload, "sleeper".to_owned()).on(leader).end_session();
+        assert!(reactor::timeout(3 * SECOND, ending).await.is_err());
+        faults.cluster.power_cut(leader).await;
+        let successor = until(|| coordinator_of("sleeper").is_some_and(|node| node != leader));
+        workload.within("another leader", successor).await;
+        sleep(SECOND).await;
+        faults.heal().await;
+        workload.within("the first leader", until(|| coordinator_of("sleeper") == Some(leader))).await;
+        workload.within("the backlog to arrive", receive(workload, &mut sleeper, 250)).await;
+    })
+}
+
 /// A client publishes at the moment of a SUBACK, on a node to which the subscriber's coordinator has a slow link.
 fn route_travels_slowly(seed: u64, injected: Option<InjectedBug>) -> Counts {
-    run_on_cluster(seed, injected, async |workload, faults| {
+    run_on_cluster(seed, injected, &[], async |workload, faults| {
         let (home, gateway) = pick_two_nodes(faults);
         let mut prober = prober_between(workload, home, gateway).await;
         let link = Link::Slow(SECOND / 5);
@@ -106,35 +140,30 @@ fn route_travels_slowly(seed: u64, injected: Option<InjectedBug>) -> Counts {
     })
 }
 
-/// A subscription is acknowledged while a node is cut off. A client of that node publishes before it returns.
+/// A subscription is acknowledged while a node is cut off. A client of that node publishes while it returns.
 fn gateway_misses_a_subscription(seed: u64, injected: Option<InjectedBug>) -> Counts {
-    run_on_cluster(seed, injected, async |workload, faults| {
+    run_on_cluster(seed, injected, UNREPLICATED, async |workload, faults| {
+        // No other node can take over the sender's session, and close its connection.
         let (home, gateway) = pick_two_nodes(faults);
         let mut prober = prober_between(workload, home, gateway).await;
         faults.set_peer_links(gateway, Link::Partitioned).await;
         workload.within("a subscription", prober.listener.subscribe("probe/new")).await;
-        // The node regains its lease through the third node, before the coordinator can reach it.
-        let heal = async {
-            sleep(SECOND / 2).await;
-            let third = 3 - home - gateway;
-            faults
-                .cluster
-                .apply(move |sim, all| sim.set_links(all[third], all[gateway], Link::Healthy))
-                .await;
-            sleep(3 * SECOND).await;
-            faults.heal().await;
+        faults.set_peer_links(gateway, Link::Slow(SECOND / faults.random.range(5..20) as u32)).await;
+        let publish = async {
+            while prober.publish("probe/new").await == 0 {
+                prober.connect().await;
+            }
         };
-        join(prober.publish("probe/new"), heal).await;
+        workload.within("a PUBACK", publish).await;
         workload.within("the probe", prober.receive()).await;
     })
 }
 
 /// A publish is stuck on a node that is cut off, while its client resumes elsewhere and publishes a newer state.
 fn replaced_connection_returns(seed: u64, injected: Option<InjectedBug>) -> Counts {
-    run_on_cluster(seed, injected, async |workload, faults| {
+    run_on_cluster(seed, injected, &[], async |workload, faults| {
         for (topic, flags) in [("door", QOS_1 | RETAIN), ("window", QOS_1)] {
-            let home = leader_of(MQTT_RETAINED_TOPIC, 0).unwrap();
-            let gateway = (home + 1 + faults.random.below(2) as usize) % 3;
+            let (home, gateway) = pick_two_nodes(faults);
             let mut panel = device_of(workload, &format!("{topic}-panel"), home).on(home);
             let mut sensor = device_of(workload, topic, home).on(gateway);
             let state = |text| Packet::publish(flags, 1, topic, text);
@@ -160,29 +189,29 @@ fn replaced_connection_returns(seed: u64, injected: Option<InjectedBug>) -> Coun
     })
 }
 
-/// The only replica of one coordinator is down. Other clients connect, subscribe and publish, also on a node that has
+/// The only replica of a coordinator is down. Other clients connect, subscribe and publish, also on a node that has
 /// restarted since. A publish for a session of that coordinator waits for it.
 fn coordinator_has_no_leader(seed: u64, injected: Option<InjectedBug>) -> Counts {
-    run_on_cluster(seed, injected, async |workload, faults| {
-        let mut stranded = subscribed(workload, "stranded", "stranded/+").await;
-        let (partition, down) = (partition_of("stranded").unwrap(), coordinator_of("stranded").unwrap());
-        workload.within("the reassignment", keep_only_replica(workload, partition, down)).await;
-        sleep(SECOND).await;
+    run_on_cluster(seed, injected, UNREPLICATED, async |workload, faults| {
+        let (other, gateway) = pick_two_nodes(faults);
+        let down = 3 - other - gateway;
+        let mut stranded = device_of(workload, "stranded", down);
+        stranded.subscribe("stranded/+").await;
+        stranded.disconnect();
         faults.cluster.kill(down).await;
         sleep(8 * SECOND).await;
 
-        let (gateway, other) = ((down + 1) % 3, (down + 2) % 3);
         let mut sender = device_of(workload, "sender", other).on(gateway);
         let waiting =
             async move { _ = sender.call(&Packet::publish(QOS_2, 1, "stranded/a", "kept"), PUBREC).await };
-        let waiting = spawn_all([waiting.boxed_local()]);
+        let mut waiting = Box::pin(spawn_all([waiting.boxed_local()]));
         for (topic, restarts) in [("before", false), ("after", true)] {
             let mut reader = device_of(workload, &format!("reader-{topic}"), other).on(other);
             let mut writer = device_of(workload, &format!("writer-{topic}"), other).on(gateway);
             if restarts {
                 faults.cluster.kill(gateway).await;
                 faults.cluster.start(gateway).await;
-                sleep(40 * SECOND).await;
+                sleep(15 * SECOND).await;
             }
             let exchange = async {
                 reader.subscribe(topic).await;
@@ -197,7 +226,10 @@ fn coordinator_has_no_leader(seed: u64, injected: Option<InjectedBug>) -> Counts
                     .fail(&format!("unrelated clients wait {topic} the restart\n{}", inspect::describe()));
             }
         }
-        assert!(coordinator_of("stranded").is_none_or(|node| node == down));
+        assert!(
+            (&mut waiting).now_or_never().is_none(),
+            "a publish was acknowledged without its coordinator"
+        );
         faults.heal().await;
         workload.within("the waiting publish", waiting).await;
         assert_eq!(workload.within("its delivery", stranded.next_message()).await.payload(), "kept");
@@ -208,10 +240,11 @@ fn coordinator_has_no_leader(seed: u64, injected: Option<InjectedBug>) -> Counts
 fn run_on_cluster(
     seed: u64,
     injected: Option<InjectedBug>,
+    settings: &'static [(&'static str, &'static str)],
     script: impl AsyncFnOnce(&Rc<Workload>, &mut Faults) + 'static,
 ) -> Counts {
     run_plan(
-        Plan { seed, nodes: 3, has_low_memory: false, is_scripted: true },
+        Plan { seed, nodes: 3, has_low_memory: false, is_scripted: true, settings },
         injected,
         async |workload, faults| {
             let (mut first, packet) =
@@ -231,8 +264,9 @@ async fn settle(workload: &Workload) {
     sleep(3 * SECOND).await;
 }
 
+/// Returns the leader of the retained messages, which every SUBACK needs, and another node.
 fn pick_two_nodes(faults: &Faults) -> (usize, usize) {
-    let first = faults.random.below(3) as usize;
+    let first = leader_of(MQTT_RETAINED_TOPIC, 0).unwrap();
     (first, (first + 1 + faults.random.below(2) as usize) % 3)
 }
 
@@ -244,24 +278,10 @@ fn device_of(workload: &Rc<Workload>, prefix: &str, node: usize) -> Device {
 }
 
 async fn prober_between(workload: &Rc<Workload>, home: usize, gateway: usize) -> Prober {
-    let sender = device_of(workload, "sender", home).on(gateway);
+    let sender = device_of(workload, "sender", gateway).on(gateway);
     let mut prober = Prober::new(workload, device_of(workload, "listener", home).on(home), vec![sender]);
     prober.connect().await;
     prober
-}
-
-async fn keep_only_replica(workload: &Workload, partition_index: i32, node: usize) {
-    let image = || inspect::newest_image().unwrap();
-    let replicas = Some(vec![inspect::node_at(&image(), address(node)).unwrap().0]);
-    let partitions = vec![ReassignablePartition { partition_index, replicas }];
-    let topics = vec![ReassignableTopic { name: MQTT_SESSIONS_TOPIC.into(), partitions }];
-    let request = AlterPartitionReassignmentsRequest { topics, ..Default::default() };
-    let response = workload.client(0, "operator").call_any(0, &request).await.unwrap();
-    assert_eq!(response.responses[0].partitions[0].error_code, 0, "{response:?}");
-    until(|| {
-        image().topic(MQTT_SESSIONS_TOPIC).unwrap().partition(partition_index).unwrap().replicas.len() == 1
-    })
-    .await;
 }
 
 /// Publishes as the first publisher, one message at a time.

@@ -15,6 +15,7 @@ use std::time::Duration;
 use broker_config::ids::{NodeId, ShardAddress};
 use broker_server::rpc;
 use reactor::Instant;
+use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::sync::Notify;
 use storage::types::Offset;
 
@@ -194,7 +195,7 @@ impl SessionCoordinator {
         let mut marks = Marks::new(if has_items { window } else { 0..window.end });
         if has_items {
             self.mark(&mut marks).await?;
-        } else {
+        } else if !is_injected(InjectedBug::MqttReclaimsBeforeCommit) {
             self.step(|state| state.journal.flush()).await?;
             self.commit().await?;
         }
