@@ -57,6 +57,11 @@ pub async fn wait_for_routing(messaging: &Rc<Messaging>) {
     changes::barrier(messaging).await;
 }
 
+/// Returns the number of copies from this shard that queues and topics have refused because of their stamps.
+pub fn fenced_messages(messaging: &Messaging) -> u64 {
+    messaging.publishing.fenced_messages.get()
+}
+
 pub(crate) fn subscribers(messaging: &Messaging) -> Option<Rc<dyn Subscribers>> {
     messaging.mqtt_subscribers.get()?.upgrade()
 }

@@ -89,6 +89,10 @@ pub fn configured_layout(topic: &str, config: &BrokerConfig, image: &MetadataIma
     }
 }
 
+/// The first bytes of the ID of a restored `__mqtt_sessions`. A log from before cluster version 16 does not name its
+/// topic, so its coordinator has no other way to tell a restore from an upgrade.
+pub const RESTORED_ID_PREFIX: &[u8] = b"backup";
+
 /// The lowest default partition count of `__mqtt_sessions`.
 const MQTT_SESSION_PARTITIONS_MIN: i32 = 4;
 /// The highest partition count of `__mqtt_sessions`. Routes have one bit for each partition.

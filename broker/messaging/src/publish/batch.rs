@@ -9,7 +9,7 @@ use bytes::Bytes;
 use reactor::Instant;
 use reactor::resource::ClientKey;
 use smallvec::SmallVec;
-use wire::kafka::batch_builder::{BatchBuilder, Producer};
+use wire::kafka::batch_builder::{BatchBuilder, NewRecord, Producer};
 use wire::kafka::compression::Codec;
 use wire::kafka::record_batch::{self, Batch, BatchHeader, HEADER_LEN};
 use wire::kafka::record_view::{RecordView, RecordViews};
@@ -81,9 +81,7 @@ impl PendingBatch {
         let first_bytes =
             HEADER_LEN + COPY_OVERHEAD_BYTES + first.message.bytes() + first.message.properties.len();
         let capacity = if first.shared.is_some() { 0 } else { first_bytes.max(expected_bytes) };
-        let builder = BatchBuilder::new_in(Vec::with_capacity(capacity), Codec::None);
-        let records =
-            Records { queue: Arc::clone(first.queue), builder, shared: Vec::new(), shared_bytes: 0 };
+        let records = Records::new(first.queue, capacity);
         Self { records, claims: Claims::default(), client: first.client, created: reactor::now() }
     }
 
@@ -119,6 +117,12 @@ impl PendingBatch {
 }
 
 impl Records {
+    /// Returns an empty batch for a queue.
+    fn new(queue: &Arc<QueueDefinition>, capacity: usize) -> Self {
+        let builder = BatchBuilder::new_in(Vec::with_capacity(capacity), Codec::None);
+        Self { queue: Arc::clone(queue), builder, shared: Vec::new(), shared_bytes: 0 }
+    }
+
     /// Returns the memory that [`Self::build`] needs for shared messages.
     pub(super) fn expansion_bytes(&self) -> usize {
         self.shared.iter().map(|shared| COPY_OVERHEAD_BYTES + shared.message.bytes()).sum()
@@ -154,6 +158,30 @@ impl Claims {
         stamps.sort_unstable();
         stamps.dedup();
         stamps
+    }
+
+    /// Divides a batch between the senders whose stamps are below `pivot` and the others. Each keeps its order.
+    pub(super) fn split(
+        self,
+        batch: &Batch,
+        pivot: Stamp,
+        queue: &Arc<QueueDefinition>,
+    ) -> [(Records, Self); 2] {
+        let mut halves = [(); 2].map(|()| (Records::new(queue, 0), Self::default()));
+        let mut views = records_of(batch);
+        for claim in self.0 {
+            let (records, claims) = &mut halves[usize::from(claim.confirms.stamp.get() >= Some(pivot))];
+            for (_, view) in claim.numbers.clone().zip(&mut views) {
+                let headers: Vec<_> = view
+                    .headers()
+                    .filter_map(|(name, value)| Some((str::from_utf8(name).ok()?, value)))
+                    .collect();
+                let RecordView { timestamp, key, value, .. } = view;
+                records.builder.push(&NewRecord { timestamp, key, value, headers: &headers });
+            }
+            claims.0.push(claim);
+        }
+        halves
     }
 
     pub(super) fn charged_bytes(&self) -> usize {

@@ -10,10 +10,11 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
+use std::sync::Arc;
 
 use broker_coordinator::producer_ids;
 use broker_ledger::Budget;
-use broker_metadata::messaging::queue::{Overflow, QueueStorage};
+use broker_metadata::messaging::queue::{Overflow, QueueDefinition, QueueStorage};
 use broker_metrics::discards::{Reason, Resource};
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::{Instant, Priority};
@@ -47,7 +48,7 @@ struct Key {
     target: Target,
     /// Forwarded messages have their own outboxes, because a full disk still accepts them.
     origin: Origin,
-    /// So do the messages of MQTT clients, because a batch fails if one of its connections has been replaced.
+    /// So do the messages of MQTT clients, because a batch is split if one of its connections has been replaced.
     is_mqtt: bool,
 }
 
@@ -79,6 +80,8 @@ struct Failure {
     /// The number of messages that precede them.
     stored: u32,
     outcome: Outcome,
+    /// The whole batch, if its host has refused one of its stamps.
+    fenced: Option<Box<(Batch, Arc<QueueDefinition>)>>,
 }
 
 impl Outbox {
@@ -139,7 +142,7 @@ impl Outbox {
                 created.max(self.last_response.get()) + messaging.context.shard.disk_timeout(PUBLISH_TIMEOUT);
             let result = match claims.ordered_sender() {
                 Some(sender) if sender.first_failure.get().is_some() => {
-                    Err(Failure { stored: 0, outcome: Outcome::Failed })
+                    Err(Failure { stored: 0, outcome: Outcome::Failed, fenced: None })
                 }
                 sender => {
                     let is_shoveled = sender.is_some_and(|sender| sender.origin == Origin::Client);
@@ -148,6 +151,20 @@ impl Outbox {
                 }
             };
             self.in_flight_bytes.set(0);
+            // Bisection finds the replaced MQTT connections, so that the other senders of the batch do not fail.
+            if let Err(Failure { fenced: Some(fenced), .. }) = &result
+                && let stamps = claims.stamps()
+                && stamps.len() > 1
+            {
+                let (batch, queue) = &**fenced;
+                for (records, claims) in
+                    claims.split(batch, stamps[stamps.len() / 2], queue).into_iter().rev()
+                {
+                    self.waiting.borrow_mut().push_front(PendingBatch { records, claims, client, created });
+                }
+                reactor::yield_if_needed().await;
+                continue;
+            }
 
             let bytes = claims.charged_bytes();
             self.pending_bytes.update(|pending| pending - bytes);
@@ -166,13 +183,24 @@ impl Outbox {
 
     /// Passes a failure to the senders of a batch, and counts the messages of those that ignore it as discarded.
     fn report_failure(&self, messaging: &Messaging, claims: Claims, failure: &Failure) {
+        if let Some(fenced) = &failure.fenced {
+            messaging.publishing.fenced_messages.update(|count| count + fenced.0.header.record_count as u64);
+        }
         let topology = messaging.topology();
         let queue = self.target.part(&topology).and_then(|part| topology.queue_by_id(&Uuid(part.queue)));
         let queue = queue.filter(|queue| matches!(queue.storage, QueueStorage::Temporary { .. }));
         let ignored = claims.resolve(failure.stored, failure.outcome, queue.is_some());
         if let Some(queue) = queue.filter(|_| ignored > 0 && failure.outcome != Outcome::DeadLettered) {
-            let reason = if failure.outcome == Outcome::Rejected { Reason::LengthLimit } else { Reason::SlowSubscriber };
-            messaging.context.shard.discards.count(reason, Resource::queue(&queue.vhost, &queue.name), ignored);
+            let reason = if failure.outcome == Outcome::Rejected {
+                Reason::LengthLimit
+            } else {
+                Reason::SlowSubscriber
+            };
+            messaging.context.shard.discards.count(
+                reason,
+                Resource::queue(&queue.vhost, &queue.name),
+                ignored,
+            );
         }
     }
 
@@ -185,7 +213,7 @@ impl Outbox {
         mut deadline: Instant,
         is_shoveled: bool,
     ) -> Result<(), Failure> {
-        let failed = |outcome| Failure { stored: 0, outcome };
+        let failed = |outcome| Failure { stored: 0, outcome, fenced: None };
         let _memory = match records.expansion_bytes() {
             0 => None,
             bytes => {
@@ -198,6 +226,7 @@ impl Outbox {
             }
         };
         let producer = || self.producer(messaging).ok_or(failed(Outcome::Failed));
+        let stamped_queue = (!senders.stamps.is_empty()).then(|| Arc::clone(&records.queue));
         let whole = records.build(producer()?).ok_or(failed(Outcome::Failed))?;
         self.in_flight_bytes.set(whole.bytes.len());
         let (mut batch, mut may_be_stored) = (whole.clone(), false);
@@ -217,6 +246,10 @@ impl Outbox {
                 StoreError::Failed(code) if is_producer_error(code) && batch.header.base_sequence > 0 => {
                     count
                 }
+                StoreError::Failed(code) if code == ErrorCode::FencedInstanceId.code() => {
+                    let fenced = stamped_queue.map(|queue| Box::new((whole, queue)));
+                    return Err(Failure { fenced, ..failed(Outcome::Invalid) });
+                }
                 error => return Err(failed(self.give_up(messaging, error))),
             };
             if count > 0 {
@@ -228,9 +261,9 @@ impl Outbox {
         }
         // A shovel repeats its messages, so each attempt would add dead letters.
         if is_shoveled {
-            return Err(Failure { stored: count, outcome: Outcome::Rejected });
+            return Err(Failure { stored: count, outcome: Outcome::Rejected, fenced: None });
         }
-        Err(Failure { stored: count, outcome: self.reject(messaging, &whole, count) })
+        Err(Failure { stored: count, outcome: self.reject(messaging, &whole, count), fenced: None })
     }
 
     /// Repeats a batch until it has a result or the deadline has passed, and advances the producer accordingly. Sets

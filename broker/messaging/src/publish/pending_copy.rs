@@ -19,17 +19,45 @@ pub struct PendingCopy {
 /// The number of a publisher's first failed message. The channels to the session coordinators share the fence, so that
 /// they can cancel later messages as soon as any destination reports a failure.
 #[derive(Default)]
-pub struct Fence(Cell<Option<u64>>);
+pub struct Fence {
+    first: Cell<Option<u64>>,
+    /// The coordinators that have failed that message, with one bit for each partition.
+    coordinators: Cell<u64>,
+    /// The only coordinators that the next message is for, or 0 if it is for all.
+    lacking: Cell<u64>,
+}
 
 impl Fence {
     /// Records that the message with this number was not stored.
     pub fn record_failure(&self, number: u64) {
-        self.0.update(|first| Some(first.map_or(number, |first| first.min(number))));
+        if self.first.get().is_none_or(|first| number < first) {
+            self.first.set(Some(number));
+            self.coordinators.set(0);
+        }
+    }
+
+    /// Records that the coordinator of a partition has not stored the message with this number.
+    pub fn record_failure_at(&self, number: u64, partition: i32) {
+        self.record_failure(number);
+        if !self.blocks(number) {
+            self.coordinators.update(|bits| bits | (1 << partition));
+        }
     }
 
     /// Returns whether a message before the one with this number has failed.
     pub fn blocks(&self, number: u64) -> bool {
-        self.0.get().is_some_and(|first| first < number)
+        self.first.get().is_some_and(|first| first < number)
+    }
+
+    /// Returns a test for whether the coordinator of a partition still needs the next message.
+    pub fn take_lacking(&self) -> impl Fn(&i32) -> bool + use<> {
+        let bits = self.lacking.take();
+        move |partition| bits == 0 || bits & (1 << partition) != 0
+    }
+
+    /// Returns the fence for a sender that begins by repeating the first failed message.
+    pub(super) fn for_retry(&self) -> Self {
+        Self { lacking: self.coordinators.clone(), ..Self::default() }
     }
 }
 

@@ -134,10 +134,11 @@ class Leftovers(FleetTest):
         self.assertEqual(self.client(clean=False).connack.SessionExpiryInterval, 1)
         online.publish("online", "kept").expect("kept")
 
-    def test_deleted_user_leaves_no_sessions(self):
+    def test_recreated_user_finds_its_backlog(self):
         self.abandon_session(login=self.create_user("gone"))
         self.api("DELETE", "users/gone")
-        self.await_discard("deleted")
+        self.raw().expect_silence(1)
+        self.session(login=self.create_user("gone")).expect("unread")
 
     def test_retained_share_leaves_room_for_others_also_after_a_restart(self):
         fleet, other, payload = self.create_user("fleet"), self.create_user("other"), bytes(64 << 10)

@@ -1,5 +1,9 @@
 """Tests that the failure of a coordinator or of a gateway harms only the clients that depend on it."""
 
+from confluent_kafka.admin import AdminClient, NewTopic
+
+from testkit.cases import slow
+
 from mqtt_harness import MqttTest
 from raw_mqtt import PUBACK, PUBREC
 
@@ -34,6 +38,7 @@ class LeaderlessCoordinator(MqttTest):
         reader.expect("1", "2", "3")
         self.assertEqual(self.broker.json("mqtt", "session", "describe", reader_id)["subscriptions"], 1)
         waiter.expect_silence()
+        self.eventually(lambda: gateway.metric("corelane_mqtt_stalled_lanes") == 1)
 
         self.broker.start()
         for acknowledgement in (PUBREC, PUBACK):
@@ -69,3 +74,28 @@ class ReplacedConnection(MqttTest):
         self.client().subscribe("door").expect("closed")
         history = list(iter(lambda: channel.basic_get("history", auto_ack=True)[2], None))
         self.assertEqual(history[-2:], [b"closed", b"end"])
+
+
+@slow
+class SharedBatch(MqttTest):
+    nodes, settings = 3, {"cores": 1}
+
+    def test_replaced_connection_fails_no_other_publisher_of_its_batch(self):
+        gateway, _, follower = self.broker.nodes
+        admin = AdminClient(self.broker.kafka_config() | {"log_level": 0})
+        for name, replicas in (("blocked", [1, 3]), ("free", [1, 2])):
+            topic = NewTopic(name, 1, replica_assignment=[replicas], config={"min.insync.replicas": "2"})
+            admin.create_topics([topic])[name].result()
+            self.broker.cli("mqtt", "rule", "to-kafka", name, f"{name}/#", name)
+        first, replaced, other = self.raw(node=gateway), self.raw_session(node=gateway), self.raw(node=gateway)
+        follower.stop()
+        # The first message stays in flight, so the others share a batch.
+        for number, client in enumerate((first, other, replaced, other), 1):
+            client.publish(f"blocked/{number}", b"%d" % number, 1, number)
+            client.expect_silence(0.1)
+        self.session(node=gateway).publish("free/5", "5")
+        self.broker.start()
+        for client in (first, other, other):
+            self.assertLess(client.expect(PUBACK)[2:3], b"\x80")
+        self.assertEqual(self.broker.cli("consume", "blocked", "--from", "beginning", "--exit").split(), list("124"))
+        self.eventually(lambda: gateway.metric("corelane_mqtt_fenced_queue_messages_total") == 1)

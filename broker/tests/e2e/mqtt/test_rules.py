@@ -294,7 +294,7 @@ class Failovers(RuleTest):
 
 
 class CoordinatorOutages(RuleTest):
-    """The only replica of the only session coordinator is on node 3."""
+    """The coordinator of the client ID `f` has its only replica on node 3, and that of `a` on node 2."""
 
     nodes, settings = 3, {"share.coordinator.state.topic.replication.factor": 1}
 
@@ -302,9 +302,15 @@ class CoordinatorOutages(RuleTest):
     def setUpClass(cls):
         super().setUpClass()
         admin = AdminClient(cls.broker.kafka_config())
-        admin.create_topics([NewTopic("__mqtt_sessions", 1, replica_assignment=[[3]])])["__mqtt_sessions"].result()
+        sessions = NewTopic("__mqtt_sessions", 3, replica_assignment=[[3], [2], [3]])
+        admin.create_topics([sessions])["__mqtt_sessions"].result()
         for topic in ("__mqtt_retained", "__share_group_state"):
             cls.broker.cli("topic", "create", topic, "-p", 1, "-r", 3)
+
+    def setUp(self):
+        super().setUp()
+        self.client_id = "f"
+        self.client(self.client_id).disconnect()
 
     def stall(self, *values):
         """Leaves node 1 with records that it cannot pass on, after ten others. Returns the rule and the partition."""
@@ -319,12 +325,15 @@ class CoordinatorOutages(RuleTest):
         return name, partition
 
     def test_failed_round_is_repeated_before_later_records(self):
+        healthy = self.client("a", node=self.broker.nodes[1]).subscribe(f"{self.topic}/#")
         self.stall(*numbers(100)[10:])
         node = self.broker.nodes[0]
         start = len(node.log_text())
         eventually(lambda: "session coordinator is unavailable" in node.log_text()[start:], "a failure", 90)
         self.broker.start()
         self.session().expect(*numbers(100))
+        received = list(iter(lambda: healthy.receive().payload, b"99"))
+        self.assertEqual(received.count(b"10"), 1, "a retry has reached a coordinator that had the record")
 
     def test_deposed_leader_cannot_repeat_an_old_record_after_a_new_one(self):
         name, partition = self.stall("old")

@@ -19,11 +19,11 @@ use super::{Wait, pause_reason};
 use crate::limits::{
     BODY_BYTES_MAX, PUBLISH_BACKOFF_MAX, PUBLISH_BACKOFF_MIN, RULE_ROUND_BYTES_MAX, RULE_ROUND_MESSAGES_MAX,
 };
-use crate::publish::blocked_reason_in;
 use crate::publish::confirms::{ConfirmSink, Origin};
 use crate::publish::fences::{Generation, Stamp};
 use crate::publish::routing::Found;
 use crate::publish::sender::{Destinations, Routes, Sender};
+use crate::publish::{Fence, blocked_reason_in};
 use crate::store::{HolderId, Settlement, Store, StoredMessage, TakeLimits};
 use crate::topology::QueuePart;
 use crate::{Message, Messaging, Topology};
@@ -41,6 +41,8 @@ struct Worker<'a> {
     wait: Rc<Wait>,
     /// The generation of the first round, which fences the earlier leaders of the partition.
     fence: Option<Generation>,
+    /// The offset of the record that has failed last, and where. Its retries skip the coordinators that have it.
+    failure: Option<(i64, Rc<Fence>)>,
     backoff: std::time::Duration,
 }
 
@@ -63,8 +65,16 @@ pub(crate) async fn run(
     }
     let (part, wait) = (QueuePart { queue: queue.id.0, partition }, Rc::default());
     messaging.rules.waits.borrow_mut().insert(part, Rc::downgrade(&wait));
-    let mut worker =
-        Worker { messaging, store, queue, part, wait, fence: None, backoff: PUBLISH_BACKOFF_MIN };
+    let mut worker = Worker {
+        messaging,
+        store,
+        queue,
+        part,
+        wait,
+        fence: None,
+        failure: None,
+        backoff: PUBLISH_BACKOFF_MIN,
+    };
     while !store.is_closed() {
         worker.send_until_failure().await;
         reactor::sleep(worker.backoff).await;
@@ -73,7 +83,7 @@ pub(crate) async fn run(
 }
 
 impl Worker<'_> {
-    /// Runs rounds of growing size. The first has one message, so that a lasting failure causes few duplicates.
+    /// Runs rounds of growing size. The first has one message, so that a lasting failure repeats no others.
     async fn send_until_failure(&mut self) {
         let owner = self.messaging.context.shard.ledger.namespace_owner(&self.queue.vhost);
         let stored = Rc::new(StoredPrefix::default());
@@ -100,7 +110,7 @@ impl Worker<'_> {
             }
             let Ok(taken) = self.store.take(HOLDER, limits).await else { return };
             if !self.round(&sender, &stored, taken).await {
-                // If the coordinator is full, each retry would only add duplicates for the subscribers of the others.
+                // A retry is futile while the coordinator is full.
                 sender.ready().await;
                 return;
             }
@@ -115,8 +125,11 @@ impl Worker<'_> {
     async fn round(&mut self, sender: &Sender, stored: &StoredPrefix, taken: Vec<StoredMessage>) -> bool {
         let records: Vec<_> = taken.iter().map(|it| (it.offset, defect_of(&it.message))).collect();
         let (stored_before, routes) = (stored.messages.get(), self.prepare(sender));
-        for StoredMessage { message, .. } in taken {
+        for StoredMessage { offset, message, .. } in taken {
             let Some(routes) = routes.as_ref().filter(|_| sender.is_ready()) else { break };
+            if let Some((_, failure)) = self.failure.take().filter(|(failed, _)| *failed == offset) {
+                sender.confirms.mqtt_fence.get_or_init(|| Rc::new(failure.for_retry()));
+            }
             // A skipped record keeps its place in the sequence, so that a retry does not count it again.
             let nowhere = Routes::default();
             sender.send(if defect_of(&message).is_none() { routes } else { &nowhere }, &message);
@@ -127,6 +140,10 @@ impl Worker<'_> {
             return false;
         }
         let (finished, unfinished) = records.split_at((stored.messages.get() - stored_before) as usize);
+        if stored.has_failed.get() {
+            self.failure =
+                unfinished.first().map(|(offset, _)| *offset).zip(sender.confirms.mqtt_fence.get().cloned());
+        }
         for (records, settlement) in
             [(finished, Settlement::Acknowledge), (unfinished, Settlement::Undelivered)]
         {

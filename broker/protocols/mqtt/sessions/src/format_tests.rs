@@ -194,6 +194,50 @@ struct DueWill {
     will: Arc<Will>,
 }
 
+#[derive(Archive, Serialize)]
+enum ServiceRequest {
+    Sessions(i32, Request),
+    Retained(RetainedRequest),
+}
+
+#[derive(Archive, Serialize)]
+enum ServiceResponse {
+    Sessions(Response),
+    Retained(RetainedResponse),
+}
+
+#[derive(Archive, Serialize)]
+struct RetainedRequest {
+    leader_epoch: i32,
+    action: Action,
+}
+
+#[derive(Archive, Serialize)]
+enum Action {
+    Store { batch: BatchId, publications: Vec<Arc<Publication>> },
+    Read { vhost: String, filter: String, after: Option<String> },
+}
+
+#[derive(Archive, Serialize)]
+struct BatchId {
+    gateway: ShardAddress,
+    incarnation: u64,
+    sequence: u64,
+}
+
+#[derive(Archive, Serialize)]
+enum RetainedResponse {
+    Stored(Vec<bool>),
+    Page(Page),
+    Unavailable,
+}
+
+#[derive(Archive, Serialize)]
+struct Page {
+    publications: Vec<Arc<Publication>>,
+    next: Option<String>,
+}
+
 /// Asserts that the current type reads a list of old values, and writes it as the same bytes.
 macro_rules! assert_same_format {
     ($old:expr, $current:ty) => {
@@ -311,4 +355,29 @@ fn responses_keep_their_format() {
         Response::Deleted { existed: true },
     ];
     assert_same_format!(responses, protocol::Response);
+}
+
+#[test]
+fn envelopes_keep_their_format() {
+    let batch = BatchId { gateway: GATEWAY.address, incarnation: 1, sequence: 2 };
+    let retained = |action| ServiceRequest::Retained(RetainedRequest { leader_epoch: 3, action });
+    let requests = vec![
+        ServiceRequest::Sessions(4, Request::Poll { gateway: GATEWAY, position: Some(5) }),
+        retained(Action::Store { batch, publications: vec![Arc::default()] }),
+        retained(Action::Read { vhost: "/".to_owned(), filter: "#".to_owned(), after: Some("a".to_owned()) }),
+    ];
+    let bytes = rkyv::to_bytes::<Error>(&requests).unwrap();
+    let current = rkyv::from_bytes::<Vec<crate::service::Request>, Error>(&bytes).unwrap();
+    assert_eq!(rkyv::to_bytes::<Error>(&current).unwrap()[..], bytes[..]);
+
+    let page = Page { publications: vec![Arc::default()], next: Some("a".to_owned()) };
+    let responses = vec![
+        ServiceResponse::Sessions(Response::Replies(replies())),
+        ServiceResponse::Retained(RetainedResponse::Stored(vec![true, false])),
+        ServiceResponse::Retained(RetainedResponse::Page(page)),
+        ServiceResponse::Retained(RetainedResponse::Unavailable),
+    ];
+    let bytes = rkyv::to_bytes::<Error>(&responses).unwrap();
+    let current = rkyv::from_bytes::<Vec<crate::service::Response>, Error>(&bytes).unwrap();
+    assert_eq!(rkyv::to_bytes::<Error>(&current).unwrap()[..], bytes[..]);
 }

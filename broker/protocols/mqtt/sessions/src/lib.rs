@@ -125,6 +125,7 @@ impl Mqtt {
         MqttSnapshot::of(&metrics::Sources {
             counters: &self.counters,
             rules: &self.messaging.rules,
+            fenced_by_queues: broker_messaging::mqtt::fenced_messages(&self.messaging),
             usage,
             retained_messages,
             retained_bytes,
@@ -150,6 +151,7 @@ impl Mqtt {
             total.queued_bytes += usage.queued_bytes;
             total.paged_messages += usage.paged_messages;
             total.nearly_full_sessions += usage.nearly_full_sessions;
+            total.stalled_lanes += usage.stalled_lanes;
             total.bytes += usage.bytes;
         }
         total

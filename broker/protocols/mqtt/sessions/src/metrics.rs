@@ -9,6 +9,7 @@ use crate::types::Usage;
 pub(crate) struct Sources<'a> {
     pub(crate) counters: &'a Counters,
     pub(crate) rules: &'a Rules,
+    pub(crate) fenced_by_queues: u64,
     pub(crate) usage: Usage,
     pub(crate) retained_messages: usize,
     pub(crate) retained_bytes: usize,
@@ -51,6 +52,9 @@ reactor::metrics! {
         expired_sessions: Counter => Mqtt Summed "corelane_mqtt_expired_sessions_total"
             "persistent sessions that ended because they were offline for too long"
             "";
+        fenced: Counter => Mqtt Summed "corelane_mqtt_fenced_messages_total"
+            "late copies that sessions or the retained store refused because their connection or rule leader had been replaced"
+            "";
         wills: Counter => Mqtt Summed "corelane_mqtt_wills_total"
             "will messages that were published"
             "jumps: many clients have lost their connections";
@@ -82,6 +86,12 @@ reactor::metrics! {
             "above 0: find them with `corelane mqtt session list`";
         session_bytes: usize = mqtt.usage.bytes => Mqtt Summed "corelane_mqtt_session_bytes"
             "estimated memory of these sessions and their messages"
+            "";
+        stalled_lanes: usize = mqtt.usage.stalled_lanes => Mqtt Summed "corelane_mqtt_stalled_lanes"
+            "pairs of session coordinators between which wills, QoS 2 or shared messages have not moved for a second"
+            "stays above 0: look for `__mqtt_sessions` in `corelane status`";
+        fenced_by_queues: u64 = mqtt.fenced_by_queues => Mqtt Summed "corelane_mqtt_fenced_queue_messages_total"
+            "late copies that queues or Kafka topics refused because their connection had been replaced"
             "";
         rules_paused: usize = mqtt.rules.paused_count() => Mqtt Summed "corelane_mqtt_rules_paused"
             "rules of the whole cluster whose owner lacks a permission"

@@ -108,6 +108,8 @@ pub struct Usage {
     pub paged_messages: usize,
     /// The number of sessions whose queues are near or at one of their limits.
     pub nearly_full_sessions: usize,
+    /// The number of lanes whose relays make no progress.
+    pub stalled_lanes: usize,
     /// The estimated memory of the sessions and their messages.
     pub bytes: usize,
 }

@@ -72,7 +72,7 @@ impl Channel {
                     _ => Reply::Failed(SessionError::Unavailable),
                 };
             for waiter in waiters {
-                waiter.resolve(reply.clone());
+                waiter.resolve(self.partition, reply.clone());
                 budget.step().await;
             }
         }

@@ -87,7 +87,8 @@ impl Waiter {
         completion.fence.as_ref().is_some_and(|(fence, number)| fence.blocks(*number))
     }
 
-    pub(super) fn resolve(self, reply: Reply) {
+    /// Takes the reply from the coordinator of `partition`.
+    pub(super) fn resolve(self, partition: i32, reply: Reply) {
         match self {
             Self::None => {}
             Self::Reply(sender) => drop(sender.send(reply)),
@@ -95,7 +96,7 @@ impl Waiter {
                 if reply != Reply::Done {
                     completion.has_failed.set(true);
                     if let Some((fence, number)) = &completion.fence {
-                        fence.record_failure(*number);
+                        fence.record_failure_at(*number, partition);
                     }
                 }
                 if let Some(Completion { has_failed, done, .. }) = Rc::into_inner(completion) {
@@ -202,7 +203,7 @@ impl Channel {
                 let reply = replies.next_if(|(number, _)| *number == self.resolved.get());
                 match reply.map_or_else(|| otherwise.clone(), |(_, reply)| reply) {
                     Reply::Queued(lane) => self.await_barrier(&mqtt, Barrier::Lane(lane), waiter),
-                    reply => waiter.resolve(reply),
+                    reply => waiter.resolve(self.partition, reply),
                 }
                 self.resolved.update(|number| number + 1);
                 budget.step().await;

@@ -163,8 +163,10 @@ impl Subscribers for Mqtt {
 
     fn publish(self: Rc<Self>, vhost: &str, message: &Message, copy: PendingCopy) {
         let origin = Arc::new(SessionKey { vhost: vhost.to_owned(), client_id: String::new() });
+        let is_lacking = copy.fence().map(|(fence, _)| fence.take_lacking());
         let Some(publication) = mapping::from_message(origin, message) else { return copy.finish(true) };
         let targets = self.targets(vhost, &publication.topic);
+        let targets = is_lacking.map_or(targets, |is_lacking| targets.iter().filter(is_lacking).collect());
         if targets.is_empty() {
             return copy.finish(true);
         }

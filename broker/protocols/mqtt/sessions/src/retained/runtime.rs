@@ -94,6 +94,7 @@ impl RetainedRuntime {
         self.latest_batches.borrow_mut().insert(batch.gateway, batch);
 
         let is_current = self.check_stamps(&changes).await?;
+        counters.fenced.add(is_current.iter().filter(|is_current| !**is_current).count() as u64);
         let current = changes.into_iter().zip(&is_current).filter(|(_, is_current)| **is_current);
         let messages = current.map(|(Change { publication, user, .. }, _)| Message { publication, user });
         let results = self.append_fitting(messages.collect()).await?;

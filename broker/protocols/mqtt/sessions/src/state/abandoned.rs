@@ -1,5 +1,4 @@
-//! Ends the sessions that no client will resume: those that have been offline for longer than the operator allows, and
-//! those of deleted users (decision 0103).
+//! Ends the sessions that have been offline for longer than the operator allows (decision 0103).
 
 use super::State;
 use super::records::{Presence, SessionMetadata};
@@ -9,10 +8,9 @@ impl State {
     /// Ends a session if it is abandoned, and returns whether it was.
     pub(super) fn end_if_abandoned(&mut self, id: SessionId) -> bool {
         let metadata = &self.sessions[&id].metadata;
-        // The gateway closes the connections of a deleted user.
         let is_abandoned = matches!(metadata.presence, Presence::Offline { .. })
             && !metadata.is_retired()
-            && (self.has_expired(metadata) || !self.access.has_owner(metadata));
+            && self.has_expired(metadata);
         if is_abandoned {
             self.end(id, metadata.clone());
         }

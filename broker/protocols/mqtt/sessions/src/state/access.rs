@@ -5,7 +5,7 @@
 //! the session's queue, or be lost to the authorized members.
 
 use broker_ledger::{Accounts, Budget, Owner};
-use broker_messaging::auth::{GUEST, user_exists};
+use broker_messaging::auth::GUEST;
 use broker_metadata::image::MetadataImage;
 use broker_metadata::messaging::topic_permissions::{Identity, MQTT_EXCHANGE, OTHER_USERS};
 use broker_metadata::messaging::vhost::Permission;
@@ -17,9 +17,6 @@ use super::records::SessionMetadata;
 pub(crate) trait Access {
     /// Returns whether the owner of a session may receive the messages of a topic.
     fn may_read(&self, session: &SessionMetadata, topic: &str) -> bool;
-
-    /// Returns whether the owner of a session still exists.
-    fn has_owner(&self, session: &SessionMetadata) -> bool;
 
     /// Returns whether other users, except superusers, are forbidden to take over the session's client identifier.
     fn is_protected(&self, session: &SessionMetadata) -> bool;
@@ -45,14 +42,6 @@ impl Access for MetadataImage {
         let identity = Identity { user, client_id: Some(&key.client_id) };
         vhost.permissions.get(user).is_some_and(|patterns| patterns.allows(Permission::Read, MQTT_EXCHANGE))
             && topics.is_none_or(|topics| topics.may_read_all(identity, topic))
-    }
-
-    /// A superuser need not be stored, and neither does the holder of a certificate who has a role in a namespace.
-    fn has_owner(&self, SessionMetadata { key, owner, .. }: &SessionMetadata) -> bool {
-        let (user, vhost) = (owner.name.as_str(), self.messaging().vhost(&key.vhost));
-        owner.is_superuser
-            || vhost.is_some_and(|vhost| vhost.permissions.contains_key(user))
-            || user_exists(self, user)
     }
 
     /// Superuser status does not protect the sessions of the development user [`GUEST`], so that its devices can

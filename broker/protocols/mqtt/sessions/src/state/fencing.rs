@@ -56,6 +56,7 @@ impl State {
 
     pub(super) fn publish_stamped(&mut self, publication: &Arc<Publication>, stamp: &Stamp) -> Reply {
         if !self.fences.admits(stamp) {
+            self.counters.fenced.add(1);
             return Reply::Failed(SessionError::TakenOver);
         }
         self.on_behalf_of(stamp, |state| state.publish(publication))

@@ -253,6 +253,7 @@ impl State {
             queued_messages: self.messages.entries + self.messages.paged_entries,
             queued_bytes: self.backlog_bytes().map(|(_, bytes)| bytes).sum(),
             paged_messages: self.messages.paged_entries,
+            stalled_lanes: self.relays.stalled.iter().count(),
             nearly_full_sessions: self.backlog.near_limit.len(),
             bytes: self.memory_bytes().iter().sum(),
         }

@@ -51,10 +51,6 @@ impl Access for Revoked {
         self.is_protected(session)
     }
 
-    fn has_owner(&self, _session: &SessionMetadata) -> bool {
-        true
-    }
-
     fn is_protected(&self, session: &SessionMetadata) -> bool {
         session.key.client_id != self.0
     }
