@@ -2,6 +2,10 @@
 //!
 //! A reader that simply paused would also hold up the client's pings, and the acknowledgements that free the space which
 //! it waits for. Parked publishes keep their order. They have not been acknowledged, so they end with their connection.
+//!
+//! When no more can be parked, a client with deliveries must still be read. MQTT 5 has its oldest publish rejected. In
+//! MQTT 3 that would close the connection, and the client would repeat its publishes before any acknowledgement, forever.
+//! Its publishes are *skipped* instead, and the connection is closed once there is room, so that the client repeats them.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -10,6 +14,7 @@ use std::time::Duration;
 
 use broker_gateway::{Input, InputError};
 use broker_mqtt_sessions::{Obstacle, ParkedCharge, Publication};
+use bytes::Bytes;
 use reactor::metrics::GaugeGuard;
 use wire::amqp::ReplyCode;
 use wire_mqtt::{Failure, Qos, ReasonCode};
@@ -24,6 +29,8 @@ pub(crate) struct Parking<'a> {
     /// The parked publishes with their packet identifiers, oldest first.
     parked: VecDeque<(Publication, u16, ParkedCharge)>,
     parked_bytes: usize,
+    /// The first publish that was skipped, without its contents. All later ones are skipped too.
+    skipped: Option<Box<Publication>>,
     /// The time until the next check. It doubles for as long as no publish passes.
     poll_interval: Duration,
     /// Counts the connection in the gauge of waiting publishers.
@@ -32,16 +39,24 @@ pub(crate) struct Parking<'a> {
 
 impl<'a> Parking<'a> {
     pub(crate) fn new(connection: &'a Rc<MqttConnection>) -> Self {
-        Self { connection, parked: VecDeque::new(), parked_bytes: 0, poll_interval: Duration::ZERO, waiting: None }
+        Self {
+            connection,
+            parked: VecDeque::new(),
+            parked_bytes: 0,
+            skipped: None,
+            poll_interval: Duration::ZERO,
+            waiting: None,
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.parked.is_empty()
+        self.parked.is_empty() && self.skipped.is_none()
     }
 
     /// Publishes, parks or rejects a message.
     pub(crate) async fn publish(&mut self, publication: Publication, id: u16) -> Result<(), Ending> {
-        if self.is_empty() && self.connection.session.is_ready() && self.obstacle(&publication, id).is_none() {
+        if self.is_empty() && self.connection.session.is_ready() && self.obstacle(&publication, id).is_none()
+        {
             Ok(self.pass(publication, id, None).await?)
         } else {
             Box::pin(self.park(publication, id)).await
@@ -59,7 +74,11 @@ impl<'a> Parking<'a> {
     }
 
     /// Like [`Input::receive`], and meanwhile passes on the parked publishes that need not wait any longer.
-    pub(crate) async fn receive(&mut self, input: &mut Input, packet_bytes: usize) -> Result<Result<usize, InputError>, Ending> {
+    pub(crate) async fn receive(
+        &mut self,
+        input: &mut Input,
+        packet_bytes: usize,
+    ) -> Result<Result<usize, InputError>, Ending> {
         let mut receive = pin!(input.receive(packet_bytes));
         loop {
             self.connection.is_reader_busy.set(true);
@@ -89,12 +108,22 @@ impl<'a> Parking<'a> {
         let mut hangup = pin!(connection.stream.connection().stream.socket().peer_closed());
         loop {
             let earlier = self.unpark().await?;
-            let own = if earlier.is_none() { self.ready_for(&publication, id).await? } else { self.obstacle(&publication, id) };
+            if self.skipped.is_some() {
+                connection.mqtt.counters.rejected.add(1);
+                return Ok(());
+            }
+            let own = if earlier.is_none() {
+                self.ready_for(&publication, id).await?
+            } else {
+                self.obstacle(&publication, id)
+            };
             if (earlier.is_none() && own.is_none()) || is_dropped(&publication, own.as_ref()) {
                 return Ok(self.pass(publication, id, own).await?);
             }
             self.waiting.get_or_insert_with(|| connection.mqtt.counters.waiting_publishers.enter());
-            if let Some(charge) = session.charge_parked(&publication, self.parked_bytes, &connection.access.client.owner) {
+            if let Some(charge) =
+                session.charge_parked(&publication, self.parked_bytes, &connection.access.client.owner)
+            {
                 self.parked_bytes += charge.bytes();
                 self.parked.push_back((publication, id, charge));
                 return Ok(());
@@ -104,7 +133,15 @@ impl<'a> Parking<'a> {
                 reactor::sleep(self.next_poll_interval()).await;
             } else if session.awaits_acknowledgement() {
                 // The space may depend on acknowledgements that follow this packet, so the reader must go on.
-                let Some((oldest, id)) = self.pop() else { return Ok(self.pass(publication, id, obstacle).await?) };
+                if !connection.terms.encoder.is_v5() {
+                    connection.mqtt.counters.rejected.add(1);
+                    let head = Publication { payload: Bytes::new(), properties: Bytes::new(), ..publication };
+                    self.skipped = (head.qos > Qos::AtMostOnce).then(|| Box::new(head));
+                    return Ok(());
+                }
+                let Some((oldest, id)) = self.pop() else {
+                    return Ok(self.pass(publication, id, obstacle).await?);
+                };
                 self.pass(oldest, id, obstacle).await?;
             } else if reactor::timeout(PARKED_POLL_INTERVAL_MAX, hangup.as_mut()).await.is_ok() {
                 return Err(Ending::Lost);
@@ -124,7 +161,12 @@ impl<'a> Parking<'a> {
             }
             reactor::yield_if_needed().await;
         }
-        Ok(None)
+        let Some(skipped) = &self.skipped else { return Ok(None) };
+        let failure = || {
+            ReasonCode::QuotaExceeded
+                .because("too many publishes have waited for space; the client must repeat them")
+        };
+        self.connection.session.obstacle(skipped).map(Some).ok_or_else(failure)
     }
 
     /// Waits until the session is ready for a publish, unless that has or gets an obstacle.
@@ -153,7 +195,12 @@ impl<'a> Parking<'a> {
     }
 
     /// Passes a publish to the session, or rejects it for a lack of permission or space.
-    async fn pass(&mut self, publication: Publication, id: u16, obstacle: Option<Obstacle>) -> Result<(), Failure> {
+    async fn pass(
+        &mut self,
+        publication: Publication,
+        id: u16,
+        obstacle: Option<Obstacle>,
+    ) -> Result<(), Failure> {
         let qos = publication.qos;
         self.reset_if_empty();
         match self.try_publish(publication, id, obstacle) {
@@ -163,7 +210,12 @@ impl<'a> Parking<'a> {
         Ok(())
     }
 
-    fn try_publish(&self, publication: Publication, id: u16, obstacle: Option<Obstacle>) -> Result<(), Rejection> {
+    fn try_publish(
+        &self,
+        publication: Publication,
+        id: u16,
+        obstacle: Option<Obstacle>,
+    ) -> Result<(), Rejection> {
         let connection = self.connection;
         if !connection.session.is_repetition(publication.qos, id) {
             connection.authorize_publish(&publication.topic)?;
@@ -193,7 +245,8 @@ impl<'a> Parking<'a> {
     }
 
     fn next_poll_interval(&mut self) -> Duration {
-        self.poll_interval = (2 * self.poll_interval).clamp(PARKED_POLL_INTERVAL_MIN, PARKED_POLL_INTERVAL_MAX);
+        self.poll_interval =
+            (2 * self.poll_interval).clamp(PARKED_POLL_INTERVAL_MIN, PARKED_POLL_INTERVAL_MAX);
         self.poll_interval
     }
 }

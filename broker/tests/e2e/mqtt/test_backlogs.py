@@ -50,6 +50,16 @@ class Backlogs(MqttTest):
         self.eventually(lambda: "length_limit" in self.broker.cli("discards"))
         self.session().expect(*numbers(5))
 
+    def test_burst_of_broadcasts_keeps_its_order_while_other_commands_pass_it(self):
+        names, publisher = [f"{self.client_id}-{number}" for number in range(400)], self.raw()
+        for name in names:
+            self.raw(name, clean=False).subscribe(self.topic, 1).close()
+        for number in range(600):
+            publisher.publish(self.topic, b"%d" % number, 1, number + 1)
+        self.client(names[0], clean=False).expect(*numbers(600))
+        for name in names:
+            self.raw(name).close()
+
     def test_devices_share_one_copy_of_a_retained_image(self):
         image, spilled = b"x" * 500_000, self.metric("spilled_bytes_total")
         self.client().publish(self.topic, image, retain=True)

@@ -116,6 +116,20 @@ class Quota(SpaceTest):
         rejected = (response[2:3] == bytes([QUOTA_EXCEEDED]) for response in responses)
         self.assertEqual([key for key, _ in itertools.groupby(rejected)], [True, False])
 
+    def test_mqtt_3_client_drains_its_backlog_and_then_repeats_the_publishes_that_could_not_wait(self):
+        client = self.raw_session().subscribe(self.topic, 1)
+        self.exceed_quota()
+        deliveries = [client.receive() for _ in range(3)]
+        for number in range(1, 31):
+            client.publish("replies", payload(number), 1, number)
+        client.ping()
+        for delivery in deliveries:
+            client.send(PUBACK, u16(delivery.packet_id))
+        with self.assertRaises(ConnectionError):
+            for number in range(1, 31):
+                self.assertEqual(client.expect(PUBACK), u16(number))
+        publish(self.raw_session(), "replies", number)
+
 
 @slow
 @corelane_only
@@ -222,6 +236,19 @@ class FullDisk(OwnBroker):
 
     def test_publisher_waits_until_half_of_the_backlogs_are_drained(self):
         self.fill_and_drain(1, 1)
+
+    def test_deleted_member_of_a_group_hands_over_a_backlog_that_fills_the_disk(self):
+        disk = small_disk(self)
+        self.create_broker(1, {"memory.bytes": "4GiB"}).nodes[0].settings["log.dirs"] = disk / "data"
+        self.broker.start()
+        self.client("old", clean=False).subscribe("$share/g/jobs").disconnect()
+        leave_free(disk, RESERVE_BYTES + USABLE_BYTES)
+        count = self.fill(publisher := self.raw(), ["jobs"])
+        publisher.close()
+        self.client("new", clean=False).subscribe("$share/g/jobs").disconnect()
+        self.broker.cli("mqtt", "session", "delete", "old", "--yes")
+        self.raw().expect_silence(8)
+        drain(self.raw("new", clean=False), range(count))
 
     def test_backlogs_drain_after_a_crash(self):
         self.fill_and_drain(1, 1, restart=True)

@@ -58,6 +58,12 @@ const PAGE_ENTRIES_MAX: Knob = Knob::new("MQTT_PAGE_ENTRIES_MAX", 1_024, 2..16);
 const WINDOW_MESSAGES_MIN: Knob = Knob::new("MQTT_WINDOW_MESSAGES_MIN", 16, 2..8);
 /// The smallest limit on the memory of a coordinator's references to pages.
 const PAGE_INDEX_BYTES_MIN: usize = 64 << 10;
+/// The number of references to pages for which each session may borrow unused memory for sessions.
+pub(crate) const BORROWED_PAGE_REFS: usize = 8;
+/// The number of recent acknowledgements from which a client counts as prompt. The count is halved on each tick.
+pub(crate) const PROMPT_ACKNOWLEDGEMENTS: u32 = 64;
+/// The number of members at their limit after which a message of a shared subscription is discarded.
+pub(crate) const FULL_MEMBERS_MAX: usize = 8;
 /// The size at which a write or a read of bodies and pages is full. The last item may exceed it.
 pub(crate) const PAGING_BATCH_BYTES: usize = 1 << 20;
 /// The number of pages that are read together to find the bodies that they need.
@@ -71,6 +77,11 @@ pub(crate) const NEAR_LIMIT_PERCENT: usize = 80;
 
 /// The number of commands, recipients and records after which a coordinator yields.
 pub(crate) const WORK_PER_STEP: usize = 4_096;
+/// The number of records from which a publication counts as a broadcast.
+pub(crate) const BROADCAST_RECORDS_MIN: Knob = Knob::new("MQTT_BROADCAST_RECORDS_MIN", 64, 2..6);
+/// The number of records that the broadcasts of a batch may cause before their publishers must let others go first.
+pub(crate) const BROADCAST_RECORDS_PER_BATCH: Knob =
+    Knob::new("MQTT_BROADCAST_RECORDS_PER_BATCH", 32 << 10, 4..64);
 /// The size at which a request, a response or a write to the log is full. The last item may exceed it.
 pub(crate) const BATCH_BYTES: usize = 512 << 10;
 /// The size of the largest batch in the log. Larger writes are split.
@@ -201,6 +212,8 @@ pub(crate) const INBOX_CONGESTED_BYTES: usize = 256 << 10;
 pub(crate) const TRAFFIC_CACHE_TIME: Duration = Duration::from_secs(1);
 /// How long a connection may hold large deliveries without any progress while the inboxes of its shard are full.
 pub(crate) const STALLED_INBOX_TIMEOUT: Duration = Duration::from_secs(30);
+/// The first delay before a connection asks again whether its session can take more retained messages. It doubles.
+pub(crate) const RETAINED_DELAY_MIN: Duration = Duration::from_millis(2);
 /// The number of reads of retained messages that a shard has in progress. Each response can have a large message.
 pub(crate) const RETAINED_READS_MAX: u64 = 32;
 /// The number of items for which the queues of an idle connection keep memory.

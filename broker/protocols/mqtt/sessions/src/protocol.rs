@@ -265,7 +265,8 @@ pub(crate) enum Reply {
     Done,
     /// The connection has resumed a session, which has reserved these packet identifiers.
     Resumed(Vec<u16>),
-    /// The previous connection of the session has yet to close, or its will has yet to be published.
+    /// The previous connection of the session has yet to close, or its will has yet to be published. After
+    /// [`Operation::BeginRetained`], the session should receive its queued messages first.
     Busy,
     /// The session had a subscription with this filter.
     Existed,
@@ -275,6 +276,9 @@ pub(crate) enum Reply {
     /// The publication is stored, but waits in the congested lane to this partition. The gateway slows its publisher
     /// down by acknowledging it only after [`Barrier::Lane`].
     Queued(i32),
+    /// The publication was not applied, because the broadcasts of its origin have delayed other commands for long
+    /// enough. The gateway submits it again, before any later publication of that origin.
+    Postponed,
 }
 
 /// A message from a coordinator to a gateway.
@@ -350,6 +354,20 @@ pub(crate) enum Relay {
     Return(Arc<GroupKey>, Arc<Publication>),
     /// Like `Publish`. It is never rejected, because the sender committed it while the stamp was valid.
     Stamped(Arc<Publication>, Arc<Stamp>),
+    /// Like `Return`, because these members are at their limit.
+    Overflow(Arc<GroupKey>, Vec<Member>, Arc<Publication>),
+    /// Like `Assign`, after a `Return` or an `Overflow`.
+    Reassign(Arc<GroupKey>, Box<Assignment>, Arc<Publication>),
+}
+
+/// The choice of a member for a publication.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Assignment {
+    pub(crate) member: Member,
+    /// The members that were chosen before, and were at their limit.
+    pub(crate) full: Vec<Member>,
+    /// Whether another member has left the publication behind. That must not lose it, so no limit applies.
+    pub(crate) is_returned: bool,
 }
 
 impl Owner {
@@ -397,6 +415,12 @@ impl CommandBatch {
 }
 
 impl Command {
+    /// Returns the origin of a publication that is routed at once instead of being relayed.
+    pub(crate) fn direct_origin(&self) -> Option<&Arc<SessionKey>> {
+        let (Self::Publish(publication) | Self::Stamped(publication, _)) = self else { return None };
+        Some(&publication.origin)
+    }
+
     pub(crate) fn is_publication(&self) -> bool {
         self.publication().is_some()
     }
@@ -443,7 +467,11 @@ impl Relay {
     pub(crate) fn vhost(&self) -> &str {
         match self {
             Self::Publish(publication) | Self::Stamped(publication, _) => &publication.origin.vhost,
-            Self::Member(group, ..) | Self::Assign(group, ..) | Self::Return(group, _) => &group.vhost,
+            Self::Member(group, ..)
+            | Self::Assign(group, ..)
+            | Self::Return(group, _)
+            | Self::Overflow(group, ..)
+            | Self::Reassign(group, ..) => &group.vhost,
         }
     }
 
@@ -452,7 +480,8 @@ impl Relay {
         match self {
             Self::Publish(_) | Self::Stamped(..) => PartitionSet::all(count),
             Self::Assign(_, member, _) => PartitionSet::only(member.partition),
-            Self::Member(group, ..) | Self::Return(group, _) => {
+            Self::Reassign(_, assignment, _) => PartitionSet::only(assignment.member.partition),
+            Self::Member(group, ..) | Self::Return(group, _) | Self::Overflow(group, ..) => {
                 PartitionSet::only(partition_for(&group.vhost, &group.filter, count))
             }
         }
@@ -464,6 +493,8 @@ impl Relay {
             Self::Publish(publication)
             | Self::Stamped(publication, _)
             | Self::Assign(_, _, publication)
+            | Self::Overflow(_, _, publication)
+            | Self::Reassign(_, _, publication)
             | Self::Return(_, publication) => publication.bytes(),
             Self::Member(group, ..) => ITEM_BYTES + group.filter.len(),
         }

@@ -104,7 +104,7 @@ impl SessionCoordinator {
                 break replies;
             }
         };
-        self.count_intake(batch, &replies);
+        self.count_intake();
         let stamps = self.state.borrow().stamps_for(batch);
         self.commit().await?;
         // Without a commit, a deposed leader could confirm a publication that a subscriber of its successor misses.

@@ -12,7 +12,7 @@ use crate::limits::{
     FULL_DISK_INTAKE_DIVISOR, FULL_DISK_SNAPSHOT_BYTES_MAX, LOG_SIZE_FACTOR_MAX, PROMISE_STEP_BYTES,
     PROMISED_SNAPSHOTS, SEGMENT_BYTES_MAX, SNAPSHOT_FLOOR_EIGHTHS, SNAPSHOT_SLACK_BYTES,
 };
-use crate::protocol::{CommandBatch, Reply, Room};
+use crate::protocol::Room;
 
 /// A coordinator's use of the disk.
 #[derive(Default)]
@@ -42,10 +42,9 @@ impl SessionCoordinator {
         if intake < intake_max { Room::Low } else { Room::Exhausted }
     }
 
-    /// Counts the publications of a batch that were stored although there was no room.
-    pub(super) fn count_intake(&self, batch: &CommandBatch, replies: &[(u64, Reply)]) {
-        let stored = replies.iter().filter(|(_, reply)| matches!(reply, Reply::StoredButFull(_)));
-        let bytes: usize = stored.filter_map(|(number, _)| Some(batch.publication(*number)?.bytes())).sum();
+    /// Counts the publications that were stored although there was no room, with their entries in all queues.
+    pub(super) fn count_intake(&self) {
+        let bytes = std::mem::take(&mut self.state.borrow_mut().backlog.intake_bytes);
         self.space.intake_bytes.update(|intake| intake + bytes as u64);
     }
 

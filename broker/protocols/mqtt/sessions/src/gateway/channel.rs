@@ -4,7 +4,7 @@
 //! as long as the channel has connections. The command queue is unbounded, so callers must limit their pending commands.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
@@ -189,6 +189,7 @@ impl Channel {
             let (batch, mut waiters) = self.next_batch();
             let (replies, otherwise) = if let Some(mut replies) = self.send_batch(&mqtt, &batch).await {
                 mqtt.block_where_full(self.partition, &batch, &mut replies);
+                self.postpone(&batch, &replies, &mut waiters);
                 (replies, Reply::Done)
             } else {
                 // The abandoned commands may include disconnects. After the nonce changes, the coordinator times out
@@ -208,6 +209,28 @@ impl Channel {
                 self.resolved.update(|number| number + 1);
                 budget.step().await;
             }
+        }
+    }
+
+    /// Moves the postponed publications of a batch, and all later ones of their origins, behind the waiting commands.
+    fn postpone(&self, batch: &CommandBatch, replies: &[(u64, Reply)], waiters: &mut [Waiter]) {
+        let (mut moved, mut origins) = (Vec::new(), BTreeSet::new());
+        for (number, _) in replies.iter().filter(|(_, reply)| *reply == Reply::Postponed) {
+            let index = (number - batch.first) as usize;
+            origins.extend(batch.commands[index].direct_origin());
+            moved.push((batch.commands[index].clone(), std::mem::replace(&mut waiters[index], Waiter::None)));
+        }
+        if moved.is_empty() {
+            return;
+        }
+        for slot in self.waiting.borrow_mut().iter_mut() {
+            if slot.0.direct_origin().is_some_and(|origin| origins.contains(origin)) {
+                // The other commands must keep their numbers, which identify connections.
+                moved.push(std::mem::replace(slot, (Command::Withdrawn, Waiter::None)));
+            }
+        }
+        for (command, waiter) in moved {
+            self.submit(command, waiter);
         }
     }
 

@@ -3,11 +3,13 @@
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
+use std::time::Duration;
 
 use broker_ledger::{Budget, Charge};
 use broker_messaging::auth::Client;
 use broker_messaging::publish::Publisher;
 use broker_messaging::publish::fences::Stamp;
+use broker_metrics::discards::{Reason, Resource};
 use futures_util::future::try_join_all;
 use reactor::sync::Notify;
 
@@ -16,7 +18,8 @@ use super::inbox::{Admission, Event, Inbox, SharedPublication};
 use super::pipeline::Pipeline;
 use super::publishing::FailedTarget;
 use crate::limits::{
-    BATCH_BYTES, READS_BEFORE_SUBACK_MAX, TAKEOVER_DELAY_MIN, TAKEOVER_TIMEOUT, TICK_INTERVAL,
+    BATCH_BYTES, POLL_WAIT, READS_BEFORE_SUBACK_MAX, RETAINED_DELAY_MIN, TAKEOVER_DELAY_MIN,
+    TAKEOVER_TIMEOUT, TICK_INTERVAL,
 };
 use crate::protocol::{
     Command, Connect, ConnectionId, DeliveryOptions, Operation, Owner, Recipient, Reply, Sequence,
@@ -185,14 +188,20 @@ impl Session {
     /// # Errors
     /// Fails if the retained store or the coordinator is unavailable.
     pub async fn send_retained(&self, subscription: &Subscription) -> Result<(), SessionError> {
-        let (connection, mut after) = (&self.connection, None);
+        let (connection, mut after, mut delay) = (&self.connection, None, Duration::ZERO);
         while connection.is_open() {
             if connection.inbox.borrow().is_congested() {
                 connection.has_progressed.notified().await;
                 continue;
             }
             let _guard = RetainedRead(connection);
-            connection.request(Operation::BeginRetained).await?;
+            // A small window keeps the inbox short, while the session's queue would grow to its limit.
+            if connection.request(Operation::BeginRetained).await? == Reply::Busy {
+                delay = (2 * delay).clamp(RETAINED_DELAY_MIN, POLL_WAIT);
+                reactor::sleep(delay).await;
+                continue;
+            }
+            delay = Duration::ZERO;
             let read = Box::pin(retained::read(
                 &connection.mqtt,
                 &connection.key.vhost,
@@ -249,7 +258,13 @@ impl Session {
         while self.connection.is_open() {
             match self.pop_event()? {
                 Event::Message(delivery) if delivery.is_expired(reactor::wall_clock_ms) => {
-                    self.connection.mqtt.counters.expired_messages.add(1);
+                    let Connection { mqtt, key, .. } = &*self.connection;
+                    mqtt.counters.expired_messages.add(1);
+                    mqtt.messaging.context.shard.discards.count(
+                        Reason::Expired,
+                        Resource::mqtt(&key.vhost),
+                        1,
+                    );
                     self.acknowledge(delivery.packet_id);
                 }
                 event => return Some(event),

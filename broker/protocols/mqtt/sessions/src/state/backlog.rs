@@ -16,9 +16,10 @@ use super::messages::{Body, Messages, VhostBacklog};
 use super::queue::{Queue, Window};
 use super::records::{Location, MessageId, PageRef, Record, Splice};
 use crate::limits::{
-    BacklogLimits, ITEM_BYTES, NEAR_LIMIT_PERCENT, PAGE_REF_BYTES, PREFETCH_BYTES_MAX, PREFETCH_MESSAGES_MAX,
-    PUBLICATION_OVERHEAD_BYTES, REDUCED_PREFETCH_BYTES, SESSION_OVERHEAD_BYTES, SHARED_RETAINED_MAX,
-    SMALL_MESSAGE_BYTES_MAX, STORED_ENTRY_BYTES, SUBSCRIPTION_OVERHEAD_BYTES,
+    BORROWED_PAGE_REFS, BacklogLimits, INBOX_CONGESTED_BYTES, ITEM_BYTES, NEAR_LIMIT_PERCENT, PAGE_REF_BYTES,
+    PREFETCH_BYTES_MAX, PREFETCH_MESSAGES_MAX, PUBLICATION_OVERHEAD_BYTES, REDUCED_PREFETCH_BYTES,
+    SESSION_OVERHEAD_BYTES, SHARED_RETAINED_MAX, SMALL_MESSAGE_BYTES_MAX, STORED_ENTRY_BYTES,
+    SUBSCRIPTION_OVERHEAD_BYTES,
 };
 use crate::protocol::{ChannelId, PartitionSet, Room, Sequence, SessionId, Shortage};
 use crate::{Publication, SessionKey};
@@ -32,6 +33,8 @@ pub(crate) struct Backlog {
     pub(crate) discarded: Vec<(Reason, Arc<SessionKey>, usize)>,
     /// The shortages that partitions have reported in their latest responses to relays.
     pub(crate) shortages: BTreeMap<i32, Shortage>,
+    /// The size of the records of the publications that were stored without room, since the caller last took this value.
+    pub(crate) intake_bytes: usize,
     /// The memory that the last spill had to leave, because its entries were being delivered.
     pub(super) pinned_bytes: usize,
     /// The bodies of a fetch, during the step that finishes it. `None` stands for a lost one.
@@ -77,18 +80,31 @@ impl Backlog {
 
     /// Returns the window of a session whose gateway has `room` for deliveries. Entries in flight cannot leave memory,
     /// so one session gets at most as many as are still available to the others.
-    pub(super) fn window(&self, messages: &Messages, room: Room) -> Window {
-        let available =
-            (self.limits.memory_bytes / 8 / ITEM_BYTES).saturating_sub(messages.entries_in_flight);
+    ///
+    /// Sessions that acknowledge slowly or never can take only half of them. They would otherwise slow a prompt one down
+    /// until it reaches its limit.
+    pub(super) fn window(&self, messages: &Messages, queue: &Queue, room: Room) -> Window {
+        let (total, earned) = (self.limits.memory_bytes / 8 / ITEM_BYTES, queue.in_flight.earned());
+        let available = (total / 2).saturating_sub(messages.entries_in_flight);
+        // The minimum windows of a large fleet can exceed the total.
+        let earned_max = total.saturating_sub(messages.entries_in_flight).max(8 * self.limits.window_min);
         Window {
-            messages: available.clamp(self.limits.window_min, PREFETCH_MESSAGES_MAX),
+            messages: available
+                .max(earned.min(earned_max))
+                .clamp(self.limits.window_min, PREFETCH_MESSAGES_MAX),
             message_bytes: if room == Room::Exhausted { SMALL_MESSAGE_BYTES_MAX } else { usize::MAX },
             bytes: match room {
                 Room::Free => PREFETCH_BYTES_MAX,
-                Room::Low => REDUCED_PREFETCH_BYTES,
-                Room::Exhausted => 0,
+                Room::Exhausted if earned == 0 => 0,
+                Room::Low | Room::Exhausted => REDUCED_PREFETCH_BYTES,
             },
         }
+    }
+
+    /// Returns whether a session should receive its queued messages before more retained ones are read for it.
+    pub(super) fn is_behind(&self, queue: &Queue) -> bool {
+        queue.bytes() - queue.in_flight.bytes >= INBOX_CONGESTED_BYTES
+            || (queue.len() > 1 && self.has_reached(queue, 50))
     }
 
     /// Returns whether a queue has reached a percentage of one of its limits.
@@ -194,18 +210,17 @@ impl State {
 
     /// Returns whether publications that must be stored have to be rejected.
     pub(super) fn is_out_of_room(&self, disk: Room) -> bool {
-        let BacklogLimits { memory_bytes, index_bytes, .. } = self.backlog.limits;
         if self.is_upgraded {
-            disk == Room::Exhausted || self.messages.index_bytes() >= index_bytes
+            disk == Room::Exhausted || self.messages.index_bytes() >= self.index_bytes_max()
         } else {
-            disk != Room::Free || self.messages.resident_bytes() >= memory_bytes
+            disk != Room::Free || self.messages.resident_bytes() >= self.backlog.limits.memory_bytes
         }
     }
 
     /// Returns whether the disk and the index of pages have room. One virtual host may use seven times as much of the
     /// index as is free, and the last sixteenth is left for the publications that are under way.
     pub(super) fn has_room_for(&self, vhost: Option<&VhostBacklog>) -> bool {
-        let free = (self.backlog.limits.index_bytes / 16 * 15).saturating_sub(self.messages.index_bytes());
+        let free = (self.index_bytes_max() / 16 * 15).saturating_sub(self.messages.index_bytes());
         self.step.disk == Room::Free && vhost.map_or(0, |vhost| vhost.pages.get()) * PAGE_REF_BYTES < 7 * free
     }
 
@@ -284,6 +299,14 @@ impl State {
             Some((last, other, total)) if *last == reason && other.vhost == key.vhost => *total += messages,
             _ => self.backlog.discarded.push((reason, Arc::clone(key), messages)),
         }
+    }
+
+    /// Returns the limit on the references to pages. Even a short backlog has several pages, so the limit grows with the
+    /// number of sessions, for as long as they leave some of their own memory unused.
+    fn index_bytes_max(&self) -> usize {
+        let unused = self.budgets.sessions.saturating_sub(self.memory.total);
+        self.backlog.limits.index_bytes
+            + unused.min(self.sessions.len() * BORROWED_PAGE_REFS * PAGE_REF_BYTES)
     }
 
     fn forget_delivered_retained(&mut self) {

@@ -5,14 +5,53 @@ use std::sync::Arc;
 
 use super::records::{Presence, Record};
 use super::{Session, State};
-use crate::limits::SUBSCRIPTIONS_MAX;
+use crate::limits::{BROADCAST_RECORDS_MIN, BROADCAST_RECORDS_PER_BATCH, SUBSCRIPTIONS_MAX};
 use crate::protocol::{
     ChannelId, Command, CommandBatch, ConnectionId, MemberStatus, Notice, Operation, PartitionSet, Reply,
     Sequence, SessionId,
 };
-use crate::{Publication, Qos, SessionError, Subscription};
+use crate::{Publication, Qos, SessionError, SessionKey, Subscription};
 
 const UNAVAILABLE: Reply = Reply::Failed(SessionError::Unavailable);
+
+/// The publications with many recipients in a gateway's current batch.
+///
+/// The size of a batch does not bound their work, and all other commands of the gateway wait for it. A burst of them would
+/// delay those until the gateway gives up and closes its connections.
+#[derive(Default)]
+pub(super) struct Broadcasts {
+    /// The number of the batch's first command.
+    batch: Option<u64>,
+    records: usize,
+    /// The origins whose further publications get [`Reply::Postponed`].
+    postponed: BTreeSet<Arc<SessionKey>>,
+}
+
+impl Broadcasts {
+    /// Returns the state for a batch, of which a previous coordinator may have applied a part with these `replies`.
+    fn resume(self, batch: &CommandBatch, replies: &[(u64, Reply)]) -> Self {
+        if self.batch == Some(batch.first) {
+            return self;
+        }
+        let postponed = replies.iter().filter(|(_, reply)| *reply == Reply::Postponed);
+        let origins =
+            postponed.filter_map(|(number, _)| Some(Arc::clone(&batch.publication(*number)?.origin)));
+        Self { batch: Some(batch.first), records: 0, postponed: origins.collect() }
+    }
+
+    fn postpones(&self, command: &Command) -> bool {
+        command.direct_origin().is_some_and(|origin| self.postponed.contains(origin))
+    }
+
+    fn count(&mut self, command: &Command, records: usize) {
+        if let Some(origin) = command.direct_origin().filter(|_| records >= BROADCAST_RECORDS_MIN.count()) {
+            self.records += records;
+            if self.records >= BROADCAST_RECORDS_PER_BATCH.count() {
+                self.postponed.insert(Arc::clone(origin));
+            }
+        }
+    }
+}
 
 impl State {
     /// Applies the commands of a batch that have not been applied yet, and returns the replies to the batch. Returns
@@ -25,9 +64,11 @@ impl State {
         batch: &CommandBatch,
         follows_failover: bool,
     ) -> Option<Vec<(u64, Reply)>> {
-        let mut progress = std::mem::take(&mut self.gateways.entry(batch.gateway).or_default().progress);
+        let gateway = self.gateways.entry(batch.gateway).or_default();
+        let mut progress = std::mem::take(&mut gateway.progress);
         progress.next = progress.next.max(batch.first);
         progress.replies.retain(|(number, _)| *number >= batch.first);
+        let mut broadcasts = std::mem::take(&mut gateway.broadcasts).resume(batch, &progress.replies);
         // A publication must not overtake a rejected one of the same batch, although there may be room by now.
         self.step.rejects_storage |= progress.replies.iter().any(|(number, reply)| {
             *reply == Reply::Failed(SessionError::QuotaExceeded)
@@ -46,18 +87,27 @@ impl State {
         while let Some(command) = batch.commands.get((progress.next - batch.first) as usize)
             && !self.is_step_over()
         {
-            let relay_end = self.relays.end;
+            let (relay_end, records, bytes) =
+                (self.relays.end, self.journal.records.len(), self.journal.bytes);
             let mut reply = if flow(progress.next).is_some_and(|flow| broken_flows.contains(&flow)) {
                 UNAVAILABLE
+            } else if follows_failover
+                && command.publication().is_some_and(|publication| publication.qos == Qos::AtMostOnce)
+            {
+                Reply::Done
+            } else if self.is_upgraded && broadcasts.postpones(command) {
+                Reply::Postponed
             } else {
-                self.execute(batch.gateway, progress.next, command, follows_failover)
+                self.execute(batch.gateway, progress.next, command)
             };
+            broadcasts.count(command, self.journal.records.len() - records);
             let must_wait = std::mem::take(&mut self.step.has_used_reserve)
                 || (self.relays.end > relay_end && !self.has_room_to_relay());
             if reply == UNAVAILABLE {
                 broken_flows.extend(flow(progress.next));
             } else if self.is_upgraded && reply == Reply::Done && command.is_publication() {
                 if must_wait {
+                    self.backlog.intake_bytes += self.journal.bytes - bytes;
                     reply = Reply::StoredButFull(self.partition);
                 } else if !matches!(command, Command::Session(..)) {
                     reply = self.relays.congested_since(relay_end).map_or(Reply::Done, Reply::Queued);
@@ -79,7 +129,7 @@ impl State {
         if self.relays.end > relays_before {
             gateway.relay_end = self.relays.end;
         }
-        gateway.progress = progress;
+        (gateway.progress, gateway.broadcasts) = (progress, broadcasts);
         (gateway.progress.next - batch.first >= batch.commands.len() as u64)
             .then(|| gateway.progress.replies.clone())
     }
@@ -88,19 +138,8 @@ impl State {
         self.gateways.get(&gateway)?.connections.get(&connection).copied()
     }
 
-    fn execute(
-        &mut self,
-        gateway: ChannelId,
-        number: u64,
-        command: &Command,
-        follows_failover: bool,
-    ) -> Reply {
+    fn execute(&mut self, gateway: ChannelId, number: u64, command: &Command) -> Reply {
         match command {
-            Command::Publish(publication) | Command::Stamped(publication, _)
-                if follows_failover && publication.qos == Qos::AtMostOnce =>
-            {
-                Reply::Done
-            }
             Command::Publish(publication) => self.publish(publication),
             Command::Stamped(publication, stamp) => self.publish_stamped(publication, stamp),
             Command::Fence(stamp) => {
@@ -133,11 +172,19 @@ impl State {
             Operation::Revoke => self.revoke(id),
             Operation::Release(packet_id) => self.record(Record::Release(id, *packet_id)),
             Operation::Acknowledge(sequence) => {
+                if let Some(session) = self.sessions.get_mut(&id) {
+                    session.queue.in_flight.count_acknowledgement(self.step.now_ms);
+                }
                 self.record_deferred(Record::Dequeue(id, *sequence));
                 self.send_queued(id);
             }
             Operation::Received(sequence) => self.mark_received(id, *sequence),
-            Operation::BeginRetained => self.count_retained_reads(id, 1),
+            Operation::BeginRetained => {
+                self.count_retained_reads(id, 1);
+                if self.backlog.is_behind(&self.sessions[&id].queue) {
+                    return Reply::Busy;
+                }
+            }
             Operation::Retained(page, subscription) => self.deliver_retained(id, page, subscription),
             Operation::EndRetained => self.count_retained_reads(id, -1),
             Operation::Disconnect { sent_below, publish_will, expiry_s } => {

@@ -128,7 +128,8 @@ impl State {
         }
     }
 
-    /// Delivers a publication to existing sessions, and stores it once for all that queue it.
+    /// Delivers a publication to existing sessions, and stores it once for all that queue it. With a `group`, the caller
+    /// has applied the limit of the session.
     pub(super) fn deliver(
         &mut self,
         publication: &Arc<Publication>,
@@ -159,7 +160,7 @@ impl State {
                         self.counters.dropped_messages.add(1);
                     }
                 }
-            } else if self.backlog.has_reached(queue, 100) {
+            } else if group.is_none() && self.backlog.has_reached(queue, 100) {
                 self.count_discards(id, Reason::LengthLimit, 1);
             } else {
                 let entry = Entry { message, bytes, options, group: group.cloned(), is_received: false };

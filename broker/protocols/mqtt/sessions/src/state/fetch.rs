@@ -158,7 +158,11 @@ impl State {
 
     pub(super) fn window_of(&self, session: &Session) -> Window {
         let gateway = session.gateway().and_then(|gateway| self.gateways.get(&gateway));
-        self.backlog.window(&self.messages, gateway.map_or(Room::Free, |gateway| gateway.stream.room))
+        self.backlog.window(
+            &self.messages,
+            &session.queue,
+            gateway.map_or(Room::Free, |gateway| gateway.stream.room),
+        )
     }
 
     /// Adds the stored bodies that fit into a session's window. A body counts for each session that receives it.

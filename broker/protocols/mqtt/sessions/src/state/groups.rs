@@ -14,7 +14,10 @@ use wire_mqtt::topic::split_shared;
 use super::State;
 use super::delivery::SubscriptionOptions;
 use crate::filter::FilterIndex;
-use crate::protocol::{GroupKey, Member, MemberStatus, PartitionSet, Relay, SessionId, partition_for};
+use crate::limits::FULL_MEMBERS_MAX;
+use crate::protocol::{
+    Assignment, GroupKey, Member, MemberStatus, PartitionSet, Relay, SessionId, partition_for,
+};
 use crate::{Publication, Qos};
 
 /// The shared subscriptions whose publications this coordinator assigns. A group exists while it has members.
@@ -114,25 +117,54 @@ impl State {
 
     /// Passes a publication to one member of a group of this coordinator.
     pub(super) fn assign(&mut self, group: &Arc<GroupKey>, publication: &Arc<Publication>) {
-        if let Some(members) = self.groups.by_key.get_mut(group)
-            && let Some(member) = members.next_member(self.relays.stalled)
-        {
-            members.last_chosen = member;
+        if let Some(member) = self.take_turn(group) {
             self.relay(Relay::Assign(Arc::clone(group), member, Arc::clone(publication)));
-        } else if publication.qos > Qos::AtMostOnce {
-            // The last member has returned the publication.
-            self.backlog.discarded.push((Reason::Deleted, Arc::clone(&publication.origin), 1));
         }
     }
 
-    /// Delivers a publication to the chosen member, or returns it to the group if that member has left or may
-    /// no longer read it. Such a member joins again with its next SUBSCRIBE or CONNECT.
+    /// Passes on a publication that a member has returned, unless that was the last member.
+    pub(super) fn reassign(&mut self, group: &Arc<GroupKey>, publication: &Arc<Publication>) {
+        match self.take_turn(group) {
+            Some(member) if self.is_upgraded => {
+                let assignment = Box::new(Assignment { member, full: Vec::new(), is_returned: true });
+                self.relay(Relay::Reassign(Arc::clone(group), assignment, Arc::clone(publication)));
+            }
+            Some(member) => self.relay(Relay::Assign(Arc::clone(group), member, Arc::clone(publication))),
+            None if publication.qos == Qos::AtMostOnce => {}
+            None => self.backlog.discarded.push((Reason::Deleted, Arc::clone(&publication.origin), 1)),
+        }
+    }
+
+    /// Passes a publication to a connected member that is not known to be `full`, or else discards it.
+    pub(super) fn divert(&mut self, group: &Arc<GroupKey>, full: &[Member], publication: &Arc<Publication>) {
+        let members = self.groups.by_key.get(group).filter(|_| full.len() < FULL_MEMBERS_MAX);
+        let candidate = members.and_then(|Group { online, last_chosen, .. }| {
+            online.range(*last_chosen..).chain(online).find(|member| !full.contains(member)).copied()
+        });
+        if let Some(member) = candidate {
+            let assignment = Box::new(Assignment { member, full: full.to_vec(), is_returned: false });
+            self.relay(Relay::Reassign(Arc::clone(group), assignment, Arc::clone(publication)));
+        } else {
+            self.counters.dropped_messages.add(1);
+            self.backlog.discarded.push((Reason::LengthLimit, Arc::clone(&publication.origin), 1));
+        }
+    }
+
+    fn take_turn(&mut self, group: &GroupKey) -> Option<Member> {
+        let members = self.groups.by_key.get_mut(group)?;
+        members.last_chosen = members.next_member(self.relays.stalled)?;
+        Some(members.last_chosen)
+    }
+
+    /// Delivers a publication to the chosen member, or returns it to the group if that member is at its limit, has left
+    /// or may no longer read it. In the last case, it joins again with its next SUBSCRIBE or CONNECT.
     pub(super) fn deliver_assigned(
         &mut self,
         group: &Arc<GroupKey>,
-        member: Member,
+        assignment: &Assignment,
         publication: &Arc<Publication>,
     ) {
+        let member = assignment.member;
         let session = self
             .sessions
             .get(&member.session)
@@ -141,11 +173,16 @@ impl State {
         if let Some(&subscribed) =
             session.and_then(|session| session.subscriptions.get(group.filter.as_str()))
         {
-            self.deliver(
-                publication,
-                Some(group),
-                [(member.session, SubscriptionOptions::combine([subscribed], publication))],
-            );
+            let options = SubscriptionOptions::combine([subscribed], publication);
+            let is_limited = options.qos > Qos::AtMostOnce && !assignment.is_returned;
+            if !is_limited || !self.backlog.has_reached(&self.sessions[&member.session].queue, 100) {
+                self.deliver(publication, Some(group), [(member.session, options)]);
+            } else if self.is_upgraded {
+                let full = [&assignment.full[..], &[member]].concat();
+                self.relay(Relay::Overflow(Arc::clone(group), full, Arc::clone(publication)));
+            } else {
+                self.count_discards(member.session, Reason::LengthLimit, 1);
+            }
         } else {
             // The departure comes first, so that the member is not chosen again.
             self.relay(Relay::Member(Arc::clone(group), member, MemberStatus::Left));

@@ -57,6 +57,7 @@ use broker_messaging::publish::fences::{Fences, Generation};
 
 use self::access::{Access, SessionMemory};
 use self::backlog::Backlog;
+use self::commands::Broadcasts;
 use self::delivery::SubscriptionOptions;
 use self::filter_map::FilterMap;
 use self::groups::Groups;
@@ -167,6 +168,7 @@ struct GatewayState {
     /// Below cluster version 16, replies to this gateway wait until all relays below this number are finished.
     relay_end: u64,
     silent_ticks: u32,
+    broadcasts: Broadcasts,
     stream: Stream,
 }
 

@@ -18,7 +18,7 @@ use super::messages::{Messages, VhostBacklog};
 use super::records::{Entry, PageRef, Splice};
 use crate::limits::{
     DEFERRED_DEQUEUE_BYTES_MAX, DEFERRED_RECORDS_MAX, IDLE_SLOTS, PREFETCH_BYTES_MAX, PREFETCH_MESSAGES_MAX,
-    SEQUENCE_STRIDE,
+    PROMPT_ACKNOWLEDGEMENTS, SEQUENCE_STRIDE, TICK_INTERVAL,
 };
 use crate::protocol::Sequence;
 
@@ -50,6 +50,10 @@ pub(super) struct InFlight {
     pub(super) bytes: usize,
     /// The number of consecutive packet identifiers, from that of `end` on, that are known to be free.
     free_ids: u64,
+    /// The number of acknowledgements, halved for each tick until `acknowledged_at`.
+    recent_acknowledgements: u32,
+    /// The time of the last acknowledgement, in ticks.
+    acknowledged_at: u32,
 }
 
 /// The limits on the entries in flight of one session.
@@ -65,6 +69,23 @@ pub(super) struct Window {
 pub(super) enum Next<'a> {
     Entry(Sequence, &'a Entry),
     Page(&'a PageRef),
+}
+
+impl InFlight {
+    pub(super) fn count_acknowledgement(&mut self, now_ms: i64) {
+        let now = (now_ms / TICK_INTERVAL.as_millis() as i64) as u32;
+        let ticks = now.wrapping_sub(std::mem::replace(&mut self.acknowledged_at, now));
+        self.recent_acknowledgements = self.recent_acknowledgements.checked_shr(ticks).unwrap_or(0) + 1;
+    }
+
+    /// Returns the number of messages that the client has shown it can take at once, or 0 if it is slow.
+    pub(super) fn earned(&self) -> usize {
+        if self.recent_acknowledgements < PROMPT_ACKNOWLEDGEMENTS {
+            0
+        } else {
+            self.recent_acknowledgements as usize
+        }
+    }
 }
 
 impl Window {

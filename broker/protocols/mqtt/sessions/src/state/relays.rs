@@ -16,7 +16,7 @@ use super::State;
 use super::records::Record;
 use crate::Publication;
 use crate::limits::{BATCH_BYTES, LANE_CONGESTED_BYTES, LANE_STALLED_TICKS};
-use crate::protocol::{ChannelId, PartitionSet, Relay};
+use crate::protocol::{Assignment, ChannelId, PartitionSet, Relay};
 
 /// An upper bound on the number of relays or revocations that a coordinator creates in a millisecond.
 const NUMBERS_PER_MS: u64 = 1 << 16;
@@ -223,9 +223,14 @@ impl State {
                     self.record(Record::Member(Arc::clone(group), *member, *status));
                 }
                 Relay::Assign(group, member, publication) => {
-                    self.deliver_assigned(group, *member, publication);
+                    let assignment = Assignment { member: *member, full: Vec::new(), is_returned: false };
+                    self.deliver_assigned(group, &assignment, publication);
                 }
-                Relay::Return(group, publication) => self.assign(group, publication),
+                Relay::Reassign(group, assignment, publication) => {
+                    self.deliver_assigned(group, assignment, publication)
+                }
+                Relay::Return(group, publication) => self.reassign(group, publication),
+                Relay::Overflow(group, full, publication) => self.divert(group, full, publication),
             }
             end = number + 1;
             self.step.work += 1;

@@ -73,7 +73,7 @@ impl State {
             return None;
         }
         let stream = &mut self.gateways.get_mut(&gateway).filter(|gateway| gateway.stream.is_open())?.stream;
-        let window = self.backlog.window(&self.messages, stream.room);
+        let window = self.backlog.window(&self.messages, queue, stream.room);
         while let Next::Entry(sequence, entry) = queue.next_to_send(window)? {
             let (is_duplicate, body) = (sequence < queue.sent_below, self.messages.body(entry.message));
             let delivery = match self.backlog.content(entry.message, body) {

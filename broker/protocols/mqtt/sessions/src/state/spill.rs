@@ -124,8 +124,9 @@ impl State {
 
     /// Returns the next pages to write for the current batch, or none if the batch is complete.
     ///
-    /// A page absorbs the preceding pages that are at most twice its size. A queue therefore has a logarithmic number of
-    /// small pages, and an entry is rewritten a logarithmic number of times.
+    /// A page absorbs the preceding pages that are at most two to four times its size. A queue therefore has a logarithmic
+    /// number of small pages, and an entry is rewritten a logarithmic number of times. The factor depends on the session,
+    /// so that a fleet with equal backlogs does not rewrite all of them in the same spill.
     pub(crate) fn draft_pages(&self, spill: &mut Spill) -> Vec<Draft> {
         let (mut drafts, mut work, entries_max) = (Vec::new(), 0, self.backlog.limits.page_entries);
         while work < WORK_PER_STEP
@@ -143,7 +144,8 @@ impl State {
             let earlier =
                 queue.pages.range(..queue.page_position(first)).skip(usize::from(session.is_draining()));
             for page in earlier.rev() {
-                let fits = page.count as usize <= (2 * count).min(entries_max - count);
+                let fits =
+                    page.count as usize <= (count * (16 + id.0 as usize % 16) / 8).min(entries_max - count);
                 if !fits || queue.range(page.end..first).next().is_some() {
                     break;
                 }

@@ -145,12 +145,87 @@ fn full_index_asks_only_its_own_virtual_host_to_wait() {
     harness.state.backlog.limits.page_entries = 1;
     harness.state.backlog.limits.index_bytes = 16 * PAGE_REF_BYTES;
     harness.sleeper("a", "#");
+    harness.state.budgets.sessions = 0;
     harness.queue_copies(14, &sized("t", MEMORY_BYTES));
     assert_eq!(harness.publish(message("t/14")), Reply::StoredButFull(0));
     assert!(!harness.state.has_room("/") && harness.state.has_room("other"));
     harness.connect(client("a"));
     assert_eq!(harness.drain(), numbered("t", 15));
     assert!(harness.state.has_room("/"));
+}
+
+#[test]
+fn short_backlogs_of_a_large_fleet_do_not_fill_the_index() {
+    let mut harness = Harness::with_little_memory();
+    harness.state.backlog.limits.index_bytes = 200 * PAGE_REF_BYTES;
+    for number in 0..200 {
+        harness.sleeper(&number.to_string(), "#");
+    }
+    harness.queue_copies(40, &message("t"));
+    assert!(harness.state.has_room("/"));
+}
+
+#[test]
+fn burst_of_broadcasts_lets_other_publishers_go_first() {
+    let mut harness = Harness::upgraded();
+    for number in 0..255 {
+        harness.sleeper(&number.to_string(), "all");
+    }
+    let mut commands = vec![Command::Publish(Arc::new(message("all"))); 130];
+    commands.push(Command::Publish(Arc::new(Publication { origin: key("other"), ..message("one") })));
+    commands.push(Command::Publish(Arc::new(message("one"))));
+    let batch = harness.batch(commands);
+    assert_eq!(harness.submit(&batch), [128, 129, 131].map(|index| (batch.first + index, Reply::Postponed)));
+    assert_eq!(harness.publish(message("all")), Reply::Done);
+    assert_eq!(harness.state.usage().queued_messages, 129 * 255);
+}
+
+#[test]
+fn stalled_subscribers_do_not_shrink_the_window_of_a_prompt_one() {
+    let mut harness = Harness::upgraded();
+    harness.state.backlog.limits = BacklogLimits::with_memory(1 << 20);
+    harness.poll();
+    for number in 0..10 {
+        harness.subscriber(&number.to_string(), &format!("{number}/#"));
+        harness.queue_copies(700, &message(&number.to_string()));
+        harness.poll();
+    }
+    harness.subscriber("prompt", "t/#");
+    harness.queue_copies(1_000, &message("t"));
+    let mut received = 0;
+    for _ in 0..15 {
+        let deliveries = harness.deliveries();
+        harness.acknowledge_all(&deliveries);
+        harness.page();
+        received += deliveries.len();
+    }
+    assert_eq!(received, 1_000);
+}
+
+#[test]
+fn retained_messages_are_read_only_as_fast_as_a_small_window_delivers_them() {
+    let mut harness = Harness::with_little_memory();
+    let connection = harness.subscriber("a", "#");
+    harness.state.set_room(GATEWAY, Room::Low);
+    harness.queue_copies(20, &sized("t", 20_000));
+    assert_eq!(harness.run(Command::Session(connection, Operation::BeginRetained)), Reply::Busy);
+    harness.drain();
+    assert_eq!(harness.run(Command::Session(connection, Operation::BeginRetained)), Reply::Done);
+}
+
+#[test]
+fn group_misses_messages_only_while_all_its_members_are_at_their_limit() {
+    let mut harness = Harness::with_little_memory();
+    harness.state.backlog.limits.session_messages = 10;
+    harness.subscriber("a", "$share/g/#");
+    harness.queue_copies(10, &message("old"));
+    harness.subscriber("b", "$share/g/#");
+    harness.queue_copies(10, &message("new"));
+    assert_eq!(harness.discards(), []);
+    harness.publish(message("missed"));
+    harness.step(|state| state.delete(&name("a")));
+    assert_eq!(harness.drain(), [numbered("new", 10), numbered("old", 10)].concat());
+    assert_eq!(harness.discards(), [(Reason::LengthLimit, 1)]);
 }
 
 #[test]
