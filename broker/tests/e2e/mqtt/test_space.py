@@ -202,7 +202,8 @@ class FullDisk(OwnBroker):
         """Publishes to the topics in turn until a message waits for good, and returns its number."""
         for number in range(3_000):
             publisher.publish(topics[number % len(topics)], payload(number), 1)
-            while not select.select([publisher.stream], [], [], 4)[0]:
+            # A disk first becomes full with journals, which the next snapshots release.
+            while not select.select([publisher.stream], [], [], 5 * len(self.broker.nodes))[0]:
                 if self.total("corelane_mqtt_waiting_publishers"):
                     return number
             publisher.expect(PUBACK)

@@ -225,7 +225,7 @@ class Monitoring(BrokerTestCase):
             time.sleep(1.5)
         run("fallocate", "-l", str(shutil.disk_usage(disk).free - (20 << 20)), disk / "filler")
         (WORK / "second-disk").rename(WORK / "detached-disk")
-        self.await_alerts(*re.findall(r"alert: Corelane(?!Backup|Link|Mirror|Tier|Amqp)(\w+)", RULES))
+        self.await_alerts(*re.findall(r"alert: Corelane(?!Backup|Link|Mirror|Tier|Amqp|Mqtt)(\w+)", RULES))
         timer_alerts = self.query('max_over_time(ALERTS{alertname=~"Corelane(Timers.*|Half.*Undecided)"}[1h])')
         self.assertEqual(
             {(item["metric"]["alertname"].removeprefix("Corelane"), item["metric"]["topic"]) for item in timer_alerts},
@@ -318,6 +318,32 @@ class Monitoring(BrokerTestCase):
         self.assertFalse(self.fired() & alerts)
         bucket.rename(WORK / "unmounted-bucket")
         cli_json_lines(node, "config set backup.interval.ms=1000")
+        self.await_alerts(*alerts)
+
+    def test_every_alert_about_mqtt_clients_fires(self):
+        port = free_port(NODE_PORTS)
+        listeners = ",".join(f"{name or 'MQTT'}://127.0.0.1:{port + step}" for step, name in enumerate(PROTOCOLS))
+        settings = {"listeners": listeners, "advertised.listeners": None, "cores": 1, "memory.bytes": "512MiB"}
+        node = Node(settings | {"mqtt.session.queued.messages.max": 2}, port)
+        self.addCleanup(node.destroy)
+        self.start_prometheus([node.start()])
+        cli_json_lines(node, "namespace create acme")
+        cli_json_lines(node, "amqp permission set ann --vhost acme --configure .* --write .* --read .*")
+        cli_json_lines(node, "mqtt permission set ann --vhost acme --write allowed/# --read #")
+        options = ["-h", "127.0.0.1", "-p", str(port + 1), "-q", "1", "-u", "acme:ann", "-P", SECRET]
+        run("mosquitto_sub", *options, "-i", "offline", "-c", "-t", "allowed/#", "-E")
+        alerts = set(re.findall(r"alert: Corelane(Mqtt(?!Rule)\w+)", RULES))
+        self.assertFalse(self.fired() & alerts)
+        run("mosquitto_pub", *options, "-t", "denied", "-m", "value")
+        limit = eventually(lambda: self.query('corelane_memory_limit_bytes{kind="mqtt_retained"} > 0'))[0]["value"][1]
+        image = write_file("image", "x" * (int(limit) // 25))
+        for number in range(17):
+            run("mosquitto_pub", *options, "-t", f"allowed/{number}", "-r", "-f", image)
+        self.assertEqual(node.metric("corelane_mqtt_queued_messages"), 2)
+        cli_json_lines(node, "namespace alter acme --storage 1KiB")
+        self.await_alerts("NamespaceFull")
+        waiting = subprocess.Popen(["mosquitto_pub", *options, "-t", "allowed/late", "-m", "value"])
+        self.addCleanup(lambda: (waiting.kill(), waiting.wait()))
         self.await_alerts(*alerts)
 
     def test_alerts_fire_for_paused_and_stalled_mqtt_rules(self):

@@ -19,6 +19,7 @@ const EXCEPTIONS: &[&str] = &[
     "coordinator/src/runtimes.rs",
     "link/src/copy/mod.rs",
     "messaging/src/publish/outbox.rs",
+    "protocols/mqtt/sessions/src/gateway/mod.rs",
     "shard/src/budgets/validation_limiter.rs",
     // They control the flow of a single connection or stream.
     "messaging/src/host/session.rs",
