@@ -109,7 +109,6 @@ impl SessionCoordinator {
     }
 
     async fn advertise(&self, node: NodeId, advertiser: &RefCell<Advertiser>) -> Option<()> {
-        let mut via = node;
         loop {
             while !advertiser.borrow().has_work() {
                 self.advertising.has_work.notified().await;
@@ -118,7 +117,7 @@ impl SessionCoordinator {
             let update = Arc::new(self.next_update(&mut advertiser.borrow_mut()));
             // A failover could otherwise bring back a subscription whose route has been removed.
             self.commit().await?;
-            let receipt = self.send_update(node, &mut via, &update).await;
+            let receipt = self.send_update(node, &update).await;
             // A node that this shard does not know to be live may have copied that node's routes before the update.
             self.log.shard.wait_for_image(receipt.image_version).await;
             if !advertiser.borrow_mut().finish(receipt) {
@@ -141,17 +140,15 @@ impl SessionCoordinator {
             .next_update(partition, position, state.routes_version(), |from| state.first_route_from(from))
     }
 
-    /// Repeats an update until it has a receipt. After each failure, `via` moves to the next node that could pass
-    /// it on, because two nodes stay live if only the link between them is broken.
-    async fn send_update(&self, node: NodeId, via: &mut NodeId, update: &Arc<Update>) -> Receipt {
+    /// Repeats an update until it has a receipt.
+    async fn send_update(&self, node: NodeId, update: &Arc<Update>) -> Receipt {
         let (context, mut timeout) = (&self.mqtt.messaging.context, ROUTE_UPDATE_TIMEOUT_MIN);
         loop {
-            let request = if *via == node {
-                Request::Update(Arc::clone(update))
-            } else {
-                Request::Forward(ShardAddress::new(node, REGISTRY_SHARD), Arc::clone(update))
-            };
-            let call = rpc::call(context, ShardAddress::new(*via, REGISTRY_SHARD), request);
+            let call = rpc::call(
+                context,
+                ShardAddress::new(node, REGISTRY_SHARD),
+                Request::Update(Arc::clone(update)),
+            );
             if let Ok(Some(response)) = reactor::timeout(timeout, call).await
                 && let Response::Updated(receipt) = *response
             {
@@ -159,9 +156,6 @@ impl SessionCoordinator {
             }
             reactor::sleep(RETRY_DELAY).await;
             timeout = REQUEST_TIMEOUT.min(2 * timeout);
-            let live = rpc::live_nodes(context).into_iter().map(|address| address.node);
-            let candidates = live.filter(|other| *other == node || *other != context.address().node);
-            *via = candidates.min_by_key(|other| (*other <= *via, *other)).unwrap_or(node);
         }
     }
 }

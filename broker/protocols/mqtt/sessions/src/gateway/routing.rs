@@ -88,9 +88,6 @@ impl Mqtt {
                     image_version: context.shard.image_version(),
                 }))
             }
-            Request::Forward(registry, update) => {
-                rpc::call(context, registry, Request::Update(update)).await.map(|response| *response)
-            }
             Request::Copy(partitions, from) => {
                 let writer = self.route_writer().filter(|_| self.has_routing_lease())?;
                 Some(Response::Copied(writer.registry.borrow().read_page(partitions, from)))

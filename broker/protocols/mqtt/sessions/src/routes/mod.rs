@@ -22,7 +22,7 @@ mod tests;
 
 use std::sync::Arc;
 
-use broker_config::ids::{ShardAddress, ShardId};
+use broker_config::ids::ShardId;
 use rkyv::{Archive, Deserialize, Serialize};
 
 pub(crate) use self::advertiser::Advertiser;
@@ -39,8 +39,6 @@ pub(crate) enum Request {
     Update(Arc<Update>),
     /// Reads the routes of these partitions from this key on, for a node that lacks them.
     Copy(PartitionSet, RouteKey),
-    /// Passes an update on to a registry that the caller cannot reach.
-    Forward(ShardAddress, Arc<Update>),
 }
 
 #[derive(Archive, Serialize, Deserialize)]
