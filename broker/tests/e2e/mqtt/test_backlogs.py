@@ -50,6 +50,16 @@ class Backlogs(MqttTest):
         self.eventually(lambda: "length_limit" in self.broker.cli("discards"))
         self.session().expect(*numbers(5))
 
+    def test_limit_of_zero_means_no_limit_as_in_mosquitto(self):
+        for setting in ("mqtt.session.queued.messages.max", "mqtt.session.queued.bytes.max"):
+            self.broker.cli("config", "set", f"{setting}=0")
+            self.addCleanup(self.broker.cli, "config", "unset", setting)
+        self.session().subscribe(self.topic).disconnect()
+        self.client().publish_all(self.topic, numbers(3))
+        row = self.broker.json("mqtt", "session", "describe", self.client_id)
+        self.assertEqual((row["queued"], row["queued_limit"], row["percent_full"]), (3, None, None))
+        self.session().expect(*numbers(3))
+
     def test_burst_of_broadcasts_keeps_its_order_while_other_commands_pass_it(self):
         names, publisher = [f"{self.client_id}-{number}" for number in range(400)], self.raw()
         for name in names:

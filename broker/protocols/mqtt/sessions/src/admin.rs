@@ -18,6 +18,7 @@ use futures_util::future::LocalBoxFuture;
 use serde_json::{Value, json};
 use wire::kafka::ErrorCode;
 
+use crate::limits::queue_limit;
 use crate::protocol::{Listing, SessionName};
 use crate::retained::{self, Page};
 use crate::{Mqtt, Publication, SessionError, SessionSummary, Subscription};
@@ -168,8 +169,8 @@ async fn read_page(mqtt: &Rc<Mqtt>, request: &Request) -> Result<Page, CommandEr
 fn session_row(mqtt: &Mqtt, session: &SessionSummary) -> Value {
     let settings = &mqtt.messaging.context.shard.dynamic_settings().mqtt;
     let limits = [settings.session_queued_messages_max, settings.session_queued_bytes_max];
-    let [messages_max, bytes_max] = limits.map(|limit| u64::try_from(limit).ok());
-    let percent = |used: u64, limit: Option<u64>| Some((100 * used).checked_div(limit?).unwrap_or(100));
+    let [messages_max, bytes_max] = limits.map(queue_limit);
+    let percent = |used: u64, limit: Option<u64>| Some(100 * used / limit?);
     json!({
         "vhost": session.key.vhost,
         "client_id": session.key.client_id,

@@ -4,6 +4,12 @@ use std::time::Duration;
 
 use reactor::Knob;
 
+/// Returns the limit that an `mqtt.session.queued.*.max` setting stands for. Both -1, as in Kafka, and 0, as in
+/// mosquitto, mean that there is none.
+pub(crate) fn queue_limit(setting: i64) -> Option<u64> {
+    u64::try_from(setting).ok().filter(|limit| *limit > 0)
+}
+
 // Memory estimates.
 
 /// The memory of a publication, in addition to its contents.

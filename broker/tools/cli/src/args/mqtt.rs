@@ -6,8 +6,8 @@ use clap::{ArgGroup, Args, Subcommand};
 /// Options of `corelane mqtt`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-These commands connect to the Kafka listener, like all others. Users and virtual hosts are shared with AMQP;
-see `corelane amqp user` and `corelane amqp vhost`.
+These commands connect to the Kafka listener, like all others.
+Users and virtual hosts are shared with AMQP; see `corelane amqp user` and `corelane amqp vhost`.
 
 Examples:
   corelane mqtt session list

@@ -16,7 +16,9 @@ use rkyv::rancor::{Error, Panic, ResultExt};
 use super::SessionCoordinator;
 use super::items::{Item, Marks};
 use crate::Publication;
-use crate::limits::{BacklogLimits, PAGES_PER_MARK, PUBLICATION_OVERHEAD_BYTES, STORED_BODY_OVERHEAD_BYTES};
+use crate::limits::{
+    BacklogLimits, PAGES_PER_MARK, PUBLICATION_OVERHEAD_BYTES, STORED_BODY_OVERHEAD_BYTES, queue_limit,
+};
 use crate::protocol::SessionId;
 use crate::state::records::{MessageId, PageEntry, PageRef};
 use crate::state::{Bodies, Draft, Spill, State};
@@ -74,7 +76,7 @@ impl SessionCoordinator {
         // Before cluster version 16, memory holds the whole backlog, so its limit must not depend on the leader.
         let parts = if self.mqtt.is_upgraded() { self.mqtt.coordinators.all().len().max(1) } else { 2 };
         let settings = shard.dynamic_settings();
-        let limit = |setting: i64| usize::try_from(setting).unwrap_or(usize::MAX);
+        let limit = |setting: i64| queue_limit(setting).map_or(usize::MAX, |limit| limit as usize);
         BacklogLimits {
             session_messages: limit(settings.mqtt.session_queued_messages_max),
             session_bytes: limit(settings.mqtt.session_queued_bytes_max),
