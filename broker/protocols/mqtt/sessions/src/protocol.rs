@@ -173,6 +173,11 @@ pub(crate) enum Shortage {
     /// At a partition to which the receiver relays. This is not passed on, so that coordinators cannot keep each
     /// other's publishers waiting.
     BeyondReceiver,
+    /// Like `AtReceiver`, and a session there has yet to receive the messages that other members of its group have
+    /// returned. Further ones would use disk space faster than their return frees it.
+    ReturnsAtReceiver,
+    /// Returned messages pile up at a partition to which the receiver relays, or on their way there.
+    ReturnsBeyondReceiver,
 }
 
 /// How much of a disk or of a memory budget is left.

@@ -16,10 +16,10 @@ use super::messages::{Body, Messages, VhostBacklog};
 use super::queue::{Queue, Window};
 use super::records::{Location, MessageId, PageRef, Record, Splice};
 use crate::limits::{
-    BORROWED_PAGE_REFS, BacklogLimits, INBOX_CONGESTED_BYTES, ITEM_BYTES, NEAR_LIMIT_PERCENT, PAGE_REF_BYTES,
-    PREFETCH_BYTES_MAX, PREFETCH_MESSAGES_MAX, PUBLICATION_OVERHEAD_BYTES, REDUCED_PREFETCH_BYTES,
-    SESSION_OVERHEAD_BYTES, SHARED_RETAINED_MAX, SMALL_MESSAGE_BYTES_MAX, STORED_ENTRY_BYTES,
-    SUBSCRIPTION_OVERHEAD_BYTES,
+    BATCH_BYTES, BORROWED_PAGE_REFS, BacklogLimits, INBOX_CONGESTED_BYTES, ITEM_BYTES, NEAR_LIMIT_PERCENT,
+    PAGE_REF_BYTES, PREFETCH_BYTES_MAX, PREFETCH_MESSAGES_MAX, PUBLICATION_OVERHEAD_BYTES,
+    REDUCED_PREFETCH_BYTES, SESSION_OVERHEAD_BYTES, SHARED_RETAINED_MAX, SMALL_MESSAGE_BYTES_MAX,
+    STORED_ENTRY_BYTES, SUBSCRIPTION_OVERHEAD_BYTES,
 };
 use crate::protocol::{ChannelId, PartitionSet, Room, Sequence, SessionId, Shortage};
 use crate::{Publication, SessionKey};
@@ -42,6 +42,8 @@ pub(crate) struct Backlog {
     /// The gateway that the last fetch served, or `None` for the retired sessions.
     pub(super) last_fetch: Option<ChannelId>,
     pub(super) retired: BTreeSet<SessionId>,
+    /// The sessions that have been given returned messages, and have been behind since.
+    pub(super) heirs: BTreeSet<SessionId>,
     /// The retired sessions that wait for a fetch.
     pub(super) returning: Line,
     /// The sessions that were near their limit at their last sweep.
@@ -101,12 +103,6 @@ impl Backlog {
         }
     }
 
-    /// Returns whether a session should receive its queued messages before more retained ones are read for it.
-    pub(super) fn is_behind(&self, queue: &Queue) -> bool {
-        queue.bytes() - queue.in_flight.bytes >= INBOX_CONGESTED_BYTES
-            || (queue.len() > 1 && self.has_reached(queue, 50))
-    }
-
     /// Returns whether a queue has reached a percentage of one of its limits.
     pub(super) fn has_reached(&self, queue: &Queue, percent: usize) -> bool {
         100 * queue.len() >= self.limits.session_messages.saturating_mul(percent)
@@ -150,14 +146,27 @@ impl State {
 
     /// Returns why the publishers of other coordinators must stop causing relays to this one, if they must.
     pub(crate) fn shortage(&self) -> Option<Shortage> {
-        if !self.has_room_for(None) || self.are_relays_overdrawn() {
-            return Some(Shortage::AtReceiver);
+        let is_short = !self.has_room_for(None) || self.are_relays_overdrawn();
+        let mut reported = self.backlog.shortages.values();
+        if is_short && self.backlog.heirs.iter().any(|id| self.is_behind(*id)) {
+            Some(Shortage::ReturnsAtReceiver)
+        } else if (is_short && self.relays.bytes >= BATCH_BYTES)
+            || reported.clone().any(|shortage| *shortage == Shortage::ReturnsAtReceiver)
+        {
+            Some(Shortage::ReturnsBeyondReceiver)
+        } else if is_short {
+            Some(Shortage::AtReceiver)
+        } else {
+            reported.any(|shortage| *shortage != Shortage::BeyondReceiver).then_some(Shortage::BeyondReceiver)
         }
-        self.backlog
-            .shortages
-            .values()
-            .any(|shortage| *shortage == Shortage::AtReceiver)
-            .then_some(Shortage::BeyondReceiver)
+    }
+
+    /// Returns whether a session should receive its queued messages before it gets more that can wait elsewhere.
+    pub(super) fn is_behind(&self, id: SessionId) -> bool {
+        self.sessions.get(&id).map(|session| &session.queue).is_some_and(|queue| {
+            queue.bytes() - queue.in_flight.bytes >= INBOX_CONGESTED_BYTES
+                || (queue.len() > 1 && self.backlog.has_reached(queue, 50))
+        })
     }
 
     /// Returns the partitions that have relays to receive, or a shortage whose end must be detected.
@@ -203,6 +212,7 @@ impl State {
         self.forget_delivered_retained();
         self.messages.by_vhost.retain(|_, vhost| Rc::strong_count(vhost) > 1);
         self.backlog.pinned_bytes = self.backlog.pinned_bytes.min(2 * ITEM_BYTES * self.messages.entries);
+        self.backlog.heirs = self.backlog.heirs.iter().copied().filter(|id| self.is_behind(*id)).collect();
         for id in &self.backlog.retired {
             self.backlog.returning.push_back(*id);
         }

@@ -181,7 +181,7 @@ impl State {
             Operation::Received(sequence) => self.mark_received(id, *sequence),
             Operation::BeginRetained => {
                 self.count_retained_reads(id, 1);
-                if self.backlog.is_behind(&self.sessions[&id].queue) {
+                if self.is_behind(id) {
                     return Reply::Busy;
                 }
             }

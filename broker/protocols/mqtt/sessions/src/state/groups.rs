@@ -176,6 +176,7 @@ impl State {
             let options = SubscriptionOptions::combine([subscribed], publication);
             let is_limited = options.qos > Qos::AtMostOnce && !assignment.is_returned;
             if !is_limited || !self.backlog.has_reached(&self.sessions[&member.session].queue, 100) {
+                self.backlog.heirs.extend(assignment.is_returned.then_some(member.session));
                 self.deliver(publication, Some(group), [(member.session, options)]);
             } else if self.is_upgraded {
                 let full = [&assignment.full[..], &[member]].concat();

@@ -119,6 +119,10 @@ impl Relays {
         (bytes >= LANE_CONGESTED_BYTES).then_some(target)
     }
 
+    pub(super) fn lane_bytes(&self, target: i32) -> usize {
+        self.lanes.get(&target).map_or(0, |lane| lane.bytes)
+    }
+
     fn busy(&self) -> PartitionSet {
         self.lanes.keys().copied().collect()
     }
@@ -195,6 +199,10 @@ impl State {
     pub(crate) fn finish_relays(&mut self, target: i32, last: u64) {
         if self.is_upgraded {
             self.record_deferred(Record::LaneCommitted(target, last + 1));
+            // A retired session may be waiting for the lane. Any further ones continue on the next tick.
+            if let Some(&id) = self.backlog.retired.first() {
+                self.send_queued(id);
+            }
         } else {
             self.relays.advance(target, last + 1);
             self.record_deferred(Record::RelaysCommitted(self.relays.start()));
@@ -227,7 +235,7 @@ impl State {
                     self.deliver_assigned(group, &assignment, publication);
                 }
                 Relay::Reassign(group, assignment, publication) => {
-                    self.deliver_assigned(group, assignment, publication)
+                    self.deliver_assigned(group, assignment, publication);
                 }
                 Relay::Return(group, publication) => self.reassign(group, publication),
                 Relay::Overflow(group, full, publication) => self.divert(group, full, publication),

@@ -13,7 +13,10 @@ use super::queue::Next;
 use super::records::{Entry, Presence, RETIRED_PREFIX, Record, SessionMetadata};
 use super::{Session, State};
 use crate::SessionKey;
-use crate::protocol::{GroupKey, Notice, Recipient, Relay, Room, Sequence, SessionId, partition_for};
+use crate::limits::{LANE_CONGESTED_BYTES, PAGING_BATCH_BYTES};
+use crate::protocol::{
+    GroupKey, Notice, Recipient, Relay, Room, Sequence, SessionId, Shortage, partition_for,
+};
 
 /// A change to the next entry of a queue, after which sending continues.
 enum Obstacle {
@@ -163,11 +166,19 @@ impl State {
     }
 
     /// Returns whether a group can take back a message, and still leave relay memory to publishers. If this partition's
-    /// disk is full too, waiting would be a deadlock, because only returning the messages frees it.
+    /// disk is full too, waiting would be a deadlock, because only returning the messages frees it. They then
+    /// return only as fast as the other members receive them.
     fn can_return_to(&self, group: &GroupKey) -> bool {
         let lane = partition_for(&group.vhost, &group.filter, self.partition_count);
-        (self.relays.bytes < self.budgets.relays / 4 || !self.busy_lanes().contains(lane))
-            && (self.step.disk != Room::Free || !self.backlog.shortages.contains_key(&lane))
+        let (lane_bytes, is_full) = (self.relays.lane_bytes(lane), self.step.disk != Room::Free);
+        let is_accepted = match self.backlog.shortages.get(&lane) {
+            None => true,
+            Some(Shortage::AtReceiver | Shortage::BeyondReceiver) => is_full,
+            Some(Shortage::ReturnsAtReceiver | Shortage::ReturnsBeyondReceiver) => false,
+        };
+        is_accepted
+            && lane_bytes < if is_full { LANE_CONGESTED_BYTES } else { PAGING_BATCH_BYTES }
+            && (self.relays.bytes < self.budgets.relays / 4 || lane_bytes == 0)
     }
 
     /// Moves an entry, whose body is in memory or lost, back to its shared subscription.

@@ -34,6 +34,9 @@ impl Harness {
     fn drain(&mut self) -> Vec<String> {
         let (mut topics, mut idle_rounds) = (Vec::new(), 0);
         while idle_rounds < 3 {
+            self.state.backlog.shortages.clear();
+            self.state.backlog.shortages =
+                self.state.shortage().map(|shortage| (0, shortage)).into_iter().collect();
             self.step(State::review_backlogs);
             self.page();
             self.relay();
@@ -264,6 +267,22 @@ fn ended_session_returns_its_paged_backlog_to_its_group_across_a_failover() {
     harness.fail_over();
     assert_eq!(harness.drain(), numbered("t", 100));
     assert_eq!(harness.state.usage().sessions, 2);
+}
+
+#[test]
+fn backlog_returns_on_a_full_disk_only_as_fast_as_the_group_receives_it() {
+    let mut harness = Harness::with_little_memory();
+    harness.sleeper("a", "$share/g/#");
+    harness.queue_copies(100, &sized("t", 20_000));
+    harness.sleeper("b", "$share/g/#");
+    harness.is_disk_full = true;
+    harness.step(|state| state.delete(&name("a")));
+    for _ in 0..20 {
+        harness.drain();
+    }
+    assert!(harness.state.sessions[&harness.state.by_key[&name("b")]].queue.len() < 50);
+    harness.connect(client("b"));
+    assert_eq!(harness.drain(), numbered("t", 100));
 }
 
 #[test]
