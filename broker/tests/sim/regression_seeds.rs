@@ -72,6 +72,7 @@ fn amqp_seeds_pass() {
 #[test]
 fn mqtt_seeds_pass() {
     for seed in MQTT_SEEDS {
-        replicated::mqtt::run(seed, None);
+        let counts = replicated::mqtt::run(seed, None);
+        assert!(counts.0.contains_key("MQTT page promoted"), "seed {seed} no longer has a backlog on disk");
     }
 }

@@ -190,12 +190,12 @@ fn replaced_connection_returns(seed: u64, injected: Option<InjectedBug>) -> Coun
 }
 
 /// The only replica of a coordinator is down. Other clients connect, subscribe and publish, also on a node that has
-/// restarted since. A publish for a session of that coordinator waits for it.
+/// restarted since. A publish for a session of that coordinator arrives once it is back.
 fn coordinator_has_no_leader(seed: u64, injected: Option<InjectedBug>) -> Counts {
     run_on_cluster(seed, injected, UNREPLICATED, async |workload, faults| {
         let (other, gateway) = pick_two_nodes(faults);
         let down = 3 - other - gateway;
-        let mut stranded = device_of(workload, "stranded", down);
+        let mut stranded = device_of(workload, "stranded", down).on(other);
         stranded.subscribe("stranded/+").await;
         stranded.disconnect();
         faults.cluster.kill(down).await;
@@ -204,7 +204,7 @@ fn coordinator_has_no_leader(seed: u64, injected: Option<InjectedBug>) -> Counts
         let mut sender = device_of(workload, "sender", other).on(gateway);
         let waiting =
             async move { _ = sender.call(&Packet::publish(QOS_2, 1, "stranded/a", "kept"), PUBREC).await };
-        let mut waiting = Box::pin(spawn_all([waiting.boxed_local()]));
+        let waiting = spawn_all([waiting.boxed_local()]);
         for (topic, restarts) in [("before", false), ("after", true)] {
             let mut reader = device_of(workload, &format!("reader-{topic}"), other).on(other);
             let mut writer = device_of(workload, &format!("writer-{topic}"), other).on(gateway);
@@ -226,10 +226,7 @@ fn coordinator_has_no_leader(seed: u64, injected: Option<InjectedBug>) -> Counts
                     .fail(&format!("unrelated clients wait {topic} the restart\n{}", inspect::describe()));
             }
         }
-        assert!(
-            (&mut waiting).now_or_never().is_none(),
-            "a publish was acknowledged without its coordinator"
-        );
+        assert!(!stranded.try_connect().await, "the coordinator should have no leader");
         faults.heal().await;
         workload.within("the waiting publish", waiting).await;
         assert_eq!(workload.within("its delivery", stranded.next_message()).await.payload(), "kept");

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use broker_ledger::Budget;
 use broker_messaging::publish::{ConfirmSink, Publisher};
 use futures_util::future::select;
+use reactor::injected_bugs::{InjectedBug, is_injected};
 use wire::amqp::Exception;
 
 use super::channel::{Completion, Waiter};
@@ -110,7 +111,9 @@ impl Session {
 
     /// Returns whether the caller may publish or release. If not, it must first wait for [`Self::ready`].
     pub fn is_ready(&self) -> bool {
-        self.connection.has_room() && self.connection.shard_has_room() && self.publisher().is_ready()
+        self.connection.has_room()
+            && self.connection.shard_has_room()
+            && (self.publisher().is_ready() || is_injected(InjectedBug::MqttRoutesWithoutLease))
     }
 
     /// Waits until [`Self::is_ready`], or until the session is closed. The caller must keep taking events meanwhile.
