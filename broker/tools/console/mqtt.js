@@ -17,6 +17,12 @@ const yesOrNo = (flag) => (flag ? "yes" : "no");
 const flagColumn = (key, title) => ({ key, title, show: (row) => yesOrNo(row[key]) });
 const state = (row) => (row.state === "connected" ? statusLabel(true, row.state) : row.state);
 
+/** Returns how much of its queue limit a session uses, highlighted from the threshold of the alert. */
+function fullness({ percent_full: percent }) {
+  if (percent === null) return "–";
+  return percent < 80 ? `${percent}%` : statusLabel(false, `${percent}%`);
+}
+
 export function mqtt(requestedTab, vhost = "", name = "", user = "") {
   const tab = TABS.map((title) => title.toLowerCase()).find((title) => title === requestedTab) ?? "sessions";
   const page = { sessions: name ? session : sessions, clients, retained, permissions, rules }[tab](vhost, name, user);
@@ -28,16 +34,17 @@ export function mqtt(requestedTab, vhost = "", name = "", user = "") {
   return { title: "MQTT", ...page, parts: [tabs, ...page.parts] };
 }
 
-/** Returns a form that goes to another virtual host and, if `nameField` is given, to another name. */
-function selector(tab, vhost, nameField) {
+/** Returns a form that goes to another virtual host and, if their fields are given, to another name and user. */
+function selector(tab, vhost, nameField, userField) {
   function onsubmit(event) {
     event.preventDefault();
     const form = formValues(event.target);
-    location.hash = route("mqtt", tab, form.vhost || (form.selected ? "/" : ""), form.selected ?? "");
+    location.hash = route("mqtt", tab, form.vhost || (form.selected ? "/" : ""), form.selected ?? "", form.user ?? "");
   }
   const vhostField = field({ name: "vhost", label: "Virtual host", value: vhost, placeholder: "All" });
   const name = nameField && field({ name: "selected", ...nameField });
-  return h("form", { class: "bar", onsubmit }, vhostField, name, h("button", {}, "Show"));
+  const user = userField && field({ name: "user", ...userField });
+  return h("form", { class: "bar", onsubmit }, vhostField, name, user, h("button", {}, "Show"));
 }
 
 /** Returns a page with the first rows that `corelane mqtt NOUN list` prints. */
@@ -52,10 +59,11 @@ function listPage(form, list, noun, vhost, names = []) {
 }
 
 function sessions(vhost) {
-  const backlog = ["subscriptions", "queued", "size_bytes", "percent_full", "expires_in_ms"];
+  const full = { key: "percent_full", title: "Full", show: fullness };
+  const backlog = ["subscriptions", "queued", "size_bytes", full, "expires_in_ms"];
   const columns = [CLIENT_ID, VHOST, "user", { key: "state", show: state }, flagColumn("persistent"), ...backlog];
   const empty = "No sessions. To accept MQTT clients, start the broker with --enable mqtt.";
-  const form = selector("sessions", vhost, { label: "Client ID" });
+  const form = selector("sessions", vhost, { label: "Client ID" }, { label: "User", placeholder: "If several have this ID" });
   return listPage(form, table("Sessions", columns, { empty }), "session", vhost);
 }
 
@@ -67,22 +75,26 @@ function session(vhost, clientId, user) {
     redirect: route("mqtt", "sessions", vhost),
   });
   const options = [flagColumn("no_local"), flagColumn("retain_as_published"), "identifier"];
-  const [summary, subscriptions] = [tiles(), table("Subscriptions", ["filter", QOS, ...options])];
+  const [summary, backlog, subscriptions] = [tiles(), tiles(), table("Subscriptions", ["filter", QOS, ...options])];
   async function refresh(read) {
     const [row] = await read(args("describe"));
     summary.show({
       State: state(row),
       User: row.user,
-      Queued: count(row.queued),
-      "In flight": count(row.in_flight),
-      Size: size(row.size_bytes),
-      "Limit used": row.percent_full === null ? "no limit" : `${row.percent_full}%`,
       "Expires in": duration(row.expires_in_ms),
       Will: yesOrNo(row.will),
     });
+    backlog.show({
+      Queued: count(row.queued),
+      "In flight": count(row.in_flight),
+      Size: size(row.size_bytes),
+      "Message limit": row.queued_limit === null ? "none" : count(row.queued_limit),
+      "Size limit": row.size_limit_bytes === null ? "none" : size(row.size_limit_bytes),
+      Full: fullness(row),
+    });
     subscriptions.show(row.filters);
   }
-  return { title: `Session ${clientId}`, tools: [remove], parts: [summary, subscriptions], refresh };
+  return { title: `Session ${clientId}`, tools: [remove], parts: [summary, backlog, subscriptions], refresh };
 }
 
 function clients(vhost) {
@@ -134,7 +146,7 @@ function rules(vhost) {
   const owner = { name: "owner", label: "Owner", placeholder: "Yourself" };
   const topic = { name: "topic", label: "Kafka topic", required: true };
   const create = (label, verb, ends, setting, settingArgs) =>
-    action(label, `Create a rule: ${label}`, {
+    action(label, label, {
       fields: [
         { name: "rule", label: "Name", required: true },
         { name: "vhost", label: "Virtual host", value: vhost || "/" },
@@ -148,14 +160,14 @@ function rules(vhost) {
       },
     });
   const toKafka = create(
-    "MQTT to Kafka",
+    "Create rule to Kafka",
     "to-kafka",
     [{ name: "filter", label: "MQTT topic filter", placeholder: "sensors/#", required: true }, topic],
-    { name: "level", label: "Level of the key", type: "number", min: 1, placeholder: "The whole topic" },
+    { name: "level", label: "Topic level to use as the key, from 1", type: "number", min: 1, placeholder: "The whole topic" },
     (form) => option("--key-level", form.level),
   );
   const fromKafka = create(
-    "Kafka to MQTT",
+    "Create rule from Kafka",
     "from-kafka",
     [topic, { name: "template", label: "MQTT topic", placeholder: "devices/{key}/{header:NAME}", required: true }],
     { name: "beginning", label: "Also publish existing records", type: "checkbox" },

@@ -41,9 +41,10 @@ class MqttConsole(ConsoleTestCase):
 
         cli_json(self.node, "topic create events")
         self.navigate("mqtt/rules")
-        self.run_action("MQTT to Kafka", rule="up", filter="meters/#", topic="events", level="2")
-        self.run_action("Kafka to MQTT", rule="down", topic="events", template="d/{key}", beginning=True)
+        self.run_action("Create rule to Kafka", rule="up", filter="meters/#", topic="events", level="2")
+        self.run_action("Create rule from Kafka", rule="down", topic="events", template="d/{key}", beginning=True)
 
+        cli_json(self.node, "config set mqtt.session.queued.messages.max=3")
         pages = {"sessions": MARKUP, "sessions/%2F/valve": "commands/valve", "clients": "valve"}
         pages |= {"retained": MARKUP, "rules": "meters/#", "permissions": "alerts"}
         for variant, width in (("dark-phone", 340), ("light", 1280)):
@@ -70,6 +71,15 @@ class MqttConsole(ConsoleTestCase):
         self.assertEqual([row["topic"] for row in cli_json(self.node, "mqtt retained list")], ["sensors/kitchen"])
 
         self.navigate("mqtt/sessions")
+        self.page.get_by_label("Client ID").fill("valve")
+        self.page.get_by_label("User", exact=True).fill("guest")
+        self.press("Show")
+        self.assert_shows("commands/valve")
+        self.assertTrue(self.page.url.endswith("/valve/guest"))
+
+        self.navigate("mqtt/sessions")
+        expect(self.page.locator("tbody .bad")).to_have_text("100%")
         self.page.get_by_role("link", name=MARKUP).click()
+        expect(self.page.locator("dt:text-is('Message limit') + dd")).to_have_text("3")
         self.run_action("Delete session")
         self.assertEqual([row["client_id"] for row in cli_json(self.node, "mqtt session list")], ["valve"])
