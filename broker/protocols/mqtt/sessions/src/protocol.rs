@@ -175,9 +175,9 @@ pub(crate) enum Shortage {
     BeyondReceiver,
     /// Like `AtReceiver`, and a session there has yet to receive the messages that other members of its group have
     /// returned. Further ones would use disk space faster than their return frees it.
-    ReturnsAtReceiver,
+    ReturnsQueued,
     /// Returned messages pile up at a partition to which the receiver relays, or on their way there.
-    ReturnsBeyondReceiver,
+    ReturnsInTransit,
 }
 
 /// How much of a disk or of a memory budget is left.

@@ -149,11 +149,11 @@ impl State {
         let is_short = !self.has_room_for(None) || self.are_relays_overdrawn();
         let mut reported = self.backlog.shortages.values();
         if is_short && self.backlog.heirs.iter().any(|id| self.is_behind(*id)) {
-            Some(Shortage::ReturnsAtReceiver)
+            Some(Shortage::ReturnsQueued)
         } else if (is_short && self.relays.bytes >= BATCH_BYTES)
-            || reported.clone().any(|shortage| *shortage == Shortage::ReturnsAtReceiver)
+            || reported.clone().any(|shortage| *shortage == Shortage::ReturnsQueued)
         {
-            Some(Shortage::ReturnsBeyondReceiver)
+            Some(Shortage::ReturnsInTransit)
         } else if is_short {
             Some(Shortage::AtReceiver)
         } else {

@@ -174,7 +174,7 @@ impl State {
         let is_accepted = match self.backlog.shortages.get(&lane) {
             None => true,
             Some(Shortage::AtReceiver | Shortage::BeyondReceiver) => is_full,
-            Some(Shortage::ReturnsAtReceiver | Shortage::ReturnsBeyondReceiver) => false,
+            Some(Shortage::ReturnsQueued | Shortage::ReturnsInTransit) => false,
         };
         is_accepted
             && lane_bytes < if is_full { LANE_CONGESTED_BYTES } else { PAGING_BATCH_BYTES }
