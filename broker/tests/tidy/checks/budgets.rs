@@ -25,7 +25,6 @@ const EXCEPTIONS: &[&str] = &[
     "messaging/src/host/session.rs",
     "protocols/amqp/src/session.rs",
     "protocols/gateway/src/output.rs",
-    "protocols/mqtt/src/delivery.rs",
     "replication/src/leader_stream.rs",
 ];
 
