@@ -16,7 +16,7 @@
 //! | `relays`, `groups` | messages between coordinators, and shared subscriptions |
 //! | `fencing` | revokes connections, and rejects their late publications |
 //! | `access` | the permissions of owners, and their shares of the memory |
-//! | `abandoned` | the sessions of deleted users, and the limit on session expiry |
+//! | `abandoned` | the limit on session expiry |
 //! | `interest` | the keys that other nodes route by |
 //! | `restore` | notices that the log comes from a backup |
 //! | `listing` | descriptions for administrators |
