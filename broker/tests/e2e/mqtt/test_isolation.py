@@ -5,11 +5,20 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from testkit.cases import slow
 
 from mqtt_harness import MqttTest
-from raw_mqtt import PUBACK, PUBREC
+from raw_mqtt import PUBACK, PUBCOMP, PUBREC, PUBREL, u16
 
 SESSIONS = "__mqtt_sessions"
 # Three client IDs of one letter for each of three partitions. Their hash is part of the disk format.
 CLIENT_IDS = ["fgn", "ach", "bde"]
+SERVER_BUSY = 0x89
+
+
+def place_coordinators(broker):
+    """Gives each node a coordinator without followers, and returns the client IDs of each by node ID."""
+    broker.cli("topic", "create", SESSIONS, "-p", 3, "-r", 1)
+    broker.cli("topic", "create", "__mqtt_retained", "-p", 1, "-r", 3)
+    partitions = broker.json("topic", "describe", SESSIONS)["partitions"]
+    return {partition["leader"]: CLIENT_IDS[index] for index, partition in enumerate(partitions)}
 
 
 class LeaderlessCoordinator(MqttTest):
@@ -17,10 +26,7 @@ class LeaderlessCoordinator(MqttTest):
 
     def test_it_delays_only_the_publishes_that_its_sessions_subscribe_to(self):
         gateway, other, failing = self.broker.nodes
-        self.broker.cli("topic", "create", SESSIONS, "-p", 3, "-r", 1)
-        self.broker.cli("topic", "create", "__mqtt_retained", "-p", 1, "-r", 3)
-        partitions = self.broker.json("topic", "describe", SESSIONS)["partitions"]
-        by_node = {partition["leader"]: CLIENT_IDS[index] for index, partition in enumerate(partitions)}
+        by_node = place_coordinators(self.broker)
         victim, (reader_id, writer_id, waiter_id) = by_node[3][0], by_node[1]
         self.client(victim, clean=False).subscribe("delayed").disconnect()
         failing.kill()
@@ -44,6 +50,75 @@ class LeaderlessCoordinator(MqttTest):
         for acknowledgement in (PUBREC, PUBACK):
             self.assertLess(waiter.expect(acknowledgement)[2:3], b"\x80")
         self.client(victim, clean=False).expect("gone", "relayed", "direct")
+
+
+@slow
+class CoordinatorTimeout(MqttTest):
+    nodes, settings = 3, LeaderlessCoordinator.settings
+
+    def resume(self, client_id, level, node):
+        client = self.unconnected(level, node)
+        self.assertEqual(client.connect(client_id, self.login, clean=False), 0)
+        return client
+
+    def expect_all(self, client, kind, packet_ids):
+        for packet_id in packet_ids:
+            self.assertIn(client.expect(kind), (u16(packet_id), u16(packet_id) + b"\0"))
+
+    def resend(self, client_id, level, node):
+        """Finishes the messages 1 to 3, and sends 4 and 5 with packet identifiers that this has freed."""
+        client = self.resume(client_id, level, node)
+        for number in (2, 3):
+            client.publish(f"t/{client_id}", b"%d" % number, 2, number, dup=True)
+        self.expect_all(client, PUBREC, (2, 3))
+        for number in (1, 2, 3):
+            client.send(PUBREL, u16(number))
+        self.expect_all(client, PUBCOMP, (1, 2, 3))
+        client.publish(f"t/{client_id}", b"4", 1, 1)
+        client.publish(f"t/{client_id}", b"5", 2, 2)
+        return client
+
+    def test_resent_qos_2_messages_arrive_once_and_in_order(self):
+        gateway, other, failing = self.broker.nodes
+        by_node = place_coordinators(self.broker)
+        # The publishers of node 1 time out at a barrier, and those of node 3 at their own coordinator.
+        at_barrier, at_coordinator = (list(zip(by_node[node], (4, 5))) for node in (1, 3))
+        healthy = self.resume(by_node[2][0], 5, other).subscribe("t/#", 2)
+        cut_off = self.resume(by_node[3][2], 5, gateway).subscribe("t/#", 2)
+        publishers = {name: self.resume(name, level, gateway) for name, level in at_barrier + at_coordinator}
+        for name, client in publishers.items():
+            client.publish(f"t/{name}", b"1", 2, 1)
+            self.expect_all(client, PUBREC, [1])
+        released, *unconfirmed = (cut_off.receive() for _ in publishers)
+        cut_off.send(PUBREC, u16(released.packet_id))
+        cut_off.expect(PUBREL)
+
+        failing.pause()
+        for name, client in publishers.items():
+            for number in (2, 3):
+                client.publish(f"t/{name}", b"%d" % number, 2, number)
+        for client in (*publishers.values(), cut_off):
+            client.stream.settimeout(90)
+            self.assert_closed(client, SERVER_BUSY)
+        resumed = [self.resend(*publisher, other) for publisher in at_barrier]
+        self.broker.start()
+        resumed += [self.resend(*publisher, other) for publisher in at_coordinator]
+        for client in resumed:
+            self.expect_all(client, PUBACK, [1])
+            self.expect_all(client, PUBREC, [2])
+
+        cut_off = self.resume(by_node[3][2], 5, other)
+        self.expect_all(cut_off, PUBREL, [released.packet_id])
+        for delivery in unconfirmed:
+            self.assertEqual(cut_off.receive(), delivery._replace(dup=True))
+        late = [released, *unconfirmed, *(cut_off.receive() for _ in range(16))]
+        live = [healthy.receive() for _ in range(20)]
+        for name in publishers:
+            for messages in (late, live):
+                payloads = [message.payload for message in messages if message.topic == f"t/{name}"]
+                self.assertEqual(b"".join(payloads), b"12345", name)
+        cut_off.expect_silence()
+        healthy.expect_silence()
 
 
 class ReplacedConnection(MqttTest):
