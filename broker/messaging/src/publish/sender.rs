@@ -152,25 +152,26 @@ impl Destinations {
     ) -> Self {
         let messaging = &sender.messaging;
         let mut topics = BTreeSet::new();
-        let mut place = |queue: &QueueDefinition| match queue.storage {
-            // All queues on a topic receive the one copy.
-            QueueStorage::Source(id) => {
-                let topic = topology.image.topic_by_id(&id).filter(|_| topics.insert(id))?;
-                let batch_bytes_max = topic.config.max_message_bytes as usize;
-                Some(Placement::Partitioned {
-                    topic: id,
-                    partitions: topic.partitions.len().max(1),
-                    batch_bytes_max,
-                    key: queue.rule.as_ref().and_then(|rule| {
-                        let name = wire_mqtt::topic::from_routing_key(&message.routing_key)?;
-                        Some(Bytes::copy_from_slice(rule.key_for(&name)?.as_bytes()))
-                    }),
-                })
-            }
-            QueueStorage::Topic(_) | QueueStorage::Temporary { .. } => {
-                Some(Placement::Fixed(Outbox::of(messaging, Target::Queue(queue.id), message, sender.is_mqtt)))
-            }
-        };
+        let mut place =
+            |queue: &QueueDefinition| match queue.storage {
+                // All queues on a topic receive the one copy.
+                QueueStorage::Source(id) => {
+                    let topic = topology.image.topic_by_id(&id).filter(|_| topics.insert(id))?;
+                    let batch_bytes_max = topic.config.max_message_bytes as usize;
+                    Some(Placement::Partitioned {
+                        topic: id,
+                        partitions: topic.partitions.len().max(1),
+                        batch_bytes_max,
+                        key: queue.rule.as_ref().and_then(|rule| {
+                            let name = wire_mqtt::topic::from_routing_key(&message.routing_key)?;
+                            Some(Bytes::copy_from_slice(rule.key_for(&name)?.as_bytes()))
+                        }),
+                    })
+                }
+                QueueStorage::Topic(_) | QueueStorage::Temporary { .. } => Some(Placement::Fixed(
+                    Outbox::of(messaging, Target::Queue(queue.id), message, sender.is_mqtt),
+                )),
+            };
         // Rules come first, so that the one copy for a topic has their key.
         let targets = found.rules.iter().chain(found.queues.values());
         let queues: SmallVec<_> =
@@ -283,7 +284,10 @@ impl Sender {
     }
 
     pub(super) fn is_ready(&self) -> bool {
-        self.confirms.has_room() && self.shard_has_room() && self.may_route() && self.mqtt_block.borrow().strong_count() == 0
+        self.confirms.has_room()
+            && self.shard_has_room()
+            && self.may_route()
+            && self.mqtt_block.borrow().strong_count() == 0
     }
 
     /// Returns whether this shard is known to have the current queues and bindings.

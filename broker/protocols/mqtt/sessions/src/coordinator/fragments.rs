@@ -78,7 +78,8 @@ impl Fragment {
             key.put_u32(self.write_bytes as u32);
             key
         } else {
-            [&LEGACY_VERSION.to_be_bytes()[..], &self.position.to_be_bytes(), &self.write_bytes.to_be_bytes()].concat()
+            [&LEGACY_VERSION.to_be_bytes()[..], &self.position.to_be_bytes(), &self.write_bytes.to_be_bytes()]
+                .concat()
         };
         let buffer = Vec::with_capacity(HEADER_LEN + ITEM_BYTES + self.bytes.len());
         let mut builder = BatchBuilder::new_in(buffer, Codec::None);
@@ -115,7 +116,10 @@ impl Starts {
     }
 
     fn take(key: &mut impl Buf) -> Option<Self> {
-        Some(Self { replay_from: Offset(key.try_get_i64().ok()?), kept_from: Offset(key.try_get_i64().ok()?) })
+        Some(Self {
+            replay_from: Offset(key.try_get_i64().ok()?),
+            kept_from: Offset(key.try_get_i64().ok()?),
+        })
     }
 
     fn begin_key(self, version: u16) -> Vec<u8> {
