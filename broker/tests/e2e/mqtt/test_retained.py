@@ -7,7 +7,7 @@ from testkit.cases import corelane_only, slow
 from mqtt_harness import MqttTest, numbers
 from raw_mqtt import DISCONNECT, PUBACK, u16
 
-QUOTA_EXCEEDED = 0x97
+IMPLEMENTATION_SPECIFIC = 0x83
 
 
 class Retained(MqttTest):
@@ -129,5 +129,5 @@ class SmallCommitLog(MqttTest):
         publisher = self.raw()
         publisher.stream.settimeout(15)
         publisher.publish(self.topic, bytes(6 << 20), 1, retain=True)
-        self.assertEqual(publisher.expect(PUBACK)[2], QUOTA_EXCEEDED)
+        self.assertEqual(publisher.expect(PUBACK)[2], IMPLEMENTATION_SPECIFIC)
         self.client().publish(self.topic, "small", retain=True).subscribe(self.topic).expect("small")

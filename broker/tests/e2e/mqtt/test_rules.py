@@ -296,7 +296,9 @@ class Failovers(RuleTest):
 class CoordinatorOutages(RuleTest):
     """The coordinator of the client ID `f` has its only replica on node 3, and that of `a` on node 2."""
 
-    nodes, settings = 3, {"share.coordinator.state.topic.replication.factor": 1}
+    nodes = 3
+    # If node 3 restarts before it has left an ISR, that partition's election waits for a paused leader.
+    settings = {"share.coordinator.state.topic.replication.factor": 1, "leader.election.wait.ms": 2000}
 
     @classmethod
     def setUpClass(cls):
