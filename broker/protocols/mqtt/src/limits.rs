@@ -10,7 +10,7 @@ pub(crate) const CLIENT_ID_BYTES_MAX: usize = 1 << 10;
 pub(crate) const TOPIC_ALIASES_MAX: u16 = 32;
 /// The total size of the topic names that the aliases of one connection stand for.
 pub(crate) const ALIASED_TOPICS_BYTES_MAX: usize = 64 << 10;
-/// The reader pauses while SUBSCRIBE or UNSUBSCRIBE packets of this size wait behind those that are being committed.
+/// The reader pauses while SUBSCRIBE or UNSUBSCRIBE packets of this size wait behind a pending commit.
 pub(crate) const PENDING_REQUESTS_BYTES_MAX: usize = 1 << 20;
 /// The size with which each filter of those packets counts, in addition to its text.
 pub(crate) const PENDING_FILTER_BYTES: usize = 256;

@@ -1,11 +1,11 @@
-//! Passes the publishes of a connection to its session, and *parks* those that must wait (decision 0102).
+//! Passes the publishes of a connection to its session, or *parks* them if they must wait (decision 0102).
 //!
 //! A reader that simply paused would also hold up the client's pings, and the acknowledgements that free the space which
 //! it waits for. Parked publishes keep their order. They have not been acknowledged, so they end with their connection.
 //!
 //! When no more can be parked, a client with deliveries must still be read. MQTT 5 has its oldest publish rejected. In
 //! MQTT 3 that would close the connection, and the client would repeat its publishes before any acknowledgement, forever.
-//! Its publishes are *skipped* instead, and the connection is closed once there is room, so that the client repeats them.
+//! Publishes are then *skipped* instead, and the connection is closed once there is room, so that the client repeats them.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -132,7 +132,7 @@ impl<'a> Parking<'a> {
             if matches!(obstacle, Some(Obstacle::Memory)) {
                 reactor::sleep(self.next_poll_interval()).await;
             } else if session.awaits_acknowledgement() {
-                // The space may depend on acknowledgements that follow this packet, so the reader must go on.
+                // The space may depend on acknowledgements that follow this packet, so the reader must continue.
                 if !connection.terms.encoder.is_v5() {
                     connection.mqtt.counters.rejected.add(1);
                     let head = Publication { payload: Bytes::new(), properties: Bytes::new(), ..publication };

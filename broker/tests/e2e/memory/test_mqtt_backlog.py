@@ -22,7 +22,7 @@ MESSAGES = BACKLOG_BYTES // MESSAGE_BYTES
 BATCH = max(1, min(500, MIB // MESSAGE_BYTES))
 # What a replica may keep without a backlog: the journal since its second last snapshot, in whole segments.
 DRAINED_BYTES_MAX = 96 * MIB
-PATIENCE_SECONDS = 300
+TIMEOUT_SECONDS = 300
 CONNECT, CONNACK, PUBLISH_QOS_1, PUBACK, SUBSCRIBE, SUBACK, DUP = 0x10, 0x20, 0x32, 0x40, 0x82, 0x90, 0x08
 NOISE = os.urandom(MESSAGE_BYTES + 65_521)
 
@@ -85,7 +85,7 @@ class LargeBacklog(BrokerTest):
 
     def open(self, client_id, has_session):
         def attempt():
-            stream = socket.create_connection(("127.0.0.1", self.broker.next_node().mqtt_port), PATIENCE_SECONDS)
+            stream = socket.create_connection(("127.0.0.1", self.broker.next_node().mqtt_port), TIMEOUT_SECONDS)
             self.addCleanup(stream.close)
             stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             stream.sendall(packet(CONNECT, string(b"MQTT") + b"\4\xc0\0\0" + string(client_id) + string(b"guest") * 2))
@@ -94,7 +94,7 @@ class LargeBacklog(BrokerTest):
             self.assertEqual(response, packet(CONNACK, bytes([has_session, 0])))
             return stream
 
-        return self.eventually(attempt, "a CONNACK", PATIENCE_SECONDS, tolerate=ConnectionError)
+        return self.eventually(attempt, "a CONNACK", TIMEOUT_SECONDS, tolerate=ConnectionError)
 
     def publish_all(self):
         with self.open(b"publisher", has_session=False) as stream:
@@ -167,7 +167,7 @@ class LargeBacklog(BrokerTest):
         self.eventually(
             lambda: max(map(log_bytes, self.broker.nodes)) < DRAINED_BYTES_MAX,
             lambda: f"the logs to shrink from {list(map(log_bytes, self.broker.nodes))} bytes",
-            PATIENCE_SECONDS,
+            TIMEOUT_SECONDS,
             interval=1,
         )
         self.finish_step("reclaimed the disk space")

@@ -90,7 +90,7 @@ class WithoutDeviceUser(FleetTest):
 
     def test_kafka_tokens_and_unknown_certificates_gain_no_access(self):
         self.assertEqual(self.unconnected().connect("admin", token_login("admin")), NOT_AUTHORIZED)
-        self.assertEqual(self.with_certificate("stranger").connect("stranger", None), NOT_AUTHORIZED)
+        self.assertEqual(self.with_certificate("unknown").connect("unknown", None), NOT_AUTHORIZED)
 
     def test_client_id_must_be_the_user_name(self):
         self.assertEqual(self.unconnected().connect("other", self.login), INVALID_CLIENT_ID)

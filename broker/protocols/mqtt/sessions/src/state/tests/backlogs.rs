@@ -90,7 +90,7 @@ fn backlogs_far_beyond_memory_are_stored_once_and_delivered_completely() {
 }
 
 #[test]
-fn subscribers_that_never_acknowledge_pin_little_memory_and_delay_nobody() {
+fn subscribers_that_never_acknowledge_pin_little_memory_and_delay_no_others() {
     let mut harness = Harness::with_little_memory();
     for name in ["a", "b", "c"] {
         harness.subscriber(name, "stalled/#");
