@@ -5,7 +5,7 @@
 //!
 //! When no more can be parked, a client with deliveries must still be read. MQTT 5 has its oldest publish rejected. In
 //! MQTT 3 that would close the connection, and the client would repeat its publishes before any acknowledgement, forever.
-//! Publishes are then *skipped* instead, and the connection is closed once there is room, so that the client repeats them.
+//! Publishes are then *skipped*, and the connection is closed once there is room, so that the client repeats them.
 
 use std::collections::VecDeque;
 use std::pin::pin;
