@@ -1,5 +1,6 @@
 //! Turns the events of a session into packets.
 
+use std::ops::Range;
 use std::rc::Rc;
 
 use broker_gateway::limits::STEPS_PER_YIELD;
@@ -20,8 +21,10 @@ pub(crate) async fn run(connection: Rc<MqttConnection>) {
         }
         if let Some(event) = session.next_event() {
             let rest = connection.write_event(&event);
-            if !rest.is_empty() {
-                Box::pin(connection.finish_payload(rest)).await;
+            if !rest.is_empty()
+                && let Event::Message(delivery) = &event
+            {
+                Box::pin(connection.finish_payload(delivery, rest)).await;
             }
             yield_budget.step().await;
         } else if session.close_reason().is_some() {
@@ -55,7 +58,7 @@ impl MqttConnection {
     }
 
     /// Writes an event, and returns the part of its payload that is left for [`Self::finish_payload`].
-    fn write_event<'a>(&self, event: &'a Event) -> &'a [u8] {
+    fn write_event(&self, event: &Event) -> Range<usize> {
         match *event {
             Event::Message(ref delivery) => return self.deliver(delivery),
             Event::Release(id) => self.put_ack(AckKind::Released, id, ReasonCode::Success),
@@ -81,20 +84,22 @@ impl MqttConnection {
                 }
             }
         }
-        &[]
+        0..0
     }
 
     /// Writes a PUBLISH packet, and returns the part of its payload that is left for [`Self::finish_payload`]. A
     /// message that the client may not read, or that exceeds the client's Maximum Packet Size (section 3.1.2.11.4), is
     /// acknowledged to the session without being sent.
-    fn deliver<'a>(&self, delivery: &'a Delivery) -> &'a [u8] {
+    fn deliver(&self, delivery: &Delivery) -> Range<usize> {
         if self.output.is_sealed() {
-            return &[];
+            return 0..0;
         }
         let (publication, id) = (delivery.publication(), delivery.packet_id);
+        // The encoder uses only the length of the payload.
+        let placeholder = delivery.evicted_bytes().map(|bytes| vec![0_u8; bytes]);
         let message = Message {
             topic: &publication.topic,
-            payload: &publication.payload,
+            payload: placeholder.as_deref().unwrap_or(&publication.payload[..]),
             properties: publication.properties[..].into(),
             qos: delivery.qos,
             retain: delivery.retain,
@@ -105,7 +110,7 @@ impl MqttConnection {
             is_duplicate: delivery.is_duplicate,
             subscription_ids: &delivery.subscription_ids,
         };
-        let (first, rest) = publication.payload.split_at(message.payload.len().min(UNSENT_BYTES_MAX));
+        let first = &publication.payload[..publication.payload.len().min(UNSENT_BYTES_MAX)];
         let mut is_sent = false;
         if self.access.may_receive(message.topic) {
             self.output.put_delivery(|out| {
@@ -118,22 +123,29 @@ impl MqttConnection {
         if !is_sent {
             self.mqtt.counters.withheld.add(1);
             self.session.acknowledge(id);
-            return &[];
+            return 0..0;
         }
         self.mqtt.counters.sent.add(1);
         self.traffic.sent.add(1);
         self.output.count_delivery(message.topic.len() + message.properties.len() + message.payload.len());
-        rest
+        first.len()..message.payload.len()
     }
 
     /// Writes the rest of a long payload as fast as the client reads it. Quota throttling does not pause the write,
     /// because no other packet, including PINGRESP, can be sent until the PUBLISH packet is complete.
-    async fn finish_payload(&self, rest: &[u8]) {
+    async fn finish_payload(&self, delivery: &Delivery, rest: Range<usize>) {
         let output = &self.output;
         self.deferred.replace(Some(Vec::new()));
-        for part in rest.chunks(UNSENT_BYTES_MAX) {
+        for start in rest.clone().step_by(UNSENT_BYTES_MAX) {
+            let range = start..rest.end.min(start + UNSENT_BYTES_MAX);
             output.wait_until(|| output.unsent_bytes() <= UNSENT_BYTES_MAX || output.is_sealed()).await;
-            output.put_delivery(|out| out.extend_from_slice(part));
+            if delivery.evicted_bytes().is_none() {
+                output.put_delivery(|out| out.extend_from_slice(&delivery.publication().payload[range]));
+            } else if !output.is_sealed() {
+                // After a failure, no other packet may follow the incomplete one, so they stay deferred.
+                let Some(part) = Box::pin(self.session.read_payload(delivery, range)).await else { return };
+                output.put_delivery(|out| out.extend_from_slice(&part));
+            }
             self.session.note_progress();
         }
         output.put_response(|out| out.extend(self.deferred.take().unwrap_or_default()));

@@ -42,7 +42,13 @@ pub(crate) const PREFETCH_MESSAGES_MAX: usize = 4_096;
 pub(crate) const PREFETCH_BYTES_MAX: usize = 2 << 20;
 /// The value of [`PREFETCH_BYTES_MAX`] while the inboxes of the gateway use more than half of their memory.
 pub(crate) const REDUCED_PREFETCH_BYTES: usize = 64 << 10;
-/// The size of the largest message that is sent to a gateway whose inboxes are full.
+/// The size of the deliveries that a connection may keep while its shard evicts payloads, if it can send them at once.
+pub(crate) const INBOX_RESERVED_BYTES: usize = 32 << 10;
+/// The number of parts of evicted payloads that a shard reads from one coordinator at a time.
+pub(crate) const PAYLOAD_READS_MAX: u64 = 16;
+/// The size of the records into which a large item is split, so that a part of a payload is cheap to read.
+pub(crate) const ITEM_PART_BYTES_MAX: usize = 32 << 10;
+/// The size up to which a gateway neither deduplicates a message nor evicts its payload.
 pub(crate) const SMALL_MESSAGE_BYTES_MAX: usize = 4 << 10;
 /// The distance between the sequence numbers of consecutive entries. Their packet identifiers are consecutive too, and
 /// the gap has a number for every other identifier.

@@ -46,6 +46,9 @@ reactor::metrics! {
         expired_messages: Counter => Mqtt Summed "corelane_mqtt_expired_messages_total"
             "queued messages that expired before their delivery"
             "";
+        evicted_payloads: Counter => Mqtt Summed "corelane_mqtt_evicted_payloads_total"
+            "deliveries whose payload is read from the session in parts, because `mqtt_inboxes` had no room for it"
+            "";
         spilled_bytes: Counter => Mqtt Summed "corelane_mqtt_spilled_bytes_total"
             "bytes written to move queued messages out of memory"
             "";

@@ -98,6 +98,19 @@ pub(crate) enum Request {
     PollUnderPressure(Box<(ChannelId, Option<u64>)>, Room),
     /// Asks whether the publishers of a virtual host may continue after a [`Reply::StoredButFull`].
     HasRoom(Box<str>),
+    ReadPayload(Arc<PayloadRead>),
+}
+
+/// Selects the bytes `start..end` of the payload of an unacknowledged delivery.
+#[derive(Archive, Serialize, Deserialize, Debug)]
+pub(crate) struct PayloadRead {
+    pub(crate) gateway: ChannelId,
+    pub(crate) connection: ConnectionId,
+    pub(crate) sequence: Sequence,
+    /// The publication without its payload.
+    pub(crate) head: Arc<Publication>,
+    pub(crate) start: u32,
+    pub(crate) end: u32,
 }
 
 /// Work that a coordinator finishes after it has responded to the commands that caused it.
@@ -145,6 +158,8 @@ pub(crate) enum Response {
     HasRoom(bool),
     /// Like `Relayed`, but the publishers that cause such relays must wait.
     RelayedButFull(Shortage),
+    /// The requested part of a payload. It is empty if the connection has no such delivery, or if the body is corrupt.
+    Payload(Vec<u8>),
 }
 
 /// The response to [`Request::SubmitV2`].

@@ -20,7 +20,9 @@ use wire::kafka::record_view::RecordViews;
 
 use super::SessionCoordinator;
 use super::fragments::{self, ITEM_RECORD_BYTES};
-use crate::limits::{BATCH_BYTES, ITEM_BATCH_BYTES, ITEM_READ_RETRY_DELAY, MARKED_WORDS_MAX};
+use crate::limits::{
+    BATCH_BYTES, ITEM_BATCH_BYTES, ITEM_PART_BYTES_MAX, ITEM_READ_RETRY_DELAY, MARKED_WORDS_MAX,
+};
 use crate::state::records::Location;
 
 /// The result of reading an item.
@@ -127,7 +129,8 @@ impl SessionCoordinator {
     /// keep the guard until the state refers to them.
     pub(super) async fn write_items(&self, mut items: &[Bytes]) -> Option<(Vec<Location>, ItemGuard)> {
         let guard = self.guards.add(self.log.end_offset().0);
-        let (record_bytes_max, mut locations) = (self.fragment_bytes_max(), Vec::with_capacity(items.len()));
+        let record_bytes_max = self.fragment_bytes_max().min(ITEM_PART_BYTES_MAX);
+        let mut locations = Vec::with_capacity(items.len());
         while let Some(first) = items.first() {
             let _staging = self.staging.acquire(1).await;
             let (batch_bytes_max, mut bytes) = (ITEM_BATCH_BYTES.count().min(record_bytes_max), 0);
@@ -170,6 +173,30 @@ impl SessionCoordinator {
             reactor::yield_if_needed().await;
         }
         Some(items)
+    }
+
+    /// Like [`Self::read_items`], for a range of the bytes of one item. A range beyond its end is [`Item::Lost`].
+    pub(super) async fn read_item_range(&self, location: Location, range: Range<usize>) -> Option<Item> {
+        let offsets = location.offsets();
+        let _guard = self.guards.add(offsets.start);
+        let (mut offset, mut part) = (offsets.start, AlignedVec::new());
+        // All records but the last have the size of the first, which depends on the node that wrote them.
+        let mut record_bytes = None;
+        while offset < offsets.end
+            && let Item::Found(record) =
+                self.read_item(Location::new(offset, 1), &mut ReadAhead::default()).await?
+        {
+            let record_bytes = *record_bytes.get_or_insert(record.len().max(1));
+            let skipped =
+                (range.start + part.len()).checked_sub((offset - offsets.start) as usize * record_bytes);
+            let rest = skipped.and_then(|skipped| record.get(skipped..)).unwrap_or_default();
+            part.extend_from_slice(&rest[..rest.len().min(range.len() - part.len())]);
+            if part.len() == range.len() {
+                return Some(Item::Found(part));
+            }
+            offset = (offset + 1).max(offsets.start + (range.start / record_bytes) as i64);
+        }
+        Some(Item::Lost)
     }
 
     async fn stage_items(&self, values: &[Bytes]) -> Option<i64> {

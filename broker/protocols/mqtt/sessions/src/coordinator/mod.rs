@@ -12,6 +12,7 @@ mod background;
 mod fragments;
 mod items;
 mod pager;
+mod payloads;
 mod reclaim;
 mod requests;
 mod space;

@@ -23,7 +23,7 @@ use crate::protocol::SessionId;
 use crate::state::records::{MessageId, PageEntry, PageRef};
 use crate::state::{Bodies, Draft, Spill, State};
 
-type BodyItem = (MessageId, Arc<Publication>);
+pub(super) type BodyItem = (MessageId, Arc<Publication>);
 type PageItem = (SessionId, Vec<PageEntry>);
 
 impl SessionCoordinator {
@@ -170,7 +170,10 @@ impl SessionCoordinator {
     }
 
     /// Returns the remaining entries of each page, or `None` for a page that is lost.
-    async fn read_pages(&self, pages: &[(SessionId, PageRef)]) -> Option<Vec<Option<Vec<PageEntry>>>> {
+    pub(super) async fn read_pages(
+        &self,
+        pages: &[(SessionId, PageRef)],
+    ) -> Option<Vec<Option<Vec<PageEntry>>>> {
         let locations: Vec<_> = pages.iter().map(|(_, page)| page.location).collect();
         let items = self.read_items(&locations).await?;
         Some(pages.iter().zip(items).map(|((id, page), item)| decode_page(*id, page, item)).collect())

@@ -3,7 +3,7 @@
 use broker_messaging::publish::fences::Stamp;
 
 use super::SessionCoordinator;
-use crate::limits::{POLL_WAIT, RETRY_DELAY};
+use crate::limits::POLL_WAIT;
 use crate::protocol::{
     Barrier, ChannelId, Command, CommandBatch, ConnectionId, Listing, Outstanding, Relay, Reply, Request,
     Response, Room, SessionName, Submitted,
@@ -28,6 +28,7 @@ impl SessionCoordinator {
             }
             Request::Poll { gateway, position } => self.poll(gateway, position, Room::Free).await,
             Request::PollUnderPressure(poll, room) => self.poll(poll.0, poll.1, room).await,
+            Request::ReadPayload(read) => self.read_payload(&read).await,
             Request::HasRoom(vhost) => self.step(|state| state.has_room(&vhost)).await.map(Response::HasRoom),
             Request::RelayV2 { source, relays } => self.accept(source, &relays).await,
             Request::Await { min_epoch, .. } if self.log.epoch.0 < min_epoch => None,
@@ -122,9 +123,7 @@ impl SessionCoordinator {
         self.state.borrow_mut().set_room(gateway, room);
         let position = self.step(|state| state.open_stream(gateway, position, reactor::random_u64())).await?;
         self.state.borrow_mut().announce_generation(gateway);
-        // Only the next poll can report that the gateway has room again.
-        let wait = if room == Room::Exhausted { RETRY_DELAY } else { POLL_WAIT };
-        let _ = reactor::timeout(wait, self.wait_until(|state| state.has_notices(gateway))).await;
+        let _ = reactor::timeout(POLL_WAIT, self.wait_until(|state| state.has_notices(gateway))).await;
         let (position, notices) = self.state.borrow_mut().take_notices(gateway, position)?;
         // The stream may no longer be congested.
         self.changed.notify_all();

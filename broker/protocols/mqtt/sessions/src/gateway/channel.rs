@@ -5,6 +5,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
@@ -14,17 +15,17 @@ use broker_messaging::publish::fences::Generation;
 use broker_metadata::topic_name::MQTT_SESSIONS_TOPIC;
 use broker_server::rpc::HasLeader;
 use futures_channel::oneshot;
-use reactor::sync::Notify;
+use reactor::sync::{Notify, Semaphore};
 use reactor::{Instant, YieldBudget};
 use tracing::warn;
 
 use super::barriers::Barriers;
-use super::inbox::room_in;
+use super::inbox::{Delivery, room_in};
 use super::session::Connection;
-use crate::limits::{BATCH_BYTES, ITEMS_PER_YIELD, STALL_TIMEOUT, STALLED_INBOX_TIMEOUT};
+use crate::limits::{BATCH_BYTES, ITEMS_PER_YIELD, PAYLOAD_READS_MAX, STALL_TIMEOUT, STALLED_INBOX_TIMEOUT};
 use crate::protocol::{
-    Barrier, ChannelId, Command, CommandBatch, ConnectionId, Notice, Outstanding, PartitionSet, Reply,
-    Request, Response, Room,
+    Barrier, ChannelId, Command, CommandBatch, ConnectionId, Notice, Outstanding, PartitionSet, PayloadRead,
+    Reply, Request, Response, Room,
 };
 use crate::{Mqtt, SessionError};
 
@@ -44,6 +45,7 @@ pub(super) struct Channel {
     /// The number of the first command that has no reply.
     resolved: Cell<u64>,
     connections: RefCell<BTreeMap<ConnectionId, Weak<Connection>>>,
+    payload_reads: Semaphore,
     has_commands: Notify,
     has_connections: Notify,
 }
@@ -123,6 +125,7 @@ impl Channel {
             submitted: Cell::new(0),
             resolved: Cell::new(0),
             connections: RefCell::default(),
+            payload_reads: Semaphore::new(PAYLOAD_READS_MAX),
             has_commands: Notify::new(),
             has_connections: Notify::new(),
         });
@@ -146,6 +149,27 @@ impl Channel {
         let (waiter, reply) = Waiter::future();
         self.submit(command, waiter);
         reply
+    }
+
+    /// Reads a part of an evicted payload. Returns `None` if the coordinator is unavailable or does not have it.
+    pub(super) async fn read_payload(
+        &self,
+        connection: &Connection,
+        delivery: &Delivery,
+        range: Range<usize>,
+    ) -> Option<Vec<u8>> {
+        let (sequence, head) = delivery.evicted_head()?;
+        let (gateway, start, end) = (self.id.get(), range.start as u32, range.end as u32);
+        let read = Arc::new(PayloadRead { gateway, connection: connection.id, sequence, head, start, end });
+        let _permit = self.payload_reads.acquire(1).await;
+        match connection
+            .mqtt
+            .call_coordinator(self.partition, || Request::ReadPayload(Arc::clone(&read)))
+            .await?
+        {
+            Response::Payload(part) if part.len() == range.len() => Some(part),
+            _ => None,
+        }
     }
 
     /// Returns the partitions for which the coordinator had pending relays at its latest replies.
@@ -326,11 +350,19 @@ impl Channel {
     async fn dispatch(&self, mqtt: &Mqtt, notice: Notice, budget: &mut YieldBudget) {
         match notice {
             Notice::Deliver(publication, recipients) => {
-                let publication =
-                    mqtt.gateway.large_messages.share(publication, &mqtt.messaging.context.shard.ledger);
+                let ledger = &mqtt.messaging.context.shard.ledger;
+                let publication = mqtt.gateway.large_messages.share(publication, ledger);
+                let may_evict = publication.is_excess && mqtt.is_upgraded();
                 for recipient in recipients {
                     self.with_connection(recipient.connection, |connection| {
-                        connection.receive(|inbox| inbox.deliver(&publication, recipient));
+                        connection.receive(|inbox| {
+                            if may_evict && !inbox.keeps_excess(&publication, recipient.options.qos) {
+                                mqtt.counters.evicted_payloads.add(1);
+                                inbox.deliver(&publication.evict(recipient.sequence, ledger), recipient)
+                            } else {
+                                inbox.deliver(&publication, recipient)
+                            }
+                        });
                     });
                     budget.step().await;
                 }

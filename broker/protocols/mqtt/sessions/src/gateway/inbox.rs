@@ -2,16 +2,21 @@
 //!
 //! A coordinator resends unacknowledged deliveries whenever its stream of notices restarts. MQTT 5 forbids redelivery
 //! within a connection (MQTT-4.4.0-1), so the inbox deduplicates deliveries by sequence number.
+//!
+//! Slow clients must not use up the memory of the others. Once the inboxes of a shard have three quarters of their
+//! budget, further large deliveries at QoS 1 and 2 are *evicted*: they wait without their payloads, which the connection
+//! reads from the session's queue in parts, as fast as its client takes them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
 use broker_ledger::{Budget, Charge, Ledger, Pool};
+use bytes::Bytes;
 
 use crate::limits::{
-    IDLE_SLOTS, IN_FLIGHT_MESSAGES_MAX, INBOX_BYTES_MAX, INBOX_CONGESTED_BYTES, ITEM_BYTES, RESPONSES_MAX,
-    SMALL_MESSAGE_BYTES_MAX,
+    IDLE_SLOTS, IN_FLIGHT_MESSAGES_MAX, INBOX_BYTES_MAX, INBOX_CONGESTED_BYTES, INBOX_RESERVED_BYTES,
+    ITEM_BYTES, RESPONSES_MAX, SMALL_MESSAGE_BYTES_MAX,
 };
 use crate::protocol::{DeliveryOptions, Recipient, Room, Sequence};
 use crate::{Publication, Qos};
@@ -62,6 +67,10 @@ pub struct Delivery {
 pub(crate) struct SharedPublication {
     publication: Arc<Publication>,
     memory: Charge,
+    /// Whether the payload is large, and arrived when the inboxes had no memory for it.
+    pub(super) is_excess: bool,
+    /// The sequence number of the delivery and the size of its payload, if `publication` lacks that payload.
+    evicted: Option<(Sequence, usize)>,
 }
 
 /// The result of passing a notice to an inbox.
@@ -108,9 +117,19 @@ enum Stage {
 }
 
 impl Delivery {
-    /// Returns the topic, the payload and the properties.
+    /// Returns the topic, the payload and the properties. The payload is empty if it is [evicted](Self::evicted_bytes).
     pub fn publication(&self) -> &Publication {
         &self.shared.publication
+    }
+
+    /// Returns the size of the payload if it is not in memory, and must be read with [`crate::Session::read_payload`].
+    pub fn evicted_bytes(&self) -> Option<usize> {
+        self.shared.evicted.map(|(_, bytes)| bytes)
+    }
+
+    /// Returns the sequence number of an evicted delivery, and its publication without the payload.
+    pub(super) fn evicted_head(&self) -> Option<(Sequence, Arc<Publication>)> {
+        self.shared.evicted.map(|(sequence, _)| (sequence, Arc::clone(&self.shared.publication)))
     }
 
     /// Returns whether a queued message has expired before its first transmission. The clock is read only if needed.
@@ -123,9 +142,22 @@ impl Delivery {
 
 impl SharedPublication {
     pub(crate) fn new(publication: Arc<Publication>, ledger: &Ledger) -> Rc<Self> {
-        let owner = ledger.namespace_owner(&publication.origin.vhost);
-        let memory = ledger.pool(Budget::MqttInboxes).force_charge(&owner, publication.bytes());
-        Rc::new(Self { publication, memory })
+        Rc::new(Self::charged(publication, ledger))
+    }
+
+    /// Returns a copy without the payload, for the delivery with this sequence number.
+    pub(super) fn evict(&self, sequence: Sequence, ledger: &Ledger) -> Rc<Self> {
+        let head = Publication { payload: Bytes::new(), ..Publication::clone(&self.publication) };
+        let evicted = Some((sequence, self.publication.payload.len()));
+        Rc::new(Self { evicted, ..Self::charged(Arc::new(head), ledger) })
+    }
+
+    fn charged(publication: Arc<Publication>, ledger: &Ledger) -> Self {
+        let (owner, pool) =
+            (ledger.namespace_owner(&publication.origin.vhost), ledger.pool(Budget::MqttInboxes));
+        let memory = pool.force_charge(&owner, publication.bytes());
+        let is_excess = publication.payload.len() > SMALL_MESSAGE_BYTES_MAX && pool.free() < pool.limit() / 4;
+        Self { publication, memory, is_excess, evicted: None }
     }
 }
 
@@ -161,6 +193,14 @@ impl Inbox {
 
     pub(crate) fn is_congested(&self) -> bool {
         self.bytes >= INBOX_CONGESTED_BYTES
+    }
+
+    /// Returns whether a delivery keeps its payload although the shard has no memory for it: at QoS 0 there is no other
+    /// copy, and a short payload that can be sent at once is not worth a second request.
+    pub(super) fn keeps_excess(&self, publication: &SharedPublication, qos: Qos) -> bool {
+        qos == Qos::AtMostOnce
+            || (self.bytes + publication.memory.bytes() <= INBOX_RESERVED_BYTES
+                && self.in_flight.len() < usize::from(self.window))
     }
 
     /// Returns whether the inbox has held large deliveries since the last call without any progress.

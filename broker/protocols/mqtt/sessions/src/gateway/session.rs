@@ -1,6 +1,7 @@
 //! A connection's handle to its session.
 
 use std::cell::{Cell, OnceCell, RefCell};
+use std::ops::Range;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use futures_util::future::try_join_all;
 use reactor::sync::Notify;
 
 use super::channel::{Channel, Waiter};
-use super::inbox::{Admission, Event, Inbox, SharedPublication};
+use super::inbox::{Admission, Delivery, Event, Inbox, SharedPublication};
 use super::pipeline::Pipeline;
 use super::publishing::FailedTarget;
 use crate::limits::{
@@ -271,6 +272,17 @@ impl Session {
             }
         }
         None
+    }
+
+    /// Reads a range of the bytes of an [evicted](Delivery::evicted_bytes) payload, across failovers of the coordinator.
+    ///
+    /// Returns `None`, and sets a [`Self::close_reason`], if they are unavailable. The message stays in the session.
+    pub async fn read_payload(&self, delivery: &Delivery, range: Range<usize>) -> Option<Vec<u8>> {
+        let part = self.connection.channel.read_payload(&self.connection, delivery, range).await;
+        if part.is_none() {
+            self.connection.close(SessionError::Unavailable);
+        }
+        part
     }
 
     /// Reports that the client is still reading a long payload, so that it is not closed as stalled.

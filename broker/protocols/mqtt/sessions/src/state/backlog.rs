@@ -18,8 +18,8 @@ use super::records::{Location, MessageId, PageRef, Record, Splice};
 use crate::limits::{
     BATCH_BYTES, BORROWED_PAGE_REFS, BacklogLimits, INBOX_CONGESTED_BYTES, ITEM_BYTES, NEAR_LIMIT_PERCENT,
     PAGE_REF_BYTES, PREFETCH_BYTES_MAX, PREFETCH_MESSAGES_MAX, PUBLICATION_OVERHEAD_BYTES,
-    REDUCED_PREFETCH_BYTES, SESSION_OVERHEAD_BYTES, SHARED_RETAINED_MAX, SMALL_MESSAGE_BYTES_MAX,
-    STORED_ENTRY_BYTES, SUBSCRIPTION_OVERHEAD_BYTES,
+    REDUCED_PREFETCH_BYTES, SESSION_OVERHEAD_BYTES, SHARED_RETAINED_MAX, STORED_ENTRY_BYTES,
+    SUBSCRIPTION_OVERHEAD_BYTES,
 };
 use crate::protocol::{ChannelId, PartitionSet, Room, Sequence, SessionId, Shortage};
 use crate::{Publication, SessionKey};
@@ -94,7 +94,6 @@ impl Backlog {
             messages: available
                 .max(earned.min(earned_max))
                 .clamp(self.limits.window_min, PREFETCH_MESSAGES_MAX),
-            message_bytes: if room == Room::Exhausted { SMALL_MESSAGE_BYTES_MAX } else { usize::MAX },
             bytes: match room {
                 Room::Free => PREFETCH_BYTES_MAX,
                 Room::Exhausted if earned == 0 => 0,

@@ -7,13 +7,15 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use broker_metrics::discards::Reason;
+use bytes::Bytes;
 
+use super::messages::Body;
 use super::queue::{Next, Window};
 use super::records::{Entry, Location, MessageId, PageEntry, PageRef, Presence, Record, Splice};
 use super::{Session, State};
 use crate::Publication;
 use crate::limits::{ITEM_BYTES, PAGING_BATCH_BYTES};
-use crate::protocol::{ChannelId, Room, SessionId};
+use crate::protocol::{ChannelId, PayloadRead, Room, SessionId};
 
 /// Sessions that wait for their turn, each at most once.
 #[derive(Default)]
@@ -32,6 +34,15 @@ pub(crate) struct Fetch {
     /// The sessions that wait for `bodies`.
     sessions: Vec<SessionId>,
     bytes: usize,
+}
+
+/// The place of the payload of an unacknowledged delivery.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum PayloadSource {
+    Resident(Bytes),
+    Stored(Location),
+    /// The entry has moved to this page, which is possible after the stream of its gateway has restarted.
+    Paged(SessionId, PageRef),
 }
 
 impl Line {
@@ -59,6 +70,20 @@ impl Line {
 impl State {
     pub(crate) fn needs_fetch(&self) -> bool {
         self.ready_lines().next().is_some()
+    }
+
+    /// Finds a payload that a gateway has evicted. Returns `None` if the connection has no such delivery.
+    pub(crate) fn payload_source(&self, read: &PayloadRead) -> Option<PayloadSource> {
+        let id = self.session_of(read.gateway, read.connection)?;
+        let queue = &self.sessions.get(&id)?.queue;
+        let Some(entry) = queue.get(read.sequence) else {
+            return Some(PayloadSource::Paged(id, *queue.pages.get(queue.page_position(read.sequence))?));
+        };
+        match self.messages.body(entry.message) {
+            Body::Resident(publication) => Some(PayloadSource::Resident(publication.payload.clone())),
+            Body::Stored(stored) => Some(PayloadSource::Stored(stored.location)),
+            Body::Missing => None,
+        }
     }
 
     /// Chooses the next items to read. The gateways take turns.
@@ -170,7 +195,7 @@ impl State {
         let (window, queue) = (self.window_of(session), &session.queue);
         let mut bytes = queue.in_flight.bytes;
         for (count, (_, entry)) in (queue.in_flight.count..).zip(queue.sendable()) {
-            if fetch.bytes >= PAGING_BATCH_BYTES || !window.admits(count, bytes) || !window.fits(entry) {
+            if fetch.bytes >= PAGING_BATCH_BYTES || !window.admits(count, bytes) {
                 break;
             }
             if let Some(body) = self.messages.body(entry.message).stored().filter(|_| !entry.is_received) {

@@ -59,6 +59,7 @@ use self::access::{Access, SessionMemory};
 use self::backlog::Backlog;
 use self::commands::Broadcasts;
 use self::delivery::SubscriptionOptions;
+pub(crate) use self::fetch::PayloadSource;
 use self::filter_map::FilterMap;
 use self::groups::Groups;
 use self::messages::Messages;

@@ -61,8 +61,6 @@ pub(super) struct InFlight {
 pub(super) struct Window {
     pub(super) messages: usize,
     pub(super) bytes: usize,
-    /// The size of the largest message that may be sent.
-    pub(super) message_bytes: usize,
 }
 
 /// What follows the entries in flight.
@@ -89,10 +87,6 @@ impl InFlight {
 }
 
 impl Window {
-    pub(super) fn fits(self, entry: &Entry) -> bool {
-        entry.is_received || entry.bytes as usize <= self.message_bytes
-    }
-
     /// Returns whether another message may follow `count` messages of `bytes` in total. A second one always may, so
     /// that one large message without an acknowledgement does not stop the delivery.
     pub(super) fn admits(self, count: usize, bytes: usize) -> bool {

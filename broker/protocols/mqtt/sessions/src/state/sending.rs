@@ -84,10 +84,6 @@ impl State {
                 _ if !is_duplicate && body.is_expired(self.step.now_ms) => {
                     return Some((sequence, Obstacle::Discard(Reason::Expired)));
                 }
-                _ if !window.fits(entry) => {
-                    stream.awaiting_room.push_back(id);
-                    return None;
-                }
                 Content::OnDisk => break,
                 Content::Lost => return Some((sequence, Obstacle::Discard(Reason::Corrupt))),
                 Content::Found(publication)

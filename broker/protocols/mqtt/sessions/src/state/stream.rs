@@ -22,8 +22,6 @@ pub(super) struct Stream {
     pub(super) room: Room,
     /// The sessions whose next message is on disk.
     pub(super) awaiting_fetch: Line,
-    /// The sessions whose next message is too large for `room`.
-    pub(super) awaiting_room: Line,
     /// The generation of the latest [`Notice::Generation`].
     generation: Option<Generation>,
 }
@@ -112,14 +110,7 @@ impl State {
 
     /// Records how much memory a gateway has left for deliveries.
     pub(crate) fn set_room(&mut self, id: ChannelId, room: Room) {
-        let stream = &mut self.gateways.entry(id).or_default().stream;
-        stream.room = room;
-        // Fetches release the sessions gradually, so that they do not fill the gateway's memory again at once.
-        while room < Room::Exhausted
-            && let Some(session) = stream.awaiting_room.pop()
-        {
-            stream.awaiting_fetch.push_back(session);
-        }
+        self.gateways.entry(id).or_default().stream.room = room;
     }
 
     pub(crate) fn has_notices(&self, id: ChannelId) -> bool {

@@ -305,15 +305,11 @@ fn retained_message_is_stored_once_and_survives_a_mark_that_it_overtakes() {
 }
 
 #[test]
-fn gateway_without_memory_gets_only_small_messages() {
+fn gateway_without_memory_still_gets_large_messages() {
     let mut harness = Harness::with_little_memory();
     harness.state.set_room(GATEWAY, Room::Exhausted);
-    for (name, bytes) in [("large", 20_000), ("small", 10)] {
-        harness.subscriber(name, &format!("{name}/#"));
-        harness.queue_copies(5, &sized(name, bytes));
-    }
-    assert_eq!(harness.drain(), numbered("small", 5));
-    harness.state.set_room(GATEWAY, Room::Low);
+    harness.subscriber("large", "large/#");
+    harness.queue_copies(5, &sized("large", 20_000));
     assert_eq!(harness.drain(), numbered("large", 5));
 }
 
