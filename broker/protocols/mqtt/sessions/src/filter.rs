@@ -97,6 +97,17 @@ impl<K: Ord, V> FilterIndex<K, V> {
         keys::search(vhost, topic, |branch| self.branches.contains_key(&branch), visit_leaf);
     }
 
+    /// Counts the entries that match a topic name, up to `max`. A collision of hashes can only increase the result.
+    pub(crate) fn count_matches(&self, vhost: &str, topic: &str, max: usize) -> usize {
+        let mut count = 0;
+        let visit_leaf = |leaf: RouteKey| {
+            let entries = self.leaves.range((leaf, None)..).take_while(|((found, _), _)| *found == leaf);
+            count += entries.take(max - count).count();
+        };
+        keys::search(vhost, topic, |branch| self.branches.contains_key(&branch), visit_leaf);
+        count
+    }
+
     /// Returns the lowest route key that is not below `from`.
     pub(crate) fn first_key_from(&self, from: RouteKey) -> Option<RouteKey> {
         let branch = self.branches.range(from..).next().map(|(branch, _)| *branch);

@@ -89,8 +89,10 @@ pub(crate) const NEAR_LIMIT_PERCENT: usize = 80;
 
 /// The number of commands, recipients and records after which a coordinator yields.
 pub(crate) const WORK_PER_STEP: usize = 4_096;
-/// The number of records from which a publication counts as a broadcast.
-pub(crate) const BROADCAST_RECORDS_MIN: Knob = Knob::new("MQTT_BROADCAST_RECORDS_MIN", 64, 2..6);
+/// The number of recipients in one partition from which a publication counts as a broadcast.
+pub(crate) const BROADCAST_RECIPIENTS_MIN: Knob = Knob::new("MQTT_BROADCAST_RECIPIENTS_MIN", 64, 2..6);
+/// The number of recipients that count as one record if nothing is queued for them, as at QoS 0.
+pub(crate) const RECIPIENTS_PER_RECORD: usize = 4;
 /// The number of records that the broadcasts of a batch may cause before their publishers must let others go first.
 pub(crate) const BROADCAST_RECORDS_PER_BATCH: Knob =
     Knob::new("MQTT_BROADCAST_RECORDS_PER_BATCH", 32 << 10, 4..64);
@@ -192,6 +194,8 @@ pub(crate) const SNAPSHOT_FLOOR_EIGHTHS: u64 = 5;
 pub const READS_BEFORE_SUBACK_MAX: usize = 64;
 /// The number of replies or deliveries that a channel handles between two yield checks.
 pub(crate) const ITEMS_PER_YIELD: u32 = 128;
+/// The delay before postponed publications are submitted again, if they have made no progress and nothing else waits.
+pub(crate) const POSTPONED_DELAY: Duration = Duration::from_millis(10);
 /// The delay before a failed call or write is repeated.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// How long a call to a coordinator is retried. A gateway then closes the connections whose sessions belong to that

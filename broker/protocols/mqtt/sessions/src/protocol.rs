@@ -296,8 +296,8 @@ pub(crate) enum Reply {
     /// The publication is stored, but waits in the congested lane to this partition. The gateway slows its publisher
     /// down by acknowledging it only after [`Barrier::Lane`].
     Queued(i32),
-    /// The publication was not applied, because the broadcasts of its origin have delayed other commands for long
-    /// enough. The gateway submits it again, before any later publication of that origin.
+    /// The publication was not applied, because it is a broadcast that would delay other commands, or follows one of
+    /// its origin. The gateway submits it again, before any later publication of that origin.
     Postponed,
 }
 
@@ -435,10 +435,9 @@ impl CommandBatch {
 }
 
 impl Command {
-    /// Returns the origin of a publication that is routed at once instead of being relayed.
-    pub(crate) fn direct_origin(&self) -> Option<&Arc<SessionKey>> {
-        let (Self::Publish(publication) | Self::Stamped(publication, _)) = self else { return None };
-        Some(&publication.origin)
+    /// Returns the origin of a publication.
+    pub(crate) fn origin(&self) -> Option<&Arc<SessionKey>> {
+        self.publication().map(|publication| &publication.origin)
     }
 
     pub(crate) fn is_publication(&self) -> bool {

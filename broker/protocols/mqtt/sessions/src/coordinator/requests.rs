@@ -135,7 +135,7 @@ impl SessionCoordinator {
         let mut is_applied = relays.is_empty();
         while !is_applied {
             self.wait_for_disk().await?;
-            self.wait_until(|state| !state.is_congested() && !state.delays_relays()).await?;
+            self.wait_until(|state| !state.is_congested() && !state.delays_relays(source, relays)).await?;
             is_applied = self.step(|state| state.accept(source, relays)).await?;
         }
         self.commit().await?;

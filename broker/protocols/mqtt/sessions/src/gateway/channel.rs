@@ -22,12 +22,14 @@ use tracing::warn;
 use super::barriers::Barriers;
 use super::inbox::{Delivery, room_in};
 use super::session::Connection;
-use crate::limits::{BATCH_BYTES, ITEMS_PER_YIELD, PAYLOAD_READS_MAX, STALL_TIMEOUT, STALLED_INBOX_TIMEOUT};
+use crate::limits::{
+    BATCH_BYTES, ITEMS_PER_YIELD, PAYLOAD_READS_MAX, POSTPONED_DELAY, STALL_TIMEOUT, STALLED_INBOX_TIMEOUT,
+};
 use crate::protocol::{
     Barrier, ChannelId, Command, CommandBatch, ConnectionId, Notice, Outstanding, PartitionSet, PayloadRead,
     Reply, Request, Response, Room,
 };
-use crate::{Mqtt, SessionError};
+use crate::{Mqtt, SessionError, SessionKey};
 
 pub(super) struct Channel {
     pub(super) partition: i32,
@@ -40,6 +42,8 @@ pub(super) struct Channel {
     unanswered_since: Cell<Option<Instant>>,
     id: Cell<ChannelId>,
     waiting: RefCell<VecDeque<(Command, Waiter)>>,
+    /// The origins with postponed publications. The first has waited the longest for its turn.
+    turns: Cell<Vec<Arc<SessionKey>>>,
     /// The number of the next command.
     submitted: Cell<u64>,
     /// The number of the first command that has no reply.
@@ -122,6 +126,7 @@ impl Channel {
                 nonce: reactor::random_u64(),
             }),
             waiting: RefCell::default(),
+            turns: Cell::default(),
             submitted: Cell::new(0),
             resolved: Cell::new(0),
             connections: RefCell::default(),
@@ -211,9 +216,10 @@ impl Channel {
                 self.has_commands.notified().await;
             }
             let (batch, mut waiters) = self.next_batch();
+            let mut pauses_at = None;
             let (replies, otherwise) = if let Some(mut replies) = self.send_batch(&mqtt, &batch).await {
                 mqtt.block_where_full(self.partition, &batch, &mut replies);
-                self.postpone(&batch, &replies, &mut waiters);
+                pauses_at = self.postpone(&batch, &replies, &mut waiters).then(|| self.submitted.get());
                 (replies, Reply::Done)
             } else {
                 // The abandoned commands may include disconnects. After the nonce changes, the coordinator times out
@@ -233,29 +239,56 @@ impl Channel {
                 self.resolved.update(|number| number + 1);
                 budget.step().await;
             }
+            if let Some(submitted) = pauses_at {
+                let new_command = async {
+                    while self.submitted.get() == submitted {
+                        self.has_commands.notified().await;
+                    }
+                };
+                let _ = reactor::timeout(POSTPONED_DELAY, new_command).await;
+            }
         }
     }
 
     /// Moves the postponed publications of a batch, and all later ones of their origins, behind the waiting commands.
-    fn postpone(&self, batch: &CommandBatch, replies: &[(u64, Reply)], waiters: &mut [Waiter]) {
-        let (mut moved, mut origins) = (Vec::new(), BTreeSet::new());
-        for (number, _) in replies.iter().filter(|(_, reply)| *reply == Reply::Postponed) {
-            let index = (number - batch.first) as usize;
-            origins.extend(batch.commands[index].direct_origin());
-            moved.push((batch.commands[index].clone(), std::mem::replace(&mut waiters[index], Waiter::None)));
+    /// The origins take turns to be first. Returns whether they have made no progress, and nothing else is waiting.
+    fn postpone(&self, batch: &CommandBatch, replies: &[(u64, Reply)], waiters: &mut [Waiter]) -> bool {
+        let mut postponed = replies.iter().filter(|(_, reply)| *reply == Reply::Postponed).peekable();
+        if postponed.peek().is_none() {
+            return false;
         }
-        if moved.is_empty() {
-            return;
-        }
-        for slot in self.waiting.borrow_mut().iter_mut() {
-            if slot.0.direct_origin().is_some_and(|origin| origins.contains(origin)) {
-                // The other commands must keep their numbers, which identify connections.
-                moved.push(std::mem::replace(slot, (Command::Withdrawn, Waiter::None)));
+        let mut turns = self.turns.take();
+        let mut moved: BTreeMap<_, _> = turns.iter().map(|origin| (Arc::clone(origin), Vec::new())).collect();
+        let mut served = BTreeSet::new();
+        for ((number, command), waiter) in (batch.first..).zip(&batch.commands).zip(waiters) {
+            let Some(origin) = command.origin() else { continue };
+            if postponed.next_if(|(next, _)| *next == number).is_some() {
+                let commands = moved.entry(Arc::clone(origin)).or_insert_with(|| {
+                    turns.push(Arc::clone(origin));
+                    Vec::new()
+                });
+                commands.push((command.clone(), std::mem::replace(waiter, Waiter::None)));
+            } else {
+                served.insert(origin);
             }
         }
-        for (command, waiter) in moved {
-            self.submit(command, waiter);
+        let has_progressed = turns.iter().any(|origin| served.contains(origin));
+        moved.retain(|origin, commands| !commands.is_empty() || !served.contains(origin));
+        let (mut waiting, mut kept) = (self.waiting.borrow_mut(), 0);
+        for (index, slot) in waiting.iter_mut().enumerate() {
+            match slot.0.origin().and_then(|origin| moved.get_mut(origin)) {
+                // The other commands must keep their numbers, which identify connections.
+                Some(commands) => commands.push(std::mem::replace(slot, (Command::Withdrawn, Waiter::None))),
+                None => kept = index + 1,
+            }
         }
+        waiting.truncate(kept);
+        turns.retain(|origin| moved.get(origin).is_some_and(|commands| !commands.is_empty()));
+        turns.sort_by_key(|origin| served.contains(origin));
+        waiting.extend(turns.iter().filter_map(|origin| moved.remove(origin)).flatten());
+        self.submitted.set(batch.first + (batch.commands.len() + waiting.len()) as u64);
+        self.turns.set(turns);
+        !has_progressed && kept == 0
     }
 
     /// Returns the replies to a batch, or `None` if no coordinator has responded in time.

@@ -192,7 +192,12 @@ impl Pipeline {
                 self.start >= self.direct_end && self.is_confirmed(self.dispatched)
             }
             Packet::Publish(_) => self.start >= self.relay_end,
-            Packet::Repetition | Packet::Release { .. } => true,
+            // A PUBREL that was sent before the PUBREC must not overtake its publication, which may be postponed.
+            Packet::Release { .. } => {
+                let mut relayed = self.slots.iter().take(self.relay_end.saturating_sub(self.start) as usize);
+                !relayed.any(|earlier| earlier.packet_id == slot.packet_id && earlier.is_busy)
+            }
+            Packet::Repetition => true,
         })
     }
 
@@ -325,6 +330,17 @@ mod tests {
         assert_eq!(actions(&mut pipeline), ["relay 1"]);
         pipeline.resolve(1, true);
         assert_eq!(actions(&mut pipeline), ["stored 7 true", "send 2"]);
+    }
+
+    #[test]
+    fn early_release_does_not_overtake_its_publication() {
+        let mut pipeline = Pipeline { is_resumable: true, ..Pipeline::default() };
+        publish(&mut pipeline, Qos::ExactlyOnce, false, 7);
+        pipeline.release(7);
+        pipeline.confirm(1, true);
+        assert_eq!(actions(&mut pipeline), ["relay 0"]);
+        pipeline.resolve(0, true);
+        assert_eq!(actions(&mut pipeline), ["stored 7 true", "Release(1, 7)"]);
     }
 
     #[test]

@@ -15,6 +15,7 @@ use super::fetch::Line;
 use super::messages::{Body, Messages, VhostBacklog};
 use super::queue::{Queue, Window};
 use super::records::{Location, MessageId, PageRef, Record, Splice};
+use super::spill::Overdraft;
 use crate::limits::{
     BATCH_BYTES, BORROWED_PAGE_REFS, BacklogLimits, INBOX_CONGESTED_BYTES, ITEM_BYTES, NEAR_LIMIT_PERCENT,
     PAGE_REF_BYTES, PREFETCH_BYTES_MAX, PREFETCH_MESSAGES_MAX, PUBLICATION_OVERHEAD_BYTES,
@@ -37,6 +38,7 @@ pub(crate) struct Backlog {
     pub(crate) intake_bytes: usize,
     /// The memory that the last spill had to leave, because its entries were being delivered.
     pub(super) pinned_bytes: usize,
+    pub(super) overdraft: Overdraft,
     /// The bodies of a fetch, during the step that finishes it. `None` stands for a lost one.
     pub(super) fetched: BTreeMap<MessageId, Option<Arc<Publication>>>,
     /// The gateway that the last fetch served, or `None` for the retired sessions.

@@ -5,53 +5,14 @@ use std::sync::Arc;
 
 use super::records::{Presence, Record};
 use super::{Session, State};
-use crate::limits::{BROADCAST_RECORDS_MIN, BROADCAST_RECORDS_PER_BATCH, SUBSCRIPTIONS_MAX};
+use crate::limits::SUBSCRIPTIONS_MAX;
 use crate::protocol::{
     ChannelId, Command, CommandBatch, ConnectionId, MemberStatus, Notice, Operation, PartitionSet, Reply,
     Sequence, SessionId,
 };
-use crate::{Publication, Qos, SessionError, SessionKey, Subscription};
+use crate::{Publication, Qos, SessionError, Subscription};
 
 const UNAVAILABLE: Reply = Reply::Failed(SessionError::Unavailable);
-
-/// The publications with many recipients in a gateway's current batch.
-///
-/// The size of a batch does not bound their work, and all other commands of the gateway wait for it. A burst of them would
-/// delay those until the gateway gives up and closes its connections.
-#[derive(Default)]
-pub(super) struct Broadcasts {
-    /// The number of the batch's first command.
-    batch: Option<u64>,
-    records: usize,
-    /// The origins whose further publications get [`Reply::Postponed`].
-    postponed: BTreeSet<Arc<SessionKey>>,
-}
-
-impl Broadcasts {
-    /// Returns the state for a batch, of which a previous coordinator may have applied a part with these `replies`.
-    fn resume(self, batch: &CommandBatch, replies: &[(u64, Reply)]) -> Self {
-        if self.batch == Some(batch.first) {
-            return self;
-        }
-        let postponed = replies.iter().filter(|(_, reply)| *reply == Reply::Postponed);
-        let origins =
-            postponed.filter_map(|(number, _)| Some(Arc::clone(&batch.publication(*number)?.origin)));
-        Self { batch: Some(batch.first), records: 0, postponed: origins.collect() }
-    }
-
-    fn postpones(&self, command: &Command) -> bool {
-        command.direct_origin().is_some_and(|origin| self.postponed.contains(origin))
-    }
-
-    fn count(&mut self, command: &Command, records: usize) {
-        if let Some(origin) = command.direct_origin().filter(|_| records >= BROADCAST_RECORDS_MIN.count()) {
-            self.records += records;
-            if self.records >= BROADCAST_RECORDS_PER_BATCH.count() {
-                self.postponed.insert(Arc::clone(origin));
-            }
-        }
-    }
-}
 
 impl State {
     /// Applies the commands of a batch that have not been applied yet, and returns the replies to the batch. Returns
@@ -87,20 +48,20 @@ impl State {
         while let Some(command) = batch.commands.get((progress.next - batch.first) as usize)
             && !self.is_step_over()
         {
-            let (relay_end, records, bytes) =
-                (self.relays.end, self.journal.records.len(), self.journal.bytes);
+            let (relay_end, records, bytes, work) =
+                (self.relays.end, self.journal.records.len(), self.journal.bytes, self.step.work);
             let mut reply = if flow(progress.next).is_some_and(|flow| broken_flows.contains(&flow)) {
                 UNAVAILABLE
             } else if follows_failover
                 && command.publication().is_some_and(|publication| publication.qos == Qos::AtMostOnce)
             {
                 Reply::Done
-            } else if self.is_upgraded && broadcasts.postpones(command) {
+            } else if self.postpones(&mut broadcasts, command) {
                 Reply::Postponed
             } else {
                 self.execute(batch.gateway, progress.next, command)
             };
-            broadcasts.count(command, self.journal.records.len() - records);
+            broadcasts.count(command, self.journal.records.len() - records, self.step.work - work);
             let must_wait = std::mem::take(&mut self.step.has_used_reserve)
                 || (self.relays.end > relay_end && !self.has_room_to_relay());
             if reply == UNAVAILABLE {
@@ -241,6 +202,7 @@ impl State {
         }
         self.record(Record::Reserve(id, packet_id));
         self.relay_publication(Arc::clone(publication), self.sessions[&id].metadata.client_hash(), targets);
+        self.count_relayed(publication);
         Reply::Done
     }
 

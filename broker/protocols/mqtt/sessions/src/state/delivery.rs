@@ -8,7 +8,7 @@ use broker_metrics::discards::Reason;
 
 use super::records::{Entry, MessageId, Presence, Record};
 use super::{Session, State};
-use crate::limits::{SEQUENCE_STRIDE, SUBSCRIPTION_IDS_MAX, SUPERSEDED_TOPICS_MAX};
+use crate::limits::{BROADCAST_RECIPIENTS_MIN, SEQUENCE_STRIDE, SUBSCRIPTION_IDS_MAX, SUPERSEDED_TOPICS_MAX};
 use crate::protocol::{DeliveryOptions, GroupKey, Recipient, Reply, Room, Sequence, SessionId};
 use crate::{Publication, Qos, SessionError, Subscription};
 
@@ -180,6 +180,9 @@ impl State {
         }
         if is_new {
             self.record(Record::Message(message, Arc::clone(publication)));
+        }
+        if queued.len() >= BROADCAST_RECIPIENTS_MIN.count() {
+            self.grant_overdraft();
         }
         for id in queued {
             self.send_queued(id);

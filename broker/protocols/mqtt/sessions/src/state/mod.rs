@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `records`, `apply`, `snapshot` | the log format, its replay, and snapshots |
 //! | `commands` | applies the commands of gateways exactly once |
+//! | `broadcasts` | lets other commands pass publications with many recipients |
 //! | `lifecycle` | connections, takeovers, wills and session expiry |
 //! | `delivery`, `sending` | matching and queuing, and sending with flow control |
 //! | `queue`, `messages` | the queue of a session, and the messages that queues share |
@@ -26,6 +27,7 @@ mod abandoned;
 mod access;
 mod apply;
 mod backlog;
+mod broadcasts;
 mod commands;
 mod delivery;
 mod fencing;
@@ -57,7 +59,7 @@ use broker_messaging::publish::fences::{Fences, Generation};
 
 use self::access::{Access, SessionMemory};
 use self::backlog::Backlog;
-use self::commands::Broadcasts;
+use self::broadcasts::Broadcasts;
 use self::delivery::SubscriptionOptions;
 pub(crate) use self::fetch::PayloadSource;
 use self::filter_map::FilterMap;

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use broker_ledger::{Budget, Ledger, Tally};
 
 use super::State;
+use super::broadcasts::RelayedBroadcasts;
 use super::records::Record;
 use crate::Publication;
 use crate::limits::{BATCH_BYTES, LANE_CONGESTED_BYTES, LANE_STALLED_TICKS};
@@ -36,6 +37,7 @@ pub(super) struct Relays {
     pub(super) wills_end: u64,
     /// For each source partition, one past the number of the last relay that was applied.
     pub(super) accepted: BTreeMap<i32, u64>,
+    pub(super) broadcasts: RelayedBroadcasts,
 }
 
 pub(super) struct PendingRelay {
@@ -214,13 +216,19 @@ impl State {
         self.gateways.get(&gateway).is_none_or(|gateway| gateway.relay_end <= self.relays.start())
     }
 
+    /// Returns the relays from the partition `source` that are not duplicates.
+    pub(super) fn unapplied<'a>(&self, source: i32, relays: &'a [(u64, Relay)]) -> &'a [(u64, Relay)] {
+        let end = self.relays.accepted.get(&source).copied().unwrap_or(0);
+        &relays[relays.partition_point(|(number, _)| *number < end)..]
+    }
+
     /// Applies relays from the partition `source`, skipping duplicates. Returns `false` if the step's work budget
-    /// runs out first.
+    /// runs out first, or if a broadcast must wait for memory.
     pub(crate) fn accept(&mut self, source: i32, relays: &[(u64, Relay)]) -> bool {
         let mut end = self.relays.accepted.get(&source).copied().unwrap_or(0);
-        let mut new = relays[relays.partition_point(|(number, _)| *number < end)..].iter();
+        let mut new = self.unapplied(source, relays).iter().peekable();
         while !self.is_step_over()
-            && let Some((number, relay)) = new.next()
+            && let Some((number, relay)) = new.next_if(|(_, relay)| !self.holds_back(relay))
         {
             match relay {
                 Relay::Publish(publication) => self.route(publication),

@@ -5,7 +5,7 @@
 //! it is consistent. Nothing is locked during the writes: a page whose entries have changed meanwhile is not used.
 //!
 //! A spill starts when the resident messages use a quarter of the coordinator's memory, and leaves at most an eighth.
-//! At three eighths, commands wait for it.
+//! At three eighths, commands wait for it. After a broadcast, only further broadcasts do: see [`Overdraft`].
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -19,7 +19,7 @@ use super::records::{Location, MessageId, PageEntry, PageRef, Presence, Record, 
 use super::{Session, State};
 use crate::Publication;
 use crate::limits::{ITEM_BYTES, PAGING_BATCH_BYTES, WORK_PER_STEP};
-use crate::protocol::{Sequence, SessionId};
+use crate::protocol::{Relay, Sequence, SessionId};
 
 /// The progress of a spill.
 #[derive(Default)]
@@ -33,6 +33,18 @@ pub(crate) struct Spill {
     pinned_bytes: usize,
     /// The entries that can move to pages once their bodies are stored.
     pageable: VecDeque<(SessionId, Range<Sequence>)>,
+}
+
+/// Memory that other commands may use while a broadcast is being spilled, which takes a page for each recipient.
+///
+/// Broadcasts cannot use it, so the excess is at most one broadcast and an eighth of the coordinator's memory. It expires,
+/// because other publishers could otherwise keep broadcasts waiting forever.
+#[derive(Default)]
+pub(super) struct Overdraft {
+    /// The spillable memory after the latest broadcast.
+    level_bytes: usize,
+    /// The number of spills that have yet to end before the overdraft expires.
+    spills_left: u8,
 }
 
 /// The contents of a new page.
@@ -53,13 +65,33 @@ impl State {
 
     /// Returns whether commands must wait for a spill.
     pub(crate) fn awaits_spill(&self) -> bool {
-        self.needs_spill() && self.spillable_bytes() > self.backlog.limits.memory_bytes / 8 * 3
+        let (overdraft, eighth) = (&self.backlog.overdraft, self.backlog.limits.memory_bytes / 8);
+        let limit = if overdraft.spills_left > 0 {
+            overdraft.level_bytes.max(3 * eighth) + eighth
+        } else {
+            3 * eighth
+        };
+        self.needs_spill() && self.spillable_bytes() > limit
+    }
+
+    /// Returns whether the [`Overdraft`] is in use, so that broadcasts must wait for a spill.
+    pub(super) fn is_overdrawn(&self) -> bool {
+        self.backlog.overdraft.spills_left > 0
+            && self.needs_spill()
+            && self.spillable_bytes() > self.backlog.limits.memory_bytes / 8 * 3
+    }
+
+    /// Renews the [`Overdraft`] after a broadcast. It outlasts the current spill, which may have passed the recipients.
+    pub(super) fn grant_overdraft(&mut self) {
+        self.backlog.overdraft = Overdraft { level_bytes: self.spillable_bytes(), spills_left: 2 };
     }
 
     /// Returns whether relays, which cannot be rejected, must wait for memory. Before cluster version 16, only
     /// acknowledgements free it.
-    pub(crate) fn delays_relays(&self) -> bool {
-        self.awaits_spill() || self.spillable_bytes() / 2 > self.backlog.limits.memory_bytes
+    pub(crate) fn delays_relays(&self, source: i32, relays: &[(u64, Relay)]) -> bool {
+        self.awaits_spill()
+            || (!self.is_upgraded && self.spillable_bytes() / 2 > self.backlog.limits.memory_bytes)
+            || self.unapplied(source, relays).first().is_some_and(|(_, relay)| self.holds_back(relay))
     }
 
     /// Chooses the next batch of a spill, and returns the bodies to write. Returns `None` when the spill is complete.
@@ -67,6 +99,7 @@ impl State {
         if self.sessions.range(spill.session..).next().is_none() {
             self.backlog.pinned_bytes = spill.pinned_bytes;
             if spill.skipped_bytes.min(self.spillable_bytes()) <= self.backlog.limits.memory_bytes / 8 {
+                self.backlog.overdraft.spills_left = self.backlog.overdraft.spills_left.saturating_sub(1);
                 return None;
             }
             *spill = Spill { is_thorough: true, ..Spill::default() };

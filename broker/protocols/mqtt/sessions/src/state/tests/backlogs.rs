@@ -5,7 +5,7 @@ use broker_metrics::discards::Reason;
 use super::*;
 use crate::SessionError;
 use crate::limits::{BacklogLimits, PAGE_REF_BYTES, PREFETCH_BYTES_MAX};
-use crate::protocol::Recipient;
+use crate::protocol::{Recipient, Relay};
 
 const MEMORY_BYTES: usize = 64 << 10;
 
@@ -181,6 +181,54 @@ fn burst_of_broadcasts_lets_other_publishers_go_first() {
     assert_eq!(harness.submit(&batch), [128, 129, 131].map(|index| (batch.first + index, Reply::Postponed)));
     assert_eq!(harness.publish(message("all")), Reply::Done);
     assert_eq!(harness.state.usage().queued_messages, 129 * 255);
+}
+
+#[test]
+fn only_broadcasts_wait_for_the_spill_of_a_broadcast() {
+    let mut harness = Harness::with_little_memory();
+    harness.state.backlog.limits.index_bytes = 1 << 20;
+    for number in 0..400 {
+        harness.sleeper(&number.to_string(), "all");
+    }
+    harness.sleeper("bystander", "one");
+    assert_eq!(harness.publish(message("all")), Reply::Done);
+    assert!(!harness.state.awaits_spill());
+
+    let commands = [("a", "all"), ("b", "all"), ("c", "one"), ("a", "one")].map(|(origin, topic)| {
+        Command::Publish(Arc::new(Publication { origin: key(origin), ..message(topic) }))
+    });
+    let batch = harness.batch(commands.to_vec());
+    let postponed = [0, 1, 3].map(|index| (batch.first + index, Reply::Postponed));
+    assert_eq!(harness.submit(&batch), postponed);
+    let relays =
+        [(0, "one"), (1, "all")].map(|(number, topic)| (number, Relay::Publish(Arc::new(message(topic)))));
+    assert!(!harness.state.delays_relays(1, &relays));
+    assert!(!harness.step(|state| state.accept(1, &relays)));
+    assert!(harness.state.delays_relays(1, &relays));
+    assert_eq!(harness.state.usage().queued_messages, 402);
+
+    harness.publish(sized("one", MEMORY_BYTES / 8));
+    assert!(harness.state.awaits_spill(), "the overdraft is bounded");
+    harness.page();
+    assert!(harness.step(|state| state.accept(1, &relays)));
+    assert_eq!(harness.state.usage().queued_messages, 803);
+}
+
+#[test]
+fn lanes_take_one_round_of_broadcasts_at_a_time() {
+    let mut harness = Harness::upgraded();
+    for number in 0..256 {
+        harness.sleeper(&number.to_string(), "all");
+    }
+    let (connection, _) = harness.connect(client("publisher"));
+    let publish = |id| Command::Session(connection, Operation::PublishTo(Arc::new(message("all")), id, ALL));
+    let batch = harness.batch((1..=129).map(publish).collect());
+    for _ in 0..2 {
+        assert_eq!(harness.submit(&batch), [(batch.first + 128, Reply::Postponed)]);
+        harness.fail_over();
+    }
+    assert_eq!(harness.run(publish(129)), Reply::Done);
+    assert_eq!(harness.state.usage().queued_messages, 129 * 256);
 }
 
 #[test]
