@@ -39,6 +39,7 @@ mod rewrite;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use broker_metadata::records::messaging::MessagingRecord;
 use broker_metadata::records::{self, Record};
 use reactor::OpenOptions;
 use reactor::blocking::{self, File};
@@ -395,6 +396,10 @@ impl Capacity {
         let need = |record: &Record| match record {
             Record::RemoveTopic { .. } => Capacity::DeletionsOnly,
             Record::Messaging(record) if record.is_removal() => Capacity::DeletionsOnly,
+            // MQTT works without summaries, so they must not use up the reserve.
+            Record::Messaging(record) if matches!(**record, MessagingRecord::RouteSummary { .. }) => {
+                Capacity::Unrestricted
+            }
             Record::Topic { .. } => Capacity::Unrestricted,
             // This is a new partition. Leader and ISR changes of existing ones must be possible on a full
             // disk.

@@ -17,6 +17,7 @@ pub mod loss;
 pub mod messaging;
 pub mod registration;
 pub mod remote;
+pub mod route_summary;
 pub mod rule;
 pub mod user;
 mod v1;

@@ -73,7 +73,9 @@ impl Record {
                 MessagingRecord::GlobalParameter { .. } | MessagingRecord::RemoveGlobalParameter { .. } => {
                     WITH_QUEUE_GUARANTEES
                 }
-                MessagingRecord::Rule(_) | MessagingRecord::RemoveRule { .. } => MQTT_ON_THE_LOG,
+                MessagingRecord::Rule(_)
+                | MessagingRecord::RemoveRule { .. }
+                | MessagingRecord::RouteSummary { .. } => MQTT_ON_THE_LOG,
                 MessagingRecord::Exchange(exchange)
                     if exchange.kind == ExchangeKind::ConsistentHash.name() =>
                 {

@@ -210,7 +210,7 @@ fn messaging(record: MessagingRecord, purpose: Purpose<'_>) -> Option<Definition
             arguments: BASE64.encode(binding.arguments),
         },
         MessagingRecord::Rule(rule) => Definition::MqttRule(RuleDefinition::new(*rule, is_backup)),
-        // Users are listed with their credentials, and all other records are removals.
+        // Users are listed with their credentials, coordinators rebuild route summaries, and the rest are removals.
         _ => return None,
     })
 }

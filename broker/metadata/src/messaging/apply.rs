@@ -24,7 +24,9 @@ type Applied<T = ()> = Result<T, String>;
 impl Definitions {
     /// Applies a record.
     pub(crate) fn apply(&mut self, record: &MessagingRecord) -> Applied {
-        if !record.is_removal() && !matches!(record, MessagingRecord::ClusterName { .. }) {
+        if !record.is_removal()
+            && !matches!(record, MessagingRecord::ClusterName { .. } | MessagingRecord::RouteSummary { .. })
+        {
             self.bytes += definition_bytes(record);
         }
         match record {
@@ -90,6 +92,10 @@ impl Definitions {
             MessagingRecord::RemoveGlobalParameter { name } => self.set_global_parameter(name, None),
             MessagingRecord::Rule(rule) => self.set_rule(&rule.vhost, &rule.name, Some(Rule::clone(rule)))?,
             MessagingRecord::RemoveRule { vhost, name } => self.set_rule(vhost, name, None)?,
+            MessagingRecord::RouteSummary { partition, summary } => match summary {
+                Some(summary) => self.route_summaries.insert_mut(*partition, (**summary).clone()),
+                None => _ = self.route_summaries.remove_mut(partition),
+            },
         }
         Ok(())
     }
@@ -105,10 +111,14 @@ impl Definitions {
             name: name.to_owned(),
             value: value.to_owned(),
         });
+        let summaries = self.route_summaries.iter().map(|(partition, summary)| {
+            MessagingRecord::RouteSummary { partition: *partition, summary: Some(Box::new(summary.clone())) }
+        });
         removal
             .into_iter()
             .chain(name)
             .chain(parameters)
+            .chain(summaries)
             .chain(users)
             .chain(self.vhosts().flat_map(|vhost| vhost.records()))
     }

@@ -11,6 +11,7 @@ use super::queue::{Overflow, QueueSettings, QueueType};
 use super::vhost::{Permission, Permissions, Vhost};
 use crate::image::{LocalContext, MetadataImage};
 use crate::records::messaging::{BindingRecord, ExchangeRecord, MessagingRecord, QueueRecord};
+use crate::records::route_summary::RouteSummary;
 use crate::records::{self, Record};
 
 /// A pattern that versions before decision 0085 accepted.
@@ -114,6 +115,18 @@ fn settings(kind: QueueType, arguments: &Table, definition: Table) -> QueueSetti
 fn fixture_decodes() {
     let batch: Vec<_> = definitions().into_iter().chain(removals()).map(Record::from).collect();
     assert_eq!(records::decode(include_bytes!("../fixtures/messaging.v2")).unwrap(), batch);
+}
+
+#[test]
+fn route_summary_survives_a_snapshot_and_applies_only_to_its_topic() {
+    let summary = RouteSummary { topic: [1; 16], words: vec![7] };
+    let record = |summary| MessagingRecord::RouteSummary { partition: 3, summary };
+    let upgraded =
+        empty().apply(&[Record::Version { version: crate::version::MQTT_ON_THE_LOG }]).unwrap().image;
+    let snapshot = apply(&upgraded, [record(Some(Box::new(summary.clone())))]).snapshot_records();
+    let image = empty().apply(&snapshot).unwrap().image;
+    assert_eq!([1, 2].map(|id| image.messaging().route_summary(&Uuid([id; 16]), 3)), [Some(&summary), None]);
+    assert_eq!(apply(&image, [record(None)]).snapshot_records(), upgraded.snapshot_records());
 }
 
 #[test]

@@ -17,6 +17,7 @@ use super::queue::{QueueDefinition, QueueStorage, QueueType};
 use super::topic_permissions::TopicPermissions;
 use crate::limits::NAMESPACE_STEM_BYTES_MAX;
 use crate::namespaces::Namespaces;
+use crate::records::route_summary::RouteSummary;
 use crate::records::rule::Rule;
 use crate::topic_name;
 
@@ -41,6 +42,8 @@ pub struct Definitions {
     pub(super) users: RedBlackTreeMapSync<Str, Arc<UserAttributes>>,
     pub(super) cluster_name: Option<Str>,
     pub(super) global_parameters: RedBlackTreeMapSync<Str, Arc<String>>,
+    /// The MQTT route summaries by partition. They have a fixed bound, and do not count towards `bytes`.
+    pub(super) route_summaries: RedBlackTreeMapSync<i32, RouteSummary>,
     pub(super) refused_patterns: usize,
     /// The virtual hosts that are namespaces.
     pub(crate) namespaces: Namespaces,
@@ -59,6 +62,7 @@ impl Default for Definitions {
             users: RedBlackTreeMapSync::new_sync(),
             cluster_name: None,
             global_parameters: RedBlackTreeMapSync::new_sync(),
+            route_summaries: RedBlackTreeMapSync::new_sync(),
             refused_patterns: 0,
             namespaces: Namespaces::default(),
             bytes: 0,
@@ -117,6 +121,11 @@ impl Definitions {
     /// Returns the name that an administrator has given to the cluster.
     pub fn cluster_name(&self) -> Option<&Str> {
         self.cluster_name.as_ref()
+    }
+
+    /// Returns the route summary of a partition of `__mqtt_sessions`, whose ID is `topic`.
+    pub fn route_summary(&self, topic: &Uuid, partition: i32) -> Option<&RouteSummary> {
+        self.route_summaries.get(&partition).filter(|summary| summary.topic == topic.0)
     }
 
     /// Returns the JSON text of a global parameter.

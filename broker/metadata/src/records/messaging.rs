@@ -3,6 +3,7 @@
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::TopicIdBytes;
+use super::route_summary::RouteSummary;
 use super::rule::{Direction, Rule};
 
 /// One change to the definitions. A variant can be appended if it is no larger than the largest one.
@@ -63,6 +64,8 @@ pub enum MessagingRecord {
     Rule(Box<Rule>),
     /// Deletes a rule.
     RemoveRule { vhost: String, name: String },
+    /// Sets or removes the route summary of a partition of `__mqtt_sessions`.
+    RouteSummary { partition: i32, summary: Option<Box<RouteSummary>> },
 }
 
 /// The stored form of an [`Exchange`](crate::messaging::exchange::Exchange).
@@ -121,6 +124,7 @@ impl MessagingRecord {
                 | Self::RemovePermissions { .. }
                 | Self::RemoveTopicPermissions { .. }
                 | Self::RemoveRule { .. }
+                | Self::RouteSummary { summary: None, .. }
                 | Self::RemoveUser { .. }
                 | Self::RemoveGlobalParameter { .. }
         )
@@ -159,6 +163,9 @@ impl MessagingRecord {
             Self::Rule(rule) => {
                 let Rule { vhost, name, mqtt_topic, kafka_topic, owner, .. } = &**rule;
                 [vhost, name, mqtt_topic, kafka_topic, &owner.user, &owner.host].map(String::len).iter().sum()
+            }
+            Self::RouteSummary { summary, .. } => {
+                summary.as_ref().map_or(0, |summary| size_of_val(summary.words.as_slice()))
             }
             Self::GlobalParameter { name, value } => name.len() + value.len(),
             Self::Permissions { vhost, user, patterns } => vhost.len() + user.len() + total(patterns),
@@ -219,6 +226,9 @@ impl std::fmt::Debug for MessagingRecord {
                 write!(f, "{mqtt_topic:?} {way} topic {kafka_topic}, owned by {:?}", owner.user)
             }
             Self::RemoveRule { vhost, name } => write!(f, "deleted MQTT rule {name:?} in vhost {vhost:?}"),
+            Self::RouteSummary { partition, .. } => {
+                write!(f, "{verb} the MQTT route summary of partition {partition}")
+            }
             Self::ClusterName { name } => write!(f, "set the cluster name to {name:?}"),
         }
     }

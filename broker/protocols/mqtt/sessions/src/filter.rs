@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use wire_mqtt::topic::matches;
 
-use crate::routes::{RouteKey, keys};
+use crate::routes::{Pattern, RouteKey, Summary, keys};
 
 /// A leaf key, with a subscriber and its filter. Those are `None` only in the lower bound of a range.
 type Leaf<K> = (RouteKey, Option<(K, Rc<str>)>);
@@ -16,6 +16,7 @@ pub(crate) struct FilterIndex<K, V> {
     /// The number of entries that need each branch key.
     branches: BTreeMap<RouteKey, u32>,
     pub(crate) changes: KeyChanges,
+    pub(crate) summary: Summary,
 }
 
 /// The route keys that have appeared in an index or disappeared from it.
@@ -31,7 +32,12 @@ pub(crate) struct KeyChanges {
 
 impl<K, V> Default for FilterIndex<K, V> {
     fn default() -> Self {
-        Self { leaves: BTreeMap::new(), branches: BTreeMap::new(), changes: KeyChanges::default() }
+        Self {
+            leaves: BTreeMap::new(),
+            branches: BTreeMap::new(),
+            changes: KeyChanges::default(),
+            summary: Summary::default(),
+        }
     }
 }
 
@@ -43,9 +49,11 @@ impl<K: Ord, V> FilterIndex<K, V> {
         if self.changes.is_enabled && self.first_leaf_from(leaf) != Some(leaf) {
             self.changes.record(leaf, true);
         }
+        let pattern = Pattern::new(vhost, &filter);
         if self.leaves.insert((leaf, Some((key, filter))), value).is_some() {
             return;
         }
+        self.summary.insert(pattern);
         for branch in branches {
             let count = self.branches.entry(branch).or_default();
             *count += 1;
@@ -59,9 +67,11 @@ impl<K: Ord, V> FilterIndex<K, V> {
     pub(crate) fn remove(&mut self, vhost: &str, filter: Rc<str>, key: K) {
         let mut branches = Vec::new();
         let leaf = keys::of_filter(vhost, &filter, |branch| branches.push(branch));
+        let pattern = Pattern::new(vhost, &filter);
         if self.leaves.remove(&(leaf, Some((key, filter)))).is_none() {
             return;
         }
+        self.summary.remove(pattern, self.changes.is_enabled);
         if self.changes.is_enabled && self.first_leaf_from(leaf) != Some(leaf) {
             self.changes.record(leaf, false);
         }

@@ -152,6 +152,11 @@ pub const SEGMENT_BYTES_MAX: Knob = Knob::new("MQTT_SEGMENT_BYTES_MAX", 8 << 20,
 pub(crate) const ROUTE_PAGE_KEYS: Knob = Knob::new("MQTT_ROUTE_PAGE_KEYS", 1_024, 1..8);
 /// The number of changed keys that may wait for a node. Beyond it, the node is sent all keys instead.
 pub(crate) const CHANGED_ROUTES_MAX: Knob = Knob::new("MQTT_CHANGED_ROUTES_MAX", 32 << 10, 4..32);
+/// The number of patterns, of 40 bytes each, that summarize the ordinary or the shared subscriptions of a coordinator.
+pub(crate) const SUMMARY_PATTERNS_MAX: Knob = Knob::new("MQTT_SUMMARY_PATTERNS_MAX", 64, 1..8);
+/// An unused pattern stays in the summary for one to two of these intervals.
+pub(crate) const SUMMARY_PRUNE_INTERVAL_MS: Knob =
+    Knob::new("MQTT_SUMMARY_PRUNE_INTERVAL_MS", 30_000, 500..5_000);
 /// How long the first attempt to update the routes of a node may take. It doubles up to [`REQUEST_TIMEOUT`].
 pub(crate) const ROUTE_UPDATE_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// The size at which a batch of items is full. Reading one item reads its whole batch.

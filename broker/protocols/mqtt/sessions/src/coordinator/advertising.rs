@@ -12,7 +12,7 @@ use broker_config::ids::{NodeId, ShardAddress};
 use broker_metadata::image::MetadataImage;
 use broker_server::rpc;
 use futures_channel::oneshot;
-use futures_util::future::select;
+use futures_util::future::{join, select};
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::sync::Notify;
 
@@ -32,18 +32,26 @@ pub(super) struct Advertising {
     updates: Cell<u64>,
     /// The highest [`State::routes_version`] that every node is known to route by.
     confirmed: Cell<u64>,
+    /// The highest such version for which the metadata has no outdated summary.
+    pub(super) summarized: Cell<u64>,
     has_work: Notify,
 }
 
 impl SessionCoordinator {
-    /// Runs a task for each live node, and passes changed keys to them.
+    /// Maintains the routes and their summary, once the cluster version allows them.
     pub(super) async fn run_advertising(self: &Rc<Self>) -> Option<()> {
         let shard = &self.log.shard;
         while !self.mqtt.is_upgraded() {
             shard.wait_for_image(shard.image_version() + 1).await;
         }
         self.state.borrow_mut().track_routes(true);
-        let mut tasks = BTreeMap::new();
+        let (advertised, summarized) = join(self.follow_peers(), self.run_summarizing()).await;
+        advertised.and(summarized)
+    }
+
+    /// Runs a task for each live node, and passes changed keys to them.
+    async fn follow_peers(self: &Rc<Self>) -> Option<()> {
+        let (shard, mut tasks) = (&self.log.shard, BTreeMap::new());
         loop {
             let live: Vec<_> = live_peers(&shard.image()).collect();
             self.advertising.peers.borrow_mut().retain(|peer, _| live.contains(peer));
@@ -66,12 +74,14 @@ impl SessionCoordinator {
     /// Waits until all nodes route to the current subscriptions. This is cancel safe.
     pub(super) async fn confirm_routes(&self) -> Option<()> {
         self.log.check_serving().ok()?;
-        let Advertising { peers, confirmed, .. } = &self.advertising;
+        let Advertising { peers, confirmed, summarized, .. } = &self.advertising;
         let (version, shard) = (self.state.borrow().routes_version(), &self.log.shard);
         let has_version =
             |id: PeerId| peers.borrow().get(&id).is_some_and(|peer| peer.borrow().confirmed >= version);
         while confirmed.get() < version && !is_injected(InjectedBug::MqttSubackBeforeRoutes) {
-            self.wait_until(|_| live_peers(&shard.image()).all(has_version)).await?;
+            // A node that becomes live in later metadata finds the summary there.
+            self.wait_until(|_| summarized.get() >= version && live_peers(&shard.image()).all(has_version))
+                .await?;
             let image = shard.image();
             if let Some(replicas) = &self.mqtt.messaging.context.replica_manager {
                 replicas.wait_for_fenced_leases().await;

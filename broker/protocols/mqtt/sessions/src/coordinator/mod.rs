@@ -16,6 +16,7 @@ mod payloads;
 mod reclaim;
 mod requests;
 mod space;
+mod summarizing;
 mod wills;
 
 use std::cell::{Cell, RefCell};

@@ -20,8 +20,8 @@ use crate::Mqtt;
 use crate::limits::{REQUEST_TIMEOUT, RETRY_DELAY};
 use crate::partition_set::PartitionSet;
 use crate::routes::{
-    CopiedPage, Cursor, REGISTRY_SHARD, Receipt, Registry, Request, Response, RouteKey, RouteTable, Term,
-    Update,
+    CopiedPage, Cursor, Pattern, REGISTRY_SHARD, Receipt, Registry, Request, Response, RouteKey, RouteTable,
+    Term, Update,
 };
 
 /// The routing state of one shard. It allocates nothing until the sessions topic exists.
@@ -55,15 +55,22 @@ impl Mqtt {
         let image = self.messaging.context.shard.image();
         let Some(sessions) = image.topic(MQTT_SESSIONS_TOPIC) else { return PartitionSet::EMPTY };
         let all = PartitionSet::all(sessions.partitions.len() as i32);
+        let term = local_term(&image, sessions);
+        let summarized = |partitions| match_summaries(&image, sessions, partitions, vhost, topic);
         match &self.routing.installed.borrow().1 {
             _ if is_injected(InjectedBug::MqttPublishesToAll) => all,
             Some(table) if is_injected(InjectedBug::MqttRoutesWithoutLease) => {
                 table.targets(all, vhost, topic)
             }
-            Some(table) if table.term == local_term(&image, sessions) && self.has_routing_lease() => {
-                table.targets(all, vhost, topic)
+            _ if term.is_none() || !self.has_routing_lease() => all,
+            None => summarized(all),
+            // A subscription was acknowledged either before this term, and is then in this image's summary, or after
+            // this shard had its key.
+            Some(table) => {
+                let incomplete = if table.term == term { all - table.complete } else { all };
+                let possible = if table.has_overflowed { incomplete } else { summarized(incomplete) };
+                possible | (all & table.matches(vhost, topic))
             }
-            _ => all,
         }
     }
 
@@ -131,7 +138,7 @@ impl Mqtt {
             let epoch = image.topic(MQTT_SESSIONS_TOPIC)?.partition(update.partition)?.leader_epoch;
             let writer = self.route_writer().filter(|_| epoch.0 == update.position.leader_epoch)?;
             if writer.registry.borrow_mut().apply(update, &mut cursor)? {
-                if writer.registry.borrow().has_overflowed && !writer.has_warned.replace(true) {
+                if writer.registry.borrow().table.has_overflowed && !writer.has_warned.replace(true) {
                     let limit_bytes = self.capacity.routes;
                     warn!(
                         limit_bytes,
@@ -174,7 +181,7 @@ impl Mqtt {
         let (context, mut delay) = (&self.messaging.context, RETRY_DELAY);
         let registry = || {
             let registry = &self.route_writer()?.registry;
-            (registry.borrow().table.term == Some(term) && !registry.borrow().has_overflowed)
+            (registry.borrow().table.term == Some(term) && !registry.borrow().table.has_overflowed)
                 .then_some(registry)
         };
         let all = PartitionSet::all(self.partition_count());
@@ -209,6 +216,27 @@ impl Mqtt {
             Response::Updated(_) => None,
         }
     }
+}
+
+/// Returns the `partitions` whose summary matches a topic or is missing.
+fn match_summaries(
+    image: &MetadataImage,
+    sessions: &Topic,
+    partitions: PartitionSet,
+    vhost: &str,
+    topic: &str,
+) -> PartitionSet {
+    if partitions.is_empty() {
+        return partitions;
+    }
+    let name = Pattern::new(vhost, topic);
+    let may_match = |partition: &i32| {
+        image
+            .messaging()
+            .route_summary(&sessions.id, *partition)
+            .is_none_or(|summary| name.is_covered_by(&summary.words))
+    };
+    partitions.iter().filter(may_match).collect()
 }
 
 /// Returns the term of this node, or `None` if coordinators do not advertise to it.

@@ -2,20 +2,24 @@
 //!
 //! **A gateway skips a coordinator only if none of its acknowledged subscriptions matches.** Routes are not durable.
 //! Each coordinator advertises the keys of its filters to all live nodes, and a SUBACK waits until they have them. A
-//! node that may have missed some keys of a coordinator sends it every publication.
+//! node that may have missed some keys of a coordinator also sends it the publications that match its summary in the
+//! metadata, or all of them if it has none.
 //!
 //! | module | purpose |
 //! |---|---|
 //! | `keys` | the hashes that stand for filters, and the search for those that match a topic |
 //! | `table` | the routes of a node, which all its shards read |
 //! | `registry` | decides which changes that table takes, and for which partitions it is complete |
+//! | `summary` | a few durable patterns that cover all filters of a coordinator |
 //! | `advertiser` | what a coordinator has yet to tell one node |
 //!
-//! Their I/O is in `coordinator/advertising.rs` and `gateway/routing.rs`. The rkyv layouts are a peer format.
+//! The I/O is in `coordinator/advertising.rs`, `coordinator/summarizing.rs` and `gateway/routing.rs`. The rkyv layouts
+//! are a peer format.
 
 mod advertiser;
 pub(crate) mod keys;
 mod registry;
+mod summary;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -28,6 +32,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 pub(crate) use self::advertiser::Advertiser;
 pub(crate) use self::keys::RouteKey;
 pub(crate) use self::registry::{Cursor, Registry};
+pub(crate) use self::summary::{Pattern, Summary};
 pub(crate) use self::table::{RouteTable, Term};
 use crate::partition_set::PartitionSet;
 

@@ -20,8 +20,6 @@ pub(crate) struct Registry {
     bytes_max: usize,
     /// The partitions of which a key did not fit, since their last sweep began.
     lacking: PartitionSet,
-    /// Whether a key has ever not fit. Copies then prove nothing, because their source may not have that key yet.
-    pub(crate) has_overflowed: bool,
 }
 
 /// The part of an update that has been applied.
@@ -41,7 +39,6 @@ impl Registry {
             positions: BTreeMap::new(),
             bytes_max,
             lacking: PartitionSet::EMPTY,
-            has_overflowed: false,
         }
     }
 
@@ -96,7 +93,9 @@ impl Registry {
     /// Returns the partitions for which the copy must continue.
     pub(crate) fn merge(&mut self, page: &CopiedPage) -> PartitionSet {
         let wanted = page.complete - self.table.complete;
-        if self.has_overflowed || !page.entries.iter().all(|(key, found)| self.add(*key, *found & wanted)) {
+        if self.table.has_overflowed
+            || !page.entries.iter().all(|(key, found)| self.add(*key, *found & wanted))
+        {
             return PartitionSet::EMPTY;
         }
         if page.next.is_none() {
@@ -109,7 +108,7 @@ impl Registry {
     fn add(&mut self, key: RouteKey, partitions: PartitionSet) -> bool {
         let known = self.table.get(key);
         if known.is_empty() && self.table.bytes() >= self.bytes_max {
-            self.has_overflowed = true;
+            self.table.has_overflowed = true;
             return false;
         }
         self.table.set(key, known | partitions);

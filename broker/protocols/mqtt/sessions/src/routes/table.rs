@@ -24,6 +24,8 @@ pub(crate) struct RouteTable {
     pub(crate) term: Option<Term>,
     /// The partitions for which the table has the keys of all acknowledged subscriptions.
     pub(crate) complete: PartitionSet,
+    /// Whether a key has ever not fit. Copies and summaries then prove nothing, because they may not have that key yet.
+    pub(crate) has_overflowed: bool,
     root: Level<Level<Bucket>>,
     len: usize,
 }
@@ -49,7 +51,12 @@ impl<T> Default for Level<T> {
 impl RouteTable {
     /// Returns those of `partitions` that may have subscribers of a topic.
     pub(crate) fn targets(&self, partitions: PartitionSet, vhost: &str, topic: &str) -> PartitionSet {
-        let mut targets = partitions - self.complete;
+        (partitions - self.complete) | (partitions & self.matches(vhost, topic))
+    }
+
+    /// Returns the partitions, complete or not, that have a key which matches a topic.
+    pub(crate) fn matches(&self, vhost: &str, topic: &str) -> PartitionSet {
+        let mut targets = PartitionSet::EMPTY;
         if self.len > 0 {
             keys::search(
                 vhost,
@@ -58,7 +65,7 @@ impl RouteTable {
                 |leaf| targets |= self.get(leaf),
             );
         }
-        targets & partitions
+        targets
     }
 
     /// Returns the estimated memory in bytes.

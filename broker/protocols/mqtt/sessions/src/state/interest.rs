@@ -28,6 +28,16 @@ impl State {
         keys
     }
 
+    /// Returns the stored form of a summary that covers the filters of all keys.
+    pub(crate) fn summary_words(&self) -> Vec<u32> {
+        self.filters.summary.words().chain(self.groups.filters.summary.words()).collect()
+    }
+
+    pub(crate) fn prune_summary(&mut self) {
+        self.filters.summary.prune();
+        self.groups.filters.summary.prune();
+    }
+
     /// Returns the lowest key that is not below `from`.
     pub(crate) fn first_route_from(&self, from: RouteKey) -> Option<RouteKey> {
         self.filters.first_key_from(from).into_iter().chain(self.groups.filters.first_key_from(from)).min()
