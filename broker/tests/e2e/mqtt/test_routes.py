@@ -3,9 +3,12 @@
 import pika
 
 from testkit.cases import slow
+from testkit.cluster import start_all
 from testkit.polling import eventually
 
 from mqtt_harness import MqttTest
+
+PERSISTENT = pika.BasicProperties(delivery_mode=2)
 
 
 class Routes(MqttTest):
@@ -48,14 +51,39 @@ class RestartDuringOutage(MqttTest):
 
     def test_node_copies_the_routes_of_a_partition_without_a_leader(self):
         self.broker.cli("topic", "create", "__mqtt_sessions", "-p", 1, "-r", 1)
-        self.session().subscribe("commands").disconnect()
+        # The summary cannot tell these topics apart.
+        self.session().subscribe("deep/" * 8 + "commands").disconnect()
         others = list(self.broker.nodes)
         others.pop(self.broker.json("topic", "describe", "__mqtt_sessions")["partitions"][0]["leader"] - 1).kill()
         others[0].kill()
         others[0].start()
         # Wait for the copy. An earlier publish would go to the partition, and wait for it.
         eventually(lambda: others[0].metric('corelane_memory_used_bytes{shard="0",kind="mqtt_routes"}') > 0)
-        self.channel(others[0], confirm=True).basic_publish("amq.topic", "unrelated", b"")
-        self.channel(others[0]).basic_publish("amq.topic", "commands", b"reboot", pika.BasicProperties(delivery_mode=2))
+        self.channel(others[0], confirm=True).basic_publish("amq.topic", "deep." * 8 + "unrelated", b"")
+        self.channel(others[0]).basic_publish("amq.topic", "deep." * 8 + "commands", b"reboot", PERSISTENT)
         self.broker.start()
         self.session().expect("reboot")
+
+
+@slow
+class FullRestartDuringOutage(MqttTest):
+    nodes, settings = 3, {"cores": 1}
+
+    def test_partition_without_a_leader_delays_only_its_own_topics(self):
+        self.broker.cli("topic", "create", "__mqtt_sessions", "-p", 1, "-r", 1)
+        leader = self.broker.json("topic", "describe", "__mqtt_sessions")["partitions"][0]["leader"]
+        session = self.session()
+        for device in range(70):
+            session.subscribe(f"devices/{device}/commands")
+        session.subscribe("$share/group/jobs").subscribe("alerts/#").disconnect()
+        others = list(self.broker.nodes)
+        for node in [others.pop(leader - 1), *others]:
+            node.kill()
+        start_all(others)
+        for node in others:
+            self.channel(node, confirm=True).basic_publish("amq.topic", "devices.7.state", b"", PERSISTENT)
+        keys, channel = ["devices.0.commands", "devices.69.commands", "jobs", "alerts"], self.channel(others[0])
+        for key in keys:
+            channel.basic_publish("amq.topic", key, key, PERSISTENT)
+        self.broker.start()
+        self.assertCountEqual(self.session().texts(len(keys)), keys)

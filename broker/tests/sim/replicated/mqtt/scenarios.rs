@@ -189,8 +189,8 @@ fn replaced_connection_returns(seed: u64, injected: Option<InjectedBug>) -> Coun
     })
 }
 
-/// The only replica of a coordinator is down. Other clients connect, subscribe and publish, also on a node that has
-/// restarted since. A publish for a session of that coordinator arrives once it is back.
+/// The only replica of a coordinator is down. Other clients connect, subscribe and publish, also after one or all other
+/// nodes have restarted. A publish for a session of that coordinator arrives once it is back.
 fn coordinator_has_no_leader(seed: u64, injected: Option<InjectedBug>) -> Counts {
     run_on_cluster(seed, injected, UNREPLICATED, async |workload, faults| {
         let (other, gateway) = pick_two_nodes(faults);
@@ -205,12 +205,16 @@ fn coordinator_has_no_leader(seed: u64, injected: Option<InjectedBug>) -> Counts
         let waiting =
             async move { _ = sender.call(&Packet::publish(QOS_2, 1, "stranded/a", "kept"), PUBREC).await };
         let waiting = spawn_all([waiting.boxed_local()]);
-        for (topic, restarts) in [("before", false), ("after", true)] {
+        for (topic, restarts) in [("none", &[][..]), ("one", &[gateway]), ("all", &[gateway, other])] {
             let mut reader = device_of(workload, &format!("reader-{topic}"), other).on(other);
             let mut writer = device_of(workload, &format!("writer-{topic}"), other).on(gateway);
-            if restarts {
-                faults.cluster.kill(gateway).await;
-                faults.cluster.start(gateway).await;
+            for node in restarts {
+                faults.cluster.kill(*node).await;
+            }
+            for node in restarts {
+                faults.cluster.start(*node).await;
+            }
+            if !restarts.is_empty() {
                 sleep(15 * SECOND).await;
             }
             let exchange = async {
@@ -222,8 +226,10 @@ fn coordinator_has_no_leader(seed: u64, injected: Option<InjectedBug>) -> Counts
                 assert_eq!(reader.next_message().await.payload(), "second");
             };
             if reactor::timeout(3 * SECOND, exchange).await.is_err() {
-                workload
-                    .fail(&format!("unrelated clients wait {topic} the restart\n{}", inspect::describe()));
+                workload.fail(&format!(
+                    "unrelated clients wait after {topic} restarted\n{}",
+                    inspect::describe()
+                ));
             }
         }
         assert!(!stranded.try_connect().await, "the coordinator should have no leader");
