@@ -66,7 +66,7 @@ mod tests {
             let head = Publication { origin, topic: "t".repeat(length), ..Publication::default() };
             let position = payload_position(&head);
             let publication = Publication { payload: "payload".into(), properties: "other".into(), ..head };
-            let body: BodyItem = (MessageId(7), Arc::new(publication));
+            let body: BodyItem = (MessageId::default(), Arc::new(publication));
             assert!(rkyv::to_bytes::<Panic>(&body).always_ok()[position..].starts_with(b"payload"));
         }
     }
