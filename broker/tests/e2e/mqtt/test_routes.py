@@ -3,8 +3,8 @@
 import pika
 
 from testkit.cases import slow
-from testkit.cluster import start_all
 from testkit.polling import eventually
+from testkit.servers import start_all
 
 from mqtt_harness import MqttTest
 

@@ -79,7 +79,7 @@ impl SessionCoordinator {
                     return command;
                 }
                 Err(error) if error.code == ErrorCode::KafkaStorageError && command.summary.is_some() => {
-                    command.summary = None
+                    command.summary = None;
                 }
                 _ => reactor::sleep(RETRY_DELAY).await,
             }
