@@ -52,6 +52,41 @@ class LeaderlessCoordinator(MqttTest):
         self.client(victim, clean=False).expect("gone", "relayed", "direct")
 
 
+class SharedSubscriptionsDuringOutage(MqttTest):
+    nodes, settings = 3, LeaderlessCoordinator.settings
+
+    def test_groups_do_not_depend_on_a_coordinator_without_members(self):
+        gateway, other, failing = self.broker.nodes
+        by_node = place_coordinators(self.broker)
+        # Some of these names hash to each partition.
+        topics = [f"jobs{number}" for number in range(8)]
+        leaver = self.client(by_node[1][0], clean=False, node=gateway)
+        for topic in topics[:-1]:
+            leaver.subscribe(f"$share/g/{topic}", 2)
+        leaver.disconnect()
+        self.client(by_node[3][0]).subscribe("unrelated").disconnect()
+        failing.kill()
+
+        writer, channel = self.client(by_node[1][1], clean=False, node=gateway), self.channel(other, confirm=True)
+        for topic in topics[:-1]:
+            writer.publish(topic, topic, 2)
+        worker = self.client(by_node[2][0], node=other)
+        for topic in topics:
+            worker.subscribe(f"$share/g/{topic}", 2)
+        # A clean start returns the backlog to the groups.
+        self.client(by_node[1][0], node=gateway)
+        self.assertCountEqual(worker.texts(len(topics) - 1), topics[:-1])
+        for topic in topics:
+            writer.publish(topic, "1", 1).publish(topic, "2", 2)
+            channel.basic_publish("amq.topic", topic, b"3")
+            self.assertCountEqual(worker.texts(3), "123")
+
+        self.broker.start()
+        self.client(by_node[3][0], clean=False, node=failing).publish(topics[-1], "late", 2)
+        worker.expect("late")
+        worker.expect_silence()
+
+
 @slow
 class CoordinatorTimeout(MqttTest):
     nodes, settings = 3, LeaderlessCoordinator.settings

@@ -17,6 +17,8 @@ pub(crate) struct FilterIndex<K, V> {
     branches: BTreeMap<RouteKey, u32>,
     pub(crate) changes: KeyChanges,
     pub(crate) summary: Summary,
+    /// Converts the leaf key of a filter to the one that this index has for it.
+    to_leaf: fn(RouteKey) -> RouteKey,
 }
 
 /// The route keys that have appeared in an index or disappeared from it.
@@ -37,15 +39,21 @@ impl<K, V> Default for FilterIndex<K, V> {
             branches: BTreeMap::new(),
             changes: KeyChanges::default(),
             summary: Summary::default(),
+            to_leaf: std::convert::identity,
         }
     }
 }
 
 impl<K: Ord, V> FilterIndex<K, V> {
+    /// Returns an index with the leaf keys of shared subscriptions.
+    pub(crate) fn of_groups() -> Self {
+        Self { to_leaf: RouteKey::shared, ..Self::default() }
+    }
+
     /// Adds an entry, or replaces its value.
     pub(crate) fn insert(&mut self, vhost: &str, filter: Rc<str>, key: K, value: V) {
         let mut branches = Vec::new();
-        let leaf = keys::of_filter(vhost, &filter, |branch| branches.push(branch));
+        let leaf = (self.to_leaf)(keys::of_filter(vhost, &filter, |branch| branches.push(branch)));
         if self.changes.is_enabled && self.first_leaf_from(leaf) != Some(leaf) {
             self.changes.record(leaf, true);
         }
@@ -66,7 +74,7 @@ impl<K: Ord, V> FilterIndex<K, V> {
     /// Removes an entry, if it exists.
     pub(crate) fn remove(&mut self, vhost: &str, filter: Rc<str>, key: K) {
         let mut branches = Vec::new();
-        let leaf = keys::of_filter(vhost, &filter, |branch| branches.push(branch));
+        let leaf = (self.to_leaf)(keys::of_filter(vhost, &filter, |branch| branches.push(branch)));
         let pattern = Pattern::new(vhost, &filter);
         if self.leaves.remove(&(leaf, Some((key, filter)))).is_none() {
             return;
@@ -92,6 +100,7 @@ impl<K: Ord, V> FilterIndex<K, V> {
             return;
         }
         let visit_leaf = |leaf: RouteKey| {
+            let leaf = (self.to_leaf)(leaf);
             let mut matched = "";
             for ((_, entry), value) in
                 self.leaves.range((leaf, None)..).take_while(|((found, _), _)| *found == leaf)
@@ -111,6 +120,7 @@ impl<K: Ord, V> FilterIndex<K, V> {
     pub(crate) fn count_matches(&self, vhost: &str, topic: &str, max: usize) -> usize {
         let mut count = 0;
         let visit_leaf = |leaf: RouteKey| {
+            let leaf = (self.to_leaf)(leaf);
             let entries = self.leaves.range((leaf, None)..).take_while(|((found, _), _)| *found == leaf);
             count += entries.take(max - count).count();
         };
@@ -130,7 +140,7 @@ impl<K: Ord, V> FilterIndex<K, V> {
 }
 
 impl KeyChanges {
-    fn record(&mut self, key: RouteKey, is_added: bool) {
+    pub(crate) fn record(&mut self, key: RouteKey, is_added: bool) {
         if self.is_enabled {
             self.keys.push(key);
             self.additions += u64::from(is_added);

@@ -118,7 +118,7 @@ pub(crate) struct PayloadRead {
 pub(crate) enum Barrier {
     /// All nodes route to the subscriptions of the coordinator.
     Routes,
-    /// The same for a subscription that arrived as a relay, in a leader epoch that the caller does not know.
+    /// The same, after all lanes that are not stalled have announced the new members of shared subscriptions.
     GroupRoutes,
     /// This partition has committed its relays.
     Lane(i32),
@@ -217,15 +217,15 @@ pub(crate) struct CommandBatch {
 /// A message from a gateway to a coordinator.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
 pub(crate) enum Command {
-    /// Delivers a publication to the subscribers of this coordinator.
+    /// Delivers a publication to the subscribers of this coordinator, with [`Assigns::Hashed`].
     Publish(Arc<Publication>),
     Connect(Box<Connect>),
     Session(ConnectionId, Operation),
     /// A placeholder that always fails. It replaces a publication that was cancelled because an earlier one of the
     /// same connection failed, so that later commands keep their numbers.
     Withdrawn,
-    /// Like `Publish`, but fails if the publisher's connection is known to have been replaced.
-    Stamped(Arc<Publication>, Arc<Stamp>),
+    /// Replaces `Publish` from cluster version 16. It fails if the stamp's connection is known to have been replaced.
+    Routed(Arc<Publication>, Option<Arc<Stamp>>, Assigns),
     /// Reports the revocation of a connection's predecessor, without a publication.
     Fence(Arc<Stamp>),
 }
@@ -338,7 +338,18 @@ pub(crate) struct DeliveryOptions {
     pub(crate) subscription_ids: Vec<u32>,
 }
 
-/// The name of a shared subscription. The coordinator that it hashes to chooses a member for each publication.
+/// The shared subscriptions for which the receiver of a publication chooses a member.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Assigns {
+    None,
+    All,
+    /// All groups, and the publication is not for the receiver's ordinary subscriptions.
+    Only,
+    /// The groups whose names hash to the receiver, as below cluster version 16.
+    Hashed,
+}
+
+/// The name of a shared subscription.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct GroupKey {
     pub(crate) vhost: String,
@@ -365,19 +376,42 @@ pub(crate) enum MemberStatus {
 pub(crate) enum Relay {
     /// A publication for the subscribers of all coordinators.
     Publish(Arc<Publication>),
-    /// A change of membership, for the coordinator of the group.
+    /// A change of membership.
     Member(Arc<GroupKey>, Member, MemberStatus),
     /// A publication for the chosen member of a group.
     Assign(Arc<GroupKey>, Member, Arc<Publication>),
-    /// A publication that the coordinator of the group must reassign, because the chosen member has left or is no
+    /// A publication that the receiver must reassign, because the chosen member has left or is no
     /// longer authorized to read it.
     Return(Arc<GroupKey>, Arc<Publication>),
-    /// Like `Publish`. It is never rejected, because the sender committed it while the stamp was valid.
+    /// Like `Routed`, but with [`Assigns::Hashed`]. Only older versions write it.
     Stamped(Arc<Publication>, Arc<Stamp>),
     /// Like `Return`, because these members are at their limit.
     Overflow(Arc<GroupKey>, Vec<Member>, Arc<Publication>),
     /// Like `Assign`, after a `Return` or an `Overflow`.
     Reassign(Arc<GroupKey>, Box<Assignment>, Arc<Publication>),
+    /// Like `Publish`, but only the sender assigns it to groups, when it receives its own relay. It is never rejected,
+    /// because the sender committed it while the stamp was valid.
+    Routed(Arc<Publication>, Arc<Stamp>),
+    /// Like `Member`, for a member of which the receiver may not know.
+    Join(Arc<GroupKey>, Member, MemberStatus),
+    /// A publication for groups of which the sender may not know yet.
+    Offer(Box<Offer>, Arc<Publication>),
+}
+
+/// The progress of a publication through the coordinators that have unannounced members.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Offer {
+    pub(crate) groups: OfferedTo,
+    pub(crate) visited: PartitionSet,
+}
+
+/// The groups that may take an [`Offer`].
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
+pub(crate) enum OfferedTo {
+    /// All matching groups except these, which have the publication. The list is sorted.
+    AllExcept(Vec<Arc<GroupKey>>),
+    /// The group of a member that has returned the publication.
+    Only(Arc<GroupKey>),
 }
 
 /// The choice of a member for a publication.
@@ -388,6 +422,12 @@ pub(crate) struct Assignment {
     pub(crate) full: Vec<Member>,
     /// Whether another member has left the publication behind. That must not lose it, so no limit applies.
     pub(crate) is_returned: bool,
+}
+
+impl Assigns {
+    pub(crate) fn is_all(self) -> bool {
+        matches!(self, Self::All | Self::Only)
+    }
 }
 
 impl Owner {
@@ -447,7 +487,7 @@ impl Command {
     pub(crate) fn publication(&self) -> Option<&Arc<Publication>> {
         match self {
             Self::Publish(publication)
-            | Self::Stamped(publication, _)
+            | Self::Routed(publication, ..)
             | Self::Session(_, Operation::Publish(publication, _) | Operation::PublishTo(publication, ..)) => {
                 Some(publication)
             }
@@ -485,8 +525,12 @@ impl Notice {
 impl Relay {
     pub(crate) fn vhost(&self) -> &str {
         match self {
-            Self::Publish(publication) | Self::Stamped(publication, _) => &publication.origin.vhost,
+            Self::Publish(publication)
+            | Self::Stamped(publication, _)
+            | Self::Routed(publication, _)
+            | Self::Offer(_, publication) => &publication.origin.vhost,
             Self::Member(group, ..)
+            | Self::Join(group, ..)
             | Self::Assign(group, ..)
             | Self::Return(group, _)
             | Self::Overflow(group, ..)
@@ -497,7 +541,9 @@ impl Relay {
     /// Returns the partitions that receive this relay unless its record names them, out of `count` partitions.
     pub(crate) fn receivers(&self, count: i32) -> PartitionSet {
         match self {
-            Self::Publish(_) | Self::Stamped(..) => PartitionSet::all(count),
+            Self::Publish(_) | Self::Stamped(..) | Self::Routed(..) | Self::Join(..) | Self::Offer(..) => {
+                PartitionSet::all(count)
+            }
             Self::Assign(_, member, _) => PartitionSet::only(member.partition),
             Self::Reassign(_, assignment, _) => PartitionSet::only(assignment.member.partition),
             Self::Member(group, ..) | Self::Return(group, _) | Self::Overflow(group, ..) => {
@@ -511,16 +557,22 @@ impl Relay {
         match self {
             Self::Publish(publication)
             | Self::Stamped(publication, _)
+            | Self::Routed(publication, _)
             | Self::Assign(_, _, publication)
             | Self::Overflow(_, _, publication)
             | Self::Reassign(_, _, publication)
             | Self::Return(_, publication) => publication.bytes(),
-            Self::Member(group, ..) => ITEM_BYTES + group.filter.len(),
+            Self::Offer(offer, publication) => match &offer.groups {
+                OfferedTo::AllExcept(served) => publication.bytes() + served.len() * ITEM_BYTES,
+                OfferedTo::Only(_) => publication.bytes(),
+            },
+            Self::Member(group, ..) | Self::Join(group, ..) => ITEM_BYTES + group.filter.len(),
         }
     }
 }
 
-/// Returns the partition that coordinates a session or a shared subscription, out of `count` partitions.
+/// Returns the partition that coordinates a session, out of `count` partitions. Below cluster version 16, a shared
+/// subscription has one too.
 pub(crate) fn partition_for(vhost: &str, name: &str, count: i32) -> i32 {
     let hash = |text: &str| wire::kafka::partitioner::partition_of(text.as_bytes(), count as usize) as i32;
     (hash(vhost) + hash(name)) % count

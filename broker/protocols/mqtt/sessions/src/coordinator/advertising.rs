@@ -44,7 +44,8 @@ impl SessionCoordinator {
         while !self.mqtt.is_upgraded() {
             shard.wait_for_image(shard.image_version() + 1).await;
         }
-        self.state.borrow_mut().track_routes(true);
+        // The step first announces the members of shared subscriptions, which adds keys.
+        self.step(|state| state.track_routes(true)).await?;
         let (advertised, summarized) = join(self.follow_peers(), self.run_summarizing()).await;
         advertised.and(summarized)
     }

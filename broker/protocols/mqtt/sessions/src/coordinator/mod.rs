@@ -106,6 +106,7 @@ impl SessionCoordinator {
         state.access = self.log.shard.image();
         state.budgets = self.mqtt.budgets.get();
         state.set_topic(self.log.partition.id.topic.0);
+        state.announce_members();
         let result = step(&mut state);
         self.report_discards(&mut state);
         if state.has_output() {
@@ -302,7 +303,7 @@ impl Coordinator for SessionCoordinator {
     }
 }
 
-fn empty_state(mqtt: &Mqtt, log: &CoordinatorLog) -> State {
+fn empty_state(mqtt: &Rc<Mqtt>, log: &CoordinatorLog) -> State {
     let ledger = Rc::clone(&log.shard.ledger);
     let mut state = State::new(
         log.partition.id.index,
@@ -312,5 +313,9 @@ fn empty_state(mqtt: &Mqtt, log: &CoordinatorLog) -> State {
         log.shard.image(),
     );
     state.partition_count = mqtt.partition_count();
+    let (mqtt, partition) = (Rc::clone(mqtt), log.partition.id.index);
+    state.find_unannounced = Box::new(move |publication| {
+        mqtt.unannounced_to(partition, &publication.origin.vhost, &publication.topic)
+    });
     state
 }

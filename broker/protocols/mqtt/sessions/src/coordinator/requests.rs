@@ -18,7 +18,7 @@ impl SessionCoordinator {
         }
         self.log.check_serving().ok()?;
         match request {
-            Request::SubmitV2 { .. } if !self.mqtt.is_upgraded() => None,
+            Request::SubmitV2 { .. } | Request::RelayV2 { .. } if !self.mqtt.is_upgraded() => None,
             Request::SubmitV2 { batch, first_epoch } => {
                 let (replies, stamps) = self.submit(&batch, first_epoch).await?;
                 let busy_lanes = self.state.borrow().busy_lanes();
@@ -76,7 +76,8 @@ impl SessionCoordinator {
         match barrier {
             Barrier::Routes => self.confirm_routes().await,
             Barrier::GroupRoutes => {
-                self.log.confirm_leadership().await.ok()?;
+                let end = self.state.borrow().relay_end();
+                self.wait_until(|state| state.has_announced(end)).await?;
                 self.confirm_routes().await
             }
             Barrier::Lane(target) => {

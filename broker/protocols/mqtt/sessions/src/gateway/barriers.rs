@@ -13,7 +13,7 @@ use wire_mqtt::topic::split_shared;
 use super::channel::{Channel, Waiter};
 use super::session::Connection;
 use crate::limits::{ITEMS_PER_YIELD, STALL_TIMEOUT};
-use crate::protocol::{Barrier, PartitionSet, Reply, Request, Response, partition_for};
+use crate::protocol::{Barrier, PartitionSet, Reply, Request, Response};
 use crate::{Mqtt, SessionError};
 
 /// The barriers of a channel for which a task is running.
@@ -84,9 +84,7 @@ impl Connection {
     pub(super) async fn await_routes(&self, filter: &str) -> Result<(), SessionError> {
         let (mqtt, Some(outstanding)) = (&self.mqtt, self.channel.outstanding.get()) else { return Ok(()) };
         if split_shared(filter).is_some() {
-            let group = partition_for(&self.key.vhost, filter, mqtt.partition_count());
-            self.channel.pass(mqtt, Barrier::Lane(group)).await?;
-            mqtt.channel(group).pass(mqtt, Barrier::GroupRoutes).await?;
+            self.channel.pass(mqtt, Barrier::GroupRoutes).await?;
         } else if outstanding.has_unconfirmed_routes {
             self.channel.pass(mqtt, Barrier::Routes).await?;
         }

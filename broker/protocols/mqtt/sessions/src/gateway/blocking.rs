@@ -75,10 +75,13 @@ impl Mqtt {
     }
 
     /// Returns the block of a partition that may have subscribers of a topic, if there is one.
-    pub(super) fn block_of(&self, vhost: &str, topic: &str) -> Option<Rc<Block>> {
+    pub(super) fn block_of(&self, vhost: &str, topic: &str, home: Option<i32>) -> Option<Rc<Block>> {
         let blocks = self.gateway.blocks.0.borrow();
         let blocked = blocks.get(vhost)?;
-        self.targets(vhost, topic).iter().find_map(|partition| blocked.get(&partition).cloned())
+        self.targets(vhost, topic)
+            .receivers(home)
+            .iter()
+            .find_map(|partition| blocked.get(&partition).cloned())
     }
 
     async fn probe_room(self: Rc<Self>, vhost: String, partition: i32) {
@@ -108,7 +111,8 @@ impl Session {
             connection.pipeline.borrow().is_relayed(publication)
                 && blocked.contains_key(&connection.channel.partition)
         };
-        if mqtt.block_of(vhost, topic).is_some()
+        let home = Some(connection.channel.partition);
+        if mqtt.block_of(vhost, topic, home).is_some()
             || mqtt.gateway.blocks.0.borrow().get(vhost).is_some_and(is_home_blocked)
         {
             return Some(Obstacle::Space(Str::from_static(
@@ -118,7 +122,8 @@ impl Session {
         // Publications for a stalled coordinator, and those behind them, must leave memory for all others.
         let pool = mqtt.messaging.pool(Budget::MqttPublishing);
         let may_stall = || {
-            !connection.pipeline.borrow().is_empty() || mqtt.stalled().intersects(mqtt.targets(vhost, topic))
+            !connection.pipeline.borrow().is_empty()
+                || mqtt.stalled().intersects(mqtt.targets(vhost, topic).receivers(home))
         };
         (pool.used() > pool.limit() / 2 && may_stall()).then_some(Obstacle::Memory)
     }

@@ -42,7 +42,7 @@ pub use self::inbox::{Delivery, Event};
 pub use self::publishing::FailedTarget;
 pub use self::session::Session;
 use crate::limits::{FLUSH_TIMEOUT, REQUEST_TIMEOUT, RETAINED_READS_MAX, RETRY_DELAY};
-use crate::protocol::{Command, PartitionSet};
+use crate::protocol::{Assigns, Command, PartitionSet};
 use crate::{Mqtt, Publication, SessionError, SessionKey, mapping};
 
 /// The state that the connections of a shard share.
@@ -89,19 +89,28 @@ impl Mqtt {
         self.started_channels().fold(PartitionSet::EMPTY, |stalled, channel| stalled | channel.stalled(self))
     }
 
-    /// Sends a publication to the coordinators in `targets`, of which there must be at least one.
+    /// Sends a publication to the coordinators in `targets` for their subscribers, and to the `assigner` for shared
+    /// subscriptions. There must be at least one of them.
     fn dispatch(
         self: &Rc<Self>,
         publication: &Arc<Publication>,
         stamp: Option<&Arc<Stamp>>,
         targets: PartitionSet,
+        assigner: Option<i32>,
         completion: &Rc<Completion>,
     ) {
-        assert!(!targets.is_empty(), "a completion needs a waiter");
-        for target in targets.iter() {
-            let command = match stamp {
-                Some(stamp) => Command::Stamped(Arc::clone(publication), Arc::clone(stamp)),
-                None => Command::Publish(Arc::clone(publication)),
+        assert!(!targets.is_empty() || assigner.is_some(), "a completion needs a waiter");
+        let is_upgraded = self.is_upgraded();
+        for target in targets.iter().chain(assigner.filter(|assigner| !targets.contains(*assigner))) {
+            let assigns = match (assigner == Some(target), targets.contains(target)) {
+                (false, _) => Assigns::None,
+                (true, true) => Assigns::All,
+                (true, false) => Assigns::Only,
+            };
+            let command = if is_upgraded {
+                Command::Routed(Arc::clone(publication), stamp.cloned(), assigns)
+            } else {
+                Command::Publish(Arc::clone(publication))
             };
             self.channel(target).submit(command, Waiter::Shared(Rc::clone(completion)));
         }
@@ -158,7 +167,7 @@ impl Subscribers for Mqtt {
     fn block_for(&self, vhost: &str, message: &Message) -> Option<Rc<Block>> {
         let topic =
             self.has_blocks(vhost).then(|| wire_mqtt::topic::from_routing_key(&message.routing_key))??;
-        self.block_of(vhost, &topic)
+        self.block_of(vhost, &topic, None)
     }
 
     fn publish(self: Rc<Self>, vhost: &str, message: &Message, copy: PendingCopy) {

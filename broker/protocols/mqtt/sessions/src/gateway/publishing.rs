@@ -1,6 +1,7 @@
 //! Takes the publications of a connection to queues, the retained store and the coordinators, as its [`Pipeline`]
 //! decides.
 
+use std::cell::Cell;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -152,12 +153,18 @@ impl Connection {
     fn update_pipeline<T>(self: &Rc<Self>, change: impl FnOnce(&mut Pipeline) -> T) -> T {
         let bytes_before = self.pipeline.borrow().bytes;
         let result = change(&mut self.pipeline.borrow_mut());
-        let targets =
-            |publication: &Publication| self.mqtt.targets(&publication.origin.vhost, &publication.topic);
+        let (home, assigner) = (Some(self.channel.partition), Cell::new(None));
+        let targets = |publication: &Publication| {
+            let targets = self.mqtt.targets(&publication.origin.vhost, &publication.topic);
+            assigner.set(targets.assigner(home));
+            targets.receivers(home)
+        };
         let next_action = || self.pipeline.borrow_mut().next_action(targets);
         while let Some(action) = next_action() {
             match action {
-                Action::Send(number, publication, targets) => self.send(number, &publication, targets),
+                Action::Send(number, publication, targets) => {
+                    self.send(number, &publication, targets, assigner.get())
+                }
                 Action::Relay(number, publication, packet_id, targets) => {
                     self.relay(number, publication, packet_id, targets);
                 }
@@ -180,13 +187,19 @@ impl Connection {
         result
     }
 
-    fn send(self: &Rc<Self>, number: u64, publication: &Arc<Publication>, targets: PartitionSet) {
+    fn send(
+        self: &Rc<Self>,
+        number: u64,
+        publication: &Arc<Publication>,
+        targets: PartitionSet,
+        assigner: Option<i32>,
+    ) {
         self.spread_fence(publication, targets);
         if targets.is_empty() {
             self.pipeline.borrow_mut().resolve(number, true);
         } else {
             let completion = self.completion(number, self.resolver(number, FailedTarget::Sessions));
-            self.mqtt.dispatch(publication, self.current_stamp().as_ref(), targets, &completion);
+            self.mqtt.dispatch(publication, self.current_stamp().as_ref(), targets, assigner, &completion);
         }
     }
 

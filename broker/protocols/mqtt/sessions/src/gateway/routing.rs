@@ -21,7 +21,7 @@ use crate::limits::{REQUEST_TIMEOUT, RETRY_DELAY};
 use crate::partition_set::PartitionSet;
 use crate::routes::{
     CopiedPage, Cursor, Pattern, REGISTRY_SHARD, Receipt, Registry, Request, Response, RouteKey, RouteTable,
-    Term, Update,
+    Targets, Term, Update,
 };
 
 /// The routing state of one shard. It allocates nothing until the sessions topic exists.
@@ -51,27 +51,42 @@ impl Routing {
 
 impl Mqtt {
     /// Returns the partitions that may have subscribers of a topic. This does not allocate.
-    pub(crate) fn targets(&self, vhost: &str, topic: &str) -> PartitionSet {
+    pub(crate) fn targets(&self, vhost: &str, topic: &str) -> Targets {
         let image = self.messaging.context.shard.image();
-        let Some(sessions) = image.topic(MQTT_SESSIONS_TOPIC) else { return PartitionSet::EMPTY };
+        let Some(sessions) = image.topic(MQTT_SESSIONS_TOPIC) else { return Targets::default() };
         let all = PartitionSet::all(sessions.partitions.len() as i32);
         let term = local_term(&image, sessions);
         let summarized = |partitions| match_summaries(&image, sessions, partitions, vhost, topic);
         match &self.routing.installed.borrow().1 {
-            _ if is_injected(InjectedBug::MqttPublishesToAll) => all,
+            _ if is_injected(InjectedBug::MqttPublishesToAll) => Targets::default().with_unknown(all),
             Some(table) if is_injected(InjectedBug::MqttRoutesWithoutLease) => {
                 table.targets(all, vhost, topic)
             }
-            _ if term.is_none() || !self.has_routing_lease() => all,
-            None => summarized(all),
+            _ if term.is_none() || !self.has_routing_lease() => Targets::default().with_unknown(all),
+            None => Targets::default().with_unknown(summarized(all)),
             // A subscription was acknowledged either before this term, and is then in this image's summary, or after
             // this shard had its key.
             Some(table) => {
                 let incomplete = if table.term == term { all - table.complete } else { all };
                 let possible = if table.has_overflowed { incomplete } else { summarized(incomplete) };
-                possible | (all & table.matches(vhost, topic))
+                table.matches(all, vhost, topic).with_unknown(possible)
             }
         }
+    }
+
+    /// Returns the partitions that may have members of shared subscriptions to a topic, of which the coordinator of
+    /// `receiver` does not know yet.
+    pub(crate) fn unannounced_to(&self, receiver: i32, vhost: &str, topic: &str) -> PartitionSet {
+        let image = self.messaging.context.shard.image();
+        let Some(sessions) = image.topic(MQTT_SESSIONS_TOPIC) else { return PartitionSet::EMPTY };
+        let all = PartitionSet::all(sessions.partitions.len() as i32);
+        let unannounced = match &self.routing.installed.borrow().1 {
+            Some(table) if table.term == local_term(&image, sessions) && self.has_routing_lease() => {
+                table.unannounced_to(all, receiver)
+            }
+            _ => all,
+        };
+        if unannounced.is_empty() { unannounced } else { unannounced & self.targets(vhost, topic).members }
     }
 
     /// Starts a new term of the node's routes if the metadata calls for one.

@@ -9,7 +9,7 @@ use std::str::Split;
 use rkyv::{Archive, Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
 
-/// A leaf key, which is odd, or a branch key. The hash function is part of the peer format.
+/// A leaf key, which is odd, a branch key or a mark. The hash function is part of the peer format.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct RouteKey(pub(super) u64);
 
@@ -20,6 +20,20 @@ struct Path(u64);
 impl RouteKey {
     pub(crate) const MIN: Self = Self(0);
     pub(crate) const MAX: Self = Self(u64::MAX);
+
+    /// Returns the *mark* of the partitions that have yet to announce a member of a shared subscription to `receiver`.
+    pub(crate) fn unannounced_to(receiver: i32) -> Self {
+        Self(u64::from(receiver.unsigned_abs()))
+    }
+
+    pub(super) fn is_mark(self) -> bool {
+        self.0 < u64::from(u64::BITS)
+    }
+
+    /// Converts the leaf key of a filter to that of the shared subscriptions with the filter.
+    pub(crate) fn shared(self) -> Self {
+        Self(self.0 ^ 2)
+    }
 
     pub(crate) fn next(self) -> Option<Self> {
         self.0.checked_add(1).map(Self)

@@ -33,7 +33,7 @@ pub(crate) use self::advertiser::Advertiser;
 pub(crate) use self::keys::RouteKey;
 pub(crate) use self::registry::{Cursor, Registry};
 pub(crate) use self::summary::{Pattern, Summary};
-pub(crate) use self::table::{RouteTable, Term};
+pub(crate) use self::table::{RouteTable, Targets, Term};
 use crate::partition_set::PartitionSet;
 
 /// The shard that has the [`Registry`] of its node.

@@ -48,6 +48,7 @@ impl Registry {
             *self = Self::new(self.bytes_max);
         }
         (self.table.term, self.table.complete, self.token) = (Some(term), PartitionSet::EMPTY, token);
+        self.table.marked = PartitionSet::EMPTY;
     }
 
     /// Applies the next part of an update, and returns whether it is finished. Returns `None` if the update belongs to
@@ -107,7 +108,7 @@ impl Registry {
     /// Adds partitions to a key. Returns `false` if there is no room for the key.
     fn add(&mut self, key: RouteKey, partitions: PartitionSet) -> bool {
         let known = self.table.get(key);
-        if known.is_empty() && self.table.bytes() >= self.bytes_max {
+        if known.is_empty() && !key.is_mark() && self.table.bytes() >= self.bytes_max {
             self.table.has_overflowed = true;
             return false;
         }
@@ -131,6 +132,7 @@ impl Registry {
         // A coordinator sends a page only after all earlier ones were applied under the same token.
         if cursor.scan_from.is_none() && page.last == RouteKey::MAX {
             self.table.complete |= partition - self.lacking;
+            self.table.marked |= partition;
         }
         cursor.scan_from.is_none()
     }

@@ -26,8 +26,19 @@ pub(crate) struct RouteTable {
     pub(crate) complete: PartitionSet,
     /// Whether a key has ever not fit. Copies and summaries then prove nothing, because they may not have that key yet.
     pub(crate) has_overflowed: bool,
+    /// The partitions for which the table has all marks, although other keys did not fit.
+    pub(super) marked: PartitionSet,
     root: Level<Level<Bucket>>,
     len: usize,
+}
+
+/// The partitions that may have subscriptions to a topic.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Targets {
+    /// The partitions with ordinary subscriptions, each of which needs the publication.
+    pub(crate) subscribers: PartitionSet,
+    /// The partitions with shared subscriptions. If there are any, exactly one coordinator must assign the publication.
+    pub(crate) members: PartitionSet,
 }
 
 /// A period in which a node is live without interruption, so that all coordinators advertise to it.
@@ -48,21 +59,48 @@ impl<T> Default for Level<T> {
     }
 }
 
-impl RouteTable {
-    /// Returns those of `partitions` that may have subscribers of a topic.
-    pub(crate) fn targets(&self, partitions: PartitionSet, vhost: &str, topic: &str) -> PartitionSet {
-        (partitions - self.complete) | (partitions & self.matches(vhost, topic))
+impl Targets {
+    /// Adds partitions whose subscriptions are not known.
+    pub(crate) fn with_unknown(self, partitions: PartitionSet) -> Self {
+        Self { subscribers: self.subscribers | partitions, members: self.members | partitions }
     }
 
-    /// Returns the partitions, complete or not, that have a key which matches a topic.
-    pub(crate) fn matches(&self, vhost: &str, topic: &str) -> PartitionSet {
-        let mut targets = PartitionSet::EMPTY;
+    /// Returns the coordinator that assigns the publication to groups. It is the `home` of the publisher's session if it
+    /// has one, and otherwise that of a member, so the publication depends on no third partition.
+    pub(crate) fn assigner(self, home: Option<i32>) -> Option<i32> {
+        self.members.iter().next().map(|member| home.unwrap_or(member))
+    }
+
+    /// Returns all coordinators that need the publication. See [`Self::assigner`].
+    pub(crate) fn receivers(self, home: Option<i32>) -> PartitionSet {
+        self.subscribers | self.assigner(home).map_or(PartitionSet::EMPTY, PartitionSet::only)
+    }
+}
+
+impl RouteTable {
+    /// Returns the `partitions` that may have yet to announce a member of a shared subscription to `receiver`.
+    pub(crate) fn unannounced_to(&self, partitions: PartitionSet, receiver: i32) -> PartitionSet {
+        (partitions - self.complete - self.marked)
+            | (partitions & self.get(RouteKey::unannounced_to(receiver)))
+    }
+
+    /// Returns those of `partitions` that may have subscribers of a topic.
+    pub(crate) fn targets(&self, partitions: PartitionSet, vhost: &str, topic: &str) -> Targets {
+        self.matches(partitions, vhost, topic).with_unknown(partitions - self.complete)
+    }
+
+    /// Returns the `partitions`, complete or not, that have a key which matches a topic.
+    pub(crate) fn matches(&self, partitions: PartitionSet, vhost: &str, topic: &str) -> Targets {
+        let mut targets = Targets::default();
         if self.len > 0 {
             keys::search(
                 vhost,
                 topic,
                 |branch| !self.get(branch).is_empty(),
-                |leaf| targets |= self.get(leaf),
+                |leaf| {
+                    targets.subscribers |= partitions & self.get(leaf);
+                    targets.members |= partitions & self.get(leaf.shared());
+                },
             );
         }
         targets

@@ -89,7 +89,7 @@ fn copy(source: &Registry, target: &mut Registry) {
 }
 
 fn targets(registry: &Registry, topic: &str) -> Vec<i32> {
-    registry.table.targets(PartitionSet::all(2), "/", topic).iter().collect()
+    registry.table.targets(PartitionSet::all(2), "/", topic).subscribers.iter().collect()
 }
 
 #[test]
@@ -123,7 +123,7 @@ fn sweep_replaces_too_many_changes_and_leaves_other_partitions_alone() {
     leaders[0].toggle_many(0..CHANGED_ROUTES_MAX.get() + 9);
     leaders[0].send_all(&mut registry);
     assert!(leaders.iter().all(|leader| leader.is_known_to(&registry)));
-    assert_eq!(published.targets(PartitionSet::all(2), "/", "0"), PartitionSet::all(2));
+    assert_eq!(published.targets(PartitionSet::all(2), "/", "0").subscribers, PartitionSet::all(2));
 }
 
 #[test]

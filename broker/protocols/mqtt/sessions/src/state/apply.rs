@@ -46,6 +46,7 @@ impl State {
             }
             Record::Gateway(id, None) => drop(self.gateways.remove(id)),
             Record::Member(group, member, status) => self.groups.set_status(group, *member, *status),
+            Record::MembersAnnounced => self.groups.is_announced = true,
             Record::Relay(number, relay) => {
                 self.relays.insert(*number, relay, relay.receivers(self.partition_count), &self.ledger);
             }
@@ -162,7 +163,7 @@ impl State {
         self.step.work += session.subscriptions.len() + session.queue.entries.len();
         for filter in session.subscriptions.keys() {
             self.filters.remove(&session.metadata.key.vhost, Rc::clone(filter), id);
-            self.memory.total -= subscription_bytes(filter);
+            self.memory.total -= subscription_bytes(filter, self.partition_count);
         }
         self.subscription_count -= session.subscriptions.len();
         self.backlog.near_limit.remove(&id);
@@ -178,8 +179,8 @@ impl State {
         }
         if session.subscriptions.insert(text, subscribed).is_none() {
             self.subscription_count += 1;
-            session.memory.resize(session.memory.bytes() + subscription_bytes(filter));
-            self.memory.total += subscription_bytes(filter);
+            session.memory.resize(session.memory.bytes() + subscription_bytes(filter, self.partition_count));
+            self.memory.total += subscription_bytes(filter, self.partition_count);
         }
     }
 
@@ -189,14 +190,16 @@ impl State {
         {
             self.filters.remove(&session.metadata.key.vhost, text, id);
             self.subscription_count -= 1;
-            session.memory.resize(session.memory.bytes() - subscription_bytes(filter));
-            self.memory.total -= subscription_bytes(filter);
+            session.memory.resize(session.memory.bytes() - subscription_bytes(filter, self.partition_count));
+            self.memory.total -= subscription_bytes(filter, self.partition_count);
         }
     }
 }
 
-/// Returns the estimated memory of a subscription. Its session and the index share its filter.
-fn subscription_bytes(filter: &str) -> usize {
-    let group_bytes = split_shared(filter).map_or(0, |_| GROUP_BYTES + 2 * filter.len());
+/// Returns the estimated memory of a subscription. Its session and the index share its filter. A shared
+/// subscription also pays for its entry at every coordinator.
+fn subscription_bytes(filter: &str, partition_count: i32) -> usize {
+    let group_bytes =
+        split_shared(filter).map_or(0, |_| partition_count as usize * (GROUP_BYTES + 2 * filter.len()));
     SUBSCRIPTION_OVERHEAD_BYTES + filter.len() + BRANCH_BYTES * filter.matches("+/").count() + group_bytes
 }

@@ -70,7 +70,7 @@ impl State {
 
     /// Returns whether an incoming relay is a broadcast that must wait for a spill.
     pub(super) fn holds_back(&self, relay: &Relay) -> bool {
-        matches!(relay, Relay::Publish(publication) | Relay::Stamped(publication, _)
+        matches!(relay, Relay::Publish(publication) | Relay::Stamped(publication, _) | Relay::Routed(publication, _)
             if self.lacks_memory_for(publication) && self.is_broadcast(publication))
     }
 

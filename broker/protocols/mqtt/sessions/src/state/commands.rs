@@ -7,8 +7,8 @@ use super::records::{Presence, Record};
 use super::{Session, State};
 use crate::limits::SUBSCRIPTIONS_MAX;
 use crate::protocol::{
-    ChannelId, Command, CommandBatch, ConnectionId, MemberStatus, Notice, Operation, PartitionSet, Reply,
-    Sequence, SessionId,
+    Assigns, ChannelId, Command, CommandBatch, ConnectionId, MemberStatus, Notice, Operation, PartitionSet,
+    Reply, Sequence, SessionId,
 };
 use crate::{Publication, Qos, SessionError, Subscription};
 
@@ -101,8 +101,11 @@ impl State {
 
     fn execute(&mut self, gateway: ChannelId, number: u64, command: &Command) -> Reply {
         match command {
-            Command::Publish(publication) => self.publish(publication),
-            Command::Stamped(publication, stamp) => self.publish_stamped(publication, stamp),
+            Command::Publish(publication) => self.publish(publication, Assigns::Hashed),
+            Command::Routed(publication, None, assigns) => self.publish(publication, *assigns),
+            Command::Routed(publication, Some(stamp), assigns) => {
+                self.publish_stamped(publication, stamp, *assigns)
+            }
             Command::Fence(stamp) => {
                 self.learn_fences(stamp);
                 Reply::Done
@@ -161,7 +164,7 @@ impl State {
     fn subscribe(&mut self, id: SessionId, subscription: &Subscription) -> Reply {
         let Session { memory, subscriptions, .. } = &*self.sessions[&id];
         let existed = subscriptions.contains_key(subscription.filter.as_str());
-        if self.lacks_room_to_announce(id, &subscription.filter) {
+        if self.lacks_room_to_announce(&subscription.filter) {
             return Reply::Failed(SessionError::QuotaExceeded);
         }
         if !existed

@@ -9,7 +9,7 @@ use broker_metrics::discards::Reason;
 use super::records::{Entry, MessageId, Presence, Record};
 use super::{Session, State};
 use crate::limits::{BROADCAST_RECIPIENTS_MIN, SEQUENCE_STRIDE, SUBSCRIPTION_IDS_MAX, SUPERSEDED_TOPICS_MAX};
-use crate::protocol::{DeliveryOptions, GroupKey, Recipient, Reply, Room, Sequence, SessionId};
+use crate::protocol::{Assigns, DeliveryOptions, GroupKey, Recipient, Reply, Room, Sequence, SessionId};
 use crate::{Publication, Qos, SessionError, Subscription};
 
 /// The options of a [`Subscription`].
@@ -52,21 +52,22 @@ impl SubscriptionOptions {
 impl State {
     /// Routes a publication from a gateway. Fails with `QuotaExceeded` if it must be stored and there is no room.
     /// Fails with `Unavailable` if it needs a full lane.
-    pub(super) fn publish(&mut self, publication: &Arc<Publication>) -> Reply {
+    pub(super) fn publish(&mut self, publication: &Arc<Publication>, assigns: Assigns) -> Reply {
         if !self.can_store() {
             let is_queued = |(_, subscribed): &(_, SubscriptionOptions)| {
                 subscribed.qos.min(publication.qos) > Qos::AtMostOnce
             };
             if self.matching(publication).iter().any(is_queued)
-                || !self.groups.matching(publication).is_empty()
+                || !self.lanes_to_assign(publication, assigns).is_empty()
             {
                 return Reply::Failed(SessionError::QuotaExceeded);
             }
         }
-        if self.lacks_room_to_assign(publication) {
+        let full = self.full_lanes();
+        if !full.is_empty() && full.intersects(self.lanes_to_assign(publication, assigns)) {
             return Reply::Failed(SessionError::Unavailable);
         }
-        self.route(publication);
+        self.route(publication, assigns);
         Reply::Done
     }
 
@@ -75,9 +76,9 @@ impl State {
         !self.step.rejects_storage
     }
 
-    /// Delivers a publication to the matching sessions and shared subscriptions of this partition.
-    pub(super) fn route(&mut self, publication: &Arc<Publication>) {
-        let matching = self.matching(publication);
+    /// Delivers a publication to the matching sessions of this partition, and to the groups that it `assigns`.
+    pub(super) fn route(&mut self, publication: &Arc<Publication>, assigns: Assigns) {
+        let matching = if assigns == Assigns::Only { Vec::new() } else { self.matching(publication) };
         if publication.retain {
             self.supersede_retained(matching.iter().map(|(id, _)| *id), publication.topic_hash());
         }
@@ -88,9 +89,7 @@ impl State {
             )
         });
         self.deliver(publication, None, deliveries);
-        for group in self.groups.matching(publication) {
-            self.assign(&group, publication);
-        }
+        self.assign(publication, assigns);
     }
 
     /// Delivers retained messages to a new subscription, except where the client already has a newer one.

@@ -9,7 +9,7 @@ use broker_messaging::publish::fences::{FenceChange, Generation, Stamp};
 
 use super::State;
 use super::records::Record;
-use crate::protocol::{Command, CommandBatch, ConnectionId, Reply, SessionId};
+use crate::protocol::{Assigns, Command, CommandBatch, ConnectionId, Reply, SessionId};
 use crate::{Publication, SessionError};
 
 impl State {
@@ -54,12 +54,17 @@ impl State {
         self.revoke_client(self.sessions[&id].metadata.client_hash());
     }
 
-    pub(super) fn publish_stamped(&mut self, publication: &Arc<Publication>, stamp: &Stamp) -> Reply {
+    pub(super) fn publish_stamped(
+        &mut self,
+        publication: &Arc<Publication>,
+        stamp: &Stamp,
+        assigns: Assigns,
+    ) -> Reply {
         if !self.fences.admits(stamp) {
             self.counters.fenced.add(1);
             return Reply::Failed(SessionError::TakenOver);
         }
-        self.on_behalf_of(stamp, |state| state.publish(publication))
+        self.on_behalf_of(stamp, |state| state.publish(publication, assigns))
     }
 
     /// Routes a publication of the client that has a stamp, after logging the revocations that the stamp reports.

@@ -1,129 +1,91 @@
 //! Shared subscriptions (MQTT 5, section 4.8.2).
 //!
-//! A *group* is the set of sessions with the same shared subscription. Its members can belong to different
-//! coordinators, so the coordinator that the group hashes to assigns all its publications. That coordinator learns of
-//! the members through relays, and relays each publication to one member, chosen round-robin.
+//! A *group* is the set of sessions with the same shared subscription. Every coordinator knows all groups
+//! (`membership.rs`), so the sender of a publication names one of them, the *assigner*. It relays the publication to
+//! one member of each matching group, chosen round-robin.
+//!
+//! An assigner that has been unavailable may not know the latest groups. It then also passes an [`Offer`] through the
+//! partitions that have yet to announce members to it. An offer names the groups that have the publication, and is at
+//! one coordinator at a time, so no group gets it twice.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
 use broker_metrics::discards::Reason;
-use wire_mqtt::topic::split_shared;
 
 use super::State;
 use super::delivery::SubscriptionOptions;
-use crate::filter::FilterIndex;
+use super::membership::Group;
 use crate::limits::FULL_MEMBERS_MAX;
 use crate::protocol::{
-    Assignment, GroupKey, Member, MemberStatus, PartitionSet, Relay, SessionId, partition_for,
+    Assignment, Assigns, GroupKey, Member, MemberStatus, Offer, OfferedTo, PartitionSet, Relay, partition_for,
 };
 use crate::{Publication, Qos};
 
-/// The shared subscriptions whose publications this coordinator assigns. A group exists while it has members.
-#[derive(Default)]
-pub(super) struct Groups {
-    pub(super) by_key: BTreeMap<Arc<GroupKey>, Group>,
-    pub(super) filters: FilterIndex<Arc<GroupKey>, ()>,
-}
-
-#[derive(Default)]
-pub(super) struct Group {
-    online: BTreeSet<Member>,
-    offline: BTreeSet<Member>,
-    last_chosen: Member,
-}
-
-impl Groups {
-    pub(super) fn set_status(&mut self, key: &Arc<GroupKey>, member: Member, status: MemberStatus) {
-        let Some((_, filter)) = split_shared(&key.filter) else { return };
-        let group = self.by_key.entry(Arc::clone(key)).or_default();
-        group.online.remove(&member);
-        group.offline.remove(&member);
-        match status {
-            MemberStatus::Online => _ = group.online.insert(member),
-            MemberStatus::Offline => _ = group.offline.insert(member),
-            MemberStatus::Left => {}
-        }
-        if group.online.is_empty() && group.offline.is_empty() {
-            self.by_key.remove(key);
-            self.filters.remove(&key.vhost, filter.into(), Arc::clone(key));
-        } else {
-            self.filters.insert(&key.vhost, filter.into(), Arc::clone(key), ());
-        }
-    }
-
-    pub(super) fn matching(&self, publication: &Publication) -> Vec<Arc<GroupKey>> {
-        let (mut matching, vhost) = (Vec::new(), &publication.origin.vhost);
-        self.filters.for_each_match(vhost, &publication.topic, |key, ()| matching.push(Arc::clone(key)));
-        matching.retain(|key| key.vhost == *vhost);
-        matching
-    }
-}
-
-impl Group {
-    pub(super) fn members(&self) -> impl Iterator<Item = (Member, MemberStatus)> {
-        let online = self.online.iter().map(|member| (*member, MemberStatus::Online));
-        online.chain(self.offline.iter().map(|member| (*member, MemberStatus::Offline)))
-    }
-
-    /// Returns whose turn it is among the connected members, or among the offline members if none is connected. Members
-    /// in `stalled` partitions are skipped if there are others.
-    fn next_member(&self, stalled: PartitionSet) -> Option<Member> {
-        let members = if self.online.is_empty() { &self.offline } else { &self.online };
-        let mut turns =
-            members.range((Excluded(self.last_chosen), Unbounded)).chain(members.range(..=self.last_chosen));
-        turns.clone().find(|member| !stalled.contains(member.partition)).or_else(|| turns.next()).copied()
-    }
-}
-
 impl State {
-    /// Tells the coordinator of a group about the status of a session, if the filter is shared.
-    pub(super) fn announce(&mut self, id: SessionId, filter: &str, status: MemberStatus) {
-        if split_shared(filter).is_some() {
-            let group =
-                GroupKey { vhost: self.sessions[&id].metadata.key.vhost.clone(), filter: filter.to_owned() };
-            self.relay(Relay::Member(
-                Arc::new(group),
-                Member { partition: self.partition, session: id },
-                status,
-            ));
+    /// Returns the lanes that [`Self::assign`] would use.
+    pub(super) fn lanes_to_assign(&self, publication: &Publication, assigns: Assigns) -> PartitionSet {
+        let groups = self.groups_to_assign(publication, assigns);
+        let members =
+            groups.iter().filter_map(|group| self.groups.by_key[group].next_member(self.relays.stalled));
+        let offer = self.next_to_offer(PartitionSet::EMPTY, publication).filter(|_| assigns.is_all());
+        members.map(|member| member.partition).chain(offer).collect()
+    }
+
+    /// Passes a publication to one member of each matching group that this coordinator `assigns`.
+    pub(super) fn assign(&mut self, publication: &Arc<Publication>, assigns: Assigns) {
+        let mut groups = self.groups_to_assign(publication, assigns);
+        for group in &groups {
+            if let Some(member) = self.take_turn(group) {
+                self.relay(Relay::Assign(Arc::clone(group), member, Arc::clone(publication)));
+            }
+        }
+        if assigns.is_all() {
+            groups.sort_unstable();
+            self.offer(OfferedTo::AllExcept(groups), PartitionSet::EMPTY, publication);
         }
     }
 
-    /// Returns whether a filter is shared, and the relays for the coordinator of its group have no memory left.
-    pub(super) fn lacks_room_to_announce(&self, id: SessionId, filter: &str) -> bool {
-        let group = || partition_for(&self.sessions[&id].metadata.key.vhost, filter, self.partition_count);
-        self.are_relays_overdrawn() && split_shared(filter).is_some() && self.relays.stalled.contains(group())
-    }
-
-    /// Returns whether a group would assign a publication to a member whose lane is full.
-    pub(super) fn lacks_room_to_assign(&self, publication: &Publication) -> bool {
-        let full = self.full_lanes();
-        !full.is_empty()
-            && self.groups.matching(publication).iter().any(|group| {
-                let member = self.groups.by_key[group].next_member(self.relays.stalled);
-                member.is_some_and(|member| full.contains(member.partition))
-            })
-    }
-
-    /// Announces the status of a session to all its groups.
-    pub(super) fn announce_all(&mut self, id: SessionId, status: MemberStatus) {
-        let shared = self.sessions[&id].subscriptions.keys().filter(|filter| split_shared(filter).is_some());
-        for filter in shared.cloned().collect::<Vec<_>>() {
-            self.announce(id, &filter, status);
+    /// Assigns a publication to the groups that the previous coordinators did not know.
+    pub(super) fn take_offer(&mut self, offer: &Offer, publication: &Arc<Publication>) {
+        let mut served = match &offer.groups {
+            OfferedTo::Only(group) => return self.reassign(group, offer.visited, publication),
+            OfferedTo::AllExcept(served) => served.clone(),
+        };
+        for group in self.groups.matching(publication) {
+            if let Err(position) = served.binary_search(&group)
+                && let Some(member) = self.take_turn(&group)
+            {
+                if member.partition == self.partition {
+                    // The assigner's next publication could overtake a relay.
+                    let assignment = Assignment { member, full: Vec::new(), is_returned: false };
+                    self.deliver_assigned(self.partition, &group, &assignment, publication);
+                } else {
+                    self.relay(Relay::Assign(Arc::clone(&group), member, Arc::clone(publication)));
+                }
+                served.insert(position, group);
+            }
         }
+        self.offer(OfferedTo::AllExcept(served), offer.visited, publication);
     }
 
-    /// Passes a publication to one member of a group of this coordinator.
-    pub(super) fn assign(&mut self, group: &Arc<GroupKey>, publication: &Arc<Publication>) {
-        if let Some(member) = self.take_turn(group) {
-            self.relay(Relay::Assign(Arc::clone(group), member, Arc::clone(publication)));
-        }
+    /// Returns a member's publication to its group.
+    pub(super) fn give_back(&mut self, group: Arc<GroupKey>, publication: Arc<Publication>) {
+        self.relay_to(PartitionSet::only(self.reassigner_of(&group)), Relay::Return(group, publication));
     }
 
-    /// Passes on a publication that a member has returned, unless that was the last member.
-    pub(super) fn reassign(&mut self, group: &Arc<GroupKey>, publication: &Arc<Publication>) {
+    /// Returns the partition that reassigns the publications that members in this partition return.
+    pub(super) fn reassigner_of(&self, group: &GroupKey) -> i32 {
+        if self.is_upgraded { self.partition } else { self.hashed_partition(group) }
+    }
+
+    /// Passes on a publication that a member has returned, unless that was the last member. The coordinators in
+    /// `visited` knew no other.
+    pub(super) fn reassign(
+        &mut self,
+        group: &Arc<GroupKey>,
+        visited: PartitionSet,
+        publication: &Arc<Publication>,
+    ) {
         match self.take_turn(group) {
             Some(member) if self.is_upgraded => {
                 let assignment = Box::new(Assignment { member, full: Vec::new(), is_returned: true });
@@ -131,6 +93,9 @@ impl State {
             }
             Some(member) => self.relay(Relay::Assign(Arc::clone(group), member, Arc::clone(publication))),
             None if publication.qos == Qos::AtMostOnce => {}
+            None if self.next_to_offer(visited, publication).is_some() => {
+                self.offer(OfferedTo::Only(Arc::clone(group)), visited, publication);
+            }
             None => self.backlog.discarded.push((Reason::Deleted, Arc::clone(&publication.origin), 1)),
         }
     }
@@ -150,6 +115,33 @@ impl State {
         }
     }
 
+    fn hashed_partition(&self, group: &GroupKey) -> i32 {
+        partition_for(&group.vhost, &group.filter, self.partition_count)
+    }
+
+    fn groups_to_assign(&self, publication: &Publication, assigns: Assigns) -> Vec<Arc<GroupKey>> {
+        let mut groups =
+            if assigns == Assigns::None { Vec::new() } else { self.groups.matching(publication) };
+        groups.retain(|group| assigns.is_all() || self.hashed_partition(group) == self.partition);
+        groups
+    }
+
+    /// Returns a partition that may have unannounced members for a publication. QoS 0 is not worth the write.
+    fn next_to_offer(&self, visited: PartitionSet, publication: &Publication) -> Option<i32> {
+        if !self.is_upgraded || publication.qos == Qos::AtMostOnce {
+            return None;
+        }
+        let candidates = (self.find_unannounced)(publication) & (self.other_partitions() - visited);
+        (candidates - self.relays.stalled).iter().chain(candidates.iter()).next()
+    }
+
+    fn offer(&mut self, groups: OfferedTo, visited: PartitionSet, publication: &Arc<Publication>) {
+        if let Some(next) = self.next_to_offer(visited, publication) {
+            let offer = Box::new(Offer { groups, visited: visited | PartitionSet::only(self.partition) });
+            self.relay_to(PartitionSet::only(next), Relay::Offer(offer, Arc::clone(publication)));
+        }
+    }
+
     fn take_turn(&mut self, group: &GroupKey) -> Option<Member> {
         let members = self.groups.by_key.get_mut(group)?;
         members.last_chosen = members.next_member(self.relays.stalled)?;
@@ -160,6 +152,7 @@ impl State {
     /// or may no longer read it. In the last case, it joins again with its next SUBSCRIBE or CONNECT.
     pub(super) fn deliver_assigned(
         &mut self,
+        assigner: i32,
         group: &Arc<GroupKey>,
         assignment: &Assignment,
         publication: &Arc<Publication>,
@@ -180,14 +173,20 @@ impl State {
                 self.deliver(publication, Some(group), [(member.session, options)]);
             } else if self.is_upgraded {
                 let full = [&assignment.full[..], &[member]].concat();
-                self.relay(Relay::Overflow(Arc::clone(group), full, Arc::clone(publication)));
+                let overflow = Relay::Overflow(Arc::clone(group), full, Arc::clone(publication));
+                self.relay_to(PartitionSet::only(self.partition), overflow);
             } else {
                 self.count_discards(member.session, Reason::LengthLimit, 1);
             }
         } else {
             // The departure comes first, so that the member is not chosen again.
-            self.relay(Relay::Member(Arc::clone(group), member, MemberStatus::Left));
-            self.relay(Relay::Return(Arc::clone(group), Arc::clone(publication)));
+            if self.groups.has_member(group, member) {
+                self.announce_member(Arc::clone(group), member, MemberStatus::Left);
+            } else {
+                let departure = Relay::Member(Arc::clone(group), member, MemberStatus::Left);
+                self.relay_to(PartitionSet::only(assigner), departure);
+            }
+            self.give_back(Arc::clone(group), Arc::clone(publication));
         }
     }
 }

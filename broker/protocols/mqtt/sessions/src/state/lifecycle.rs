@@ -164,7 +164,7 @@ impl State {
         *relay_end = self.relays.wills_end.max(*relay_end);
         let resumed = self.by_key.get(&name).copied();
         if let Some(id) = resumed
-            && self.sessions[&id].subscriptions.keys().any(|filter| self.lacks_room_to_announce(id, filter))
+            && self.sessions[&id].subscriptions.keys().any(|filter| self.lacks_room_to_announce(filter))
         {
             return Reply::Failed(SessionError::QuotaExceeded);
         }

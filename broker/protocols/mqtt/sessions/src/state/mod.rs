@@ -14,7 +14,7 @@
 //! | `queue`, `messages` | the queue of a session, and the messages that queues share |
 //! | `backlog`, `spill`, `fetch` | the limits on backlogs, and their moves between memory and the log |
 //! | `stream` | the notices for a gateway |
-//! | `relays`, `groups` | messages between coordinators, and shared subscriptions |
+//! | `relays`, `membership`, `groups` | messages between coordinators, and shared subscriptions |
 //! | `fencing` | revokes connections, and rejects their late publications |
 //! | `access` | the permissions of owners, and their shares of the memory |
 //! | `abandoned` | the limit on session expiry |
@@ -38,6 +38,7 @@ mod interest;
 mod invariants;
 mod lifecycle;
 mod listing;
+mod membership;
 mod messages;
 mod queue;
 pub(crate) mod records;
@@ -63,7 +64,7 @@ use self::broadcasts::Broadcasts;
 use self::delivery::SubscriptionOptions;
 pub(crate) use self::fetch::PayloadSource;
 use self::filter_map::FilterMap;
-use self::groups::Groups;
+use self::membership::Groups;
 use self::messages::Messages;
 use self::queue::Queue;
 use self::records::{DueWill, Presence, Progress, Record, SessionMetadata};
@@ -73,8 +74,8 @@ pub(crate) use self::spill::{Bodies, Draft, Spill};
 use self::stream::Stream;
 use crate::filter::FilterIndex;
 use crate::limits::{BATCH_BYTES, Budgets, DEFERRED_DEQUEUE_BYTES_MAX, DEFERRED_RECORDS_MAX, WORK_PER_STEP};
-use crate::protocol::{ChannelId, ConnectionId, Room, SessionId, SessionName};
-use crate::{Counters, SessionKey, Subscription, Usage};
+use crate::protocol::{ChannelId, ConnectionId, PartitionSet, Room, SessionId, SessionName};
+use crate::{Counters, Publication, SessionKey, Subscription, Usage};
 
 /// The state of one session coordinator.
 pub(crate) struct State {
@@ -98,6 +99,8 @@ pub(crate) struct State {
     pub(crate) backlog: Backlog,
     gateways: BTreeMap<ChannelId, GatewayState>,
     groups: Groups,
+    /// Returns the partitions that may have members for a publication, and have yet to announce them to this one.
+    pub(crate) find_unannounced: Box<dyn Fn(&Publication) -> PartitionSet>,
     relays: Relays,
     fences: Fences,
     /// The generation of the stamps that this coordinator issues.
@@ -202,7 +205,8 @@ impl State {
             messages: Messages::default(),
             backlog: Backlog::default(),
             gateways: BTreeMap::new(),
-            groups: Groups::default(),
+            groups: Groups::new(partition),
+            find_unannounced: Box::new(|_| PartitionSet::EMPTY),
             relays: Relays::default(),
             fences: Fences::default(),
             generation: Generation::default(),

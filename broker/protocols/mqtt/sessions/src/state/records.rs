@@ -65,6 +65,8 @@ pub(crate) enum Record {
     NextMessage(MessageId),
     /// The ID of the topic in which the following records were written. A change releases all packet identifiers.
     Topic(Box<[u8; 16]>),
+    /// Notes that the members of shared subscriptions have been relayed to all partitions of this topic.
+    MembersAnnounced,
 }
 
 /// The part of a session that changes only when its client connects or disconnects, or when its will becomes due.

@@ -16,8 +16,10 @@ use super::State;
 use super::broadcasts::RelayedBroadcasts;
 use super::records::Record;
 use crate::Publication;
+use crate::filter::KeyChanges;
 use crate::limits::{BATCH_BYTES, LANE_CONGESTED_BYTES, LANE_STALLED_TICKS};
-use crate::protocol::{Assignment, ChannelId, PartitionSet, Relay};
+use crate::protocol::{Assignment, Assigns, ChannelId, PartitionSet, Relay};
+use crate::routes::RouteKey;
 
 /// An upper bound on the number of relays or revocations that a coordinator creates in a millisecond.
 const NUMBERS_PER_MS: u64 = 1 << 16;
@@ -30,6 +32,9 @@ pub(super) struct Relays {
     lanes: BTreeMap<i32, Lane>,
     /// The lanes that have made no progress for [`LANE_STALLED_TICKS`].
     pub(super) stalled: PartitionSet,
+    /// The lanes that hold a [`Relay::Join`]. Each has a route key.
+    pub(super) joining: PartitionSet,
+    pub(super) changes: KeyChanges,
     pub(super) bytes: usize,
     /// The number of the next outgoing relay.
     pub(super) end: u64,
@@ -52,6 +57,8 @@ struct Lane {
     numbers: BTreeSet<u64>,
     bytes: usize,
     idle_ticks: u32,
+    /// One past the number of the last [`Relay::Join`].
+    joins_end: u64,
 }
 
 impl Relays {
@@ -72,6 +79,13 @@ impl Relays {
             let lane = self.lanes.entry(target).or_default();
             lane.numbers.insert(number);
             lane.bytes += memory.bytes();
+            if matches!(relay, Relay::Join(..)) {
+                lane.joins_end = lane.joins_end.max(number + 1);
+                if !self.joining.contains(target) {
+                    self.joining.insert(target);
+                    self.changes.record(RouteKey::unannounced_to(target), true);
+                }
+            }
         }
         self.pending.insert(number, PendingRelay { relay: relay.clone(), remaining: targets, memory });
     }
@@ -91,6 +105,10 @@ impl Relays {
                 self.bytes -= pending.memory.bytes();
                 self.pending.remove(&number);
             }
+        }
+        if self.joining.contains(target) && lane.joins_end <= end {
+            self.joining.remove(target);
+            self.changes.record(RouteKey::unannounced_to(target), false);
         }
         if lane.numbers.is_empty() {
             self.lanes.remove(&target);
@@ -183,6 +201,11 @@ impl State {
         self.relays.lanes.get(&target).and_then(|lane| lane.numbers.first()).is_none_or(|first| *first >= end)
     }
 
+    /// Returns whether all lanes that are not stalled have announced the members that joined before the relay `end`.
+    pub(crate) fn has_announced(&self, end: u64) -> bool {
+        (self.relays.joining - self.relays.stalled).iter().all(|target| self.has_relayed_to(target, end))
+    }
+
     /// Returns the oldest relays of a lane, up to the size of a batch.
     pub(crate) fn next_relays(&self, target: i32) -> Vec<(u64, Relay)> {
         let (mut relays, mut bytes) = (Vec::new(), 0);
@@ -231,21 +254,28 @@ impl State {
             && let Some((number, relay)) = new.next_if(|(_, relay)| !self.holds_back(relay))
         {
             match relay {
-                Relay::Publish(publication) => self.route(publication),
+                Relay::Publish(publication) => self.route(publication, Assigns::Hashed),
                 Relay::Stamped(publication, stamp) => {
-                    self.on_behalf_of(stamp, |state| state.route(publication));
+                    self.on_behalf_of(stamp, |state| state.route(publication, Assigns::Hashed));
                 }
-                Relay::Member(group, member, status) => {
+                Relay::Routed(publication, stamp) => {
+                    let assigns = if source == self.partition { Assigns::All } else { Assigns::None };
+                    self.on_behalf_of(stamp, |state| state.route(publication, assigns));
+                }
+                Relay::Offer(offer, publication) => self.take_offer(offer, publication),
+                // This is from before the upgrade, and `announce_members` has recorded a later status.
+                Relay::Member(..) if self.is_upgraded && source == self.partition => {}
+                Relay::Member(group, member, status) | Relay::Join(group, member, status) => {
                     self.record(Record::Member(Arc::clone(group), *member, *status));
                 }
                 Relay::Assign(group, member, publication) => {
                     let assignment = Assignment { member: *member, full: Vec::new(), is_returned: false };
-                    self.deliver_assigned(group, &assignment, publication);
+                    self.deliver_assigned(source, group, &assignment, publication);
                 }
                 Relay::Reassign(group, assignment, publication) => {
-                    self.deliver_assigned(group, assignment, publication);
+                    self.deliver_assigned(source, group, assignment, publication);
                 }
-                Relay::Return(group, publication) => self.reassign(group, publication),
+                Relay::Return(group, publication) => self.reassign(group, PartitionSet::EMPTY, publication),
                 Relay::Overflow(group, full, publication) => self.divert(group, full, publication),
             }
             end = number + 1;
@@ -259,6 +289,13 @@ impl State {
         self.record(Record::Relay(self.relays.end, relay));
     }
 
+    /// Relays to `targets`, or to [`Relay::receivers`] below cluster version 16.
+    pub(super) fn relay_to(&mut self, targets: PartitionSet, relay: Relay) {
+        if !targets.is_empty() {
+            self.record(self.relay_record(self.relays.end, relay, targets));
+        }
+    }
+
     /// Relays a publication of a client of this coordinator to the subscribers in `targets`.
     pub(super) fn relay_publication(
         &mut self,
@@ -266,13 +303,11 @@ impl State {
         client: u64,
         targets: PartitionSet,
     ) {
-        if !targets.is_empty() {
-            let relay = match self.stamp(client) {
-                Some(stamp) => Relay::Stamped(publication, Arc::new(stamp)),
-                None => Relay::Publish(publication),
-            };
-            self.record(self.relay_record(self.relays.end, relay, targets));
-        }
+        let relay = match self.stamp(client) {
+            Some(stamp) => Relay::Routed(publication, Arc::new(stamp)),
+            None => Relay::Publish(publication),
+        };
+        self.relay_to(targets, relay);
     }
 
     pub(super) fn relay_record(&self, number: u64, relay: Relay, targets: PartitionSet) -> Record {

@@ -23,6 +23,8 @@ impl State {
     pub(super) fn apply_topic(&mut self, topic: [u8; 16]) {
         if self.topic.replace(topic).is_some_and(|previous| previous != topic) {
             self.sessions.values_mut().for_each(|session| session.reserved.clear());
+            // The backup of another partition can be older, and lack members.
+            self.groups.is_announced = false;
         }
     }
 }

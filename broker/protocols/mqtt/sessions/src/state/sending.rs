@@ -14,9 +14,7 @@ use super::records::{Entry, Presence, RETIRED_PREFIX, Record, SessionMetadata};
 use super::{Session, State};
 use crate::SessionKey;
 use crate::limits::{LANE_CONGESTED_BYTES, PAGING_BATCH_BYTES};
-use crate::protocol::{
-    GroupKey, Notice, Recipient, Relay, Room, Sequence, SessionId, Shortage, partition_for,
-};
+use crate::protocol::{GroupKey, Notice, Recipient, Room, Sequence, SessionId, Shortage};
 
 /// A change to the next entry of a queue, after which sending continues.
 enum Obstacle {
@@ -165,7 +163,7 @@ impl State {
     /// disk is full too, waiting would be a deadlock, because only returning the messages frees it. They then
     /// return only as fast as the other members receive them.
     fn can_return_to(&self, group: &GroupKey) -> bool {
-        let lane = partition_for(&group.vhost, &group.filter, self.partition_count);
+        let lane = self.reassigner_of(group);
         let (lane_bytes, is_full) = (self.relays.lane_bytes(lane), self.step.disk != Room::Free);
         let is_accepted = match self.backlog.shortages.get(&lane) {
             None => true,
@@ -182,7 +180,7 @@ impl State {
         if let Some(Entry { message, group: Some(group), .. }) = self.sessions[&id].queue.get(sequence)
             && let Content::Found(publication) = self.backlog.content(*message, self.messages.body(*message))
         {
-            self.relay(Relay::Return(Arc::clone(group), Arc::clone(publication)));
+            self.give_back(Arc::clone(group), Arc::clone(publication));
             self.record(Record::Dequeue(id, sequence));
         } else {
             self.discard_entry(id, sequence, Reason::Corrupt);

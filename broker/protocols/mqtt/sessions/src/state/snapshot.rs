@@ -52,6 +52,9 @@ impl State {
                 if let Some(topic) = self.topic {
                     self.journal.push(Record::Topic(Box::new(topic)));
                 }
+                if self.groups.is_announced {
+                    self.journal.push(Record::MembersAnnounced);
+                }
                 for (id, gateway) in &self.gateways {
                     self.journal.push(Record::Gateway(*id, Some(gateway.progress.clone())));
                 }

@@ -5,7 +5,7 @@ use broker_messaging::publish::fences::Stamp;
 use super::*;
 use crate::SessionError;
 use crate::limits::{GATEWAY_LOST_TICKS, LANE_STALLED_TICKS};
-use crate::protocol::{GroupKey, Listing, Member, MemberStatus, Relay, SessionId};
+use crate::protocol::{Assigns, GroupKey, Listing, Member, MemberStatus, Relay, SessionId};
 use crate::state::Cursor;
 
 const REJECTED: Reply = Reply::Failed(SessionError::TakenOver);
@@ -18,9 +18,10 @@ impl Harness {
     }
 
     fn publish_with(&mut self, stamp: Stamp) -> Reply {
-        self.run(Command::Stamped(
+        self.run(Command::Routed(
             Arc::new(Publication { origin: key("a"), ..message("t") }),
-            Arc::new(stamp),
+            Some(Arc::new(stamp)),
+            Assigns::All,
         ))
     }
 
@@ -43,7 +44,7 @@ impl Harness {
         (0..count).for_each(|_| self.step(|state| state.tick(|_| true)));
     }
 
-    fn load_from_snapshot(&mut self) {
+    pub(super) fn load_from_snapshot(&mut self) {
         self.step(|state| state.journal.flush());
         self.log.clear();
         let mut cursor = Cursor::default();

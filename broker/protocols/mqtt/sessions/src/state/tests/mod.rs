@@ -4,6 +4,7 @@ mod arbitrary;
 mod backlogs;
 mod cases;
 mod fleets;
+mod groups;
 mod isolation;
 mod pager;
 mod random;
@@ -93,7 +94,13 @@ impl Harness {
 
     fn replay(&self) -> State {
         let ledger = Rc::clone(&self.state.ledger);
-        let mut state = State::new(0, self.state.budgets, ledger, Rc::default(), Arc::new(Revoked("")));
+        let mut state = State::new(
+            self.state.partition,
+            self.state.budgets,
+            ledger,
+            Rc::default(),
+            Arc::new(Revoked("")),
+        );
         (state.is_upgraded, state.partition_count) = (self.state.is_upgraded, self.state.partition_count);
         state.backlog.limits = self.state.backlog.limits;
         for record in &self.log {
@@ -125,11 +132,12 @@ impl Harness {
     }
 
     fn relay(&mut self) {
-        while let relays = self.state.next_relays(0)
+        let own = self.state.partition;
+        while let relays = self.state.next_relays(own)
             && let Some((last, _)) = relays.last()
         {
-            while !self.step(|state| state.accept(0, &relays)) {}
-            self.step(|state| state.finish_relays(0, *last));
+            while !self.step(|state| state.accept(own, &relays)) {}
+            self.step(|state| state.finish_relays(own, *last));
         }
     }
 
