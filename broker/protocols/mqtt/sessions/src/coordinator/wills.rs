@@ -76,7 +76,9 @@ impl SessionCoordinator {
     }
 
     fn targets_of(&self, due: &DueWill) -> PartitionSet {
-        self.mqtt.targets(&due.will.publication.origin.vhost, &due.will.publication.topic)
+        self.mqtt
+            .targets(&due.will.publication.origin.vhost, &due.will.publication.topic)
+            .receivers(Some(self.log.partition.id.index))
     }
 }
 

@@ -175,12 +175,13 @@ impl Subscribers for Mqtt {
         let is_lacking = copy.fence().map(|(fence, _)| fence.take_lacking());
         let Some(publication) = mapping::from_message(origin, message) else { return copy.finish(true) };
         let targets = self.targets(vhost, &publication.topic);
+        let (targets, assigner) = (targets.subscribers, targets.assigner(None));
         let targets = is_lacking.map_or(targets, |is_lacking| targets.iter().filter(is_lacking).collect());
-        if targets.is_empty() {
+        if targets.is_empty() && assigner.is_none() {
             return copy.finish(true);
         }
         let stamp = copy.stamp();
         let completion = Completion::new(copy.fence(), Box::new(|is_stored| copy.finish(is_stored)));
-        self.dispatch(&Arc::new(publication), stamp.as_ref(), targets, &completion);
+        self.dispatch(&Arc::new(publication), stamp.as_ref(), targets, assigner, &completion);
     }
 }
