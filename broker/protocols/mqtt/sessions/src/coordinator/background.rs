@@ -9,7 +9,7 @@ use tracing::warn;
 
 use super::SessionCoordinator;
 use crate::limits::{TICK_INTERVAL, TICKS_PER_REVIEW};
-use crate::protocol::{PartitionSet, Request, Response};
+use crate::protocol::{PartitionSet, Relay, Request, Response};
 use crate::state::State;
 
 impl SessionCoordinator {
@@ -82,8 +82,13 @@ impl SessionCoordinator {
         };
         let response = self.mqtt.call_coordinator(target, request).await;
         self.step(|state| {
+            // Announcements go to all partitions, so they must not make publishers wait for an unrelated one.
+            let is_affected = state.backlog.shortages.contains_key(&target)
+                || relays.iter().any(|(_, relay)| !matches!(relay, Relay::Member(..) | Relay::Join(..)));
             match response {
-                Some(Response::RelayedButFull(shortage)) => state.backlog.shortages.insert(target, shortage),
+                Some(Response::RelayedButFull(shortage)) if is_affected => {
+                    state.backlog.shortages.insert(target, shortage)
+                }
                 _ => state.backlog.shortages.remove(&target),
             };
             if let Some((last, _)) = relays.last().filter(|_| response.is_some()) {
