@@ -163,7 +163,7 @@ impl Connection {
         while let Some(action) = next_action() {
             match action {
                 Action::Send(number, publication, targets) => {
-                    self.send(number, &publication, targets, assigner.get())
+                    self.send(number, &publication, targets, assigner.get());
                 }
                 Action::Relay(number, publication, packet_id, targets) => {
                     self.relay(number, publication, packet_id, targets);

@@ -249,9 +249,12 @@ fn many_matching_subscriptions_cost_bounded_memory() {
     harness.publish(message(&topic));
     assert_eq!(harness.deliveries()[0].1.options.subscription_ids.len(), crate::limits::SUBSCRIPTION_IDS_MAX);
     let large = Arc::new(Publication { payload: vec![0; BUDGETS.relays / 4].into(), ..message("large") });
-    harness.step(|state| state.publish(&large));
+    harness.step(|state| state.publish(&large, crate::protocol::Assigns::Hashed));
     assert!(harness.state.waits_for_relays());
-    assert_eq!(harness.step(|state| state.publish(&large)), Reply::Failed(SessionError::Unavailable));
+    assert_eq!(
+        harness.step(|state| state.publish(&large, crate::protocol::Assigns::Hashed)),
+        Reply::Failed(SessionError::Unavailable)
+    );
 }
 
 #[test]
