@@ -24,13 +24,14 @@ class SlowReaders(MqttTest):
         def inboxes(measure):
             return node.metric(f'corelane_memory_{measure}_bytes{{shard="0",kind="mqtt_inboxes"')
 
-        def has_spilled():
-            return any(node.metric("corelane_mqtt_spilled_bytes_total") for node in self.broker.nodes)
+        def has_evicted_payload_on_disk():
+            spilled = sum(host.metric("corelane_mqtt_spilled_bytes_total") for host in self.broker.nodes)
+            return spilled > inboxes("limit")
 
         # A full window stalls a device whatever the size of the socket buffers is.
         publisher, devices, count = self.client(node=node), [], inboxes("limit") // IMAGE_BYTES + 8
-        while len(devices) < count or not has_spilled():
-            self.assertLess(len(devices), 200, "no body has moved to the disk")
+        while len(devices) < count or not has_evicted_payload_on_disk():
+            self.assertLess(len(devices), 200, "too few bodies have moved to the disk")
             topic = f"{self.topic}/{len(devices)}"
             device = self.raw(node=node, ReceiveMaximum=1).subscribe(topic, 1)
             publisher.publish(topic, "first").publish(topic, image(len(devices)))
