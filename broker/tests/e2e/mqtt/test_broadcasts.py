@@ -1,6 +1,6 @@
 """Tests that a burst of messages for many sessions delays its own publisher, and not the other clients."""
 
-from testkit.cases import corelane_only
+from testkit.cases import corelane_only, slow
 
 from mqtt_harness import MqttTest, numbers
 from raw_mqtt import PINGREQ, PINGRESP, PUBLISH, packet, string, u16
@@ -46,5 +46,6 @@ class Broadcasts(MqttTest):
     def test_bystander_passes_a_burst_that_waits_for_memory(self):
         self.check_burst(qos=1, count=300)
 
+    @slow
     def test_bystander_passes_a_burst_that_is_relayed(self):
         self.check_burst(qos=2, count=400)
