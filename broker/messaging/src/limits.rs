@@ -88,10 +88,14 @@ pub(crate) const FORWARD_CHECKPOINT_RANGES_MAX: usize = 4_096;
 pub(crate) const FORWARD_RESCAN_PAUSE_FACTOR: u32 = 4;
 /// The memory that a source may use to track its forwarded messages, even if other sources have used up the budget.
 pub(crate) const FORWARD_MEMORY_BYTES_MIN: usize = 64 << 10;
-/// The maximum number of records that a rule to MQTT has in flight for one partition.
+/// The maximum number of records that a rule to MQTT has in flight from one partition to one coordinator.
 pub(crate) const RULE_ROUND_MESSAGES_MAX: u32 = 1_024;
-/// The maximum size of the records that a rule to MQTT has in flight for one partition, unless there is only one.
+/// The size from which a round of a rule to MQTT takes no further record.
 pub(crate) const RULE_ROUND_BYTES_MAX: usize = 256 << 10;
+/// The number of offset ranges from which a lane of a rule extends its last range instead of adding one.
+pub(crate) const RULE_LANE_RANGES_MAX: usize = 256;
+/// How long a rule to MQTT waits for a coordinator before the others continue without it.
+pub(crate) const RULE_LANE_WAIT_MAX: Duration = Duration::from_millis(250);
 /// The time without progress after which a rule to MQTT is reported as stalled.
 pub(crate) const RULE_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The shortest time between two reports of the paused rules. Pausing itself takes effect at once.

@@ -8,6 +8,7 @@ use std::rc::Rc;
 use broker_server::rpc::Service;
 use broker_shard::rpc::{ShardRequest, ShardResponse};
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 pub use crate::publish::{Fence, PendingCopy};
 use crate::service::{MessagingService, Request, Response};
@@ -19,11 +20,20 @@ pub const EXCHANGE: &str = "amq.topic";
 /// Exists for as long as a session coordinator has no room for more messages of a virtual host.
 pub struct Block;
 
+/// Stands for whichever coordinator assigns a message to shared subscriptions. No partition has this index.
+pub const ASSIGNER: i32 = -1;
+
+/// Partition indexes of `__mqtt_sessions`, or [`ASSIGNER`].
+pub type Coordinators = SmallVec<[i32; 16]>;
+
 /// The MQTT subscribers of the cluster, as one shard reaches them.
 pub trait Subscribers: 'static {
+    /// Returns the coordinators that may have subscribers of a message.
+    fn coordinators_of(&self, vhost: &str, message: &Message) -> Coordinators;
+
     /// Returns the block that applies to a message, if any. Its sender must keep only a weak reference, and send nothing
     /// more until the block is gone.
-    fn block_for(&self, vhost: &str, message: &Message) -> Option<Rc<Block>>;
+    fn block_for(&self, vhost: &str, message: &Message, copy: &PendingCopy) -> Option<Rc<Block>>;
 
     /// Sends a message of another protocol to the subscribers in a virtual host, in the order of the calls.
     fn publish(self: Rc<Self>, vhost: &str, message: &Message, copy: PendingCopy);

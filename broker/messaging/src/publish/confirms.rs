@@ -58,6 +58,8 @@ pub(super) struct Confirms {
     pub(super) ignores_temporary_queues: Cell<bool>,
     /// Cancels the later copies of an ordered sender for MQTT subscribers.
     pub(super) mqtt_fence: OnceCell<Rc<Fence>>,
+    /// The only session coordinator that receives the copies for MQTT subscribers.
+    pub(super) mqtt_coordinator: Cell<Option<i32>>,
     /// The first outcome of a copy that was neither stored nor dead-lettered.
     pub(super) first_failure: Cell<Option<Outcome>>,
     /// The fencing token of an MQTT connection or of a rule.
@@ -92,6 +94,7 @@ impl Confirms {
             is_ordered: Cell::new(false),
             ignores_temporary_queues: Cell::new(false),
             mqtt_fence: OnceCell::new(),
+            mqtt_coordinator: Cell::new(None),
             first_failure: Cell::new(None),
             stamp: Cell::new(None),
         })

@@ -12,10 +12,12 @@
 //! | [`fences`] | rejects the messages of an MQTT connection that has been replaced |
 //! | `receiver` | appends batches on the host, and reports full disks |
 //! | `forwarder` | publishes dead letters and delayed messages, which have no client |
+//! | [`copies`] | sends an MQTT will to each durable destination separately |
 //! | [`rules`] | connects MQTT topics and Kafka topics |
 
 mod batch;
 mod confirms;
+pub mod copies;
 pub mod fences;
 pub(crate) mod forwarder;
 mod namespace_rate;
@@ -85,6 +87,7 @@ pub struct Publisher {
     uncharged_bytes: Cell<usize>,
     throttled_until: Cell<Option<Instant>>,
     namespace_rate: NamespaceRate,
+    routes_to_paused_rules: bool,
 }
 
 /// A cache of the last routing result that depended only on the exchange, the routing key and the topology.
@@ -107,6 +110,7 @@ impl Publisher {
             has_quota: Cell::new(false),
             uncharged_bytes: Cell::new(0),
             throttled_until: Cell::new(None),
+            routes_to_paused_rules: false,
             namespace_rate: NamespaceRate::new(&messaging.context, &client.vhost),
         }
     }
@@ -120,6 +124,14 @@ impl Publisher {
         self.sender.is_mqtt = true;
         self.sender.confirms.ignores_temporary_queues.set(true);
         self
+    }
+
+    /// Creates a publisher [without MQTT](Self::without_mqtt) that also routes to paused rules. The caller must pass
+    /// all routes through [`copies::split`].
+    pub fn for_copies(messaging: &Rc<Messaging>, client: &Rc<Client>) -> Self {
+        let mut publisher = Self::new(messaging, client, Rc::new(copies::NoSink)).without_mqtt();
+        publisher.routes_to_paused_rules = true;
+        publisher
     }
 
     /// Sets the fencing token of an MQTT connection. Its unfinished messages fail at every queue that has a message
@@ -286,7 +298,9 @@ impl Publisher {
             client.authorize_source(messaging, queue, Operation::Write)?;
         }
         for rule in found.rules.iter().filter_map(|queue| queue.rule.as_ref()) {
-            rules::check_running(messaging, rule)?;
+            if !self.routes_to_paused_rules {
+                rules::check_running(messaging, rule)?;
+            }
         }
         let mut is_routable = found.is_routable();
         if found.queues.values().any(|queue| queue.is_delay_queue) {

@@ -21,10 +21,6 @@ pub struct PendingCopy {
 #[derive(Default)]
 pub struct Fence {
     first: Cell<Option<u64>>,
-    /// The coordinators that have failed that message, with one bit for each partition.
-    coordinators: Cell<u64>,
-    /// The only coordinators that the next message is for, or 0 if it is for all.
-    lacking: Cell<u64>,
 }
 
 impl Fence {
@@ -32,32 +28,12 @@ impl Fence {
     pub fn record_failure(&self, number: u64) {
         if self.first.get().is_none_or(|first| number < first) {
             self.first.set(Some(number));
-            self.coordinators.set(0);
-        }
-    }
-
-    /// Records that the coordinator of a partition has not stored the message with this number.
-    pub fn record_failure_at(&self, number: u64, partition: i32) {
-        self.record_failure(number);
-        if !self.blocks(number) {
-            self.coordinators.update(|bits| bits | (1 << partition));
         }
     }
 
     /// Returns whether a message before the one with this number has failed.
     pub fn blocks(&self, number: u64) -> bool {
         self.first.get().is_some_and(|first| first < number)
-    }
-
-    /// Returns a test for whether the coordinator of a partition still needs the next message.
-    pub fn take_lacking(&self) -> impl Fn(&i32) -> bool + use<> {
-        let bits = self.lacking.take();
-        move |partition| bits == 0 || bits & (1 << partition) != 0
-    }
-
-    /// Returns the fence for a sender that begins by repeating the first failed message.
-    pub(super) fn for_retry(&self) -> Self {
-        Self { lacking: self.coordinators.clone(), ..Self::default() }
     }
 }
 
@@ -78,6 +54,11 @@ impl PendingCopy {
             .is_ordered
             .get()
             .then(|| (Rc::clone(self.confirms.mqtt_fence.get_or_init(Rc::default)), self.number))
+    }
+
+    /// Returns the partition of the only session coordinator that the copy is for, or `None` if it is for all.
+    pub fn coordinator(&self) -> Option<i32> {
+        self.confirms.mqtt_coordinator.get()
     }
 
     /// Returns the stamp by which coordinators reject the copy once its sender has been replaced.

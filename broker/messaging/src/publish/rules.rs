@@ -4,6 +4,7 @@
 //! consumes its internal queue on the leader of each partition. Both are *paused* while their owner lacks a permission:
 //! the first then rejects publishes, and the second keeps its position.
 
+mod lanes;
 pub(crate) mod to_mqtt;
 
 use std::cell::{Cell, RefCell};
@@ -38,7 +39,7 @@ pub struct Rules {
     decisions: RefCell<BTreeMap<[u8; 16], Result<(), Exception>>>,
     decided_at: Cell<u64>,
     paused_count: Cell<usize>,
-    /// For each part of a rule to MQTT, since when it has been trying to send its next record.
+    /// For each part of a rule to MQTT, since when its position has been waiting for a record.
     waits: RefCell<BTreeMap<QueuePart, Weak<Wait>>>,
 }
 
@@ -51,7 +52,7 @@ pub struct Progress {
     pub partitions: u64,
     /// The number of those whose next record has not been stored for several seconds.
     pub stalled: u64,
-    /// The number of committed records that have not been passed on.
+    /// The number of committed records from the first one that a coordinator lacks.
     pub lag: u64,
 }
 

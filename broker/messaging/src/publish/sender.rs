@@ -37,6 +37,7 @@ use crate::{Message, Messaging, Topology, mqtt};
 pub struct Routes(Option<Rc<Destinations>>);
 
 /// The contents of [`Routes`].
+#[derive(Clone)]
 pub(super) struct Destinations {
     pub(super) queues: SmallVec<[(Arc<QueueDefinition>, Placement); 1]>,
     /// The virtual host, if the routing key is a direct reply-to address.
@@ -52,6 +53,7 @@ pub(super) struct Destinations {
 }
 
 /// The way in which the outbox for a message is chosen.
+#[derive(Clone)]
 pub(super) enum Placement {
     Fixed(Rc<Outbox>),
     /// By the partition of a topic that `x-source` names.
@@ -114,6 +116,27 @@ impl Routes {
             }
         }
         Ok(())
+    }
+
+    /// Returns the routes to temporary queues, and the IDs of the other queues with the partitions of a message's key.
+    pub(super) fn split_durable(&self, message: &Message) -> (Self, Vec<(Uuid, u32)>) {
+        let Some(mut rest) = self.0.as_deref().cloned() else { return (Self(None), Vec::new()) };
+        let mut durable = Vec::new();
+        for (queue, placement) in std::mem::take(&mut rest.queues) {
+            if matches!(queue.storage, QueueStorage::Temporary { .. }) {
+                rest.queues.push((queue, placement));
+            } else if let Placement::Partitioned { partitions, .. } = placement {
+                let partition =
+                    placement.keyed(message).as_ref().unwrap_or(message).partition_of_group(partitions);
+                durable.push((queue.id, partition.unwrap_or(0) as u32));
+            } else {
+                durable.push((queue.id, 0));
+            }
+        }
+        if let Some(counters) = &rest.counters {
+            counters.published_out.update(|count| count + durable.len() as u64);
+        }
+        (rest.into(), durable)
     }
 
     /// Returns whether the message goes nowhere, not even to a delay queue or to MQTT subscribers.
@@ -246,7 +269,7 @@ impl Sender {
         if let Some((vhost, service)) = mqtt {
             let copy = pending_copy();
             self.pause_if_congested(number, 0);
-            if let Some(block) = service.block_for(vhost, message) {
+            if let Some(block) = service.block_for(vhost, message, &copy) {
                 self.mqtt_block.replace(Rc::downgrade(&block));
             }
             service.publish(vhost, message, copy);

@@ -1,49 +1,79 @@
 //! Passes the records of one partition to the MQTT sessions, at least once and in order.
 //!
-//! Each *round* takes the next records, sends them, and acknowledges those before the first failure. The others return
-//! to the queue, so the stored state is always a position, and a retry or a new leader repeats everything after it.
+//! The worker reads ahead of the queue's position, and *routes* the offset of each record to one *lane* for each
+//! coordinator with subscribers. Each lane has a task that sends its records in *rounds*, and repeats them from the first
+//! failure, so an unavailable or full coordinator delays no other. The position follows the slowest lane. While it waits,
+//! a checkpoint keeps the next leader from repeating the records of the other lanes.
 //!
 //! The messages pass through no exchange, so they reach no queue and no other rule. Rules therefore cannot loop.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::ops::Range;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use broker_metadata::messaging::queue::QueueDefinition;
 use broker_metadata::topic_name::MQTT_SESSIONS_TOPIC;
 use broker_metrics::discards::{Reason, Resource};
+use broker_server::rpc::Message as _;
+use futures_util::future::join;
 use reactor::resource::ClientKey;
+use reactor::sync::Notify;
+use reactor::{Priority, SchedulingGroup};
 use tracing::warn;
 use wire::amqp::Table;
 
+use super::lanes::{Checkpoint, Lanes};
 use super::{Wait, pause_reason};
 use crate::limits::{
-    BODY_BYTES_MAX, PUBLISH_BACKOFF_MAX, PUBLISH_BACKOFF_MIN, RULE_ROUND_BYTES_MAX, RULE_ROUND_MESSAGES_MAX,
+    BODY_BYTES_MAX, FORWARD_CHECKPOINT_INTERVAL, PUBLISH_BACKOFF_MAX, PUBLISH_BACKOFF_MIN,
+    RULE_LANE_WAIT_MAX, RULE_ROUND_BYTES_MAX, RULE_ROUND_MESSAGES_MAX, STORE_RETRY_DELAY,
 };
+use crate::publish::blocked_reason_in;
 use crate::publish::confirms::{ConfirmSink, Origin};
 use crate::publish::fences::{Generation, Stamp};
 use crate::publish::routing::Found;
 use crate::publish::sender::{Destinations, Routes, Sender};
-use crate::publish::{Fence, blocked_reason_in};
-use crate::store::{HolderId, Settlement, Store, StoredMessage, TakeLimits};
+use crate::store::{HolderId, Settlement, Store, StoreFuture, TakeLimits};
 use crate::topology::QueuePart;
-use crate::{Message, Messaging, Topology};
+use crate::{Message, Messaging, Topology, mqtt};
 
 /// The only holder of a rule's queue.
 const HOLDER: HolderId = HolderId(u64::MAX);
 /// The [`Stamp::home`] of all rules. No session partition has this index.
 const HOME: i32 = -1;
 
-struct Worker<'a> {
-    messaging: &'a Rc<Messaging>,
-    store: &'a dyn Store,
-    queue: &'a QueueDefinition,
+/// A store whose messages can be read without taking them.
+pub(crate) trait RuleSource: Store {
+    /// Returns the offsets from the position of the queue up to the last stable offset.
+    fn unfinished(&self) -> Range<i64>;
+
+    /// Returns the unexpired message at the start of `offsets`, if any, and the next offset that may have one, up to
+    /// their end.
+    fn read_first(&self, offsets: Range<i64>) -> StoreFuture<'_, (Option<Message>, i64)>;
+
+    /// Returns the stored checkpoint, which is empty if there is none.
+    fn checkpoint(&self) -> Vec<u8>;
+
+    fn set_checkpoint(&self, checkpoint: Vec<u8>);
+}
+
+struct Worker {
+    messaging: Rc<Messaging>,
+    store: Rc<dyn RuleSource>,
+    queue: Arc<QueueDefinition>,
     part: QueuePart,
-    wait: Rc<Wait>,
     /// The generation of the first round, which fences the earlier leaders of the partition.
-    fence: Option<Generation>,
-    /// The offset of the record that has failed last, and where. Its retries skip the coordinators that have it.
-    failure: Option<(i64, Rc<Fence>)>,
-    backoff: std::time::Duration,
+    fence: Cell<Option<Generation>>,
+    lanes: RefCell<Lanes>,
+    /// Notified when records have been routed, or a lane has advanced or ended.
+    progress: Notify,
+}
+
+/// Reports the progress of a worker for as long as it exists.
+struct Registration<'a> {
+    worker: &'a Worker,
+    wait: Rc<Wait>,
 }
 
 /// Counts the messages that were stored before the first failure.
@@ -53,120 +83,210 @@ struct StoredPrefix {
     has_failed: Cell<bool>,
 }
 
-/// Runs a rule on one partition until its store closes. This is cancel safe.
+/// Runs a rule on one partition until its store closes. The caller must close the store if it cancels this.
 pub(crate) async fn run(
     messaging: &Rc<Messaging>,
-    store: &dyn Store,
-    queue: &QueueDefinition,
+    store: Rc<dyn RuleSource>,
+    queue: Arc<QueueDefinition>,
     partition: i32,
 ) {
     if store.add_holder(HOLDER, &Table::default()).await.is_err() {
         return;
     }
-    let (part, wait) = (QueuePart { queue: queue.id.0, partition }, Rc::default());
-    messaging.rules.waits.borrow_mut().insert(part, Rc::downgrade(&wait));
-    let mut worker = Worker {
-        messaging,
+    let checkpoint = Checkpoint::from_archive(&store.checkpoint()).unwrap_or_default();
+    let worker = Rc::new(Worker {
+        messaging: Rc::clone(messaging),
+        lanes: RefCell::new(Lanes::restore(checkpoint, &store.unfinished())),
+        part: QueuePart { queue: queue.id.0, partition },
         store,
         queue,
-        part,
-        wait,
-        fence: None,
-        failure: None,
-        backoff: PUBLISH_BACKOFF_MIN,
-    };
-    while !store.is_closed() {
-        worker.send_until_failure().await;
-        reactor::sleep(worker.backoff).await;
-        worker.backoff = PUBLISH_BACKOFF_MAX.min(2 * worker.backoff);
-    }
+        fence: Cell::new(None),
+        progress: Notify::new(),
+    });
+    let registration = Registration { worker: &worker, wait: Rc::default() };
+    messaging.rules.waits.borrow_mut().insert(worker.part, Rc::downgrade(&registration.wait));
+    worker.lanes.borrow().coordinators().for_each(|coordinator| worker.start_lane(coordinator));
+    join(worker.follow_lanes(&registration.wait), worker.route()).await;
 }
 
-impl Worker<'_> {
-    /// Runs rounds of growing size. The first has one message, so that a lasting failure repeats no others.
-    async fn send_until_failure(&mut self) {
-        let owner = self.messaging.context.shard.ledger.namespace_owner(&self.queue.vhost);
-        let stored = Rc::new(StoredPrefix::default());
-        let sender = Sender::new(self.messaging, &owner, Origin::Broker, stored.clone());
-        sender.confirms.is_ordered.set(true);
-        let mut limits =
-            TakeLimits { messages_max: 1, bytes_max: RULE_ROUND_BYTES_MAX, client: ClientKey::UNKNOWN };
+impl Worker {
+    /// Adds new records to the lanes. It keeps pace with the healthy lanes, so that they find the records in the cache.
+    async fn route(self: &Rc<Self>) {
         while !self.store.is_closed() {
-            let changed = self.store.changed();
-            if !self.store.has_messages(HOLDER) {
-                self.wait.set(None);
-                changed.await;
+            if self.unrouted().is_empty() {
+                self.store.changed().await;
                 continue;
             }
-            if self.is_paused() {
-                self.wait.set(None);
-                self.messaging.topology_changed().await;
-                continue;
+            if self.route_some().await.is_none() {
+                reactor::sleep(STORE_RETRY_DELAY).await;
             }
-            self.wait.update(|since| since.or_else(|| Some(reactor::now())));
-            sender.ready().await;
-            if self.lacks_space() {
-                return;
+            self.progress.notify_all();
+            let drained = async {
+                while !self.lanes.borrow().are_all_lagging() {
+                    self.progress.notified().await;
+                }
+            };
+            if reactor::timeout(RULE_LANE_WAIT_MAX, drained).await.is_err() {
+                self.lanes.borrow_mut().set_all_lagging();
             }
-            let Ok(taken) = self.store.take(HOLDER, limits).await else { return };
-            if !self.round(&sender, &stored, taken).await {
-                // A retry is futile while the coordinator is full.
-                sender.ready().await;
-                return;
-            }
-            self.wait.set(None);
-            self.backoff = PUBLISH_BACKOFF_MIN;
-            limits.messages_max = RULE_ROUND_MESSAGES_MAX.min(2 * limits.messages_max);
             reactor::yield_now().await;
         }
     }
 
-    /// Sends messages for as long as the sender has room, and settles all of them. Returns `false` after a failure.
-    async fn round(&mut self, sender: &Sender, stored: &StoredPrefix, taken: Vec<StoredMessage>) -> bool {
-        let records: Vec<_> = taken.iter().map(|it| (it.offset, defect_of(&it.message))).collect();
-        let (stored_before, routes) = (stored.messages.get(), self.prepare(sender));
-        for StoredMessage { offset, message, .. } in taken {
-            let Some(routes) = routes.as_ref().filter(|_| sender.is_ready()) else { break };
-            if let Some((_, failure)) = self.failure.take().filter(|(failed, _)| *failed == offset) {
-                sender.confirms.mqtt_fence.get_or_init(|| Rc::new(failure.for_retry()));
+    /// Routes up to one round of records. Returns `None` if the rule cannot run or read now.
+    async fn route_some(self: &Rc<Self>) -> Option<()> {
+        let mut bytes = 0;
+        for _ in 0..RULE_ROUND_MESSAGES_MAX {
+            let offsets = self.unrouted();
+            if offsets.is_empty() || bytes >= RULE_ROUND_BYTES_MAX {
+                break;
             }
-            // A skipped record keeps its place in the sequence, so that a retry does not count it again.
-            let nowhere = Routes::default();
-            sender.send(if defect_of(&message).is_none() { routes } else { &nowhere }, &message);
+            let (message, next) =
+                self.store.read_first(offsets.clone()).await.ok().filter(|_| self.may_run())?;
+            if let Some(message) = message {
+                bytes += message.bytes();
+                for coordinator in self.coordinators_of(&message) {
+                    if self.lanes.borrow_mut().push(coordinator, offsets.start..next) {
+                        self.start_lane(coordinator);
+                    }
+                }
+            }
+            self.lanes.borrow_mut().routed_end = next;
             reactor::yield_if_needed().await;
         }
-        sender.confirms.flush().await;
-        if self.store.is_closed() {
-            return false;
-        }
-        let (finished, unfinished) = records.split_at((stored.messages.get() - stored_before) as usize);
-        if stored.has_failed.get() {
-            self.failure =
-                unfinished.first().map(|(offset, _)| *offset).zip(sender.confirms.mqtt_fence.get().cloned());
-        }
-        for (records, settlement) in
-            [(finished, Settlement::Acknowledge), (unfinished, Settlement::Undelivered)]
-        {
-            for run in records.chunk_by(|first, second| first.0 + 1 == second.0) {
-                self.store.settle(HOLDER, run[0].0..run[0].0 + run.len() as i64, settlement);
+        Some(())
+    }
+
+    fn unrouted(&self) -> Range<i64> {
+        self.lanes.borrow().routed_end..self.store.unfinished().end
+    }
+
+    fn coordinators_of(&self, message: &Message) -> mqtt::Coordinators {
+        let subscribers = mqtt::subscribers(&self.messaging).filter(|_| defect_of(message).is_none());
+        subscribers.map(|it| it.coordinators_of(&self.queue.vhost, message)).unwrap_or_default()
+    }
+
+    /// Moves the position of the queue to the slowest lane, and saves checkpoints while it is behind.
+    async fn follow_lanes(&self, wait: &Wait) {
+        // The inherited checkpoint is replaced at once, because it may reach beyond a truncated log.
+        let mut save_at = reactor::now();
+        while !self.store.is_closed() {
+            let (unfinished, position) = (self.store.unfinished(), self.lanes.borrow().position());
+            if reactor::now() >= save_at {
+                let archive =
+                    self.lanes.borrow().checkpoint().to_archive().filter(|_| !unfinished.is_empty());
+                self.store.set_checkpoint(archive.unwrap_or_default().to_vec());
+                save_at = reactor::now() + FORWARD_CHECKPOINT_INTERVAL;
+            }
+            if unfinished.is_empty() {
+                wait.set(None);
+                self.store.changed().await;
+            } else if unfinished.start < position && self.finish(unfinished.start..position).await {
+                wait.set(None);
+                reactor::yield_if_needed().await;
+            } else {
+                wait.update(|since| (!self.is_paused()).then(|| since.unwrap_or_else(reactor::now)));
+                let _ = reactor::timeout(FORWARD_CHECKPOINT_INTERVAL, self.progress.notified()).await;
             }
         }
-        for &(offset, defect) in finished {
-            match defect {
-                Some(cause) => self.count_skipped(offset, cause),
+    }
+
+    /// Acknowledges and counts the first records within `offsets`. Returns whether the position has advanced.
+    async fn finish(&self, offsets: Range<i64>) -> bool {
+        let messages_max = (offsets.end - offsets.start).min(RULE_ROUND_MESSAGES_MAX.into()) as u32;
+        let limits = TakeLimits { messages_max, bytes_max: RULE_ROUND_BYTES_MAX, client: ClientKey::UNKNOWN };
+        for taken in self.store.take(HOLDER, limits).await.unwrap_or_default() {
+            match defect_of(&taken.message) {
+                _ if taken.offset >= offsets.end => {
+                    self.store.settle(HOLDER, taken.offset..taken.offset + 1, Settlement::Undelivered);
+                }
+                Some(cause) => self.count_skipped(taken.offset, cause),
                 None => self.messaging.rules.sent_to_mqtt.add(1),
             }
         }
-        routes.is_some() && !stored.has_failed.get()
+        self.store.settle(HOLDER, offsets.clone(), Settlement::Acknowledge);
+        self.store.unfinished().start > offsets.start
     }
 
-    /// Stamps the next round, and returns its routes. Returns `None` if the rule has paused or moved meanwhile.
-    fn prepare(&mut self, sender: &Sender) -> Option<Routes> {
-        let (context, topology) = (&self.messaging.context, self.messaging.topology());
-        if topology.host_of(self.part)?.address != context.address()
-            || self.store.is_closed()
-            || self.is_paused()
+    fn start_lane(self: &Rc<Self>, coordinator: i32) {
+        let task = Rc::clone(self).run_lane(coordinator);
+        reactor::spawn_in_group(SchedulingGroup::SYSTEM, Priority::Latency, "mqtt-rules", task).detach();
+    }
+
+    /// Runs rounds until a lane is empty. After a failure they start with one message, so that it repeats no others.
+    async fn run_lane(self: Rc<Self>, coordinator: i32) {
+        let owner = self.messaging.context.shard.ledger.namespace_owner(&self.queue.vhost);
+        let (mut messages_max, mut backoff) = (RULE_ROUND_MESSAGES_MAX, PUBLISH_BACKOFF_MIN);
+        while !self.store.is_closed() && !self.lanes.borrow_mut().end_if_empty(coordinator) {
+            let stored = Rc::new(StoredPrefix::default());
+            let sender = Sender::new(&self.messaging, &owner, Origin::Broker, stored.clone());
+            sender.confirms.is_ordered.set(true);
+            sender.confirms.mqtt_coordinator.set(Some(coordinator));
+            sender.ready().await;
+            if self.round(coordinator, &sender, &stored, messages_max).await {
+                (messages_max, backoff) =
+                    (RULE_ROUND_MESSAGES_MAX.min(2 * messages_max), PUBLISH_BACKOFF_MIN);
+            } else {
+                reactor::sleep(backoff).await;
+                (messages_max, backoff) = (1, PUBLISH_BACKOFF_MAX.min(2 * backoff));
+            }
+            // Only this sender knows whether the coordinator is full.
+            sender.ready().await;
+        }
+        self.progress.notify_all();
+    }
+
+    /// Sends messages for as long as the sender has room, and advances the lane. Returns `false` after a failure.
+    async fn round(
+        &self,
+        coordinator: i32,
+        sender: &Sender,
+        stored: &StoredPrefix,
+        messages_max: u32,
+    ) -> bool {
+        let Some(routes) = self.prepare(sender) else { return false };
+        let next_offsets = |from| self.lanes.borrow().next(coordinator, from);
+        let (mut sent, mut bytes, mut end) = (Vec::new(), 0, i64::MIN);
+        while sent.len() < messages_max as usize
+            && bytes < RULE_ROUND_BYTES_MAX
+            && let Some(offsets) = next_offsets(end)
+            && let Ok((message, next)) = self.store.read_first(offsets.clone()).await
+            && sender.is_ready()
         {
+            if let Some(message) =
+                message.filter(|message| self.coordinators_of(message).contains(&coordinator))
+            {
+                sender.send(&routes, &message);
+                sent.push(offsets.start);
+                bytes += message.bytes();
+            }
+            end = next;
+            reactor::yield_if_needed().await;
+        }
+        sender.confirms.flush().await;
+        let first_failed = sent.get(stored.messages.get() as usize).copied();
+        self.lanes.borrow_mut().advance(coordinator, first_failed.unwrap_or(end));
+        self.progress.notify_all();
+        first_failed.is_none() && end > i64::MIN
+    }
+
+    /// Returns whether this shard has current metadata, by which the rule may publish from here.
+    fn may_run(&self) -> bool {
+        let context = &self.messaging.context;
+        context.replica_manager.as_ref().is_none_or(|replicas| replicas.has_routing_lease())
+            && self
+                .messaging
+                .topology()
+                .host_of(self.part)
+                .is_some_and(|host| host.address == context.address())
+            && !self.store.is_closed()
+            && !self.is_paused() && !self.lacks_space()
+    }
+
+    /// Stamps the next round, and returns its routes. Returns `None` if the rule cannot publish now.
+    fn prepare(&self, sender: &Sender) -> Option<Routes> {
+        let (context, topology) = (&self.messaging.context, self.messaging.topology());
+        if !self.may_run() {
             return None;
         }
         if context.replica_manager.is_some()
@@ -174,7 +294,8 @@ impl Worker<'_> {
         {
             let client =
                 (u128::from_le_bytes(self.part.queue) as u64).wrapping_add(self.part.partition as u64);
-            let fence = *self.fence.get_or_insert(owned_at);
+            let fence = self.fence.get().unwrap_or(owned_at);
+            self.fence.set(Some(fence));
             let stamp = Stamp { home: HOME, client, owned_at, fence, floor: Generation::default() };
             sender.confirms.stamp.set(Some(stamp));
         }
@@ -189,11 +310,11 @@ impl Worker<'_> {
         let topology = self.messaging.topology();
         let topic = self.queue.topic().and_then(|id| topology.image.topic_by_id(&id));
         topic.is_some_and(|topic| !topic.config.retention_consumed)
-            && blocked_reason_in(self.messaging, &self.queue.vhost).is_some()
+            && blocked_reason_in(&self.messaging, &self.queue.vhost).is_some()
     }
 
     fn is_paused(&self) -> bool {
-        pause_reason(self.messaging, self.queue.id).is_some()
+        pause_reason(&self.messaging, self.queue.id).is_some()
     }
 
     fn count_skipped(&self, offset: i64, cause: &str) {
@@ -206,12 +327,12 @@ impl Worker<'_> {
     }
 }
 
-impl Drop for Worker<'_> {
+impl Drop for Registration<'_> {
     fn drop(&mut self) {
-        let mut waits = self.messaging.rules.waits.borrow_mut();
+        let mut waits = self.worker.messaging.rules.waits.borrow_mut();
         // The worker of the next leader epoch may have started already.
-        if waits.get(&self.part).is_some_and(|wait| wait.ptr_eq(&Rc::downgrade(&self.wait))) {
-            waits.remove(&self.part);
+        if waits.get(&self.worker.part).is_some_and(|wait| wait.ptr_eq(&Rc::downgrade(&self.wait))) {
+            waits.remove(&self.worker.part);
         }
     }
 }

@@ -20,7 +20,7 @@ use super::reading::ReadHint;
 use crate::dead_letter::{self, DeathReason};
 use crate::limits::{BATCH_BYTES_MAX, STORE_RETRY_DELAY};
 use crate::publish::forwarder::{self, Forwarding, Load, Source};
-use crate::publish::rules::to_mqtt;
+use crate::publish::rules::to_mqtt::{self, RuleSource};
 use crate::store::{HolderId, Settlement, Store as _, StoreError, StoreFuture, TakeLimits};
 use crate::{Message, Messaging};
 
@@ -31,7 +31,7 @@ const HOLDER: HolderId = HolderId(u64::MAX);
 pub(super) async fn run(messaging: &Rc<Messaging>, store: &Rc<LogStore>) {
     if store.definition().rule.is_some() {
         let (queue, partition) = (store.definition(), store.share.partition().id.index);
-        return Box::pin(to_mqtt::run(messaging, &**store, &queue, partition)).await;
+        return Box::pin(to_mqtt::run(messaging, store.clone(), queue, partition)).await;
     }
     store.forwarding.restore(&store.driver_state().forwarding);
     let save = |checkpoint: Vec<u8>| {
@@ -144,6 +144,35 @@ impl Source for LogStore {
 
     fn has_ended(&self) -> bool {
         self.is_closed()
+    }
+}
+
+impl RuleSource for LogStore {
+    fn unfinished(&self) -> Range<i64> {
+        let start = self.share.machine().first_ready_offset();
+        start..self.share.horizon().visible_end
+    }
+
+    fn read_first(&self, offsets: Range<i64>) -> StoreFuture<'_, (Option<Message>, i64)> {
+        Box::pin(async move {
+            self.check_open()?;
+            let chunk =
+                self.chunk_at(offsets.start, ReadHint::own(offsets.end.abs_diff(offsets.start))).await?;
+            let slot = chunk.slot(offsets.start).filter(|slot| !self.is_expired(slot, self.now_ms()));
+            let next =
+                chunk.slots_from(offsets.start + 1).first().map_or(chunk.offsets.end, |slot| slot.offset);
+            Ok((slot.map(|slot| chunk.message(slot, &self.definition.borrow())), next.min(offsets.end)))
+        })
+    }
+
+    fn checkpoint(&self) -> Vec<u8> {
+        self.driver_state().forwarding
+    }
+
+    fn set_checkpoint(&self, checkpoint: Vec<u8>) {
+        if checkpoint != self.checkpoint() {
+            self.change_driver_state(|state| state.forwarding = checkpoint);
+        }
     }
 }
 

@@ -17,7 +17,7 @@ use crate::store::{HolderId, Recoverable, Settlement, StoreError, StoreFuture};
 #[derive(Archive, Serialize, Deserialize, Debug, Default)]
 pub(super) struct DriverState {
     roster: Vec<u8>,
-    /// The checkpoint of the forwarder.
+    /// The checkpoint of the forwarder, or of a rule to MQTT.
     pub(super) forwarding: Vec<u8>,
 }
 

@@ -151,6 +151,7 @@ impl Mqtt {
             total.queued_bytes += usage.queued_bytes;
             total.paged_messages += usage.paged_messages;
             total.nearly_full_sessions += usage.nearly_full_sessions;
+            total.waiting_wills += usage.waiting_wills;
             total.stalled_lanes += usage.stalled_lanes;
             total.bytes += usage.bytes;
         }

@@ -136,6 +136,16 @@ pub(crate) const LANE_CONGESTED_BYTES: usize = 256 << 10;
 pub(crate) const LANE_STALLED_TICKS: u32 = 4;
 /// The number of wills that a coordinator publishes together.
 pub(crate) const WILLS_PER_ROUND: usize = 256;
+/// The size from which a round takes no further will for one destination.
+pub(crate) const WILL_ROUND_BYTES_MAX: usize = 256 << 10;
+/// The number of wills of one client that can wait for one destination, while memory is plentiful.
+pub(crate) const WAITING_WILLS_MAX: usize = 64;
+/// The pause after a destination has failed to store a will.
+pub(crate) const WILL_RETRY_DELAY: Duration = Duration::from_millis(500);
+/// How long the order of a will may delay anything. This covers the failover of a destination.
+pub(crate) const WILL_ORDER_WAIT_MAX: Duration = Duration::from_secs(10);
+/// How long a gateway relies on a report that a will is still waiting.
+pub(crate) const WILL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a poll waits for deliveries. Polls are also the heartbeats of a gateway.
 pub(crate) const POLL_WAIT: Duration = Duration::from_secs(1);
 /// How long a coordinator works on a request before its caller must repeat it.

@@ -93,6 +93,9 @@ reactor::metrics! {
         stalled_lanes: usize = mqtt.usage.stalled_lanes => Mqtt Summed "corelane_mqtt_stalled_lanes"
             "pairs of session coordinators between which wills, QoS 2 or shared messages have not moved for a second"
             "stays above 0: look for `__mqtt_sessions` in `corelane status`";
+        waiting_wills: usize = mqtt.usage.waiting_wills => Mqtt Summed "corelane_mqtt_waiting_wills"
+            "copies of wills that a rule, a queue or the retained store has yet to store"
+            "stays above 0: look for a paused rule, a full queue or rejected retained messages";
         fenced_by_queues: u64 = mqtt.fenced_by_queues => Mqtt Summed "corelane_mqtt_fenced_queue_messages_total"
             "late copies that queues or Kafka topics refused because their connection had been replaced"
             "";

@@ -99,6 +99,8 @@ pub(crate) enum Request {
     /// Asks whether the publishers of a virtual host may continue after a [`Reply::StoredButFull`].
     HasRoom(Box<str>),
     ReadPayload(Arc<PayloadRead>),
+    /// Asks for the waiting wills of the client with this hash.
+    WaitingWills(u64),
 }
 
 /// Selects the bytes `start..end` of the payload of an unacknowledged delivery.
@@ -160,6 +162,7 @@ pub(crate) enum Response {
     RelayedButFull(Shortage),
     /// The requested part of a payload. It is empty if the connection has no such delivery, or if the body is corrupt.
     Payload(Vec<u8>),
+    WaitingWills(Vec<WillTopic>),
 }
 
 /// The response to [`Request::SubmitV2`].
@@ -170,6 +173,16 @@ pub(crate) struct Submitted {
     pub(crate) outstanding: Outstanding,
     /// The stamps of the batch's new connections, except those that have already lost their sessions.
     pub(crate) stamps: Vec<(ConnectionId, Stamp)>,
+    /// The new connections whose clients have waiting wills.
+    pub(crate) waiting_wills: Vec<(ConnectionId, Vec<WillTopic>)>,
+}
+
+/// The topic of a will that a destination has yet to store.
+#[derive(Archive, Serialize, Deserialize, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct WillTopic {
+    pub(crate) topic: String,
+    /// Whether the destination is a queue or a rule, and not the retained store.
+    pub(crate) is_for_queue: bool,
 }
 
 /// The [`Barrier`]s that a coordinator would not pass at once.

@@ -112,6 +112,8 @@ pub struct Usage {
     pub stalled_lanes: usize,
     /// The estimated memory of the sessions and their messages.
     pub bytes: usize,
+    /// The copies of wills that their destinations have yet to store.
+    pub waiting_wills: usize,
 }
 
 impl Publication {

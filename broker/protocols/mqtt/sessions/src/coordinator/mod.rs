@@ -286,7 +286,7 @@ impl Coordinator for SessionCoordinator {
             join(self.run_writer(), self.run_pager()),
             join(self.run_ticks(), self.run_reclaimer()),
             self.run_relays(),
-            self.run_wills(),
+            join(self.run_wills(), self.run_will_lanes()),
             join(self.follow_vhosts(), self.run_advertising()),
         );
         select(pin!(stopped), Box::pin(tasks)).await;

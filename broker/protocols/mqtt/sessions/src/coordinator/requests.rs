@@ -21,15 +21,26 @@ impl SessionCoordinator {
             Request::SubmitV2 { .. } | Request::RelayV2 { .. } if !self.mqtt.is_upgraded() => None,
             Request::SubmitV2 { batch, first_epoch } => {
                 let (replies, stamps) = self.submit(&batch, first_epoch).await?;
+                let topics_of = |client| self.state.borrow().will_copies.topics_of(client);
+                let mut waiting_wills: Vec<_> =
+                    stamps.iter().map(|(id, stamp)| (*id, topics_of(stamp.client))).collect();
+                waiting_wills.retain(|(_, topics)| !topics.is_empty());
+                if !stamps.is_empty() {
+                    self.commit_will_removals().await?;
+                }
                 let busy_lanes = self.state.borrow().busy_lanes();
                 let has_unconfirmed_routes = self.has_unconfirmed_routes();
                 let outstanding = Outstanding { epoch: self.log.epoch.0, busy_lanes, has_unconfirmed_routes };
-                Some(Response::Submitted(Box::new(Submitted { replies, outstanding, stamps })))
+                Some(Response::Submitted(Box::new(Submitted { replies, outstanding, stamps, waiting_wills })))
             }
             Request::Poll { gateway, position } => self.poll(gateway, position, Room::Free).await,
             Request::PollUnderPressure(poll, room) => self.poll(poll.0, poll.1, room).await,
             Request::ReadPayload(read) => self.read_payload(&read).await,
             Request::HasRoom(vhost) => self.step(|state| state.has_room(&vhost)).await.map(Response::HasRoom),
+            Request::WaitingWills(client) => {
+                let topics = self.state.borrow().will_copies.topics_of(client);
+                self.commit_will_removals().await.map(|()| Response::WaitingWills(topics))
+            }
             Request::RelayV2 { source, relays } => self.accept(source, &relays).await,
             Request::Await { min_epoch, .. } if self.log.epoch.0 < min_epoch => None,
             Request::Await { barrier, .. } => self.pass(barrier).await.map(|()| Response::Passed),

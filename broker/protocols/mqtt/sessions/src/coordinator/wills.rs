@@ -1,14 +1,17 @@
 //! Publishes the wills that are due. MQTT subscribers receive a will once. After a failover, a bound AMQP queue can
 //! receive it twice.
+//!
+//! No client repeats a will, so the coordinator logs a copy for each durable queue, rule and the retained store, and
+//! repeats it until it is stored. Subscribers and the client's next connection do not wait for a stalled destination.
 
-use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use broker_messaging::auth::{Client, User};
+use broker_messaging::publish::Publisher;
+use broker_messaging::publish::copies::{self, CopyResult, CopyTarget};
 use broker_messaging::publish::fences::Stamp;
-use broker_messaging::publish::{ConfirmSink, Publisher};
 use broker_metrics::discards::{Reason, Resource};
 use broker_server::join::join_all;
 use futures_channel::oneshot;
@@ -16,22 +19,10 @@ use tracing::warn;
 use wire::amqp::Exception;
 
 use super::SessionCoordinator;
-use crate::limits::{TICK_INTERVAL, WILLS_PER_ROUND};
+use crate::limits::{STALL_TIMEOUT, TICK_INTERVAL, WILL_ORDER_WAIT_MAX, WILL_RETRY_DELAY, WILLS_PER_ROUND};
 use crate::protocol::{Owner, PartitionSet};
-use crate::state::records::DueWill;
+use crate::state::records::{Destination, DueWill, WillCopy};
 use crate::{Mqtt, Publication, mapping, retained};
-
-/// Records whether a bound queue or the retained store has failed to store a will.
-#[derive(Default)]
-struct Confirmation {
-    has_failed: Cell<bool>,
-}
-
-impl ConfirmSink for Confirmation {
-    fn confirm(&self, _last: u64, is_stored: bool) {
-        self.has_failed.set(!is_stored);
-    }
-}
 
 impl SessionCoordinator {
     pub(super) async fn run_wills(&self) -> Option<()> {
@@ -51,28 +42,158 @@ impl SessionCoordinator {
                 let count = wills.len();
                 wills.retain(|(_, due)| state.has_relay_room(self.targets_of(due)));
                 has_skipped |= wills.len() < count;
-                for (_, due) in wills.iter().filter(|(number, _)| inherited.remove(number)) {
+                for (_, due) in wills.iter().filter(|(number, _)| inherited.contains(number)) {
                     state.revoke_client(due.client_hash());
                 }
             })
             .await?;
-            join_all(wills.iter().map(|(number, due)| self.publish_will(*number, due))).await;
+            join_all(
+                wills.iter().map(|(number, due)| self.publish_will(*number, due, inherited.remove(number))),
+            )
+            .await;
         }
     }
 
-    async fn publish_will(&self, number: u64, due: &DueWill) -> Option<()> {
-        let stamp = self.state.borrow().stamp(due.client_hash());
-        self.commit().await?;
-        let confirmation = Rc::<Confirmation>::default();
-        let publication = store_copies(&self.mqtt, due, stamp, &confirmation).await;
-        self.step(|state| {
-            // A copy that has timed out can still arrive.
-            if confirmation.has_failed.get() {
-                state.revoke_client(due.client_hash());
+    /// Starts a task for each destination that has copies.
+    pub(super) async fn run_will_lanes(self: &Rc<Self>) -> Option<()> {
+        loop {
+            self.wait_until(|state| !state.will_copies.unstarted.is_empty()).await?;
+            for destination in std::mem::take(&mut self.state.borrow_mut().will_copies.unstarted) {
+                let coordinator = Rc::clone(self);
+                crate::spawn(
+                    "mqtt-coordinator",
+                    async move { _ = coordinator.run_will_lane(&destination).await },
+                );
             }
-            state.finish_will(number, publication, self.targets_of(due));
+        }
+    }
+
+    /// Waits until the next leader cannot repeat the copies that are finished, so that their clients may publish again.
+    pub(super) async fn commit_will_removals(&self) -> Option<()> {
+        let writes = self.state.borrow().will_copies.removed_by_write;
+        self.wait_until(|_| self.committed_writes.get() >= writes).await
+    }
+
+    async fn publish_will(&self, number: u64, due: &DueWill, is_inherited: bool) -> Option<()> {
+        let (DueWill { owner, will }, client) = (due, due.client_hash());
+        let stamp = self.state.borrow().stamp(client);
+        self.commit().await?;
+        let expires_at_ms =
+            will.message_expiry_s.map(|expiry_s| reactor::wall_clock_ms() + 1_000 * i64::from(expiry_s));
+        let publication = Arc::new(Publication { expires_at_ms, ..will.publication.clone() });
+        let (publisher, targets) = match route(&self.mqtt, owner, &publication, stamp).await {
+            Ok(routed) => routed,
+            Err(exception) => {
+                self.discard_will(&publication, Reason::ForwardRefused, &exception.reason);
+                return self.step(|state| state.finish_will(number, None, PartitionSet::EMPTY)).await;
+            }
+        };
+        let retained =
+            || Destination::Retained { vhost: publication.origin.vhost.clone(), user: owner.name.clone() };
+        let destinations =
+            targets.into_iter().map(Destination::Queue).chain(publication.retain.then(retained));
+        let copies = destinations.map(|destination| WillCopy {
+            owner: owner.clone(),
+            publication: Arc::clone(&publication),
+            destination,
+        });
+        join_all(copies.map(|copy| self.start_copy(copy, is_inherited))).await;
+        let mut is_late = false;
+        if stamp.is_some() {
+            is_late = reactor::timeout(STALL_TIMEOUT, publisher.flush()).await.is_err();
+        } else {
+            publisher.flush().await;
+        }
+        self.mqtt.counters.wills.add(1);
+        self.step(|state| {
+            // An attempt without a result can still arrive.
+            if is_late || !state.will_copies.topics_of(client).is_empty() {
+                state.revoke_client(client);
+            }
+            state.finish_will(number, Some(publication), self.targets_of(due));
         })
         .await
+    }
+
+    /// Logs a copy, and waits until it is stored or its destination has stalled. Below cluster version 16, a copy cannot
+    /// be logged, and gets one attempt.
+    async fn start_copy(&self, copy: WillCopy, is_inherited: bool) -> Option<()> {
+        if !self.state.borrow().is_upgraded {
+            if send_copy(&self.mqtt, &copy, None).await != CopyResult::Stored {
+                self.discard_will(
+                    &copy.publication,
+                    Reason::ForwardRefused,
+                    "a destination did not store it",
+                );
+            }
+            return Some(());
+        }
+        let is_logged = is_inherited && self.state.borrow().will_copies.ends_with(&copy);
+        if !is_logged && self.step(|state| state.add_will_copy(copy.clone())).await? {
+            self.discard_will(
+                &copy.publication,
+                Reason::LengthLimit,
+                "a later will of its client has replaced it",
+            );
+        }
+        let wait_max = match copy.destination {
+            Destination::Queue(_) => STALL_TIMEOUT,
+            // A new subscriber could miss both the live message and a retained one that follows it.
+            Destination::Retained { .. } => WILL_ORDER_WAIT_MAX,
+        };
+        let client = copy.client_hash();
+        let settled = self.wait_until(|state| !state.will_copies.is_in_transit(client, &copy.destination));
+        if reactor::timeout(wait_max, settled).await.is_err() {
+            self.state.borrow_mut().will_copies.set_stalled(&copy.destination);
+        }
+        Some(())
+    }
+
+    async fn run_will_lane(&self, destination: &Destination) -> Option<()> {
+        loop {
+            self.wait_until(|_| !self.mqtt.messaging.is_shutting_down()).await?;
+            let round = self.step(|state| state.will_copies.next_round(destination)).await??;
+            let results = join_all(round.iter().map(|(number, copy)| self.attempt_copy(*number, copy))).await;
+            if results.contains(&None) {
+                self.state.borrow_mut().will_copies.set_stalled(destination);
+                self.changed.notify_all();
+                reactor::sleep(WILL_RETRY_DELAY).await;
+            }
+        }
+    }
+
+    /// Sends a copy and removes it. Returns `None` if it must be repeated.
+    async fn attempt_copy(&self, number: u64, copy: &WillCopy) -> Option<()> {
+        let stamp = self.state.borrow().stamp(copy.client_hash())?;
+        self.commit().await?;
+        let loss = match send_copy(&self.mqtt, copy, Some(stamp)).await {
+            CopyResult::Stored => None,
+            CopyResult::Deleted => Some((Reason::Deleted, "a destination was deleted while it waited")),
+            CopyResult::Invalid if !self.state.borrow().is_revoked(&stamp) => {
+                Some((Reason::ForwardRefused, "a destination has rejected it as invalid"))
+            }
+            _ if copy.publication.is_expired(reactor::wall_clock_ms()) => {
+                Some((Reason::Expired, "it has expired while it waited for a destination"))
+            }
+            _ => return None,
+        };
+        self.step(|state| {
+            if state.remove_will_copy(number) {
+                state.will_copies.removed_by_write = self.started_writes.get() + 1;
+                if let Some((reason, cause)) = loss {
+                    self.discard_will(&copy.publication, reason, cause);
+                }
+            }
+        })
+        .await
+    }
+
+    fn discard_will(&self, publication: &Publication, reason: Reason, cause: &str) {
+        let (vhost, client_id) = (&publication.origin.vhost, &publication.origin.client_id);
+        self.log.shard.discards.count(reason, Resource::mqtt(vhost), 1);
+        if self.log.shard.log_limiter.allows() {
+            warn!(?vhost, ?client_id, ?cause, "failed to publish the will of an MQTT client");
+        }
     }
 
     fn targets_of(&self, due: &DueWill) -> PartitionSet {
@@ -82,66 +203,43 @@ impl SessionCoordinator {
     }
 }
 
-/// Sends a will to queues and to the retained store. Returns the message for MQTT subscribers, or `None` if the user may
-/// no longer publish it.
-async fn store_copies(
-    mqtt: &Rc<Mqtt>,
-    DueWill { owner, will }: &DueWill,
-    stamp: Option<Stamp>,
-    confirmation: &Rc<Confirmation>,
-) -> Option<Arc<Publication>> {
-    let expires_at_ms =
-        will.message_expiry_s.map(|expiry_s| reactor::wall_clock_ms() + 1_000 * i64::from(expiry_s));
-    let publication = Arc::new(Publication { expires_at_ms, ..will.publication.clone() });
-    let report = |cause: &str| {
-        let resource = Resource::mqtt(&publication.origin.vhost);
-        mqtt.messaging.context.shard.discards.count(Reason::ForwardRefused, resource, 1);
-        if mqtt.messaging.context.shard.log_limiter.allows() {
-            let (vhost, client_id) = (&publication.origin.vhost, &publication.origin.client_id);
-            warn!(?vhost, ?client_id, ?cause, "failed to publish the will of an MQTT client");
-        }
-    };
-    let publisher = match send_to_queues(mqtt, owner, &publication, stamp, Rc::clone(confirmation)).await {
-        Ok(publisher) => publisher,
-        Err(exception) => {
-            report(&exception.reason);
-            return None;
-        }
-    };
-    let has_retain_failed = publication.retain && !retain(mqtt, &publication, &owner.name, stamp).await;
-    if has_retain_failed {
-        report("it could not be stored as a retained message");
-    }
-    publisher.flush().await;
-    if confirmation.has_failed.get() {
-        report("a bound queue did not store it");
-    }
-    confirmation.has_failed.update(|has_failed| has_failed || has_retain_failed);
-    mqtt.counters.wills.add(1);
-    Some(publication)
-}
-
-/// Checks the current permissions of the owner, and sends a will to the queues that are bound to its topic.
-async fn send_to_queues(
+/// Checks the current permissions of the owner, and sends a will to temporary queues. Returns its other targets.
+async fn route(
     mqtt: &Mqtt,
     owner: &Owner,
     publication: &Publication,
     stamp: Option<Stamp>,
-    confirmation: Rc<Confirmation>,
-) -> Result<Publisher, Exception> {
+) -> Result<(Publisher, Vec<CopyTarget>), Exception> {
     let messaging = &mqtt.messaging;
     let user = User::of_absent_client(messaging, &owner.name, owner.address, owner.is_superuser);
     let client = Client::open(messaging, user, &publication.origin.vhost, None)?;
     client.mqtt_client_id.get_or_init(|| publication.origin.client_id.clone());
-    let publisher = Publisher::new(messaging, &client, confirmation).without_mqtt();
+    let publisher = Publisher::for_copies(messaging, &client);
     publisher.ready().await;
     let mut message = mapping::to_message(publication);
     let routes = publisher.route(&mut message)?;
     mapping::fit_routing_key(&mut message);
     routes.check_size(&message)?;
     publisher.set_stamp(stamp);
-    publisher.send(&routes, &message);
-    Ok(publisher)
+    let (temporary, targets) = copies::split(&routes, &message);
+    publisher.send(&temporary, &message);
+    Ok((publisher, targets))
+}
+
+async fn send_copy(mqtt: &Rc<Mqtt>, copy: &WillCopy, stamp: Option<Stamp>) -> CopyResult {
+    let (publication, vhost) = (&copy.publication, &copy.publication.origin.vhost);
+    if let Destination::Queue(target) = copy.destination {
+        let message = mapping::to_message(publication);
+        copies::send(&mqtt.messaging, vhost, target, message, mapping::fit_routing_key, stamp).await
+    } else if retained::check_size(mqtt, publication).is_err() {
+        CopyResult::Invalid
+    } else if retain(mqtt, publication, &copy.owner.name, stamp).await {
+        CopyResult::Stored
+    } else if mqtt.messaging.context.shard.image().messaging().vhost(vhost).is_none() {
+        CopyResult::Deleted
+    } else {
+        CopyResult::Failed
+    }
 }
 
 async fn retain(mqtt: &Rc<Mqtt>, publication: &Arc<Publication>, user: &str, stamp: Option<Stamp>) -> bool {

@@ -72,7 +72,7 @@ impl Channel {
                     _ => Reply::Failed(SessionError::Unavailable),
                 };
             for waiter in waiters {
-                waiter.resolve(self.partition, reply.clone());
+                waiter.resolve(reply.clone());
                 budget.step().await;
             }
         }

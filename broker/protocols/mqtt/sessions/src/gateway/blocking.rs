@@ -23,7 +23,7 @@ use crate::{Mqtt, Publication, SessionError};
 pub enum Obstacle {
     /// A disk, a storage quota or the index of backlogs is full. Consumers can end this by acknowledging messages.
     Space(Str),
-    /// Earlier publications occupy the memory. This ends without the help of clients.
+    /// Earlier publications occupy the memory, or an earlier will goes first. This ends without the help of clients.
     Memory,
 }
 
@@ -72,6 +72,10 @@ impl Mqtt {
 
     pub(super) fn has_blocks(&self, vhost: &str) -> bool {
         self.gateway.blocks.0.borrow().contains_key(vhost)
+    }
+
+    pub(super) fn block_at(&self, vhost: &str, partition: i32) -> Option<Rc<Block>> {
+        self.gateway.blocks.0.borrow().get(vhost)?.get(&partition).cloned()
     }
 
     /// Returns the block of a partition that may have subscribers of a topic, if there is one.
@@ -125,7 +129,8 @@ impl Session {
             !connection.pipeline.borrow().is_empty()
                 || mqtt.stalled().intersects(mqtt.targets(vhost, topic).receivers(home))
         };
-        (pool.used() > pool.limit() / 2 && may_stall()).then_some(Obstacle::Memory)
+        ((pool.used() > pool.limit() / 2 && may_stall()) || connection.waits_for_will(publication))
+            .then_some(Obstacle::Memory)
     }
 
     /// Returns whether the client has deliveries to acknowledge.

@@ -93,8 +93,7 @@ impl Waiter {
         completion.fence.as_ref().is_some_and(|(fence, number)| fence.blocks(*number))
     }
 
-    /// Takes the reply from the coordinator of `partition`.
-    pub(super) fn resolve(self, partition: i32, reply: Reply) {
+    pub(super) fn resolve(self, reply: Reply) {
         match self {
             Self::None => {}
             Self::Reply(sender) => drop(sender.send(reply)),
@@ -102,7 +101,7 @@ impl Waiter {
                 if reply != Reply::Done {
                     completion.has_failed.set(true);
                     if let Some((fence, number)) = &completion.fence {
-                        fence.record_failure_at(*number, partition);
+                        fence.record_failure(*number);
                     }
                 }
                 if let Some(Completion { has_failed, done, .. }) = Rc::into_inner(completion) {
@@ -234,7 +233,7 @@ impl Channel {
                 let reply = replies.next_if(|(number, _)| *number == self.resolved.get());
                 match reply.map_or_else(|| otherwise.clone(), |(_, reply)| reply) {
                     Reply::Queued(lane) => self.await_barrier(&mqtt, Barrier::Lane(lane), waiter),
-                    reply => waiter.resolve(self.partition, reply),
+                    reply => waiter.resolve(reply),
                 }
                 self.resolved.update(|number| number + 1);
                 budget.step().await;
@@ -315,6 +314,9 @@ impl Channel {
                     self.with_connection(id, |connection| {
                         *connection.stamp.borrow_mut() = Some(Arc::new(stamp));
                     });
+                }
+                for (id, topics) in submitted.waiting_wills {
+                    self.with_connection(id, |connection| connection.set_earlier_wills(topics));
                 }
                 Some(submitted.replies)
             }

@@ -9,12 +9,14 @@
 //! | `barriers` | waits for the relays and the routes of a coordinator |
 //! | `sharing` | keeps one copy of a large message for all connections |
 //! | `blocking` | makes publishers wait while a coordinator has no room |
+//! | `earlier_wills` | keeps a client from overtaking its own wills |
 //! | `admin` | lists and deletes sessions |
 
 mod admin;
 mod barriers;
 mod blocking;
 mod channel;
+mod earlier_wills;
 pub(crate) mod inbox;
 mod pipeline;
 mod publishing;
@@ -29,7 +31,7 @@ use std::sync::Arc;
 use broker_controller::command::Mode;
 use broker_controller::commands::ensure_topic::EnsureTopic;
 use broker_messaging::Message;
-use broker_messaging::mqtt::{Block, PendingCopy, Subscribers};
+use broker_messaging::mqtt::{ASSIGNER, Block, Coordinators, PendingCopy, Subscribers};
 use broker_messaging::publish::fences::Stamp;
 use broker_metadata::topic_name::{MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC};
 use reactor::sync::Semaphore;
@@ -116,6 +118,15 @@ impl Mqtt {
         }
     }
 
+    /// Returns the `targets` and the `assigner` of [`Self::dispatch`] for a message of another protocol.
+    fn receivers_of(&self, vhost: &str, topic: &str, copy: &PendingCopy) -> (PartitionSet, Option<i32>) {
+        if let Some(partition) = copy.coordinator().filter(|coordinator| *coordinator != ASSIGNER) {
+            return (PartitionSet::only(partition), None);
+        }
+        let targets = self.targets(vhost, topic);
+        (copy.coordinator().map_or(targets.subscribers, |_| PartitionSet::EMPTY), targets.assigner(None))
+    }
+
     fn channel(self: &Rc<Self>, partition: i32) -> &Rc<Channel> {
         let channels = self.gateway.channels.get_or_init(|| {
             assert!(self.partition_count() > 0, "channels are used only once the sessions topic exists");
@@ -164,20 +175,24 @@ impl Mqtt {
 }
 
 impl Subscribers for Mqtt {
-    fn block_for(&self, vhost: &str, message: &Message) -> Option<Rc<Block>> {
+    fn coordinators_of(&self, vhost: &str, message: &Message) -> Coordinators {
+        let topic = wire_mqtt::topic::from_routing_key(&message.routing_key);
+let Some(targets) = topic.map(|topic| self.targets(vhost, &topic)) else { return Coordinators::new() };
+targets.subscribers.iter().chain(targets.assigner(Some(ASSIGNER))).collect()
+    }
+
+    fn block_for(&self, vhost: &str, message: &Message, copy: &PendingCopy) -> Option<Rc<Block>> {
         let topic =
             self.has_blocks(vhost).then(|| wire_mqtt::topic::from_routing_key(&message.routing_key))??;
-        self.block_of(vhost, &topic, None)
+        let (targets, assigner) = self.receivers_of(vhost, &topic, copy);
+targets.iter().chain(assigner).find_map(|partition| self.block_at(vhost, partition))
     }
 
     fn publish(self: Rc<Self>, vhost: &str, message: &Message, copy: PendingCopy) {
         let origin = Arc::new(SessionKey { vhost: vhost.to_owned(), client_id: String::new() });
-        let is_lacking = copy.fence().map(|(fence, _)| fence.take_lacking());
         let Some(publication) = mapping::from_message(origin, message) else { return copy.finish(true) };
-        let targets = self.targets(vhost, &publication.topic);
-        let (targets, assigner) = (targets.subscribers, targets.assigner(None));
-        let targets = is_lacking.map_or(targets, |is_lacking| targets.iter().filter(is_lacking).collect());
-        if targets.is_empty() && assigner.is_none() {
+let (targets, assigner) = self.receivers_of(vhost, &publication.topic, &copy);
+if targets.is_empty() && assigner.is_none() {
             return copy.finish(true);
         }
         let stamp = copy.stamp();

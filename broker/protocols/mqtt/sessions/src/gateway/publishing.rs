@@ -63,7 +63,7 @@ impl Session {
     ///
     /// # Errors
     /// Fails if the user may not write to `amq.topic`, or to a Kafka topic that the message is routed to, or if
-    /// the message is too large for one of its targets. It then reaches none.
+    /// the message is too large for one of its targets or would overtake a will of its client. It then reaches none.
     pub fn publish(&self, publication: Publication, packet_id: u16) -> Result<(), Exception> {
         let connection = &self.connection;
         if !connection.is_open() {
@@ -77,6 +77,7 @@ impl Session {
         let routes = self.publisher().route(&mut message)?;
         mapping::fit_routing_key(&mut message);
         routes.check_size(&message)?;
+        connection.check_will_order(&publication)?;
         retained::check_size(&connection.mqtt, &publication)?;
         let publication = Arc::new(publication);
         let number =

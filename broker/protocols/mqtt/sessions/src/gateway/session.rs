@@ -15,6 +15,7 @@ use futures_util::future::try_join_all;
 use reactor::sync::Notify;
 
 use super::channel::{Channel, Waiter};
+use super::earlier_wills::EarlierWills;
 use super::inbox::{Admission, Delivery, Event, Inbox, SharedPublication};
 use super::pipeline::Pipeline;
 use super::publishing::FailedTarget;
@@ -48,7 +49,8 @@ pub(super) struct Connection {
     /// See [`Self::current_stamp`].
     pub(super) stamp: RefCell<Option<Arc<Stamp>>>,
     /// [`Stamp::client`], for a connection that is older than cluster version 16.
-    client_hash: u64,
+    pub(super) client_hash: u64,
+    pub(super) earlier_wills: RefCell<Option<Box<EarlierWills>>>,
     pub(super) inbox: RefCell<Inbox>,
     pub(super) pipeline: RefCell<Pipeline>,
     /// The memory of the packets in `pipeline`.
@@ -350,6 +352,7 @@ impl Session {
             id: channel.register(Weak::clone(connection)),
             key: Arc::clone(key),
             stamp: RefCell::new(None),
+            earlier_wills: RefCell::new(None),
             client_hash: connect.owner.client_hash(key),
             inbox: RefCell::new(Inbox::new(receive_maximum, empty_charge(Budget::MqttInboxes))),
             pipeline: RefCell::default(),

@@ -57,6 +57,7 @@ impl State {
             Record::Fence(change) => self.fences.apply(change),
             Record::RelaysCommitted(end) => self.relays.remove_below(*end),
             Record::RelaysApplied(source, end) => _ = self.relays.accepted.insert(*source, *end),
+            Record::WillCopy(number, copy) => self.apply_will_copy(*number, copy.as_deref()),
             Record::Will(number, due) => {
                 if let Some((old, _)) = self.wills.remove(number) {
                     let publication = &old.will.publication;

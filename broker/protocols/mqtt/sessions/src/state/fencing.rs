@@ -37,6 +37,11 @@ impl State {
         self.is_upgraded.then(|| self.fences.stamp(self.partition, client, self.generation))
     }
 
+    /// Returns whether a stamp of this coordinator has been invalidated.
+    pub(crate) fn is_revoked(&self, stamp: &Stamp) -> bool {
+        !self.fences.admits(stamp)
+    }
+
     /// Invalidates all stamps that a client has had so far.
     pub(crate) fn revoke_client(&mut self, client: u64) {
         if self.is_upgraded {

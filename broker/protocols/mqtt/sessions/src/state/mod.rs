@@ -10,6 +10,7 @@
 //! | `commands` | applies the commands of gateways exactly once |
 //! | `broadcasts` | lets other commands pass publications with many recipients |
 //! | `lifecycle` | connections, takeovers, wills and session expiry |
+//! | `will_copies` | the wills that queues, rules or the retained store have yet to store |
 //! | `delivery`, `sending` | matching and queuing, and sending with flow control |
 //! | `queue`, `messages` | the queue of a session, and the messages that queues share |
 //! | `backlog`, `spill`, `fetch` | the limits on backlogs, and their moves between memory and the log |
@@ -50,6 +51,7 @@ mod spill;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod will_copies;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -72,6 +74,7 @@ use self::relays::Relays;
 pub(crate) use self::snapshot::Cursor;
 pub(crate) use self::spill::{Bodies, Draft, Spill};
 use self::stream::Stream;
+use self::will_copies::WillCopies;
 use crate::filter::FilterIndex;
 use crate::limits::{BATCH_BYTES, Budgets, DEFERRED_DEQUEUE_BYTES_MAX, DEFERRED_RECORDS_MAX, WORK_PER_STEP};
 use crate::protocol::{ChannelId, ConnectionId, PartitionSet, Room, SessionId, SessionName};
@@ -109,6 +112,7 @@ pub(crate) struct State {
     /// The keys of the sessions that have an entry in `wills`. A key has at most one entry, because its client cannot
     /// reconnect while a will is due.
     keys_with_due_will: BTreeSet<SessionName>,
+    pub(crate) will_copies: WillCopies,
     /// The permissions, which the caller keeps current.
     pub(crate) access: Arc<dyn Access>,
     /// Whether the records of cluster version 16 may be written, which the caller keeps current.
@@ -211,6 +215,7 @@ impl State {
             fences: Fences::default(),
             generation: Generation::default(),
             wills: BTreeMap::new(),
+            will_copies: WillCopies::default(),
             expiry_max_s: None,
             deadlines: BTreeSet::new(),
             sweep_from: SessionId::default(),
@@ -262,6 +267,7 @@ impl State {
             queued_messages: self.messages.entries + self.messages.paged_entries,
             queued_bytes: self.backlog_bytes().map(|(_, bytes)| bytes).sum(),
             paged_messages: self.messages.paged_entries,
+            waiting_wills: self.will_copies.count(),
             stalled_lanes: self.relays.stalled.iter().count(),
             nearly_full_sessions: self.backlog.near_limit.len(),
             bytes: self.memory_bytes().iter().sum(),

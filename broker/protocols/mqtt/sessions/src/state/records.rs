@@ -6,6 +6,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use broker_messaging::publish::copies::CopyTarget;
 use broker_messaging::publish::fences::FenceChange;
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -67,6 +68,8 @@ pub(crate) enum Record {
     Topic(Box<[u8; 16]>),
     /// Notes that the members of shared subscriptions have been relayed to all partitions of this topic.
     MembersAnnounced,
+    /// Adds or removes a copy of a will.
+    WillCopy(u64, Option<Box<WillCopy>>),
 }
 
 /// The part of a session that changes only when its client connects or disconnects, or when its will becomes due.
@@ -173,6 +176,31 @@ pub(crate) struct DueWill {
     pub(crate) will: Arc<Will>,
 }
 
+/// A published will that one destination has yet to store.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
+pub(crate) struct WillCopy {
+    pub(crate) owner: Owner,
+    pub(crate) publication: Arc<Publication>,
+    pub(crate) destination: Destination,
+}
+
+/// A durable destination of wills, other than sessions.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Destination {
+    Queue(CopyTarget),
+    /// The share of a user in the retained store.
+    Retained {
+        vhost: String,
+        user: String,
+    },
+}
+
+impl WillCopy {
+    pub(crate) fn client_hash(&self) -> u64 {
+        self.owner.client_hash(&self.publication.origin)
+    }
+}
+
 impl Record {
     /// Returns the estimated size.
     pub(crate) fn bytes(&self) -> usize {
@@ -184,6 +212,7 @@ impl Record {
             Self::RelayTo(.., relay) => relay.bytes(),
             Self::Member(group, ..) => group.filter.len(),
             Self::Will(_, Some(due)) => due.will.publication.bytes(),
+            Self::WillCopy(_, Some(copy)) => copy.publication.bytes(),
             Self::Stored(bodies) => size_of_val(&bodies[..]),
             Self::Splice(_, splice) => (1 + splice.entries.len()) * ITEM_BYTES,
             _ => 0,

@@ -27,6 +27,7 @@ pub(crate) enum Cursor {
     Messages(MessageId, MessageId),
     Relays(u64, u64),
     Wills(u64),
+    WillCopies(u64),
     /// The groups after this one.
     Groups(Arc<GroupKey>),
     /// The fences after this one.
@@ -92,11 +93,14 @@ impl State {
             }
             Cursor::Wills(from) => {
                 let Some((number, (due, _))) = self.wills.range(from..).next() else {
-                    return Cursor::Groups(Arc::default());
+                    return Cursor::WillCopies(0);
                 };
                 self.journal.push(Record::Will(*number, Some(Box::new(due.clone()))));
                 Cursor::Wills(number + 1)
             }
+            Cursor::WillCopies(from) => self
+                .snapshot_will_copy(from)
+                .map_or_else(|| Cursor::Groups(Arc::default()), Cursor::WillCopies),
             Cursor::Groups(after) => {
                 let Some((key, group)) = self.groups.by_key.range((Excluded(after), Unbounded)).next() else {
                     return Cursor::Fences(None);
