@@ -467,6 +467,14 @@ groups:
           summary: 'MQTT publishers in {{ $labels.job }} are waiting for room'
           description: 'Check the disks and `corelane namespace list`. See "Full disks and quotas" in docs/reference/mqtt.md.'
 
+      - alert: CorelaneMqttWillsWaiting
+        expr: sum by (job) (corelane_mqtt_waiting_wills) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: 'MQTT wills in {{ $labels.job }} are waiting for a destination'
+          description: 'Look for a paused rule, a full queue or rejected retained messages. See "Sessions and wills" in docs/reference/mqtt.md.'
+
       - alert: CorelaneMqttRuleStalled
         expr: max by (job) (corelane_mqtt_rule_stalled_partitions) > 0
         for: 5m

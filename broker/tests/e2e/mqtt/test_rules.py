@@ -197,6 +197,22 @@ class Owners(RuleTest):
         self.client(login=login).publish(topic, "b")
         eventually(lambda: self.contents() == [(topic, "a"), (topic, "b"), (topic, "dead")])
 
+    def test_wills_wait_for_a_paused_rule_and_precede_later_messages(self):
+        owner, topic, watcher = self.create_user("write"), f"{self.topic}/k", self.device()
+        name, client_id = self.to_kafka("--owner", owner), unique()
+        self.broker.cli("mqtt", "permission", "set", owner, "--none")
+        self.await_state(name, "paused", None)
+        for payload in ("first", "second"):
+            self.client(client_id, will={"topic": topic, "payload": payload}).vanish()
+            watcher.expect(payload)
+        successor = self.client(client_id).publish(unique(), "unrelated")
+        self.assertEqual(self.contents(), [])
+        successor.paho.publish(topic, "online", 1)
+        self.broker.cli("mqtt", "permission", "delete", owner, "--yes")
+        self.assertFalse(successor.response()[1].is_failure)
+        self.assertEqual([record["value"] for record in self.records()], ["first", "second", "online"])
+        watcher.expect("online")
+
     def test_rule_from_kafka_keeps_its_position_until_it_has_a_new_owner(self):
         owner, device = self.create_user("read"), self.device()
         name = self.from_kafka("--owner", owner)
@@ -211,6 +227,32 @@ class Owners(RuleTest):
             eventually(lambda: self.metric("corelane_mqtt_rules_paused") == 0)
         logs = "".join(node.log_text() for node in self.broker.nodes)
         self.assertRegex(logs, f"audit.*admin.*set MQTT rule.*{name}.*{owner}")
+
+
+class WaitingWills(RuleTest):
+    nodes = 1
+
+    def await_waiting(self, count):
+        eventually(lambda: self.metric("corelane_mqtt_waiting_wills") == count, f"{count} waiting wills")
+
+    def test_will_for_a_full_queue_survives_a_crash_and_is_repeated_only_there(self):
+        self.to_kafka()
+        channel, watcher, (drained, deleted) = self.channel(confirm=True), self.device(), (unique(), unique())
+        for queue in (drained, deleted):
+            channel.queue_declare(queue, durable=True, arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
+            channel.queue_bind(queue, "amq.topic", self.topic)
+            channel.basic_publish("", queue, "filler")
+        self.client(will={"topic": self.topic}).vanish()
+        watcher.expect("gone")
+        self.await_waiting(2)
+        self.broker.nodes[0].kill()
+        self.broker.start()
+        self.await_waiting(2)
+        (channel := self.channel()).queue_purge(drained)
+        channel.queue_delete(deleted)
+        self.await_waiting(0)
+        self.assertEqual(channel.basic_get(drained)[2], b"gone")
+        self.assertEqual(self.contents(), [(self.topic, "gone")])
 
 
 @slow
@@ -334,8 +376,26 @@ class CoordinatorOutages(RuleTest):
         eventually(lambda: "session coordinator is unavailable" in node.log_text()[start:], "a failure", 90)
         self.broker.start()
         self.session().expect(*numbers(100))
-        received = list(iter(lambda: healthy.receive().payload, b"99"))
-        self.assertEqual(received.count(b"10"), 1, "a retry has reached a coordinator that had the record")
+        healthy.expect(*numbers(100))
+
+    def test_other_devices_continue_without_a_coordinator(self):
+        healthy = self.client("a", node=self.broker.nodes[1]).subscribe(f"{self.topic}/a")
+        member = self.client("c", node=self.broker.nodes[1]).subscribe(f"$share/g/{self.topic}/a")
+        self.session().subscribe(f"{self.topic}/f").disconnect()
+        name, partition, producer = self.from_kafka(), self.leaders().index(1), self.producer()
+        self.await_state(name, "running", 0)
+        self.broker.nodes[2].kill()
+        # A lane has fewer ranges than this.
+        for value in numbers(300):
+            for key in "fa":
+                producer.produce(self.topic, value, key, partition)
+        self.assertEqual(producer.flush(TIMEOUT), 0)
+        for client in (healthy, member):
+            client.expect(*numbers(300))
+        self.broker.start()
+        self.session().expect(*numbers(300))
+        self.await_state(name, "running", 0)
+        healthy.expect_silence()
 
     def test_deposed_leader_cannot_repeat_an_old_record_after_a_new_one(self):
         name, partition = self.stall("old")

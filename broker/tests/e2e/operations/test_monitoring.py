@@ -342,6 +342,9 @@ class Monitoring(BrokerTestCase):
         self.assertEqual(node.metric("corelane_mqtt_queued_messages"), 2)
         cli_json_lines(node, "namespace alter acme --storage 1KiB")
         self.await_alerts("NamespaceFull")
+        will = ["--will-topic", "allowed/will", "--will-payload", "gone", "--will-retain"]
+        with self.assertRaises(subprocess.TimeoutExpired):
+            subprocess.run(["mosquitto_pub", *options, *will, "-t", "allowed/late", "-m", "x"], timeout=2, check=False)
         waiting = subprocess.Popen(["mosquitto_pub", *options, "-t", "allowed/late", "-m", "value"])
         self.addCleanup(lambda: (waiting.kill(), waiting.wait()))
         self.await_alerts(*alerts)

@@ -4,8 +4,9 @@ use broker_ledger::Budget;
 use reactor::resource::ClientKey;
 
 use super::*;
-use crate::limits::{GATEWAY_LOST_TICKS, WORK_PER_STEP};
+use crate::limits::{GATEWAY_LOST_TICKS, WAITING_WILLS_MAX, WORK_PER_STEP};
 use crate::protocol::Recipient;
+use crate::state::records::{Destination, WillCopy};
 use crate::{SessionError, Will};
 
 impl Harness {
@@ -83,6 +84,24 @@ fn delayed_will_is_canceled_by_a_reconnect_and_survives_a_failover() {
     assert_eq!((harness.wait(50), harness.state.usage().sessions), (1, 0));
     harness.step(|state| state.finish_will(0, None, ALL));
     assert_eq!(harness.state.usage().bytes, 0);
+}
+
+#[test]
+fn waiting_wills_of_a_client_are_bounded_ordered_and_end_with_the_latest() {
+    let mut harness = Harness::new();
+    let destination = Destination::Retained { vhost: "/".to_owned(), user: "alice".to_owned() };
+    for number in 0..100_u8 {
+        let publication = Arc::new(Publication { payload: vec![number].into(), ..message("status") });
+        let copy = WillCopy { owner: client("a").owner, publication, destination: destination.clone() };
+        assert_eq!(harness.step(|state| state.add_will_copy(copy)), usize::from(number) >= WAITING_WILLS_MAX);
+    }
+    harness.fail_over();
+    for expected in (0..WAITING_WILLS_MAX as u8 - 1).chain([99]) {
+        let round = harness.state.will_copies.next_round(&destination).unwrap();
+        assert_eq!((round.len(), round[0].1.publication.payload[0]), (1, expected));
+        assert!(harness.step(|state| state.remove_will_copy(round[0].0)));
+    }
+    assert_eq!((harness.state.will_copies.next_round(&destination), harness.state.usage().bytes), (None, 0));
 }
 
 #[test]
