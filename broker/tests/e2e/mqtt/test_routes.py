@@ -9,6 +9,8 @@ from testkit.servers import start_all
 from mqtt_harness import MqttTest
 
 PERSISTENT = pika.BasicProperties(delivery_mode=2)
+# The cluster would otherwise add replicas to the sessions topic, and elect one of them.
+UNREPLICATED = {"cores": 1, "share.coordinator.state.topic.replication.factor": 1}
 
 
 class Routes(MqttTest):
@@ -47,7 +49,7 @@ class ConfiguredPartitions(MqttTest):
 
 @slow
 class RestartDuringOutage(MqttTest):
-    nodes, settings = 5, {"cores": 1}
+    nodes, settings = 5, UNREPLICATED
 
     def test_node_copies_the_routes_of_a_partition_without_a_leader(self):
         self.broker.cli("topic", "create", "__mqtt_sessions", "-p", 1, "-r", 1)
@@ -67,7 +69,7 @@ class RestartDuringOutage(MqttTest):
 
 @slow
 class FullRestartDuringOutage(MqttTest):
-    nodes, settings = 3, {"cores": 1}
+    nodes, settings = 3, UNREPLICATED
 
     def test_partition_without_a_leader_delays_only_its_own_topics(self):
         self.broker.cli("topic", "create", "__mqtt_sessions", "-p", 1, "-r", 1)
@@ -85,5 +87,6 @@ class FullRestartDuringOutage(MqttTest):
         keys, channel = ["devices.0.commands", "devices.69.commands", "jobs", "alerts"], self.channel(others[0])
         for key in keys:
             channel.basic_publish("amq.topic", key, key, PERSISTENT)
+        self.assertIsNone(self.broker.json("topic", "describe", "__mqtt_sessions")["partitions"][0]["leader"])
         self.broker.start()
         self.assertCountEqual(self.session().texts(len(keys)), keys)
