@@ -52,6 +52,7 @@ class LeaderlessCoordinator(MqttTest):
         self.client(victim, clean=False).expect("gone", "relayed", "direct")
 
 
+@slow
 class SharedSubscriptionsDuringOutage(MqttTest):
     nodes, settings = 3, LeaderlessCoordinator.settings
 
