@@ -47,8 +47,8 @@ class Client:
     def properties(self, packet_type, values):
         return properties(packet_type, **values) if self.level == 5 and values else None
 
-    def set_will(self, topic, retain=False, **values):
-        self.paho.will_set(topic, "gone", 1, retain, self.properties(PacketTypes.WILLMESSAGE, values))
+    def set_will(self, topic, retain=False, payload="gone", **values):
+        self.paho.will_set(topic, payload, 1, retain, self.properties(PacketTypes.WILLMESSAGE, values))
 
     def connect(self, port, **values):
         values = ({} if self.clean else {"SessionExpiryInterval": 3600}) | values
