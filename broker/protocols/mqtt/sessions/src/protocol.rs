@@ -312,6 +312,14 @@ pub(crate) enum Reply {
     /// The publication was not applied, because it is a broadcast that would delay other commands, or follows one of
     /// its origin. The gateway submits it again, before any later publication of that origin.
     Postponed,
+    /// A message of another protocol is stored, and waits for members of groups in `lanes`, which is not empty. The
+    /// gateway acknowledges it only after each [`Barrier::Lane`], because the next one may have another assigner.
+    Assigned {
+        /// Whether [`Self::StoredButFull`] also applies.
+        is_full: bool,
+        /// The box preserves the archived size of a reply.
+        lanes: Box<PartitionSet>,
+    },
 }
 
 /// A message from a coordinator to a gateway.
@@ -491,6 +499,11 @@ impl Command {
     /// Returns the origin of a publication.
     pub(crate) fn origin(&self) -> Option<&Arc<SessionKey>> {
         self.publication().map(|publication| &publication.origin)
+    }
+
+    /// Returns whether this makes its receiver the assigner of a message of another protocol, which has no client ID.
+    pub(crate) fn assigns_without_session(&self) -> bool {
+        matches!(self, Self::Routed(it, _, assigns) if assigns.is_all() && it.origin.client_id.is_empty())
     }
 
     pub(crate) fn is_publication(&self) -> bool {

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use reactor::{Instant, YieldBudget};
 use wire_mqtt::topic::split_shared;
 
-use super::channel::{Channel, Waiter};
+use super::channel::{Channel, Completion, Waiter};
 use super::session::Connection;
 use crate::limits::{ITEMS_PER_YIELD, STALL_TIMEOUT};
 use crate::protocol::{Barrier, PartitionSet, Reply, Request, Response};
@@ -54,6 +54,18 @@ impl Channel {
             Round { started: reactor::now(), next: Vec::new() }
         });
         round.next.push(waiter);
+    }
+
+    /// Makes a completion wait for the [`Barrier::Lane`] of each of `lanes`.
+    pub(super) fn await_lanes(
+        self: &Rc<Self>,
+        mqtt: &Rc<Mqtt>,
+        lanes: PartitionSet,
+        completion: &Rc<Completion>,
+    ) {
+        for lane in lanes.iter() {
+            self.await_barrier(mqtt, Barrier::Lane(lane), Waiter::Shared(Rc::clone(completion)));
+        }
     }
 
     async fn pass(self: &Rc<Self>, mqtt: &Rc<Mqtt>, barrier: Barrier) -> Result<(), SessionError> {

@@ -51,6 +51,7 @@ impl Mqtt {
                     *reply = Reply::Done;
                     partition
                 }
+                Reply::Assigned { is_full: true, .. } => sender,
                 // If another limit was the cause, the first probe ends the block.
                 Reply::Failed(SessionError::QuotaExceeded) if self.is_upgraded() => sender,
                 _ => continue,

@@ -65,7 +65,7 @@ pub(super) enum Waiter {
 pub(super) struct Completion {
     has_failed: Cell<bool>,
     /// The fence of the publisher, and the number of the publication.
-    fence: Option<(Rc<Fence>, u64)>,
+    pub(super) fence: Option<(Rc<Fence>, u64)>,
     done: Box<dyn FnOnce(bool)>,
 }
 
@@ -231,9 +231,12 @@ impl Channel {
             let mut replies = replies.into_iter().peekable();
             for waiter in waiters {
                 let reply = replies.next_if(|(number, _)| *number == self.resolved.get());
-                match reply.map_or_else(|| otherwise.clone(), |(_, reply)| reply) {
-                    Reply::Queued(lane) => self.await_barrier(&mqtt, Barrier::Lane(lane), waiter),
-                    reply => waiter.resolve(reply),
+                match (reply.map_or_else(|| otherwise.clone(), |(_, reply)| reply), waiter) {
+                    (Reply::Queued(lane), waiter) => self.await_barrier(&mqtt, Barrier::Lane(lane), waiter),
+                    (Reply::Assigned { lanes, .. }, Waiter::Shared(completion)) => {
+                        self.await_lanes(&mqtt, *lanes, &completion);
+                    }
+                    (reply, waiter) => waiter.resolve(reply),
                 }
                 self.resolved.update(|number| number + 1);
                 budget.step().await;

@@ -7,6 +7,7 @@
 //! | `inbox` | the packets that wait to be written to a connection, and its deliveries in flight |
 //! | `channel` | exchanges the commands and notices of all connections with one coordinator |
 //! | `barriers` | waits for the relays and the routes of a coordinator |
+//! | `handover` | keeps the messages of other protocols in order when their assigner changes |
 //! | `sharing` | keeps one copy of a large message for all connections |
 //! | `blocking` | makes publishers wait while a coordinator has no room |
 //! | `earlier_wills` | keeps a client from overtaking its own wills |
@@ -17,6 +18,7 @@ mod barriers;
 mod blocking;
 mod channel;
 mod earlier_wills;
+mod handover;
 pub(crate) mod inbox;
 mod pipeline;
 mod publishing;
@@ -40,6 +42,7 @@ use wire::kafka::{ErrorCode, Str};
 
 pub use self::blocking::{Obstacle, ParkedCharge};
 use self::channel::{Channel, Completion, Waiter};
+use self::handover::{Flows, Unassigned};
 pub use self::inbox::{Delivery, Event};
 pub use self::publishing::FailedTarget;
 pub use self::session::Session;
@@ -56,6 +59,7 @@ pub(crate) struct ShardState {
     /// Lets one connection at a time create those topics.
     topic_creation: Semaphore,
     blocks: blocking::Blocks,
+    flows: Flows<Unassigned>,
     /// The total of all [`ParkedCharge`]s.
     parked_bytes: Cell<usize>,
     pub(crate) retained_reads: Semaphore,
@@ -69,6 +73,7 @@ impl Default for ShardState {
             has_topics: Cell::new(false),
             topic_creation: Semaphore::new(1),
             blocks: blocking::Blocks::default(),
+            flows: Flows::new(),
             parked_bytes: Cell::new(0),
             retained_reads: Semaphore::new(RETAINED_READS_MAX),
             large_messages: sharing::LargeMessages::default(),
@@ -177,26 +182,33 @@ impl Mqtt {
 impl Subscribers for Mqtt {
     fn coordinators_of(&self, vhost: &str, message: &Message) -> Coordinators {
         let topic = wire_mqtt::topic::from_routing_key(&message.routing_key);
-let Some(targets) = topic.map(|topic| self.targets(vhost, &topic)) else { return Coordinators::new() };
-targets.subscribers.iter().chain(targets.assigner(Some(ASSIGNER))).collect()
+        let Some(targets) = topic.map(|topic| self.targets(vhost, &topic)) else {
+            return Coordinators::new();
+        };
+        targets.subscribers.iter().chain(targets.assigner(Some(ASSIGNER))).collect()
     }
 
     fn block_for(&self, vhost: &str, message: &Message, copy: &PendingCopy) -> Option<Rc<Block>> {
         let topic =
             self.has_blocks(vhost).then(|| wire_mqtt::topic::from_routing_key(&message.routing_key))??;
         let (targets, assigner) = self.receivers_of(vhost, &topic, copy);
-targets.iter().chain(assigner).find_map(|partition| self.block_at(vhost, partition))
+        targets.iter().chain(assigner).find_map(|partition| self.block_at(vhost, partition))
     }
 
     fn publish(self: Rc<Self>, vhost: &str, message: &Message, copy: PendingCopy) {
         let origin = Arc::new(SessionKey { vhost: vhost.to_owned(), client_id: String::new() });
         let Some(publication) = mapping::from_message(origin, message) else { return copy.finish(true) };
-let (targets, assigner) = self.receivers_of(vhost, &publication.topic, &copy);
-if targets.is_empty() && assigner.is_none() {
+        let (targets, assigner) = self.receivers_of(vhost, &publication.topic, &copy);
+        if targets.is_empty() && assigner.is_none() {
             return copy.finish(true);
         }
         let stamp = copy.stamp();
         let completion = Completion::new(copy.fence(), Box::new(|is_stored| copy.finish(is_stored)));
-        self.dispatch(&Arc::new(publication), stamp.as_ref(), targets, assigner, &completion);
+        let publication = Arc::new(publication);
+        if let Some(assigner) = assigner.filter(|_| self.is_upgraded()) {
+            self.dispatch_in_order(Unassigned { publication, stamp, completion }, targets, assigner);
+        } else {
+            self.dispatch(&publication, stamp.as_ref(), targets, assigner, &completion);
+        }
     }
 }

@@ -16,7 +16,7 @@ use super::channel::{Completion, Waiter};
 use super::pipeline::{Action, Pipeline};
 use super::session::{Connection, Session};
 use crate::limits::PUBLISHING_BYTES_MAX;
-use crate::protocol::{Barrier, Command, Operation, PartitionSet};
+use crate::protocol::{Command, Operation, PartitionSet};
 use crate::{Publication, Qos, SessionError, mapping, retained};
 
 /// The kind of target that has not stored a publication.
@@ -242,14 +242,7 @@ impl Connection {
             }
             connection.update_pipeline(|pipeline| pipeline.resolve(number, true));
         });
-        let completion = Completion::new(None, done);
-        for lane in lanes.iter() {
-            self.channel.await_barrier(
-                &self.mqtt,
-                Barrier::Lane(lane),
-                Waiter::Shared(Rc::clone(&completion)),
-            );
-        }
+        self.channel.await_lanes(&self.mqtt, lanes, &Completion::new(None, done));
     }
 
     /// With the first retained publication, reports a revoked predecessor to the coordinators without subscribers. A

@@ -73,6 +73,12 @@ impl State {
                 } else if !matches!(command, Command::Session(..)) {
                     reply = self.relays.congested_since(relay_end).map_or(Reply::Done, Reply::Queued);
                 }
+                if command.assigns_without_session() {
+                    let lanes = self.relays.lanes_since(relay_end);
+                    if !lanes.is_empty() {
+                        reply = Reply::Assigned { is_full: must_wait, lanes: Box::new(lanes) };
+                    }
+                }
             }
             if reply != Reply::Done {
                 progress.replies.push((progress.next, reply));

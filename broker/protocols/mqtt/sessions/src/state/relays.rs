@@ -132,9 +132,14 @@ impl Relays {
         }
     }
 
+    /// Returns the lanes of the relays from `start` on.
+    pub(super) fn lanes_since(&self, start: u64) -> PartitionSet {
+        self.pending.range(start..).flat_map(|(_, pending)| pending.remaining.iter()).collect()
+    }
+
     /// Returns the longest lane of the relays from `start` on, if it is congested.
     pub(super) fn congested_since(&self, start: u64) -> Option<i32> {
-        let targets = self.pending.range(start..).flat_map(|(_, pending)| pending.remaining.iter());
+        let targets = self.lanes_since(start).iter();
         let (bytes, target) = targets.map(|target| (self.lanes[&target].bytes, target)).max()?;
         (bytes >= LANE_CONGESTED_BYTES).then_some(target)
     }

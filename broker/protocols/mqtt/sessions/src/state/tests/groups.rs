@@ -77,6 +77,19 @@ fn group_needs_no_coordinator_without_members() {
 }
 
 #[test]
+fn message_of_another_protocol_waits_only_for_the_lanes_of_its_members() {
+    let mut cluster = Cluster::new(true);
+    cluster.at(1).subscriber("a", GROUP);
+    cluster.at(2).subscriber("b", "$share/h/t");
+    cluster.settle(PartitionSet::all(3));
+    assert!(cluster.at(1).state.busy_lanes().contains(3));
+    let mut publication = message("t");
+    Arc::make_mut(&mut publication.origin).client_id.clear();
+    let reply = cluster.at(1).run(Command::Routed(Arc::new(publication), None, Assigns::Only));
+    assert_eq!(reply, Reply::Assigned { is_full: false, lanes: Box::new([1, 2].into_iter().collect()) });
+}
+
+#[test]
 fn each_group_gets_a_publication_once_however_late_its_members_are_announced() {
     for seed in 0..300 {
         let (mut cluster, mut random) = (Cluster::new(true), fastrand::Rng::with_seed(seed));
