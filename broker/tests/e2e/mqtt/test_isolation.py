@@ -1,6 +1,7 @@
 """Tests that the failure of a coordinator or of a gateway harms only the clients that depend on it."""
 
 from confluent_kafka.admin import AdminClient, NewTopic
+from pika import BasicProperties
 
 from testkit.cases import slow
 
@@ -86,6 +87,35 @@ class SharedSubscriptionsDuringOutage(MqttTest):
         self.client(by_node[3][0], clean=False, node=failing).publish(topics[-1], "late", 2)
         worker.expect("late")
         worker.expect_silence()
+
+
+@slow
+class ChangingAssigner(MqttTest):
+    nodes, settings = 3, LeaderlessCoordinator.settings
+
+    def test_amqp_messages_reach_a_member_in_order(self):
+        # The first partition with a member is the assigner.
+        new, old, gateway = (self.broker.nodes[node - 1] for node in place_coordinators(self.broker))
+        self.client(CLIENT_IDS[1][0], clean=False, node=gateway).subscribe("$share/old/jobs").disconnect()
+        worker = self.client(CLIENT_IDS[2][0], node=gateway).subscribe("$share/workers/jobs")
+        channel, persistent = self.channel(gateway), BasicProperties(delivery_mode=2)
+        channel.basic_publish("amq.topic", "jobs", b"1", persistent)
+        worker.expect("1")
+        old.stop()
+        channel.basic_publish("amq.topic", "jobs", b"2", persistent)
+        worker.expect_silence()
+        joiner = self.client(CLIENT_IDS[0][0], node=gateway).subscribe("$share/new/jobs")
+        channel.basic_publish("amq.topic", "jobs", b"3", persistent)
+        self.broker.start()
+        worker.expect("2", "3")
+
+        # A former assigner without members is not needed.
+        joiner.unsubscribe("$share/new/jobs")
+        joiner.subscribe("unrelated").disconnect()
+        new.stop()
+        channel.confirm_delivery()
+        channel.basic_publish("amq.topic", "jobs", b"4", persistent)
+        worker.expect("4")
 
 
 @slow
