@@ -68,6 +68,23 @@ impl Channel {
         }
     }
 
+    /// Like [`Self::await_lanes`], but a stalled lane counts as passed. This is for partitions without a member in this
+    /// shard's routes. One may be subscribing there, but an assigner without current routes also makes needless offers.
+    pub(super) fn await_lanes_briefly(
+        self: &Rc<Self>,
+        mqtt: &Rc<Mqtt>,
+        lanes: PartitionSet,
+        completion: &Rc<Completion>,
+    ) {
+        for lane in lanes.iter().filter(|lane| !mqtt.stalled().contains(*lane)) {
+            let (channel, mqtt, completion) = (Rc::clone(self), Rc::clone(mqtt), Rc::clone(completion));
+            crate::spawn("mqtt-barrier", async move {
+                let _ = reactor::timeout(STALL_TIMEOUT, channel.pass(&mqtt, Barrier::Lane(lane))).await;
+                Waiter::Shared(completion).resolve(Reply::Done);
+            });
+        }
+    }
+
     async fn pass(self: &Rc<Self>, mqtt: &Rc<Mqtt>, barrier: Barrier) -> Result<(), SessionError> {
         let (waiter, reply) = Waiter::future();
         self.await_barrier(mqtt, barrier, waiter);

@@ -234,7 +234,13 @@ impl Channel {
                 match (reply.map_or_else(|| otherwise.clone(), |(_, reply)| reply), waiter) {
                     (Reply::Queued(lane), waiter) => self.await_barrier(&mqtt, Barrier::Lane(lane), waiter),
                     (Reply::Assigned { lanes, .. }, Waiter::Shared(completion)) => {
-                        self.await_lanes(&mqtt, *lanes, &completion);
+                        let targets = batch
+                            .publication(self.resolved.get())
+                            .map(|it| mqtt.targets(&it.origin.vhost, &it.topic));
+                        let members = targets.unwrap_or_default().members;
+                        self.await_lanes(&mqtt, *lanes & members, &completion);
+                        self.await_lanes_briefly(&mqtt, *lanes - members, &completion);
+                        Waiter::Shared(completion).resolve(Reply::Done);
                     }
                     (reply, waiter) => waiter.resolve(reply),
                 }
