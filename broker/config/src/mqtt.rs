@@ -14,11 +14,11 @@ settings! {
         /// can serve them. By default it is the number of shards in the cluster, but at least 4 and at most 64.
         /// Cannot be changed after the first MQTT client has connected.
         "mqtt.session.partitions" => session_partitions: Option<i32> = None, check: Check::Between(1, 64);
-        /// The number of unacknowledged QoS 1 and 2 messages that one session may have; -1 means no limit. A
+        /// The number of unacknowledged QoS 1 and 2 messages that one session may have; -1 or 0 means no limit. A
         /// session at this limit misses new messages, which its publishers and other sessions do not notice.
         "mqtt.session.queued.messages.max" => session_queued_messages_max: i64 = Some("100000"),
             check: Check::AtLeast(-1), scope: Scope::ClusterWide;
-        /// The size of the unacknowledged messages of one session from which it misses new ones; -1 means no
+        /// The size of the unacknowledged messages of one session from which it misses new ones; -1 or 0 means no
         /// limit. Each message counts with its topic, its properties and about 300 more bytes.
         "mqtt.session.queued.bytes.max" => session_queued_bytes_max: i64 = Some("-1"),
             check: Check::AtLeast(-1), scope: Scope::ClusterWide;

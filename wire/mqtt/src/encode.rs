@@ -23,6 +23,8 @@ pub struct Envelope<'a> {
     pub is_duplicate: bool,
     /// The identifiers of the matching subscriptions.
     pub subscription_ids: &'a [u32],
+    /// The length of a payload that is not in memory. It replaces the length of the message's payload.
+    pub payload_bytes: Option<usize>,
 }
 
 /// Appends packets for one client to a buffer. Fields that the client's version lacks are omitted.
@@ -48,7 +50,7 @@ impl Encoder {
         let remaining = size_of::<u16>() * (1 + usize::from(has_id))
             + message.topic.len()
             + properties_bytes.map_or(0, |bytes| varint_bytes(bytes) + bytes)
-            + message.payload.len();
+            + envelope.payload_bytes.unwrap_or(message.payload.len());
         let packet_bytes = 1 + varint_bytes(remaining) + remaining;
         if packet_bytes > self.packet_bytes_max {
             return false;

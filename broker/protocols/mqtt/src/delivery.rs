@@ -95,11 +95,10 @@ impl MqttConnection {
             return 0..0;
         }
         let (publication, id) = (delivery.publication(), delivery.packet_id);
-        // The encoder uses only the length of the payload.
-        let placeholder = delivery.evicted_bytes().map(|bytes| vec![0_u8; bytes]);
+        let payload_bytes = delivery.evicted_bytes().unwrap_or(publication.payload.len());
         let message = Message {
             topic: &publication.topic,
-            payload: placeholder.as_deref().unwrap_or(&publication.payload[..]),
+            payload: &publication.payload,
             properties: publication.properties[..].into(),
             qos: delivery.qos,
             retain: delivery.retain,
@@ -109,6 +108,7 @@ impl MqttConnection {
             id,
             is_duplicate: delivery.is_duplicate,
             subscription_ids: &delivery.subscription_ids,
+            payload_bytes: delivery.evicted_bytes(),
         };
         let first = &publication.payload[..publication.payload.len().min(UNSENT_BYTES_MAX)];
         let mut is_sent = false;
@@ -127,8 +127,8 @@ impl MqttConnection {
         }
         self.mqtt.counters.sent.add(1);
         self.traffic.sent.add(1);
-        self.output.count_delivery(message.topic.len() + message.properties.len() + message.payload.len());
-        first.len()..message.payload.len()
+        self.output.count_delivery(message.topic.len() + message.properties.len() + payload_bytes);
+        first.len()..payload_bytes
     }
 
     /// Writes the rest of a long payload as fast as the client reads it. Quota throttling does not pause the write,
