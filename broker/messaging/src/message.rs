@@ -33,6 +33,7 @@ use std::ops::Range;
 
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
 use broker_metadata::messaging::rule::{Rule, Variable};
+use broker_server::record_features::key_index;
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 use smallvec::SmallVec;
@@ -52,7 +53,7 @@ use crate::limits::{
 
 /// The header with the complete topic of an MQTT message, if that is too long for a routing key. Only the broker sets it.
 pub const MQTT_TOPIC_HEADER: &str = "x-mqtt-topic";
-pub(crate) const PROPERTIES_HEADER: &str = "amqp";
+pub(crate) const PROPERTIES_HEADER: &str = key_index::AMQP_PROPERTIES_HEADER;
 const EXCHANGE_HEADER: &str = "amqp.exchange";
 const ROUTING_KEY_HEADER: &str = "amqp.key";
 pub(crate) const FORWARDED_HEADER: &str = "amqp.forwarded";

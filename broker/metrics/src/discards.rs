@@ -13,6 +13,8 @@ use reactor::metrics::Counter;
 use reactor::resource::TokenBucket;
 use tracing::warn;
 
+use crate::protocols::{ByProtocol, ClientProtocol};
+
 /// The number of pairs of a reason and a resource that a shard remembers.
 const ENTRIES_MAX: usize = 512;
 /// The length to which names are shortened. Only a group ID can be longer.
@@ -108,7 +110,7 @@ pub struct Entry {
 /// The discards of one shard since it started.
 #[derive(Debug)]
 pub struct Discards {
-    totals: [Counter; Reason::ALL.len()],
+    totals: [ByProtocol<Counter>; Reason::ALL.len()],
     /// Sorted by reason and resource, so that a lookup needs no owned key.
     entries: RefCell<Vec<Entry>>,
     warnings: TokenBucket,
@@ -118,7 +120,7 @@ pub struct Discards {
 #[derive(Debug, Clone, Default)]
 pub struct DiscardsSnapshot {
     /// The number of messages of all resources, indexed by [`Reason`].
-    pub totals: [u64; Reason::ALL.len()],
+    pub totals: [ByProtocol<u64>; Reason::ALL.len()],
     /// The entries with the highest [rank](Entry::rank).
     pub entries: Vec<Entry>,
 }
@@ -159,6 +161,16 @@ impl<'a> Resource<'a> {
             Kind::Mqtt => &["vhost"],
         };
         labels.iter().copied().zip(self.names)
+    }
+
+    /// Returns the protocol that the resource belongs to. STOMP shares all but its subscriptions with AMQP.
+    fn protocol(self) -> ClientProtocol {
+        match self.kind {
+            Kind::Topic | Kind::Group => ClientProtocol::Kafka,
+            Kind::Queue if self.names[1].starts_with("stomp-subscription-") => ClientProtocol::Stomp,
+            Kind::Queue | Kind::Exchange => ClientProtocol::Amqp,
+            Kind::Mqtt => ClientProtocol::Mqtt,
+        }
     }
 
     fn new(kind: Kind, names: [&'a str; 2]) -> Self {
@@ -226,10 +238,15 @@ impl Discards {
     /// If all replicas of a partition drop the same records, only the leader counts them. The call allocates only for
     /// a new entry or a warning.
     pub fn count(&self, reason: Reason, resource: Resource<'_>, messages: u64) {
+        self.count_for(resource.protocol(), reason, resource, messages);
+    }
+
+    /// Like [`Self::count`], but attributes the messages to `protocol` instead of the protocol of the resource.
+    pub fn count_for(&self, protocol: ClientProtocol, reason: Reason, resource: Resource<'_>, messages: u64) {
         if messages == 0 {
             return;
         }
-        self.totals[reason as usize].add(messages);
+        self.totals[reason as usize][protocol as usize].add(messages);
         let mut entries = self.entries.borrow_mut();
         let entry = find_or_insert(&mut entries, reason, resource);
         (entry.messages, entry.latest_ms) = (entry.messages.wrapping_add(messages), reactor::wall_clock_ms());
@@ -245,13 +262,23 @@ impl Discards {
 
     /// Returns the number of messages that all resources have lost for a reason.
     pub fn total(&self, reason: Reason) -> u64 {
-        self.totals[reason as usize].get()
+        self.totals[reason as usize].iter().map(Counter::get).fold(0, u64::wrapping_add)
+    }
+
+    /// Returns the number of messages that a protocol has lost, except by retention and compaction, which are the
+    /// normal end of every record.
+    pub fn total_of_protocol(&self, protocol: ClientProtocol) -> u64 {
+        let reasons =
+            Reason::ALL.iter().filter(|reason| !matches!(reason, Reason::Retention | Reason::Compaction));
+        reasons
+            .map(|reason| self.totals[*reason as usize][protocol as usize].get())
+            .fold(0, u64::wrapping_add)
     }
 
     /// Returns the current counts.
     pub fn snapshot(&self) -> DiscardsSnapshot {
         DiscardsSnapshot {
-            totals: self.totals.each_ref().map(Counter::get),
+            totals: self.totals.each_ref().map(|totals| totals.each_ref().map(Counter::get)),
             entries: self.entries.borrow().clone(),
         }
     }
@@ -290,6 +317,19 @@ mod tests {
         assert_eq!((entries.len(), discards.total(Reason::Deleted)), (ENTRIES_MAX, 4 * ENTRIES_MAX as u64));
         assert!(entries.iter().map(|entry| (entry.reason, entry.resource())).is_sorted());
         assert_eq!(entries.last().map(|entry| (entry.resource(), entry.messages)), Some((lossy, 7)));
+    }
+
+    #[test]
+    fn protocol_totals_follow_the_resource_and_omit_retention() {
+        let discards = Discards::default();
+        discards.count(Reason::Retention, Resource::topic("t"), 100);
+        discards.count(Reason::Expired, Resource::group("g", "t"), 1);
+        discards.count(Reason::Expired, Resource::queue("/", "jobs"), 2);
+        discards.count(Reason::Expired, Resource::mqtt("/"), 4);
+        discards.count(Reason::Expired, Resource::queue("/", "stomp-subscription-1"), 8);
+        discards.count_for(ClientProtocol::Stomp, Reason::Unroutable, Resource::exchange("/", "x"), 16);
+        assert_eq!(ClientProtocol::ALL.map(|protocol| discards.total_of_protocol(protocol)), [1, 2, 4, 24]);
+        assert_eq!(discards.total(Reason::Expired), 15);
     }
 
     #[test]

@@ -9,6 +9,7 @@
 pub mod activity;
 pub mod discards;
 pub mod health;
+pub mod protocols;
 pub mod queues;
 pub mod timers;
 
@@ -22,6 +23,7 @@ use wire::kafka::ApiKey;
 use wire::kafka::Str;
 
 use crate::activity::{ClusterReport, PartitionScan};
+use crate::protocols::{ByProtocol, ClientProtocol, ProtocolTraffic};
 
 /// The number of histogram buckets. Bucket `n` counts the values below `2^n` that no lower bucket counts, and
 /// the last bucket counts the rest.
@@ -97,11 +99,13 @@ pub enum CloseReason {
     Expired,
     /// The connection's produce requests waited for replicas while holding memory that others needed.
     Backlog,
+    /// The connection's user was disabled or deleted.
+    Revoked,
 }
 
 impl CloseReason {
     /// All close reasons.
-    pub const ALL: [CloseReason; 9] = [
+    pub const ALL: [CloseReason; 10] = [
         CloseReason::ConnectionsPerIpMax,
         CloseReason::Idle,
         CloseReason::Stuck,
@@ -111,6 +115,7 @@ impl CloseReason {
         CloseReason::Authentication,
         CloseReason::Expired,
         CloseReason::Backlog,
+        CloseReason::Revoked,
     ];
 
     /// Returns the metric label for this reason.
@@ -125,6 +130,7 @@ impl CloseReason {
             CloseReason::Authentication => "login",
             CloseReason::Expired => "login_expired",
             CloseReason::Backlog => "backlog",
+            CloseReason::Revoked => "revoked",
         }
     }
 }
@@ -332,6 +338,7 @@ reactor::metrics! {
         latencies: Latencies,
         errors: RefCell<BTreeMap<(ApiKey, i16), u64>>,
         closed: [Counter; CloseReason::ALL.len()],
+        protocols: ByProtocol<ProtocolTraffic<Counter>>,
     }
     /// A point-in-time copy of [`Metrics`].
     #[derive(Debug, Clone, Default)]
@@ -343,6 +350,8 @@ reactor::metrics! {
             metrics.errors.borrow().iter().map(|((key, code), count)| (*key, *code, *count)).collect();
         /// The number of closed connections, indexed by [`CloseReason`].
         closed: [u64; CloseReason::ALL.len()] = metrics.closed.each_ref().map(Counter::get);
+        /// The traffic of each protocol.
+        protocols: ByProtocol<ProtocolTraffic<u64>> = metrics.traffic_by_protocol();
     }
 }
 
@@ -390,6 +399,19 @@ impl Metrics {
     /// Records that the broker rejected or closed a connection.
     pub fn record_close(&self, reason: CloseReason) {
         self.closed[reason as usize].add(1);
+    }
+
+    /// Returns the traffic counters of a protocol.
+    #[inline]
+    pub fn traffic(&self, protocol: ClientProtocol) -> &ProtocolTraffic<Counter> {
+        &self.protocols[protocol as usize]
+    }
+
+    fn traffic_by_protocol(&self) -> ByProtocol<ProtocolTraffic<u64>> {
+        let mut totals = self.protocols.each_ref().map(ProtocolTraffic::snapshot);
+        totals[ClientProtocol::Kafka as usize].bytes_out =
+            self.read_memory_bytes.get().wrapping_add(self.read_file_bytes.get());
+        totals
     }
 
     /// Returns a snapshot of the counters.

@@ -24,6 +24,7 @@ use broker_config::store::RecordValidation;
 use broker_metadata::client_quotas::Quota;
 use broker_metadata::view::{AccessError, Operation, PartitionAccess, TopicRef};
 use broker_metrics::activity::Traffic;
+use broker_metrics::protocols::ClientProtocol;
 use broker_shard::budgets::permit::RequestPermit;
 use broker_shard::budgets::producer_rate::ProducerRate;
 use broker_shard::budgets::validation_limiter::{Overloaded, ValidationBudget, WorkSize};
@@ -363,7 +364,7 @@ impl<'a> Staging<'a> {
         let source = BatchSource { stream, has_evicted: false, oversize_policy, client_key, weight, acks };
         match in_order::append(self.context, &partition, &prepared, source).await {
             Ok(appended) => {
-                record_append_metrics(self.context, &partition, &prepared, appended);
+                record_produce_metrics(self.context, &partition, &prepared, appended);
                 Slot::Local { partition, appended }
             }
             Err(error) => {
@@ -499,6 +500,20 @@ impl Slot {
             Slot::Done(Ok(_)) | Slot::Local { .. } => 0,
         }
     }
+}
+
+/// Like [`record_append_metrics`], for a batch from a Kafka producer.
+fn record_produce_metrics(
+    context: &Context,
+    partition: &Partition,
+    batch: &PreparedBatch,
+    appended: AppendHandle,
+) {
+    if !appended.is_duplicate {
+        let traffic = context.shard.metrics.traffic(ClientProtocol::Kafka);
+        traffic.count_published(batch.header.record_count.max(0) as u64, batch.bytes.len());
+    }
+    record_append_metrics(context, partition, batch, appended);
 }
 
 /// Updates the append metrics. Duplicates are not counted.

@@ -5,8 +5,9 @@
 //! requests only read the latest results, so they cause no work.
 
 mod local;
+mod traffic;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use broker_controller::cluster::messages::QuorumStatus;
 use broker_metadata::image::MetadataImage;
 use broker_metrics::activity::{ClusterReport, HistorySample, NodeReport, PartitionScan};
 use broker_metrics::health::{Facts, NodeFacts, NodeState, PartitionFacts, PartitionTallies};
+use broker_metrics::protocols::ByProtocol;
 use broker_shard::rpc::NodeReportRequest;
 use broker_shard::traffic::PartitionScanner;
 use reactor::metrics::Gauge;
@@ -46,6 +48,8 @@ pub struct Monitor {
     pub stalled_links: Gauge,
     scan: RefCell<Arc<PartitionScan>>,
     node: RefCell<Option<NodeReport>>,
+    /// The activity of each protocol on this node. Only [`MONITOR_SHARD`] has it.
+    protocols: Cell<ByProtocol<traffic::ProtocolActivity>>,
     cluster: RefCell<Option<Arc<ClusterReport>>>,
 }
 
@@ -66,8 +70,9 @@ impl Monitor {
     }
 }
 
-/// Starts the monitoring tasks of a shard.
+/// Starts the monitoring tasks of a shard, and registers the operation `traffic/status`.
 pub fn spawn(context: &Rc<Context>) {
+    context.operations.register("traffic", Rc::new(traffic::Admin));
     reactor::spawn(Priority::Background, "partition-scan", scan_partitions(Rc::clone(context))).detach();
     if context.shard.index == MONITOR_SHARD {
         reactor::spawn(Priority::Background, "health", watch_cluster(Rc::clone(context))).detach();

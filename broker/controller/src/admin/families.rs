@@ -270,7 +270,8 @@ pub(super) const FAMILIES: &[Family] = &[
              traffic for `connections.max.idle.ms`); `stuck` (a partial request made no progress for \
              a minute); `malformed` (invalid Kafka protocol); `tls`, `login`, `login_expired` (the \
              log gives the reason); `crowd` (file descriptors ran low, and its address held the most, \
-             at least an eighth); `backlog` (too many of its batches were waiting for replicas)",
+             at least an eighth); `backlog` (too many of its batches were waiting for replicas); \
+             `revoked` (its user was disabled or deleted)",
             alert_hint: "`backlog` grows: look for a slow node. `crowd` grows: raise LimitNOFILE or set \
              `max.connections.per.ip`. `malformed` or `stuck` grows: find the peer in the log, which \
              has at most ten such lines per second and shard and counts the suppressed ones",

@@ -18,7 +18,6 @@ mod backup_families;
 mod cluster_families;
 mod console;
 mod console_client;
-mod discard_families;
 mod families;
 mod joining;
 mod listener;
@@ -30,6 +29,7 @@ mod queue_families;
 mod sessions;
 mod stream;
 mod timer_families;
+mod traffic_families;
 
 use std::io;
 use std::net::SocketAddr;

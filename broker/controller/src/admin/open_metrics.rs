@@ -16,11 +16,11 @@ use storage::StoreStats;
 use super::amqp_families::AMQP_FAMILIES;
 use super::backup_families::BACKUP_FAMILIES;
 use super::cluster_families::CLUSTER_FAMILIES;
-use super::discard_families::DISCARD_FAMILIES;
 use super::families::{FAMILIES, Family, Reader, Scrape, Series, by_shard, sum, unlabeled};
 use super::namespace_families::NAMESPACE_FAMILIES;
 use super::queue_families::QUEUE_FAMILIES;
 use super::timer_families::TIMER_FAMILIES;
+use super::traffic_families::TRAFFIC_FAMILIES;
 
 /// One microsecond in seconds.
 const MICRO: f64 = 1e-6;
@@ -103,7 +103,7 @@ fn families() -> impl Iterator<Item = &'static Family> {
         QUEUE_FAMILIES,
         AMQP_FAMILIES,
         TIMER_FAMILIES,
-        DISCARD_FAMILIES,
+        TRAFFIC_FAMILIES,
     ]
     .into_iter()
     .flatten()

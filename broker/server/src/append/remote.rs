@@ -24,7 +24,7 @@ use wire::kafka::reserved_headers::ReservedHeaders;
 
 use super::call::ProduceCall;
 use super::in_order::{self, BatchSource};
-use super::{AppendFailure, AppendResult, AppendSuccess, record_append_metrics};
+use super::{AppendFailure, AppendResult, AppendSuccess, record_produce_metrics};
 use crate::client_keys::scheduling_group_for;
 use crate::context::Context;
 use crate::limits;
@@ -125,7 +125,7 @@ async fn stage(context: &Rc<Context>, call: ProduceCall, yield_budget: &mut Yiel
         };
         let appended = in_order::append(context, &partition, &batch, source).await;
         let appended =
-            appended.inspect(|appended| record_append_metrics(context, &partition, &batch, *appended));
+            appended.inspect(|appended| record_produce_metrics(context, &partition, &batch, *appended));
         staged.push(Some((partition, appended)));
     }
     // This task also serves other clients.

@@ -4,11 +4,13 @@ use std::rc::Rc;
 
 use broker_config::ids::ShardId;
 use broker_metadata::shared_settings::shared_settings;
-use broker_metrics::activity::{Activity, LatencyBuckets, NodeReport, Traffic};
+use broker_metrics::activity::{Activity, LatencyBuckets, NodeReport};
 use broker_metrics::health::StorageFaults;
+use broker_metrics::protocols::{ByProtocol, ClientProtocol};
 use reactor::Instant;
 use wire::kafka::ApiKey;
 
+use super::traffic::{ProtocolActivity, ProtocolCounters};
 use crate::context::Context;
 use crate::join::join_all;
 
@@ -25,7 +27,7 @@ pub(super) struct LocalReporter {
 
 /// The counters of one shard since startup.
 struct ShardCounters {
-    traffic: Traffic,
+    protocols: ByProtocol<ProtocolCounters>,
     cpu_us: u64,
     produce_latency: LatencyBuckets,
     fsync_latency: LatencyBuckets,
@@ -45,7 +47,9 @@ impl LocalReporter {
             storage.merge(&faults);
         }
         if let Some((started_at, before)) = self.baseline.take_if(|_| is_sample_due) {
-            self.activity = activity_since(started_at, &before, &counters);
+            let (activity, protocols) = activity_since(started_at, &before, &counters);
+            self.activity = activity;
+            context.monitor.protocols.set(protocols);
         }
         self.baseline.get_or_insert((reactor::now(), counters));
         let image = context.shard.image();
@@ -67,11 +71,10 @@ fn read_shard(context: &Context) -> (ShardCounters, StorageFaults) {
     let (metrics, store) = (context.shard.metrics.snapshot(), context.shard.store.stats());
     let produce = metrics.latencies.iter().find(|(key, _)| *key == ApiKey::Produce);
     let counters = ShardCounters {
-        traffic: Traffic {
-            bytes_in: metrics.appended_bytes,
-            records_in: metrics.appended_records,
-            bytes_out: metrics.read_memory_bytes.wrapping_add(metrics.read_file_bytes),
-        },
+        protocols: ClientProtocol::ALL.map(|protocol| ProtocolCounters {
+            traffic: metrics.protocols[protocol as usize],
+            discarded: context.shard.discards.total_of_protocol(protocol),
+        }),
         cpu_us: reactor::stats().cpu_us,
         produce_latency: produce.map(|(_, latency)| latency.buckets).unwrap_or_default(),
         fsync_latency: store.commits.latency_us_log2,
@@ -93,16 +96,26 @@ fn read_shard(context: &Context) -> (ShardCounters, StorageFaults) {
     (counters, faults)
 }
 
-fn activity_since(started_at: Instant, before: &[ShardCounters], after: &[ShardCounters]) -> Activity {
+fn activity_since(
+    started_at: Instant,
+    before: &[ShardCounters],
+    after: &[ShardCounters],
+) -> (Activity, ByProtocol<ProtocolActivity>) {
+    let mut protocols = ByProtocol::<ProtocolActivity>::default();
     let (mut activity, elapsed) = (Activity::default(), started_at.elapsed());
     for (before, after) in before.iter().zip(after) {
-        activity.rates += after.traffic.rates_since(before.traffic, elapsed);
+        for (index, protocol) in protocols.iter_mut().enumerate() {
+            protocol.add_shard(&before.protocols[index], &after.protocols[index], elapsed);
+        }
         let cpu_us = after.cpu_us.saturating_sub(before.cpu_us);
         activity.core_loads.push((cpu_us as f32 / elapsed.as_micros().max(1) as f32).min(1.0));
         add_increase(&mut activity.produce_latency, &before.produce_latency, &after.produce_latency);
         add_increase(&mut activity.fsync_latency, &before.fsync_latency, &after.fsync_latency);
     }
-    activity
+    for protocol in &protocols {
+        activity.rates += protocol.rates();
+    }
+    (activity, protocols)
 }
 
 fn add_increase(sum: &mut LatencyBuckets, before: &LatencyBuckets, after: &LatencyBuckets) {

@@ -1,6 +1,7 @@
 //! The keys by which a record can be found. This module does no I/O.
 
 use siphasher::sip::SipHasher13;
+use wire::amqp::properties::Properties;
 use wire::kafka::hidden::{Mark, origin_offset};
 use wire::kafka::record_batch::BatchHeader;
 use wire::kafka::record_view::RecordView;
@@ -8,12 +9,15 @@ use wire::kafka::reserved_headers::{KEYS, MESSAGE_ID};
 
 use crate::limits::HEADER_KEYS_PER_RECORD_MAX;
 
+/// The header in which a record keeps the encoded properties of an AMQP, MQTT or STOMP message.
+pub const AMQP_PROPERTIES_HEADER: &str = "amqp";
+
 /// Something by which records can be found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Key<'a> {
     /// The key of a record, or one of the space-separated words of its `x-keys` header.
     Record(&'a [u8]),
-    /// The value of a record's `x-msg-id` header.
+    /// The value of a record's `x-msg-id` header, or its AMQP property `message_id`.
     MessageId(&'a [u8]),
     /// The message ID of a delayed record or half message, which its copy, its duplicates and commands may share.
     Original(&'a [u8]),
@@ -25,12 +29,14 @@ impl<'a> Key<'a> {
     /// Calls `visit` with each key of a record of the batch with `header`.
     #[inline]
     pub(super) fn for_each(header: &BatchHeader, record: &RecordView<'a>, mut visit: impl FnMut(Self)) {
-        let (mut words, mut message_id) = (None, None);
+        let (mut words, mut message_id, mut amqp_id) = (None, None, None);
         for (name, value) in record.headers() {
             if name == KEYS.as_bytes() {
                 words = value;
             } else if name == MESSAGE_ID.as_bytes() {
                 message_id = value;
+            } else if name == AMQP_PROPERTIES_HEADER.as_bytes() && amqp_id.is_none() {
+                amqp_id = value.and_then(|encoded| Properties::parse(encoded).ok()?.message_id);
             }
         }
         if let Some(key) = record.key {
@@ -39,6 +45,9 @@ impl<'a> Key<'a> {
         if let Some(words) = words {
             let words = words.split(|byte| *byte == b' ').filter(|word| !word.is_empty());
             words.take(HEADER_KEYS_PER_RECORD_MAX).for_each(|word| visit(Self::Record(word)));
+        }
+        if let Some(id) = amqp_id.filter(|id| !id.is_empty() && amqp_id != message_id) {
+            visit(Self::MessageId(id));
         }
         let mark = Mark::of(header, record);
         if let Some(id) = message_id.filter(|id| !id.is_empty()) {

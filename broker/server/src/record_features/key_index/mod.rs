@@ -39,10 +39,10 @@ use crate::context::Context;
 use crate::limits;
 use crate::record_features::log_cache::{self, CacheFiles};
 use contents::{Candidates, Contents};
-pub use key::Key;
+pub use key::{AMQP_PROPERTIES_HEADER, Key};
 pub use lookup::{Found, Lookup, find};
 
-const FILES: CacheFiles = CacheFiles { name: "keys", format: 1 };
+const FILES: CacheFiles = CacheFiles { name: "keys", format: 2 };
 
 /// The key indexes of the replicas on one shard.
 pub struct KeyIndexes {

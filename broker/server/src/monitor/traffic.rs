@@ -1,0 +1,127 @@
+//! Serves `traffic/status`, the traffic and discards of each protocol in the whole cluster (decision 0108).
+//!
+//! The figures are gathered on request, because a new field in a node's report would break rolling upgrades.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+use broker_metrics::activity::Rates;
+use broker_metrics::protocols::{ByProtocol, ClientProtocol, ProtocolTraffic};
+use futures_util::future::LocalBoxFuture;
+use serde_json::{Value, json};
+
+use crate::context::Context;
+use crate::join::join_all;
+use crate::limits::NODE_REPORT_TIMEOUT;
+use crate::operations::{self, Feature, Reply, Request};
+use crate::rpc;
+
+/// The counters of one protocol on one shard since startup.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ProtocolCounters {
+    pub(super) traffic: ProtocolTraffic<u64>,
+    /// The discarded messages, except for retention and compaction.
+    pub(super) discarded: u64,
+}
+
+/// The activity of one protocol during the last sampling interval.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct ProtocolActivity {
+    per_second: ProtocolTraffic<f64>,
+    discards_per_second: f64,
+    /// The sum of [`ProtocolCounters::discarded`] at the end of the interval.
+    discarded: u64,
+}
+
+/// The operations `traffic/*`.
+pub(super) struct Admin;
+
+impl ProtocolActivity {
+    /// Adds the growth of one shard's counters during an interval of length `elapsed`.
+    pub(super) fn add_shard(
+        &mut self,
+        before: &ProtocolCounters,
+        after: &ProtocolCounters,
+        elapsed: Duration,
+    ) {
+        let rate = |read: fn(&ProtocolCounters) -> u64| {
+            read(after).wrapping_sub(read(before)) as f64 / elapsed.as_secs_f64().max(f64::EPSILON)
+        };
+        self.per_second.messages_in += rate(|it| it.traffic.messages_in);
+        self.per_second.messages_out += rate(|it| it.traffic.messages_out);
+        self.per_second.bytes_in += rate(|it| it.traffic.bytes_in);
+        self.per_second.bytes_out += rate(|it| it.traffic.bytes_out);
+        self.discards_per_second += rate(|it| it.discarded);
+        self.discarded = self.discarded.saturating_add(after.discarded);
+    }
+
+    /// Returns the protocol's share of the node's traffic.
+    pub(super) fn rates(&self) -> Rates {
+        let ProtocolTraffic { messages_in, bytes_in, bytes_out, .. } = self.per_second;
+        Rates { bytes_in: bytes_in as f32, records_in: messages_in as f32, bytes_out: bytes_out as f32 }
+    }
+
+    /// Adds a row that [`describe`] has returned on any node.
+    fn add_node(&mut self, row: &Value) {
+        let rate = |name: &str| row[name].as_f64().unwrap_or(0.0);
+        self.per_second.messages_in += rate("messages_in");
+        self.per_second.messages_out += rate("messages_out");
+        self.per_second.bytes_in += rate("bytes_in");
+        self.per_second.bytes_out += rate("bytes_out");
+        self.discards_per_second += rate("discards");
+        self.discarded = self.discarded.saturating_add(row["discarded"].as_u64().unwrap_or(0));
+    }
+}
+
+impl Feature for Admin {
+    fn serve(self: Rc<Self>, request: Request) -> LocalBoxFuture<'static, Reply> {
+        Box::pin(async move {
+            if request.action == "status" {
+                Ok(status(&request.context).await)
+            } else {
+                Err(request.unknown_action())
+            }
+        })
+    }
+
+    fn serve_peer(self: Rc<Self>, request: Request) -> LocalBoxFuture<'static, Reply> {
+        Box::pin(async move { Ok(describe(&request.context.monitor.protocols.get())) })
+    }
+}
+
+/// Returns the sums of all live nodes, and the live nodes whose figures are missing.
+async fn status(context: &Rc<Context>) -> Value {
+    let (mut sums, mut missing) = (ByProtocol::<ProtocolActivity>::default(), BTreeSet::new());
+    // A node that hangs must not delay `corelane status` for the usual timeout of operations.
+    let calls = rpc::live_nodes(context).into_iter().map(|to| async move {
+        let body = Value::Null;
+        let call = operations::call(context, to, "traffic/status", &body);
+        (to, reactor::timeout(NODE_REPORT_TIMEOUT, call).await)
+    });
+    for (from, reply) in join_all(calls).await {
+        let Ok(Ok(Value::Array(rows))) = reply else {
+            missing.insert(from.node.0);
+            continue;
+        };
+        for (sum, row) in sums.iter_mut().zip(&rows) {
+            sum.add_node(row);
+        }
+    }
+    json!({ "protocols": describe(&sums), "missing_nodes": missing })
+}
+
+fn describe(protocols: &ByProtocol<ProtocolActivity>) -> Value {
+    let rows = ClientProtocol::ALL.into_iter().zip(protocols).map(|(protocol, activity)| {
+        json!({
+            "protocol": protocol.name(),
+            "messages_in": activity.per_second.messages_in,
+            "messages_out": protocol.counts_deliveries().then_some(activity.per_second.messages_out),
+            "bytes_in": activity.per_second.bytes_in,
+            "bytes_out": activity.per_second.bytes_out,
+            "discards": activity.discards_per_second,
+            "discarded": activity.discarded,
+        })
+    });
+    rows.collect()
+}
