@@ -1,6 +1,7 @@
 //! The `corelane` binary: the broker and its command-line client.
 #![forbid(unsafe_code)]
 
+mod console_files;
 mod disks;
 
 use std::process::ExitCode;
@@ -16,6 +17,7 @@ fn main() -> ExitCode {
     match command.unwrap_or(Command::Serve(serve)) {
         Command::Serve(mut serve) => {
             serve.set.extend(json.then(|| "log.format=json".to_owned()));
+            serve::install_console_files(console_files::FILES);
             let run = if serve.check { serve::check } else { serve::run };
             run(&serve.sources(), broker_bucket_stores::open)
         }

@@ -79,6 +79,8 @@ pub enum Check {
     NotEmpty,
     /// The value must be a [`Filter`].
     Filter,
+    /// A [log level](crate::log_level), optionally per module.
+    LogLevel,
 }
 
 /// The level at which a setting is configured, and whether it can be updated dynamically.
@@ -234,6 +236,7 @@ impl Definition {
             Check::EachOf(choices) if !elements(text).all(|element| choices.contains(&element)) => {
                 Err(format!("String must be one of: {}", choices.join(", ")))
             }
+            Check::LogLevel => crate::log_level::check(text),
             Check::Filter => {
                 Filter::parse(text.trim()).map(drop).map_err(|error| format!("The filter is invalid {error}"))
             }
@@ -258,6 +261,7 @@ impl Definition {
         let description = match (self.kind, self.check) {
             (_, Check::OneOf(choices)) => format!("one of {}", self.supported_choices(choices)),
             (_, Check::EachOf(choices)) => format!("a list of {}", self.supported_choices(choices)),
+            (_, Check::LogLevel) => "a list of LEVEL and MODULE=LEVEL".to_owned(),
             (_, Check::Filter) => "a tag expression or an SQL92 selector".to_owned(),
             (Kind::Boolean, _) => "true or false".to_owned(),
             (Kind::Int, Check::AtLeast(min)) => format!("an integer from {min} to {}", i32::MAX),

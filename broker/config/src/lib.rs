@@ -32,6 +32,7 @@ pub mod limits;
 pub mod listener;
 pub mod load;
 pub mod log;
+pub mod log_level;
 pub mod memory;
 pub mod mqtt;
 pub mod network;
@@ -54,6 +55,7 @@ pub mod topic_config;
 mod topology;
 pub mod transaction;
 pub mod units;
+pub mod web;
 pub mod websocket;
 
 use std::borrow::Cow;

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::net::{Ipv6Addr, SocketAddr, ToSocketAddrs as _};
 
-use crate::definition::{Check, choice, settings};
+use crate::definition::{Check, Scope, choice, settings};
 use crate::listener::{UNRESOLVED_HOST, choose_bind_address};
 
 choice! {
@@ -43,7 +43,7 @@ settings! {
         /// default with RabbitMQ's configuration files.
         /// open: also anyone who can reach the admin port; they act as a local client, with the
         /// permissions of the authenticated user if the listener requires authentication. off: the console is
-        /// disabled.
+        /// disabled. The admin API under /v1 admits the same clients as the console on the admin port.
         "console" => console: ConsoleAccess = Some("loopback"), check: Check::OneOf(ConsoleAccess::WORDS);
         /// The listener that the console connects to. Defaults to the first SASL listener, or else the first
         /// listener.
@@ -70,8 +70,9 @@ settings! {
         /// The log format: text for human-readable lines, or json for one JSON object per line.
         "log.format" => log_format: LogFormat = Some("text"), check: Check::OneOf(LogFormat::WORDS);
         /// The log level: error, warn, info, debug or trace. Levels can be set per module, as in
-        /// info,broker_server::net=debug. The RUST_LOG environment variable takes precedence.
-        "log.level" => log_level: String = Some("info"), check: Check::NotEmpty;
+        /// info,broker_server::net=debug. The RUST_LOG environment variable overrides the startup value. A dynamic
+        /// value overrides both, and always enables the audit log.
+        "log.level" => log_level: String = Some("info"), check: Check::LogLevel, scope: Scope::ClusterWide;
     }
 }
 

@@ -32,6 +32,8 @@ pub struct DynamicSettings {
     pub backup: BackupSettings,
     /// The limits and rules of MQTT sessions.
     pub mqtt: MqttSettings,
+    /// The value of `log.level`, if it has been set dynamically.
+    pub log_level: Option<String>,
 }
 
 impl DynamicSettings {
@@ -40,9 +42,9 @@ impl DynamicSettings {
     /// # Errors
     /// Fails if a stored value does not parse, for example one written by a newer version.
     pub fn resolve(layers: Layers<'_>) -> Result<Self, InvalidValue> {
+        let changed = |name: &'static str| layers.node.get(name).or_else(|| layers.cluster.get(name));
         let lookup = |name: &'static str| {
-            let changed = layers.node.get(name).or_else(|| layers.cluster.get(name));
-            changed.map(String::as_str).or_else(|| layers.startup.text(name)).map(Cow::Borrowed)
+            changed(name).map(String::as_str).or_else(|| layers.startup.text(name)).map(Cow::Borrowed)
         };
         Ok(Self {
             network: NetworkSettings::read(lookup)?,
@@ -51,6 +53,7 @@ impl DynamicSettings {
             store: StoreSettings::read(lookup)?,
             backup: BackupSettings::read(lookup)?,
             mqtt: MqttSettings::read(lookup)?,
+            log_level: changed(crate::log_level::NAME).cloned(),
         })
     }
 }

@@ -218,11 +218,8 @@ pub fn group(image: &MetadataImage, id: &str) -> Vec<DescribedConfig> {
 
 /// Describes the broker's only logger, `root`, with the most verbose level enabled for any module.
 pub fn loggers() -> Vec<DescribedConfig> {
-    const ROOT: Definition = Definition {
-        name: "root",
-        doc: "The most verbose level enabled by log.level, which is read at startup.",
-        ..Definition::BASE
-    };
+    const ROOT: Definition =
+        Definition { name: "root", doc: "The most verbose level enabled by log.level.", ..Definition::BASE };
     let level = LevelFilter::current().into_level().map_or("OFF", |level| level.as_str());
     vec![config_entry(&ROOT, Some(level.to_owned()), ConfigSource::Logger, Vec::new())]
 }

@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 
 pub mod limits;
+mod log_level;
 mod machine;
 pub mod serve;
 pub mod start;

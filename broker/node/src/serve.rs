@@ -22,6 +22,7 @@ use broker_bucket::OpenBucket;
 use broker_config::listener::{Addresses, Listener, Service};
 use broker_config::operation::ConsoleAccess;
 use broker_config::{BrokerConfig, ConfigError, LoadedConfig, Sources, absolute_path};
+pub use broker_controller::admin::{ConsoleFile, install_console_files};
 use reactor::{SyncMethod, signal};
 use tracing::{Level, error, info, warn};
 
@@ -42,12 +43,11 @@ pub fn run(sources: &Sources, open_bucket: OpenBucket) -> ExitCode {
     let started = Instant::now();
     abort_on_panic();
     let loaded = sources.load().and_then(|loaded| Machine::detect().adapt(loaded));
-    let (style, logging) = match &loaded {
+    let style = match &loaded {
         Ok(loaded) => logging::init(Some(&loaded.config.operation)),
         Err(_) => logging::init(sources.operation().as_ref()),
     };
     let loaded = loaded.map_err(StartupFailure::from);
-    let loaded = loaded.and_then(|loaded| logging.map_err(StartupFailure::configuration).map(|()| loaded));
     match loaded.and_then(|loaded| start(loaded, style, open_bucket)) {
         Ok((broker, config, signals)) => {
             print_banner(&broker, &config, started);
@@ -144,7 +144,6 @@ pub fn check(sources: &Sources, open_bucket: OpenBucket) -> ExitCode {
     let machine = Machine::detect();
     let loaded = sources.load().and_then(|loaded| machine.adapt(loaded));
     let checked = loaded.map_err(StartupFailure::from).and_then(|mut loaded| {
-        logging::filter(&loaded.config.operation.log_level).map_err(StartupFailure::configuration)?;
         // Like a start, the check opens all files of a commit log at once.
         let _ = reactor::process::raise_descriptor_limit();
         loaded.warnings.extend(Broker::prepare(&mut loaded.config)?);

@@ -18,13 +18,12 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Stdio;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use axum::body::Bytes;
 use axum::extract::{ConnectInfo, DefaultBodyLimit, Request, State};
-use axum::http::uri::Authority;
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
@@ -35,6 +34,7 @@ use broker_config::authorizer::Authorizer;
 use broker_config::listener::Addresses;
 use broker_config::operation::ConsoleAccess;
 use broker_config::security::{ADMIN_PORT, ClientAuth};
+use broker_config::web::WebHeaders;
 use broker_config::{BrokerConfig, ConfigError};
 use broker_metrics::activity::{ClusterReport, HistorySample, Rates};
 use broker_security::auth::certificates::Certificates;
@@ -54,19 +54,9 @@ use crate::limits::{
     CONSOLE_PERMIT_TIMEOUT,
 };
 
-macro_rules! files {
-    ($($kind:literal: $($name:literal),+;)+) => {
-        &[$($((concat!("/console/", $name), $kind, include_str!(concat!("../../../tools/console/", $name))),)+)+]
-    };
-}
+static FILES: OnceLock<&'static [ConsoleFile]> = OnceLock::new();
 
-const PAGE: &str = include_str!("../../../tools/console/index.html");
-pub(super) const FILES: &[(&str, &str, &str)] = files! {
-    "image/svg+xml": "icon.svg";
-    "text/css": "style.css";
-    "text/javascript": "main.js", "call.js", "view.js", "action.js", "overview.js", "topics.js", "records.js", "query.js", "timers.js", "tiering.js", "groups.js", "queues.js", "dead-letters.js", "discards.js", "nodes.js", "settings.js", "health.js", "clients.js", "backups.js", "functions.js", "links.js", "namespaces.js", "mqtt.js", "amqp.js", "amqp-actions.js", "amqp-messages.js";
-};
-const SECURITY_HEADERS: [(&str, &str); 3] = [
+pub(super) const SECURITY_HEADERS: [(&str, &str); 3] = [
     (
         "content-security-policy",
         "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
@@ -82,10 +72,30 @@ const RECENT_IDS_MAX: usize = 1024;
 const SMALL_OUTPUT_BYTES: usize = 32 << 10;
 const OTHER_ENDPOINTS_HINT: &str = "This port also serves /metrics, /health/live and /health/ready.";
 
+/// A static file of the console.
+#[derive(Debug)]
+pub struct ConsoleFile {
+    /// The path in the URL.
+    pub path: &'static str,
+    /// The value of the `Content-Type` header.
+    pub content_type: &'static str,
+    /// The contents.
+    pub text: &'static str,
+}
+
+/// Sets the files that the console serves. Call it once, before the broker starts.
+pub fn install_console_files(files: &'static [ConsoleFile]) {
+    let _ = FILES.set(files);
+}
+
+pub(super) fn files() -> &'static [ConsoleFile] {
+    FILES.get().copied().unwrap_or_default()
+}
+
 /// The console's state, including how its commands reach the broker's listener.
 #[derive(Debug)]
 pub struct Console {
-    access: ConsoleAccess,
+    pub(super) access: ConsoleAccess,
     /// Whether management listeners serve the console too.
     pub(super) is_forwarded: bool,
     /// Maps each advertised address to the address that is reachable locally. They differ in a container.
@@ -109,9 +119,9 @@ pub(super) struct Forwarded {
 
 /// A response body. A large one holds its concurrency permit until it is sent. Unauthenticated clients can
 /// only produce small ones.
-struct ResponseBody {
-    bytes: Vec<u8>,
-    _permit: Option<OwnedSemaphorePermit>,
+pub(super) struct ResponseBody {
+    pub(super) bytes: Vec<u8>,
+    pub(super) _permit: Option<OwnedSemaphorePermit>,
 }
 
 impl AsRef<[u8]> for ResponseBody {
@@ -189,11 +199,12 @@ impl Console {
             about["management"] = forwarded.is_some().into();
             std::future::ready(about.to_string())
         };
-        let file = |router: Router<_>, &(path, kind, text): &(&'static str, &'static str, &'static str)| {
-            router.route(path, get(async move || ([(header::CONTENT_TYPE, kind)], text)))
+        let add = |router: Router<_>, &ConsoleFile { path, content_type, text }: &ConsoleFile| {
+            router.route(path, get(async move || ([(header::CONTENT_TYPE, content_type)], text)))
         };
-        let files = FILES.iter().chain(&[("/", "text/html; charset=utf-8", PAGE)]).fold(Router::new(), file);
-        files
+        files()
+            .iter()
+            .fold(Router::new(), add)
             .route("/console/about", get(describe))
             .route("/console/health", from_report(describe_health))
             .route("/console/history", from_report(describe_history))
@@ -203,10 +214,16 @@ impl Console {
             .with_state(self)
     }
 
-    /// Runs a command and returns its exit code, or `None` if it printed too much.
-    async fn run(
+    /// Waits for the right to run a command. Returns `None` if too many are running.
+    pub(super) async fn acquire_permit(&self) -> Option<OwnedSemaphorePermit> {
+        timeout(CONSOLE_PERMIT_TIMEOUT, Arc::clone(&self.permits).acquire_owned()).await.ok()?.ok()
+    }
+
+    /// Runs `{"call":…}` for the console or `{"http":…}` for the admin API. Returns the exit code, or `None` if the
+    /// command printed too much.
+    pub(super) async fn run(
         &self,
-        call: &Value,
+        mut task: Value,
         stdout_bytes: &mut Vec<u8>,
         stderr_bytes: &mut Vec<u8>,
     ) -> io::Result<Option<i32>> {
@@ -215,9 +232,13 @@ impl Console {
         let trusted = tokio::task::spawn_blocking(read).await?.map_or(Value::Null, |certificates| {
             certificates.iter().map(|certificate| BASE64_STANDARD.encode(certificate)).collect()
         });
-        let way = json!({ "detours": self.address_map, "trusted": trusted, "registry": self.registry });
-        let header_line = json!({ "way": way, "call": call });
-        let input = format!("{header_line}\n{}", call["input"].as_str().unwrap_or_default());
+        task["way"] = json!({
+            "detours": self.address_map,
+            "trusted": trusted,
+            "registry": self.registry,
+            "mechanisms": self.mechanisms,
+        });
+        let input = format!("{task}\n{}", task["call"]["input"].as_str().unwrap_or_default());
         // Run this same binary, even if its file has been replaced.
         let mut command = tokio::process::Command::new("/proc/self/exe");
         command.arg0("corelane").arg("console-call").env_clear().kill_on_drop(true);
@@ -269,7 +290,9 @@ async fn guard(State(console): State<Arc<Console>>, request: Request, next: Next
             "The console is available only to browsers on this machine, at localhost: use ssh -L \
              9644:localhost:9644, or see console=open in docs/guides/console.md."
         }
-        ConsoleAccess::Open if is_direct && console.mechanisms.is_empty() && host_ip(headers).is_none() => {
+        ConsoleAccess::Open
+            if is_direct && console.mechanisms.is_empty() && web(headers).host_address().is_none() =>
+        {
             "Without authentication, the console accepts only localhost or an IP address as the host, \
              to prevent DNS rebinding."
         }
@@ -287,20 +310,16 @@ async fn guard(State(console): State<Arc<Console>>, request: Request, next: Next
 
 /// Returns whether a request is local: not forwarded by a proxy, and not addressed to a DNS name that
 /// resolves here (DNS rebinding).
-fn is_local_request(from: SocketAddr, headers: &HeaderMap) -> bool {
+pub(super) fn is_local_request(from: SocketAddr, headers: &HeaderMap) -> bool {
     from.ip().to_canonical().is_loopback()
-        && host_ip(headers).is_some_and(|ip| ip.is_loopback())
+        && web(headers).host_address().is_some_and(|ip| ip.is_loopback())
         && !["forwarded", "x-forwarded-for", "x-forwarded-proto", "x-real-ip"]
             .into_iter()
             .any(|name| headers.contains_key(name))
 }
 
-/// Returns the IP address in the `Host` header, or `None` if it is a DNS name other than localhost.
-pub(super) fn host_ip(headers: &HeaderMap) -> Option<IpAddr> {
-    match Authority::try_from(headers.get(header::HOST)?.as_bytes()).ok()?.host() {
-        "localhost" => Some(Ipv4Addr::LOCALHOST.into()),
-        other => other.trim_matches(['[', ']']).parse().ok(),
-    }
+fn web(headers: &HeaderMap) -> WebHeaders<'_> {
+    WebHeaders::new(|name| headers.get(name))
 }
 
 async fn call(
@@ -309,8 +328,7 @@ async fn call(
     body: Bytes,
 ) -> Response {
     let deadline = Instant::now() + CONSOLE_CALL_TIMEOUT;
-    let Ok(Ok(permit)) = timeout(CONSOLE_PERMIT_TIMEOUT, Arc::clone(&console.permits).acquire_owned()).await
-    else {
+    let Some(permit) = console.acquire_permit().await else {
         return (StatusCode::SERVICE_UNAVAILABLE, "The console is busy; the command was not run.\n")
             .into_response();
     };
@@ -345,7 +363,9 @@ async fn call(
         recent_ids.push_front(id);
     }
     let (mut bytes, mut stderr_bytes) = (Vec::new(), Vec::new());
-    match timeout_at(deadline, console.run(&call, &mut bytes, &mut stderr_bytes)).await.unwrap_or(Ok(None)) {
+    let running = console.run(json!({ "call": call }), &mut bytes, &mut stderr_bytes);
+    let exit = timeout_at(deadline, running).await;
+    match exit.unwrap_or(Ok(None)) {
         Ok(code) => {
             stderr_bytes.truncate(SMALL_OUTPUT_BYTES);
             let permit = (bytes.len() > SMALL_OUTPUT_BYTES).then_some(permit);

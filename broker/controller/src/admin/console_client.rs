@@ -8,7 +8,7 @@ use std::sync::Arc;
 use async_channel::{Receiver, Sender};
 use axum::Router;
 use axum::body::{Body, Bytes, to_bytes};
-use axum::http::{HeaderMap, Request, Response};
+use axum::http::{Request, Response};
 use futures_channel::oneshot;
 use futures_util::StreamExt as _;
 use serde_json::Value;
@@ -31,12 +31,7 @@ pub struct ConsoleClient {
 impl ConsoleClient {
     /// Returns whether a browser needs `path` to show the login form.
     pub fn is_public(path: &str) -> bool {
-        matches!(path, "/" | "/console/about") || console::FILES.iter().any(|(file, ..)| *file == path)
-    }
-
-    /// Returns whether a request is addressed to `localhost` or an IP address, which rules out DNS rebinding.
-    pub fn has_literal_host(headers: &HeaderMap) -> bool {
-        console::host_ip(headers).is_some()
+        matches!(path, "/" | "/console/about") || console::files().iter().any(|file| file.path == path)
     }
 
     /// Returns whether commands run with the ACLs of `User:ANONYMOUS` instead of the ACLs of their user.

@@ -23,6 +23,7 @@ pub(super) type PlaceholderGuard = oneshot::Sender<()>;
 pub(super) fn spawn_placeholder(
     listener: std::net::TcpListener,
     tls: Option<Arc<ListenerSecurity>>,
+    trusts_loopback: bool,
 ) -> io::Result<PlaceholderGuard> {
     let (guard, mut stopped) = oneshot::channel();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -34,7 +35,8 @@ pub(super) fn spawn_placeholder(
         let router = Router::new()
             .route("/metrics", get(([(header::CONTENT_TYPE, PLAIN_TEXT)], METRICS)))
             .route("/health/live", get(async || health(std::iter::empty())))
-            .fallback(async || health(std::iter::once(WAITING_MESSAGE.to_owned())));
+            .fallback(async || health(std::iter::once(WAITING_MESSAGE.to_owned())))
+            .layer(axum::middleware::from_fn_with_state(trusts_loopback, super::web_guard::guard));
         let listener =
             BoundedListener::new(tokio::net::TcpListener::from_std(listener)?, tls, ADMIN_CONNECTIONS_MAX);
         axum::serve(listener, router).with_graceful_shutdown(async { drop(stopped.await) }).await

@@ -6,6 +6,7 @@
 //! values. Connections are few and short-lived, so no client can lock out the others.
 //!
 //! * `/`: the web `console`.
+//! * `/v1/`: the admin `api`.
 //! * `/metrics`: the Prometheus text format, or
 //!   [`OpenMetrics`](https://prometheus.io/docs/specs/om/open_metrics_spec/) if the client accepts it; see
 //!   `open_metrics`.
@@ -14,6 +15,7 @@
 //! * `/health/ready`: 200 if clients are being served; otherwise 503 with one line per reason.
 
 mod amqp_families;
+mod api;
 mod backup_families;
 mod cluster_families;
 mod console;
@@ -30,6 +32,7 @@ mod sessions;
 mod stream;
 mod timer_families;
 mod traffic_families;
+mod web_guard;
 
 use std::io;
 use std::net::SocketAddr;
@@ -45,7 +48,8 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use broker_config::BrokerConfig;
-use broker_config::operation::OperationSettings;
+use broker_config::operation::{ConsoleAccess, OperationSettings};
+use broker_metadata::acls::audit;
 use broker_metadata::image::MetadataImage;
 use broker_metrics::{ConsumerLags, SnapshotRequest};
 use broker_security::auth::listener_security::ListenerSecurity;
@@ -54,7 +58,7 @@ use tokio::sync::watch;
 use tracing::warn;
 
 use super::limits::{ADMIN_CONNECTIONS_MAX, ADMIN_SHARD_TIMEOUT, SHARD_LIVENESS_TIMEOUT};
-pub use console::Console;
+pub use console::{Console, ConsoleFile, install_console_files};
 pub use console_client::ConsoleClient;
 use console_client::ForwardedRequest;
 use listener::{BoundedListener, PeerInfo};
@@ -171,8 +175,20 @@ impl AdminPort {
     /// # Errors
     /// Fails if the thread cannot be spawned.
     pub fn serve_while_joining(&mut self) -> io::Result<()> {
-        self.joining = Some(joining::spawn_placeholder(self.listener.try_clone()?, self.tls.clone())?);
+        self.joining = Some(joining::spawn_placeholder(
+            self.listener.try_clone()?,
+            self.tls.clone(),
+            self.trusts_loopback(),
+        )?);
         Ok(())
+    }
+
+    /// Returns whether only its loopback address protects the port. With TLS, the certificate prevents DNS rebinding,
+    /// and `console=open` admits a reverse proxy under any name.
+    fn trusts_loopback(&self) -> bool {
+        let is_open =
+            self.console.as_ref().is_some_and(|(client, _)| client.console.access == ConsoleAccess::Open);
+        self.address.ip().is_loopback() && self.tls.is_none() && !is_open
     }
 
     /// Returns the bound address, with the actual port if port 0 was requested.
@@ -195,7 +211,9 @@ impl AdminPort {
         };
         std::thread::Builder::new().name("admin".to_owned()).spawn(move || {
             reactor::process::lower_thread_priority();
+            runtime.spawn(audit::flush_periodically(tokio::time::sleep, tokio::task::yield_now));
             runtime.block_on(serve);
+            runtime.block_on(audit::flush_period(tokio::task::yield_now));
         })
     }
 
@@ -205,6 +223,7 @@ impl AdminPort {
         shards: Vec<async_channel::Sender<SnapshotRequest>>,
         published: watch::Receiver<PublishedState>,
     ) {
+        let trusts_loopback = self.trusts_loopback();
         drop(self.joining);
         let listener = match tokio::net::TcpListener::from_std(self.listener) {
             Ok(listener) => BoundedListener::new(listener, self.tls, ADMIN_CONNECTIONS_MAX),
@@ -223,9 +242,9 @@ impl AdminPort {
             topic_series_max: self.topic_series_max,
         });
         let console = self.console.map(|(client, requests)| {
-            let routes = client.console.routes(Arc::clone(&node));
+            let routes = Arc::clone(&client.console).routes(Arc::clone(&node));
             tokio::spawn(console_client::serve(requests, routes.clone()));
-            routes
+            routes.merge(api::routes(client.console))
         });
         let router = Router::new()
             .route("/metrics", get(metrics))
@@ -234,6 +253,7 @@ impl AdminPort {
             .route("/health/started", get(started))
             .with_state(node)
             .merge(console.unwrap_or_default())
+            .layer(axum::middleware::from_fn_with_state(trusts_loopback, web_guard::guard))
             .layer(axum::middleware::from_fn(listener::abort_on_eviction));
         if let Err(error) =
             axum::serve(listener, router.into_make_service_with_connect_info::<PeerInfo>()).await

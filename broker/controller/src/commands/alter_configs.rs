@@ -8,11 +8,11 @@ use broker_config::ids::NodeId;
 use broker_config::resource::ResourceType;
 use broker_config::share_config::{self, DEAD_LETTER_TOPIC};
 use broker_config::topic_config::{self, Overrides};
-use broker_config::{definition, group_config, kafka_settings};
+use broker_config::{definition, group_config, kafka_settings, log_level};
 use broker_metadata::describe;
 use broker_metadata::image::{MetadataImage, Topic};
 use broker_metadata::records::Record;
-use broker_metadata::version::MQTT_ON_THE_LOG;
+use broker_metadata::version::{MQTT_ON_THE_LOG, UNIFIED_ACCESS};
 use broker_metadata::view::{Access, AccessError, Operation, TopicRef};
 use broker_metadata::{internal_topic, topic_name};
 use wire::kafka::{ErrorCode, Str};
@@ -102,11 +102,7 @@ impl Command for AlterConfigs {
         for (name, value) in &updated {
             if current.get(name) != Some(value) {
                 resource.check(name, value)?;
-                check_backup_schedule(context, name, value)?;
-                // An older node would ignore the setting.
-                if name.starts_with("mqtt.") {
-                    context.require_version(MQTT_ON_THE_LOG, name)?;
-                }
+                check_takes_effect(context, name, value)?;
             }
         }
         if let Resource::Topic(topic) = resource {
@@ -218,7 +214,7 @@ fn find_resource<'a>(
         },
         Some(ResourceType::Group) => check_group(context.image, name).map(|()| Resource::Group(name)),
         Some(ResourceType::BrokerLogger) => {
-            invalid("Log levels cannot be changed at run time: log.level is read at startup.".to_owned())
+            invalid("Loggers cannot be changed individually: set the broker config log.level.".to_owned())
         }
         Some(ResourceType::ClientMetrics) => {
             invalid("Client metrics subscriptions are not supported.".to_owned())
@@ -227,8 +223,18 @@ fn find_resource<'a>(
     }
 }
 
-/// Rejects a backup schedule that could not take effect.
-fn check_backup_schedule(context: &CommandContext<'_>, name: &str, value: &str) -> Result<(), CommandError> {
+/// Rejects a valid value that could not take effect.
+fn check_takes_effect(context: &CommandContext<'_>, name: &str, value: &str) -> Result<(), CommandError> {
+    // An older node would ignore these settings.
+    if name.starts_with("mqtt.") {
+        context.require_version(MQTT_ON_THE_LOG, name)?;
+    } else if name == log_level::NAME {
+        context.require_version(UNIFIED_ACCESS, "Changing log.level")?;
+        if log_level::silences_audit(value) {
+            let text = "The audit log cannot be disabled at run time. Set log.level at startup instead.";
+            return Err(CommandError::new(ErrorCode::InvalidConfig, text));
+        }
+    }
     if broker_config::backup::enables_schedule(name, value) && context.config.remote_storage.url().is_none() {
         let text = format!("{name} requires an object store. Set remote.log.storage.url on all nodes first.");
         return Err(CommandError::new(ErrorCode::InvalidConfig, text));

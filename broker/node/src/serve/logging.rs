@@ -8,12 +8,11 @@ use std::os::unix::fs::MetadataExt as _;
 
 use broker_config::operation::{LogFormat, OperationSettings};
 use tracing::{Event, Level, Subscriber};
-use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::RecordFields;
-use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
+use tracing_subscriber::prelude::*;
 use tracing_subscriber::registry::LookupSpan;
 
 /// The number of bytes that a writable pipe accepts without blocking (`PIPE_BUF`).
@@ -53,40 +52,35 @@ pub(super) enum MessageStyle {
     Logged,
 }
 
-/// Initializes logging from the settings. Returns the style for startup messages, and an error if `log.level`
-/// is invalid, in which case the level is `info`.
-pub(super) fn init(operation: Option<&OperationSettings>) -> (MessageStyle, Result<(), String>) {
-    let level = operation.map_or("info", |operation| operation.log_level.as_str());
-    let (configured, outcome) = match filter(level) {
-        Ok(filter) => (filter, Ok(())),
-        Err(error) => (EnvFilter::new("info"), Err(error)),
-    };
-    let filter = EnvFilter::try_from_default_env().unwrap_or(configured);
+/// Initializes logging from the settings. Returns the style for startup messages.
+pub(super) fn init(operation: Option<&OperationSettings>) -> MessageStyle {
+    let filter = crate::log_level::startup_filter(operation.map_or("info", |operation| &operation.log_level));
     let format = operation.map_or(LogFormat::Text, |operation| operation.log_format);
     let destination = Destination::detect();
     // A line that cannot be written, because the disk is full or the pipe has no reader, is dropped.
     // Reporting that failure on standard error would terminate the process, and the writer must not block
     // either.
-    let builder = tracing_subscriber::fmt().log_internal_errors(false);
-    let builder = builder.with_env_filter(filter).with_writer(stderr).fmt_fields(EscapedFields);
-    // Initialization fails only if a subscriber is already installed, as when a test starts a second broker
-    // in one process.
-    let _ = match (format, destination) {
+    let builder = tracing_subscriber::fmt::layer().log_internal_errors(false);
+    let builder = builder.with_writer(stderr).fmt_fields(EscapedFields);
+    let output = match (format, destination) {
         (LogFormat::Text, Destination::Terminal) => {
             let use_color = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-            builder.event_format(TerminalFormat { use_color }).try_init()
+            builder.event_format(TerminalFormat { use_color }).boxed()
         }
         (LogFormat::Text, Destination::Journal) => {
-            builder.without_time().map_event_format(WithPriority).try_init()
+            builder.without_time().map_event_format(WithPriority).boxed()
         }
-        (LogFormat::Text, Destination::File) => builder.try_init(),
+        (LogFormat::Text, Destination::File) => builder.boxed(),
         (LogFormat::Json, Destination::Journal) => {
-            builder.json().flatten_event(true).map_event_format(WithPriority).try_init()
+            builder.json().flatten_event(true).map_event_format(WithPriority).boxed()
         }
-        (LogFormat::Json, _) => builder.json().flatten_event(true).try_init(),
+        (LogFormat::Json, _) => builder.json().flatten_event(true).boxed(),
     };
+    // Initialization fails only if a subscriber is already installed, as when a test starts a second broker
+    // in one process.
+    let _ = tracing_subscriber::registry().with(filter).with(output).try_init();
     let is_plain = format == LogFormat::Text && destination != Destination::Journal;
-    (if is_plain { MessageStyle::Plain } else { MessageStyle::Logged }, outcome)
+    if is_plain { MessageStyle::Plain } else { MessageStyle::Logged }
 }
 
 /// Returns a non-blocking writer for standard error, so that its lock is never held for long.
@@ -113,19 +107,6 @@ impl<W: Write + AsFd> Write for NonBlockingWriter<W> {
     fn flush(&mut self) -> io::Result<()> {
         self.0.flush()
     }
-}
-
-/// Parses a `log.level` value into a filter, or returns an error message.
-pub(super) fn filter(level: &str) -> Result<EnvFilter, String> {
-    // `EnvFilter` treats any unknown word as a module name, so a misspelled level would silence all logging.
-    let is_level = |word: &str| word.contains('=') || word.trim().parse::<LevelFilter>().is_ok();
-    if let Some(word) = level.split(',').find(|word| !is_level(word)) {
-        return Err(format!(
-            "log.level={level}: {word} is not one of error, warn, info, debug, trace or off; to set \
-             the level of a module, use the form broker_server::net=debug"
-        ));
-    }
-    EnvFilter::try_new(level).map_err(|error| format!("log.level={level}: {error}"))
 }
 
 /// Formats fields with control characters escaped, so that client-chosen names cannot forge log lines.
@@ -233,15 +214,5 @@ mod tests {
         drop(log);
         io::Read::read_to_end(&mut reader, &mut read).unwrap();
         assert!(read.ends_with(b"heard again"));
-    }
-
-    #[test]
-    fn misspelled_level_is_rejected() {
-        for valid in ["info", "WARN", "info,broker_server::net=debug", "off"] {
-            assert!(filter(valid).is_ok(), "{valid}");
-        }
-        for invalid in ["oops", "info,debgu", "a=b=c"] {
-            assert!(filter(invalid).is_err(), "{invalid}");
-        }
     }
 }

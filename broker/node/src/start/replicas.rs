@@ -69,7 +69,7 @@ impl<'a> ShardParts<'a> {
 /// Opens the replicas of the initial image.
 pub(super) async fn apply_initial_image(context: &Rc<Context>, image: &Arc<MetadataImage>) {
     let parts = ShardParts::new(context);
-    configure_store(context);
+    apply_dynamic_settings(context);
     parts.shard.open_on_demand_with(open_sole_replica);
     let mut budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
     for topic in image.topics_unordered() {
@@ -110,7 +110,7 @@ pub(super) async fn apply_image_updates(context: Rc<Context>, updates: Receiver<
         }
         tiering::update_pointers(&context, &update.image).await;
         context.shard.set_image(update.image.clone());
-        configure_store(&context);
+        apply_dynamic_settings(&context);
         context.replica_manager.as_ref().inspect(|replica_manager| replica_manager.on_new_image());
         if update.changes.iter().any(|change| matches!(change, TopicChange::Removed(_))) {
             context.groups.on_topics_deleted();
@@ -128,12 +128,15 @@ pub(super) async fn apply_image_updates(context: Rc<Context>, updates: Receiver<
     }
 }
 
-/// Applies the dynamic settings of the log cleaner and the scrubber.
-fn configure_store(context: &Context) {
+/// Applies the dynamic settings of the log cleaner, the scrubber and logging.
+fn apply_dynamic_settings(context: &Context) {
     let (store, settings, shards) =
         (&context.shard.store, context.shard.dynamic_settings(), context.mesh.shards());
     store.set_cleaner(layout::cleaner_config(&settings, shards, &context.config));
     store.set_scrubber(layout::scrubber_config(&settings, shards));
+    if context.shard.index.index() == 0 {
+        crate::log_level::apply(settings.log_level.as_deref());
+    }
 }
 
 async fn apply(parts: ShardParts<'_>, image: &Arc<MetadataImage>, change: &TopicChange) {

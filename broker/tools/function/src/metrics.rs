@@ -6,6 +6,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use broker_client::error::CliError;
+use broker_config::web::WebHeaders;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
@@ -31,6 +32,7 @@ impl Metrics {
     pub(crate) fn serve(&self, function: &str, address: &str) -> Result<(), CliError> {
         let listener = TcpListener::bind(address)
             .map_err(|error| CliError::Failed(format!("cannot serve metrics on {address}: {error}")))?;
+        let is_loopback = listener.local_addr()?.ip().is_loopback();
         let labels = [("function".into(), function.to_owned().into())];
         let mut registry = Registry::with_prefix_and_labels("corelane_function", labels.into_iter());
         for (name, help, counter) in [
@@ -46,26 +48,42 @@ impl Metrics {
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 // The scraper reports a failed scrape.
-                let _ = respond(&stream, &registry);
+                let _ = respond(&stream, &registry, is_loopback);
             }
         });
         Ok(())
     }
 }
 
-fn respond(mut stream: &TcpStream, registry: &Registry) -> io::Result<()> {
+fn respond(mut stream: &TcpStream, registry: &Registry, is_loopback: bool) -> io::Result<()> {
     stream.set_read_timeout(Some(SOCKET_TIMEOUT))?;
     stream.set_write_timeout(Some(SOCKET_TIMEOUT))?;
-    for line in BufReader::new(stream.take(REQUEST_BYTES_MAX)).lines() {
-        if line?.is_empty() {
+    let lines = BufReader::new(stream.take(REQUEST_BYTES_MAX)).lines();
+    let mut headers = Vec::new();
+    let mut is_complete = false;
+    for line in lines {
+        let line = line?.to_ascii_lowercase();
+        is_complete = line.is_empty();
+        if is_complete {
             break;
         }
+        headers.push(line);
     }
-    let mut body = String::new();
-    encode(&mut body, registry).map_err(io::Error::other)?;
+    let web = WebHeaders::new(|name| {
+        headers.iter().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).map(str::trim)
+    });
+    // A long URL must not push the headers beyond the limit.
+    let rejection = if is_complete { web.rejection(is_loopback) } else { Some("The request is incomplete.") };
+    let (status, content_type, body) = if let Some(reason) = rejection {
+        ("403 Forbidden", "text/plain", format!("{reason}\n"))
+    } else {
+        let mut body = String::new();
+        encode(&mut body, registry).map_err(io::Error::other)?;
+        ("200 OK", CONTENT_TYPE, body)
+    };
     let length = body.len();
     let response = format!(
-        "HTTP/1.1 200 OK\r\nContent-Type: {CONTENT_TYPE}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}"
+        "HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}"
     );
     stream.write_all(response.as_bytes())
 }

@@ -1,16 +1,14 @@
 //! Reads a request's credentials, and keeps web pages from using the proxy through a visitor's browser.
 //!
-//! A browser marks a cross-site request with `Origin` or `Sec-Fetch-Site`, which a page cannot remove. After DNS
-//! rebinding, a page's requests are same-origin, but they carry the attacker's name in `Host` and have no valid
-//! credentials. Made-up credentials do not help, because a listener without SASL rejects every login.
+//! After DNS rebinding, a page's requests carry the attacker's name in `Host` and have no valid credentials.
+//! Made-up credentials do not help, because a listener without SASL rejects every login.
 
 use std::hash::{BuildHasher as _, RandomState};
-use std::net::IpAddr;
 use std::rc::Rc;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use hyper::header::{AUTHORIZATION, HOST, HeaderValue, ORIGIN};
-use hyper::http::uri::Authority;
+use broker_config::web::WebHeaders;
+use hyper::header::{AUTHORIZATION, HeaderValue, ORIGIN};
 use hyper::{HeaderMap, StatusCode};
 use wire_client::sasl::{Credentials, Mechanism};
 
@@ -51,8 +49,7 @@ impl Policy {
 
     /// Returns the request's `Origin` if it is allowed, or `None` if no web page has sent the request.
     pub(crate) fn check_origin(&self, headers: &HeaderMap) -> Result<Option<HeaderValue>, HttpError> {
-        let is_cross_origin =
-            headers.get("sec-fetch-site").is_some_and(|site| site != "none" && site != "same-origin");
+        let is_cross_origin = WebHeaders::new(|name| headers.get(name)).is_cross_site();
         match headers.get(ORIGIN) {
             Some(origin) if self.origins.iter().any(|allowed| origin == allowed) => Ok(Some(origin.clone())),
             None if !is_cross_origin => Ok(None),
@@ -67,7 +64,9 @@ impl Policy {
     pub(crate) fn caller(&self, headers: &HeaderMap) -> Result<Caller, HttpError> {
         match headers.get(AUTHORIZATION) {
             Some(header) => {
-                let credentials = self.parse_credentials(header).ok_or_else(|| {
+                let credentials =
+                    header.to_str().ok().and_then(|text| parse_authorization(text, self.password_mechanism));
+                let credentials = credentials.ok_or_else(|| {
                     HttpError::new(
                         StatusCode::UNAUTHORIZED,
                         "the Authorization header is malformed or too long; expected Basic or Bearer credentials",
@@ -78,9 +77,7 @@ impl Policy {
                     credentials: Some(credentials.into()),
                 })
             }
-            None if headers.get(HOST).is_none_or(|host| self.allows_host(host)) => {
-                Ok(Caller { fingerprint: 0, credentials: None })
-            }
+            None if self.allows_host(headers) => Ok(Caller { fingerprint: 0, credentials: None }),
             // This is a challenge because some clients send their credentials only in response to one.
             None => Err(HttpError::new(
                 StatusCode::UNAUTHORIZED,
@@ -90,28 +87,28 @@ impl Policy {
         }
     }
 
-    fn allows_host(&self, header: &HeaderValue) -> bool {
-        Authority::try_from(header.as_bytes()).is_ok_and(|authority| {
-            let host = authority.host().to_ascii_lowercase();
-            host == "localhost"
-                || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
-                || self.hosts.iter().any(|allowed| allowed == "*" || *allowed == host)
+    fn allows_host(&self, headers: &HeaderMap) -> bool {
+        let host = WebHeaders::new(|name| headers.get(name)).foreign_host();
+        host.is_none_or(|host| {
+            self.hosts.iter().any(|allowed| allowed == "*" || allowed.eq_ignore_ascii_case(host))
         })
     }
+}
 
-    fn parse_credentials(&self, header: &HeaderValue) -> Option<Credentials> {
-        let (scheme, secret) = header.to_str().ok()?.split_once(' ')?;
-        match scheme.to_ascii_lowercase().as_str() {
-            "bearer" if secret.len() <= TOKEN_BYTES_MAX => {
-                Some(Credentials::new(Mechanism::OAuthBearer, "", secret.trim()))
-            }
-            "basic" if secret.len() <= LOGIN_BYTES_MAX => {
-                let login = String::from_utf8(BASE64_STANDARD.decode(secret.trim()).ok()?).ok()?;
-                // A zero byte separates the fields of SASL/PLAIN.
-                let (user, password) = login.split_once(':').filter(|_| !login.contains('\0'))?;
-                Some(Credentials::new(self.password_mechanism, user, password))
-            }
-            _ => None,
+/// Converts an `Authorization` header with Basic (RFC 7617) or Bearer (RFC 6750) credentials to a SASL login.
+/// Returns `None` if it is malformed or too long.
+pub fn parse_authorization(header: &str, password_mechanism: Mechanism) -> Option<Credentials> {
+    let (scheme, secret) = header.split_once(' ')?;
+    match scheme.to_ascii_lowercase().as_str() {
+        "bearer" if secret.len() <= TOKEN_BYTES_MAX => {
+            Some(Credentials::new(Mechanism::OAuthBearer, "", secret.trim()))
         }
+        "basic" if secret.len() <= LOGIN_BYTES_MAX => {
+            let login = String::from_utf8(BASE64_STANDARD.decode(secret.trim()).ok()?).ok()?;
+            // A zero byte separates the fields of SASL/PLAIN.
+            let (user, password) = login.split_once(':').filter(|_| !login.contains('\0'))?;
+            Some(Credentials::new(password_mechanism, user, password))
+        }
+        _ => None,
     }
 }

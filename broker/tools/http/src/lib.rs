@@ -44,6 +44,7 @@ use reactor::signal;
 use tokio::sync::watch;
 use wire_client::sasl::Mechanism;
 
+pub use crate::access::parse_authorization;
 use crate::args::HttpArgs;
 
 /// The state that all requests share.

@@ -3,7 +3,7 @@
 //! A browser lets any page open a WebSocket to any address, including loopback, and presents the user's client
 //! certificate on its behalf. Only the `Origin` header identifies the page (RFC 6455, section 10.2).
 
-use std::net::IpAddr;
+use broker_config::web::{literal_address, without_port};
 
 /// The authentication methods that a client may use instead of a user's password.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,21 +37,10 @@ impl OriginPolicy<'_> {
         // Without a port, `http://name` is a different server than `https://name`.
         let is_same_server = is_own_address && (scheme != "http" || without_port(host) != host);
         (self.allowed.is_empty() || is_own_address).then(|| Trust {
-            may_use_guest: is_loopback(without_port(authority)),
+            may_use_guest: literal_address(authority).is_some_and(|ip| ip.is_loopback()),
             may_use_certificate: self.has_tls && is_same_server,
         })
     }
-}
-
-fn without_port(authority: &str) -> &str {
-    authority
-        .rsplit_once(':')
-        .filter(|(_, port)| port.parse::<u16>().is_ok())
-        .map_or(authority, |(host, _)| host)
-}
-
-fn is_loopback(host: &str) -> bool {
-    host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
 #[cfg(test)]

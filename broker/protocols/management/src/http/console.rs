@@ -5,13 +5,13 @@
 
 use broker_controller::admin::ConsoleClient;
 use broker_controller::limits::CONSOLE_INPUT_BYTES_MAX;
-use broker_messaging::auth::{GUEST, Role};
+use broker_messaging::auth::Role;
 use bytes::Bytes;
 use hyper::body::Incoming;
 use hyper::header::HeaderMap;
 use serde_json::Value;
 
-use super::{HttpConnection, read_body};
+use super::{HttpConnection, read_body, web};
 use crate::limits;
 use crate::response::{Failure, Result};
 
@@ -25,6 +25,10 @@ impl HttpConnection<'_> {
         request: hyper::Request<Incoming>,
     ) -> Result<hyper::Response<Bytes>> {
         let (head, body) = request.into_parts();
+        // Other sites may link to the console, whose page holds no data.
+        if let Some(reason) = web(&head.headers).rejection(false).filter(|_| head.uri.path() != "/") {
+            return Err(Failure::new(403, "forbidden", reason));
+        }
         let body = if ConsoleClient::is_public(head.uri.path()) {
             Bytes::new()
         } else if let Some(token) = head.headers.get(SESSION_HEADER) {
@@ -51,10 +55,8 @@ impl HttpConnection<'_> {
     ) -> std::result::Result<(), &'static str> {
         let (name, password) =
             login["user"].as_str().zip(login["password"].as_str()).ok_or("Log in first.")?;
-        // Every web page knows this password, and can reach a local broker through DNS rebinding.
-        // The address of the browser proves nothing, because in a container it is never a loopback address.
-        if (name, password) == (GUEST, GUEST) && !ConsoleClient::has_literal_host(headers) {
-            return Err("To log in as guest, open the console at localhost or at an IP address.");
+        if self.trusts_locality(name, password.as_bytes()) && web(headers).foreign_host().is_some() {
+            return Err("To log in as this user, open the console at localhost or at an IP address.");
         }
         let user = self.log_in(name, password.as_bytes()).await.ok_or("The login failed.")?;
         if !user.has_role(&self.management.messaging, Role::Administrator) {

@@ -14,7 +14,8 @@ use std::rc::Rc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use broker_config::listener::ListenerId;
-use broker_messaging::auth::{self, Role, User};
+use broker_config::web::WebHeaders;
+use broker_messaging::auth::{self, GUEST, Role, User};
 use broker_server::net::admission::AcceptRateLimiter;
 use broker_server::net::connection::Connection;
 use broker_server::net::frame_reader::{FrameError, FrameHead};
@@ -157,17 +158,14 @@ impl HttpConnection<'_> {
 
     async fn handle(&self, request: hyper::Request<Incoming>) -> Result {
         let (head, body) = request.into_parts();
-        if is_from_web_page(&head.headers) {
+        if web(&head.headers).is_from_page() {
             return Err(Failure::new(
                 403,
                 "forbidden",
                 "the management API does not accept requests from web pages",
             ));
         }
-        let user = self
-            .authenticate(&head.headers)
-            .await
-            .ok_or_else(|| Failure::new(401, "not_authorized", "Not_Authorized"))?;
+        let user = self.authenticate(&head.headers).await?;
         api::require_role(&self.management.messaging, &user, Role::Management)?;
         let is_small = body.size_hint().upper().is_some_and(|bytes| bytes <= limits::SMALL_BYTES_MAX as u64);
         let _upload = if is_small { None } else { Some(wait_for_turn(&self.management.uploads).await?) };
@@ -183,16 +181,33 @@ impl HttpConnection<'_> {
         Ok(self.management.handle(&user, &request).await)
     }
 
-    async fn authenticate(&self, headers: &HeaderMap) -> Option<User> {
-        let header = headers.get(header::AUTHORIZATION)?;
-        let (_, encoded) = header
-            .to_str()
-            .ok()?
-            .split_once(' ')
-            .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
-        let credentials = STANDARD.decode(encoded.trim()).ok()?;
-        let mut parts = credentials.splitn(2, |byte| *byte == b':');
-        self.log_in(std::str::from_utf8(parts.next()?).ok()?, parts.next()?).await
+    async fn authenticate(&self, headers: &HeaderMap) -> Result<User> {
+        let failed = || Failure::new(401, "not_authorized", "Not_Authorized");
+        let (name, password) = basic_credentials(headers).ok_or_else(failed)?;
+        if self.trusts_locality(&name, &password) && self.may_be_rebound(headers) {
+            let reason =
+                "to prevent DNS rebinding, this user must use localhost or an IP address as the host";
+            return Err(Failure::new(403, "forbidden", reason));
+        }
+        self.log_in(&name, &password).await.ok_or_else(failed)
+    }
+
+    /// Returns whether a login is protected by where the client is: every web page knows the password of `guest`.
+    fn trusts_locality(&self, name: &str, password: &[u8]) -> bool {
+        (name == GUEST && password == GUEST.as_bytes())
+            || self.management.messaging.context.config.amqp.is_loopback_user(name, false)
+    }
+
+    /// Returns whether a request can come from DNS rebinding. A program on another machine may use any name, as in
+    /// `http://rabbitmq:15672` between containers. A browser reaches a container from another address too. Some let
+    /// a page replace `User-Agent`, but none lets it remove `Accept-Language`. Node.js sends that header too, but
+    /// with `Sec-Fetch-Mode`, which browsers omit over plain HTTP.
+    fn may_be_rebound(&self, headers: &HeaderMap) -> bool {
+        let is_browser =
+            headers.get(header::USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"))
+                || (headers.contains_key(header::ACCEPT_LANGUAGE) && !headers.contains_key("sec-fetch-mode"));
+        let is_local = self.connection.peer().address().ip().to_canonical().is_loopback();
+        web(headers).foreign_host().is_some() && (is_browser || is_local)
     }
 
     async fn log_in(&self, name: &str, password: &[u8]) -> Option<User> {
@@ -204,10 +219,17 @@ impl HttpConnection<'_> {
     }
 }
 
-/// Returns whether a browser has sent the request for a page. It sends `Origin` with every method that may change
-/// something. An address that the user has typed has `Sec-Fetch-Site: none`.
-fn is_from_web_page(headers: &HeaderMap) -> bool {
-    headers.contains_key(header::ORIGIN) || headers.get("sec-fetch-site").is_some_and(|site| site != "none")
+fn web(headers: &HeaderMap) -> WebHeaders<'_> {
+    WebHeaders::new(|name| headers.get(name))
+}
+
+/// Returns the user name and the password of Basic authentication (RFC 7617).
+fn basic_credentials(headers: &HeaderMap) -> Option<(String, Vec<u8>)> {
+    let header = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
+    let (_, encoded) = header.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
+    let credentials = STANDARD.decode(encoded.trim()).ok()?;
+    let mut parts = credentials.splitn(2, |byte| *byte == b':');
+    Some((std::str::from_utf8(parts.next()?).ok()?.to_owned(), parts.next()?.to_vec()))
 }
 
 async fn read_body(mut body: Incoming, bytes_max: usize) -> Result<Bytes> {

@@ -1,0 +1,48 @@
+//! The files of the web console. They are compiled into the binary's own crate, so editing one rebuilds no other.
+
+use broker_node::serve::ConsoleFile;
+
+macro_rules! asset {
+    ($name:literal) => {
+        asset!($name, "text/javascript")
+    };
+    ($name:literal, $content_type:literal) => {
+        ConsoleFile {
+            path: concat!("/console/", $name),
+            content_type: $content_type,
+            text: include_str!(concat!("../tools/console/", $name)),
+        }
+    };
+}
+
+pub(crate) const FILES: &[ConsoleFile] = &[
+    ConsoleFile { path: "/", ..asset!("index.html", "text/html; charset=utf-8") },
+    asset!("icon.svg", "image/svg+xml"),
+    asset!("style.css", "text/css"),
+    asset!("action.js"),
+    asset!("amqp-actions.js"),
+    asset!("amqp-messages.js"),
+    asset!("amqp.js"),
+    asset!("backups.js"),
+    asset!("call.js"),
+    asset!("clients.js"),
+    asset!("dead-letters.js"),
+    asset!("discards.js"),
+    asset!("functions.js"),
+    asset!("groups.js"),
+    asset!("health.js"),
+    asset!("links.js"),
+    asset!("main.js"),
+    asset!("mqtt.js"),
+    asset!("namespaces.js"),
+    asset!("nodes.js"),
+    asset!("overview.js"),
+    asset!("query.js"),
+    asset!("queues.js"),
+    asset!("records.js"),
+    asset!("settings.js"),
+    asset!("tiering.js"),
+    asset!("timers.js"),
+    asset!("topics.js"),
+    asset!("view.js"),
+];
