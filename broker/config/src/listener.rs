@@ -64,6 +64,33 @@ const OPTIONAL_LISTENERS: [(&str, [(Protocol, u16); 2]); 4] = [
     ("stomp", [(Protocol::Stomp, 61613), (Protocol::Stomps, 61614)]),
 ];
 
+impl Listener {
+    /// Returns the IP address that the listener is bound to, or its advertised host if it accepts all addresses.
+    pub fn local_host(&self) -> String {
+        let address = self.address.ip();
+        if address.is_unspecified() { self.advertised_host.clone() } else { address.to_string() }
+    }
+
+    /// Returns the name of a connection from `peer` in the management API, such as `10.0.0.7:40000 -> 10.0.0.1:5672`.
+    pub fn connection_name(&self, peer: SocketAddr) -> String {
+        let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
+        format!("{peer} -> {}:{}", self.local_host(), self.address.port())
+    }
+}
+
+impl Service {
+    /// Returns the name of the protocol in listings.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Kafka => "kafka",
+            Self::Amqp => "amqp",
+            Self::Management => "management",
+            Self::Mqtt => "mqtt",
+            Self::Stomp => "stomp",
+        }
+    }
+}
+
 impl Protocol {
     /// Returns whether connections use TLS.
     pub fn has_tls(self) -> bool {

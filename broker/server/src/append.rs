@@ -138,7 +138,8 @@ pub async fn append<B: ExactSizeIterator<Item = (i32, Option<Bytes>)>>(
         for (index, records) in batches {
             let requested = PartitionAccess { topic: topic.to_ref(), index, operation: Operation::Write };
             let target = route::resolve(context, caller.session, requested, request.reach);
-            if let (Ok(_), Some(records)) = (&target, &records) {
+            if let (Ok(target), Some(records)) = (&target, &records) {
+                caller.peer.written_topics.insert(target.id.topic);
                 charges.add(context, Subject::Topic(requested.topic), records.len());
             }
             let slot = staging.stage(requested, target, records, request.version).await;

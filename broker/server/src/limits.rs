@@ -93,6 +93,10 @@ pub const MEMORY_TRIM_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// The maximum delay between repeated memory trims, which equals the longest session timeout of a group
 /// member.
 pub const MEMORY_TRIM_RETRY_DELAY_MAX: Duration = Duration::from_secs(1800);
+/// The number of characters of a client ID that are kept for the connection listing.
+pub(crate) const LISTED_CLIENT_ID_CHARS_MAX: usize = 64;
+/// The number of topics that a connection remembers having read, and also having written, at 8 bytes each.
+pub(crate) const USED_TOPICS_MAX: usize = 128;
 /// The per-connection allowance: the most memory that a long-polling connection uses, excluding its requests
 /// and responses.
 pub const CONNECTION_BYTES: usize = 20_000;

@@ -11,7 +11,9 @@ use futures_util::future::{Either, select};
 use reactor::Instant;
 use reactor::resource::ClientKey;
 use reactor::sync::Notify;
+use wire::kafka::{Str, Uuid};
 
+use crate::limits::{LISTED_CLIENT_ID_CHARS_MAX, USED_TOPICS_MAX};
 use crate::read::subscriptions::KeptSubscriptions;
 
 /// How long a client's requests may wait.
@@ -136,6 +138,12 @@ pub struct Peer {
     pub connection: u64,
     /// The first client ID sent on the connection, truncated for display.
     pub client_id: OnceCell<Box<str>>,
+    /// The virtual host that an AMQP, MQTT or STOMP client has opened.
+    pub vhost: OnceCell<Str>,
+    /// The topics that the client has fetched from.
+    pub read_topics: UsedTopics,
+    /// The topics that the client has produced to, directly or through a queue or a rule.
+    pub written_topics: UsedTopics,
     /// When the connection was accepted.
     pub opened: reactor::Instant,
     /// Whether the client is still connected, and how long its requests may wait.
@@ -152,6 +160,12 @@ pub struct Peer {
 }
 
 impl Peer {
+    /// Sets [`Self::client_id`], unless the connection has one.
+    #[inline]
+    pub fn set_client_id(&self, id: &str) {
+        self.client_id.get_or_init(|| id.chars().take(LISTED_CLIENT_ID_CHARS_MAX).collect());
+    }
+
     /// Returns the deadline for a wait of `wait`, capped by the expiry of the SASL session.
     pub fn deadline(&self, wait: Duration) -> Instant {
         let deadline = reactor::now() + wait;
@@ -166,6 +180,45 @@ impl Peer {
     /// Returns the client's socket address.
     pub fn address(&self) -> SocketAddr {
         self.session.borrow().address
+    }
+}
+
+/// A bounded set of the topics that a connection has used, for listing the clients of a topic. Once it is full, each
+/// new topic replaces another.
+#[derive(Default)]
+pub struct UsedTopics {
+    last: Cell<u64>,
+    sorted: RefCell<Vec<u64>>,
+}
+
+impl UsedTopics {
+    /// Adds a topic. Repeating the previous topic costs one comparison.
+    #[inline]
+    pub fn insert(&self, topic: Uuid) {
+        let key = Self::key_of(topic);
+        if self.last.replace(key) != key {
+            self.insert_key(key);
+        }
+    }
+
+    /// Returns whether the set has a topic.
+    pub fn contains(&self, topic: Uuid) -> bool {
+        self.sorted.borrow().binary_search(&Self::key_of(topic)).is_ok()
+    }
+
+    fn insert_key(&self, key: u64) {
+        let mut sorted = self.sorted.borrow_mut();
+        match sorted.binary_search(&key) {
+            Ok(_) => {}
+            Err(at) if sorted.len() < USED_TOPICS_MAX => sorted.insert(at, key),
+            Err(at) => sorted[at.min(USED_TOPICS_MAX - 1)] = key,
+        }
+    }
+
+    /// Topic IDs are random, so 64 bits distinguish them.
+    #[inline]
+    fn key_of(topic: Uuid) -> u64 {
+        u128::from_be_bytes(topic.0) as u64
     }
 }
 
@@ -184,6 +237,18 @@ pub struct Caller<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn used_topics_stay_bounded_and_keep_the_latest() {
+        let (used, topic) =
+            (UsedTopics::default(), |number: u128| Uuid((number * 7_919 % 1_009).to_be_bytes()));
+        for number in 1..1_009 {
+            assert!(!used.contains(topic(number)));
+            used.insert(topic(number));
+            assert!(used.contains(topic(number)));
+        }
+        assert_eq!((1..1_009).filter(|number| used.contains(topic(*number))).count(), USED_TOPICS_MAX);
+    }
 
     #[test]
     fn closing_client_cancels_serving_task() {

@@ -194,6 +194,7 @@ fn resolve(
         Ok,
     );
     let target = target.map(|(id, shard, rack_replica)| {
+        caller.peer.read_topics.insert(id.topic);
         let read = ReadSpec {
             isolation: request.isolation,
             includes_hidden: request.includes_hidden,

@@ -79,6 +79,12 @@ messages! {
         idle_ms: i64 [0+],
         /// The total bytes received and sent.
         transferred_bytes: i64 [0+],
+        /// `kafka`, `amqp`, `mqtt`, `stomp` or `management`. Older brokers leave it empty.
+        protocol: Str [0+ tag 0],
+        /// The virtual host that an AMQP, MQTT or STOMP client has opened.
+        vhost: Str [0+ tag 1],
+        /// The name of such a connection in the management API.
+        name: Str [0+ tag 2],
     }
 
     /// The description of one broker.

@@ -18,6 +18,7 @@ use broker_metrics::queues::QueueSeries;
 use broker_server::peer::Peer;
 use reactor::Priority;
 use reactor::sync::Notify;
+use wire::amqp::table::{self, ValueView};
 use wire::kafka::Str;
 
 pub use self::rates::Count;
@@ -159,6 +160,12 @@ struct RegisteredExchange {
 impl Registry {
     /// Adds a connection.
     pub fn add_connection(&self, info: Rc<ConnectionInfo>) {
+        info.peer.vhost.get_or_init(|| info.vhost.clone());
+        let name =
+            ["client_id", "connection_name"].iter().find_map(|key| table::find(&info.client_properties, key));
+        if let Some(ValueView::String(name)) = name {
+            info.peer.set_client_id(&String::from_utf8_lossy(name));
+        }
         let connection =
             RegisteredConnection { info, connected_at_ms: reactor::wall_clock_ms(), meter: Meter::default() };
         self.connections.borrow_mut().insert(connection.info.peer.connection, Rc::new(connection));

@@ -1,7 +1,6 @@
 //! The reports that a shard gives about itself, and the requests for them.
 #![allow(missing_docs, reason = "the rkyv derives generate undocumented types")]
 
-use std::net::SocketAddr;
 use std::rc::Rc;
 
 use broker_config::ids::ShardAddress;
@@ -312,7 +311,7 @@ fn connection(messaging: &Messaging, connection: &RegisteredConnection) -> Conne
         id: info.peer.connection,
         name: connection_name(messaging, connection),
         peer: (peer.ip().to_canonical().to_string(), peer.port()),
-        local: (host_of(listener), listener.address.port()),
+        local: (listener.local_host(), listener.address.port()),
         has_tls: listener.protocol.has_tls(),
         user: info.user.to_string(),
         vhost: info.vhost.to_string(),
@@ -327,9 +326,7 @@ fn connection(messaging: &Messaging, connection: &RegisteredConnection) -> Conne
 }
 
 fn connection_name(messaging: &Messaging, connection: &RegisteredConnection) -> String {
-    let (peer, listener) = (connection.info.peer.address(), listener_of(messaging, connection));
-    let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
-    format!("{peer} -> {}:{}", host_of(listener), listener.address.port())
+    listener_of(messaging, connection).connection_name(connection.info.peer.address())
 }
 
 fn listener_of<'a>(messaging: &'a Messaging, connection: &RegisteredConnection) -> &'a Listener {
@@ -349,11 +346,6 @@ fn protocol_name(listener: &Listener) -> &'static str {
         (Service::Management, false) => "http",
         (Service::Management, true) => "https",
     }
-}
-
-fn host_of(listener: &Listener) -> String {
-    let address = listener.address.ip();
-    if address.is_unspecified() { listener.advertised_host.clone() } else { address.to_string() }
 }
 
 fn channel(number: u16, info: &ChannelInfo) -> ChannelReport {

@@ -107,8 +107,6 @@ pub const ELECT_LEADERS_TIMEOUT: Duration = Duration::from_secs(5);
 /// A produce request that has not completed after this long is parked, which releases its frame and working
 /// memory.
 pub const PRODUCE_PARK_DELAY: Duration = Duration::from_millis(100);
-/// The number of characters of a client ID that are kept for the connection listing.
-pub const LISTED_CLIENT_ID_CHARS_MAX: usize = 64;
 /// The maximum number of frames in one authentication.
 pub const AUTH_FRAMES_MAX: usize = 8;
 /// The maximum number of entries in a configuration change that may include a keystore reload.

@@ -13,6 +13,7 @@ mod http;
 mod kafka;
 mod limits;
 mod listing;
+mod operations;
 mod request;
 mod response;
 mod startup;
@@ -43,6 +44,7 @@ pub struct Management {
 impl Management {
     /// Creates the API of a shard. With `console`, its listeners also serve the web console.
     pub fn new(messaging: &Rc<Messaging>, console: Option<ConsoleClient>) -> Rc<Self> {
+        operations::register(messaging);
         Rc::new(Self {
             messaging: Rc::clone(messaging),
             console,

@@ -49,3 +49,6 @@ pub(crate) const GET_THROTTLE_MAX: Duration = Duration::from_secs(1);
 pub(crate) const LOGIN_BYTES_MAX: usize = 8 << 10;
 /// The pause before a starting node tries again to store its definitions.
 pub(crate) const STARTUP_RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// The number of items in one page of an operation's list.
+pub(crate) const OPERATION_ITEMS_MAX: u64 = 1_000;

@@ -17,7 +17,7 @@ use reactor::sync::Notify;
 use reactor::{Instant, Shutdown, TcpStream, YieldBudget};
 
 use crate::limits;
-use crate::peer::{ClientLiveness, Peer};
+use crate::peer::{ClientLiveness, Peer, UsedTopics};
 use crate::read::subscriptions::KeptSubscriptions;
 
 /// The resource that a new connection is short of.
@@ -250,6 +250,9 @@ impl Connections {
                 opened: reactor::now(),
                 connection: id,
                 client_id: OnceCell::new(),
+                vhost: OnceCell::new(),
+                read_topics: UsedTopics::default(),
+                written_topics: UsedTopics::default(),
                 liveness: ClientLiveness::default(),
                 session: RefCell::new(Session::new(listener, address)),
                 subscriptions: KeptSubscriptions::default(),
@@ -438,6 +441,27 @@ impl Connections {
         for activity in self.open.borrow().values() {
             activity.close();
         }
+    }
+
+    /// Closes the connections whose clients satisfy `is_selected`, and calls `on_closed` with each.
+    pub(super) async fn close_where(
+        &self,
+        is_selected: impl Fn(&Peer) -> bool,
+        mut on_closed: impl FnMut(&Activity),
+    ) {
+        let (mut next, mut yield_budget) = (0, YieldBudget::every(limits::CONNECTIONS_PER_YIELD));
+        while let Some((id, activity)) = self.first_from(next) {
+            next = id + 1;
+            if is_selected(&activity.peer) && activity.close() {
+                on_closed(&activity);
+            }
+            yield_budget.step().await;
+        }
+    }
+
+    /// Returns the client of the connection with this ID.
+    pub fn peer(&self, id: u64) -> Option<Rc<Peer>> {
+        self.open.borrow().get(&id).map(|activity| Rc::clone(&activity.peer))
     }
 
     /// Returns the first connection whose ID is at least `id`.

@@ -1,10 +1,13 @@
 //! Reports the state of one record in all queues of its partition.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use broker_metadata::messaging::queue::QueueDefinition;
 use broker_metadata::topic_name::SHARE_TOPIC;
 use broker_queue::RecordStatus;
 use broker_shard::PartitionId;
+use wire::amqp::properties::Properties;
 use wire::kafka::describe_record::{DeliveryState, DescribedDelivery};
 use wire::kafka::record_view::RecordView;
 use wire::kafka::{ErrorCode, Str};
@@ -14,9 +17,12 @@ use super::inspection::priority_level;
 use super::journal::now_ms;
 use super::owner::Owner;
 use crate::context::Context;
+use crate::record_features::key_index::AMQP_PROPERTIES_HEADER;
 
 /// Returns the state of a visible record in each queue of a partition that this shard leads, ordered by group. Like
 /// [`find`](super::find), this waits until the queues are loaded.
+///
+/// The result includes the internal groups of AMQP queues, regardless of their `x-filter`.
 pub(crate) async fn describe(
     context: &Rc<Context>,
     partition: PartitionId,
@@ -27,17 +33,27 @@ pub(crate) async fn describe(
         return Ok(Vec::new());
     }
     let (owner, mut described) = (Owner::load(context, partition).await?, Vec::new());
-    for queue in owner.queues().into_iter().filter(|queue| !queue.is_amqp) {
+    let image = context.shard.image();
+    let definitions: BTreeMap<_, _> =
+        image.messaging().queues_of_topic(&partition.topic).map(|queue| (queue.group(), queue)).collect();
+    for queue in owner.queues() {
         queue.refresh_config(context);
-        described.push(describe_in(&queue, record));
+        let level =
+            definitions.get(&queue.group).map_or_else(|| priority_level(record), |it| amqp_level(it, record));
+        described.push(describe_in(&queue, record, level));
         reactor::yield_if_needed().await;
     }
     owner.journal.check_open().map(|()| described)
 }
 
-fn describe_in(queue: &Queue, record: &RecordView<'_>) -> DescribedDelivery {
+fn amqp_level(queue: &QueueDefinition, record: &RecordView<'_>) -> u8 {
+    let property = || Properties::parse(record.header(AMQP_PROPERTIES_HEADER)?).ok()?.priority;
+    queue.level_of_record(priority_level(record).into(), property)
+}
+
+fn describe_in(queue: &Queue, record: &RecordView<'_>, level: u8) -> DescribedDelivery {
     let (config, machine) = (queue.config(), queue.machine.borrow());
-    let (status, deliveries) = machine.status_of(record.offset, priority_level(record));
+    let (status, deliveries) = machine.status_of(record.offset, level);
     let is_filtered_out = queue.filter.borrow().as_ref().is_some_and(|filter| !filter.matches(record));
     let (state, member, deadline_ms) = match status {
         RecordStatus::Ready | RecordStatus::Finished if is_filtered_out => {
@@ -58,7 +74,8 @@ fn describe_in(queue: &Queue, record: &RecordView<'_>) -> DescribedDelivery {
         state: state.code(),
         delivery_count: deliveries.map_or(-1, |count| i16::try_from(count).unwrap_or(i16::MAX)),
         member_id: member.map(Str::from),
-        until_ms: deadline_ms.map_or(-1, |deadline_ms| reactor::wall_clock_ms() + deadline_ms - now_ms()),
+        until_ms: deadline_ms
+            .map_or(-1, |deadline_ms| deadline_ms.saturating_add(reactor::wall_clock_ms() - now_ms())),
         dead_letter_topic: config.dead_letter_topic.as_deref().map(Str::from),
     }
 }

@@ -70,10 +70,7 @@ pub async fn start_request(
     }
     let mut request = IncomingRequest::from_frame(key, protocol.clone(), peer, frame, permit)?;
     if let Some(id) = &request.header.client_id {
-        request
-            .peer
-            .client_id
-            .get_or_init(|| id.chars().take(crate::limits::LISTED_CLIENT_ID_CHARS_MAX).collect());
+        request.peer.set_client_id(id);
     }
     // Schedule by client, so that extra connections do not give a client more CPU time.
     reactor::set_scheduling_group(scheduling_group_for(request.client_key(context)));

@@ -100,9 +100,13 @@ async fn list_connections(context: &Rc<Context>, cursor: u64) -> (Vec<DescribedC
 
 fn describe_connection(context: &Context, connection: &ConnectionInfo) -> DescribedConnection {
     let (peer, session) = (&connection.peer, connection.peer.session.borrow());
+    let listener = &context.config.listeners[session.listener.0];
     DescribedConnection {
+        protocol: Str::from_static(listener.protocol.service().name()),
+        vhost: peer.vhost.get().cloned().unwrap_or_default(),
+        name: peer.vhost.get().map(|_| listener.connection_name(session.address).into()).unwrap_or_default(),
         address: session.address.to_string().into(),
-        listener: context.config.listeners[session.listener.0].name.as_str().into(),
+        listener: listener.name.as_str().into(),
         user: session.principal.user().filter(|_| connection.is_authenticated).unwrap_or_default().into(),
         client_id: peer.client_id.get().map_or("", |id| id).into(),
         age_ms: peer.opened.elapsed().as_millis() as i64,
