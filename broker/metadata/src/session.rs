@@ -59,10 +59,10 @@ impl Session {
 }
 
 impl Principal {
-    /// Creates a user principal. Fails if the name is empty or too long.
+    /// Creates a user principal. Fails if the name is empty, is too long or contains NUL.
     pub fn from_user_name(name: &str) -> Result<Self, &'static str> {
-        let is_valid = (1..=USER_BYTES_MAX).contains(&name.len());
-        is_valid.then(|| Self::User(name.into())).ok_or("user name is empty or too long")
+        let is_valid = (1..=USER_BYTES_MAX).contains(&name.len()) && !name.contains('\0');
+        is_valid.then(|| Self::User(name.into())).ok_or("user name is empty, is too long or contains NUL")
     }
 
     /// Returns the user name under which quotas apply, or `None` for the broker itself.

@@ -55,6 +55,10 @@ impl TokenValidator {
         let user = claims[&self.user_claim]
             .as_str()
             .ok_or("token lacks the claim named by sasl.oauthbearer.sub.claim.name")?;
+        // The name can become an MQTT client ID, and NUL separates the parts of a stored session key.
+        if user.contains('\0') {
+            return Err("token's user name contains a NUL character");
+        }
         if authzid.is_some_and(|other| other != user) {
             return Err("authorization ID does not match the token's user");
         }
@@ -150,5 +154,6 @@ mod tests {
             }
         }
         assert!(validate_with("x", Value::Null, 2).unwrap_err().contains("signature"));
+        assert!(validate_with("sub", json!("ann\0x"), 1).unwrap_err().contains("NUL"));
     }
 }
