@@ -61,6 +61,9 @@ pub enum CliError {
     /// The operation failed, or a check found a problem.
     #[error("{0}")]
     Failed(String),
+    /// The resource that the command names does not exist.
+    #[error("{0}")]
+    NotFound(String),
     /// The cluster is degraded or unavailable.
     #[error("{problem}")]
     Unhealthy {
@@ -92,6 +95,7 @@ impl CliError {
             | Self::Rejected { .. }
             | Self::Protocol(_)
             | Self::Failed(_)
+            | Self::NotFound(_)
             | Self::AccessDenied(_)
             | Self::Io(_) => 1,
             Self::Usage(_) => 2,

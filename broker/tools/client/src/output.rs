@@ -29,6 +29,7 @@ pub enum OutputFormat {
 thread_local! {
     static OUTPUT_FORMAT: Cell<OutputFormat> = const { Cell::new(OutputFormat::Text) };
     static CAPTURED: RefCell<Option<Vec<u8>>> = const { RefCell::new(None) };
+    static NOTES: RefCell<Option<Vec<String>>> = const { RefCell::new(None) };
 }
 
 /// Sets the format of this thread's output.
@@ -48,6 +49,13 @@ pub fn capture<T>(command: impl FnOnce() -> T) -> (Vec<u8>, T) {
     let outcome = command();
     OUTPUT_FORMAT.set(previous);
     (CAPTURED.take().unwrap_or_default(), outcome)
+}
+
+/// Runs a command and returns its [notes](note) instead of printing them.
+pub fn capture_notes<T>(command: impl FnOnce() -> T) -> (Vec<String>, T) {
+    NOTES.set(Some(Vec::new()));
+    let outcome = command();
+    (NOTES.take().unwrap_or_default(), outcome)
 }
 
 /// Writes to standard output. A closed pipe is ignored, so that the command still completes its work.
@@ -169,6 +177,10 @@ pub fn sanitize(text: &str) -> String {
 
 /// Prints a message to standard error, keeping standard output clean for scripts.
 pub fn note(message: &str) {
+    if let Some(mut notes) = NOTES.take() {
+        notes.push(message.to_owned());
+        return NOTES.set(Some(notes));
+    }
     let _line = progress::clear();
     // There is nowhere to report a failure to write to standard error.
     let _ = writeln!(std::io::stderr(), "corelane: {message}");

@@ -84,7 +84,7 @@ impl Router {
     /// Returns the metadata of a topic that must exist.
     pub fn topic(&mut self, name: &str) -> Result<Rc<MetadataResponseTopic>, CliError> {
         self.find_topic(name)?.ok_or_else(|| {
-            CliError::Failed(format!(
+            CliError::NotFound(format!(
                 "topic {name} does not exist; create it with `corelane topic create {name}`"
             ))
         })

@@ -56,7 +56,7 @@ impl ShareGroup {
         } else {
             "see `corelane queue list`, or `corelane amqp queue list` for AMQP queues".to_owned()
         };
-        Err(CliError::Failed(format!("share group {id} does not exist; {advice}")))
+        Err(CliError::NotFound(format!("share group {id} does not exist; {advice}")))
     }
 
     /// Describes the given groups. Skips those that are not share groups or that the user may not describe.

@@ -24,8 +24,11 @@ pub enum ConfigCommand {
     #[command(after_help = "Example:\n  corelane config set log.retention.ms=86400000")]
     Set {
         /// Settings to change
-        #[arg(required = true, value_name = "KEY=VALUE")]
+        #[arg(required_unless_present = "unset", value_name = "KEY=VALUE")]
         pairs: Vec<String>,
+        /// Setting to reset in the same atomic change (repeatable)
+        #[arg(long, value_name = "KEY")]
+        unset: Vec<String>,
         /// The resource whose settings are changed.
         #[command(flatten)]
         of: ConfigTarget,

@@ -31,4 +31,7 @@ pub struct PasswordArgs {
     /// File whose first line is the password; use /dev/stdin to read from a pipe [default: a random password]
     #[arg(long, value_name = "FILE")]
     pub password_file: Option<PathBuf>,
+    /// The password itself, which only the admin API passes. Other users can read a command line.
+    #[arg(skip)]
+    pub password: Option<String>,
 }

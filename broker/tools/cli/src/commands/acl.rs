@@ -168,7 +168,7 @@ fn delete(connection: &mut Connection, rule: &RuleArgs, permission: Permission) 
     };
     let acls: Vec<_> = find(connection, &rule.on)?.into_iter().filter(matches_rule).collect();
     if acls.is_empty() {
-        return Err(CliError::Failed("no matching ACL; see `corelane acl list`".to_owned()));
+        return Err(CliError::NotFound("no matching ACL; see `corelane acl list`".to_owned()));
     }
     let filters = acls.iter().map(|acl| DeleteAclsFilter {
         resource_type_filter: acl.resource as i8,

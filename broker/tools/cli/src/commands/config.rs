@@ -23,7 +23,7 @@ const DELETE: i8 = 1;
 
 pub(crate) fn run(command: &ConfigCommand) -> Result<(), CliError> {
     match command {
-        ConfigCommand::Set { pairs, of } => alter(of, pairs, &[]),
+        ConfigCommand::Set { pairs, unset, of } => alter(of, pairs, unset),
         ConfigCommand::Unset { keys, of } => alter(of, &[], keys),
         ConfigCommand::Get { keys, all, of } => {
             let mut settings = describe(&mut Cluster::connect_default()?, of)?;

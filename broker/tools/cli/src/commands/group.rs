@@ -276,7 +276,7 @@ pub(crate) fn delete(cluster: &mut Cluster, id: &str) -> Result<(), CliError> {
 }
 
 fn not_found(id: &str) -> CliError {
-    CliError::Failed(format!("group {id} does not exist; see `corelane group list`"))
+    CliError::NotFound(format!("group {id} does not exist; see `corelane group list`"))
 }
 
 /// Fetches the start and end offsets of the groups' topics, and fills each member's `partitions` with the

@@ -93,6 +93,9 @@ fn describe(connection: &mut Connection, name: Option<&str>) -> Result<Vec<(Stri
 
 /// Reads the password from its file, or generates and prints one.
 pub(crate) fn choose_password(args: &PasswordArgs) -> Result<String, CliError> {
+    if let Some(password) = &args.password {
+        return Ok(password.clone());
+    }
     if let Some(file) = &args.password_file {
         return client_settings::read_password(file);
     }

@@ -9,6 +9,7 @@ use broker_client::output::sanitize;
 use bytes::Bytes;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
+use wire::kafka::ErrorCode;
 use wire::kafka::management::{ManagementRequest, ManagementResponse};
 
 use super::Result;
@@ -193,12 +194,18 @@ impl<'a> Api<'a> {
         if response.status == 404
             && let Some(message) = self.explain_not_found(target, &reason)?
         {
-            return Err(CliError::Failed(message));
+            return Err(CliError::NotFound(message));
         }
         let advice = ADVICE.iter().find(|(text, _)| reason.contains(text));
         let advice = advice.map(|(_, advice)| format!("; {advice}")).unwrap_or_default();
-        let error = if response.status == 401 { CliError::AccessDenied } else { CliError::Failed };
-        Err(error(format!("{context}: {reason}{advice}")))
+        let message = format!("{reason}{advice}");
+        let code = match response.status {
+            401 | 403 => return Err(CliError::AccessDenied(format!("{context}: {message}"))),
+            404 => ErrorCode::ResourceNotFound,
+            500.. => ErrorCode::BrokerNotAvailable,
+            _ => ErrorCode::InvalidRequest,
+        };
+        Err(CliError::Rejected { context, code: code.code(), message: Some(message) })
     }
 
     /// Names the missing object, unless the reason names another one. The API reports a missing virtual host in the same
