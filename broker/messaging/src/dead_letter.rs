@@ -13,7 +13,7 @@ use crate::limits::{DEATH_ROUTING_KEYS_BYTES_MAX, DEATHS_BYTES_MAX};
 use crate::publish::routing::{CC, extra_keys};
 use crate::{Message, Topology};
 
-const X_DEATH: &str = "x-death";
+pub(crate) const X_DEATH: &str = "x-death";
 
 /// The `reason` in the `x-death` header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -32,6 +32,7 @@ pub mod limits;
 pub mod message;
 pub mod mqtt;
 pub mod publish;
+pub mod redrive;
 mod service;
 pub mod shared_body;
 pub mod stats;

@@ -33,6 +33,7 @@ use std::ops::Range;
 
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
 use broker_metadata::messaging::rule::{Rule, Variable};
+use broker_metadata::messaging::topic_permissions::MQTT_EXCHANGE;
 use broker_server::record_features::key_index;
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -117,6 +118,29 @@ impl Message {
         let (headers, mut encoded) = (headers.to_bytes(), Vec::new());
         Properties { headers: Some(&headers), ..properties }.encode(&mut encoded);
         self.properties = encoded.into();
+    }
+
+    /// Removes every header with this name. Without one, the properties stay as they are.
+    pub(crate) fn remove_header(&mut self, name: &str) {
+        if self.properties().header(name).is_some() {
+            self.edit_headers(|headers| headers.0.retain(|(other, _)| other != name));
+        }
+    }
+
+    /// Removes `x-mqtt-topic` unless it is the long topic of which the routing key on `amq.topic` is the start.
+    pub(crate) fn remove_forged_mqtt_topic(&mut self) {
+        let is_genuine = |value: &ValueView<'_>| {
+            let ValueView::String(topic) = value else { return false };
+            let key = Bytes::from(wire_mqtt::topic::to_routing_key(topic));
+            let Ok(key) = std::str::from_utf8(&key) else { return false };
+            let kept = key.floor_char_boundary(u8::MAX.into());
+            self.exchange == MQTT_EXCHANGE && kept < key.len() && self.routing_key == key[..kept]
+        };
+        let is_forged = table::entries(self.properties().headers.unwrap_or_default())
+            .any(|(name, value)| name == MQTT_TOPIC_HEADER.as_bytes() && !is_genuine(&value));
+        if is_forged {
+            self.remove_header(MQTT_TOPIC_HEADER);
+        }
     }
 
     /// Returns the delay that the header `x-delay` asks for. As in RabbitMQ, a value that is not a positive number or
@@ -206,8 +230,12 @@ impl Message {
         };
         let routing_key = routing_key.unwrap_or_else(|| queue.name.as_bytes().clone());
         let forwarded = find(FORWARDED_HEADER).and_then(|text| short_string(text)?.parse().ok());
-        let message =
+        let mut message =
             Self { exchange: exchange.unwrap_or_default(), routing_key, properties, body, forwarded };
+        // A dead letter has the exchange and routing key of its queue's settings.
+        if stored.is_some() && forwarded.is_none() {
+            message.remove_forged_mqtt_topic();
+        }
         match &queue.rule {
             Some(rule) if !rule.is_to_kafka() => message.addressed_by(rule, record),
             _ => message,

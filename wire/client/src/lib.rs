@@ -13,6 +13,7 @@
 #![forbid(unsafe_code)]
 
 pub mod amqp;
+pub mod amqp_json;
 mod blocking;
 pub mod brokers;
 mod limits;

@@ -40,6 +40,7 @@ use broker_metadata::client_quotas::{EffectiveQuota, Quota};
 use broker_metadata::messaging::vhost::Permission;
 use broker_metadata::view::Operation;
 use broker_metrics::discards::{self, Reason};
+use broker_metrics::protocols::ClientProtocol;
 use broker_server::throttle;
 use reactor::Instant;
 use tracing::warn;
@@ -200,11 +201,14 @@ impl Publisher {
     }
 
     /// Counts a message as discarded if it has no destination. A message that is returned to its client is exempt.
-    pub fn count_if_dropped(&self, routes: &Routes, message: &Message) {
+    pub fn count_if_dropped(&self, protocol: ClientProtocol, routes: &Routes, message: &Message) {
         if routes.drops_message() {
             let name = std::str::from_utf8(&message.exchange).unwrap_or_default();
             let exchange = discards::Resource::exchange(&self.client.vhost, name);
-            self.sender.messaging.context.shard.discards.count(Reason::Unroutable, exchange, 1);
+            self.sender.messaging.context.shard.discards.count_for(protocol, Reason::Unroutable, exchange, 1);
+            if let Some(counters) = routes.exchange_counters() {
+                counters.dropped.update(|count| count + 1);
+            }
         }
     }
 

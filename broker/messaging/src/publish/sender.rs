@@ -139,6 +139,17 @@ impl Routes {
         (rest.into(), durable)
     }
 
+    /// Counts an unroutable message that its client gets back.
+    pub fn count_return(&self) {
+        if let Some(counters) = self.exchange_counters() {
+            counters.returned.update(|count| count + 1);
+        }
+    }
+
+    pub(super) fn exchange_counters(&self) -> Option<&ExchangeCounters> {
+        self.0.as_ref()?.counters.as_deref()
+    }
+
     /// Returns whether the message goes nowhere, not even to a delay queue or to MQTT subscribers.
     pub(super) fn drops_message(&self) -> bool {
         self.is_empty() && self.0.as_ref().is_none_or(|to| to.queues.is_empty() && to.mqtt_vhost.is_none())

@@ -44,10 +44,12 @@ fn parse(message: &Message) -> Option<Message> {
         let text = origin.get(key)?.as_str().filter(|text| u8::try_from(text.len()).is_ok())?;
         Some(Bytes::copy_from_slice(text.as_bytes()))
     };
-    Some(Message {
+    let mut restored = Message {
         exchange: name("exchange")?,
         routing_key: name("routing-key")?,
         properties: encoded.into(),
         ..message.clone()
-    })
+    };
+    restored.remove_forged_mqtt_topic();
+    Some(restored)
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use broker_config::ids::ShardAddress;
 use broker_metadata::messaging::queue::QueueDefinition;
-use broker_metadata::version::WITH_QUEUE_GUARANTEES;
+use broker_metadata::version::{UNIFIED_ACCESS, WITH_QUEUE_GUARANTEES};
 use broker_server::{rpc, yielding};
 
 use super::report::{
@@ -79,8 +79,20 @@ pub async fn consumer_connections(
 
 /// Returns the messages that were published to each exchange and the copies that it routed, by virtual host and name.
 pub async fn exchanges(messaging: &Messaging) -> BTreeMap<(String, String), [Count; 2]> {
+    sum_exchanges(messaging, Request::Exchanges).await
+}
+
+/// Returns the unroutable messages that each exchange dropped and returned. Empty below cluster version 17.
+pub async fn unroutable(messaging: &Messaging) -> BTreeMap<(String, String), [Count; 2]> {
+    if messaging.context.shard.image().cluster_version() < UNIFIED_ACCESS {
+        return BTreeMap::new();
+    }
+    sum_exchanges(messaging, Request::Unroutable).await
+}
+
+async fn sum_exchanges(messaging: &Messaging, request: Request) -> BTreeMap<(String, String), [Count; 2]> {
     let mut sums: BTreeMap<_, [Count; 2]> = BTreeMap::new();
-    for response in call_all(messaging, Request::Exchanges).await {
+    for response in call_all(messaging, request).await {
         let Response::Exchanges(exchanges) = response else { continue };
         yielding::for_each(exchanges, |exchange| {
             let sum = sums.entry((exchange.vhost, exchange.name)).or_default();

@@ -14,9 +14,11 @@ use std::ops::Bound;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use broker_metrics::protocols::{ClientProtocol, ProtocolTraffic};
 use broker_metrics::queues::QueueSeries;
 use broker_server::peer::Peer;
 use reactor::Priority;
+use reactor::metrics::Counter;
 use reactor::sync::Notify;
 use wire::amqp::table::{self, ValueView};
 use wire::kafka::Str;
@@ -143,6 +145,10 @@ pub struct ExchangeCounters {
     pub published_in: Cell<u64>,
     /// The copies of those messages that were routed to queues.
     pub published_out: Cell<u64>,
+    /// The messages that were dropped because they had no destination.
+    pub dropped: Cell<u64>,
+    /// The mandatory messages that were returned because they had no destination.
+    pub returned: Cell<u64>,
 }
 
 struct RegisteredConnection {
@@ -154,7 +160,15 @@ struct RegisteredConnection {
 #[derive(Default)]
 struct RegisteredExchange {
     counters: Rc<ExchangeCounters>,
-    meter: Meter<2>,
+    meter: Meter<4>,
+}
+
+impl Messaging {
+    /// Returns this shard's traffic counters for a protocol.
+    #[inline]
+    pub fn traffic(&self, protocol: ClientProtocol) -> &ProtocolTraffic<Counter> {
+        self.context.shard.metrics.traffic(protocol)
+    }
 }
 
 impl Registry {
@@ -225,8 +239,9 @@ impl RegisteredConnection {
 }
 
 impl RegisteredExchange {
-    fn totals(&self) -> [u64; 2] {
-        [self.counters.published_in.get(), self.counters.published_out.get()]
+    fn totals(&self) -> [u64; 4] {
+        let ExchangeCounters { published_in, published_out, dropped, returned } = &*self.counters;
+        [published_in, published_out, dropped, returned].map(Cell::get)
     }
 }
 

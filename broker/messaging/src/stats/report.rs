@@ -165,6 +165,8 @@ pub(crate) enum Request {
     Resources,
     /// Requires cluster version 15.
     PagedOut,
+    /// Like `Exchanges`, but counts the dropped and the returned messages. Requires cluster version 17.
+    Unroutable,
 }
 
 /// The response to a [`Request`].
@@ -217,10 +219,12 @@ pub(crate) async fn serve(messaging: Rc<Messaging>, request: Request) -> Respons
                 |id| registry.connections.borrow().get(&id).map(|found| connection(&messaging, found));
             Response::Connections(broker_server::yielding::collect(ids.into_iter().filter_map(report)).await)
         }
-        Request::Exchanges => {
+        Request::Exchanges | Request::Unroutable => {
+            let is_unroutable = matches!(request, Request::Unroutable);
             let mut reports = Vec::new();
             for_each_entry(&registry.exchanges, |(vhost, name), exchange| {
-                let counts = exchange.meter.counts(exchange.totals());
+                let [published, routed, dropped, returned] = exchange.meter.counts(exchange.totals());
+                let counts = if is_unroutable { [dropped, returned] } else { [published, routed] };
                 reports.push(ExchangeReport { vhost: vhost.to_string(), name: name.to_string(), counts });
             })
             .await;

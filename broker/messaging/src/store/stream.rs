@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use broker_filter::Filter;
 use broker_metadata::messaging::queue::QueueDefinition;
+use broker_metrics::activity::Traffic;
 use broker_server::context::Context;
 use broker_server::queue::reader::Reader;
 use broker_shard::PartitionId;
@@ -302,6 +303,8 @@ impl Store for StreamStore {
             let messages = holder.take(&self.queue.borrow(), limits.messages_max, limits.bytes_max);
             holder.unsettled.extend(messages.iter().map(|message| message.offset));
             self.counters.borrow_mut().delivered += messages.len() as u64;
+            let bytes_out = messages.iter().map(|stored| stored.message.bytes() as u64).sum();
+            self.partition.traffic.add(Traffic { bytes_out, ..Traffic::default() });
             Ok(messages)
         })
     }

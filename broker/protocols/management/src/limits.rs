@@ -39,6 +39,15 @@ pub(crate) const MESSAGES_BYTES_MAX: usize = 16 << 20;
 /// How long a request waits until its message is stored.
 pub(crate) const PUBLISH_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The number of messages that one step of a redrive moves, and that a failure can therefore duplicate.
+pub(crate) const REDRIVE_STEP_MESSAGES_MAX: usize = 1_000;
+/// How long a step of a redrive keeps publishing.
+pub(crate) const REDRIVE_STEP_TIME: Duration = Duration::from_millis(250);
+/// How long a redrive waits until it may publish, and for its confirms.
+pub(crate) const REDRIVE_TIMEOUT: Duration = Duration::from_secs(20);
+/// The number of failures that the response to a redrive describes.
+pub(crate) const REDRIVE_FAILURES_MAX: usize = 100;
+
 /// The number of definitions that an import applies at a time.
 pub(crate) const IMPORT_CONCURRENCY: usize = 128;
 /// The number of unsupported definitions that the error of an import names.

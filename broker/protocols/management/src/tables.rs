@@ -1,47 +1,15 @@
 //! Converts between AMQP field tables and JSON.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use serde_json::{Map, Value as Json, json};
+use serde_json::{Map, Value as Json};
 use wire::amqp::table::DEPTH_MAX;
 use wire::amqp::{Table, Value};
+pub(crate) use wire_client::amqp_json::{encoded_to_json, to_json};
 
 use crate::document::short_string;
 use crate::response::{Failure, Result};
 
-pub(crate) fn to_json(table: &Table) -> Json {
-    table.0.iter().map(|(name, value)| (name.as_str(), value_to_json(value))).collect()
-}
-
-/// Converts an encoded table. A malformed one is empty.
-pub(crate) fn encoded_to_json(encoded: &[u8]) -> Json {
-    to_json(&Table::decode(encoded).unwrap_or_default())
-}
-
-/// Converts a string. As in RabbitMQ, one that is not UTF-8 is given in Base64 after an explanation.
-pub(crate) fn bytes_to_json(bytes: &[u8]) -> Json {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => text.into(),
-        Err(_) => format!("Not UTF-8, base64 is: {}", STANDARD.encode(bytes)).into(),
-    }
-}
-
 pub(crate) fn from_json(object: &Map<String, Json>) -> Result<Table> {
     table_from_json(object, 1)
-}
-
-fn value_to_json(value: &Value) -> Json {
-    match value {
-        Value::Boolean(value) => json!(value),
-        Value::Float(value) => json!(value),
-        Value::Double(value) => json!(value),
-        Value::Decimal(scale, digits) => json!(f64::from(*digits) / 10_f64.powi((*scale).into())),
-        Value::String(bytes) | Value::Bytes(bytes) => bytes_to_json(bytes),
-        Value::Timestamp(seconds) => json!(seconds),
-        Value::Array(values) => values.iter().map(value_to_json).collect(),
-        Value::Table(table) => to_json(table),
-        integer_or_void => json!(integer_or_void.as_integer()),
-    }
 }
 
 fn table_from_json(object: &Map<String, Json>, depth: usize) -> Result<Table> {
@@ -71,6 +39,8 @@ fn value_from_json(value: &Json, depth: usize) -> Result<Value> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

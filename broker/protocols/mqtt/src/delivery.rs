@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use broker_gateway::limits::STEPS_PER_YIELD;
+use broker_metrics::protocols::ClientProtocol;
 use broker_mqtt_sessions::{Delivery, Event};
 use reactor::YieldBudget;
 use wire_mqtt::{AckKind, Envelope, Failure, Message, Qos, ReasonCode};
@@ -127,7 +128,9 @@ impl MqttConnection {
         }
         self.mqtt.counters.sent.add(1);
         self.traffic.sent.add(1);
-        self.output.count_delivery(message.topic.len() + message.properties.len() + payload_bytes);
+        let bytes = message.topic.len() + message.properties.len() + payload_bytes;
+        self.mqtt.messaging.traffic(ClientProtocol::Mqtt).count_delivered(bytes);
+        self.output.count_delivery(bytes);
         first.len()..payload_bytes
     }
 

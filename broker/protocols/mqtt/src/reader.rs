@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use broker_gateway::limits::STEPS_PER_YIELD;
 use broker_gateway::{Input, InputError};
+use broker_metrics::protocols::ClientProtocol;
 use broker_mqtt_sessions::{Publication, SessionKey};
 use bytes::{Buf as _, Bytes};
 use reactor::YieldBudget;
@@ -102,6 +103,9 @@ impl<'a> Reader<'a> {
                 }
                 connection.mqtt.counters.received.add(1);
                 connection.traffic.received.add(1);
+                let bytes =
+                    publication.topic.len() + publication.properties.len() + publication.payload.len();
+                connection.mqtt.messaging.traffic(ClientProtocol::Mqtt).count_published(1, bytes);
                 self.parking.publish(publication, id).await?;
             }
             Packet::Ack { kind: AckKind::Released, id, .. } => {

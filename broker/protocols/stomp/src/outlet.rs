@@ -15,6 +15,7 @@ use broker_messaging::auth::Client;
 use broker_messaging::consume::{self, ConsumerId, Delivery, DeliverySink, Inbox};
 use broker_messaging::publish::ConfirmSink;
 use broker_messaging::stats::{ChannelInfo, ConnectionInfo, Event};
+use broker_metrics::protocols::ClientProtocol;
 use futures_util::future::{Either, select};
 use wire::amqp::{Exception, ReplyCode};
 use wire::kafka::{Str, Uuid};
@@ -135,7 +136,8 @@ impl Outlet {
     }
 
     /// Counts a message that is about to be passed to the publisher.
-    pub(crate) fn count_publish(&self) {
+    pub(crate) fn count_publish(&self, bytes: usize) {
+        self.messaging.traffic(ClientProtocol::Stomp).count_published(1, bytes);
         self.published.update(|count| count + 1);
         self.channel.unconfirmed.update(|count| count + 1);
         self.record(Event::Publish, 1);
@@ -227,6 +229,7 @@ impl DeliverySink for Outlet {
         self.record(if receipt.is_some() { Event::Deliver } else { Event::DeliverNoAck }, 1);
         self.record(Event::Redeliver, is_redelivered.into());
         self.messaging.stats.stomp.delivered.add(1);
+        self.messaging.traffic(ClientProtocol::Stomp).count_delivered(message.bytes());
         self.output.count_delivery(message.bytes());
         let put_headers = |frame: &mut FrameWriter<'_>| {
             let id = format_args!("{}.{}.{number}", self.session_id, consumer.0);

@@ -96,7 +96,7 @@ pub enum Command {
     Amqp(amqp::AmqpArgs),
     /// Manage MQTT clients, sessions, retained messages, topic permissions and rules
     Mqtt(mqtt::MqttArgs),
-    /// Send dead letters back to their topics, or move a backlog to another topic
+    /// Send dead letters back to their topics or queues, or move a backlog
     Redrive(RedriveArgs),
     /// Pipe a topic through a program with exactly-once output, and inspect such functions
     Function(CommandGroup<functions::FunctionCommand>),

@@ -14,14 +14,14 @@
 pub mod args;
 mod commands;
 mod console_call;
-mod operation;
 
 use std::process::ExitCode;
 
 use broker_client::error::CliError;
+use broker_client::operation;
 use broker_client::output::{self, OutputFormat, note};
 use broker_client::{client_settings, progress};
-use broker_transfer::{consume, produce, redrive, search};
+use broker_transfer::{consume, produce, search};
 use clap::CommandFactory as _;
 
 use crate::args::amqp::{AmqpArgs, AmqpCommand};
@@ -80,7 +80,7 @@ fn execute(command: &Command) -> Result<(), CliError> {
         Command::Queue(args) => queue::run(&args.verb),
         Command::Amqp(args) => amqp::run(args),
         Command::Mqtt(args) => mqtt::run(args),
-        Command::Redrive(args) => redrive::run(args),
+        Command::Redrive(args) => amqp::redrive::run(args),
         Command::Function(args) => function::run(&args.verb),
         Command::Http(args) => broker_http::run(args),
         Command::Half(args) => half::run(&args.verb),

@@ -1,18 +1,27 @@
 //! Interprets the `__dlq.errors.*` headers of a dead letter (KIP-1191), and finds the record that it stands for.
+//!
+//! Any client that may write to a dead-letter topic can forge the headers, and a tool often has more permissions than
+//! that client. An origin is therefore used only if it is in the same namespace as the dead-letter topic.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use broker_filter::Filter;
 use broker_metadata::topic_name;
+use serde_json::{Value, json};
 use wire::kafka::record::Record;
 
+use crate::connection::Connection;
 use crate::error::CliError;
+use crate::operation;
 use crate::partition_reader::{PartitionReader, is_out_of_range};
 use crate::record_filter::matches_with_contents;
 use crate::router::Router;
 
 /// The prefix of the headers that describe a dead letter.
 pub const HEADER_PREFIX: &str = "__dlq.errors.";
+/// The number of origins whose namespace an [`OriginReader`] remembers.
+const VERDICTS_MAX: usize = 1_000;
 
 /// The location of the record that died.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,9 +34,18 @@ pub struct Origin {
     pub offset: i64,
 }
 
-/// Reads the original records of dead letters.
+/// Reads the original records of dead letters. The default trusts every origin, and is only for origins that a broker
+/// has reported.
 #[derive(Default)]
-pub struct OriginReader(Option<PartitionReader>);
+pub struct OriginReader {
+    reader: Option<PartitionReader>,
+    /// The topic whose records name the origins.
+    dead_letter_topic: Option<String>,
+    /// The topics that the user trusts in any namespace.
+    trusted: Vec<String>,
+    /// Whether each recent origin is in the namespace of `dead_letter_topic`.
+    verdicts: BTreeMap<String, bool>,
+}
 
 /// Returns the value of the header `__dlq.errors.<name>`.
 pub fn header(record: &Record, name: &str) -> Option<String> {
@@ -68,6 +86,29 @@ impl fmt::Display for Origin {
 }
 
 impl OriginReader {
+    /// Creates a reader for the dead letters in `topic`. It stays within that topic's namespace and the `trusted` topics.
+    pub fn for_dead_letters(topic: &str, trusted: &[String]) -> Self {
+        Self { dead_letter_topic: Some(topic.to_owned()), trusted: trusted.to_vec(), ..Self::default() }
+    }
+
+    /// Returns whether an origin may be read or written on behalf of a dead letter.
+    pub fn trusts(&mut self, router: &mut Router, origin: &Origin) -> Result<bool, CliError> {
+        let Some(topic) = self.dead_letter_topic.as_ref().filter(|_| !self.trusted.contains(&origin.topic))
+        else {
+            return Ok(true);
+        };
+        if let Some(verdict) = self.verdicts.get(&origin.topic) {
+            return Ok(*verdict);
+        }
+        let verdict =
+            router.retry(|router| share_namespace(router.cluster.bootstrap(), topic, &origin.topic))?;
+        if self.verdicts.len() == VERDICTS_MAX {
+            self.verdicts.clear();
+        }
+        self.verdicts.insert(origin.topic.clone(), verdict);
+        Ok(verdict)
+    }
+
     /// Returns whether a record matches any of `filters`. A dead letter without a copy is evaluated with the
     /// contents of its original, for as long as that exists.
     pub fn matches_any<'a>(
@@ -78,22 +119,45 @@ impl OriginReader {
     ) -> Result<bool, CliError> {
         let mut filters = filters.into_iter().peekable();
         let origin = (filters.peek().is_some() && !has_copy(record)).then(|| Origin::of(record)).flatten();
-        let original = origin.map(|origin| self.read(router, &origin)).transpose()?.flatten();
+        let original = match origin {
+            Some(origin) if self.trusts(router, &origin)? => self.read(router, &origin)?,
+            _ => None,
+        };
         Ok(filters.any(|filter| matches_with_contents(filter, record, original.as_ref())))
     }
 
-    /// Returns the record at `origin`, or `None` if it has been deleted.
+    /// Returns the record at `origin`, or `None` if it has been deleted. Fails unless the reader [trusts](Self::trusts) it.
     pub fn read(&mut self, router: &mut Router, origin: &Origin) -> Result<Option<Record>, CliError> {
+        if !self.trusts(router, origin)? {
+            return Err(CliError::Failed(format!(
+                "the origin {} belongs to another namespace",
+                origin.topic
+            )));
+        }
         if !origin.has_partition(router)? {
             return Ok(None);
         }
-        self.0.take_if(|reader| reader.topic != origin.topic || reader.partition != origin.partition);
+        self.reader.take_if(|reader| reader.topic != origin.topic || reader.partition != origin.partition);
         // A share group with `read_uncommitted` also receives the records of aborted transactions.
         let reader =
-            self.0.get_or_insert_with(|| PartitionReader::new(&origin.topic, origin.partition, false));
+            self.reader.get_or_insert_with(|| PartitionReader::new(&origin.topic, origin.partition, false));
         match reader.first_in(router, origin.offset, origin.offset + 1) {
             Err(error) if is_out_of_range(&error) => Ok(None),
             found => found,
         }
     }
+}
+
+/// Returns whether two topics are in the same namespace, or both in none.
+fn share_namespace(connection: &mut Connection, topic: &str, other: &str) -> Result<bool, CliError> {
+    let mut call = |name: &str, body: &Value| {
+        operation::call_on_if_supported(connection, name, body, "check the namespace of a dead letter")
+    };
+    if let Some(reply) = call("inventory/same-namespace", &json!({ "topic": topic, "other": other }))? {
+        return Ok(reply["same"] == true);
+    }
+    // An older broker lists the namespaces that the user may see. Kafka has none.
+    let namespaces = call("namespace/list", &json!({}))?.unwrap_or_default();
+    let mut prefixes = namespaces.as_array().into_iter().flatten().filter_map(|row| row["prefix"].as_str());
+    Ok(prefixes.all(|prefix| topic.starts_with(prefix) == other.starts_with(prefix)))
 }

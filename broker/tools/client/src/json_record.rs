@@ -7,14 +7,17 @@
 use std::collections::BTreeMap;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use bytes::Bytes;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
+use wire::amqp::properties::Properties;
 use wire::kafka::record::Record;
+use wire_client::amqp_json::properties_to_json;
 
 use crate::schemas;
 
-/// The accepted input fields. `partition`, `offset`, `delivery_count` and the schemas are ignored.
-const FIELDS: [&str; 12] = [
+/// The accepted input fields. `partition`, `offset`, `delivery_count`, `amqp` and the schemas are ignored.
+const FIELDS: [&str; 13] = [
     "key",
     "value",
     "headers",
@@ -25,6 +28,7 @@ const FIELDS: [&str; 12] = [
     "partition",
     "offset",
     "delivery_count",
+    "amqp",
     "key_schema",
     "value_schema",
 ];
@@ -63,7 +67,24 @@ pub fn to_json(topic: &str, partition: i32, record: &Record) -> Value {
     });
     let (key, value) = (record.key.as_deref(), record.value.as_deref());
     let line = with_bytes(with_bytes(line, "key", key), "value", value);
+    let line = with_amqp(line, |name| record.headers.iter().find(|header| header.key == name)?.value);
     schemas::annotate(line, [key, value], |name| schemas::last_header(record, name))
+}
+
+/// Adds the member `amqp`, with `exchange`, `routing_key` and `properties`, if the record stores an AMQP, MQTT or STOMP
+/// message. `header` returns the value of the record's first header with a name.
+pub fn with_amqp(mut object: Value, header: impl Fn(&str) -> Option<Bytes>) -> Value {
+    if let Some(encoded) = header("amqp")
+        && let Ok(properties) = Properties::parse_and_validate(&encoded)
+    {
+        let text = |name: &str| String::from_utf8_lossy(&header(name).unwrap_or_default()).into_owned();
+        object["amqp"] = json!({
+            "exchange": text("amqp.exchange"),
+            "routing_key": text("amqp.key"),
+            "properties": properties_to_json(&properties),
+        });
+    }
+    object
 }
 
 /// Returns the key or the value of a result of [`to_json`] as a table shows it, or `None` if that is null.

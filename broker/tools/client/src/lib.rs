@@ -21,6 +21,7 @@ pub mod interrupt;
 pub mod json_record;
 pub mod membership;
 pub mod offsets;
+pub mod operation;
 pub mod output;
 pub mod partition_reader;
 pub mod position;

@@ -110,7 +110,7 @@ fn size_bytes(record: &Record) -> usize {
     length(&record.key) + length(&record.value) + headers.sum::<usize>()
 }
 
-/// Writes the same object as `json_record::to_json`, without building a tree that is many times the record's size.
+/// Writes the object of `json_record::to_json` except `amqp`, without building a tree many times the record's size.
 fn write_json(out: &mut Vec<u8>, topic: &str, partition: i32, record: &Record) -> io::Result<()> {
     out.write_all(br#"{"topic":"#)?;
     serde_json::to_writer(&mut *out, topic)?;

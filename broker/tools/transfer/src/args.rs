@@ -279,6 +279,9 @@ The command copies the records that the source has when it starts, and deletes n
 consumer group corelane-redrive.SOURCE, in the same transaction as the copies, so the next run continues where this one \
 stopped. If a run is killed, consumers with read_uncommitted may see the records of its last transaction twice.
 
+The messages of an AMQP queue are moved instead: each leaves the source once its target has stored it. If a run is \
+killed, up to 1,000 messages can be in both.
+
 Examples:
   Send dead letters back to where they came from:
     corelane redrive --from dlq.orders --rate 100
@@ -286,19 +289,36 @@ Examples:
     corelane redrive --from dlq.orders --record 0/17
   Send back only the dead letters with the tag paid:
     corelane redrive --from dlq.orders --filter paid
+  Move AMQP dead letters back to the queues in which they died:
+    corelane redrive --queue invoices.dead
   Move the backlog of a group to another topic:
     corelane redrive --from orders --to orders-wide --from-group billing
   Revive the dead records of a group that has no dead-letter topic:
     corelane redrive --group billing --dead")]
 #[command(override_usage = "corelane redrive [OPTIONS] --from <TOPIC>
+       corelane redrive [OPTIONS] --queue <QUEUE>
        corelane redrive [OPTIONS] --group <GROUP> --dead")]
 pub struct RedriveArgs {
     /// Source topic
-    #[arg(long, value_name = "TOPIC", group = "copying", required_unless_present_any = ["dead", "group"])]
+    #[arg(long, value_name = "TOPIC", group = "copying", required_unless_present_any = ["dead", "group", "queue"])]
     pub from: Option<String>,
-    /// Target topic, in which records are partitioned by key like in the Java client [default: the topic and
-    /// partition that each dead letter came from]
+    /// Source AMQP queue
+    #[arg(long, group = "copying")]
+    #[arg(conflicts_with_all = ["from", "from_group", "record", "filter", "keep_timestamps", "trust_origin"])]
+    pub queue: Option<String>,
+    /// Virtual host of --queue [default: /]
+    #[arg(long, group = "copying", conflicts_with = "from")]
+    pub vhost: Option<String>,
+    /// Redrive only the messages of --queue that have this message ID
+    #[arg(long, value_name = "ID", group = "copying", conflicts_with = "from", allow_hyphen_values = true)]
+    pub msg_id: Option<String>,
+    /// Accept this topic as the origin of dead letters although it is in another namespace than the source; may be
+    /// repeated
     #[arg(long, value_name = "TOPIC", group = "copying")]
+    pub trust_origin: Vec<String>,
+    /// Target topic, in which records are partitioned by key like in the Java client, or target queue [default: where
+    /// each dead letter came from]
+    #[arg(long, value_name = "NAME", group = "copying")]
     pub to: Option<String>,
     /// Skip the records before the position of this share group or consumer group in the source
     #[arg(long, value_name = "GROUP", group = "copying")]

@@ -79,7 +79,9 @@ pub fn run(args: &RedriveArgs) -> Result<(), CliError> {
     progress::start();
     let mut router = Router::connect(RETRY_TIMEOUT)?;
     if router.retry(|router| router.find_topic(source))?.is_none() {
-        return Err(CliError::Failed(format!("topic {source} does not exist; see `corelane topic list`")));
+        return Err(CliError::Failed(format!(
+            "topic {source} does not exist; see `corelane topic list`, or name an AMQP queue with --queue"
+        )));
     }
     if let Some(target) = &args.to {
         router.retry(|router| router.topic(target))?;
@@ -102,7 +104,7 @@ pub fn run(args: &RedriveArgs) -> Result<(), CliError> {
         router,
         producer,
         plan,
-        copies: Copies::new(args),
+        copies: Copies::new(args, source),
         deadline: args.time_limit_ms.map(|limit| started + Duration::from_millis(limit.into())),
         has_committed: false,
         targets: BTreeMap::new(),

@@ -1,6 +1,7 @@
 //! Hands ready messages to holders, and shows them to administrators.
 
 use broker_metadata::messaging::queue::{QueueDefinition, QueueType};
+use broker_metrics::activity::Traffic;
 use broker_queue::{DeadReason, Horizon, Queue};
 use wire::amqp::Value;
 
@@ -87,6 +88,7 @@ impl LogStore {
             }
         }
         self.release_chunks();
+        self.share.partition().traffic.add(Traffic { bytes_out: bytes as u64, ..Traffic::default() });
         Ok(messages)
     }
 

@@ -10,6 +10,7 @@ use broker_messaging::consume::{ConsumerId, Delivery, DeliverySink, Inbox, Recei
 use broker_messaging::publish::ConfirmSink;
 use broker_messaging::stats::{ChannelInfo, Event};
 use broker_metrics::discards::{Reason, Resource};
+use broker_metrics::protocols::ClientProtocol;
 use wire::amqp::method::{BasicAck, BasicCancel, BasicDeliver, BasicGetOk, BasicNack, BasicReturn, Method};
 use wire::amqp::{Exception, ReplyCode};
 use wire::kafka::Str;
@@ -82,7 +83,8 @@ impl Outlet {
     }
 
     /// Counts a message that is about to be passed to the publisher.
-    pub(super) fn count_publish(&self) {
+    pub(super) fn count_publish(&self, message: &Message) {
+        self.session.messaging.traffic(ClientProtocol::Amqp).count_published(1, message.bytes());
         self.published.update(|count| count + 1);
         self.info.unconfirmed.set(self.published.get() - self.completed.get());
         self.record(Event::Publish, 1);
@@ -213,6 +215,7 @@ impl Outlet {
         if delivery.is_redelivered {
             self.record(Event::Redeliver, 1);
         }
+        self.session.messaging.traffic(ClientProtocol::Amqp).count_delivered(delivery.message.bytes());
         self.session.output.count_delivery(delivery.message.bytes());
         tag
     }

@@ -8,6 +8,7 @@ use broker_messaging::consume::{Receipt, Settlement};
 use broker_messaging::publish::Routes;
 use broker_messaging::stats::Event;
 use broker_messaging::temporary::reply::PSEUDO_QUEUE;
+use broker_metrics::protocols::ClientProtocol;
 use reactor::YieldBudget;
 use wire::amqp::frame::FrameKind;
 use wire::amqp::method::{ConfirmSelectOk, TxCommitOk, TxRollbackOk, TxSelectOk};
@@ -203,11 +204,12 @@ impl OpenChannel {
         // A return must precede the confirm of its message.
         if routes.is_empty() && content.is_mandatory {
             self.outlet.put_return(&content.message);
+            routes.count_return();
         } else if routes.is_empty() {
             self.outlet.record(Event::DropUnroutable, 1);
-            self.publisher().count_if_dropped(routes, &content.message);
+            self.publisher().count_if_dropped(ClientProtocol::Amqp, routes, &content.message);
         }
-        self.outlet.count_publish();
+        self.outlet.count_publish(&content.message);
         self.publisher().send(routes, &content.message);
     }
 }

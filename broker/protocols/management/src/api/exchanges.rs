@@ -6,12 +6,13 @@ use broker_messaging::declare;
 use broker_messaging::stats::{Count, gather};
 use broker_metadata::messaging::exchange::Exchange;
 use broker_metadata::messaging::vhost::Vhost;
+use futures_util::future::join;
 use serde_json::{Value, json};
 use wire::amqp::method::{ExchangeDeclare, ExchangeDelete};
 use wire::kafka::Uuid;
 
 use super::{Call, counts};
-use crate::document::{Object, short_string};
+use crate::document::{self, Object, short_string};
 use crate::response::{Failure, Response, Result};
 use crate::tables;
 
@@ -19,6 +20,8 @@ use crate::tables;
 struct Stats {
     /// The published messages and their routed copies, by virtual host and exchange.
     counts: BTreeMap<(String, String), [Count; 2]>,
+    /// The unroutable messages that were dropped and returned, with the same keys.
+    unroutable: BTreeMap<(String, String), [Count; 2]>,
     /// The number of messages in each delay queue whose host is available.
     delayed: BTreeMap<Uuid, u64>,
 }
@@ -92,7 +95,10 @@ async fn stats(call: &Call<'_>, exchanges: impl Iterator<Item = &Exchange>) -> S
     let reports = queues.iter().zip(gather::queues(call.messaging, &queues).await);
     let delayed = reports
         .filter_map(|(queue, report)| report.map(|it| (queue.id, it.ready.total + it.unacknowledged.total)));
-    Stats { delayed: delayed.collect(), counts: gather::exchanges(call.messaging).await }
+    let delayed = delayed.collect();
+    let (counts, unroutable) =
+        join(gather::exchanges(call.messaging), gather::unroutable(call.messaging)).await;
+    Stats { counts, unroutable, delayed }
 }
 
 fn describe(vhost: &Vhost, exchange: &Exchange, stats: &Stats) -> Value {
@@ -103,9 +109,13 @@ fn describe(vhost: &Vhost, exchange: &Exchange, stats: &Stats) -> Value {
     if let Some(delayed) = exchange.delay_queue.as_ref().and_then(|queue| stats.delayed.get(&queue.id)) {
         item["messages_delayed"] = (*delayed).into();
     }
-    if let Some([published, routed]) = stats.counts.get(&(vhost.name.to_string(), exchange.name.to_string()))
-    {
+    let key = (vhost.name.to_string(), exchange.name.to_string());
+    if let Some([published, routed]) = stats.counts.get(&key) {
         item["message_stats"] = counts([("publish_in", *published), ("publish_out", *routed)]);
+        if let Some([dropped, returned]) = stats.unroutable.get(&key) {
+            let unroutable = counts([("drop_unroutable", *dropped), ("return_unroutable", *returned)]);
+            document::extend(&mut item["message_stats"], unroutable);
+        }
     }
     item
 }

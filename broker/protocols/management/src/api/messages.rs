@@ -13,16 +13,18 @@ use broker_messaging::{Message, declare, host};
 use broker_metadata::client_quotas::Quota;
 use broker_metadata::messaging::vhost::Permission;
 use broker_metadata::view::Operation;
+use broker_metrics::protocols::ClientProtocol;
 use broker_server::namespaces::{self, Charges, Subject};
 use bytes::Bytes;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use wire::amqp::method::QueueDeclare;
 use wire::amqp::properties::{self, Properties};
+use wire_client::amqp_json::properties_to_json;
 
 use super::{Call, exchanges, queues};
 use crate::document::{self, Object, missing, open_object, short_string};
+use crate::limits;
 use crate::response::{Failure, Response, Result};
-use crate::{limits, tables};
 
 const ALIVENESS_QUEUE: &str = "aliveness-test";
 
@@ -37,7 +39,7 @@ impl ConfirmSink for Confirmation {
 }
 
 /// The sink of an inbox that has no consumers.
-struct NoConsumers;
+pub(super) struct NoConsumers;
 
 impl DeliverySink for NoConsumers {
     fn has_capacity(&self) -> bool {
@@ -146,6 +148,10 @@ async fn send(call: &Call<'_>, client: &Rc<Client>, mut message: Message) -> Res
             .map_err(|it| Failure::bad_request(format!("{} {it}", it.code as u16)))?;
         publisher.send(&routes, &message);
         record(call, Event::Publish);
+        call.messaging.traffic(ClientProtocol::Amqp).count_published(1, message.bytes());
+        if routes.is_empty() {
+            routes.count_return();
+        }
         publisher.flush().await;
         Ok::<_, Failure>(!routes.is_empty())
     };
@@ -188,6 +194,7 @@ async fn take(
         record(call, if settlement == Settlement::Acknowledge { Event::GetNoAck } else { Event::Get });
         delivery.message = delivery.message.detached();
         bytes += delivery.message.bytes();
+        call.messaging.traffic(ClientProtocol::Amqp).count_delivered(delivery.message.bytes());
         taken.push((delivery, remaining));
         reactor::yield_if_needed().await;
     }
@@ -249,27 +256,6 @@ fn parse_properties(object: &Object) -> Result<Bytes> {
     Ok(encoded.into())
 }
 
-fn describe_properties(properties: &Properties<'_>) -> Map<String, Value> {
-    let text = |value: Option<&[u8]>| value.map(tables::bytes_to_json);
-    let members = [
-        ("content_type", text(properties.content_type)),
-        ("content_encoding", text(properties.content_encoding)),
-        ("headers", properties.headers.map(tables::encoded_to_json)),
-        ("delivery_mode", properties.delivery_mode.map(Value::from)),
-        ("priority", properties.priority.map(Value::from)),
-        ("correlation_id", text(properties.correlation_id)),
-        ("reply_to", text(properties.reply_to)),
-        ("expiration", text(properties.expiration)),
-        ("message_id", text(properties.message_id)),
-        ("timestamp", properties.timestamp.map(Value::from)),
-        ("type", text(properties.kind)),
-        ("user_id", text(properties.user_id)),
-        ("app_id", text(properties.app_id)),
-        ("cluster_id", text(properties.cluster_id)),
-    ];
-    members.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect()
-}
-
 impl PayloadFormat {
     fn new(encoding: &str, truncate: Option<usize>) -> Result<Self> {
         if !["auto", "base64"].contains(&encoding) {
@@ -287,7 +273,7 @@ async fn write_message(out: &mut String, message: &Message, mut state: Value, fo
     let text = std::str::from_utf8(payload).ok().filter(|_| !format.is_always_base64);
     let members = json!({
         "exchange": message.exchange().as_str(), "routing_key": message.routing_key().as_str(),
-        "properties": describe_properties(&message.properties()), "payload_bytes": message.body.len(),
+        "properties": properties_to_json(&message.properties()), "payload_bytes": message.body.len(),
         "payload_encoding": if text.is_some() { "string" } else { "base64" },
     });
     document::extend(&mut state, members);

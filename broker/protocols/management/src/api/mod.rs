@@ -10,6 +10,7 @@ mod health;
 mod messages;
 mod policies;
 mod queues;
+mod redrive;
 mod restrictions;
 mod routes;
 mod topic_permissions;

@@ -7,7 +7,7 @@ use futures_util::future::LocalBoxFuture;
 
 use super::{
     Call, bindings, cluster, connections, definitions, exchanges, global_parameters, health, messages,
-    policies, queues, restrictions, topic_permissions, users, vhosts,
+    policies, queues, redrive, restrictions, topic_permissions, users, vhosts,
 };
 use crate::response::{Failure, Result};
 
@@ -98,6 +98,7 @@ pub(super) fn find<'a>(call: &'a Call<'a>, method: &str, path: &'a [&'a str]) ->
         "DELETE", ["queues", vhost, name], Management, SMALL => queues::delete(call, vhost, name);
         "DELETE", ["queues", vhost, name, "contents"], Management, SMALL => queues::purge(call, vhost, name);
         "POST", ["queues", vhost, name, "get"], Management, LARGE => messages::get(call, vhost, name);
+        "POST", ["queues", vhost, name, "redrive"], Management, LARGE => redrive::redrive(call, vhost, name);
         "GET", ["queues", vhost, name, "peek"], Management, LARGE => messages::peek(call, vhost, name);
         "GET", ["queues", vhost, name, "bindings"], Management, LARGE => bindings::list_to(call, [vhost, "q", name]);
 

@@ -3,6 +3,7 @@
 use broker_messaging::publish::Routes;
 use broker_messaging::stats::Event;
 use broker_messaging::{Message, declare};
+use broker_metrics::protocols::ClientProtocol;
 use wire::amqp::method::QueueDeclare;
 use wire::kafka::Str;
 
@@ -41,8 +42,8 @@ impl Session {
 
     pub(super) fn publish(&self, routes: &Routes, message: &Message, receipt: Option<&Str>) {
         self.outlet.record(Event::DropUnroutable, routes.is_empty().into());
-        self.publisher.count_if_dropped(routes, message);
-        self.outlet.count_publish();
+        self.publisher.count_if_dropped(ClientProtocol::Stomp, routes, message);
+        self.outlet.count_publish(message.bytes());
         self.publisher.send(routes, message);
         if let Some(receipt) = receipt {
             self.outlet.put_receipt(receipt);

@@ -14,16 +14,23 @@ See consume --help for the syntax of times.
 Examples:
   corelane query orders --key customer-7
   corelane query orders --msg-id order-1042 --hidden
+  corelane query --queue invoices --msg-id inv-5
   corelane query orders --from 2026-01-31T08:30 --to 2026-01-31T08:31
   corelane query --id orders-3-1042 --json")]
 pub struct QueryArgs {
     /// Topic name
-    #[arg(required_unless_present = "id")]
+    #[arg(required_unless_present_any = ["id", "queue"])]
     pub topic: Option<String>,
+    /// Search the topic in which this AMQP queue or stream has its messages
+    #[arg(long, conflicts_with_all = ["topic", "id"])]
+    pub queue: Option<String>,
+    /// Virtual host of --queue [default: /]
+    #[arg(long, conflicts_with_all = ["topic", "id"])]
+    pub vhost: Option<String>,
     /// Match records with exactly this key, or with this word in their x-keys header
     #[arg(long, short, allow_hyphen_values = true)]
     pub key: Option<String>,
-    /// Match records with this message ID in their x-msg-id header
+    /// Match records with this message ID in their x-msg-id header or their AMQP properties
     #[arg(long, value_name = "ID", allow_hyphen_values = true)]
     pub msg_id: Option<String>,
     /// Show the record at this partition and offset

@@ -9,6 +9,7 @@ mod definitions;
 mod entities;
 mod kinds;
 mod messages;
+pub(crate) mod redrive;
 mod show;
 
 use std::collections::BTreeMap;
@@ -80,6 +81,17 @@ pub(crate) fn queues_by_topic(connection: &mut Connection) -> BTreeMap<String, V
         Some((queue["topic"].as_str()?.to_owned(), json!({ "name": queue["name"], "vhost": queue["vhost"] })))
     };
     owners.filter_map(entry).collect()
+}
+
+/// Returns a queue as the management API describes it, without statistics.
+pub(crate) fn queue_definition(
+    connection: &mut Connection,
+    vhost: Option<&str>,
+    name: &str,
+) -> Result<Value> {
+    let mut api = Api::new(connection, vhost)?;
+    let target = api.object(&kinds::QUEUE, name)?.with_flag("disable_stats", true);
+    api.get(&target)
 }
 
 fn close_connections(api: &mut Api<'_>, name: &str, user: Option<&str>, reason: &str) -> Result {

@@ -8,7 +8,9 @@ pub(crate) mod pager;
 
 use std::collections::BTreeMap;
 
+use broker_client::client_settings;
 use broker_client::cluster::{Cluster, IfMissing};
+use broker_client::connection::Connection;
 use broker_client::error::CliError;
 use broker_client::output::{self, note, pluralize};
 use broker_client::position::{Position, partition_of, partitions};
@@ -21,6 +23,7 @@ use wire::kafka::query_records::{QueryRecordsRequest, QueryScope};
 
 use self::found::{COLUMNS, FoundRecord};
 use self::pager::{Pager, RETRY_TIMEOUT};
+use super::amqp;
 use crate::args::queries::QueryArgs;
 
 /// How much later than a record with a higher timestamp a record may have been appended, and still be found by `--to`.
@@ -31,7 +34,14 @@ const INDEX_HINT_OFFSETS_MIN: i64 = 1_000_000;
 
 /// Runs `corelane query`.
 pub(crate) fn run(args: &QueryArgs) -> Result<(), CliError> {
-    let name = args.topic.as_ref().or(args.id.as_ref().map(|id| &id.topic)).map_or("", String::as_str);
+    let of_queue =
+        args.queue.as_deref().map(|queue| topic_of_queue(args.vhost.as_deref(), queue)).transpose()?;
+    let name = args
+        .topic
+        .as_ref()
+        .or(of_queue.as_ref())
+        .or(args.id.as_ref().map(|id| &id.topic))
+        .map_or("", String::as_str);
     if let Some(id) = args.id.as_ref().filter(|id| id.topic != name) {
         return Err(CliError::Usage(format!("--id {id} does not belong to topic {name}")));
     }
@@ -92,6 +102,15 @@ pub(crate) fn run(args: &QueryArgs) -> Result<(), CliError> {
         ));
     }
     Ok(())
+}
+
+fn topic_of_queue(vhost: Option<&str>, name: &str) -> Result<String, CliError> {
+    let queue = amqp::queue_definition(&mut Connection::open(client_settings::server())?, vhost, name)?;
+    queue["topic"].as_str().map(str::to_owned).ok_or_else(|| {
+        CliError::Failed(format!(
+            "queue '{name}' is temporary and has no topic; use `corelane amqp queue peek`"
+        ))
+    })
 }
 
 /// Returns the offsets that may have records between two positions.

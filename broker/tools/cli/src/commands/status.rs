@@ -4,10 +4,11 @@
 use std::collections::BTreeMap;
 use std::io::Write;
 
+use broker_client::connection::Connection;
 use broker_client::error::CliError;
-use broker_client::output::{format_size, note, pluralize};
+use broker_client::output::{self, format_size, note, pluralize};
 use broker_client::share_group::GROUP_TYPE;
-use broker_client::{client_settings, cluster};
+use broker_client::{client_settings, cluster, operation};
 use broker_metrics::activity::Rates;
 use serde_json::{Value, json};
 use wire::kafka::describe_cluster::NodeStatus;
@@ -21,6 +22,15 @@ use super::partition_figures::{add_rates, rates, replica_rates};
 
 /// The number of busiest topics that are listed.
 const BUSIEST_TOPICS_MAX: usize = 5;
+const PROTOCOL_COLUMNS: [&str; 7] = [
+    "protocol",
+    "in_per_second",
+    "out_per_second",
+    "bytes_in_byte_rate",
+    "bytes_out_byte_rate",
+    "discards_per_second",
+    "discarded",
+];
 
 /// Runs `corelane status`. Prints everything that could be collected before returning an error.
 pub(crate) fn run() -> Result<(), CliError> {
@@ -36,6 +46,16 @@ pub(crate) fn run() -> Result<(), CliError> {
     if state.check_complete().is_ok() && !statuses.is_empty() {
         summarize_activity(&statuses, &mut report, &mut out)?;
         report["busiest_topics"] = summarize_busiest_topics(&survey.details, &mut out)?;
+    }
+    // A node that is cut off would report only its own figures.
+    let is_member =
+        |details: &&mut BrokerDetails| details.status.as_ref().is_some_and(|it| it.has_controller);
+    if let Some(BrokerDetails { connection, .. }) = survey.details.iter_mut().flatten().find(is_member) {
+        if state.check_complete().is_ok() {
+            report["protocols"] = summarize_protocols(connection, &mut out)?;
+            report["forwards"] = summarize_forwards(connection, &mut out)?;
+        }
+        report["features"] = optional(connection, "inventory/features")["features"].clone();
     }
     let mut brokers = Vec::new();
     for (broker, details) in state.brokers.iter().zip(&survey.details) {
@@ -98,6 +118,52 @@ fn summarize_activity(
     report["cores"] = cores.collect();
     add_rates(report, Some(total));
     Ok(())
+}
+
+/// Returns the result of an operation, or null if the broker lacks it or it fails.
+fn optional(connection: &mut Connection, name: &str) -> Value {
+    operation::call_on(connection, name, &json!({}), "read the status").unwrap_or_default()
+}
+
+/// Reports the traffic and discards of each protocol. The text omits idle protocols, and a table that would only repeat
+/// Kafka's traffic.
+fn summarize_protocols(connection: &mut Connection, out: &mut impl Write) -> Result<Value, CliError> {
+    let mut reply = optional(connection, "traffic/status");
+    let mut rows = Vec::new();
+    for protocol in reply["protocols"].as_array().into_iter().flatten() {
+        let number = |name: &str| protocol[name].as_f64();
+        let rate = |name: &str| number(name).map(|rate| (rate * 10.0).round() / 10.0);
+        if ["bytes_in", "bytes_out", "discarded"].into_iter().any(|name| number(name) > Some(0.0)) {
+            rows.push(json!({
+                "protocol": protocol["protocol"],
+                "in_per_second": rate("messages_in"),
+                "out_per_second": rate("messages_out"),
+                "bytes_in_byte_rate": number("bytes_in").map(|bytes| bytes as i64),
+                "bytes_out_byte_rate": number("bytes_out").map(|bytes| bytes as i64),
+                "discards_per_second": rate("discards"),
+                "discarded": protocol["discarded"],
+            }));
+        }
+    }
+    if rows.iter().any(|row| row["protocol"] != "kafka" || row["discarded"] != 0) {
+        for line in output::table(&rows.into(), &PROTOCOL_COLUMNS).lines() {
+            writeln!(out, "  {line}")?;
+        }
+        for node in reply["missing_nodes"].as_array().into_iter().flatten() {
+            writeln!(out, "  the table lacks the figures of node {node}")?;
+        }
+    }
+    Ok(reply["protocols"].take())
+}
+
+/// Reports the forwards that need an operator. They do not affect the health of the cluster.
+fn summarize_forwards(connection: &mut Connection, out: &mut impl Write) -> Result<Value, CliError> {
+    let counts = optional(connection, "forwards/status");
+    let [paused, unowned] = ["paused", "unowned"].map(|state| counts[state].as_u64().unwrap_or(0));
+    if paused + unowned > 0 {
+        writeln!(out, "forwards: {paused} paused, {unowned} without an owner; see `corelane forward list`")?;
+    }
+    Ok(counts)
 }
 
 /// Reports the topics with the highest byte rates. Brokers report no rates for topics that ACLs hide.

@@ -36,6 +36,8 @@ pub(super) enum Unroutable {
     TargetDeleted(Origin),
     #[error("it has only headers, and the original record at {0} has been deleted")]
     OriginalDeleted(Origin),
+    #[error("its origin {0} belongs to another namespace, so its headers may be forged (see --trust-origin)")]
+    ForeignOrigin(String),
 }
 
 /// The copies for the next transaction.
@@ -49,9 +51,10 @@ pub(super) struct Copies<'a> {
 }
 
 impl<'a> Copies<'a> {
-    pub(super) fn new(args: &'a RedriveArgs) -> Self {
+    pub(super) fn new(args: &'a RedriveArgs, source: &str) -> Self {
         let (batches, batch_limits) = (BTreeMap::new(), BTreeMap::new());
-        Self { args, origins: OriginReader::default(), batches, size_bytes: 0, batch_limits }
+        let origins = OriginReader::for_dead_letters(source, &args.trust_origin);
+        Self { args, origins, batches, size_bytes: 0, batch_limits }
     }
 
     /// Finds the contents and the target for a record of the source's `partition`. The inner error concerns only
@@ -63,6 +66,12 @@ impl<'a> Copies<'a> {
         source: Record,
     ) -> Result<Result<RoutedRecord, Unroutable>, CliError> {
         let (origin, spread) = (Origin::of(&source), source.offset as usize + partition as usize);
+        if let Some(origin) = &origin
+            && (self.args.to.is_none() || !dead_letter::has_copy(&source))
+            && !self.origins.trusts(router, origin)?
+        {
+            return Ok(Err(Unroutable::ForeignOrigin(origin.topic.clone())));
+        }
         let record = match &origin {
             Some(origin) if !dead_letter::has_copy(&source) => match self.origins.read(router, origin)? {
                 Some(original) => original,

@@ -114,6 +114,8 @@ pub(super) const EXCHANGE: Kind = Kind {
         ("in_per_second", "message_stats.publish_in_details.rate"),
         ("out_per_second", "message_stats.publish_out_details.rate"),
         ("delayed", "messages_delayed"),
+        ("unroutable_dropped", "message_stats.drop_unroutable"),
+        ("unroutable_returned", "message_stats.return_unroutable"),
     ],
     key_columns: 2,
     details: &[("auto_delete", "auto_delete"), ("internal", "internal"), ARGUMENTS, ("policy", "policy")],

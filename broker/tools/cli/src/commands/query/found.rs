@@ -1,7 +1,7 @@
 //! A record that a leader has reported, and its forms as JSON, as a table row and as a sentence.
 
 use broker_client::error::CliError;
-use broker_client::json_record::{shown_field, with_bytes};
+use broker_client::json_record::{shown_field, with_amqp, with_bytes};
 use broker_client::record_id::RecordId;
 use broker_client::schemas;
 use serde_json::{Value, json};
@@ -66,6 +66,8 @@ impl FoundRecord {
         });
         let (key, value) = (record.key.as_deref(), record.value.as_deref());
         let object = with_bytes(with_bytes(object, "key", key), "value", value);
+        let object =
+            with_amqp(object, |name| record.headers.iter().find(|header| header.key == name)?.value.clone());
         schemas::annotate(object, [key, value], |name| {
             record.headers.iter().rfind(|header| header.key == name.as_bytes())?.value.clone()
         })

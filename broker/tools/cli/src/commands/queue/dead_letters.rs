@@ -39,7 +39,7 @@ use crate::args::queues::DeadLettersArgs;
 /// How long an origin may be unreadable before its dead letter is shown without it.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(3);
 /// The fields that hold the contents of a record.
-const CONTENT_FIELDS: [&str; 5] = ["key", "key_base64", "value", "value_base64", "headers"];
+const CONTENT_FIELDS: [&str; 6] = ["amqp", "key", "key_base64", "value", "value_base64", "headers"];
 
 pub(super) fn run(args: &DeadLettersArgs) -> Result<(), CliError> {
     let mut router = Router::connect(RETRY_TIMEOUT)?;
@@ -100,7 +100,7 @@ fn show_topic(
         ..SearchArgs::default()
     };
     let checkpoints = checkpoint::fetch(router, topic, false).ok();
-    let reading = RefCell::new((router, OriginReader::default()));
+    let reading = RefCell::new((router, OriginReader::for_dead_letters(topic, &[])));
     let render = |partition, record: &Record, _: Option<&str>| {
         let mut letter = describe(topic, partition, record);
         let (router, origins) = &mut *reading.borrow_mut();

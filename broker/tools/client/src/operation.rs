@@ -2,21 +2,22 @@
 
 use std::collections::BTreeSet;
 
-use broker_client::client_settings;
-use broker_client::connection::Connection;
-use broker_client::error::CliError;
-use broker_client::output::note;
 use serde_json::Value;
 use wire::kafka::management::{ManagementRequest, OPERATION_METHOD};
 
+use crate::client_settings;
+use crate::connection::Connection;
+use crate::error::CliError;
+use crate::output::note;
+
 /// Connects to the broker and invokes `operation`, such as `namespace/create`. `purpose` completes the phrase
 /// "cannot ..." in an error.
-pub(crate) fn call(operation: &str, body: &Value, purpose: &str) -> Result<Value, CliError> {
+pub fn call(operation: &str, body: &Value, purpose: &str) -> Result<Value, CliError> {
     call_on(&mut Connection::open(client_settings::server())?, operation, body, purpose)
 }
 
 /// Like [`call`], on an open connection.
-pub(crate) fn call_on(
+pub fn call_on(
     connection: &mut Connection,
     operation: &str,
     body: &Value,
@@ -31,13 +32,13 @@ pub(crate) fn call_on(
 }
 
 /// Invokes an operation that returns pages, and returns the items of all of them. `body` must be an object.
-pub(crate) fn list(operation: &str, body: &Value, purpose: &str) -> Result<Vec<Value>, CliError> {
+pub fn list(operation: &str, body: &Value, purpose: &str) -> Result<Vec<Value>, CliError> {
     let mut connection = Connection::open(client_settings::server())?;
     collect_pages(body, |body| call_on(&mut connection, operation, body, purpose))
 }
 
 /// Calls `fetch` for each page of a list, and returns all items. Nodes that did not respond are reported.
-pub(crate) fn collect_pages(
+pub fn collect_pages(
     body: &Value,
     mut fetch: impl FnMut(&Value) -> Result<Value, CliError>,
 ) -> Result<Vec<Value>, CliError> {
@@ -58,21 +59,17 @@ pub(crate) fn collect_pages(
 }
 
 /// Takes the elements of an array. Any other value has none.
-pub(crate) fn take_items(array: &mut Value) -> Vec<Value> {
+pub fn take_items(array: &mut Value) -> Vec<Value> {
     array.as_array_mut().map(std::mem::take).unwrap_or_default()
 }
 
 /// Like [`call`], but returns `None` if the broker lacks the operation, as Kafka and older versions do.
-pub(crate) fn call_if_supported(
-    operation: &str,
-    body: &Value,
-    purpose: &str,
-) -> Result<Option<Value>, CliError> {
+pub fn call_if_supported(operation: &str, body: &Value, purpose: &str) -> Result<Option<Value>, CliError> {
     call_on_if_supported(&mut Connection::open(client_settings::server())?, operation, body, purpose)
 }
 
 /// Like [`call_on`], but returns `None` if the broker lacks the operation, as Kafka and older versions do.
-pub(crate) fn call_on_if_supported(
+pub fn call_on_if_supported(
     connection: &mut Connection,
     operation: &str,
     body: &Value,
