@@ -172,6 +172,21 @@ pub struct CommandGroup<Action: Subcommand> {
     pub server: ServerArgs,
 }
 
+impl Args {
+    /// Parses the words that follow `corelane`. The error is the reason, without the usage text.
+    pub(crate) fn parse_words<'a>(words: impl Iterator<Item = &'a str>) -> Result<Self, String> {
+        Self::try_parse_from(["corelane"].into_iter().chain(words)).map_err(|error| {
+            error
+                .to_string()
+                .split("\n\n")
+                .next()
+                .unwrap_or_default()
+                .trim_start_matches("error: ")
+                .to_owned()
+        })
+    }
+}
+
 impl Command {
     /// Returns the connection options, or `None` if the command has none or applies them itself.
     pub fn server(&self) -> Option<&ServerArgs> {
@@ -460,6 +475,9 @@ pub enum TopicCommand {
     List {
         /// List only topics whose name contains this text
         text: Option<String>,
+        /// List only topics whose name sorts after this one
+        #[arg(long, value_name = "NAME")]
+        after: Option<String>,
         /// List at most N topics
         #[arg(long, short = 'n', value_name = "N")]
         count: Option<usize>,

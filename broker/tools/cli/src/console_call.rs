@@ -5,12 +5,13 @@
 //! connect to it. Its `call` field comes from the browser and is untrusted until the broker has authenticated
 //! its credentials. For that reason, only commands that name no local file are allowed, and their connection
 //! and schema registry options are ignored. The rest of standard input is the command's input.
+//!
+//! A request for the admin `api` has the field `http` instead of `call`.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use broker_client::client_settings::{self, ClientSettings};
 use broker_client::error::CliError;
 use broker_client::output::{self, OutputFormat};
-use clap::Parser as _;
 use serde_json::Value;
 use wire_client::properties::Login;
 use wire_client::sasl::Credentials;
@@ -31,19 +32,23 @@ pub(crate) fn run() -> Result<(), CliError> {
     std::io::stdin().read_line(&mut line)?;
     let header: Value = serde_json::from_str(&line).map_err(|error| CliError::Usage(error.to_string()))?;
     let (endpoint, call) = (&header["way"], &header["call"]);
-    let args = Args::try_parse_from(["corelane"].into_iter().chain(strings(&call["words"])));
-    let args = args.map_err(|error| {
-        let text = error.to_string();
-        CliError::Usage(
-            text.split("\n\n").next().unwrap_or_default().trim_start_matches("error: ").to_owned(),
-        )
-    })?;
+    if let Some(http) = header.get("http") {
+        let mechanisms: Vec<_> =
+            strings(&endpoint["mechanisms"]).filter_map(|name| name.parse().ok()).collect();
+        return crate::api::serve(http, &mechanisms, |command, login| execute(endpoint, command, login));
+    }
+    let args = Args::parse_words(strings(&call["words"])).map_err(CliError::Usage)?;
     let command = args
         .command
         .filter(is_allowed_in_console)
         .ok_or_else(|| CliError::Usage("this command is not available in the console".to_owned()))?;
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let login = call.get("login").filter(|login| login.is_object());
+    execute(endpoint, &command, login.map(parse_login).transpose()?)
+}
+
+/// Runs a command against the broker that `endpoint` describes.
+fn execute(endpoint: &Value, command: &Command, login: Option<Credentials>) -> Result<(), CliError> {
+    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let trusted = strings(&endpoint["trusted"])
         .filter_map(|certificate| BASE64_STANDARD.decode(certificate).ok())
         .map(Into::into);
@@ -52,7 +57,7 @@ pub(crate) fn run() -> Result<(), CliError> {
     client_settings::install(ClientSettings {
         server: text(&endpoint["detours"][0][0]),
         tls,
-        login: login.map(parse_login).transpose()?,
+        login: login.map(Login::Fixed),
         address_overrides: address_overrides.map(|pair| (text(&pair[0]), text(&pair[1]))).collect(),
     });
     if let Some(urls) = endpoint["registry"]["url"].as_str() {
@@ -62,13 +67,13 @@ pub(crate) fn run() -> Result<(), CliError> {
         );
     }
     output::set_format(OutputFormat::Json);
-    super::execute(&command)
+    super::execute(command)
 }
 
-fn parse_login(login: &Value) -> Result<Login, CliError> {
+fn parse_login(login: &Value) -> Result<Credentials, CliError> {
     let field = |name: &str| login[name].as_str().unwrap_or_default();
     let mechanism = field("mechanism").parse().map_err(CliError::AccessDenied)?;
-    Ok(Login::Fixed(Credentials::new(mechanism, field("user"), field("password"))))
+    Ok(Credentials::new(mechanism, field("user"), field("password")))
 }
 
 fn strings(list: &Value) -> impl Iterator<Item = &str> {

@@ -11,6 +11,7 @@
 //! cluster unavailable, 130 after Ctrl-C, and 143 after SIGTERM.
 #![forbid(unsafe_code)]
 
+mod api;
 pub mod args;
 mod commands;
 mod console_call;

@@ -121,7 +121,7 @@ impl Connection {
                     Some(format!("--sasl-mechanism must be one of {offered}"))
                 }
                 SaslError::Rejected { message, .. } => message,
-                SaslError::Failed(reason) => return CliError::AccessDenied(format!("{context}: {reason}")),
+                SaslError::Failed(reason) => Some(reason),
             };
             CliError::Rejected { context: context.clone(), code, message }
         };

@@ -7,7 +7,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::rc::Rc;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use broker_config::web::WebHeaders;
+use broker_config::web::{WebHeaders, literal_address};
 use hyper::header::{AUTHORIZATION, HeaderValue, ORIGIN};
 use hyper::{HeaderMap, StatusCode};
 use wire_client::sasl::{Credentials, Mechanism};
@@ -28,6 +28,8 @@ pub(crate) struct Caller {
 pub(crate) struct Policy {
     hosts: Vec<String>,
     origins: Vec<String>,
+    /// Whether only a loopback address protects the endpoints that need no credentials.
+    trusts_loopback: bool,
     /// The SASL mechanism for Basic credentials.
     password_mechanism: Mechanism,
     hasher: RandomState,
@@ -38,6 +40,8 @@ impl Policy {
         Self {
             hosts: args.allow_host.clone(),
             origins: args.allow_origin.clone(),
+            trusts_loopback: args.https_cert.is_none()
+                && literal_address(&args.listen).is_some_and(|ip| ip.is_loopback()),
             password_mechanism: if mechanism == Mechanism::OAuthBearer {
                 Mechanism::DEFAULT
             } else {
@@ -85,6 +89,15 @@ impl Policy {
                  address or a name in the proxy's --allow-host",
             )),
         }
+    }
+
+    /// Checks the `Host` of a request whose credentials no broker verifies.
+    pub(crate) fn check_host(&self, headers: &HeaderMap) -> Result<(), HttpError> {
+        if self.trusts_loopback && !self.allows_host(headers) {
+            let message = "to prevent DNS rebinding, use localhost, an IP address or a name in --allow-host";
+            return Err(HttpError::new(StatusCode::FORBIDDEN, message));
+        }
+        Ok(())
     }
 
     fn allows_host(&self, headers: &HeaderMap) -> bool {

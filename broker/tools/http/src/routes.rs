@@ -152,6 +152,9 @@ impl<'a> Route<'a> {
         let client = proxy.policy.caller(request.headers());
         let client = client.map(|caller| Client { brokers: Rc::clone(&proxy.brokers), caller });
         let without_query = || Query::parse(query, &[]).and(client.clone());
+        if matches!(self, Self::Usage | Self::Live | Self::Ready | Self::Metrics) {
+            proxy.policy.check_host(request.headers())?;
+        }
         match self {
             Self::Usage => Ok(text(USAGE)),
             Self::Live => Ok(text("live\n")),

@@ -41,9 +41,10 @@ pub(crate) fn run(command: &TopicCommand) -> Result<(), CliError> {
             let mut cluster = Cluster::connect_default()?;
             args.names.iter().try_for_each(|name| create(&mut cluster, name, args))
         }
-        TopicCommand::List { text, count, internal, long } => {
+        TopicCommand::List { text, after, count, internal, long } => {
             let is_long = *long || output::is_json() || std::io::stdout().is_terminal();
-            list(text.as_deref().unwrap_or_default(), count.unwrap_or(usize::MAX), *internal, is_long)
+            let [text, after] = [text, after].map(|word| word.as_deref().unwrap_or_default());
+            list(text, after, count.unwrap_or(usize::MAX), *internal, is_long)
         }
         TopicCommand::Describe { name } => describe(name),
         TopicCommand::Alter { name, configs, unset } => config::alter(&config_target(name), configs, unset),
@@ -106,16 +107,27 @@ fn name_of(topic: &MetadataResponseTopic) -> Str {
     topic.name.clone().unwrap_or_default()
 }
 
-/// Lists the first `count` topics whose names contain `text`, one page at a time.
-fn list(text: &str, mut count: usize, with_internal: bool, is_long: bool) -> Result<(), CliError> {
+/// Lists the first `count` topics whose names contain `text` and sort after `after`, one page at a time.
+fn list(
+    text: &str,
+    after: &str,
+    mut count: usize,
+    with_internal: bool,
+    is_long: bool,
+) -> Result<(), CliError> {
     let (mut cluster, mut rows) = (Cluster::connect_default()?, output::PagedList::default());
     let queues = if is_long { amqp::queues_by_topic(cluster.bootstrap()) } else { BTreeMap::new() };
-    let mut listing =
-        ListingRequest { partitions_max: PAGE_PARTITIONS, name_contains: text.into(), ..Default::default() };
+    let mut listing = ListingRequest {
+        partitions_max: PAGE_PARTITIONS,
+        first_name: after.into(),
+        name_contains: text.into(),
+        ..Default::default()
+    };
     loop {
         let page = cluster.list_topics(&listing)?;
         let mut topics = page.topics;
         topics.retain(|topic| (with_internal || !topic.is_internal) && name_of(topic).contains(text));
+        topics.retain(|topic| name_of(topic).as_str() > after);
         topics.truncate(count);
         count -= topics.len();
         if is_long {

@@ -1,0 +1,583 @@
+//! The table of endpoints. Their paths, parameters and IDs are a stable interface, so only add to them.
+
+use super::parameter::Kind::{
+    Arguments, Boolean, Changes, Integer, Name, OneOf, Password, Settings, SomeOf, Text,
+};
+use super::parameter::{Parameter, argument, option};
+
+/// One operation of the API.
+#[derive(Debug)]
+pub(super) struct Endpoint {
+    /// The name of the operation in generated clients.
+    pub(super) id: &'static str,
+    /// The method and the path, in which `{name}` stands for a parameter.
+    route: &'static str,
+    /// The command with its fixed options. It is empty for the API's own description.
+    pub(super) command: &'static str,
+    pub(super) summary: &'static str,
+    /// The type of the response, in the notation of `schemas`.
+    pub(super) response: &'static str,
+    /// The parameters. Positional arguments are in the command's order.
+    pub(super) parameters: &'static [Parameter],
+}
+
+impl Endpoint {
+    pub(super) fn method(&self) -> &'static str {
+        self.route.split_once(' ').unwrap_or_default().0
+    }
+
+    pub(super) fn path(&self) -> &'static str {
+        self.route.split_once(' ').unwrap_or_default().1
+    }
+
+    /// Returns the status of a successful response.
+    pub(super) fn status(&self) -> u16 {
+        if self.method() == "POST" { 201 } else { 200 }
+    }
+
+    /// Returns whether the [inputs](Self::inputs) are in a JSON body instead of the query.
+    pub(super) fn has_body(&self) -> bool {
+        !matches!(self.method(), "GET" | "DELETE")
+    }
+
+    pub(super) fn is_in_path(&self, parameter: &Parameter) -> bool {
+        self.route.contains(&format!("{{{}}}", parameter.name))
+    }
+
+    /// Returns the parameters that are not part of the path.
+    pub(super) fn inputs(&self) -> impl Iterator<Item = &Parameter> {
+        self.parameters.iter().filter(|parameter| !self.is_in_path(parameter))
+    }
+}
+
+pub(super) fn all() -> impl Iterator<Item = &'static Endpoint> {
+    SECTIONS.iter().flat_map(|(_, endpoints)| *endpoints)
+}
+
+/// The endpoints by tag.
+pub(super) const SECTIONS: &[(&str, &[Endpoint])] = &[
+    ("topics", TOPICS),
+    ("groups", GROUPS),
+    ("queues", QUEUES),
+    ("users", USERS),
+    ("grants", GRANTS),
+    ("cluster", CLUSTER),
+];
+
+const INT_MAX: i64 = i32::MAX as i64;
+const ACL_OPERATIONS: &[&str] = &[
+    "read",
+    "write",
+    "create",
+    "delete",
+    "alter",
+    "describe",
+    "describe-configs",
+    "alter-configs",
+    "cluster-action",
+    "idempotent-write",
+    "two-phase-commit",
+    "all",
+];
+
+const TOPIC: Parameter = argument("topic", Name, "The name of the topic.");
+const GROUP: Parameter = argument("group", Name, "The ID of the group.");
+const QUEUE: Parameter = argument("queue", Name, "The name of the queue.");
+const USER: Parameter = argument("user", Name, "The name of the user.");
+const PASSWORD: Parameter = argument("password", Password, "The new password.");
+const VHOST: Parameter = option("vhost", Name, "The virtual host; / by default.");
+const CONTAINS: Parameter =
+    argument("contains", Text, "Lists only the names that contain this text.").optional();
+const DRY_RUN: Parameter = option("dry_run", Boolean, "Reports the effect without changing anything.");
+const FORCE: Parameter =
+    option("force", Boolean, "Proceeds even for the last administrator, or if forwards would pause.");
+const TRANSFER_TO: Parameter = option("transfer_to", Name, "The new owner of the forwards that would pause.");
+const BROKER: Parameter = option("broker", Integer(0, INT_MAX), "The ID of a single broker.");
+const SETTING: Parameter = argument("setting", Name, "Lists only this setting.").optional();
+const ALL: Parameter = option("all", Boolean, "Includes the settings that have their default value.");
+const INITIAL_SETTINGS: Parameter =
+    option("settings", Settings, "Settings by name. Values can have units, such as 7d.").passed_as("config");
+const CHANGES: Parameter =
+    argument("settings", Changes, "New values by name, applied atomically. Null resets a setting.");
+const RIGHTS: Parameter =
+    argument("rights", SomeOf(&["read", "write", "manage"]), "The rights on each named object.");
+const ON_TOPIC: Parameter = option("topic", Name, "A topic or view.");
+const ON_GROUP: Parameter = option("group", Name, "A consumer group or share group.");
+const ON_QUEUE: Parameter = option("queue", Name, "An AMQP or STOMP queue.");
+const ON_EXCHANGE: Parameter = option("exchange", Name, "An exchange.");
+const ON_MQTT_TOPIC: Parameter = option("mqtt_topic", Name, "An MQTT topic or filter.");
+const ON_TRANSACTIONAL_ID: Parameter = option("transactional_id", Name, "A transactional ID.");
+const ON_CLUSTER: Parameter = option("cluster", Boolean, "Selects the cluster as the object.");
+const RESET: &[Parameter] = &[
+    GROUP,
+    option("to", Name, "The new position: beginning, end, an offset, -N for the last N records, or a time."),
+    option(
+        "shift_by",
+        Integer(-INT_MAX, INT_MAX),
+        "Moves each offset by this number, instead of to a position.",
+    ),
+    option("topic", Name, "Resets only this topic."),
+    option("partition", Integer(0, INT_MAX), "Resets only this partition of the topic."),
+];
+const ACL: &[Parameter] = &[
+    USER,
+    argument("operations", SomeOf(ACL_OPERATIONS), "The operations on each named resource."),
+    ON_TOPIC,
+    ON_GROUP,
+    ON_TRANSACTIONAL_ID,
+    ON_CLUSTER,
+    option("prefix", Boolean, "Treats the names of the resources as prefixes."),
+    option("host", Name, "The IP address or subnet of the clients."),
+];
+
+const TOPICS: &[Endpoint] = &[
+    Endpoint {
+        id: "listTopics",
+        route: "GET /v1/topics",
+        command: "topic list",
+        summary: "List topics in the order of their names",
+        response: "[TopicSummary]",
+        parameters: &[
+            CONTAINS,
+            option("after", Text, "Starts after this name, such as the last one of the previous page."),
+            option("limit", Integer(1, INT_MAX), "The maximum number of topics.").passed_as("count"),
+            option("internal", Boolean, "Includes internal topics."),
+        ],
+    },
+    Endpoint {
+        id: "createTopic",
+        route: "POST /v1/topics",
+        command: "topic create",
+        summary: "Create a topic or a view",
+        response: "Message",
+        parameters: &[
+            TOPIC,
+            option("partitions", Integer(1, INT_MAX), "The number of partitions; num.partitions by default."),
+            option(
+                "replicas",
+                Integer(1, 32_767),
+                "The replication factor; default.replication.factor by default.",
+            ),
+            INITIAL_SETTINGS,
+            option("view_of", Name, "Creates a view of this topic. Requires filter."),
+            option("filter", Name, "The filter expression of a view."),
+        ],
+    },
+    Endpoint {
+        id: "describeTopic",
+        route: "GET /v1/topics/{topic}",
+        command: "topic describe",
+        summary: "Describe a topic with its partitions, readers and writers",
+        response: "Topic",
+        parameters: &[TOPIC],
+    },
+    Endpoint {
+        id: "deleteTopic",
+        route: "DELETE /v1/topics/{topic}",
+        command: "topic delete",
+        summary: "Delete a topic and its records",
+        response: "Message",
+        parameters: &[
+            TOPIC,
+            option("force", Boolean, "Proceeds even if queues or other resources depend on the topic."),
+        ],
+    },
+    Endpoint {
+        id: "addPartitions",
+        route: "POST /v1/topics/{topic}/partitions",
+        command: "topic add-partitions",
+        summary: "Add partitions to a topic",
+        response: "Message",
+        parameters: &[TOPIC, argument("count", Integer(1, INT_MAX), "The number of partitions to add.")],
+    },
+    Endpoint {
+        id: "listTopicSettings",
+        route: "GET /v1/topics/{topic}/settings",
+        command: "config get",
+        summary: "List the settings of a topic",
+        response: "[Setting]",
+        parameters: &[TOPIC.passed_as("topic"), SETTING, ALL],
+    },
+    Endpoint {
+        id: "changeTopicSettings",
+        route: "PATCH /v1/topics/{topic}/settings",
+        command: "config set",
+        summary: "Change the settings of a topic",
+        response: "Message",
+        parameters: &[TOPIC.passed_as("topic"), CHANGES],
+    },
+];
+
+const GROUPS: &[Endpoint] = &[
+    Endpoint {
+        id: "listGroups",
+        route: "GET /v1/groups",
+        command: "group list",
+        summary: "List consumer groups and share groups",
+        response: "[GroupSummary]",
+        parameters: &[],
+    },
+    Endpoint {
+        id: "describeGroup",
+        route: "GET /v1/groups/{group}",
+        command: "group describe",
+        summary: "Describe a group with its members, offsets and lag",
+        response: "Group",
+        parameters: &[GROUP],
+    },
+    Endpoint {
+        id: "deleteGroup",
+        route: "DELETE /v1/groups/{group}",
+        command: "group delete",
+        summary: "Delete a group that has no members",
+        response: "Message",
+        parameters: &[GROUP],
+    },
+    Endpoint {
+        id: "previewOffsets",
+        route: "GET /v1/groups/{group}/offsets/preview",
+        command: "group reset --dry-run",
+        summary: "Show where a reset would move the offsets of a group",
+        response: "[OffsetChange]",
+        parameters: RESET,
+    },
+    Endpoint {
+        id: "resetOffsets",
+        route: "PATCH /v1/groups/{group}/offsets",
+        command: "group reset --yes",
+        summary: "Reset the offsets of a group that has no members",
+        response: "[OffsetChange]",
+        parameters: RESET,
+    },
+    Endpoint {
+        id: "listGroupSettings",
+        route: "GET /v1/groups/{group}/settings",
+        command: "config get",
+        summary: "List the settings of a group",
+        response: "[Setting]",
+        parameters: &[GROUP.passed_as("group"), SETTING, ALL],
+    },
+    Endpoint {
+        id: "changeGroupSettings",
+        route: "PATCH /v1/groups/{group}/settings",
+        command: "config set",
+        summary: "Change the settings of a group",
+        response: "Message",
+        parameters: &[GROUP.passed_as("group"), CHANGES],
+    },
+];
+
+const QUEUES: &[Endpoint] = &[
+    Endpoint {
+        id: "listQueues",
+        route: "GET /v1/queues",
+        command: "queue list",
+        summary: "List the queues of all protocols",
+        response: "[QueueSummary]",
+        parameters: &[
+            CONTAINS,
+            option("protocol", OneOf(&["kafka", "amqp", "stomp"]), "Lists only the queues of this protocol."),
+            option("vhost", Name, "Lists only the queues of this virtual host."),
+        ],
+    },
+    Endpoint {
+        id: "createShareQueue",
+        route: "PUT /v1/queues/kafka/{group}",
+        command: "queue create",
+        summary: "Set up a share group as a queue on a topic, or change it",
+        response: "Message",
+        parameters: &[
+            GROUP,
+            option("topic", Name, "The topic to process. A new group requires it."),
+            option("from", Name, "Where to start: beginning (the default), end, an offset or a time."),
+            option(
+                "delivery_limit",
+                Integer(1, 32_767),
+                "The number of deliveries after which a record is dead.",
+            ),
+            option("backoff", Name, "The delays between deliveries, such as 1s,10s,5m."),
+            option("dead_letter_topic", Text, "The topic for dead records, which is created if necessary."),
+            INITIAL_SETTINGS,
+        ],
+    },
+    Endpoint {
+        id: "describeShareQueue",
+        route: "GET /v1/queues/kafka/{group}",
+        command: "queue describe",
+        summary: "Describe the queues of a share group",
+        response: "Group",
+        parameters: &[GROUP],
+    },
+    Endpoint {
+        id: "deleteShareQueue",
+        route: "DELETE /v1/queues/kafka/{group}",
+        command: "queue delete",
+        summary: "Delete a share group that has no members",
+        response: "Message",
+        parameters: &[GROUP],
+    },
+    Endpoint {
+        id: "declareQueue",
+        route: "PUT /v1/queues/amqp/{queue}",
+        command: "amqp queue declare",
+        summary: "Declare a durable queue for AMQP and STOMP",
+        response: "Message",
+        parameters: &[
+            QUEUE,
+            VHOST,
+            option(
+                "type",
+                OneOf(&["classic", "quorum", "stream"]),
+                "The type; by default that of the virtual host.",
+            ),
+            option("source", Name, "An existing topic whose records the queue delivers."),
+            option("arguments", Arguments, "Queue arguments, such as x-message-ttl.").passed_as("arg"),
+        ],
+    },
+    Endpoint {
+        id: "describeQueue",
+        route: "GET /v1/queues/amqp/{queue}",
+        command: "amqp queue describe",
+        summary: "Describe an AMQP queue",
+        response: "AmqpQueue",
+        parameters: &[QUEUE, VHOST],
+    },
+    Endpoint {
+        id: "deleteQueue",
+        route: "DELETE /v1/queues/amqp/{queue}",
+        command: "amqp queue delete",
+        summary: "Delete an AMQP queue and its messages",
+        response: "Message",
+        parameters: &[
+            QUEUE,
+            VHOST,
+            option("if_empty", Boolean, "Fails if the queue has messages."),
+            option("if_unused", Boolean, "Fails if the queue has consumers."),
+        ],
+    },
+    Endpoint {
+        id: "purgeQueue",
+        route: "DELETE /v1/queues/amqp/{queue}/messages",
+        command: "amqp queue purge",
+        summary: "Delete the ready messages of an AMQP queue",
+        response: "Message",
+        parameters: &[QUEUE, VHOST],
+    },
+];
+
+const USERS: &[Endpoint] = &[
+    Endpoint {
+        id: "listUsers",
+        route: "GET /v1/users",
+        command: "user list",
+        summary: "List users",
+        response: "[User]",
+        parameters: &[],
+    },
+    Endpoint {
+        id: "createUser",
+        route: "POST /v1/users",
+        command: "user create",
+        summary: "Create a user",
+        response: "Message",
+        parameters: &[USER, PASSWORD],
+    },
+    Endpoint {
+        id: "describeUser",
+        route: "GET /v1/users/{user}",
+        command: "user describe",
+        summary: "Describe a user with its grants, other rights and forwards",
+        response: "User",
+        parameters: &[USER],
+    },
+    Endpoint {
+        id: "deleteUser",
+        route: "DELETE /v1/users/{user}",
+        command: "user delete",
+        summary: "Delete a user and close its connections",
+        response: "AccessChange",
+        parameters: &[USER, TRANSFER_TO, FORCE, DRY_RUN],
+    },
+    Endpoint {
+        id: "changePassword",
+        route: "PUT /v1/users/{user}/password",
+        command: "user password",
+        summary: "Change the password of a user",
+        response: "Message",
+        parameters: &[USER, PASSWORD],
+    },
+    Endpoint {
+        id: "disableUser",
+        route: "PUT /v1/users/{user}/disabled",
+        command: "user disable",
+        summary: "Disable a user in all protocols and close its connections",
+        response: "AccessChange",
+        parameters: &[USER, TRANSFER_TO, FORCE, DRY_RUN],
+    },
+    Endpoint {
+        id: "enableUser",
+        route: "DELETE /v1/users/{user}/disabled",
+        command: "user enable",
+        summary: "Enable a disabled user",
+        response: "AccessChange",
+        parameters: &[USER],
+    },
+];
+
+const GRANTS: &[Endpoint] = &[
+    Endpoint {
+        id: "grant",
+        route: "POST /v1/users/{user}/grants",
+        command: "user grant",
+        summary: "Grant rights on at least one object",
+        response: "AccessChange",
+        parameters: &[
+            USER,
+            RIGHTS,
+            ON_TOPIC,
+            ON_GROUP,
+            ON_QUEUE,
+            ON_EXCHANGE,
+            ON_MQTT_TOPIC,
+            ON_TRANSACTIONAL_ID,
+            VHOST,
+        ],
+    },
+    Endpoint {
+        id: "revoke",
+        route: "DELETE /v1/users/{user}/grants",
+        command: "user revoke",
+        summary: "Revoke granted rights on at least one object",
+        response: "AccessChange",
+        parameters: &[
+            USER,
+            RIGHTS,
+            ON_TOPIC,
+            ON_GROUP,
+            ON_QUEUE,
+            ON_EXCHANGE,
+            ON_MQTT_TOPIC,
+            ON_TRANSACTIONAL_ID,
+            VHOST,
+            TRANSFER_TO,
+            DRY_RUN,
+        ],
+    },
+    Endpoint {
+        id: "checkAccess",
+        route: "GET /v1/users/{user}/can",
+        command: "user can",
+        summary: "Explain whether a user may perform an operation on one object",
+        response: "[Decision]",
+        parameters: &[
+            USER,
+            argument("operation", Name, "The operation, such as login, read, write or manage."),
+            ON_TOPIC,
+            ON_GROUP,
+            ON_QUEUE,
+            ON_EXCHANGE,
+            ON_MQTT_TOPIC,
+            ON_TRANSACTIONAL_ID,
+            VHOST,
+            ON_CLUSTER,
+            option("host", Name, "The IP address of the user's client."),
+            option("client_id", Name, "The MQTT client ID."),
+        ],
+    },
+    Endpoint {
+        id: "listAcls",
+        route: "GET /v1/acls",
+        command: "acl list",
+        summary: "List all ACLs, or the ACLs that apply to a user or to resources",
+        response: "[Acl]",
+        parameters: &[USER.optional(), ON_TOPIC, ON_GROUP, ON_TRANSACTIONAL_ID, ON_CLUSTER],
+    },
+    Endpoint {
+        id: "createAllowAcls",
+        route: "POST /v1/acls/allow",
+        command: "acl allow",
+        summary: "Create ALLOW ACLs",
+        response: "Message",
+        parameters: ACL,
+    },
+    Endpoint {
+        id: "deleteAllowAcls",
+        route: "DELETE /v1/acls/allow",
+        command: "acl delete",
+        summary: "Delete the matching ALLOW ACLs",
+        response: "Message",
+        parameters: ACL,
+    },
+    Endpoint {
+        id: "createDenyAcls",
+        route: "POST /v1/acls/deny",
+        command: "acl deny",
+        summary: "Create DENY ACLs",
+        response: "Message",
+        parameters: ACL,
+    },
+    Endpoint {
+        id: "deleteDenyAcls",
+        route: "DELETE /v1/acls/deny",
+        command: "acl delete --deny",
+        summary: "Delete the matching DENY ACLs",
+        response: "Message",
+        parameters: ACL,
+    },
+    Endpoint {
+        id: "listForwards",
+        route: "GET /v1/forwards",
+        command: "forward list",
+        summary: "List forwards with their owners and states",
+        response: "[Forward]",
+        parameters: &[option("owner", Name, "Lists only the forwards of this user.")],
+    },
+    Endpoint {
+        id: "transferForwards",
+        route: "PATCH /v1/forwards",
+        command: "forward transfer",
+        summary: "Give forwards to another owner, selected by one of id, from and unowned",
+        response: "Message",
+        parameters: &[
+            argument("id", Name, "The ID of one forward.").optional(),
+            option("from", Name, "Selects all forwards of this user."),
+            option("unowned", Boolean, "Selects all forwards without an owner."),
+            argument("to", Name, "The new owner.").passed_as("to"),
+        ],
+    },
+];
+
+const CLUSTER: &[Endpoint] = &[
+    Endpoint {
+        id: "listSettings",
+        route: "GET /v1/settings",
+        command: "config get",
+        summary: "List the settings of a broker, by default the one with the lowest ID",
+        response: "[Setting]",
+        parameters: &[BROKER, SETTING, ALL],
+    },
+    Endpoint {
+        id: "changeSettings",
+        route: "PATCH /v1/settings",
+        command: "config set",
+        summary: "Change dynamic settings, such as log.level, by default for all brokers",
+        response: "Message",
+        parameters: &[BROKER, CHANGES],
+    },
+    Endpoint {
+        id: "describeHealth",
+        route: "GET /v1/health",
+        command: "status",
+        summary: "Report the health of the cluster; 503 if it is unavailable",
+        response: "Health",
+        parameters: &[],
+    },
+    Endpoint {
+        id: "describeApi",
+        route: "GET /v1/openapi.json",
+        command: "",
+        summary: "Describe this API",
+        response: "object",
+        parameters: &[],
+    },
+];

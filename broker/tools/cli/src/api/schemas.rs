@@ -1,0 +1,271 @@
+//! The stable members of the API's responses, which are the `--json` output of commands.
+//!
+//! A type is a JSON type such as `string`, the name of an object below, or `[TYPE]` for an array. With the suffix
+//! `?`, a member can be null or absent. The tests in `broker/tests/e2e/admin-api/` check responses against them.
+
+use serde_json::{Value, json};
+
+/// The name, the type and the description of a member.
+type Member<'a> = (&'a str, &'a str, &'a str);
+
+const WARNINGS: Member<'static> = ("warnings", "[string]?", "Remarks, such as a node that did not respond.");
+
+/// Returns the JSON Schemas of all objects, by name.
+pub(super) fn components() -> Value {
+    OBJECTS.iter().map(|(name, members)| (*name, of_object(members))).collect()
+}
+
+/// Returns the JSON Schema of a response body, which holds an array in `items`.
+pub(super) fn of_body(type_name: &str) -> Value {
+    if type_name.starts_with('[') {
+        of_object(&[("items", type_name, "The results."), WARNINGS])
+    } else {
+        of_type(type_name)
+    }
+}
+
+fn of_object(members: &[Member<'_>]) -> Value {
+    let required = members.iter().filter(|member| !member.1.ends_with('?')).map(|member| member.0);
+    let properties = members.iter().map(|&(name, type_name, description)| {
+        let mut schema = of_type(type_name);
+        schema["description"] = description.into();
+        (name, schema)
+    });
+    json!({ "type": "object", "required": required.collect::<Value>(), "properties": properties.collect::<Value>() })
+}
+
+fn of_type(name: &str) -> Value {
+    if let Some(inner) = name.strip_suffix('?') {
+        json!({ "anyOf": [of_type(inner), { "type": "null" }] })
+    } else if name.starts_with('[') {
+        json!({ "type": "array", "items": of_type(name.trim_matches(['[', ']'])) })
+    } else if name.starts_with(char::is_uppercase) {
+        json!({ "$ref": format!("#/components/schemas/{name}") })
+    } else {
+        json!({ "type": name })
+    }
+}
+
+const OBJECTS: &[(&str, &[Member<'static>])] = &[
+    (
+        "Error",
+        &[
+            ("error", "string", "The class of the failure, such as not_found."),
+            ("message", "string", "The reason, for people."),
+            ("details", "object?", "The output of the command before it failed."),
+        ],
+    ),
+    ("Message", &[("message", "string", "The result, for people."), WARNINGS]),
+    (
+        "Reference",
+        &[
+            ("kind", "string", "The type of the resource, such as topic, queue or group."),
+            ("vhost", "string?", "The virtual host."),
+            ("name", "string?", "The name."),
+        ],
+    ),
+    (
+        "Setting",
+        &[
+            ("setting", "string", "The name."),
+            ("value", "string?", "The value, unless it is unset or sensitive."),
+            ("from", "string", "The source: topic, group, broker, cluster, start or default."),
+            ("changeable", "boolean", "Whether it can change without a restart."),
+            ("description", "string?", "The documentation."),
+        ],
+    ),
+    (
+        "TopicSummary",
+        &[
+            ("topic", "string", "The name."),
+            ("partitions", "integer", "The number of partitions."),
+            ("replicas", "integer?", "The replication factor."),
+            ("records", "integer?", "The number of offsets between the starts and ends of the partitions."),
+            ("size_bytes", "integer?", "The size on disk."),
+            ("under_replicated", "integer?", "The number of partitions with a replica outside the ISR."),
+            ("view_of", "string?", "The source of a view."),
+        ],
+    ),
+    (
+        "Topic",
+        &[
+            ("topic", "string", "The name."),
+            ("id", "string", "The topic ID."),
+            ("partitions", "[Partition]", "The partitions."),
+            ("settings", "[Setting]", "The settings that the topic overrides."),
+            ("view_of", "string?", "The source of a view."),
+            ("readers", "[Reference]?", "The groups, queues and other readers in all protocols."),
+            ("writers", "[Reference]?", "The clients, exchanges and other writers in all protocols."),
+            ("dependents", "[Reference]?", "The resources that a deletion would affect."),
+            WARNINGS,
+        ],
+    ),
+    (
+        "Partition",
+        &[
+            ("partition", "integer", "The index."),
+            ("start", "integer?", "The log start offset."),
+            ("end", "integer?", "The high watermark."),
+            ("leader", "integer?", "The ID of the leader."),
+            ("replicas", "[integer]", "The IDs of the replicas."),
+            ("in_sync", "[integer]?", "The ISR."),
+        ],
+    ),
+    (
+        "GroupSummary",
+        &[
+            ("group", "string", "The group ID."),
+            ("state", "string", "The state, such as Stable or Empty."),
+            ("protocol", "string", "The group protocol, such as classic, consumer or share."),
+            ("members", "integer", "The number of members."),
+            ("lag", "integer?", "The total lag, in offsets."),
+            ("topics", "[string]", "The topics that the group reads."),
+        ],
+    ),
+    (
+        "Group",
+        &[
+            ("group", "string", "The group ID."),
+            ("state", "string", "The state, such as Stable or Empty."),
+            ("protocol", "string", "The group protocol, such as classic, consumer or share."),
+            ("lag", "integer?", "The total lag, in offsets."),
+            ("members", "[Member]", "The members."),
+            ("partitions", "[GroupPartition]", "The progress in each partition."),
+            ("dead_letter_topic", "string?", "The dead-letter topic of a share group."),
+        ],
+    ),
+    (
+        "Member",
+        &[
+            ("member", "string", "The member ID."),
+            ("client_id", "string", "The client ID."),
+            ("host", "string", "The address of the client."),
+        ],
+    ),
+    (
+        "GroupPartition",
+        &[
+            ("topic", "string", "The topic."),
+            ("partition", "integer", "The index."),
+            ("position", "integer?", "The committed offset of a consumer group."),
+            ("start_offset", "integer?", "The start offset of a share group."),
+            ("lag", "integer?", "The lag, in offsets."),
+        ],
+    ),
+    (
+        "OffsetChange",
+        &[
+            ("topic", "string", "The topic."),
+            ("partition", "integer", "The index."),
+            ("position", "integer?", "The offset before the reset."),
+            ("new_position", "integer", "The offset after the reset."),
+        ],
+    ),
+    (
+        "QueueSummary",
+        &[
+            ("queue", "string", "The name of the queue, or the ID of the share group."),
+            ("protocol", "string", "The protocol, such as kafka or amqp."),
+            ("vhost", "string?", "The virtual host."),
+            ("topic", "string?", "The topic that stores the messages."),
+            ("consumers", "integer?", "The number of consumers."),
+            ("ready", "integer?", "The messages that wait for a consumer."),
+            ("in_flight", "integer?", "The messages that are delivered but not acknowledged."),
+        ],
+    ),
+    (
+        "AmqpQueue",
+        &[
+            ("queue", "string", "The name."),
+            ("vhost", "string", "The virtual host."),
+            ("type", "string", "The type: classic, quorum or stream."),
+            ("arguments", "object", "The arguments of the declaration."),
+            ("topic", "string?", "The topic that stores the messages."),
+            ("consumers", "integer?", "The number of consumers."),
+            ("ready", "integer?", "The messages that wait for a consumer."),
+            ("unacked", "integer?", "The messages that are delivered but not acknowledged."),
+        ],
+    ),
+    (
+        "User",
+        &[
+            ("user", "string", "The name."),
+            ("disabled", "boolean", "Whether all protocols refuse the user."),
+            ("administrator", "boolean", "Whether the user can administer the cluster."),
+            ("mechanisms", "[string]", "The SCRAM mechanisms for which the user has a password."),
+            ("tags", "[string]", "The tags for the management API."),
+            ("rights", "[Right]?", "The effective rights. A list of users omits them."),
+            ("forwards", "[Forward]?", "The forwards that the user owns. A list of users omits them."),
+        ],
+    ),
+    (
+        "Right",
+        &[
+            ("object", "Reference", "The object or pattern."),
+            ("operations", "[string]", "The operations."),
+            ("effect", "string", "Whether the rule allows or denies them."),
+            ("source", "string", "The origin of the rule, such as grant."),
+        ],
+    ),
+    (
+        "AccessChange",
+        &[
+            ("message", "string", "The result, for people."),
+            ("paused", "[Forward]", "The forwards that the change pauses."),
+            ("transferred", "[Forward]", "The forwards that get a new owner."),
+            ("still_allowed_by", "[string]", "The rules that still allow a revoked operation."),
+            WARNINGS,
+        ],
+    ),
+    (
+        "Decision",
+        &[
+            ("protocol", "string", "The protocol."),
+            ("allowed", "boolean", "Whether the operation is allowed."),
+            ("rule", "string", "The rule that decides it."),
+        ],
+    ),
+    (
+        "Acl",
+        &[
+            ("user", "string", "The name of the user, or * for all."),
+            ("permission", "string", "Allow or Deny."),
+            ("operation", "string", "The operation, such as Read."),
+            ("resource", "string", "The resource type, such as Topic."),
+            ("name", "string", "The name of the resource."),
+            ("prefix", "boolean", "Whether the name is a prefix."),
+            ("host", "string", "The address or subnet of the clients, or * for all."),
+        ],
+    ),
+    (
+        "Forward",
+        &[
+            ("id", "string", "The ID, for a transfer."),
+            ("kind", "string", "The type, such as view."),
+            ("owner", "string?", "The user on whose authority the forward acts."),
+            ("state", "string", "The state: running, paused or unowned."),
+            ("reason", "string?", "The cause of a pause."),
+        ],
+    ),
+    (
+        "Health",
+        &[
+            ("health", "string", "The verdict: healthy or degraded."),
+            ("problems", "[string]", "The reasons for the verdict."),
+            ("cluster", "string", "The cluster ID."),
+            ("leaderless", "integer", "The number of partitions without a leader."),
+            ("under_replicated", "integer", "The number of partitions with a replica outside the ISR."),
+            ("brokers", "[Broker]", "The brokers."),
+            WARNINGS,
+        ],
+    ),
+    (
+        "Broker",
+        &[
+            ("broker", "integer", "The ID."),
+            ("address", "string", "The advertised address."),
+            ("state", "string", "The state, such as up or down."),
+            ("free_bytes", "integer?", "The free disk space."),
+        ],
+    ),
+];
