@@ -3,9 +3,11 @@
 //! The descriptions are derived from the records, so no command can omit them. They name changed settings and
 //! credentials but never include their values.
 
+use broker_metadata::access::AccessRecord;
 use broker_metadata::image::MetadataImage;
 use broker_metadata::records::Record;
 use broker_metadata::records::loss::LossRecord;
+use broker_metadata::records::messaging::MessagingRecord;
 use wire::kafka::Uuid;
 
 /// Returns one description per audit line for `records`, which are about to be applied to `image`.
@@ -14,6 +16,24 @@ pub(super) fn describe_changes(image: &MetadataImage, records: &[Record]) -> Vec
         records.iter().filter_map(|record| describe_record(image, record)).collect();
     descriptions.dedup();
     descriptions
+}
+
+/// Returns whether a record changes passwords or permissions, which take effect even without an authorizer.
+pub(super) fn changes_access(record: &Record) -> bool {
+    match record {
+        Record::User(_) => true,
+        Record::Access(record) => !matches!(**record, AccessRecord::Owner { .. }),
+        Record::Messaging(record) => matches!(
+            **record,
+            MessagingRecord::User { .. }
+                | MessagingRecord::RemoveUser { .. }
+                | MessagingRecord::Permissions { .. }
+                | MessagingRecord::RemovePermissions { .. }
+                | MessagingRecord::TopicPermissions { .. }
+                | MessagingRecord::RemoveTopicPermissions { .. }
+        ),
+        _ => false,
+    }
 }
 
 /// Describes one record. Returns `None` for records that only accompany another, such as the partitions of a
@@ -27,6 +47,7 @@ fn describe_record(image: &MetadataImage, record: &Record) -> Option<String> {
         Record::RemoveAcl(acl) => format!("deleted ACL: {acl}"),
         Record::User(user) => format!("{} a password of user {}", verb(user.credential.is_some()), user.name),
         Record::Messaging(record) => format!("{record:?}"),
+        Record::Access(record) => describe_access(record),
         Record::Backup(state) => state.describe_request()?,
         Record::Link(link) => link.describe()?,
         Record::Topic { name, .. } => format!("created topic {name}"),
@@ -87,4 +108,20 @@ fn describe_record(image: &MetadataImage, record: &Record) -> Option<String> {
         | Record::Remote(_)
         | Record::Local(_) => return None,
     })
+}
+
+fn describe_access(record: &AccessRecord) -> String {
+    match record {
+        AccessRecord::Grant { user, object, rights } if rights.is_empty() => {
+            format!("revoked the grant of user {user} on {object}")
+        }
+        AccessRecord::Grant { user, object, rights } => {
+            format!("set the grant of user {user} to {rights} on {object}")
+        }
+        AccessRecord::Disabled { user, is_disabled: true } => format!("disabled user {user}"),
+        AccessRecord::Disabled { user, is_disabled: false } => format!("enabled user {user}"),
+        AccessRecord::Owner { forward, owner } => {
+            format!("made user {} the owner of forward {forward}", owner.user)
+        }
+    }
 }

@@ -18,11 +18,11 @@ use std::task::Poll;
 
 use async_channel::{Receiver, Sender};
 use broker_config::BrokerConfig;
-use broker_metadata::acls::audit;
+use broker_metadata::access::audit;
 use broker_metadata::image::{MetadataImage, TopicChange};
 use broker_metadata::quota_buckets::QuotaBuckets;
 use broker_metadata::records::Record;
-use broker_metadata::session::Session;
+use broker_metadata::session::{Principal, Session};
 use broker_metadata::topic_name;
 use futures_util::future::{Either, select};
 use reactor::resource::ClientKey;
@@ -145,8 +145,14 @@ impl RequestState {
             round.work += mutated as u64;
             return Err(error);
         }
-        let is_audited =
-            applies && round.image.acls().are_enforced() && self.session.principal.user().is_some();
+        let is_audited = applies
+            && match self.session.principal {
+                Principal::User(_) => true,
+                Principal::Anonymous => {
+                    round.image.acls().are_enforced() || records.iter().any(audit_summary::changes_access)
+                }
+                Principal::Broker => false,
+            };
         let changes =
             if is_audited { audit_summary::describe_changes(&round.image, &records) } else { Vec::new() };
         round.accept(records, self.mode, self.has_namespace_quotas)?;

@@ -43,7 +43,7 @@ use std::thread::JoinHandle;
 use async_channel::{Receiver, Sender};
 use broker_config::BrokerConfig;
 use broker_config::ids::{NodeId, ShardId};
-use broker_metadata::acls::audit;
+use broker_metadata::access::audit;
 use broker_metadata::apply::Replay;
 use broker_metadata::image::{InconsistentMetadata, LocalContext, MetadataImage, TopicChange};
 use broker_metadata::records::{EndpointRecord, Record};

@@ -1,12 +1,8 @@
-//! The ACLs of a metadata image and their evaluation (decision 0028). Request handlers use them through the
-//! [`view`](crate::view).
+//! The ACLs of a metadata image (decision 0028), which the [`access`](crate::access) module evaluates.
 //!
-//! The rules are Kafka's. A super user may do everything. Any other user may perform an operation if, among
-//! the ACLs that match the resource, the user and its address, one allows it and none denies it. ACLs are
-//! indexed by principal first, so other principals' ACLs do not slow down a lookup.
+//! ACLs are indexed by principal first, so other principals' ACLs do not slow down a lookup.
 
-pub mod audit;
-mod cache;
+pub(crate) mod cache;
 pub mod filter;
 pub mod host;
 mod patterns;
@@ -18,14 +14,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use broker_config::authorizer::{Authorizer, USER_PREFIX};
 use rpds::RedBlackTreeMapSync;
-use wire::kafka::Uuid;
 
-use crate::records::acl::{Access, Acl, Pattern, Permission, Resource, WILDCARD};
+use crate::records::acl::{Acl, Pattern, Permission, Resource, WILDCARD};
 use crate::session::Session;
-use crate::topic_name::PARKING_SUFFIX;
 use host::Host;
 use patterns::PatternMap;
-pub use permissions::Permissions;
 
 /// An indexed set of ACLs. Clones share nearly all of their memory.
 #[derive(Debug, Clone)]
@@ -37,11 +30,16 @@ pub struct Acls {
     principals: [RedBlackTreeMapSync<String, PatternMap<Vec<Rule>>>; 2],
     /// The number of ACLs on each resource pattern, across all principals.
     pattern_counts: PatternMap<usize>,
+    /// The number of ACLs that deny.
+    denials: usize,
     bytes: usize,
+    /// The size of the grants and disabled users, which share the limit on ACLs.
+    grant_bytes: usize,
     generation: AclGeneration,
 }
 
-/// Identifies a state of the ACLs within this process: equal generations imply equal ACLs.
+/// Identifies a state of the ACLs within this process: equal generations imply equal ACLs, grants, disabled
+/// users and passwords, and equal decisions on every existing topic.
 ///
 /// The image version cannot serve this purpose, because the version of a change that was never committed is
 /// reused.
@@ -64,7 +62,9 @@ impl Acls {
             authorizer: authorizer.map(Arc::new),
             principals: Default::default(),
             pattern_counts: PatternMap::default(),
+            denials: 0,
             bytes: 0,
+            grant_bytes: 0,
             generation: AclGeneration::next(),
         }
     }
@@ -79,9 +79,9 @@ impl Acls {
         self.generation
     }
 
-    /// Returns the total size of all ACLs, as counted by [`Acl::bytes`].
+    /// Returns the total size of all ACLs, as counted by [`Acl::bytes`], and of all grants and disabled users.
     pub fn bytes(&self) -> usize {
-        self.bytes
+        self.bytes + self.grant_bytes
     }
 
     /// Returns the ACLs of `principal`, or all ACLs if it is `None`.
@@ -99,66 +99,55 @@ impl Acls {
         self.sibling_rules(acl).iter().map(|rule| &*rule.acl)
     }
 
-    /// Returns the operations that a client may perform on a resource, whether or not it exists.
-    ///
-    /// An operation on a parking topic must also be permitted on its source. The broker copies records there without
-    /// any request, which must not expose them to a client that has no access to their topic.
-    pub(crate) fn permissions(&self, session: &Session, resource: Resource, name: &str) -> Permissions {
-        let own = self.evaluate(session, resource, name);
-        let source = name.strip_suffix(PARKING_SUFFIX).filter(|_| resource == Resource::Topic);
-        source.map_or(own, |source| own.intersection(self.evaluate(session, resource, source)))
+    pub(crate) fn authorizer(&self) -> Option<&Authorizer> {
+        self.authorizer.as_deref()
     }
 
-    /// Applies Kafka's rules to the ACLs that match one name.
-    fn evaluate(&self, session: &Session, resource: Resource, name: &str) -> Permissions {
-        let (Some(authorizer), Some(user)) = (&self.authorizer, session.principal.user()) else {
-            return Permissions::ALL;
-        };
-        if authorizer.super_users.contains(user)
-            || authorizer.allow_if_no_acl_found && !self.has_matching_acl(resource, name)
-        {
-            return Permissions::ALL;
-        }
-        let address = session.address.ip();
-        let (mut allowed, mut denied) = (Permissions::NONE, Permissions::NONE);
+    pub(crate) fn has_enforced_denials(&self) -> bool {
+        self.denials > 0 && self.are_enforced()
+    }
+
+    /// Calls `visit` with each ACL that matches a resource, and the user and address of a client.
+    pub(crate) fn for_each_match<'a>(
+        &'a self,
+        session: &Session,
+        resource: Resource,
+        name: &str,
+        mut visit: impl FnMut(&'a Acl),
+    ) {
+        let (Some(user), address) = (session.principal.user(), session.address.ip()) else { return };
         for patterns in self.user_patterns(user) {
             patterns.for_each_match(resource, name, |rules| {
-                for Rule { acl, .. } in
-                    rules.iter().filter(|rule| rule.host.is_some_and(|host| host.contains(address)))
-                {
-                    match acl.permission {
-                        Permission::Allow => allowed = allowed.with_implied(acl.access),
-                        Permission::Deny => denied = denied.with(acl.access),
-                    }
+                for rule in rules.iter().filter(|rule| rule.host.is_some_and(|host| host.contains(address))) {
+                    visit(&rule.acl);
                 }
             });
         }
-        allowed.without(denied)
     }
 
-    /// Like [`Self::permissions`] for an existing topic, but usually served from a cache.
-    pub(crate) fn topic_permissions(&self, session: &Session, id: Uuid, name: &str) -> Permissions {
-        cache::get_or_compute(self.generation, session, id, || {
-            self.permissions(session, Resource::Topic, name)
-        })
+    /// Returns the ACLs of a user and of `User:*`.
+    pub(crate) fn of_user(&self, user: &str) -> impl Iterator<Item = &Acl> {
+        self.user_patterns(user).flat_map(PatternMap::values).flatten().map(|rule| &*rule.acl)
     }
 
-    /// Yields a sequence of checks, at least one of which is `true` if the client may write to some topic
-    /// (KIP-679).
-    ///
-    /// Each item costs an ACL search, and there may be many.
-    pub fn any_topic_write_checks<'a>(&'a self, session: &'a Session) -> impl Iterator<Item = bool> {
-        let may_write = |name: &str| self.permissions(session, Resource::Topic, name).allows(Access::Write);
-        let entries = session.principal.user().into_iter().flat_map(|user| self.user_patterns(user));
-        let first_rules = entries.flat_map(PatternMap::values).filter_map(|rules| rules.first());
+    /// Yields a topic name that no ACL names, and then one that matches each of the user's resource patterns. A
+    /// pattern of another resource type yields `None`.
+    pub(crate) fn sample_topics(&self, user: &str) -> impl Iterator<Item = Option<String>> {
+        let first_rules =
+            self.user_patterns(user).flat_map(PatternMap::values).filter_map(|rules| rules.first());
         // No topic name contains NUL, so it stands for the topics that no more specific ACL covers.
-        std::iter::once(may_write("\0")).chain(first_rules.map(move |Rule { acl, .. }| {
+        std::iter::once(Some("\0".to_owned())).chain(first_rules.map(|Rule { acl, .. }| {
             match (acl.resource, acl.pattern) {
-                (Resource::Topic, Pattern::Literal) => may_write(&acl.name),
-                (Resource::Topic, Pattern::Prefixed) => may_write(&format!("{}\0", acl.name)),
-                _ => false,
+                (Resource::Topic, Pattern::Literal) => Some(acl.name.clone()),
+                (Resource::Topic, Pattern::Prefixed) => Some(format!("{}\0", acl.name)),
+                _ => None,
             }
         }))
+    }
+
+    /// Starts a new generation, in which the grants and disabled users have this size.
+    pub(crate) fn renew(&mut self, grant_bytes: usize) {
+        (self.grant_bytes, self.generation) = (grant_bytes, AclGeneration::next());
     }
 
     pub(crate) fn add(&mut self, acl: &Acl) -> Result<(), &'static str> {
@@ -168,6 +157,7 @@ impl Acls {
         let host = acl.host.parse().ok();
         self.replace(acl, [self.sibling_rules(acl), &[Rule { acl: Arc::new(acl.clone()), host }]].concat());
         self.bytes += acl.bytes();
+        self.denials += usize::from(acl.permission == Permission::Deny);
         Ok(())
     }
 
@@ -178,6 +168,7 @@ impl Acls {
         rules.remove(index);
         self.replace(acl, rules);
         self.bytes -= acl.bytes();
+        self.denials -= usize::from(acl.permission == Permission::Deny);
         Ok(())
     }
 
@@ -205,7 +196,8 @@ impl Acls {
         [user, WILDCARD].into_iter().filter_map(|name| self.principals[USERS].get(name))
     }
 
-    fn has_matching_acl(&self, resource: Resource, name: &str) -> bool {
+    /// Returns whether an ACL of any principal matches a resource.
+    pub(crate) fn has_matching_acl(&self, resource: Resource, name: &str) -> bool {
         let mut found = false;
         self.pattern_counts.for_each_match(resource, name, |_| found = true);
         found

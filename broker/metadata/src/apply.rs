@@ -16,6 +16,7 @@ use broker_config::definition::Definition;
 use broker_config::group_config;
 use broker_config::ids::{NodeId, ShardSlot};
 use broker_config::running::DynamicSettings;
+use broker_config::share_config::DEAD_LETTER_TOPIC;
 use broker_config::topic_config::{self, Overrides, TopicConfig};
 use storage::types::{LeaderEpoch, LogId, Offset};
 use wire::kafka::{Str, Uuid};
@@ -25,6 +26,8 @@ use crate::image::{InconsistentMetadata, MetadataImage, Topic, TopicChange};
 use crate::min_isr::REPLICATED_MIN_ISR;
 use crate::partition::{Partition, Replica};
 use crate::records::Record;
+use crate::records::access::ForwardId;
+use crate::records::user::UserRecord;
 use crate::{accounting, topic_name};
 
 /// The maximum number of shards per node, which is the upper bound of the `cores` setting.
@@ -318,12 +321,8 @@ impl<'a> ImageBuilder<'a> {
             Record::InitialVersion { version } => self.image.initial_version = Some(*version),
             Record::Roles { node, roles } => self.set_roles(NodeId(*node), *roles)?,
             Record::Link(link) => self.image.links.apply(link),
-            Record::User(user) => {
-                self.image
-                    .users
-                    .apply(user)
-                    .ok_or_else(|| inconsistent("credential for an unknown SCRAM mechanism"))?;
-            }
+            Record::User(user) => self.apply_user(user)?,
+            Record::Access(record) => self.image.apply_access(record).map_err(InconsistentMetadata)?,
             Record::Acl(acl) => self.image.acls.add(acl).map_err(inconsistent)?,
             Record::RemoveAcl(acl) => self.image.acls.remove(acl).map_err(inconsistent)?,
             Record::Messaging(record) => self.image.apply_messaging(record).map_err(InconsistentMetadata)?,
@@ -334,6 +333,11 @@ impl<'a> ImageBuilder<'a> {
             }
         }
         Ok(())
+    }
+
+    fn apply_user(&mut self, user: &UserRecord) -> Result<(), InconsistentMetadata> {
+        self.image.renew_access();
+        self.image.users.apply(user).ok_or_else(|| inconsistent("credential for an unknown SCRAM mechanism"))
     }
 
     fn set_log_start(&mut self, id: Uuid, index: i32, start: i64) -> Result<(), InconsistentMetadata> {
@@ -374,6 +378,9 @@ impl<'a> ImageBuilder<'a> {
         let mut overrides = self.image.group_overrides(group).cloned().unwrap_or_default();
         let before = accounting::group_bytes(group, &overrides);
         set_override(&mut overrides, group_config::find(name), name, value);
+        if name == DEAD_LETTER_TOPIC && value.is_none_or(str::is_empty) {
+            self.image.messaging.owners.remove(&ForwardId::Group(group.to_owned()));
+        }
         let after = accounting::group_bytes(group, &overrides);
         self.image.accounted_bytes = self.image.accounted_bytes - before + after;
         self.image.messaging.namespaces.count(group, (0, before), (0, after));
@@ -525,6 +532,9 @@ impl<'a> ImageBuilder<'a> {
             self.image.unregister_partition(partition);
         }
         self.image.views.remove(&topic);
+        if topic.is_view() {
+            self.image.messaging.owners.remove(&ForwardId::View(topic.name.to_string()));
+        }
         self.image.messaging.namespaces.count_topic(Some(&topic), None);
         self.image.remote.retire(id.0);
         self.image.accounted_bytes -= accounting::topic_bytes(&topic);

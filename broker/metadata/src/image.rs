@@ -35,6 +35,7 @@ use crate::records::registration::{NodeRegistration, Registrations};
 use crate::topic_name;
 use crate::topic_table::TopicTable;
 use crate::users::Users;
+use crate::users::grants::Grants;
 use crate::version::{self, NodeRoles};
 use crate::view_topic::ViewIndex;
 
@@ -174,6 +175,7 @@ pub struct MetadataImage {
     pub(crate) group_overrides: RedBlackTreeMapSync<Str, Overrides>,
     pub(crate) client_quotas: Arc<ClientQuotas>,
     pub(crate) users: Users,
+    pub(crate) grants: Grants,
     pub(crate) links: Links,
     pub(crate) acls: Acls,
     pub(crate) backups: Arc<BackupState>,
@@ -239,6 +241,7 @@ impl MetadataImage {
             group_overrides: RedBlackTreeMapSync::new_sync(),
             client_quotas: Arc::default(),
             users: Users::default(),
+            grants: Grants::default(),
             links: Links::default(),
             acls: Acls::new(authorizer),
             backups: Arc::default(),
@@ -498,7 +501,7 @@ impl MetadataImage {
     /// Returns the estimated memory, in bytes, used by topic names, configuration overrides, quotas and AMQP
     /// definitions.
     pub fn accounted_bytes(&self) -> u64 {
-        self.accounted_bytes + self.messaging.bytes
+        self.accounted_bytes + self.messaging.bytes + self.messaging.owners.bytes
             - self.override_sets.saved_copies() as u64 * OVERRIDES_OVERHEAD_BYTES
     }
 

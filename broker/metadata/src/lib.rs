@@ -5,6 +5,7 @@
 //! of applying them up to some version. Shards only read images; the control plane creates new records.
 #![forbid(unsafe_code)]
 
+pub mod access;
 mod accounting;
 pub mod acls;
 pub mod apply;

@@ -9,6 +9,7 @@
 // rkyv's derive macros generate undocumented types.
 #![allow(missing_docs)]
 
+pub mod access;
 pub mod acl;
 pub mod backup;
 pub mod link;
@@ -246,6 +247,8 @@ pub enum Record {
     },
     /// Adds or clears [loss reports](crate::losses).
     Loss(Box<loss::LossRecord>),
+    /// Changes a grant, a disabled user or the owner of a forward.
+    Access(Box<access::AccessRecord>),
 }
 
 impl Record {
@@ -291,6 +294,7 @@ impl Record {
             Self::Backup(state) => state.bytes(),
             Self::Link(link) => link.bytes(),
             Self::Loss(record) => record.text_bytes(),
+            Self::Access(record) => record.text_bytes(),
             Self::User(user) => user.bytes(),
             Self::Acl(acl) | Self::RemoveAcl(acl) => acl.text_bytes(),
             Self::Registration(registration) => registration.address.len(),

@@ -65,6 +65,7 @@ impl MetadataImage {
             .into_iter()
             .chain(self.topics().flat_map(|topic| topic_records(topic)))
             .chain(self.messaging.snapshot_records().map(Record::from))
+            .chain(self.access_records().map(Record::from))
             .chain(self.remote.snapshot_records().map(Record::from))
             .chain([
                 Record::NextLogId { next: self.next_log.0 },

@@ -1,5 +1,7 @@
 //! SCRAM users (KIP-554). A stored credential can verify a password but cannot be used in place of one.
 
+pub(crate) mod grants;
+
 use std::collections::BTreeMap;
 
 use rpds::RedBlackTreeMapSync;

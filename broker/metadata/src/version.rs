@@ -11,6 +11,7 @@
 //! | 14 | timed elections, loss reports and reports of write faults; PCRE's syntax in regular expressions |
 //! | 15 | consistent hash exchanges; global parameters; resource reports; TTL history and 256 priorities |
 //! | 16 | MQTT backlogs on the log; MQTT routes, fencing and sessions per user |
+//! | 17 | grants, disabled users and owners of forwards; a DENY covers all protocols; a dynamic `log.level` |
 
 use broker_config::broker_ids::{DIRECT_NODE_MAX, IDS_PER_NODE};
 use broker_config::ids::NodeId;
@@ -36,6 +37,9 @@ pub const WITH_SELF_RECOVERY: u8 = 14;
 pub const WITH_QUEUE_GUARANTEES: u8 = 15;
 /// The first version with MQTT backlogs on the log, routes, fencing and sessions per user (decisions 0099 to 0105).
 pub const MQTT_ON_THE_LOG: u8 = 16;
+/// The first version with grants, disabled users, owners of forwards and a DENY that covers all protocols (decision
+/// 0106).
+pub const UNIFIED_ACCESS: u8 = 17;
 
 impl Record {
     /// Returns whether the record has a regular expression that requires [`WITH_SELF_RECOVERY`]. An older node would
@@ -69,6 +73,7 @@ impl Record {
     pub fn min_cluster_version(&self) -> u8 {
         match self {
             Self::UnprovenElection { .. } | Self::Loss(_) => WITH_SELF_RECOVERY,
+            Self::Access(_) => UNIFIED_ACCESS,
             Self::Messaging(record) => match &**record {
                 MessagingRecord::GlobalParameter { .. } | MessagingRecord::RemoveGlobalParameter { .. } => {
                     WITH_QUEUE_GUARANTEES

@@ -4,7 +4,7 @@
 //! [`View::authorize_topic`] denies is denied in every request. Groups, transactional ids and the cluster are
 //! authorized here too. The broker's own writes bypass this module.
 //!
-//! [ACLs](crate::acls) are checked first, so an unauthorized client cannot learn whether a name exists. The
+//! [Permissions](crate::access) are checked first, so an unauthorized client cannot learn whether a name exists. The
 //! restrictions of [`internal_topic`], which apply to all clients, come second.
 
 use std::sync::Arc;
@@ -13,8 +13,9 @@ use broker_config::resource::ResourceType;
 use wire::kafka::{ErrorCode, Uuid};
 
 pub use super::records::acl::{Access, Resource};
-use crate::acls::Permissions;
-use crate::acls::audit::{self, Outcome};
+use crate::access::audit::{self, Outcome};
+use crate::access::{Action, Actor};
+use crate::acls::cache;
 use crate::image::{MetadataImage, Topic};
 use crate::internal_topic;
 use crate::messaging::queue::GROUP_PREFIX;
@@ -205,9 +206,7 @@ impl<'a> View<'a> {
 
     /// Returns the `authorized_operations` bit field for a topic or group (KIP-430).
     pub fn authorized_operations(self, resource: Resource, name: &str) -> i32 {
-        self.session
-            .map_or(Permissions::ALL, |session| self.image.acls.permissions(session, resource, name))
-            .authorized_operations(resource)
+        self.image.authorized_operations(self.session.unwrap_or(&Session::INTERNAL), resource, name)
     }
 
     /// Returns the `authorized_operations` bit field for the cluster, or 0 if the client may not describe the
@@ -296,18 +295,17 @@ impl<'a> View<'a> {
                 None => return self.check_topic_acl(name, operation.access()).and(Err(AccessError::UNKNOWN)),
             },
         };
-        if let Some(session) = self.session
-            && !self.image.acls.topic_permissions(session, topic.id, &topic.name).allows(operation.access())
-        {
-            self.check_topic_acl(&topic.name, operation.access())?;
+        if let Some(session) = self.session {
+            let access = operation.access();
+            let decide = || self.check_topic_acl(&topic.name, access).is_ok();
+            if !cache::is_allowed(self.image.acls.generation(), session, topic.id, access, decide) {
+                return Err(AccessError::TOPIC);
+            }
         }
         Ok(topic)
     }
 
     fn check_topic_acl(self, topic: &str, access: Access) -> Result<(), AccessError> {
-        if access == Access::Create && self.unaudited().authorize_cluster(access).is_ok() {
-            return Ok(());
-        }
         self.check(access, Resource::Topic, topic, AccessError::TOPIC)
     }
 
@@ -319,13 +317,13 @@ impl<'a> View<'a> {
         error: AccessError,
     ) -> Result<(), AccessError> {
         let Some(session) = self.session else { return Ok(()) };
-        if self.image.acls.permissions(session, resource, name).allows(access) {
-            return Ok(());
-        }
-        if self.is_audited {
-            audit::record(session, Outcome::Denied, access, resource, name);
-        }
-        Err(error)
+        let (actor, action) = (Actor::of(session), Action::Kafka(access, resource, name));
+        let is_allowed = if self.is_audited {
+            self.image.allows_audited(actor, action)
+        } else {
+            self.image.allows(actor, action)
+        };
+        if is_allowed { Ok(()) } else { Err(error) }
     }
 }
 

@@ -28,7 +28,7 @@ impl Topic {
     }
 
     /// Returns the name of the source if the topic is a view.
-    fn source_name(&self) -> Option<&str> {
+    pub(crate) fn source_name(&self) -> Option<&str> {
         // The overrides are current even while a batch of records is being applied, unlike the configuration.
         self.partitions.is_empty().then(|| self.overrides.get(VIEW_SOURCE)).flatten().map(String::as_str)
     }
@@ -54,6 +54,11 @@ impl MetadataImage {
 }
 
 impl ViewIndex {
+    /// Returns the names of all views, ordered by source.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.values().flatten().map(Str::as_str)
+    }
+
     /// Adds a topic if it is a view.
     pub(crate) fn insert(&mut self, topic: &Topic) {
         let Some(source) = topic.source_name() else { return };

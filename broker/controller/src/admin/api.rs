@@ -17,7 +17,7 @@ use axum::routing::any;
 use broker_config::listener::ListenerId;
 use broker_config::operation::ConsoleAccess;
 use broker_config::web::WebHeaders;
-use broker_metadata::acls::audit::{self, Outcome, Subject};
+use broker_metadata::access::audit::{self, Outcome, Subject};
 use broker_metadata::session::{Principal, Session};
 use broker_metadata::view::Access;
 use serde_json::{Value, json};

@@ -49,7 +49,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use broker_config::BrokerConfig;
 use broker_config::operation::{ConsoleAccess, OperationSettings};
-use broker_metadata::acls::audit;
+use broker_metadata::access::audit;
 use broker_metadata::image::MetadataImage;
 use broker_metrics::{ConsumerLags, SnapshotRequest};
 use broker_security::auth::listener_security::ListenerSecurity;

@@ -40,7 +40,7 @@ impl<T> PatternMap<T> {
     }
 
     /// Calls `visit` with the values for the literal `name`, the wildcard, and every prefix of `name`.
-    pub(super) fn for_each_match(&self, resource: Resource, name: &str, mut visit: impl FnMut(&T)) {
+    pub(super) fn for_each_match<'a>(&'a self, resource: Resource, name: &str, mut visit: impl FnMut(&'a T)) {
         if let Some(literal) = self.0.get(&(resource, Pattern::Literal)) {
             [name, WILDCARD].iter().filter_map(|name| literal.get(name.as_bytes())).for_each(&mut visit);
         }

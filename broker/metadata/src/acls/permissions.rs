@@ -1,45 +1,22 @@
-//! Sets of permitted ACL operations.
+//! The operations that an ACL covers, and the operations of each resource type.
 
-use crate::records::acl::{Access, Resource};
+use crate::records::acl::{Access, Acl, Permission, Resource};
 
-/// A bit set of operations, indexed by operation code as in `authorized_operations` (KIP-430).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Permissions(u16);
-
-impl Permissions {
-    /// All operations.
-    pub const ALL: Self = Self(u16::MAX);
-    pub(super) const NONE: Self = Self(0);
-
-    /// Returns whether `access` is permitted.
-    pub fn allows(self, access: Access) -> bool {
-        self.0 & 1 << access as u8 != 0
-    }
-
-    /// Returns the `authorized_operations` bit field, restricted to the operations that apply to `resource`.
-    pub fn authorized_operations(self, resource: Resource) -> i32 {
-        (self.0 & resource.operations().iter().copied().fold(Self::NONE, Self::with).0).into()
-    }
-
-    pub(super) fn with(self, access: Access) -> Self {
-        if access == Access::All { Self::ALL } else { Self(self.0 | 1 << access as u8) }
-    }
-
-    /// Adds `access` and the describe operation that it implies.
-    pub(super) fn with_implied(self, access: Access) -> Self {
-        self.with(access).with(match access {
+impl Acl {
+    /// Returns whether the ACL allows `access`, or an operation that implies it.
+    pub(crate) fn allows(&self, access: Access) -> bool {
+        let implied = match self.access {
+            Access::All => access,
             Access::Read | Access::Write | Access::Delete | Access::Alter => Access::Describe,
             Access::AlterConfigs => Access::DescribeConfigs,
             other => other,
-        })
+        };
+        self.permission == Permission::Allow && [self.access, implied].contains(&access)
     }
 
-    pub(super) fn intersection(self, others: Self) -> Self {
-        Self(self.0 & others.0)
-    }
-
-    pub(super) fn without(self, others: Self) -> Self {
-        Self(self.0 & !others.0)
+    /// Returns whether the ACL denies `access`.
+    pub(crate) fn denies(&self, access: Access) -> bool {
+        self.permission == Permission::Deny && [Access::All, access].contains(&self.access)
     }
 }
 

@@ -37,6 +37,7 @@ impl ImageBuilder<'_> {
         if version < std::mem::replace(&mut self.image.cluster_version, version) {
             return Err(inconsistent("the cluster version decreases"));
         }
+        self.image.renew_access();
         Ok(())
     }
 

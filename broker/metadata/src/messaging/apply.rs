@@ -15,6 +15,7 @@ use super::rule::Rule;
 use super::topic_permissions::{OTHER_USERS, TopicPermissions};
 use super::vhost::{DEFAULT_VHOST, Definitions, Permissions, UserAttributes, Vhost, VhostAttributes};
 use crate::accounting::definition_bytes;
+use crate::records::access::ForwardId;
 use crate::records::messaging::{BindingRecord, ExchangeRecord, MessagingRecord, QueueRecord};
 use crate::topic_name;
 
@@ -174,6 +175,7 @@ impl Definitions {
         for rule in vhost.rules.values() {
             self.unindex_queue(&rule.to_queue());
         }
+        self.owners.remove_vhost(name);
         self.prefixes.remove_mut(&topic_name::normalized(&vhost.prefix));
         let of_permissions = vhost.permissions.values().flat_map(|permissions| &permissions.0);
         for pattern in vhost.policy_patterns.values().map(AsRef::as_ref).chain(of_permissions) {
@@ -232,6 +234,7 @@ impl Definitions {
         if let Some(queue) = &exchange.delay_queue {
             self.unindex_queue(queue);
         }
+        self.owners.remove(&ForwardId::Exchange { vhost: vhost.to_owned(), name: name.to_owned() });
         self.release(&exchange.to_record(vhost));
         Ok(())
     }
@@ -269,6 +272,7 @@ impl Definitions {
             self.remove_binding(vhost, binding)?;
         }
         self.unindex_queue(&queue);
+        self.owners.remove(&ForwardId::Queue { vhost: vhost.to_owned(), name: name.to_owned() });
         self.release(&queue.to_record());
         Ok(())
     }
@@ -292,12 +296,16 @@ impl Definitions {
 
     fn remove_binding(&mut self, vhost: &str, binding: &Binding) -> Applied {
         self.vhost_mut(vhost)?.bindings.remove(binding);
+        self.owners.remove(&ForwardId::Binding(Box::new(binding.to_record(vhost))));
         self.release(&MessagingRecord::Binding(binding.to_record(vhost)));
         Ok(())
     }
 
     /// Replaces or removes a policy, and updates the queues and exchanges whose settings this changes.
     fn set_policy(&mut self, vhost: &str, name: &str, policy: Option<Policy>) -> Applied {
+        if policy.is_none() {
+            self.owners.remove(&ForwardId::Policy { vhost: vhost.to_owned(), name: name.to_owned() });
+        }
         let host = self.vhost_mut(vhost)?;
         let before = host.policies.get(name).cloned();
         let replaced = host.policy_patterns.get(name).cloned();
@@ -481,7 +489,7 @@ impl Binding {
         }
     }
 
-    fn from_record(record: &BindingRecord) -> Applied<Self> {
+    pub(super) fn from_record(record: &BindingRecord) -> Applied<Self> {
         let name = record.destination.as_str().into();
         Ok(Self {
             source: record.source.as_str().into(),

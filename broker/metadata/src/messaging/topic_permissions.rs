@@ -60,21 +60,6 @@ impl TopicPermissions {
         Ok(())
     }
 
-    /// Returns whether the client may publish to a topic.
-    pub fn may_write(&self, identity: Identity<'_>, topic: &str) -> bool {
-        self.write.iter().any(|granted| identity.is_granted(granted, topic, Extent::All))
-    }
-
-    /// Returns whether one permission lets the client receive a topic, or every topic that a filter matches.
-    pub fn may_read_all(&self, identity: Identity<'_>, filter: &str) -> bool {
-        self.read.iter().any(|granted| identity.is_granted(granted, filter, Extent::All))
-    }
-
-    /// Returns whether a filter overlaps with a permission to read.
-    pub fn may_read_some(&self, identity: Identity<'_>, filter: &str) -> bool {
-        self.read.iter().any(|granted| identity.is_granted(granted, filter, Extent::Some))
-    }
-
     /// Returns the record that sets the permissions.
     pub fn to_record(&self, vhost: &str, user: &str) -> MessagingRecord {
         let Self { write, read } = self.clone();
@@ -84,13 +69,14 @@ impl TopicPermissions {
 
 /// The share of a filter's topics that a permission must include.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Extent {
+pub(crate) enum Extent {
     All,
     Some,
 }
 
 impl Identity<'_> {
-    fn is_granted(self, granted: &str, requested: &str, extent: Extent) -> bool {
+    /// Returns whether the filter `granted` includes a topic, or that share of the topics of another filter.
+    pub(crate) fn is_granted(self, granted: &str, requested: &str, extent: Extent) -> bool {
         let (mut granted, mut requested) = (granted.split('/'), requested.split('/'));
         loop {
             let is_level_granted = match (granted.next(), requested.next()) {
@@ -131,18 +117,18 @@ mod tests {
 
     #[test]
     fn wider_filter_overlaps_but_is_not_covered() {
-        let (permissions, ann) = (reader("a/+/u-{username}/#"), Identity { user: "ann", client_id: None });
-        let access = |filter| (permissions.may_read_all(ann, filter), permissions.may_read_some(ann, filter));
+        let ann = Identity { user: "ann", client_id: None };
+        let covers = |filter, extent| ann.is_granted("a/+/u-{username}/#", filter, extent);
+        let access = |filter| (covers(filter, Extent::All), covers(filter, Extent::Some));
         assert_eq!(["a/b/u-ann", "a/+/u-ann/#"].map(access), [(true, true); 2]);
         assert_eq!(["#", "a/#", "a/b/+"].map(access), [(false, true); 3]);
         assert_eq!(["a/b", "b/#", "a/b/u-anna"].map(access), [(false, false); 3]);
-        assert!(!permissions.may_write(ann, "a/b/u-ann"));
     }
 
     #[test]
     fn client_id_cannot_add_wildcards_or_levels() {
         let may_read = |client_id, filter| {
-            reader("d/{client_id}").may_read_all(Identity { user: "ann", client_id }, filter)
+            Identity { user: "ann", client_id }.is_granted("d/{client_id}", filter, Extent::All)
         };
         assert!(may_read(Some("x"), "d/x"));
         assert!(!may_read(None, "d/"));

@@ -11,6 +11,7 @@ use wire::kafka::{Str, Uuid};
 use super::arguments::{ALTERNATE_EXCHANGE, Subject};
 use super::bindings::{Binding, Bindings, Destination};
 use super::exchange::{Exchange, ExchangeKind, PREDECLARED};
+use super::owners::Owners;
 use super::pattern::Pattern;
 use super::policy::Policy;
 use super::queue::{QueueDefinition, QueueStorage, QueueType};
@@ -47,6 +48,8 @@ pub struct Definitions {
     pub(super) refused_patterns: usize,
     /// The virtual hosts that are namespaces.
     pub(crate) namespaces: Namespaces,
+    /// The owners of forwards, including views and share groups. They do not count towards `bytes`.
+    pub(crate) owners: Owners,
     /// The estimated memory of all definitions.
     pub(crate) bytes: u64,
 }
@@ -65,6 +68,7 @@ impl Default for Definitions {
             route_summaries: RedBlackTreeMapSync::new_sync(),
             refused_patterns: 0,
             namespaces: Namespaces::default(),
+            owners: Owners::default(),
             bytes: 0,
         }
     }
@@ -392,7 +396,7 @@ impl Permissions {
 
     /// Returns whether the user has a permission on the queue or exchange with this name. An empty pattern grants
     /// nothing.
-    pub fn allows(&self, permission: Permission, name: &str) -> bool {
+    pub(crate) fn allows(&self, permission: Permission, name: &str) -> bool {
         !self.pattern(permission).is_empty() && self.0[permission as usize].matches(name)
     }
 }

@@ -164,6 +164,7 @@ impl MetadataImage {
             _ => None,
         };
         self.messaging.apply(record)?;
+        self.update_access(record);
         let namespaces = &mut self.messaging.namespaces;
         if let Some(namespace) = charged.and_then(|prefix| namespaces.by_prefix.get_mut(&prefix)) {
             namespace.metadata_bytes =

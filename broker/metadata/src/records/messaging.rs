@@ -100,7 +100,7 @@ pub struct QueueRecord {
 }
 
 /// The stored form of a [`Binding`](crate::messaging::bindings::Binding).
-#[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
 pub struct BindingRecord {
     pub vhost: String,
     pub source: String,
@@ -109,6 +109,13 @@ pub struct BindingRecord {
     pub is_to_queue: bool,
     pub routing_key: String,
     pub arguments: Vec<u8>,
+}
+
+impl BindingRecord {
+    pub(super) fn bytes(&self) -> usize {
+        let Self { vhost, source, destination, routing_key, arguments, .. } = self;
+        vhost.len() + source.len() + destination.len() + routing_key.len() + arguments.len()
+    }
 }
 
 impl MessagingRecord {
@@ -153,10 +160,7 @@ impl MessagingRecord {
             | Self::RemoveRule { vhost, name }
             | Self::RemoveTopicPermissions { vhost, user: name }
             | Self::RemovePermissions { vhost, user: name } => vhost.len() + name.len(),
-            Self::Binding(binding) | Self::RemoveBinding(binding) => {
-                let BindingRecord { vhost, source, destination, routing_key, arguments, .. } = binding;
-                vhost.len() + source.len() + destination.len() + routing_key.len() + arguments.len()
-            }
+            Self::Binding(binding) | Self::RemoveBinding(binding) => binding.bytes(),
             Self::Policy { vhost, name, pattern, definition, .. } => {
                 vhost.len() + name.len() + pattern.len() + definition.len()
             }
@@ -207,13 +211,22 @@ impl std::fmt::Debug for MessagingRecord {
             Self::Policy { vhost, name, .. } | Self::RemovePolicy { vhost, name } => {
                 write!(f, "{verb} policy {name:?} in vhost {vhost:?}")
             }
-            Self::Permissions { vhost, user, .. } | Self::RemovePermissions { vhost, user } => {
+            Self::Permissions { vhost, user, patterns: [configure, write, read] } => {
+                write!(f, "set the permissions of user {user:?} in vhost {vhost:?}: ")?;
+                write!(f, "configure {configure:?}, write {write:?}, read {read:?}")
+            }
+            Self::TopicPermissions { vhost, user, write, read } => {
+                write!(f, "set the topic permissions of user {user:?} in vhost {vhost:?}: ")?;
+                write!(f, "write {write:?}, read {read:?}")
+            }
+            Self::User { name, tags, .. } => write!(f, "set the attributes of user {name:?}: tags {tags:?}"),
+            Self::RemovePermissions { vhost, user } => {
                 write!(f, "{verb} the permissions of user {user:?} in vhost {vhost:?}")
             }
-            Self::TopicPermissions { vhost, user, .. } | Self::RemoveTopicPermissions { vhost, user } => {
+            Self::RemoveTopicPermissions { vhost, user } => {
                 write!(f, "{verb} the topic permissions of user {user:?} in vhost {vhost:?}")
             }
-            Self::User { name, .. } | Self::RemoveUser { name } => {
+            Self::RemoveUser { name } => {
                 write!(f, "{verb} the attributes of user {name:?}")
             }
             Self::GlobalParameter { name, .. } | Self::RemoveGlobalParameter { name } => {

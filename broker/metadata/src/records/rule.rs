@@ -3,6 +3,7 @@
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::TopicIdBytes;
+pub use super::access::Authority;
 
 /// A rule between MQTT topics and a Kafka topic. Only its owner can change.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -27,17 +28,4 @@ pub enum Direction {
     ToKafka { key_level: Option<u16> },
     /// Records become messages. The rule starts at the end of this many partitions, and at the start of later ones.
     ToMqtt { partitions_from_end: u32 },
-}
-
-/// The user on whose behalf the broker forwards messages. It names an identity, and holds no permission: those are
-/// looked up whenever they are needed.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct Authority {
-    pub user: String,
-    /// The IP address against which the hosts of ACLs are checked.
-    pub host: String,
-    /// Whether `Alter` on the cluster replaces permissions in the virtual host, as it does for the CLI's commands.
-    pub acts_as_operator: bool,
-    /// Whether the user had a stored password, and so counts as deleted without one.
-    pub has_password: bool,
 }

@@ -25,7 +25,7 @@ use broker_kafka::handlers::brokers::Brokers;
 use broker_ledger::Budget;
 use broker_management::{Management, StartupDefinitions};
 use broker_messaging::Messaging;
-use broker_metadata::acls::audit;
+use broker_metadata::access::audit;
 use broker_metadata::image::{MetadataImage, Owner};
 use broker_metadata::quota_buckets::QuotaBuckets;
 use broker_metadata::topic_name::OFFSETS_TOPIC;

@@ -191,7 +191,7 @@ pub async fn end(
 /// Authorizes an idempotent producer. Write permission on any topic is sufficient (KIP-679).
 async fn check_idempotent(context: &Context, request: &IncomingRequest) -> Result<(), ErrorCode> {
     let image = context.shard.image();
-    for may_write in image.acls().any_topic_write_checks(&request.session) {
+    for may_write in image.any_topic_write_checks(&request.session) {
         if may_write {
             return Ok(());
         }

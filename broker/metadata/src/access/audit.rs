@@ -6,10 +6,11 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use tracing::info;
+use tracing::{field, info};
 
 use crate::limits::{AUDIT_EVENTS_PER_USER, AUDIT_NAME_BYTES, AUDIT_PERIOD, AUDIT_USERS_MAX};
 use crate::records::acl::{Access, Resource};
@@ -33,6 +34,18 @@ pub enum Subject {
     MqttTopic,
     /// An MQTT client ID.
     MqttClientId,
+    /// A virtual host.
+    Vhost,
+    /// An AMQP queue or stream.
+    Queue,
+    /// An AMQP exchange.
+    Exchange,
+    /// A client's connection.
+    Connection,
+    /// The path of an HTTP request.
+    HttpPath,
+    /// A forward, such as a view or a dead-letter exchange.
+    Forward,
 }
 
 impl From<Resource> for Subject {
@@ -41,9 +54,21 @@ impl From<Resource> for Subject {
     }
 }
 
+/// The kind of an event. Events of one kind with the same user, address and name count as repeats.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Event {
+    pub(super) outcome: Outcome,
+    pub(super) access: Option<Access>,
+    pub(super) subject: Subject,
+}
+
 struct AuditEvent {
-    key: (Outcome, IpAddr, Access, Subject),
+    key: (Event, IpAddr),
     name: String,
+    /// For a refusal, the missing permission.
+    missing: Option<String>,
+    /// For a refusal, the rule that decided.
+    rule: Option<String>,
     repeats: u64,
 }
 
@@ -63,13 +88,34 @@ thread_local! {
     static PERIOD: RefCell<Period> = RefCell::default();
 }
 
+/// Logs an event that corresponds to one of Kafka's operations.
+pub fn record(session: &Session, outcome: Outcome, access: Access, subject: impl Into<Subject>, name: &str) {
+    log(session, Event { outcome, access: Some(access), subject: subject.into() }, name, None, None);
+}
+
+/// Logs a successful operation that is not a metadata change, such as a purge.
+pub fn done(session: &Session, description: &'static str, subject: Subject, name: &str) {
+    log(session, Event { outcome: Outcome::Done(description), access: None, subject }, name, None, None);
+}
+
+/// Logs a refusal that no single [`Action`](crate::access::Action) describes. `missing` names the permission.
+pub fn refused(session: &Session, subject: Subject, name: &str, missing: &str) {
+    log(session, Event { outcome: Outcome::Denied, access: None, subject }, name, Some(&missing), None);
+}
+
 /// Logs an event, or counts it if it is a repeat or over the limit.
 #[cold]
-pub fn record(session: &Session, outcome: Outcome, access: Access, subject: impl Into<Subject>, name: &str) {
+pub(super) fn log(
+    session: &Session,
+    kind: Event,
+    name: &str,
+    missing: Option<&dyn Display>,
+    rule: Option<&dyn Display>,
+) {
     let Some(user) = session.principal.user() else { return };
     let name =
         (0..=name.len().min(AUDIT_NAME_BYTES)).rev().find_map(|end| name.get(..end)).unwrap_or_default();
-    let key = (outcome, session.address.ip().to_canonical(), access, subject.into());
+    let key = (kind, session.address.ip().to_canonical());
     PERIOD.with_borrow_mut(|period| {
         if period.users.len() < AUDIT_USERS_MAX && !period.users.contains_key(user) {
             period.users.insert(user.to_owned(), UserEvents::default());
@@ -83,10 +129,11 @@ pub fn record(session: &Session, outcome: Outcome, access: Access, subject: impl
         {
             existing.repeats += 1;
         // Each outcome has its own limit, so that a user cannot hide a deletion behind a flood of denials.
-        } else if user_events.events.iter().filter(|event| event.key.0 == outcome).count()
+        } else if user_events.events.iter().filter(|event| event.key.0.outcome == kind.outcome).count()
             < AUDIT_EVENTS_PER_USER
         {
-            let event = AuditEvent { key, name: name.to_owned(), repeats: 0 };
+            let (missing, rule) = (missing.map(ToString::to_string), rule.map(ToString::to_string));
+            let event = AuditEvent { key, name: name.to_owned(), missing, rule, repeats: 0 };
             event.write(user, 1);
             user_events.events.push(event);
         } else {
@@ -133,10 +180,12 @@ pub async fn flush_period<F: Future>(yield_now: impl Fn() -> F) {
 
 impl AuditEvent {
     fn write(&self, user: &str, times: u64) {
-        let (outcome, client, operation, subject) = self.key;
+        let (Event { outcome, access, subject }, client) = self.key;
+        let (operation, missing, rule) =
+            (access.map(field::debug), self.missing.as_deref(), self.rule.as_deref());
         let resource: &dyn std::fmt::Debug =
             if let Subject::Acl(resource) = &subject { resource } else { &subject };
         let message = if let Outcome::Done(description) = outcome { description } else { "refused" };
-        info!(target: "audit", user, %client, ?operation, ?resource, name = self.name, times, "{message}");
+        info!(target: "audit", user, %client, operation, ?resource, name = self.name, times, missing, rule, "{message}");
     }
 }

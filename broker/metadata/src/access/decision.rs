@@ -1,0 +1,82 @@
+//! The entry points of the authorization decision.
+
+use super::action::{Action, Actor, VhostAction};
+use super::audit::{self, Event, Outcome};
+use super::evaluator::Evaluator;
+use super::reason::Refused;
+use crate::image::MetadataImage;
+use crate::messaging::vhost::DEFAULT_VHOST;
+
+/// A decision with the rule behind it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Explanation {
+    /// Whether the action is allowed.
+    pub is_allowed: bool,
+    /// The rule that decided, on one line.
+    pub rule: String,
+}
+
+/// The reason for a refusal. It can name objects of other namespaces, so it is only for the audit log and for
+/// administrators.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("needs {missing} ({rule})")]
+pub struct Denial {
+    /// The missing permission, such as `read on queue 'jobs' in vhost '/'`.
+    pub missing: String,
+    /// The rule that decided, on one line.
+    pub rule: String,
+}
+
+impl MetadataImage {
+    /// Decides an action without writing to the audit log. Use it for listings and for repeated checks.
+    pub fn allows(&self, actor: Actor<'_>, action: Action<'_>) -> bool {
+        Evaluator::new(self, actor).decide(action).is_ok()
+    }
+
+    /// Decides an action that a client has requested, and writes a refusal to the audit log.
+    pub fn authorize(&self, actor: Actor<'_>, action: Action<'_>) -> Result<(), Denial> {
+        let Err(rule) = Evaluator::new(self, actor).decide(action) else { return Ok(()) };
+        audit_refusal(actor, action, rule);
+        Err(Denial::new(action, rule))
+    }
+
+    /// Like [`Self::authorize`], but without the audit log.
+    pub fn check(&self, actor: Actor<'_>, action: Action<'_>) -> Result<(), Denial> {
+        Evaluator::new(self, actor).decide(action).map(drop).map_err(|rule| Denial::new(action, rule))
+    }
+
+    /// Like [`Self::authorize`], but formats nothing for a repeated refusal, of which a request can cause a million.
+    pub(crate) fn allows_audited(&self, actor: Actor<'_>, action: Action<'_>) -> bool {
+        Evaluator::new(self, actor)
+            .decide(action)
+            .inspect_err(|rule| audit_refusal(actor, action, *rule))
+            .is_ok()
+    }
+
+    /// Returns the decision on an action with its rule, without writing to the audit log.
+    pub fn explain(&self, actor: Actor<'_>, action: Action<'_>) -> Explanation {
+        match Evaluator::new(self, actor).decide(action) {
+            Ok(rule) => Explanation { is_allowed: true, rule: rule.to_string() },
+            Err(rule) => Explanation { is_allowed: false, rule: rule.to_string() },
+        }
+    }
+}
+
+impl Denial {
+    fn new(action: Action<'_>, rule: Refused<'_>) -> Self {
+        Self { missing: action.to_string(), rule: rule.to_string() }
+    }
+}
+
+#[cold]
+fn audit_refusal(actor: Actor<'_>, action: Action<'_>, rule: Refused<'_>) {
+    let (access, subject, name) = action.target();
+    let name = match action {
+        Action::InVhost(vhost, action) if vhost != DEFAULT_VHOST && !matches!(action, VhostAction::Open) => {
+            &format!("{vhost}:{name}")
+        }
+        _ => name,
+    };
+    let event = Event { outcome: Outcome::Denied, access: Some(access), subject };
+    audit::log(actor.session, event, name, Some(&action), Some(&rule));
+}

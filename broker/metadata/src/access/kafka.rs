@@ -1,0 +1,126 @@
+//! Decides operations on Kafka's resources.
+//!
+//! The result for an existing topic is cached per [`AclGeneration`](crate::acls::AclGeneration), so a change to
+//! anything that it depends on must renew the generation.
+
+use super::action::{Action, Actor};
+use super::evaluator::Evaluator;
+use super::reason::{Allowed, Refused, Verdict};
+use crate::image::MetadataImage;
+use crate::records::access::{ForwardId, Object, Rights};
+use crate::records::acl::{Access, Resource};
+use crate::session::Session;
+use crate::topic_name::PARKING_SUFFIX;
+use crate::users::grants::Kind;
+
+impl MetadataImage {
+    /// Yields a sequence of checks, at least one of which is `true` if the client may write to some topic
+    /// (KIP-679).
+    ///
+    /// Each item costs an ACL search, and there may be many.
+    pub fn any_topic_write_checks<'a>(&'a self, session: &'a Session) -> impl Iterator<Item = bool> {
+        let user = session.principal.user().unwrap_or_default();
+        let granted = self
+            .grants(Some(user))
+            .map(|(_, object, _)| matches!(object, Object::Topic(_)).then(|| object.name().to_owned()));
+        self.acls.sample_topics(user).chain(granted).map(move |name| {
+            name.is_some_and(|name| {
+                self.allows(Actor::of(session), Action::Kafka(Access::Write, Resource::Topic, &name))
+            })
+        })
+    }
+
+    /// Returns the `authorized_operations` bit field of a resource (KIP-430).
+    pub(crate) fn authorized_operations(&self, session: &Session, resource: Resource, name: &str) -> i32 {
+        let evaluator = Evaluator::new(self, Actor::of(session));
+        let fixed = evaluator.by_identity();
+        let is_allowed =
+            |access: &&Access| fixed.unwrap_or_else(|| evaluator.kafka(**access, resource, name)).is_ok();
+        resource.operations().iter().filter(is_allowed).fold(0, |bits, access| bits | 1 << *access as u8)
+    }
+}
+
+impl<'a> Evaluator<'a> {
+    /// Decides an operation on a resource, whether or not it exists.
+    pub(super) fn kafka(&self, access: Access, resource: Resource, name: &'a str) -> Verdict<'a> {
+        let allowed = self.by_name(access, resource, name)?;
+        if resource == Resource::Topic && self.image.acls.are_enforced() {
+            // The broker copies records to a parking topic without any request, which must not expose them to a
+            // client that has no access to their topic.
+            if let Some(source) = name.strip_suffix(PARKING_SUFFIX) {
+                self.by_name(access, resource, source)?;
+            }
+            if self.is_unified && (access == Access::Read || self.may_be_denied()) {
+                self.check_view(access, name)?;
+            }
+        }
+        Ok(allowed)
+    }
+
+    /// Applies the ACLs and the grant that match one name.
+    fn by_name(&self, access: Access, resource: Resource, name: &'a str) -> Verdict<'a> {
+        let acls = &self.image.acls;
+        let Some(authorizer) = acls.authorizer() else { return Ok(Allowed::NoAuthorizer) };
+        let (mut allow, mut deny) = (None, None);
+        acls.for_each_match(self.actor.session, resource, name, |acl| {
+            if acl.denies(access) {
+                deny = Some(acl);
+            } else if acl.allows(access) {
+                allow = Some(acl);
+            }
+        });
+        if let Some(acl) = deny {
+            return Err(Refused::Acl(acl));
+        }
+        let grant =
+            granted_by(access, resource).and_then(|(kind, rights)| self.grant("", kind, name, rights));
+        match (grant, allow) {
+            (Some(grant), _) => Ok(Allowed::Grant(grant)),
+            (None, Some(acl)) => Ok(Allowed::Acl(acl)),
+            _ if authorizer.allow_if_no_acl_found && !acls.has_matching_acl(resource, name) => {
+                Ok(Allowed::NoAclFound)
+            }
+            _ => Err(Refused::NoAcl(access, name)),
+        }
+    }
+
+    /// If `name` is a view, applies the actor's DENY on its source, and checks that its owner may still read there.
+    fn check_view(&self, access: Access, name: &str) -> Result<(), Refused<'a>> {
+        let image = self.image;
+        let Some(source) = image.topic(name).and_then(|topic| topic.source_name()) else { return Ok(()) };
+        for covering in source.strip_suffix(PARKING_SUFFIX).into_iter().chain([source]) {
+            self.check_deny(access, Resource::Topic, covering)?;
+        }
+        if access == Access::Read
+            && let Some(owner) = image.forward_owner(&ForwardId::View(name.to_owned()))
+        {
+            let is_deleted = owner.has_password && !image.has_password(&owner.user);
+            // The source is never a view, so this does not recurse further.
+            if is_deleted
+                || !image.allows(Actor::of(&owner.session()), Action::Kafka(access, Resource::Topic, source))
+            {
+                return Err(Refused::PausedView(&owner.user));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the kind of grant that can allow an operation, and the rights of which it needs one.
+fn granted_by(access: Access, resource: Resource) -> Option<(Kind, Rights)> {
+    let kind = match resource {
+        Resource::Topic => Kind::Topic,
+        Resource::Group => Kind::Group,
+        Resource::TransactionalId => Kind::TransactionalId,
+        Resource::Cluster | Resource::DelegationToken | Resource::User => return None,
+    };
+    let rights = match (access, kind) {
+        (Access::Describe | Access::DescribeConfigs, _) => Rights::ALL,
+        (Access::Read, Kind::Topic) => Rights::READ,
+        (Access::Write, Kind::Topic) => Rights::WRITE,
+        (Access::Read | Access::Write, _) => Rights::READ.union(Rights::WRITE),
+        (Access::Create | Access::Alter | Access::AlterConfigs | Access::Delete, _) => Rights::MANAGE,
+        _ => return None,
+    };
+    Some((kind, rights))
+}

@@ -1,0 +1,224 @@
+//! Decides operations on virtual hosts, queues and exchanges.
+
+use super::action::{DEFAULT_EXCHANGE, QueueOperation, VhostAction};
+use super::evaluator::Evaluator;
+use super::mqtt::TopicUse;
+use super::reason::{Allowed, Refused, Verdict};
+use crate::messaging::queue::{QueueDefinition, QueueStorage};
+use crate::messaging::topic_permissions::MQTT_EXCHANGE;
+use crate::messaging::vhost::{Permission, Vhost};
+use crate::records::access::Rights;
+use crate::records::acl::{Access, Pattern, Resource};
+use crate::users::grants::{Grant, Kind};
+
+impl<'a> Evaluator<'a> {
+    pub(super) fn find_vhost(&self, name: &str) -> Result<&'a Vhost, Refused<'a>> {
+        self.image.messaging().vhost(name).map(AsRef::as_ref).ok_or(Refused::NoVhost)
+    }
+
+    pub(super) fn in_vhost(&self, vhost: &'a Vhost, action: VhostAction<'a>) -> Verdict<'a> {
+        let exchange = |permission, name, rights| {
+            let (access, _, pattern_name) = action.target();
+            self.check_vhost_deny(vhost, access)?;
+            let grant = self.exchange_grant(vhost, permission, name, rights);
+            self.by_grant_or_pattern(vhost, grant, permission, pattern_name)
+        };
+        match action {
+            VhostAction::Open => self.open(vhost),
+            VhostAction::Queue(operation, name) => self.queue(vhost, operation, name, None),
+            VhostAction::Subscription(operation, name) => {
+                let grant = self.any_grant(vhost, &[Kind::Exchange, Kind::MqttTopic], Rights::READ);
+                self.queue(vhost, operation, name, grant.filter(|_| !vhost.queues.contains_key(name)))
+            }
+            VhostAction::Exchange(Permission::Read, name) => exchange(Permission::Read, name, Rights::READ),
+            VhostAction::Exchange(Permission::Write, name) => {
+                exchange(Permission::Write, name, Rights::WRITE)
+            }
+            VhostAction::Exchange(Permission::Configure, name) | VhostAction::DeleteExchange(name) => {
+                exchange(Permission::Configure, name, Rights::MANAGE)
+            }
+            VhostAction::RedeclareExchange(name) => exchange(Permission::Configure, name, Rights::ALL),
+            VhostAction::Enqueue { exchange, queue } => self.enqueue(vhost, exchange, queue),
+            VhostAction::MqttPublish(topic) => self.mqtt(vhost, TopicUse::Write, topic),
+            VhostAction::MqttReadAll(filter) => self.mqtt(vhost, TopicUse::ReadAll, filter),
+            VhostAction::MqttReadSome(filter) => self.mqtt(vhost, TopicUse::ReadSome, filter),
+        }
+    }
+
+    /// Fails if a DENY covers all topics of the virtual host, and thereby its exchanges and MQTT topics.
+    pub(super) fn check_vhost_deny(&self, vhost: &Vhost, access: Access) -> Result<(), Refused<'a>> {
+        self.check_deny(access, Resource::Topic, &vhost.prefix)
+    }
+
+    /// Applies RabbitMQ's permissions to the name of a queue or exchange.
+    pub(super) fn by_pattern(&self, vhost: &'a Vhost, permission: Permission, name: &str) -> Verdict<'a> {
+        if self.actor.is_superuser {
+            return Ok(Allowed::Superuser);
+        }
+        let patterns = vhost.permissions.get(self.user).ok_or(Refused::NoPermissions)?;
+        let pattern = patterns.pattern(permission);
+        if patterns.allows(permission, name) {
+            Ok(Allowed::Pattern(permission, pattern))
+        } else {
+            Err(Refused::Pattern(permission, pattern))
+        }
+    }
+
+    fn by_grant_or_pattern(
+        &self,
+        vhost: &'a Vhost,
+        grant: Option<&'a Grant>,
+        permission: Permission,
+        name: &str,
+    ) -> Verdict<'a> {
+        grant.map_or_else(|| self.by_pattern(vhost, permission, name), |grant| Ok(Allowed::Grant(grant)))
+    }
+
+    fn open(&self, vhost: &Vhost) -> Verdict<'a> {
+        if self.actor.is_superuser {
+            return Ok(Allowed::Superuser);
+        }
+        if vhost.permissions.contains_key(self.user) {
+            return Ok(Allowed::Member);
+        }
+        self.any_grant(vhost, &[Kind::Queue, Kind::Exchange, Kind::MqttTopic], Rights::ALL)
+            .or_else(|| self.any_grant_through_topic(vhost, Rights::READ.union(Rights::WRITE)))
+            .map(Allowed::Grant)
+            .ok_or(Refused::NoPermissions)
+    }
+
+    /// Decides an operation on a queue. `subscription` is a grant that gives the actor this queue for its own use.
+    fn queue(
+        &self,
+        vhost: &'a Vhost,
+        operation: QueueOperation,
+        name: &str,
+        subscription: Option<&'a Grant>,
+    ) -> Verdict<'a> {
+        let stored: Option<&QueueDefinition> = vhost.queues.get(name).map(AsRef::as_ref);
+        let access = operation.access();
+        self.check_queue_deny(vhost, access, name, stored)?;
+        if operation == QueueOperation::Purge {
+            self.check_queue_deny(vhost, Access::Delete, name, stored)?;
+        }
+        let (permission, rights) = match operation {
+            QueueOperation::Create | QueueOperation::Delete => (Permission::Configure, Rights::MANAGE),
+            QueueOperation::Redeclare => (Permission::Configure, Rights::ALL),
+            QueueOperation::Bind => (Permission::Write, Rights::MANAGE),
+            QueueOperation::Consume => (Permission::Read, Rights::READ),
+            QueueOperation::Purge => (Permission::Read, Rights::MANAGE),
+        };
+        let grant = subscription.or_else(|| self.queue_grant(vhost, name, stored, rights));
+        let allowed = self.by_grant_or_pattern(vhost, grant, permission, name)?;
+        if let Some(queue) = stored.filter(|_| permission != Permission::Configure) {
+            self.check_source(access, queue)?;
+        }
+        Ok(allowed)
+    }
+
+    fn enqueue(&self, vhost: &'a Vhost, exchange: &str, queue: &QueueDefinition) -> Verdict<'a> {
+        if queue.is_delay_queue {
+            return Ok(Allowed::Routed);
+        }
+        // A rule writes on the authority of its owner, so the publisher needs no ALLOW.
+        if let Some(rule) = &queue.rule {
+            return self
+                .check_deny(Access::Write, Resource::Topic, &rule.kafka_topic)
+                .and(Ok(Allowed::Routed));
+        }
+        self.check_queue_deny(vhost, Access::Write, &queue.name, Some(queue))?;
+        self.check_source(Access::Write, queue)?;
+        if !exchange.is_empty() {
+            return Ok(Allowed::Routed);
+        }
+        let grant = self.queue_grant(vhost, &queue.name, Some(queue), Rights::WRITE);
+        self.by_grant_or_pattern(vhost, grant, Permission::Write, DEFAULT_EXCHANGE)
+    }
+
+    /// Applies a DENY on the topic of a queue, and on the topic name that corresponds to the queue's name. The latter
+    /// covers temporary queues, and queues whose topic has a generated name.
+    fn check_queue_deny(
+        &self,
+        vhost: &Vhost,
+        access: Access,
+        name: &str,
+        queue: Option<&QueueDefinition>,
+    ) -> Result<(), Refused<'a>> {
+        if !self.may_be_denied() {
+            return Ok(());
+        }
+        let preferred = if vhost.prefix.is_empty() { name } else { &[vhost.prefix.as_str(), name].concat() };
+        self.check_deny(access, Resource::Topic, preferred)?;
+        let Some(queue) = queue else { return Ok(()) };
+        let Some(topic) = self.topic_of(queue).filter(|topic| *topic != preferred) else { return Ok(()) };
+        // The broker chooses generated names, so a prefix such as `__` matches them only by accident.
+        let is_generated = matches!(queue.storage, QueueStorage::Topic(_));
+        self.check_deny_where(Resource::Topic, topic, |acl| {
+            acl.denies(access) && (!is_generated || acl.pattern == Pattern::Literal)
+        })
+    }
+
+    /// Requires the right on the topic of a queue with `x-source`. A deleted topic has nothing left to protect.
+    fn check_source(&self, access: Access, queue: &QueueDefinition) -> Result<(), Refused<'a>> {
+        if matches!(queue.storage, QueueStorage::Source(_))
+            && let Some(topic) = self.topic_of(queue)
+        {
+            self.kafka(access, Resource::Topic, topic)?;
+        }
+        Ok(())
+    }
+
+    fn topic_of(&self, queue: &QueueDefinition) -> Option<&'a str> {
+        self.image.topic_by_id(&queue.topic()?).map(|topic| topic.name.as_str())
+    }
+
+    /// Returns a grant on the queue, or a grant to read or write the topic that the queue owns.
+    fn queue_grant(
+        &self,
+        vhost: &Vhost,
+        name: &str,
+        queue: Option<&QueueDefinition>,
+        any_of: Rights,
+    ) -> Option<&'a Grant> {
+        self.grant(&vhost.name, Kind::Queue, name, any_of).or_else(|| {
+            let grants = self.grants("", Kind::Topic)?;
+            let topic =
+                self.topic_of(queue.filter(|queue| matches!(queue.storage, QueueStorage::Topic(_)))?)?;
+            grants.get(topic).filter(|grant| grant.rights.intersects(any_of.without(Rights::MANAGE)))
+        })
+    }
+
+    fn exchange_grant(
+        &self,
+        vhost: &Vhost,
+        permission: Permission,
+        name: &str,
+        any_of: Rights,
+    ) -> Option<&'a Grant> {
+        match name {
+            "" if permission == Permission::Write => self
+                .any_grant(vhost, &[Kind::Queue], any_of)
+                .or_else(|| self.any_grant_through_topic(vhost, any_of)),
+            "" => None,
+            MQTT_EXCHANGE => self.any_grant(vhost, &[Kind::MqttTopic], any_of.without(Rights::MANAGE)),
+            _ => self.grant(&vhost.name, Kind::Exchange, name, any_of),
+        }
+    }
+
+    fn any_grant(&self, vhost: &Vhost, kinds: &[Kind], any_of: Rights) -> Option<&'a Grant> {
+        kinds.iter().find_map(|kind| {
+            self.grants(&vhost.name, *kind)?.values().find(|grant| grant.rights.intersects(any_of))
+        })
+    }
+
+    /// Returns a grant on a topic that a queue of the virtual host owns.
+    fn any_grant_through_topic(&self, vhost: &Vhost, any_of: Rights) -> Option<&'a Grant> {
+        let image = self.image;
+        self.grants("", Kind::Topic)?.values().filter(|grant| grant.rights.intersects(any_of)).find(|grant| {
+            let queue = image
+                .topic(grant.object.name())
+                .and_then(|topic| image.messaging().owner_of_topic(&topic.id));
+            queue.is_some_and(|queue| queue.vhost == vhost.name && !queue.is_delay_queue)
+        })
+    }
+}

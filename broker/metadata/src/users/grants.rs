@@ -1,0 +1,134 @@
+//! The grants of all users, indexed so that a lookup allocates nothing, and the names of the disabled users.
+
+use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
+
+use crate::records::access::{AccessRecord, Object, Rights};
+
+/// The variant of an [`Object`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Kind {
+    Topic,
+    Group,
+    TransactionalId,
+    Queue,
+    Exchange,
+    MqttTopic,
+}
+
+/// The rights of a user on one object. They are never empty.
+#[derive(Debug, Clone)]
+pub(crate) struct Grant {
+    pub(crate) object: Object,
+    pub(crate) rights: Rights,
+}
+
+/// The grants of one user on one kind of object in one virtual host.
+pub(crate) type GrantsByName = RedBlackTreeMapSync<String, Grant>;
+type GrantsByKind = RedBlackTreeMapSync<Kind, GrantsByName>;
+
+/// All grants and disabled users. Clones share nearly all of their memory.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Grants {
+    /// Keyed by user and then by virtual host, which is empty for Kafka's objects. No inner map is empty.
+    by_user: RedBlackTreeMapSync<String, RedBlackTreeMapSync<String, GrantsByKind>>,
+    pub(crate) disabled: RedBlackTreeSetSync<String>,
+    /// The sum of [`AccessRecord::bytes`].
+    pub(crate) bytes: usize,
+}
+
+impl Grants {
+    pub(crate) fn of_kind(&self, user: &str, vhost: &str, kind: Kind) -> Option<&GrantsByName> {
+        self.by_user.get(user)?.get(vhost)?.get(&kind)
+    }
+
+    pub(crate) fn rights(&self, user: &str, object: &Object) -> Rights {
+        let grants = self.of_kind(user, object.vhost().unwrap_or_default(), Kind::of(object));
+        grants.and_then(|grants| grants.get(object.name())).map(|grant| grant.rights).unwrap_or_default()
+    }
+
+    /// Returns the grants of `user`, or of all users in name order.
+    pub(crate) fn list<'a>(
+        &'a self,
+        user: Option<&str>,
+    ) -> impl Iterator<Item = (&'a str, &'a Grant)> + use<'a> {
+        let all = user.is_none().then(|| self.by_user.iter()).into_iter().flatten();
+        all.chain(user.and_then(|user| self.by_user.get_key_value(user))).flat_map(|(user, vhosts)| {
+            let grants = vhosts.values().flat_map(GrantsByKind::values).flat_map(GrantsByName::values);
+            grants.map(move |grant| (user.as_str(), grant))
+        })
+    }
+
+    pub(crate) fn set(&mut self, user: &str, object: &Object, rights: Rights) {
+        let bytes = AccessRecord::Grant { user: user.to_owned(), object: object.clone(), rights }.bytes();
+        edit(&mut self.by_user, user.to_owned(), |vhosts| {
+            edit(vhosts, object.vhost().unwrap_or_default().to_owned(), |kinds| {
+                edit(kinds, Kind::of(object), |names| {
+                    if names.remove_mut(object.name()) {
+                        self.bytes -= bytes;
+                    }
+                    if !rights.is_empty() {
+                        names.insert_mut(object.name().to_owned(), Grant { object: object.clone(), rights });
+                        self.bytes += bytes;
+                    }
+                });
+            });
+        });
+    }
+
+    pub(crate) fn set_disabled(&mut self, user: &str, is_disabled: bool) {
+        let bytes = AccessRecord::Disabled { user: user.to_owned(), is_disabled }.bytes();
+        if self.disabled.remove_mut(user) {
+            self.bytes -= bytes;
+        }
+        if is_disabled {
+            self.disabled.insert_mut(user.to_owned());
+            self.bytes += bytes;
+        }
+    }
+
+    /// Removes the grants in a virtual host, so that a later one with its name does not inherit them.
+    pub(crate) fn remove_vhost(&mut self, vhost: &str) {
+        let before = self.clone();
+        for (user, grant) in before.list(None).filter(|(_, grant)| grant.object.vhost() == Some(vhost)) {
+            self.set(user, &grant.object, Rights::default());
+        }
+    }
+
+    pub(crate) fn records(&self) -> impl Iterator<Item = AccessRecord> {
+        let disabled =
+            self.disabled.iter().map(|user| AccessRecord::Disabled { user: user.clone(), is_disabled: true });
+        disabled.chain(self.list(None).map(|(user, grant)| AccessRecord::Grant {
+            user: user.to_owned(),
+            object: grant.object.clone(),
+            rights: grant.rights,
+        }))
+    }
+}
+
+impl Kind {
+    fn of(object: &Object) -> Self {
+        match object {
+            Object::Topic(_) => Self::Topic,
+            Object::Group(_) => Self::Group,
+            Object::TransactionalId(_) => Self::TransactionalId,
+            Object::Queue { .. } => Self::Queue,
+            Object::Exchange { .. } => Self::Exchange,
+            Object::MqttTopic { .. } => Self::MqttTopic,
+        }
+    }
+}
+
+/// Changes the inner map under `key`, and keeps it only if it is not empty.
+fn edit<K: Ord, L: Ord, V>(
+    outer: &mut RedBlackTreeMapSync<K, RedBlackTreeMapSync<L, V>>,
+    key: K,
+    change: impl FnOnce(&mut RedBlackTreeMapSync<L, V>),
+) {
+    let mut inner = outer.get(&key).cloned().unwrap_or_default();
+    change(&mut inner);
+    if inner.is_empty() {
+        outer.remove_mut(&key);
+    } else {
+        outer.insert_mut(key, inner);
+    }
+}
