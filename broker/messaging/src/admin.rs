@@ -1,4 +1,5 @@
-//! Changes virtual hosts, users, permissions and policies. The caller must have checked the user's role.
+//! Changes virtual hosts, users, permissions and policies on behalf of `caller`, whom the audit log names. The role
+//! of that user must have been checked.
 //!
 //! Each function returns once the change is visible on every live node. A `put_` function returns
 //! whether it created its object. Deleting a missing object fails with `NOT_FOUND`, and invalid input with
@@ -16,7 +17,8 @@ use broker_metadata::messaging::vhost::VhostAttributes;
 use wire::amqp::{Exception, ReplyCode};
 use wire::scram::{Hash, ITERATIONS_MIN, SALT_BYTES, to_alphanumeric};
 
-use crate::{Messaging, auth, changes};
+use crate::auth::{self, User};
+use crate::{Messaging, changes};
 
 type Result<T = ()> = std::result::Result<T, Exception>;
 
@@ -33,18 +35,18 @@ pub enum Password {
 }
 
 /// Creates or updates a virtual host.
-pub async fn put_vhost(messaging: &Rc<Messaging>, name: &str, attributes: VhostAttributes) -> Result<bool> {
-    commit(messaging, ChangeDefinitions::PutVhost(name.into(), attributes)).await
+pub async fn put_vhost(messaging: &Rc<Messaging>, caller: &User, name: &str, attributes: VhostAttributes) -> Result<bool> {
+    commit(messaging, caller, ChangeDefinitions::PutVhost(name.into(), attributes)).await
 }
 
 /// Deletes a virtual host with everything in it.
-pub async fn delete_vhost(messaging: &Rc<Messaging>, name: &str) -> Result {
-    commit_in(messaging, name, VhostChange::Delete).await.map(drop)
+pub async fn delete_vhost(messaging: &Rc<Messaging>, caller: &User, name: &str) -> Result {
+    commit_in(messaging, caller, name, VhostChange::Delete).await.map(drop)
 }
 
 /// Creates or updates a user.
 pub async fn put_user(
-    messaging: &Rc<Messaging>,
+    messaging: &Rc<Messaging>, caller: &User,
     name: &str,
     password: Password,
     tags: Vec<String>,
@@ -57,61 +59,61 @@ pub async fn put_user(
         Password::Hash(algorithm, hash) if !hash.is_empty() => PasswordChange::Imported(algorithm, hash),
         Password::None | Password::Plain(_) | Password::Hash(..) => PasswordChange::Remove,
     };
-    commit(messaging, ChangeDefinitions::PutUser(name.into(), password, tags)).await
+    commit(messaging, caller, ChangeDefinitions::PutUser(name.into(), password, tags)).await
 }
 
 /// Deletes a user with all credentials and permissions.
-pub async fn delete_user(messaging: &Rc<Messaging>, name: &str) -> Result {
-    commit(messaging, ChangeDefinitions::DeleteUser(name.into())).await.map(drop)
+pub async fn delete_user(messaging: &Rc<Messaging>, caller: &User, name: &str) -> Result {
+    commit(messaging, caller, ChangeDefinitions::DeleteUser(name.into())).await.map(drop)
 }
 
 /// Sets the `configure`, `write` and `read` patterns of a user in a virtual host.
 pub async fn put_permissions(
-    messaging: &Rc<Messaging>,
+    messaging: &Rc<Messaging>, caller: &User,
     vhost: &str,
     user: &str,
     patterns: [String; 3],
 ) -> Result<bool> {
-    commit_in(messaging, vhost, VhostChange::PutPermissions(user.into(), patterns)).await
+    commit_in(messaging, caller, vhost, VhostChange::PutPermissions(user.into(), patterns)).await
 }
 
 /// Removes the access of a user to a virtual host.
-pub async fn delete_permissions(messaging: &Rc<Messaging>, vhost: &str, user: &str) -> Result {
-    commit_in(messaging, vhost, VhostChange::DeletePermissions(user.into())).await.map(drop)
+pub async fn delete_permissions(messaging: &Rc<Messaging>, caller: &User, vhost: &str, user: &str) -> Result {
+    commit_in(messaging, caller, vhost, VhostChange::DeletePermissions(user.into())).await.map(drop)
 }
 
 /// Sets the MQTT topic permissions of a user, or removes them. Returns whether the user had none before.
 pub async fn set_topic_permissions(
-    messaging: &Rc<Messaging>,
+    messaging: &Rc<Messaging>, caller: &User,
     vhost: &str,
     user: &str,
     topics: Option<TopicPermissions>,
 ) -> Result<bool> {
-    commit_in(messaging, vhost, VhostChange::SetTopicPermissions(user.into(), topics)).await
+    commit_in(messaging, caller, vhost, VhostChange::SetTopicPermissions(user.into(), topics)).await
 }
 
 /// Creates or replaces a policy.
-pub async fn put_policy(messaging: &Rc<Messaging>, vhost: &str, policy: Policy) -> Result<bool> {
-    commit_in(messaging, vhost, VhostChange::PutPolicy(policy)).await
+pub async fn put_policy(messaging: &Rc<Messaging>, caller: &User, vhost: &str, policy: Policy) -> Result<bool> {
+    commit_in(messaging, caller, vhost, VhostChange::PutPolicy(policy)).await
 }
 
 /// Deletes a policy.
-pub async fn delete_policy(messaging: &Rc<Messaging>, vhost: &str, name: &str) -> Result {
-    commit_in(messaging, vhost, VhostChange::DeletePolicy(name.into())).await.map(drop)
+pub async fn delete_policy(messaging: &Rc<Messaging>, caller: &User, vhost: &str, name: &str) -> Result {
+    commit_in(messaging, caller, vhost, VhostChange::DeletePolicy(name.into())).await.map(drop)
 }
 
 /// Sets the name that the management API reports for the cluster.
-pub async fn set_cluster_name(messaging: &Rc<Messaging>, name: &str) -> Result {
-    commit(messaging, ChangeDefinitions::SetClusterName(name.into())).await.map(drop)
+pub async fn set_cluster_name(messaging: &Rc<Messaging>, caller: &User, name: &str) -> Result {
+    commit(messaging, caller, ChangeDefinitions::SetClusterName(name.into())).await.map(drop)
 }
 
 /// Sets a global parameter to a JSON text, or deletes it. Returns whether it was created.
 pub async fn set_global_parameter(
-    messaging: &Rc<Messaging>,
+    messaging: &Rc<Messaging>, caller: &User,
     name: &str,
     value: Option<String>,
 ) -> Result<bool> {
-    commit(messaging, ChangeDefinitions::SetGlobalParameter(name.into(), value)).await
+    commit(messaging, caller, ChangeDefinitions::SetGlobalParameter(name.into(), value)).await
 }
 
 /// Creates the user that `amqp.default.user.name` names, if this is the cluster's first start. Returns whether it did.
@@ -132,19 +134,19 @@ pub async fn create_default_user(messaging: &Rc<Messaging>) -> Result<bool> {
     if !user.is_needed(&messaging.topology().image, config) {
         return Ok(false);
     }
-    commit(messaging, ChangeDefinitions::CreateDefaultUser(Box::new(user))).await
+    commit(messaging, &User::broker(), ChangeDefinitions::CreateDefaultUser(Box::new(user))).await
 }
 
 fn hashing_failed(error: &std::io::Error) -> Exception {
     ReplyCode::InternalError.because(format!("failed to hash the password: {error}"))
 }
 
-async fn commit(messaging: &Rc<Messaging>, change: ChangeDefinitions) -> Result<bool> {
-    Ok(changes::commit(messaging, None, change).await? == Effect::Created)
+async fn commit(messaging: &Rc<Messaging>, caller: &User, change: ChangeDefinitions) -> Result<bool> {
+    Ok(changes::commit(messaging, Some(caller), change).await? == Effect::Created)
 }
 
-async fn commit_in(messaging: &Rc<Messaging>, vhost: &str, change: VhostChange) -> Result<bool> {
-    commit(messaging, ChangeDefinitions::InVhost(vhost.into(), change)).await
+async fn commit_in(messaging: &Rc<Messaging>, caller: &User, vhost: &str, change: VhostChange) -> Result<bool> {
+    commit(messaging, caller, ChangeDefinitions::InVhost(vhost.into(), change)).await
 }
 
 /// Salts a password for every SCRAM mechanism, off the reactor thread.

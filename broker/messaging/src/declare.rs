@@ -15,12 +15,12 @@ use broker_metadata::messaging::bindings::{Binding, Destination};
 use broker_metadata::messaging::declaration::{ExchangeDeclaration, QueueDeclaration};
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage, QueueType};
 use broker_metadata::messaging::vhost::Permission;
-use broker_metadata::view::Operation;
+use broker_metadata::access::{QueueOperation, VhostAction, audit};
 use wire::amqp::method::{ExchangeDeclare, ExchangeDelete, QueueDeclare, QueueDeclareOk, QueueDelete};
 use wire::amqp::{Exception, ReplyCode, Value};
 use wire::kafka::{Str, Uuid};
 
-use crate::auth::{Client, Resource, User};
+use crate::auth::{Client, SERVER_NAMED, User};
 use crate::limits::{CHANGE_RETRY_DELAY, DECLARE_ATTEMPTS_MAX};
 use crate::temporary::reply;
 use crate::{Messaging, Topology, changes, host, temporary};
@@ -39,7 +39,6 @@ pub async fn declare_exchange(
     if request.passive {
         return find().map(drop).ok_or_else(|| Subject::exchange(vhost, &name).not_found());
     }
-    client.authorize(messaging, Permission::Configure, Resource::Exchange, &name)?;
     let declaration = ExchangeDeclaration {
         name: name.clone(),
         type_name: request.kind.detached(),
@@ -50,12 +49,14 @@ pub async fn declare_exchange(
     };
     for _ in 0..DECLARE_ATTEMPTS_MAX {
         if let Some(current) = find() {
+            client.authorize(messaging, VhostAction::RedeclareExchange(&name))?;
             declaration.check_equivalent(vhost, &current)?;
             changes::barrier(messaging).await;
             return Ok(());
         }
+        client.authorize(messaging, VhostAction::Exchange(Permission::Configure, &name))?;
         let alternate = declaration.arguments.get(ALTERNATE_EXCHANGE);
-        authorize_forwarding(messaging, client, (Resource::Exchange, &name), alternate)?;
+        authorize_forwarding(messaging, client, VhostAction::Exchange(Permission::Read, &name), alternate)?;
         let change = VhostChange::DeclareExchange(declaration.clone());
         if commit(messaging, Some(&client.user), vhost, change).await? == Effect::Created {
             return Ok(());
@@ -68,7 +69,7 @@ pub async fn declare_exchange(
 pub async fn delete_exchange(messaging: &Rc<Messaging>, client: &Client, request: ExchangeDelete) -> Result {
     let (vhost, name) = (&client.vhost, request.exchange.detached());
     check_not_default(&name)?;
-    client.authorize(messaging, Permission::Configure, Resource::Exchange, &name)?;
+    client.authorize(messaging, VhostAction::DeleteExchange(&name))?;
     let sources = remove_exchange(messaging, Some(&client.user), vhost, name, request.if_unused).await?;
     delete_unused_exchanges(messaging, vhost, sources).await;
     Ok(())
@@ -97,15 +98,22 @@ pub async fn declare_queue(
     }
     let declaration = QueueDeclaration {
         is_server_named: name.is_empty(),
-        name: if name.is_empty() { format!("amq.gen-{}", random_id()?).into() } else { name },
+        name: if name.is_empty() { format!("{SERVER_NAMED}{}", random_id()?).into() } else { name },
         is_durable: request.durable && !request.exclusive,
         is_exclusive: request.exclusive,
         is_auto_delete: request.auto_delete,
         arguments: request.arguments,
     };
     let name = &declaration.name;
-    client.authorize(messaging, Permission::Configure, Resource::Queue, name)?;
     for _ in 0..DECLARE_ATTEMPTS_MAX {
+        let action = if messaging.topology().queue(vhost, name).is_some() {
+            VhostAction::Queue(QueueOperation::Redeclare, name)
+        } else if declaration.is_server_named && declaration.is_exclusive {
+            VhostAction::Subscription(QueueOperation::Create, name)
+        } else {
+            VhostAction::Queue(QueueOperation::Create, name)
+        };
+        client.authorize(messaging, action)?;
         if let Some(current) = find_optional_queue(messaging, client, name)? {
             check_redeclaration(messaging, &declaration, &current)?;
             changes::barrier(messaging).await;
@@ -123,7 +131,7 @@ pub async fn declare_queue(
 
 /// Serves `queue.delete`, and returns the number of ready messages that the queue had.
 pub async fn delete_queue(messaging: &Rc<Messaging>, client: &Client, request: QueueDelete) -> Result<u32> {
-    client.authorize(messaging, Permission::Configure, Resource::Queue, &request.queue)?;
+    client.authorize_queue(messaging, QueueOperation::Delete, &request.queue)?;
     let Some(queue) = find_optional_queue(messaging, client, &request.queue)? else { return Ok(0) };
     let status = match host::status(messaging, &queue, false).await {
         Ok(status) => status,
@@ -141,20 +149,25 @@ pub async fn delete_queue(messaging: &Rc<Messaging>, client: &Client, request: Q
         return Err(subject.in_use());
     }
     remove_queue(messaging, Some(&client.user), &queue).await?;
+    // The controller audits stored queues, and an exclusive queue concerns no other client.
+    if matches!(queue.storage, QueueStorage::Temporary { owner: None, .. }) {
+        audit_queue(client, "deleted", &queue);
+    }
     Ok(to_count(status.depth.ready))
 }
 
 /// Serves `queue.purge`, and returns the number of messages that were removed.
 pub async fn purge_queue(messaging: &Rc<Messaging>, client: &Client, name: &str) -> Result<u32> {
-    client.authorize(messaging, Permission::Read, Resource::Queue, name)?;
+    client.authorize_queue(messaging, QueueOperation::Purge, name)?;
     let queue = client.find_queue(messaging, name)?;
-    client.authorize_source(messaging, &queue, Operation::Read)?;
     if queue.kind == QueueType::Stream {
         let reason =
             format!("queue.purge not supported by stream queues {}", Subject::queue(&queue.vhost, name));
         return Err(ReplyCode::NotImplemented.because(reason));
     }
-    host::purge(messaging, &queue).await.map(to_count)
+    let count = host::purge(messaging, &queue).await?;
+    audit_queue(client, "purged", &queue);
+    Ok(to_count(count))
 }
 
 /// Serves `queue.bind` and `exchange.bind`.
@@ -164,8 +177,6 @@ pub async fn bind(messaging: &Rc<Messaging>, client: &Client, binding: Binding) 
     let kind = source.ok_or_else(|| Subject::exchange(vhost, &binding.source).not_found())?;
     if let Destination::Queue(name) = &binding.destination {
         let queue = client.find_queue(messaging, name)?;
-        // The binding makes other publishers write to the topic.
-        client.authorize_source(messaging, &queue, Operation::Write)?;
         if queue.topic().is_none() {
             check_table(&binding.arguments)?;
             binding.validate(kind)?;
@@ -232,7 +243,7 @@ async fn create_queue(
     let (vhost, name) = (&client.vhost, &declaration.name);
     let (kind, settings) = declaration.validate(find_vhost(&messaging.topology().image, vhost)?)?;
     let dead_letter_exchange = declaration.arguments.get(DEAD_LETTER_EXCHANGE);
-    authorize_forwarding(messaging, client, (Resource::Queue, name), dead_letter_exchange)?;
+    authorize_forwarding(messaging, client, VhostAction::Queue(QueueOperation::Consume, name), dead_letter_exchange)?;
     if !declaration.is_temporary() {
         let change = VhostChange::DeclareQueue(declaration.clone());
         return Ok(commit(messaging, Some(&client.user), vhost, change).await? == Effect::Created);
@@ -341,19 +352,17 @@ fn is_stored(messaging: &Messaging, vhost: &str, binding: &Binding) -> bool {
 fn authorize_binding(messaging: &Messaging, client: &Client, binding: Binding) -> Result<Binding> {
     let destination = match &binding.destination {
         Destination::Queue(name) => {
-            client.authorize(messaging, Permission::Write, Resource::Queue, name)?;
+            client.authorize_queue(messaging, QueueOperation::Bind, name)?;
             Destination::Queue(name.detached())
         }
         Destination::Exchange(name) => {
             check_not_default(name)?;
-            client.authorize(messaging, Permission::Write, Resource::Exchange, name)?;
-            client.authorize_routing_key(&messaging.topology(), name, "#")?;
+            client.authorize_routing_key(messaging, name, "#")?;
             Destination::Exchange(name.detached())
         }
     };
     check_not_default(&binding.source)?;
-    client.authorize(messaging, Permission::Read, Resource::Exchange, &binding.source)?;
-    client.authorize_binding_key(&messaging.topology(), &binding.source, &binding.routing_key)?;
+    client.authorize_binding_key(messaging, &binding.source, &binding.routing_key)?;
     let (source, routing_key) = (binding.source.detached(), binding.routing_key.detached());
     Ok(Binding { source, destination, routing_key, ..binding })
 }
@@ -362,13 +371,17 @@ fn authorize_binding(messaging: &Messaging, client: &Client, binding: Binding) -
 fn authorize_forwarding(
     messaging: &Messaging,
     client: &Client,
-    (resource, name): (Resource, &str),
+    reading: VhostAction<'_>,
     argument: Option<&Value>,
 ) -> Result {
     let Some(target) = argument.and_then(Value::as_str) else { return Ok(()) };
-    client.authorize(messaging, Permission::Read, resource, name)?;
-    client.authorize(messaging, Permission::Write, Resource::Exchange, target)?;
-    client.authorize_routing_key(&messaging.topology(), target, "#")
+    client.authorize(messaging, reading)?;
+    client.authorize_routing_key(messaging, target, "#")
+}
+
+fn audit_queue(client: &Client, description: &'static str, queue: &QueueDefinition) {
+    let name = audit::qualified(&queue.vhost, &queue.name);
+    audit::done(&client.user.session, description, audit::Subject::Queue, &name);
 }
 
 fn find_optional_queue(

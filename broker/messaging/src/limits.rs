@@ -6,8 +6,10 @@ use std::time::Duration;
 
 /// The number of correct passwords that a shard remembers, and of wrong ones. It exceeds the number of users.
 pub(crate) const VERIFIED_PASSWORDS_MAX: usize = 16_384;
-/// The number of names for which a client remembers that it has a permission, for each permission.
-pub(crate) const GRANTED_NAMES_MAX: usize = 64;
+/// The number of exchanges, and of queues, for which a client remembers that it may publish to them.
+pub(crate) const ALLOWED_NAMES_MAX: usize = 64;
+/// The minimum time between two checks of the permissions of all consumers of a shard.
+pub(crate) const CONSUMER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 // Definitions.
 

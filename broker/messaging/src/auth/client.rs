@@ -1,32 +1,27 @@
-//! The permissions of a user in a virtual host.
+//! A user in a virtual host. [`broker_metadata::access`] decides what it may do, and writes the audit log. This module
+//! caches the decisions that each message needs, and reports denials in RabbitMQ's words.
 
-use std::cell::{OnceCell, RefCell};
+use std::cell::{OnceCell, RefCell, RefMut};
 use std::rc::Rc;
 use std::sync::Arc;
 
 use broker_ledger::Owner;
+use broker_metadata::access::{Action, Actor, MqttRights, QueueOperation, Role, VhostAction, filter_of_key, topic_of_key};
 use broker_metadata::messaging::arguments::Subject;
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
-use broker_metadata::messaging::vhost::{Permission, Permissions};
-use broker_metadata::view::{Operation, TopicRef};
+use broker_metadata::messaging::topic_permissions::{Identity, MQTT_EXCHANGE};
+use broker_metadata::messaging::vhost::Permission;
 use wire::amqp::{Exception, ReplyCode};
-use wire::kafka::{Str, Uuid};
+use wire::kafka::Str;
 
 use super::User;
-use crate::limits::GRANTED_NAMES_MAX;
-use crate::{Messaging, Topology};
+use crate::Messaging;
+use crate::limits::ALLOWED_NAMES_MAX;
 
 /// The name by which permissions refer to the default exchange.
 const DEFAULT_EXCHANGE: &str = "amq.default";
-
-/// The kind of object that a name refers to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Resource {
-    /// A queue.
-    Queue,
-    /// An exchange.
-    Exchange,
-}
+/// The prefix of the queue names that the broker chooses. No client can declare such a name.
+pub(crate) const SERVER_NAMED: &str = "amq.gen-";
 
 /// A user in a virtual host: one AMQP connection, or one request to the management API.
 #[derive(Debug)]
@@ -41,24 +36,32 @@ pub struct Client {
     pub connection: Option<u64>,
     /// The client ID of an MQTT connection, which topic permissions can refer to.
     pub mqtt_client_id: OnceCell<String>,
-    grants: RefCell<Grants>,
+    decisions: RefCell<Decisions>,
 }
 
-/// A client's permissions, with the names that they have recently matched.
+/// The decisions for a client under one version of the metadata image.
 #[derive(Debug, Default)]
-struct Grants {
-    /// The version of the image that `permissions` was read from.
+struct Decisions {
     image_version: Option<u64>,
-    permissions: Option<Arc<Permissions>>,
-    /// The matching names for each [`Permission`], sorted. Most clients use one, for which a tree is wasteful.
-    names: [Vec<Box<str>>; 3],
+    /// Whether [`Client::check_still_allowed`] fails. The connection is then about to be closed.
+    is_revoked: bool,
+    /// The exchanges to which the client may publish.
+    exchanges: AllowedNames,
+    /// The queues that it may reach through the default exchange.
+    queues: AllowedNames,
+    mqtt: Option<MqttRights>,
 }
+
+/// Recently allowed names, sorted. Most clients use one, for which a tree is wasteful.
+#[derive(Debug, Default)]
+struct AllowedNames(Vec<Box<str>>);
 
 impl Client {
-    /// Opens a virtual host.
+    /// Opens a virtual host. A denial is audited.
     ///
     /// # Errors
-    /// Fails with `NOT_ALLOWED` if it does not exist, or if the user has no permissions in it.
+    /// Fails with `NOT_ALLOWED` if it does not exist, or if the user has no access to it. Only an administrator can
+    /// tell the two apart.
     pub fn open(
         messaging: &Messaging,
         user: User,
@@ -66,22 +69,25 @@ impl Client {
         connection: Option<u64>,
     ) -> Result<Rc<Self>, Exception> {
         let topology = messaging.topology();
-        let Some(found) = topology.vhost(vhost) else {
+        let found = topology.vhost(vhost);
+        if found.is_none() && user.has_role(messaging, Role::Administrator) {
             return Err(ReplyCode::NotAllowed.because(format!("vhost {vhost} not found")));
+        }
+        let decision = topology.image.authorize(user.actor(), Action::InVhost(vhost, VhostAction::Open));
+        let (Some(found), Ok(())) = (found, decision) else {
+            return Err(ReplyCode::NotAllowed.because(user.vhost_refusal(vhost)));
         };
-        let client = Self {
+        Ok(Rc::new(Self {
             owner: messaging.context.shard.ledger.owner(vhost, &user.name, user.key),
             user,
             vhost: found.name.clone(),
             connection,
             mqtt_client_id: OnceCell::new(),
-            grants: RefCell::default(),
-        };
-        client.check_vhost_access(&topology, ReplyCode::NotAllowed)?;
-        Ok(Rc::new(client))
+            decisions: RefCell::default(),
+        }))
     }
 
-    /// Checks that the user and the virtual host still exist, and that the user still has access.
+    /// Checks that the user and the virtual host still exist, and that the user is enabled and still has access.
     ///
     /// # Errors
     /// Fails with `CONNECTION_FORCED`.
@@ -93,73 +99,74 @@ impl Client {
         if topology.vhost(&self.vhost).is_none() {
             return Err(code.because(format!("vhost '{}' is down", self.vhost)));
         }
-        self.check_vhost_access(&topology, code)
+        if !topology.image.allows(self.actor(), Action::InVhost(&self.vhost, VhostAction::Open)) {
+            return Err(code.because(self.user.vhost_refusal(&self.vhost)));
+        }
+        Ok(())
     }
 
-    /// Checks a permission. Repeating a check is cheap enough for every publish.
+    /// Returns whether [`Self::check_still_allowed`] fails. This is cheap enough for every message.
+    pub fn is_revoked(&self, messaging: &Messaging) -> bool {
+        self.decisions(messaging).is_revoked
+    }
+
+    /// Returns the client as the subject of an access decision.
+    pub fn actor(&self) -> Actor<'_> {
+        Actor { client_id: self.mqtt_client_id.get().map(String::as_str), ..self.user.actor() }
+    }
+
+    /// Returns whether the client may perform an action. Nothing is audited.
+    pub fn allows(&self, messaging: &Messaging, action: VhostAction<'_>) -> bool {
+        let decide = || messaging.topology().image.allows(self.actor(), Action::InVhost(&self.vhost, action));
+        let identity = Identity { user: &self.user.name, client_id: self.actor().client_id };
+        match action {
+            VhostAction::MqttPublish(topic) => self.has_mqtt_right(messaging, |it| it.may_write(identity, topic)),
+            VhostAction::MqttReadAll(filter) => self.has_mqtt_right(messaging, |it| it.may_read_all(identity, filter)),
+            VhostAction::MqttReadSome(filter) => self.has_mqtt_right(messaging, |it| it.may_read_some(identity, filter)),
+            VhostAction::Exchange(Permission::Write, MQTT_EXCHANGE) => self.has_mqtt_right(messaging, MqttRights::may_write_some),
+            VhostAction::Exchange(Permission::Write, name) => self.decisions(messaging).exchanges.allows(name, decide),
+ VhostAction::Enqueue { exchange: "", queue } => self.decisions(messaging).queues.allows(&queue.name, decide),
+            _ => decide(),
+        }
+    }
+
+    /// Checks that the client may perform an action. A denial is audited with the missing permission.
     ///
     /// # Errors
-    /// Fails with `ACCESS_REFUSED`.
-    pub fn authorize(
-        &self,
-        messaging: &Messaging,
-        permission: Permission,
-        resource: Resource,
-        name: &str,
-    ) -> Result<(), Exception> {
-        if self.user.is_superuser {
+    /// Fails with `ACCESS_REFUSED`. The reason contains only names that the client has sent.
+    pub fn authorize(&self, messaging: &Messaging, action: VhostAction<'_>) -> Result<(), Exception> {
+        if self.allows(messaging, action) {
             return Ok(());
         }
-        let (mut grants, image_version) = (self.grants.borrow_mut(), messaging.context.shard.image_version());
-        if grants.image_version != Some(image_version) {
-            grants.update(image_version, self.permissions_in(&messaging.topology()));
-        }
-        let name = if resource == Resource::Exchange && name.is_empty() { DEFAULT_EXCHANGE } else { name };
-        if grants.allows(permission, name) {
-            return Ok(());
-        }
-        let access = match permission {
-            Permission::Configure => "configure",
-            Permission::Write => "write",
-            Permission::Read => "read",
-        };
-        let kind = match resource {
-            Resource::Queue => "queue",
-            Resource::Exchange => "exchange",
-        };
-        Err(self.access_denied(access, kind, name))
+        let _ = messaging.topology().image.authorize(self.actor(), Action::InVhost(&self.vhost, action));
+        Err(self.refusal(action))
     }
 
-    /// Checks the Kafka ACL on the topic of a queue with `x-source`. Other queues need none.
-    ///
-    /// # Errors
-    /// Fails with `ACCESS_REFUSED`.
-    pub fn authorize_source(
-        &self,
-        messaging: &Messaging,
-        queue: &QueueDefinition,
-        operation: Operation,
-    ) -> Result<(), Exception> {
-        let QueueStorage::Source(id) = queue.storage else { return Ok(()) };
-        self.authorize_kafka_topic(messaging, id, operation)
+    /// Authorizes an operation on a queue. The client's own exclusive, server-named queue counts as a subscription.
+    pub(crate) fn authorize_queue(&self, messaging: &Messaging, operation: QueueOperation, name: &str) -> Result<(), Exception> {
+        let is_own = name.starts_with(SERVER_NAMED)
+            && self.find_queue(messaging, name).is_ok_and(|queue| matches!(queue.storage, QueueStorage::Temporary { owner: Some(_), .. }));
+        let action = if is_own { VhostAction::Subscription } else { VhostAction::Queue };
+        self.authorize(messaging, action(operation, name))
     }
 
-    /// Checks the Kafka ACL on the topic with this ID, and fails with `ACCESS_REFUSED`.
-    pub(crate) fn authorize_kafka_topic(
-        &self,
-        messaging: &Messaging,
-        id: Uuid,
-        operation: Operation,
-    ) -> Result<(), Exception> {
-        let topology = messaging.topology();
-        let image = &topology.image;
-        // A deleted topic has nothing left to protect.
-        let Some(topic) = image.topic_by_id(&id) else { return Ok(()) };
-        if image.view_for(&self.user.session).find(TopicRef::Id(id), operation).is_ok() {
-            return Ok(());
+    /// Checks that the client may publish to an exchange with a routing key. On `amq.topic` the key is an MQTT topic,
+    /// so that another protocol cannot bypass topic permissions. A forward can use any key, and is checked as `#`.
+    pub(crate) fn authorize_routing_key(&self, messaging: &Messaging, exchange: &str, key: &str) -> Result<(), Exception> {
+        self.authorize(messaging, VhostAction::Exchange(Permission::Write, exchange))?;
+        if exchange == MQTT_EXCHANGE {
+            self.authorize(messaging, VhostAction::MqttPublish(&topic_of_key(key)))?;
         }
-        let access = if operation == Operation::Write { "write" } else { "read" };
-        Err(self.access_denied(access, "Kafka topic", &topic.name))
+        Ok(())
+    }
+
+    /// Checks that the client may read every message that a binding to an exchange selects.
+    pub(crate) fn authorize_binding_key(&self, messaging: &Messaging, exchange: &str, key: &str) -> Result<(), Exception> {
+        self.authorize(messaging, VhostAction::Exchange(Permission::Read, exchange))?;
+        if exchange == MQTT_EXCHANGE {
+            self.authorize(messaging, VhostAction::MqttReadAll(&filter_of_key(key)))?;
+        }
+        Ok(())
     }
 
     /// Returns a queue of the virtual host. This checks no permission.
@@ -179,40 +186,57 @@ impl Client {
         Ok(Arc::clone(queue))
     }
 
-    fn permissions_in<'a>(&self, topology: &'a Topology) -> Option<&'a Arc<Permissions>> {
-        topology.vhost(&self.vhost)?.permissions.get(&self.user.name)
-    }
-
-    fn check_vhost_access(&self, topology: &Topology, code: ReplyCode) -> Result<(), Exception> {
-        if self.user.is_superuser || self.permissions_in(topology).is_some() {
-            return Ok(());
-        }
-        Err(code.because(format!("access to vhost '{}' refused for user '{}'", self.vhost, self.user.name)))
-    }
-
-    pub(super) fn access_denied(&self, access: &str, kind: &str, name: &str) -> Exception {
+    /// Returns RabbitMQ's error for a denied action.
+    #[cold]
+    pub(super) fn refusal(&self, action: VhostAction<'_>) -> Exception {
+        let (access, kind, name) = match action {
+            VhostAction::Open => return ReplyCode::AccessRefused.because(self.user.vhost_refusal(&self.vhost)),
+            VhostAction::Queue(operation, name) | VhostAction::Subscription(operation, name) => match operation {
+                QueueOperation::Create | QueueOperation::Redeclare | QueueOperation::Delete => ("configure", "queue", name),
+                QueueOperation::Bind => ("write", "queue", name),
+                QueueOperation::Consume | QueueOperation::Purge => ("read", "queue", name),
+            },
+            // The client has named the queue only on the default exchange.
+            VhostAction::Enqueue { exchange: "", queue } => ("write", "queue", queue.name.as_str()),
+            VhostAction::Enqueue { exchange, .. } => ("write", "a destination of exchange", exchange),
+            VhostAction::Exchange(Permission::Configure, name)
+            | VhostAction::RedeclareExchange(name)
+            | VhostAction::DeleteExchange(name) => ("configure", "exchange", name),
+            VhostAction::Exchange(Permission::Write, "") => ("write", "exchange", DEFAULT_EXCHANGE),
+            VhostAction::Exchange(Permission::Write, name) => ("write", "exchange", name),
+            VhostAction::Exchange(Permission::Read, name) => ("read", "exchange", name),
+            VhostAction::MqttPublish(topic) => ("write", "topic", topic),
+            VhostAction::MqttReadAll(filter) | VhostAction::MqttReadSome(filter) => ("read", "topic", filter),
+        };
         let (vhost, user) = (&self.vhost, &self.user.name);
         let reason =
             format!("{access} access to {kind} '{name}' in vhost '{vhost}' refused for user '{user}'");
         ReplyCode::AccessRefused.because(reason)
     }
-}
 
-impl Grants {
-    /// Switches to the permissions of another image. The matching names stay valid if those have not changed.
-    fn update(&mut self, image_version: u64, permissions: Option<&Arc<Permissions>>) {
-        if self.permissions.as_ref().map(Arc::as_ptr) != permissions.map(Arc::as_ptr) {
-            *self = Self { permissions: permissions.cloned(), ..Self::default() };
-        }
-        self.image_version = Some(image_version);
+    fn has_mqtt_right(&self, messaging: &Messaging, check: impl FnOnce(&MqttRights) -> bool) -> bool {
+        let mut decisions = self.decisions(messaging);
+        let rights = || messaging.topology().image.mqtt_rights(self.actor(), &self.vhost);
+        !decisions.is_revoked && check(decisions.mqtt.get_or_insert_with(rights))
     }
 
-    fn allows(&mut self, permission: Permission, name: &str) -> bool {
-        let names = &mut self.names[permission as usize];
+    fn decisions(&self, messaging: &Messaging) -> RefMut<'_, Decisions> {
+        let (mut decisions, image_version) = (self.decisions.borrow_mut(), Some(messaging.context.shard.image_version()));
+        if decisions.image_version != image_version {
+            let is_revoked = self.check_still_allowed(messaging).is_err();
+            *decisions = Decisions { image_version, is_revoked, ..Decisions::default() };
+        }
+        decisions
+    }
+}
+
+impl AllowedNames {
+    fn allows(&mut self, name: &str, decide: impl FnOnce() -> bool) -> bool {
+        let names = &mut self.0;
         let Err(index) = names.binary_search_by(|known| (**known).cmp(name)) else { return true };
-        let is_allowed = self.permissions.as_ref().is_some_and(|patterns| patterns.allows(permission, name));
+        let is_allowed = decide();
         if is_allowed {
-            if names.len() >= GRANTED_NAMES_MAX {
+            if names.len() >= ALLOWED_NAMES_MAX {
                 names.clear();
             }
             names.insert(index.min(names.len()), name.into());

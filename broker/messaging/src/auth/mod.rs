@@ -1,17 +1,19 @@
-//! Authenticates clients, and checks their permissions in a virtual host.
+//! Authenticates clients, and asks [`broker_metadata::access`] what they may do.
 //!
 //! Users are shared with Kafka clients. A password is checked against the user's SCRAM credential or, if there is
 //! none, against a hash imported from RabbitMQ.
 
 mod client;
 mod password;
-mod topics;
+mod subscriptions;
 
 use std::net::SocketAddr;
 use std::rc::Rc;
 
 pub use broker_config::amqp::GUEST;
 use broker_config::listener::Service;
+pub use broker_metadata::access::Role;
+use broker_metadata::access::{Action, Actor};
 use broker_metadata::image::MetadataImage;
 use broker_metadata::messaging::rule::Authority;
 use broker_metadata::session::{Principal, Session};
@@ -26,7 +28,9 @@ use reactor::resource::ClientKey;
 use tracing::info;
 use wire::kafka::Str;
 
-pub use self::client::{Client, Resource};
+pub use self::client::Client;
+pub(crate) use self::client::SERVER_NAMED;
+pub use self::subscriptions::refused_binding;
 pub(crate) use self::password::{PasswordCache, rabbitmq_hash};
 use crate::Messaging;
 
@@ -61,21 +65,6 @@ enum Method {
     Guest,
 }
 
-/// The access to the management API that a user's tags grant. Each level includes the lower ones.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Role {
-    /// No access.
-    None,
-    /// The tag `management`.
-    Management,
-    /// The tag `policymaker`. Unlike the others, it is not included in [`Role::Monitoring`].
-    Policymaker,
-    /// The tag `monitoring`.
-    Monitoring,
-    /// The tag `administrator`.
-    Administrator,
-}
-
 /// Verifies a password, and on success sets the principal of an AMQP connection. A failure is counted and logged, and
 /// is reported only after `connection.failed.authentication.delay.ms`.
 pub async fn authenticate(messaging: &Messaging, peer: &Peer, name: &str, password: &[u8]) -> Option<User> {
@@ -99,12 +88,12 @@ pub async fn authenticate_token(
 
 /// Returns whether a user is stored, with or without a password.
 pub fn user_exists(image: &MetadataImage, name: &str) -> bool {
-    image.messaging().user(name).is_some() || has_password(image, name)
+    image.messaging().user(name).is_some() || image.has_password(name)
 }
 
 async fn finish_login(messaging: &Messaging, peer: &Peer, outcome: Result<User, String>) -> Option<User> {
     let context = &messaging.context;
-    match outcome {
+    match outcome.and_then(|user| user.admit(messaging)) {
         Ok(user) => {
             // Each HTTP request has its own credentials, so it must not inherit the user of the previous one.
             if context.config.listeners[user.session.listener.0].protocol.service() != Service::Management {
@@ -122,6 +111,7 @@ async fn finish_login(messaging: &Messaging, peer: &Peer, outcome: Result<User, 
 }
 
 /// Returns the user that the connection's TLS client certificate identifies, for the mechanism `EXTERNAL`.
+/// A disabled user is returned too, so that its client does not become anonymous. [`Client::open`] refuses it.
 pub fn certificate_user(messaging: &Messaging, peer: &Peer) -> Option<User> {
     let Principal::User(name) = peer.session.borrow().principal.clone() else { return None };
     User::new(messaging, peer, &name, Method::Certificate).ok()
@@ -136,7 +126,7 @@ pub fn authority_of(messaging: &Messaging, session: &Session, user: Option<&str>
         user: user.to_owned(),
         host: session.address.ip().to_canonical().to_string(),
         acts_as_operator: caller == Some(user),
-        has_password: has_password(&messaging.topology().image, user),
+        has_password: messaging.topology().image.has_password(user),
     })
 }
 
@@ -170,15 +160,17 @@ impl User {
         if !matches!(self.method, Method::Certificate | Method::Token) {
             return Some(self);
         }
-        let user = Self::new(messaging, peer, device_user, Method::Device(self.name))
-            .and_then(|user| user.revocation(&messaging.topology().image).map_or(Ok(user), Err))
+        let (key, expires_at) = (self.key, self.expires_at);
+        let user = self.admit(messaging)
+            .and_then(|holder| Self::new(messaging, peer, device_user, Method::Device(holder.name)))
+            .and_then(|user| user.admit(messaging))
             .inspect_err(|reason| {
                 report_rejection(&messaging.context, peer, CloseReason::Authentication, reason);
             })
             .ok()?;
         peer.session.borrow_mut().principal = user.session.principal.clone();
         // Each device keeps its own turn at memory and CPU time, also behind a shared address.
-        Some(Self { key: self.key, expires_at: self.expires_at, ..user })
+        Some(Self { key, expires_at, ..user })
     }
 
     /// Returns the name in the certificate or token of a [device](Self::into_device).
@@ -190,6 +182,11 @@ impl User {
     pub fn of_kafka_client(session: Session, key: ClientKey, is_superuser: bool) -> Self {
         let name = session.principal.user().unwrap_or_default().into();
         Self { name, session, key, is_superuser, expires_at: None, method: Method::Kafka }
+    }
+
+    /// Returns the broker itself, which imports the definitions at startup.
+    pub fn broker() -> Self {
+        Self::of_kafka_client(Session::INTERNAL, ClientKey::current(), true)
     }
 
     /// Returns a user that has authenticated earlier from `address`, possibly on another node, for publishing its will.
@@ -224,41 +221,50 @@ impl User {
         user
     }
 
-    /// Returns whether the user's tags currently grant a role.
+    /// Returns the user as the subject of an access decision.
+    pub fn actor(&self) -> Actor<'_> {
+        Actor { session: &self.session, is_superuser: self.is_superuser, client_id: None }
+    }
+
+    /// Returns whether the user currently has a role. Nothing is audited.
     pub fn has_role(&self, messaging: &Messaging, role: Role) -> bool {
-        let topology = messaging.topology();
-        let tags = topology.image.messaging().user(&self.name).map_or(&[][..], |user| &user.tags);
-        self.is_superuser || role == Role::None || tags.iter().any(|tag| Role::from_tag(tag).includes(role))
+        messaging.topology().image.allows(self.actor(), Action::Manage(role))
+    }
+
+    /// Like [`Self::has_role`], but audits a denial.
+    #[must_use]
+    pub fn authorize_role(&self, messaging: &Messaging, role: Role) -> bool {
+        messaging.topology().image.authorize(self.actor(), Action::Manage(role)).is_ok()
+    }
+
+    /// Returns the reason that the user's client receives when it may not open a virtual host.
+    pub fn vhost_refusal(&self, vhost: &str) -> String {
+        format!("access to vhost '{vhost}' refused for user '{}'", self.name)
+    }
+
+    /// Checks that an authenticated user may log in. The error is the reason for the log.
+    fn admit(self, messaging: &Messaging) -> Result<Self, String> {
+        let image = &messaging.topology().image;
+        image.authorize(self.actor(), Action::Login).map_err(|_| disabled(&self.name))?;
+        self.revocation(image).map_or(Ok(self), Err)
     }
 
     /// Returns why the login is no longer valid, if so. The development user counts as deleted once a real user has
     /// its name.
     fn revocation(&self, image: &MetadataImage) -> Option<String> {
+        if !image.allows(self.actor(), Action::Login) {
+            return Some(disabled(&self.name));
+        }
         let is_deleted = match &self.method {
-            Method::Password => !has_password(image, &self.name),
-            Method::Guest => has_password(image, GUEST),
+            Method::Password => !image.has_password(&self.name),
+            Method::Guest => image.has_password(GUEST),
+            Method::Device(name) if image.is_disabled(name) => return Some(disabled(name)),
             Method::Device(name) if user_exists(image, name) => {
                 return Some(format!("device '{name}' is blocked because a user has its name"));
             }
             Method::Certificate | Method::Token | Method::Device(_) | Method::Kafka => false,
         };
         is_deleted.then(|| format!("user '{}' is deleted", self.name))
-    }
-}
-
-impl Role {
-    fn from_tag(tag: &str) -> Self {
-        match tag {
-            "administrator" => Self::Administrator,
-            "monitoring" => Self::Monitoring,
-            "policymaker" => Self::Policymaker,
-            "management" => Self::Management,
-            _ => Self::None,
-        }
-    }
-
-    fn includes(self, other: Self) -> bool {
-        self >= other && (self, other) != (Self::Monitoring, Self::Policymaker)
     }
 }
 
@@ -307,39 +313,23 @@ async fn verify(messaging: &Messaging, name: &str, password: &[u8]) -> Result<Me
         return Ok(Method::Password);
     }
     Err(match guest_disabled_reason(messaging) {
-        Some(reason) if name == GUEST && !has_password(image, name) => {
+        Some(reason) if name == GUEST && !image.has_password(name) => {
             format!("the development user guest is disabled because {reason}; create a user")
         }
-        _ if name == GUEST || has_password(image, name) => format!("invalid password for user {name}"),
+        _ if name == GUEST || image.has_password(name) => format!("invalid password for user {name}"),
         _ => "unknown user".to_owned(),
     })
 }
 
 fn guest_disabled_reason(messaging: &Messaging) -> Option<&'static str> {
-    let exists = || has_password(&messaging.topology().image, GUEST).then_some("a user named guest exists");
+    let exists = || messaging.topology().image.has_password(GUEST).then_some("a user named guest exists");
     messaging.context.config.administrators.guest_disabled_reason.or_else(exists)
 }
 
-fn has_password(image: &MetadataImage, name: &str) -> bool {
-    image.users().credentials(name).next().is_some() || imported_hash(image, name).is_some()
+fn disabled(name: &str) -> String {
+    format!("user '{name}' is disabled")
 }
 
 fn imported_hash<'a>(image: &'a MetadataImage, name: &str) -> Option<&'a (String, Vec<u8>)> {
     image.messaging().user(name)?.password_hash.as_ref()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn tags_grant_the_same_roles_as_in_rabbitmq() {
-        let roles = [Role::Management, Role::Policymaker, Role::Monitoring, Role::Administrator];
-        let granted = |tag| roles.map(|role| Role::from_tag(tag).includes(role));
-        assert_eq!(granted("impersonator"), [false; 4]);
-        assert_eq!(granted("management"), [true, false, false, false]);
-        assert_eq!(granted("policymaker"), [true, true, false, false]);
-        assert_eq!(granted("monitoring"), [true, false, true, false]);
-        assert_eq!(granted("administrator"), [true; 4]);
-    }
 }

@@ -111,6 +111,11 @@ impl Attachment {
         self.wake.notify_one_waiting();
     }
 
+    /// Returns the current subscriptions with their channels.
+    pub(super) fn subscribers(&self) -> Vec<(SubscriptionId, Weak<Channel>)> {
+        self.subscriptions.borrow().iter().map(|(id, channel)| (*id, Weak::clone(channel))).collect()
+    }
+
     /// Records the instance number of a host that has accepted a subscription.
     pub(super) fn set_instance(&self, instance: u64) {
         if self.instance.replace(Some(instance)).is_some_and(|known| known != instance) {

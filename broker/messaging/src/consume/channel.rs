@@ -59,13 +59,15 @@ pub(super) struct Consumer {
     pub(super) queue: Arc<QueueDefinition>,
     pub(super) options: ConsumeOptions,
     pub(super) is_started: bool,
+    /// The version of the image under which its permissions were last checked.
+    pub(super) authorized_at: Cell<u64>,
     /// The number of parts to which it has subscribed or is subscribing.
     pub(super) parts: usize,
     /// The subscriptions that are not lost, including the ones that their hosts have not confirmed yet.
     pub(super) subscriptions: BTreeSet<SubscriptionId>,
     /// For a stream, the offset from which it resumes in each partition.
     pub(super) positions: BTreeMap<i32, i64>,
-    /// For a queue with `x-source`, the task that follows the topic's partitions and ACLs.
+    /// For a queue with `x-source`, the task that follows the topic's partitions.
     pub(super) source_watcher: Option<Task<()>>,
     pub(super) _memory: Charge,
 }

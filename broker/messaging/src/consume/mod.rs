@@ -25,8 +25,6 @@ use std::rc::{Rc, Weak};
 
 use broker_config::ids::ShardAddress;
 use broker_metadata::messaging::queue::QueueDefinition;
-use broker_metadata::messaging::vhost::Permission;
-use broker_metadata::view::Operation;
 use broker_server::join::join_all;
 use reactor::sync::Notify;
 use wire::amqp::{Exception, Table};
@@ -36,8 +34,8 @@ use self::attachment::Attachment;
 use self::channel::Channel;
 use self::protocol::{Batch, Command, Event, ProcessId, SubscriptionId};
 use self::session::Session;
-use crate::auth::{Client, Resource};
-use crate::limits::{CLOSE_WAIT_MAX, HOST_WAIT_MAX};
+use crate::auth::Client;
+use crate::limits::{CLOSE_WAIT_MAX, CONSUMER_CHECK_INTERVAL, HOST_WAIT_MAX};
 pub use crate::store::Settlement;
 use crate::topology::QueuePart;
 use crate::{Message, Messaging};
@@ -209,11 +207,7 @@ impl Inbox {
     }
 
     fn readable_queue(&self, name: &str) -> Result<std::sync::Arc<QueueDefinition>, Exception> {
-        let Channel { messaging, client, .. } = &*self.channel;
-        client.authorize(messaging, Permission::Read, Resource::Queue, name)?;
-        let queue = client.find_queue(messaging, name)?;
-        client.authorize_source(messaging, &queue, Operation::Read)?;
-        Ok(queue)
+        self.channel.client.readable_queue(&self.channel.messaging, name)
     }
 }
 
@@ -247,8 +241,9 @@ pub(crate) async fn serve(messaging: Rc<Messaging>, request: Request) -> Respons
 }
 
 /// Starts the task that flushes channels. It runs after the task of a connection has handled all the frames that it
-/// has read, so their settlements travel together.
+/// has read, so their settlements travel together. Also starts [`enforce_access`].
 pub(crate) fn start(messaging: &Rc<Messaging>) {
+    endpoint::spawn("consume-access", enforce_access(Rc::clone(messaging))).detach();
     let messaging = Rc::clone(messaging);
     endpoint::spawn("consume-flush", async move {
         let consuming = &messaging.consuming;
@@ -263,4 +258,24 @@ pub(crate) fn start(messaging: &Rc<Messaging>) {
         }
     })
     .detach();
+}
+
+/// Cancels the consumers that a metadata change has left without permission. Each delivery is checked too, but an idle
+/// consumer would otherwise keep its place as the exclusive or single active one.
+async fn enforce_access(messaging: Rc<Messaging>) {
+    let shard = &messaging.context.shard;
+    loop {
+        let version = shard.image_version();
+        let attachments: Vec<_> = messaging.consuming.attachments.borrow().values().cloned().collect();
+        for (id, channel) in attachments.iter().filter_map(Weak::upgrade).flat_map(|it| it.subscribers()) {
+            // The gateway closes the whole connection of a revoked client, with a more precise reason.
+            if let Some(channel) = channel.upgrade().filter(|it| !it.client.is_revoked(&messaging)) {
+                channel.cancel_if_unauthorized(id);
+            }
+            reactor::yield_if_needed().await;
+        }
+        drop(attachments);
+        reactor::sleep(CONSUMER_CHECK_INTERVAL).await;
+        shard.wait_for_image(version + 1).await;
+    }
 }

@@ -7,8 +7,6 @@ use std::sync::Arc;
 
 use broker_ledger::{Budget, Charge};
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
-use broker_metadata::messaging::vhost::Permission;
-use broker_metadata::view::Operation;
 use broker_queue::RangeSet;
 use broker_server::join::join_all;
 use wire::amqp::{Exception, ReplyCode, Value};
@@ -19,7 +17,6 @@ use super::protocol::{Command, Reply, Subscribe, SubscriptionId};
 use super::retry::{self, Backoff};
 use super::session::{PendingReply, Route};
 use super::{ConsumeOptions, ConsumerId, Delivery, Receipt, arguments, endpoint};
-use crate::auth::Resource;
 use crate::host::{self, ConsumerStatus};
 use crate::limits::{CHANNEL_UNSETTLED_MAX, HOST_WAIT_MAX, SUBSCRIPTION_BYTES};
 use crate::store::{Settlement, StoredMessage};
@@ -66,6 +63,7 @@ impl Channel {
             queue: Arc::clone(&queue),
             options: ConsumeOptions { tag: options.tag.detached(), ..options },
             is_started: false,
+            authorized_at: self.messaging.context.shard.image_version().into(),
             parts: parts.len(),
             subscriptions: BTreeSet::new(),
             positions: BTreeMap::new(),
@@ -224,8 +222,9 @@ impl Channel {
     pub(super) fn cancel_if_unauthorized(self: &Rc<Self>, id: SubscriptionId) {
         let state = self.state.borrow();
         let Some(consumer) = state.subscriptions.get(&id).and_then(|it| it.consumer) else { return };
-        let Some(Consumer { queue, .. }) = state.consumers.get(&consumer) else { return };
-        if self.client.authorize(&self.messaging, Permission::Read, Resource::Queue, &queue.name).is_err() {
+        let Some(Consumer { queue, authorized_at, is_started: true, .. }) = state.consumers.get(&consumer) else { return };
+        let version = self.messaging.context.shard.image_version();
+        if authorized_at.replace(version) != version && self.client.authorize_reading(&self.messaging, &queue.name).is_err() {
             drop(state);
             self.cancel_and_notify(consumer);
         }
@@ -385,13 +384,13 @@ impl Channel {
     }
 
     /// Subscribes to partitions that are added to the topic of `x-source`. Cancels the consumer if the topic is
-    /// deleted or may no longer be read.
+    /// deleted.
     async fn watch_source(self: Rc<Self>, id: ConsumerId, queue: Arc<QueueDefinition>) {
         let shard = &self.messaging.context.shard;
         loop {
             let parts = self.messaging.topology().parts_of(&queue);
             if parts.len() == 0
-                || self.client.authorize_source(&self.messaging, &queue, Operation::Read).is_err()
+                
             {
                 return self.cancel_and_notify(id);
             }

@@ -38,7 +38,7 @@ use std::rc::{Rc, Weak};
 use broker_config::ids::ShardAddress;
 use broker_metadata::client_quotas::{EffectiveQuota, Quota};
 use broker_metadata::messaging::vhost::Permission;
-use broker_metadata::view::Operation;
+use broker_metadata::access::VhostAction;
 use broker_metrics::discards::{self, Reason};
 use broker_metrics::protocols::ClientProtocol;
 use broker_server::throttle;
@@ -55,14 +55,14 @@ pub use self::pending_copy::{Fence, PendingCopy};
 pub(crate) use self::receiver::disk_alarm;
 pub(crate) use self::receiver::{Request, Response, serve};
 pub use self::receiver::{blocked_reason, blocked_reason_in};
-use self::routing::Router;
+use self::routing::{Found, Router};
 pub use self::sender::Routes;
 use self::sender::{Destinations, Sender};
-use crate::auth::{Client, Resource, Role};
+use crate::auth::{Client, Role};
 use crate::limits::QUOTA_STEP_BYTES;
 use crate::message::MQTT_TOPIC_HEADER;
 use crate::topology::QueuePart;
-use crate::{Message, Messaging, Topology};
+use crate::{Message, Messaging, Topology, mqtt};
 
 /// The publishing state of one shard.
 #[derive(Default)]
@@ -116,7 +116,8 @@ impl Publisher {
         }
     }
 
-    /// Leaves out MQTT subscribers, for a caller that sends them its messages in their original form.
+    /// Leaves out MQTT subscribers, for a caller that sends them its messages in their original form. The caller must
+    /// authorize the MQTT topic of each message.
     ///
     /// A temporary queue cannot fail such a message. MQTT 3 reports a failure by closing the connection, so any reader
     /// could otherwise disconnect all devices with a length limit.
@@ -257,7 +258,7 @@ impl Publisher {
         // The message claims an exchange and a `user_id` that this broker cannot verify.
         let user = &self.client.user;
         if !user.has_role(&self.sender.messaging, Role::Administrator)
-            && !validation::is_impersonator(topology, user)
+            && !user.authorize_role(&self.sender.messaging, Role::Impersonator)
         {
             let reason =
                 format!("user '{}' needs the tag impersonator to publish shoveled messages", user.name);
@@ -268,8 +269,18 @@ impl Publisher {
         self.namespace_rate.refresh();
         let (routes, _) = self.find_routes(topology, message)?;
         *message = shoveled::restore(message)?;
+        if let Some(topic) = shoveled::mqtt_topic(message) {
+            self.client.authorize(&self.sender.messaging, VhostAction::MqttPublish(&topic))?;
+        }
         self.sender.confirms.is_ordered.set(true);
         Ok(routes)
+    }
+
+    /// Checks every destination of a message that was published to `exchange`. One denial refuses the whole message.
+    fn authorize_destinations(&self, exchange: &str, found: &Found<'_>) -> Result<(), Exception> {
+        found.queues.values().chain(&found.rules).try_for_each(|queue| {
+            self.client.authorize(&self.sender.messaging, VhostAction::Enqueue { exchange, queue })
+        })
     }
 
     fn quota(&self) -> Option<EffectiveQuota<'_>> {
@@ -280,7 +291,7 @@ impl Publisher {
     /// Returns the routes of a message, and whether a message with other headers could have other routes.
     fn find_routes(&self, topology: &Topology, message: &mut Message) -> Result<(Routes, bool), Exception> {
         let (messaging, client, name) = (&self.sender.messaging, &self.client, message.exchange());
-        client.authorize(messaging, Permission::Write, Resource::Exchange, &name)?;
+        client.authorize(messaging, VhostAction::Exchange(Permission::Write, &name))?;
         let describe = || format!("exchange '{name}' in vhost '{}'", client.vhost);
         let (vhost, exchange) = topology
             .vhost(&client.vhost)
@@ -294,13 +305,14 @@ impl Publisher {
 
         let mut found = {
             let router = Router::new(topology, vhost, message);
-            router.keys.iter().try_for_each(|key| client.authorize_routing_key(topology, &name, key))?;
+            // An MQTT client has been authorized by the name of its topic.
+            if !self.sender.is_mqtt && name == mqtt::EXCHANGE {
+                router.keys.iter().try_for_each(|key| client.authorize_routing_key(messaging, &name, key))?;
+            }
             router.route(exchange)
         };
         found.reaches_mqtt &= !self.sender.is_mqtt;
-        for queue in found.queues.values() {
-            client.authorize_source(messaging, queue, Operation::Write)?;
-        }
+        self.authorize_destinations(&name, &found)?;
         for rule in found.rules.iter().filter_map(|queue| queue.rule.as_ref()) {
             if !self.routes_to_paused_rules {
                 rules::check_running(messaging, rule)?;
@@ -310,8 +322,8 @@ impl Publisher {
         if found.queues.values().any(|queue| queue.is_delay_queue) {
             let eventual = Router::new(topology, vhost, message).without_delay().route(exchange);
             is_routable = eventual.is_routable();
+            self.authorize_destinations(&name, &eventual)?;
             for queue in eventual.queues.values().filter(|queue| !found.queues.contains_key(&queue.id)) {
-                client.authorize_source(messaging, queue, Operation::Write)?;
                 forwarder::authorize(topology, queue)?;
             }
         }

@@ -4,12 +4,15 @@
 //! `CC` into a table in the first header, `x-shovel-origin`. Consumers dispatch on those values, and dead letters are
 //! routed by them, so the message gets them back once it has been routed.
 
+use broker_metadata::access::topic_of_key;
 use bytes::Bytes;
+use wire::amqp::table::ValueView;
 use wire::amqp::properties::Properties;
 use wire::amqp::{Exception, ReplyCode, Table, Value};
 
 use super::routing::CC;
-use crate::Message;
+use crate::message::MQTT_TOPIC_HEADER;
+use crate::{Message, mqtt};
 
 /// The encoded name and type of the header. The size of its table follows.
 const ORIGIN_PREFIX: &[u8] = b"\x0fx-shovel-originF";
@@ -26,6 +29,14 @@ pub(super) fn restore(message: &Message) -> Result<Message, Exception> {
         ReplyCode::PreconditionFailed.because(
             "invalid header 'x-shovel-origin': expected 'exchange' and 'routing-key' of at most 255 bytes",
         )
+    })
+}
+
+/// Returns the complete MQTT topic to which a restored message claims to have been published, if any.
+pub(super) fn mqtt_topic(message: &Message) -> Option<String> {
+    (message.exchange == mqtt::EXCHANGE).then(|| match message.properties().header(MQTT_TOPIC_HEADER) {
+        Some(ValueView::String(name)) => String::from_utf8_lossy(name).into_owned(),
+        _ => topic_of_key(&String::from_utf8_lossy(&message.routing_key)),
     })
 }
 

@@ -1,5 +1,6 @@
 //! Checks the properties of a message from a client. The error texts are RabbitMQ's.
 
+use broker_metadata::access::{Action, Role};
 use wire::amqp::properties::Properties;
 use wire::amqp::table::{self, ValueView};
 use wire::amqp::{Exception, ReplyCode, Value};
@@ -9,9 +10,6 @@ use crate::Topology;
 use crate::auth::User;
 use crate::limits::EXPIRATION_MS_MAX;
 
-/// The tag of users who may set any `user_id`.
-const IMPERSONATOR: &str = "impersonator";
-
 /// Checks `user_id`, `expiration`, `CC` and `BCC`. Returns whether the message has one of the latter two.
 pub(super) fn check(
     topology: &Topology,
@@ -20,7 +18,7 @@ pub(super) fn check(
 ) -> Result<bool, Exception> {
     let invalid = |reason| ReplyCode::PreconditionFailed.because(reason);
     if let Some(claimed) = properties.user_id.filter(|claimed| *claimed != user.name.as_str().as_bytes())
-        && !is_impersonator(topology, user)
+        && topology.image.authorize(user.actor(), Action::Manage(Role::Impersonator)).is_err()
     {
         let (claimed, name) = (String::from_utf8_lossy(claimed), &user.name);
         return Err(invalid(format!(
@@ -42,12 +40,6 @@ pub(super) fn check(
         has_extra_keys = true;
     }
     Ok(has_extra_keys)
-}
-
-/// Returns whether a user may set any `user_id`.
-pub(super) fn is_impersonator(topology: &Topology, user: &User) -> bool {
-    let attributes = topology.image.messaging().user(&user.name);
-    attributes.is_some_and(|attributes| attributes.tags.iter().any(|tag| tag == IMPERSONATOR))
 }
 
 fn check_expiration(text: &str) -> Result<(), String> {

@@ -4,6 +4,7 @@
 //! event immediately and the number of repeats at the end of each [`AUDIT_PERIOD`]. Limits apply per user, so
 //! one user cannot crowd out another's lines.
 
+use std::borrow::Cow;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -13,6 +14,7 @@ use std::time::Duration;
 use tracing::{field, info};
 
 use crate::limits::{AUDIT_EVENTS_PER_USER, AUDIT_NAME_BYTES, AUDIT_PERIOD, AUDIT_USERS_MAX};
+use crate::messaging::vhost::DEFAULT_VHOST;
 use crate::records::acl::{Access, Resource};
 use crate::session::Session;
 
@@ -101,6 +103,11 @@ pub fn done(session: &Session, description: &'static str, subject: Subject, name
 /// Logs a refusal that no single [`Action`](crate::access::Action) describes. `missing` names the permission.
 pub fn refused(session: &Session, subject: Subject, name: &str, missing: &str) {
     log(session, Event { outcome: Outcome::Denied, access: None, subject }, name, Some(&missing), None);
+}
+
+/// Returns the name under which an object of a virtual host is logged: `VHOST:NAME` outside the default one.
+pub fn qualified<'a>(vhost: &str, name: &'a str) -> Cow<'a, str> {
+    if vhost == DEFAULT_VHOST { name.into() } else { format!("{vhost}:{name}").into() }
 }
 
 /// Logs an event, or counts it if it is a repeat or over the limit.

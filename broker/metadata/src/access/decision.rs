@@ -5,7 +5,6 @@ use super::audit::{self, Event, Outcome};
 use super::evaluator::Evaluator;
 use super::reason::Refused;
 use crate::image::MetadataImage;
-use crate::messaging::vhost::DEFAULT_VHOST;
 
 /// A decision with the rule behind it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -72,11 +71,11 @@ impl Denial {
 fn audit_refusal(actor: Actor<'_>, action: Action<'_>, rule: Refused<'_>) {
     let (access, subject, name) = action.target();
     let name = match action {
-        Action::InVhost(vhost, action) if vhost != DEFAULT_VHOST && !matches!(action, VhostAction::Open) => {
-            &format!("{vhost}:{name}")
+        Action::InVhost(vhost, action) if !matches!(action, VhostAction::Open) => {
+            audit::qualified(vhost, name)
         }
-        _ => name,
+        _ => name.into(),
     };
     let event = Event { outcome: Outcome::Denied, access: Some(access), subject };
-    audit::log(actor.session, event, name, Some(&action), Some(&rule));
+    audit::log(actor.session, event, &name, Some(&action), Some(&rule));
 }

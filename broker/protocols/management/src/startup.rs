@@ -11,11 +11,9 @@ use broker_config::{BrokerConfig, ConfigError, files_at};
 use broker_controller::limits::QUEUE_REPLICAS_MIN;
 use broker_messaging::admin;
 use broker_messaging::auth::User;
-use broker_metadata::session::Session;
 use broker_metadata::version::WITH_QUEUE_GUARANTEES;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
-use reactor::resource::ClientKey;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use tracing::{info, warn};
@@ -118,7 +116,7 @@ impl Management {
                 .cluster_name()
                 .is_none_or(|current| current.as_str() != name)
         {
-            admin::set_cluster_name(messaging, name).await?;
+            admin::set_cluster_name(messaging, &User::broker(), name).await?;
         }
         Ok(())
     }
@@ -131,14 +129,14 @@ impl Management {
             info!(file, report = %String::from_utf8_lossy(&report.body), "imported definitions");
         }
         if self.messaging.topology().image.cluster_version() >= WITH_QUEUE_GUARANTEES {
-            admin::set_global_parameter(&self.messaging, DIGEST_PARAMETER, Some(definitions.digest.clone()))
+            admin::set_global_parameter(&self.messaging, &User::broker(), DIGEST_PARAMETER, Some(definitions.digest.clone()))
                 .await?;
         }
         Ok(())
     }
 
     async fn import(&self, body: Bytes) -> Result {
-        let user = User::of_kafka_client(Session::INTERNAL, ClientKey::current(), true);
+        let user = User::broker();
         let (method, target) = ("POST".to_owned(), "/api/definitions?report=true".to_owned());
         api::handle(self, &user, &Request { method, target, body, ..Request::default() }).await
     }

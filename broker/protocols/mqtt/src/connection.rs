@@ -7,7 +7,6 @@ use std::sync::Arc;
 use broker_gateway::{ByteStream, ForcedClose, OpenConnection, Output};
 use broker_messaging::auth::Client;
 use broker_messaging::stats::ConnectionInfo;
-use broker_metadata::records::acl::Access as Operation;
 use broker_mqtt_sessions::{Mqtt, Session, SessionError, SessionKey, TrafficCounters};
 use reactor::Instant;
 use tracing::info;
@@ -125,11 +124,9 @@ impl MqttConnection {
             && !self.output.is_sealed()
     }
 
-    /// Counts and audits a PUBLISH or SUBSCRIBE for which the client lacks permission, and returns its error.
-    pub(crate) fn deny(&self, operation: Operation, topic: &str) -> Failure {
+    /// Counts a PUBLISH or SUBSCRIBE for which the client lacks permission, and returns its error.
+    pub(crate) fn deny(&self, verb: &str, topic: &str) -> Failure {
         self.mqtt.counters.denied.add(1);
-        self.access.audit_denial(operation, topic);
-        let verb = if operation == Operation::Write { "publish" } else { "subscribe" };
         ReasonCode::NotAuthorized.because(format!("the user may not {verb} to '{topic:.100}'"))
     }
 

@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use broker_gateway::limits::STEPS_PER_YIELD;
 use broker_metrics::protocols::ClientProtocol;
+use broker_gateway::{ForcedClose, OpenConnection as _};
 use broker_mqtt_sessions::{Delivery, Event};
 use reactor::YieldBudget;
 use wire_mqtt::{AckKind, Envelope, Failure, Message, Qos, ReasonCode};
@@ -120,6 +121,10 @@ impl MqttConnection {
                     out.extend_from_slice(first);
                 }
             });
+        } else if let Err(exception) = self.client().check_still_allowed(&self.mqtt.messaging) {
+            // The session keeps the message, because its user may be enabled again.
+            self.force_close(ForcedClose::AccessRevoked(exception));
+            return 0..0;
         }
         if !is_sent {
             self.mqtt.counters.withheld.add(1);

@@ -9,7 +9,6 @@ use broker_gateway::{ByteStream, Input, InputError};
 use broker_messaging::auth::Client;
 use broker_messaging::stats::ConnectionInfo;
 use broker_messaging::temporary;
-use broker_metadata::records::acl::Access as Operation;
 use broker_metrics::CloseReason;
 use broker_mqtt_sessions::{ConnectOptions, Session, SessionError, SessionKey, Will};
 use broker_server::limits::AUTH_TIMEOUT;
@@ -95,7 +94,11 @@ impl Handshake<'_> {
         let login = before_deadline(connection, authenticating).await?.ok_or(Rejection::Login)?;
         let (client_id, mechanism) = (login.client_id(&connect, is_v5)?, login.mechanism);
         let client = Client::open(messaging, login.user, login.vhost, Some(connection.peer().connection))
-            .map_err(|exception| ReasonCode::NotAuthorized.because(exception.reason))?;
+            .map_err(|exception| {
+                // A login that names an unknown virtual host fails in the same way.
+                report_rejection(&connection.context, connection.peer(), CloseReason::Authentication, &exception.reason);
+                Rejection::Login
+            })?;
         // An MQTT 3 client cannot be told about the limit, so its session follows later changes of the setting.
         let expiry_max_s = messaging.context.shard.dynamic_settings().mqtt.session_expiry_max_s;
         let shortened_expiry_s = expiry_max_s.filter(|max_s| is_v5 && *max_s < connect.session_expiry_s);
@@ -111,9 +114,8 @@ impl Handshake<'_> {
             bridge_of(will.message.topic).is_some() && !access.may_publish(will.message.topic)
         });
         let will_topic = connect.will.as_ref().map(|will| will.message.topic);
-        if let Some(topic) = will_topic.filter(|topic| !access.may_publish(topic)) {
+        if let Some(topic) = will_topic.filter(|topic| !access.authorize_publish(topic)) {
             mqtt.counters.denied.add(1);
-            access.audit_denial(Operation::Write, topic);
             let reason =
                 format!("user '{}' may not publish a will to '{topic:.100}'", access.client.user.name);
             return Err(ReasonCode::NotAuthorized.because(reason).into());

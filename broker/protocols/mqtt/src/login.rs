@@ -6,9 +6,8 @@
 use broker_gateway::ByteStream;
 use broker_messaging::Messaging;
 use broker_messaging::auth::{self, GUEST, User};
-use broker_metadata::acls::audit::{self, Outcome, Subject};
+use broker_metadata::access::audit::{self, Subject};
 use broker_metadata::messaging::vhost::DEFAULT_VHOST;
-use broker_metadata::records::acl::Access;
 use wire_mqtt::{Connect, Failure, ReasonCode};
 
 use crate::limits::CLIENT_ID_BYTES_MAX;
@@ -60,7 +59,7 @@ impl<'a> Login<'a> {
         let (invalid, sent) = (ReasonCode::ClientIdentifierNotValid, connect.client_id);
         let own = self.user.device().unwrap_or(&self.user.name);
         if self.requires_own_client_id && !sent.is_empty() && sent != own {
-            audit::record(&self.user.session, Outcome::Denied, Access::Create, Subject::MqttClientId, sent);
+            audit::refused(&self.user.session, Subject::MqttClientId, sent, "a login under that name (mqtt.client.id.policy)");
             return Err(invalid.because(format!(
                 "mqtt.client.id.policy requires the client ID '{own:.100}', not '{sent:.100}'"
             )));

@@ -4,7 +4,6 @@
 //! repeats the message before any other. A message that topic permissions deny is therefore acknowledged and dropped
 //! (MQTT-3.3.5-2 in version 3.1.1). No other failure is ever acknowledged.
 
-use broker_metadata::records::acl::Access as Operation;
 use broker_metrics::discards::{Reason, Resource};
 use wire_mqtt::{Failure, Qos, ReasonCode};
 
@@ -30,10 +29,10 @@ impl From<Failure> for Rejection {
 impl MqttConnection {
     /// Checks that the client may publish to a topic. A denial is counted and audited.
     pub(crate) fn authorize_publish(&self, name: &str) -> Result<(), Rejection> {
-        if self.access.may_publish(name) {
+        if self.access.authorize_publish(name) {
             return Ok(());
         }
-        let failure = self.deny(Operation::Write, name);
+        let failure = self.deny("publish", name);
         Err(if bridge_of(name).is_some() {
             Rejection::BridgeState(failure)
         } else if self.access.may_write_exchange() {

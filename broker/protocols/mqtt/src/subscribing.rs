@@ -6,7 +6,6 @@
 
 use std::rc::Rc;
 
-use broker_metadata::records::acl::Access as Operation;
 use broker_mqtt_sessions::SessionError;
 use broker_mqtt_sessions::limits::READS_BEFORE_SUBACK_MAX;
 use broker_server::join::join_all;
@@ -55,9 +54,9 @@ impl MqttConnection {
             } else if self.terms.is_bridge {
                 (subscription.no_local, subscription.retain_as_published) = (true, true);
             }
-            let is_allowed = self.access.may_subscribe(&subscription.filter);
+            let is_allowed = self.access.authorize_subscribe(&subscription.filter);
             if !is_allowed {
-                self.log_rejection(&self.deny(Operation::Read, &subscription.filter));
+                self.log_rejection(&self.deny("subscribe", &subscription.filter));
             }
             let commit = is_allowed.then(|| self.session.subscribe(subscription.clone()).boxed_local());
             bytes += PENDING_FILTER_BYTES + subscription.filter.len();

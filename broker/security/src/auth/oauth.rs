@@ -55,7 +55,7 @@ impl TokenValidator {
         let user = claims[&self.user_claim]
             .as_str()
             .ok_or("token lacks the claim named by sasl.oauthbearer.sub.claim.name")?;
-        // The name can become an MQTT client ID, and NUL separates the parts of a stored session key.
+        // The name can become an MQTT client ID, in which NUL marks a retired session.
         if user.contains('\0') {
             return Err("token's user name contains a NUL character");
         }

@@ -90,7 +90,7 @@ pub(super) async fn name(call: &Call<'_>) -> Result {
 }
 
 pub(super) async fn set_name(call: &Call<'_>) -> Result {
-    admin::set_cluster_name(call.messaging, &call.body()?.name("name")?).await?;
+    admin::set_cluster_name(call.messaging, call.user, &call.body()?.name("name")?).await?;
     Ok(Response::no_content())
 }
 

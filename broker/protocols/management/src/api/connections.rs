@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use broker_messaging::auth::Role;
 use broker_messaging::stats::report::{ChannelReport, ConnectionFilter, ConnectionReport};
 use broker_messaging::stats::{Count, EVENTS, Event, gather};
+use broker_metadata::access::audit::{self, Subject};
 use broker_server::yielding;
 use serde_json::{Value, json};
 
@@ -123,6 +124,7 @@ async fn close_all(call: &Call<'_>, connections: Vec<ConnectionReport>) -> Resul
                 connection.name
             )));
         }
+        audit::done(&call.user.session, "closed", Subject::Connection, &connection.name);
         reactor::yield_if_needed().await;
     }
     Ok(Response::no_content())

@@ -33,8 +33,8 @@ impl Parameter {
     /// Stores the parameter, and returns whether it is new.
     pub(super) async fn store(self, call: &Call<'_>) -> std::result::Result<bool, wire::amqp::Exception> {
         match self {
-            Self::ClusterName(name) => admin::set_cluster_name(call.messaging, &name).await.map(|()| false),
-            Self::Other(name, value) => admin::set_global_parameter(call.messaging, &name, Some(value)).await,
+            Self::ClusterName(name) => admin::set_cluster_name(call.messaging, call.user, &name).await.map(|()| false),
+            Self::Other(name, value) => admin::set_global_parameter(call.messaging, call.user, &name, Some(value)).await,
         }
     }
 }
@@ -51,7 +51,7 @@ pub(super) async fn put(call: &Call<'_>, name: &str) -> Result {
 
 pub(super) async fn delete(call: &Call<'_>, name: &str) -> Result {
     find(call, name)?;
-    admin::set_global_parameter(call.messaging, name, None).await?;
+    admin::set_global_parameter(call.messaging, call.user, name, None).await?;
     Ok(Response::no_content())
 }
 

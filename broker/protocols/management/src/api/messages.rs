@@ -5,14 +5,12 @@ use std::rc::Rc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use broker_messaging::auth::{Client, Resource};
+use broker_messaging::auth::Client;
 use broker_messaging::consume::{ConsumerId, Delivery, DeliverySink, Inbox, Settlement};
 use broker_messaging::publish::{ConfirmSink, Publisher};
 use broker_messaging::stats::{ChannelInfo, Event};
 use broker_messaging::{Message, declare, host};
 use broker_metadata::client_quotas::Quota;
-use broker_metadata::messaging::vhost::Permission;
-use broker_metadata::view::Operation;
 use broker_metrics::protocols::ClientProtocol;
 use broker_server::namespaces::{self, Charges, Subject};
 use bytes::Bytes;
@@ -99,9 +97,7 @@ pub(super) async fn get(call: &Call<'_>, vhost: &str, queue: &str) -> Result {
 /// Responds with the next ready messages of a queue, without changing their state. RabbitMQ lacks this endpoint.
 pub(super) async fn peek(call: &Call<'_>, vhost: &str, queue: &str) -> Result {
     let client = call.client(vhost)?;
-    client.authorize(call.messaging, Permission::Read, Resource::Queue, queue)?;
-    let queue = client.find_queue(call.messaging, queue)?;
-    client.authorize_source(call.messaging, &queue, Operation::Read)?;
+    let queue = client.readable_queue(call.messaging, queue)?;
     let parameter = |name: &str| (name.to_owned(), call.request.parameter(name).into());
     let query = Object(["count", "encoding", "truncate"].into_iter().map(parameter).collect());
     let format = PayloadFormat::new(query.text("encoding")?.unwrap_or("auto"), query.integer("truncate")?)?;

@@ -23,6 +23,7 @@ use std::sync::Arc;
 use broker_messaging::auth::{Client, Role, User};
 use broker_messaging::stats::Count;
 use broker_messaging::{Messaging, Topology};
+use broker_metadata::access::{Action, VhostAction};
 use broker_metadata::messaging::vhost::Vhost;
 use serde_json::{Map, Value, json};
 
@@ -71,11 +72,12 @@ pub(crate) async fn handle(management: &Management, user: &User, request: &Reque
 }
 
 pub(crate) fn require_role(messaging: &Messaging, user: &User, role: Role) -> Result<()> {
-    if user.has_role(messaging, role) {
+    if user.authorize_role(messaging, role) {
         return Ok(());
     }
     Err(Failure::not_authorized(match role {
         Role::None | Role::Management => "Not management user",
+        Role::Impersonator => "Not impersonator user",
         Role::Policymaker => "Not policymaker user",
         Role::Monitoring => "Not monitor user",
         Role::Administrator => "Not administrator user",
@@ -110,20 +112,25 @@ impl Call<'_> {
         self.vhosts_for(name, Role::Monitoring)
     }
 
-    /// Selects among the virtual hosts in which the user has permissions, or among all if the user has `role`.
+    /// Selects among the virtual hosts that the user may open, or among all if the user has `role`. Without that role,
+    /// an unknown virtual host looks like a forbidden one.
     fn vhosts_for(&self, name: Option<&str>, role: Role) -> Result<Vec<&Arc<Vhost>>> {
-        let sees_all = self.has_role(role);
-        let is_visible = |vhost: &&Arc<Vhost>| sees_all || vhost.permissions.contains_key(&self.user.name);
+        let (sees_all, image, actor) = (self.has_role(role), &self.topology.image, self.user.actor());
         let Some(name) = name else {
-            return Ok(self.topology.image.messaging().vhosts().filter(is_visible).collect());
+            let is_visible = |vhost: &&Arc<Vhost>| sees_all || image.allows(actor, Action::InVhost(&vhost.name, VhostAction::Open));
+            return Ok(image.messaging().vhosts().filter(is_visible).collect());
         };
-        let vhost = self.topology.vhost(name).ok_or_else(Failure::not_found)?;
-        if is_visible(&vhost) { Ok(vec![vhost]) } else { Err(no_vhost_access()) }
+        if !sees_all {
+            image.authorize(actor, Action::InVhost(name, VhostAction::Open)).map_err(|_| no_vhost_access())?;
+        }
+        Ok(vec![self.topology.vhost(name).ok_or_else(Failure::not_found)?])
     }
 
     /// Opens a virtual host for an operation that the user's permissions govern, whatever the user's tags.
     fn client(&self, vhost: &str) -> Result<Rc<Client>> {
-        self.topology.vhost(vhost).ok_or_else(vhost_not_found)?;
+        if self.topology.vhost(vhost).is_none() && self.has_role(Role::Administrator) {
+            return Err(vhost_not_found());
+        }
         Client::open(self.messaging, self.user.clone(), vhost, None).map_err(|_| no_vhost_access())
     }
 }

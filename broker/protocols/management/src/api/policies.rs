@@ -22,13 +22,13 @@ pub(super) async fn get(call: &Call<'_>, vhost: &str, name: &str) -> Result {
 
 pub(super) async fn put(call: &Call<'_>, vhost: &str, name: &str) -> Result {
     authorize_change(call, vhost)?;
-    Ok(Response::stored(admin::put_policy(call.messaging, vhost, parse(&call.body()?, name)?).await?))
+    Ok(Response::stored(admin::put_policy(call.messaging, call.user, vhost, parse(&call.body()?, name)?).await?))
 }
 
 pub(super) async fn delete(call: &Call<'_>, vhost: &str, name: &str) -> Result {
     authorize_change(call, vhost)?;
     call.vhost(vhost)?.policies.get(name).ok_or_else(Failure::not_found)?;
-    admin::delete_policy(call.messaging, vhost, name).await?;
+    admin::delete_policy(call.messaging, call.user, vhost, name).await?;
     Ok(Response::no_content())
 }
 

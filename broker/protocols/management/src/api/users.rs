@@ -9,7 +9,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use broker_messaging::admin::{self, Password};
 use broker_messaging::auth::{self, GUEST};
+use broker_metadata::access::audit;
 use broker_metadata::messaging::vhost::{Permission, Permissions, Vhost};
+use broker_metadata::records::acl::Resource;
 use broker_metadata::view::Access;
 use broker_server::yielding;
 use serde_json::{Value, json};
@@ -57,7 +59,7 @@ pub(super) async fn put(call: &Call<'_>, name: &str) -> Result {
     if !matches!(password, Password::Unchanged) {
         authorize_credential_change(call, name)?;
     }
-    Ok(Response::stored(admin::put_user(call.messaging, name, password, tags).await?))
+    Ok(Response::stored(admin::put_user(call.messaging, call.user, name, password, tags).await?))
 }
 
 pub(super) async fn delete(call: &Call<'_>, name: &str) -> Result {
@@ -68,14 +70,14 @@ pub(super) async fn delete(call: &Call<'_>, name: &str) -> Result {
         ));
     }
     authorize_credential_change(call, name)?;
-    admin::delete_user(call.messaging, name).await?;
+    admin::delete_user(call.messaging, call.user, name).await?;
     Ok(Response::no_content())
 }
 
 pub(super) async fn bulk_delete(call: &Call<'_>) -> Result {
     for name in call.body()?.list("users")?.ok_or_else(|| missing("users"))? {
         authorize_credential_change(call, &name)?;
-        match admin::delete_user(call.messaging, &name).await {
+        match admin::delete_user(call.messaging, call.user, &name).await {
             Err(exception) if exception.code != ReplyCode::NotFound => return Err(exception.into()),
             _ => reactor::yield_if_needed().await,
         }
@@ -121,7 +123,7 @@ pub(super) async fn delete_permissions(call: &Call<'_>, vhost: &str, user: &str)
             Failure::not_found()
         });
     }
-    admin::delete_permissions(call.messaging, vhost, user).await?;
+    admin::delete_permissions(call.messaging, call.user, vhost, user).await?;
     Ok(Response::no_content())
 }
 
@@ -133,26 +135,29 @@ pub(super) async fn grant(
     patterns: [String; 3],
 ) -> std::result::Result<bool, Exception> {
     if is_guest(call, user) && call.topology.image.messaging().user(user).is_none() {
-        admin::put_user(call.messaging, user, Password::Unchanged, vec![ADMINISTRATOR.to_owned()]).await?;
+        admin::put_user(call.messaging, call.user, user, Password::Unchanged, vec![ADMINISTRATOR.to_owned()]).await?;
     }
-    admin::put_permissions(call.messaging, vhost, user, patterns).await
+    admin::put_permissions(call.messaging, call.user, vhost, user, patterns).await
 }
 
 /// Checks that an administrator does not take over an account that has more permissions than the tag grants. Users are
-/// shared with Kafka clients, so the password of a user comes with that user's ACLs.
+/// shared with Kafka clients, so the password of a user comes with that user's ACLs and grants.
 pub(super) fn authorize_credential_change(call: &Call<'_>, name: &str) -> Result<()> {
     let (image, principal) = (&call.topology.image, format!("User:{name}"));
     let may_alter_cluster =
         || image.view_for(&call.user.session).unaudited().authorize_cluster(Access::Alter).is_ok();
-    let reason = if call.user.is_superuser {
+    let has_rights = image.acls().list(Some(&principal)).next().is_some() || image.grants(Some(name)).next().is_some();
+    let (permission, reason) = if call.user.is_superuser {
         return Ok(());
     } else if call.messaging.context.config.administrators.names.contains(name) {
-        format!("only a superuser may change or delete the superuser '{name}'")
-    } else if image.acls().list(Some(&principal)).next().is_some() && !may_alter_cluster() {
-        format!("the user '{name}' has Kafka ACLs, so changing or deleting it requires ALTER on the cluster")
+        ("membership in super.users", format!("only a superuser may change or delete the superuser '{name}'"))
+    } else if has_rights && !may_alter_cluster() {
+        let reason = format!("the user '{name}' has Kafka ACLs or grants, so changing or deleting it requires ALTER on the cluster");
+        ("Alter on the cluster", reason)
     } else {
         return Ok(());
     };
+    audit::refused(&call.user.session, Resource::User.into(), name, permission);
     Err(Failure::not_authorized(reason))
 }
 

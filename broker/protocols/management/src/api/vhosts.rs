@@ -24,16 +24,16 @@ pub(super) async fn get(call: &Call<'_>, name: &str) -> Result {
 pub(super) async fn put(call: &Call<'_>, name: &str) -> Result {
     let current = call.topology.vhost(name).map(|vhost| vhost.attributes.clone());
     let attributes = parse(call, &call.body()?, current.unwrap_or_default())?;
-    let is_new = admin::put_vhost(call.messaging, name, attributes).await?;
+    let is_new = admin::put_vhost(call.messaging, call.user, name, attributes).await?;
     if is_new && !call.user.is_superuser {
-        admin::put_permissions(call.messaging, name, &call.user.name, [".*"; 3].map(str::to_owned)).await?;
+        admin::put_permissions(call.messaging, call.user, name, &call.user.name, [".*"; 3].map(str::to_owned)).await?;
     }
     Ok(Response::stored(is_new))
 }
 
 pub(super) async fn delete(call: &Call<'_>, name: &str) -> Result {
     call.vhost(name)?;
-    admin::delete_vhost(call.messaging, name).await?;
+    admin::delete_vhost(call.messaging, call.user, name).await?;
     Ok(Response::no_content())
 }
 

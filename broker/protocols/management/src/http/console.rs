@@ -59,7 +59,7 @@ impl HttpConnection<'_> {
             return Err("To log in as this user, open the console at localhost or at an IP address.");
         }
         let user = self.log_in(name, password.as_bytes()).await.ok_or("The login failed.")?;
-        if !user.has_role(&self.management.messaging, Role::Administrator) {
+        if !user.authorize_role(&self.management.messaging, Role::Administrator) {
             return Err("On this port, the console requires the tag administrator.");
         }
         if console.uses_anonymous_acls() && !user.is_superuser {

@@ -8,6 +8,7 @@ mod rules;
 use std::rc::{Rc, Weak};
 
 use broker_controller::command::CommandError;
+use broker_metadata::access::audit::{self, Subject};
 use broker_metadata::topic_name::MQTT_RETAINED_TOPIC;
 use broker_metadata::view::Access;
 use broker_metrics::discards::{self, Reason};
@@ -94,8 +95,12 @@ async fn describe_session(mqtt: &Rc<Mqtt>, request: &Request) -> Reply {
 
 async fn delete_session(mqtt: &Rc<Mqtt>, request: &Request) -> Reply {
     let SessionSummary { key, user, .. } = find_session(mqtt, request).await?;
-    let existed = mqtt.delete_session(SessionName { key: key.into(), user }).await?;
-    if existed { Ok(Value::Null) } else { Err(no_session(request.text("vhost")?)) }
+    let (vhost, client_id) = (request.text("vhost")?, request.text("client_id")?);
+    if !mqtt.delete_session(SessionName { key: key.into(), user }).await? {
+        return Err(no_session(vhost));
+    }
+    audit::done(&request.session, "deleted", Subject::MqttClientId, &audit::qualified(vhost, client_id));
+    Ok(Value::Null)
 }
 
 /// Returns the session that a request names. It can omit the user unless several users have the client identifier.
@@ -141,6 +146,8 @@ async fn clear_retained(mqtt: &Rc<Mqtt>, request: &Request) -> Reply {
     if join_all(deletions).await.iter().any(|result| *result != Ok(true)) {
         return Err(retained_unavailable());
     }
+    let filter = audit::qualified(request.text("vhost")?, request.text("filter")?);
+    audit::done(&request.session, "purged", Subject::MqttTopic, &filter);
     for cleared in &page.publications {
         request.context.shard.discards.count(
             Reason::Purged,

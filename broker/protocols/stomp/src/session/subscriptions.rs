@@ -2,6 +2,7 @@
 
 use broker_messaging::consume::{ConsumeOptions, ConsumerId};
 use broker_messaging::declare;
+use broker_metadata::access::{QueueOperation, VhostAction};
 use broker_metadata::messaging::bindings::{self, Binding};
 use wire::amqp::Table;
 use wire::amqp::method::{QueueDeclare, QueueDelete};
@@ -96,7 +97,13 @@ impl Session {
         mode: AckMode,
     ) -> Result {
         let (messaging, client) = (self.outlet.messaging.clone(), self.outlet.client.clone());
-        let request = queue_for_exchange(frame, &source, &routing_key)?;
+        let mut request = queue_for_exchange(frame, &source, &routing_key)?;
+        // RabbitMQ's permissions allow the name `stomp-subscription-*`. Roles and grants allow a server-named queue.
+        if request.exclusive && frame.header("x-queue-name").is_none()
+            && !client.allows(&messaging, VhostAction::Queue(QueueOperation::Create, &request.queue))
+        {
+            request.queue = Str::default();
+        }
         let is_new = messaging.topology().queue(&client.vhost, &request.queue).is_none();
         let queue = declare::declare_queue(&messaging, &client, request).await?.queue;
         let destination = bindings::Destination::Queue(queue.clone());

@@ -63,14 +63,14 @@ async fn apply(call: &Call<'_>, vhost: &str, change: Change) -> std::result::Res
     match change {
         Change::GlobalParameter(parameter) => parameter.store(call).await.map(drop),
         Change::User(name, password, tags) => {
-            admin::put_user(messaging, &name, password, tags).await.map(drop)
+            admin::put_user(messaging, call.user, &name, password, tags).await.map(drop)
         }
-        Change::Vhost(attributes) => admin::put_vhost(messaging, vhost, attributes).await.map(drop),
+        Change::Vhost(attributes) => admin::put_vhost(messaging, call.user, vhost, attributes).await.map(drop),
         Change::Permissions(user, patterns) => users::grant(call, vhost, &user, patterns).await.map(drop),
         Change::TopicPermissions(user, topics) => {
-            admin::set_topic_permissions(messaging, vhost, &user, Some(topics)).await.map(drop)
+            admin::set_topic_permissions(messaging, call.user, vhost, &user, Some(topics)).await.map(drop)
         }
-        Change::Policy(policy) => admin::put_policy(messaging, vhost, policy).await.map(drop),
+        Change::Policy(policy) => admin::put_policy(messaging, call.user, vhost, policy).await.map(drop),
         Change::Exchange(request) => declare::declare_exchange(messaging, &*client()?, request).await,
         Change::Queue(request) => declare::declare_queue(messaging, &*client()?, request).await.map(drop),
         Change::Binding(binding) => declare::bind(messaging, &*client()?, binding).await,

@@ -12,6 +12,7 @@ use broker_messaging::auth::{Client, User};
 use broker_messaging::publish::Publisher;
 use broker_messaging::publish::copies::{self, CopyResult, CopyTarget};
 use broker_messaging::publish::fences::Stamp;
+use broker_metadata::access::VhostAction;
 use broker_metrics::discards::{Reason, Resource};
 use broker_server::join::join_all;
 use futures_channel::oneshot;
@@ -216,6 +217,7 @@ async fn route(
     client.mqtt_client_id.get_or_init(|| publication.origin.client_id.clone());
     let publisher = Publisher::for_copies(messaging, &client);
     publisher.ready().await;
+    client.authorize(messaging, VhostAction::MqttPublish(&publication.topic))?;
     let mut message = mapping::to_message(publication);
     let routes = publisher.route(&mut message)?;
     mapping::fit_routing_key(&mut message);

@@ -7,8 +7,8 @@
 use broker_ledger::{Accounts, Budget, Owner};
 use broker_messaging::auth::GUEST;
 use broker_metadata::image::MetadataImage;
-use broker_metadata::messaging::topic_permissions::{Identity, MQTT_EXCHANGE, OTHER_USERS};
-use broker_metadata::messaging::vhost::Permission;
+use broker_metadata::access::{Action, Actor, VhostAction};
+use broker_metadata::session::{Principal, Session};
 use reactor::resource::ClientKey;
 
 use super::records::SessionMetadata;
@@ -31,25 +31,17 @@ pub(super) struct SessionMemory {
 }
 
 impl Access for MetadataImage {
-    fn may_read(&self, SessionMetadata { key, owner, .. }: &SessionMetadata, topic: &str) -> bool {
-        if owner.is_superuser {
-            return true;
-        }
-        let (user, Some(vhost)) = (owner.name.as_str(), self.messaging().vhost(&key.vhost)) else {
-            return false;
-        };
-        let topics = vhost.topic_permissions.get(user).or_else(|| vhost.topic_permissions.get(OTHER_USERS));
-        let identity = Identity { user, client_id: Some(&key.client_id) };
-        vhost.permissions.get(user).is_some_and(|patterns| patterns.allows(Permission::Read, MQTT_EXCHANGE))
-            && topics.is_none_or(|topics| topics.may_read_all(identity, topic))
+    fn may_read(&self, session: &SessionMetadata, topic: &str) -> bool {
+        allows(self, session, session.owner.is_superuser, VhostAction::MqttReadAll(topic))
     }
 
     /// Superuser status does not protect the sessions of the development user [`GUEST`], so that its devices can
     /// reconnect as real users with the same client identifiers.
-    fn is_protected(&self, SessionMetadata { key, owner, .. }: &SessionMetadata) -> bool {
-        let vhost = self.messaging().vhost(&key.vhost);
-        (owner.is_superuser && owner.name != GUEST)
-            || vhost.is_some_and(|vhost| vhost.permissions.get(owner.name.as_str()).is_some())
+    /// A disabled user keeps its sessions, because it may be enabled again.
+    fn is_protected(&self, session: &SessionMetadata) -> bool {
+        let owner = &session.owner;
+        owner.name != GUEST && (owner.is_superuser || self.is_disabled(&owner.name))
+            || allows(self, session, false, VhostAction::Open)
     }
 }
 
@@ -62,4 +54,10 @@ impl SessionMemory {
     pub(super) fn has_room(&self, owner: &Owner, bytes_max: usize) -> bool {
         owner.room(Budget::MqttSessions, self.total, bytes_max) > 0
     }
+}
+
+fn allows(image: &MetadataImage, SessionMetadata { key, owner, .. }: &SessionMetadata, is_superuser: bool, action: VhostAction<'_>) -> bool {
+    let principal = Principal::User(owner.name.as_str().into());
+    let session = &Session { principal, address: owner.address, ..Session::INTERNAL };
+    image.allows(Actor { session, is_superuser, client_id: Some(&key.client_id) }, Action::InVhost(&key.vhost, action))
 }
