@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use broker_controller::commands::messaging::{ChangeDefinitions, Effect, VhostChange, find_vhost};
+use broker_metadata::access::{Authority, ForwardId, QueueOperation, VhostAction, audit};
 use broker_metadata::messaging::arguments::{
     ALTERNATE_EXCHANGE, DEAD_LETTER_EXCHANGE, Subject, check_table, precondition_failed,
 };
@@ -15,7 +16,7 @@ use broker_metadata::messaging::bindings::{Binding, Destination};
 use broker_metadata::messaging::declaration::{ExchangeDeclaration, QueueDeclaration};
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage, QueueType};
 use broker_metadata::messaging::vhost::Permission;
-use broker_metadata::access::{QueueOperation, VhostAction, audit};
+use broker_metadata::version::UNIFIED_ACCESS;
 use wire::amqp::method::{ExchangeDeclare, ExchangeDelete, QueueDeclare, QueueDeclareOk, QueueDelete};
 use wire::amqp::{Exception, ReplyCode, Value};
 use wire::kafka::{Str, Uuid};
@@ -243,7 +244,12 @@ async fn create_queue(
     let (vhost, name) = (&client.vhost, &declaration.name);
     let (kind, settings) = declaration.validate(find_vhost(&messaging.topology().image, vhost)?)?;
     let dead_letter_exchange = declaration.arguments.get(DEAD_LETTER_EXCHANGE);
-    authorize_forwarding(messaging, client, VhostAction::Queue(QueueOperation::Consume, name), dead_letter_exchange)?;
+    authorize_forwarding(
+        messaging,
+        client,
+        VhostAction::Queue(QueueOperation::Consume, name),
+        dead_letter_exchange,
+    )?;
     if !declaration.is_temporary() {
         let change = VhostChange::DeclareQueue(declaration.clone());
         return Ok(commit(messaging, Some(&client.user), vhost, change).await? == Effect::Created);
@@ -251,7 +257,10 @@ async fn create_queue(
     if declaration.is_exclusive && client.connection.is_none() {
         return Err(precondition_failed("only a connection can declare an exclusive queue"));
     }
-    let id = random_id()?;
+    let (id, image) = (random_id()?, messaging.context.shard.image());
+    let declarer = ForwardId::of_arguments(vhost, name, &declaration.arguments)
+        .filter(|_| image.cluster_version() >= UNIFIED_ACCESS)
+        .map(|_| Arc::new(Authority::of(&image, &messaging.context.config, &client.user.session, None)));
     let queue = QueueDefinition {
         id,
         vhost: vhost.clone(),
@@ -261,6 +270,7 @@ async fn create_queue(
         is_auto_delete: declaration.is_auto_delete,
         is_delay_queue: false,
         rule: None,
+        declarer,
         arguments: declaration.arguments.clone(),
         storage: QueueStorage::Temporary {
             node: messaging.context.address().node,

@@ -16,6 +16,7 @@
 //! | [`host`] | host | a queue's consumers, and the order in which they are served |
 //! | `store` | host | a queue's messages: in a partition, in a stream or in memory |
 //! | [`temporary`] | all | tells every shard about temporary queues and their bindings |
+//! | [`topology::forwards`] | all | checks the owners of dead letters, delays, rules and other forwards |
 //! | [`mqtt`] | all | passes the messages of `amq.topic` on to MQTT subscribers |
 //! | `service` | all | passes the requests of other shards to these modules |
 //! | [`stats`] | all | connections, channels and message counts, for the management API |
@@ -67,6 +68,7 @@ pub struct Messaging {
     /// The rules between MQTT topics and Kafka topics.
     pub rules: publish::rules::Rules,
     passwords: auth::PasswordCache,
+    forwards: topology::forwards::ForwardMetrics,
     topology: RefCell<Option<Rc<Topology>>>,
     barrier: changes::Barrier,
     publishing: publish::Publishing,
@@ -93,6 +95,7 @@ impl Messaging {
             consuming_connections: Cell::new(0),
             passwords: auth::PasswordCache::default(),
             rules: publish::rules::Rules::default(),
+            forwards: topology::forwards::ForwardMetrics::default(),
             topology: RefCell::default(),
             barrier: changes::Barrier::default(),
             publishing: publish::Publishing::default(),
@@ -109,7 +112,7 @@ impl Messaging {
         auth::start(&messaging);
         consume::start(&messaging);
         host::start(&messaging);
-        publish::rules::start(&messaging);
+        topology::forwards::start(&messaging);
         stats::start(&messaging);
         store::start_file_maintenance(&messaging);
         messaging

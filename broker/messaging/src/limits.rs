@@ -100,8 +100,12 @@ pub(crate) const RULE_LANE_RANGES_MAX: usize = 256;
 pub(crate) const RULE_LANE_WAIT_MAX: Duration = Duration::from_millis(250);
 /// The time without progress after which a rule to MQTT is reported as stalled.
 pub(crate) const RULE_STALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// The shortest time between two reports of the paused rules. Pausing itself takes effect at once.
-pub(crate) const RULE_CHECK_PAUSE: Duration = Duration::from_millis(500);
+/// The number of decisions about forwards that a shard caches.
+pub(crate) const FORWARD_DECISIONS_MAX: usize = 4_096;
+/// The pause after a check of all forwards, as a multiple of its duration.
+pub(crate) const FORWARD_CHECK_PAUSE_FACTOR: u32 = 20;
+/// The shortest pause between two checks of all forwards.
+pub(crate) const FORWARD_CHECK_PAUSE: Duration = Duration::from_millis(500);
 /// The size of the earlier entries of `x-death`. The oldest are dropped beyond it.
 pub(crate) const DEATHS_BYTES_MAX: usize = 32 << 10;
 /// The size of the `CC` keys that are copied to an entry of `x-death`.

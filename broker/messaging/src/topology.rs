@@ -1,6 +1,8 @@
 //! A shard's view of all exchanges, queues and bindings: the stored ones and the temporary ones.
 #![allow(missing_docs, reason = "the rkyv derives generate undocumented types")]
 
+pub mod forwards;
+
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -20,6 +22,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 use storage::types::LeaderEpoch;
 use wire::kafka::Uuid;
 
+use self::forwards::Decisions;
 use crate::Messaging;
 use crate::temporary::TemporaryQueues;
 
@@ -40,6 +43,7 @@ pub struct Topology {
     /// The cluster metadata.
     pub image: Arc<MetadataImage>,
     pub(crate) temporary: Arc<TemporaryQueues>,
+    pub(crate) forwards: Decisions,
 }
 
 impl Messaging {
@@ -55,7 +59,8 @@ impl Messaging {
             return Rc::clone(topology);
         }
         let temporary = Arc::clone(&self.temporary.queues.borrow());
-        Rc::clone(cached.insert(Rc::new(Topology { image: self.context.shard.image(), temporary })))
+        let forwards = Decisions::new(&self.context.config);
+        Rc::clone(cached.insert(Rc::new(Topology { image: self.context.shard.image(), temporary, forwards })))
     }
 
     /// Waits for the next change to the topology.

@@ -77,6 +77,8 @@ pub struct Context {
     pub messaging: ServiceSlot<ShardResponse>,
     /// The handlers of the administrative operations for which Kafka has no API.
     pub operations: Operations,
+    /// The forwards that have paused for a message on this shard.
+    pub paused_forwards: crate::forwards::LocalPauses,
     /// The storage that each namespace uses.
     pub namespace_storage: StorageUsage,
     /// The shutdown signal. Once it is set, requests no longer wait for timeouts.

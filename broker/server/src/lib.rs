@@ -13,6 +13,7 @@ pub mod auth;
 pub mod client_keys;
 pub mod context;
 pub mod discards;
+pub mod forwards;
 pub mod join;
 pub mod limits;
 pub mod monitor;

@@ -12,6 +12,7 @@ use broker_config::{definition, group_config, kafka_settings, log_level};
 use broker_metadata::describe;
 use broker_metadata::image::{MetadataImage, Topic};
 use broker_metadata::records::Record;
+use broker_metadata::records::access::ForwardId;
 use broker_metadata::version::{MQTT_ON_THE_LOG, UNIFIED_ACCESS};
 use broker_metadata::view::{Access, AccessError, Operation, TopicRef};
 use broker_metadata::{internal_topic, topic_name};
@@ -155,8 +156,11 @@ impl Command for AlterConfigs {
             .map(|name| resource.record(name, None));
         let set = updated.iter().filter(|(name, value)| current.get(*name) != Some(*value));
         let set = set.map(|(name, value)| resource.record(name, Some(value)));
-        let records: Vec<_> = removed.chain(set).collect();
+        let mut records: Vec<_> = removed.chain(set).collect();
         context.require_regex_version(&records)?;
+        if let Some(forward) = resource.changed_forward(&current, &updated) {
+            super::forwards::claim(context, forward, &mut records)?;
+        }
         Ok(Decision { records, response: () })
     }
 }
@@ -272,6 +276,21 @@ fn check_group(image: &MetadataImage, id: &str) -> Result<(), CommandError> {
 }
 
 impl Resource<'_> {
+    /// Returns the forward whose target or contents differ between two sets of overrides.
+    fn changed_forward(&self, current: &Overrides, updated: &Overrides) -> Option<ForwardId> {
+        match self {
+            Self::Topic(topic) if topic.is_view() => Some(ForwardId::View(topic.name.to_string())),
+            Self::Group(id) if updated.get(DEAD_LETTER_TOPIC).is_some_and(|name| !name.is_empty()) => {
+                let names = [DEAD_LETTER_TOPIC, "errors.deadletterqueue.copy.record.enable"];
+                names
+                    .iter()
+                    .any(|name| current.get(*name) != updated.get(*name))
+                    .then(|| ForwardId::Group((*id).to_owned()))
+            }
+            _ => None,
+        }
+    }
+
     fn overrides(&self, image: &MetadataImage) -> Overrides {
         match self {
             Self::Topic(topic) => topic.overrides.as_ref().clone(),

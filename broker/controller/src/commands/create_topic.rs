@@ -7,6 +7,7 @@ use std::sync::Arc;
 use broker_config::topic_config::{self, Overrides};
 use broker_metadata::image::MetadataImage;
 use broker_metadata::records::Record;
+use broker_metadata::records::access::ForwardId;
 use broker_metadata::view::Operation;
 use broker_metadata::{internal_topic, topic_name};
 use wire::kafka::{ErrorCode, Str, Uuid};
@@ -128,6 +129,9 @@ pub(super) fn create(context: &mut CommandContext<'_>, topic: &CreateTopic) -> D
         value: Some(value.clone()),
     }));
     context.require_regex_version(&records)?;
+    if is_view {
+        super::forwards::claim(context, ForwardId::View(name.to_owned()), &mut records)?;
+    }
     let response = CreatedTopic {
         id: if context.mode == Mode::Apply { id } else { Uuid::ZERO },
         name: topic.name.detached(),

@@ -12,6 +12,7 @@ pub mod create_topic;
 pub mod decommission_node;
 pub mod delete_topic;
 pub mod ensure_topic;
+pub mod forwards;
 pub mod losses;
 pub mod memory_topics;
 pub mod messaging;

@@ -15,9 +15,7 @@ use broker_config::listener::Service;
 pub use broker_metadata::access::Role;
 use broker_metadata::access::{Action, Actor};
 use broker_metadata::image::MetadataImage;
-use broker_metadata::messaging::rule::Authority;
 use broker_metadata::session::{Principal, Session};
-use broker_metadata::view::Access;
 use broker_metrics::CloseReason;
 use broker_security::auth::listener_security::EnabledMechanism;
 use broker_server::auth::verify_token;
@@ -30,8 +28,8 @@ use wire::kafka::Str;
 
 pub use self::client::Client;
 pub(crate) use self::client::SERVER_NAMED;
-pub use self::subscriptions::refused_binding;
 pub(crate) use self::password::{PasswordCache, rabbitmq_hash};
+pub use self::subscriptions::refused_binding;
 use crate::Messaging;
 
 /// An authenticated user.
@@ -117,19 +115,6 @@ pub fn certificate_user(messaging: &Messaging, peer: &Peer) -> Option<User> {
     User::new(messaging, peer, &name, Method::Certificate).ok()
 }
 
-/// Returns the identity to record for a forward that the client of `session` sets up: `user`, or else the client's own.
-/// Returns `None` if neither names a user.
-pub fn authority_of(messaging: &Messaging, session: &Session, user: Option<&str>) -> Option<Authority> {
-    let caller = session.principal.user();
-    let user = user.or(caller).filter(|user| Principal::from_user_name(user).is_ok())?;
-    Some(Authority {
-        user: user.to_owned(),
-        host: session.address.ip().to_canonical().to_string(),
-        acts_as_operator: caller == Some(user),
-        has_password: messaging.topology().image.has_password(user),
-    })
-}
-
 /// Returns whether the development user `guest` can currently log in on this node.
 pub fn is_guest_enabled(messaging: &Messaging) -> bool {
     guest_disabled_reason(messaging).is_none()
@@ -161,7 +146,8 @@ impl User {
             return Some(self);
         }
         let (key, expires_at) = (self.key, self.expires_at);
-        let user = self.admit(messaging)
+        let user = self
+            .admit(messaging)
             .and_then(|holder| Self::new(messaging, peer, device_user, Method::Device(holder.name)))
             .and_then(|user| user.admit(messaging))
             .inspect_err(|reason| {
@@ -198,27 +184,6 @@ impl User {
     ) -> Self {
         let session = Session { principal: Principal::User(name.into()), address, ..Session::INTERNAL };
         Self::of_kafka_client(session, messaging.context.client_keys.key_for(address, name), is_superuser)
-    }
-
-    /// Returns the owner of a forward, with the privileges that it has now.
-    pub(crate) fn of_authority(messaging: &Messaging, authority: &Authority) -> Self {
-        let address = authority.host.parse().map_or(Session::INTERNAL.address, |ip| SocketAddr::new(ip, 0));
-        let (context, name) = (&messaging.context, authority.user.as_str());
-        let mut user = Self::of_absent_client(
-            messaging,
-            name,
-            address,
-            context.config.administrators.names.contains(name),
-        );
-        user.is_superuser |= authority.acts_as_operator
-            && context
-                .shard
-                .with_view(&user.session, |view| view.unaudited().authorize_cluster(Access::Alter))
-                .is_ok();
-        if authority.has_password {
-            user.method = Method::Password;
-        }
-        user
     }
 
     /// Returns the user as the subject of an access decision.

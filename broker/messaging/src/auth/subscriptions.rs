@@ -19,9 +19,14 @@ use crate::{Messaging, Topology};
 /// Returns a binding of a temporary queue that selects messages which `actor` may not read. Nothing is audited.
 ///
 /// Another user may have bound a queue that is not exclusive, so only its MQTT topics count.
-pub fn refused_binding(topology: &Topology, actor: Actor<'_>, queue: &QueueDefinition) -> Option<Arc<Binding>> {
+pub fn refused_binding(
+    topology: &Topology,
+    actor: Actor<'_>,
+    queue: &QueueDefinition,
+) -> Option<Arc<Binding>> {
     let QueueStorage::Temporary { owner, .. } = queue.storage else { return None };
-    let allows = |action: VhostAction<'_>| topology.image.allows(actor, Action::InVhost(&queue.vhost, action));
+    let allows =
+        |action: VhostAction<'_>| topology.image.allows(actor, Action::InVhost(&queue.vhost, action));
     let is_allowed = |binding: &Binding| {
         if binding.source == MQTT_EXCHANGE {
             allows(VhostAction::MqttReadAll(&filter_of_key(&binding.routing_key)))
@@ -31,7 +36,9 @@ pub fn refused_binding(topology: &Topology, actor: Actor<'_>, queue: &QueueDefin
     };
     let destination = Destination::Queue(queue.name.clone());
     let all = topology.bindings(topology.vhost(&queue.vhost)?);
-    all.flat_map(|bindings| bindings.with_destination(&destination)).find(|binding| !is_allowed(binding)).cloned()
+    all.flat_map(|bindings| bindings.with_destination(&destination))
+        .find(|binding| !is_allowed(binding))
+        .cloned()
 }
 
 impl Client {
@@ -39,7 +46,11 @@ impl Client {
     ///
     /// # Errors
     /// Fails with `ACCESS_REFUSED`, or like [`Self::find_queue`].
-    pub fn readable_queue(&self, messaging: &Messaging, name: &str) -> Result<Arc<QueueDefinition>, Exception> {
+    pub fn readable_queue(
+        &self,
+        messaging: &Messaging,
+        name: &str,
+    ) -> Result<Arc<QueueDefinition>, Exception> {
         self.authorize_reading(messaging, name)?;
         self.find_queue(messaging, name)
     }
@@ -48,11 +59,12 @@ impl Client {
     pub(crate) fn authorize_reading(&self, messaging: &Messaging, name: &str) -> Result<(), Exception> {
         self.authorize_queue(messaging, QueueOperation::Consume, name)?;
         let topology = messaging.topology();
-        if topology.image.cluster_version() >= UNIFIED_ACCESS
-            && let Some(queue) = topology.queue(&self.vhost, name)
-            && let Some(binding) = refused_binding(&topology, self.actor(), queue)
-        {
-            // This repeats the check, so that the audit log names the missing permission.
+        let queue =
+            topology.queue(&self.vhost, name).filter(|_| topology.image.cluster_version() >= UNIFIED_ACCESS);
+        let Some(queue) = queue else { return Ok(()) };
+        let refused = refused_binding(&topology, self.actor(), queue);
+        for binding in refused.as_deref().into_iter().chain(topology.paused_bindings(queue)) {
+            // For a temporary queue this repeats the check, so that the audit log names the missing permission.
             self.authorize_binding_key(messaging, &binding.source, &binding.routing_key)
                 .map_err(|_| self.refusal(VhostAction::Queue(QueueOperation::Consume, name)))?;
         }

@@ -350,6 +350,9 @@ impl Dispatcher<'_> {
         {
             return;
         }
+        if self.store.has_paused_backlog() {
+            return self.host.state.borrow_mut().lifetime.keep_until(reactor::now() + HOST_RETRY_PAUSE_MAX);
+        }
         self.host.state.borrow_mut().is_deleting = true;
         if Box::pin(declare::delete_unused_queue(self.messaging, &self.host.queue())).await.is_ok() {
             self.host.close(StoreError::Deleted);

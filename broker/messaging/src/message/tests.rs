@@ -15,6 +15,7 @@ pub(crate) fn queue(name: &str) -> QueueDefinition {
         is_durable: false,
         is_auto_delete: true,
         is_delay_queue: false,
+        declarer: None,
         rule: None,
         arguments: Table::default(),
         storage: QueueStorage::Topic(Uuid::ZERO),

@@ -9,10 +9,9 @@ use wire::kafka::Uuid;
 
 use super::confirms::{ConfirmSink, Origin, Outcome};
 use super::fences::Stamp;
-use super::routing::Found;
-use super::rules;
+use super::routing::{Found, Router};
 use super::sender::{Destinations, Routes, Sender};
-use crate::{Message, Messaging};
+use crate::{Message, Messaging, mqtt};
 
 /// A durable queue or a rule to Kafka. Its layout is part of the data format.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -70,7 +69,12 @@ pub async fn send(
         let Some((vhost, queue)) = topology.vhost(vhost).zip(topology.queue_by_id(&id)) else {
             return CopyResult::Deleted;
         };
-        if rules::pause_reason(messaging, id).is_some() {
+        let is_behind_pause = || {
+            let router = Router::new(&topology, vhost, &message);
+            let found = vhost.exchanges.get(mqtt::EXCHANGE).map(|it| router.route(it)).unwrap_or_default();
+            found.paused.is_some() && !found.queues.contains_key(&id)
+        };
+        if topology.check_rule(queue).is_err() || (queue.rule.is_none() && is_behind_pause()) {
             return CopyResult::Failed;
         }
         let found = Found { queues: [(id, queue)].into(), ..Found::default() };

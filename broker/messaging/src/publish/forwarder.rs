@@ -34,6 +34,7 @@ use super::confirms::{ConfirmSink, Origin};
 use super::sender::Sender;
 use crate::limits::FORWARD_STALL_TIMEOUT;
 use crate::store::StoreFuture;
+use crate::topology::forwards::Decision;
 use crate::{Message, Messaging, dead_letter};
 
 /// A store with messages to forward.
@@ -67,6 +68,8 @@ pub(crate) struct Forwarding {
     memory: RefCell<Option<Charge>>,
     /// Notified when a lane stalls or ends.
     changed: Notify,
+    /// See [`Self::has_paused_backlog`].
+    has_paused: Cell<bool>,
 }
 
 /// Counts the copies that [`send_once`] has failed to store.
@@ -92,6 +95,12 @@ impl Forwarding {
             Some(dead_letter::has_died_in(&Message::from_record(&first, batch, queue), queue))
         };
         if waiting.messages > 0 && is_returning() == Some(true) { Load::default() } else { waiting }
+    }
+
+    /// Returns whether a forward has paused since the lanes were last empty. Neither the length limit nor the expiry of
+    /// the source discards the waiting messages then.
+    pub(crate) fn has_paused_backlog(&self) -> bool {
+        self.has_paused.get()
     }
 
     /// Waits until all pushed messages have been routed.
@@ -127,15 +136,21 @@ pub(crate) fn discard_all(context: &Context, source: &dyn Source, reason: Reason
 
 /// Makes one attempt to forward dead letters that no store holds, because their full queue has rejected them. It does
 /// not wait, since the outboxes of two full queues could be waiting for each other.
+///
+/// Sends nothing if one of them needs a paused forward.
 pub(super) fn send_once(
     messaging: &Rc<Messaging>,
     queue: &Arc<QueueDefinition>,
     letters: impl Iterator<Item = Message>,
-) {
+) -> Decision {
     let losses = Losses { messaging: Rc::clone(messaging), queue: Arc::clone(queue), reported: Cell::new(0) };
     let (sender, topology) = (new_sender(messaging, queue, Rc::new(losses)), messaging.topology());
-    for letter in letters {
-        let routing = Routing::of(&topology, queue, &letter);
+    let routed: Vec<_> = letters.map(|letter| (Routing::of(&topology, queue, &letter), letter)).collect();
+    for (routing, _) in &routed {
+        routing.paused.clone().map_or(Ok(()), Err)?;
+        routing.targets.iter().try_for_each(|target| target.check_owners(&topology, queue))?;
+    }
+    for (routing, letter) in routed {
         routing.count_discards(&messaging.context, queue);
         for target in routing.targets {
             if !(sender.shard_has_room() && targets::send(&sender, queue, target, letter.clone())) {
@@ -143,6 +158,7 @@ pub(super) fn send_once(
             }
         }
     }
+    Ok(())
 }
 
 impl ConfirmSink for Losses {

@@ -36,9 +36,9 @@ use std::collections::BTreeSet;
 use std::rc::{Rc, Weak};
 
 use broker_config::ids::ShardAddress;
+use broker_metadata::access::VhostAction;
 use broker_metadata::client_quotas::{EffectiveQuota, Quota};
 use broker_metadata::messaging::vhost::Permission;
-use broker_metadata::access::VhostAction;
 use broker_metrics::discards::{self, Reason};
 use broker_metrics::protocols::ClientProtocol;
 use broker_server::throttle;
@@ -88,7 +88,7 @@ pub struct Publisher {
     uncharged_bytes: Cell<usize>,
     throttled_until: Cell<Option<Instant>>,
     namespace_rate: NamespaceRate,
-    routes_to_paused_rules: bool,
+    routes_through_pauses: bool,
 }
 
 /// A cache of the last routing result that depended only on the exchange, the routing key and the topology.
@@ -111,7 +111,7 @@ impl Publisher {
             has_quota: Cell::new(false),
             uncharged_bytes: Cell::new(0),
             throttled_until: Cell::new(None),
-            routes_to_paused_rules: false,
+            routes_through_pauses: false,
             namespace_rate: NamespaceRate::new(&messaging.context, &client.vhost),
         }
     }
@@ -128,11 +128,11 @@ impl Publisher {
         self
     }
 
-    /// Creates a publisher [without MQTT](Self::without_mqtt) that also routes to paused rules. The caller must pass
+    /// Creates a publisher [without MQTT](Self::without_mqtt) that also routes through paused forwards. The caller must pass
     /// all routes through [`copies::split`].
     pub fn for_copies(messaging: &Rc<Messaging>, client: &Rc<Client>) -> Self {
         let mut publisher = Self::new(messaging, client, Rc::new(copies::NoSink)).without_mqtt();
-        publisher.routes_to_paused_rules = true;
+        publisher.routes_through_pauses = true;
         publisher
     }
 
@@ -311,20 +311,30 @@ impl Publisher {
             }
             router.route(exchange)
         };
+        if found.paused.is_some() {
+            if !self.routes_through_pauses {
+                let reason = format!("a binding or an alternate exchange behind {} is paused", describe());
+                return Err(ReplyCode::PreconditionFailed.because(reason));
+            }
+            let all = Router::new(topology, vhost, message).without_pauses().route(exchange);
+            found.queues.extend(all.queues.into_iter().filter(|(_, queue)| queue.topic().is_some()));
+        }
         found.reaches_mqtt &= !self.sender.is_mqtt;
         self.authorize_destinations(&name, &found)?;
         for rule in found.rules.iter().filter_map(|queue| queue.rule.as_ref()) {
-            if !self.routes_to_paused_rules {
+            if !self.routes_through_pauses {
                 rules::check_running(messaging, rule)?;
             }
         }
         let mut is_routable = found.is_routable();
         if found.queues.values().any(|queue| queue.is_delay_queue) {
-            let eventual = Router::new(topology, vhost, message).without_delay().route(exchange);
+            let eventual =
+                Router::new(topology, vhost, message).without_delay().without_pauses().route(exchange);
             is_routable = eventual.is_routable();
             self.authorize_destinations(&name, &eventual)?;
             for queue in eventual.queues.values().filter(|queue| !found.queues.contains_key(&queue.id)) {
-                forwarder::authorize(topology, queue)?;
+                let mut delays = found.queues.values().filter(|queue| queue.is_delay_queue);
+                delays.try_for_each(|delay| forwarder::authorize(topology, delay, queue))?;
             }
         }
         let counters = Some(messaging.stats.exchange(&client.vhost, &exchange.name));

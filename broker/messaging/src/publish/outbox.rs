@@ -351,8 +351,7 @@ impl Outbox {
         let records = batch::records_of(batch).skip(stored as usize);
         let messages = records.map(|record| Message::from_record(&record, &batch.bytes, queue));
         let letters = messages.map(|message| dead_letter::convert(message, queue, DeathReason::MaxLength));
-        forwarder::send_once(messaging, queue, letters);
-        Outcome::DeadLettered
+        forwarder::send_once(messaging, queue, letters).map_or(Outcome::Failed, |()| Outcome::DeadLettered)
     }
 
     /// Logs the error that has ended a batch, because a publisher without confirms does not learn of it.

@@ -1,6 +1,7 @@
 //! Follows bindings from an exchange to queues.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 use std::sync::Arc;
 
 use broker_metadata::messaging::bindings::{Bindings, Destination, HashInput};
@@ -12,6 +13,7 @@ use wire::amqp::table::{self, ValueView};
 use wire::kafka::Uuid;
 
 use crate::temporary::reply::PSEUDO_QUEUE;
+use crate::topology::forwards::{Decision, Held};
 use crate::{Message, Topology, mqtt};
 
 /// The header with further routing keys.
@@ -29,6 +31,8 @@ pub(super) struct Router<'a, 'm> {
     pub(super) keys: SmallVec<[&'m str; 2]>,
     /// Whether `x-delayed-message` exchanges act on `x-delay`.
     may_delay: bool,
+    /// Whether paused bindings and alternate exchanges are followed.
+    ignores_pauses: bool,
 }
 
 /// The result of routing a message.
@@ -44,6 +48,8 @@ pub(super) struct Found<'a> {
     pub(super) reaches_mqtt: bool,
     /// Whether the message has passed an exchange that looks at headers or other properties.
     pub(super) depends_on_headers: bool,
+    /// A paused binding or alternate exchange that the message needs. The destinations behind it are missing.
+    pub(super) paused: Option<Rc<Held>>,
 }
 
 impl Found<'_> {
@@ -58,12 +64,17 @@ impl<'a, 'm> Router<'a, 'm> {
         let headers = message.properties().headers.unwrap_or_default();
         let mut keys = smallvec![std::str::from_utf8(&message.routing_key).unwrap_or_default()];
         keys.extend(extra_keys(headers, CC).chain(extra_keys(headers, BCC)));
-        Self { topology, vhost, message, headers, keys, may_delay: true }
+        Self { topology, vhost, message, headers, keys, may_delay: true, ignores_pauses: false }
     }
 
     /// Returns a router that finds the queues which the message would reach if its delay were over.
     pub(super) fn without_delay(self) -> Self {
         Self { may_delay: false, ..self }
+    }
+
+    /// Returns a router that finds the queues which the message would reach if no forward were paused.
+    pub(super) fn without_pauses(self) -> Self {
+        Self { ignores_pauses: true, ..self }
     }
 
     /// Routes the message through `start` and the exchanges behind it. Each is visited once, so cycles end.
@@ -103,7 +114,8 @@ impl<'a, 'm> Router<'a, 'm> {
             return;
         }
         found.depends_on_headers |= matches!(exchange.kind, ExchangeKind::Headers | ExchangeKind::JmsTopic);
-        found.reaches_mqtt |= exchange.name == mqtt::EXCHANGE;
+        let is_mqtt = exchange.name == mqtt::EXCHANGE;
+        found.reaches_mqtt |= is_mqtt;
         let uses_keys = matches!(exchange.kind, ExchangeKind::Direct | ExchangeKind::Topic);
         let hash_input = (exchange.kind == ExchangeKind::ConsistentHash)
             .then(|| HashInput::parse(&exchange.arguments).unwrap_or(HashInput::RoutingKey));
@@ -111,6 +123,9 @@ impl<'a, 'm> Router<'a, 'm> {
         let mut has_match = false;
         let mut select = |destination: &'a Destination| {
             has_match = true;
+            if is_mqtt && !self.passes(self.topology.check_binding(self.vhost, destination), found) {
+                return;
+            }
             match destination {
                 Destination::Queue(name) => self.add_queue(name, found),
                 Destination::Exchange(name) => forward(name),
@@ -130,9 +145,17 @@ impl<'a, 'm> Router<'a, 'm> {
                 }
             }
         }
-        if let Some(alternate) = exchange.alternate.as_ref().filter(|_| !has_match) {
+        if let Some(alternate) = exchange.alternate.as_ref().filter(|_| !has_match)
+            && self.passes(self.topology.check_alternate(self.vhost, exchange), found)
+        {
             forward(alternate);
         }
+    }
+
+    fn passes(&self, decision: Decision, found: &mut Found<'a>) -> bool {
+        let Err(held) = decision else { return true };
+        found.paused = Some(held);
+        self.ignores_pauses
     }
 
     fn add_queue(&self, name: &str, found: &mut Found<'a>) {

@@ -8,25 +8,20 @@ mod lanes;
 pub(crate) mod to_mqtt;
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 
 use broker_controller::commands::messaging::{ChangeDefinitions, Effect, VhostChange};
 use broker_metadata::messaging::rule::Rule;
-use broker_metadata::messaging::vhost::Permission;
-use broker_metadata::view::Operation;
-use broker_server::monitor::MONITOR_SHARD;
+use reactor::Instant;
 use reactor::metrics::Counter;
-use reactor::{Instant, Priority};
-use tracing::{info, warn};
 use wire::amqp::{Exception, ReplyCode};
 use wire::kafka::Uuid;
-use wire_mqtt::topic;
 
-use crate::auth::{Client, Resource, User};
-use crate::limits::{RULE_CHECK_PAUSE, RULE_STALL_TIMEOUT};
+use crate::auth::User;
+use crate::limits::RULE_STALL_TIMEOUT;
 use crate::topology::QueuePart;
-use crate::{Messaging, changes, host, mqtt};
+use crate::{Messaging, changes, host};
 
 /// The state of the rules on one shard.
 #[derive(Default)]
@@ -35,10 +30,6 @@ pub struct Rules {
     pub sent_to_kafka: Counter,
     /// The records that this shard has passed to the MQTT sessions.
     pub sent_to_mqtt: Counter,
-    /// The results of [`authorize`] by rule ID, for the image with the version `decided_at`.
-    decisions: RefCell<BTreeMap<[u8; 16], Result<(), Exception>>>,
-    decided_at: Cell<u64>,
-    paused_count: Cell<usize>,
     /// For each part of a rule to MQTT, since when its position has been waiting for a record.
     waits: RefCell<BTreeMap<QueuePart, Weak<Wait>>>,
 }
@@ -57,11 +48,6 @@ pub struct Progress {
 }
 
 impl Rules {
-    /// Returns the number of paused rules in the cluster. It is 0 on all shards of a node but one.
-    pub fn paused_count(&self) -> usize {
-        self.paused_count.get()
-    }
-
     /// Returns the sum of [`Progress::stalled`] for this shard.
     pub fn stalled_count(&self) -> usize {
         self.waits.borrow().values().filter(|wait| is_stalled(wait)).count()
@@ -80,37 +66,10 @@ pub async fn commit(
     Ok(changes::commit(messaging, Some(user), change).await? == Effect::Created)
 }
 
-/// Checks that the owner of a rule could do its work as a client: read at one end, and write at the other.
-///
-/// # Errors
-/// Fails with a reason that names the missing permission.
-pub fn authorize(messaging: &Messaging, rule: &Rule) -> Result<(), Exception> {
-    let client = Client::open(messaging, User::of_authority(messaging, &rule.owner), &rule.vhost, None)?;
-    client.check_still_allowed(messaging)?;
-    let (topology, key) = (messaging.topology(), topic::to_routing_key(rule.filter().as_bytes()));
-    let key = String::from_utf8_lossy(&key);
-    if rule.is_to_kafka() {
-        client.authorize(messaging, Permission::Read, Resource::Exchange, mqtt::EXCHANGE)?;
-        client.authorize_binding_key(&topology, mqtt::EXCHANGE, &key)?;
-        client.authorize_kafka_topic(messaging, Uuid(rule.topic_id), Operation::Write)
-    } else {
-        client.authorize_kafka_topic(messaging, Uuid(rule.topic_id), Operation::Read)?;
-        client.authorize(messaging, Permission::Write, Resource::Exchange, mqtt::EXCHANGE)?;
-        client.authorize_routing_key(&topology, mqtt::EXCHANGE, &key)
-    }
-}
-
-/// Returns why the rule with this ID is paused, or `None` if it runs or does not exist. The permissions are evaluated
-/// once for each metadata image.
+/// Returns why the rule with this ID is paused, or `None` if it runs or does not exist.
 pub fn pause_reason(messaging: &Messaging, id: Uuid) -> Option<String> {
-    let (rules, topology) = (&messaging.rules, messaging.topology());
-    let rule = topology.queue_by_id(&id)?.rule.as_ref()?;
-    let mut decisions = rules.decisions.borrow_mut();
-    if rules.decided_at.replace(topology.image.version()) != topology.image.version() {
-        decisions.clear();
-    }
-    let decision = decisions.entry(rule.id).or_insert_with(|| authorize(messaging, rule));
-    decision.as_ref().err().map(|denial| denial.reason.clone())
+    let topology = messaging.topology();
+    topology.check_rule(topology.queue_by_id(&id)?).err().map(|held| held.pause.denial.to_string())
 }
 
 /// Returns the progress of the rules to MQTT on the partitions that this shard leads, by rule ID.
@@ -134,40 +93,6 @@ pub(super) fn check_running(messaging: &Messaging, rule: &Rule) -> Result<(), Ex
     }
     Err(ReplyCode::PreconditionFailed
         .because(format!("MQTT rule '{}' in vhost '{}' is paused", rule.name, rule.vhost)))
-}
-
-/// Starts the task that reports paused rules, on one shard of each node.
-pub(crate) fn start(messaging: &Rc<Messaging>) {
-    if messaging.context.shard.index == MONITOR_SHARD {
-        reactor::spawn(Priority::Background, "mqtt-rules", report_pauses(Rc::clone(messaging))).detach();
-    }
-}
-
-async fn report_pauses(messaging: Rc<Messaging>) {
-    let (shard, mut paused) = (&messaging.context.shard, BTreeSet::new());
-    loop {
-        let (image, before, mut has_rules) = (shard.image(), std::mem::take(&mut paused), false);
-        for rule in image.messaging().vhosts().flat_map(|vhost| vhost.rules.values()) {
-            let (vhost, owner, was_paused) = (&rule.vhost, &rule.owner.user, before.contains(&rule.id));
-            if let Some(reason) = pause_reason(&messaging, Uuid(rule.id)) {
-                paused.insert(rule.id);
-                if !was_paused {
-                    warn!(?vhost, rule = rule.name, ?owner, ?reason, "paused an MQTT rule");
-                }
-            } else if was_paused {
-                info!(?vhost, rule = rule.name, ?owner, "resumed an MQTT rule");
-            }
-            has_rules = true;
-            reactor::yield_if_needed().await;
-        }
-        messaging.rules.paused_count.set(paused.len());
-        let next_version = image.version() + 1;
-        drop(image);
-        if has_rules {
-            reactor::sleep(RULE_CHECK_PAUSE).await;
-        }
-        shard.wait_for_image(next_version).await;
-    }
 }
 
 fn is_stalled(wait: &Weak<Wait>) -> bool {

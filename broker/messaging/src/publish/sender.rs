@@ -312,11 +312,6 @@ impl Sender {
             .update(|position| position.wrapping_add((COPY_OVERHEAD_BYTES + message.bytes()) as u64));
     }
 
-    /// Gives the next number to a message that cannot be sent now, and reports its failure.
-    pub(super) fn fail_next(&self) {
-        PendingCopy::new(&self.confirms, self.confirms.add(1), 0).finish(false);
-    }
-
     pub(super) fn is_ready(&self) -> bool {
         self.confirms.has_room()
             && self.shard_has_room()

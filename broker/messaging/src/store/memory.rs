@@ -326,6 +326,10 @@ impl Store for MemoryStore {
         })
     }
 
+    fn has_paused_backlog(&self) -> bool {
+        self.forwarding.has_paused_backlog()
+    }
+
     fn depth(&self) -> Depth {
         self.list.borrow().depth()
     }

@@ -165,6 +165,11 @@ pub(crate) trait Store {
 
     fn depth(&self) -> Depth;
 
+    /// Returns whether dead letters wait because of a paused forward. The queue does not count as unused then.
+    fn has_paused_backlog(&self) -> bool {
+        false
+    }
+
     fn counters(&self) -> StoreCounters;
 
     /// Applies the settings after a policy has changed.

@@ -7,12 +7,18 @@ use broker_metadata::messaging::bindings::{Binding, Destination};
 use broker_metadata::messaging::exchange::ExchangeKind;
 use broker_metadata::messaging::footprint;
 use broker_metadata::messaging::queue::{QueueDefinition, QueueSettings, QueueStorage, QueueType};
+use broker_metadata::records::access::Authority;
+use broker_server::rpc::Message as _;
 use rkyv::{Archive, Deserialize, Serialize};
-use wire::amqp::Table;
+use wire::amqp::{Table, Value};
 use wire::kafka::{Str, Uuid};
 
 /// The ID of a queue.
 pub(super) type QueueId = [u8; 16];
+
+/// The argument under which an item has the declarer of its queue, so that the layout of items stays the same. Clients
+/// can neither set nor see it.
+const DECLARER: &str = "x-corelane-declarer";
 
 /// The kinds of exchanges, indexed by their number in a [`BindingItem`].
 const EXCHANGE_KINDS: [ExchangeKind; 6] = [
@@ -67,7 +73,7 @@ impl Item {
             owner,
             is_durable: queue.is_durable,
             is_auto_delete: queue.is_auto_delete,
-            arguments: queue.arguments.to_bytes(),
+            arguments: encode_arguments(queue),
         });
         Arc::new(Self { queue: queue.id.0, vhost: queue.vhost.to_string(), content })
     }
@@ -115,6 +121,7 @@ impl Item {
 impl QueueItem {
     /// Returns the definition of the queue, with default settings.
     pub(super) fn definition(&self, id: QueueId, vhost: &str, node: NodeId) -> QueueDefinition {
+        let (arguments, declarer) = decode_arguments(&self.arguments);
         QueueDefinition {
             id: Uuid(id),
             vhost: vhost.into(),
@@ -124,7 +131,8 @@ impl QueueItem {
             is_auto_delete: self.is_auto_delete,
             is_delay_queue: false,
             rule: None,
-            arguments: Table::decode(&self.arguments).unwrap_or_default(),
+            declarer,
+            arguments,
             storage: QueueStorage::Temporary { node, shard: ShardId(self.shard), owner: self.owner },
             settings: QueueSettings::default(),
         }
@@ -145,4 +153,22 @@ impl BindingItem {
             arguments: Table::decode(&self.arguments).unwrap_or_default(),
         }
     }
+}
+
+fn encode_arguments(queue: &QueueDefinition) -> Vec<u8> {
+    let mut arguments = queue.arguments.clone();
+    arguments.0.retain(|(name, _)| name != DECLARER);
+    if let Some(archive) = queue.declarer.as_deref().and_then(Authority::to_archive) {
+        arguments.0.push((DECLARER.into(), Value::Bytes(archive)));
+    }
+    arguments.to_bytes()
+}
+
+fn decode_arguments(encoded: &[u8]) -> (Table, Option<Arc<Authority>>) {
+    let mut arguments = Table::decode(encoded).unwrap_or_default();
+    let declarer = match arguments.0.pop_if(|entry| entry.0 == DECLARER) {
+        Some((_, Value::Bytes(archive))) => Authority::from_archive(&archive).map(Arc::new),
+        _ => None,
+    };
+    (arguments, declarer)
 }

@@ -16,6 +16,7 @@ mod action;
 pub mod audit;
 mod decision;
 mod evaluator;
+pub mod forwards;
 mod grants;
 mod kafka;
 mod mqtt;

@@ -199,6 +199,7 @@ impl Definitions {
                 is_durable: record.is_durable,
                 is_auto_delete: false,
                 is_delay_queue: true,
+                declarer: None,
                 rule: None,
                 arguments: Table::default(),
                 storage: QueueStorage::Topic(Uuid(topic)),
@@ -254,6 +255,7 @@ impl Definitions {
             is_durable: record.is_durable,
             is_auto_delete: record.is_auto_delete,
             is_delay_queue: false,
+            declarer: None,
             rule: None,
             storage: if record.owns_topic { QueueStorage::Topic(topic) } else { QueueStorage::Source(topic) },
             settings: QueueSettings::of_valid(vhost, &name, kind, &arguments),
@@ -489,7 +491,7 @@ impl Binding {
         }
     }
 
-    pub(super) fn from_record(record: &BindingRecord) -> Applied<Self> {
+    pub(crate) fn from_record(record: &BindingRecord) -> Applied<Self> {
         let name = record.destination.as_str().into();
         Ok(Self {
             source: record.source.as_str().into(),

@@ -6,6 +6,7 @@ use broker_config::ids::{NodeId, ShardId};
 use wire::amqp::Table;
 use wire::kafka::{Str, Uuid};
 
+use crate::records::access::Authority;
 use crate::records::rule::Rule;
 
 /// The prefix of the share groups that hold the state of AMQP queues. Kafka clients cannot use these groups.
@@ -65,6 +66,8 @@ pub struct QueueDefinition {
     pub is_delay_queue: bool,
     /// The rule whose internal queue this is.
     pub rule: Option<Arc<Rule>>,
+    /// The owner of the dead-letter arguments of a temporary queue. The image has the owners of stored queues.
+    pub declarer: Option<Arc<Authority>>,
     /// The arguments, as declared.
     pub arguments: Table,
     /// Where the messages are.

@@ -124,6 +124,7 @@ impl Rule {
             is_durable: true,
             is_auto_delete: false,
             is_delay_queue: false,
+            declarer: None,
             rule: Some(Arc::clone(self)),
             arguments: Table::default(),
             storage: QueueStorage::Source(Uuid(self.topic_id)),

@@ -14,6 +14,9 @@ use broker_config::share_config::check_dead_letter_topic;
 use broker_controller::command::Mode;
 use broker_controller::commands::create_topic::CreateTopic;
 use broker_coordinator::producer_ids;
+use broker_metadata::access::forwards::Owner;
+use broker_metadata::records::access::ForwardId;
+use broker_metadata::view::Access;
 use broker_metrics::discards::Reason;
 use broker_queue::{DeadLetter, DeadReason, DiscardCause, Transfer};
 use broker_shard::PartitionId;
@@ -33,6 +36,7 @@ use super::journal::now_ms;
 use super::reader::Reader;
 use super::transfer;
 use crate::context::Context;
+use crate::forwards::Pause;
 use crate::limits::TRANSFER_RECORDS_MAX;
 
 /// The maximum number of records of a batch that are held in decoded form.
@@ -63,6 +67,10 @@ enum TransferError {
     Append(ErrorCode),
     #[error("the disk of the dead-letter topic is full or has failed")]
     Disk,
+    #[error("the owner of the forward lacks a permission; see `corelane forward list`")]
+    Paused(Option<Box<Pause>>),
+    #[error("the dead-letter topic has just changed")]
+    Reconfigured,
     #[error("the queue has closed")]
     Closed,
 }
@@ -74,6 +82,12 @@ pub(super) async fn transfer_all(context: Rc<Context>, queue: Rc<Queue>) {
         result = transfer_once(&context, &queue).await;
         reactor::yield_if_needed().await;
     }
+    queue.dead_letter_pause.set(match &result {
+        Err(TransferError::Paused(Some(pause))) => {
+            Some(context.paused_forwards.report(&context.shard, pause))
+        }
+        _ => None,
+    });
     let error = result.err().filter(|_| queue.check_open().is_ok()).map(|error| error.to_string());
     if let Some(cause) = error.as_ref().filter(|_| *queue.dead_letter_error.borrow() != error)
         && context.shard.log_limiter.allows()
@@ -89,6 +103,9 @@ pub(super) async fn transfer_all(context: Rc<Context>, queue: Rc<Queue>) {
 async fn transfer_once(context: &Rc<Context>, queue: &Queue) -> Result<(), TransferError> {
     queue.check_open().map_err(|_| TransferError::Closed)?;
     let topic = queue.config().dead_letter_topic.clone();
+    if let Some(topic) = &topic {
+        check_owner(context, queue, topic)?;
+    }
     let resumed = queue.machine.borrow().transfer().cloned();
     let (transfer, batch) = match (resumed, &topic) {
         (Some(mut transfer), _) => {
@@ -122,6 +139,24 @@ async fn transfer_once(context: &Rc<Context>, queue: &Queue) -> Result<(), Trans
         return Ok(());
     }
     Err(if code == ErrorCode::KafkaStorageError { TransferError::Disk } else { TransferError::Append(code) })
+}
+
+/// Checks that the user who has named the dead-letter topic may write to it, and may read the queue's topic. The error
+/// has a [`Pause`] in the second case, because the metadata does not show which topics a group consumes.
+fn check_owner(context: &Context, queue: &Queue, target: &str) -> Result<(), TransferError> {
+    let (image, forward) = (context.shard.image(), ForwardId::Group(queue.group.to_string()));
+    // The queue's configuration can be older than the image, in which the forward may no longer exist.
+    if image.forward_ends(&forward).1.name != target {
+        return Err(TransferError::Reconfigured);
+    }
+    let Some(authority) = image.forward_owner(&forward) else { return Ok(()) };
+    let owner = Owner::new(&image, &context.config.administrators, &forward, authority)
+        .and_then(|owner| owner.check_topic(Access::Write, target).map(|()| owner))
+        .map_err(|_| TransferError::Paused(None))?;
+    let source = image.topic_by_id(&queue.partition.id.topic).ok_or(TransferError::Closed)?;
+    owner
+        .check_topic(Access::Read, &source.name)
+        .map_err(|denial| TransferError::Paused(Some(Box::new(Pause { forward: forward.clone(), denial }))))
 }
 
 /// Chooses the records of the next transfer, builds its batch and commits it.

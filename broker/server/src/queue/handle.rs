@@ -22,6 +22,7 @@ use super::metrics::Meter;
 use super::reader::Reader;
 use super::warnings::Warnings;
 use crate::context::Context;
+use crate::forwards::ReportedPause;
 
 /// The memory below which a queue may grow even if all queues together are at their limit.
 const SMALL_QUEUE_BYTES: usize = 16 << 10;
@@ -58,6 +59,8 @@ pub struct Queue {
     /// The start offset and the timestamp of its record, when they were last read.
     oldest: Cell<(i64, i64)>,
     pub(super) dead_letter_error: RefCell<Option<String>>,
+    /// Set while dead letters wait because their owner may not read the queue's topic.
+    pub(super) dead_letter_pause: Cell<Option<Rc<ReportedPause>>>,
     /// The monotonic times before which no further dead-letter task and expiry task start.
     pub(super) next_transfer_ms: Cell<i64>,
     pub(super) next_expiry_ms: Cell<i64>,
@@ -104,6 +107,7 @@ impl Queue {
             last_inspection: Cell::new(None),
             oldest: Cell::new((-1, 0)),
             dead_letter_error: RefCell::default(),
+            dead_letter_pause: Cell::default(),
             next_transfer_ms: Cell::new(0),
             next_expiry_ms: Cell::new(0),
             last_producer: Cell::new(None),

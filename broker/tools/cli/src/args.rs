@@ -5,6 +5,7 @@ pub mod amqp;
 pub mod backup;
 pub mod compat;
 pub mod disks;
+pub mod forwards;
 pub mod functions;
 pub mod groups;
 pub mod half;
@@ -111,6 +112,8 @@ pub enum Command {
     Config(CommandGroup<settings::ConfigCommand>),
     /// Manage quotas for users and clients
     Quota(CommandGroup<settings::QuotaCommand>),
+    /// List and transfer the views, dead-letter routes and rules that run on behalf of users
+    Forward(CommandGroup<forwards::ForwardCommand>),
     /// Manage the namespaces of tenants, with their roles and quotas
     Namespace(CommandGroup<namespaces::NamespaceCommand>),
     /// Show, check and adopt the bucket of tiered storage
@@ -225,6 +228,7 @@ impl Command {
             | Self::Config(CommandGroup { server, .. })
             | Self::Quota(CommandGroup { server, .. })
             | Self::Link(CommandGroup { server, .. })
+            | Self::Forward(CommandGroup { server, .. })
             | Self::Namespace(CommandGroup { server, .. })
             | Self::Remote(CommandGroup { server, .. })
             | Self::Connection(CommandGroup { server, .. })

@@ -11,6 +11,7 @@ pub(crate) mod debug;
 mod decision;
 pub(crate) mod discards;
 pub(crate) mod disks;
+pub(crate) mod forward;
 pub(crate) mod function;
 pub(crate) mod group;
 pub(crate) mod half;

@@ -92,6 +92,7 @@ fn is_allowed_in_console(command: &Command) -> bool {
         | C::Quota(_)
         | C::Link(_)
         | C::Mqtt(_)
+        | C::Forward(_)
         | C::Namespace(_)
         | C::Remote(_)
         | C::Connection(_)

@@ -89,6 +89,7 @@ fn execute(command: &Command) -> Result<(), CliError> {
         Command::Config(args) => config::run(&args.verb),
         Command::Link(args) => link::run(&args.verb),
         Command::Quota(args) => quota::run(&args.verb),
+        Command::Forward(args) => commands::forward::run(&args.verb),
         Command::Namespace(args) => namespace::run(&args.verb),
         Command::Remote(args) => remote::run(&args.verb),
         Command::Connection(_) => connection::list(),

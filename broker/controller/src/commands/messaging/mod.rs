@@ -11,17 +11,18 @@ pub(super) mod users;
 mod vhosts;
 
 use broker_metadata::image::MetadataImage;
-use broker_metadata::messaging::arguments::check_name;
+use broker_metadata::messaging::arguments::{ALTERNATE_EXCHANGE, check_name};
 use broker_metadata::messaging::bindings::Binding;
 use broker_metadata::messaging::declaration::{ExchangeDeclaration, QueueDeclaration};
 use broker_metadata::messaging::policy::Policy;
-use broker_metadata::messaging::rule::{Authority, Rule};
+use broker_metadata::messaging::rule::Rule;
 use broker_metadata::messaging::topic_permissions::TopicPermissions;
 use broker_metadata::messaging::vhost::{Vhost, VhostAttributes};
 use broker_metadata::records::Record;
+use broker_metadata::records::access::ForwardId;
 use broker_metadata::records::messaging::MessagingRecord;
 use wire::amqp::{Exception, ReplyCode};
-use wire::kafka::{Str, Uuid};
+use wire::kafka::{ErrorCode, Str, Uuid};
 
 use crate::command::{Command, CommandContext, CommandError, Decision, DecisionResult};
 pub(crate) use routing::transient_removals;
@@ -71,8 +72,6 @@ pub enum VhostChange {
     /// Creates a rule unless an equivalent one exists. The controller sets both of its IDs, and limits
     /// `partitions_from_end` to the partitions that exist.
     CreateRule(Box<Rule>),
-    /// Gives the rule with this name another owner.
-    TransferRule(Str, Authority),
     /// Deletes the rule with this name if it exists.
     DeleteRule(Str),
     /// Creates or replaces a policy.
@@ -131,7 +130,20 @@ impl ChangeDefinitions {
     fn plan(&self, context: &mut CommandContext<'_>) -> Planned {
         match self {
             Self::PutVhost(name, attributes) => vhosts::put(context.image, name, attributes),
-            Self::InVhost(name, change) => change.plan(context, find_vhost(context.image, name)?),
+            Self::InVhost(name, change) => {
+                let (mut records, effect) = change.plan(context, find_vhost(context.image, name)?)?;
+                if let Some(forward) = change.forward(name) {
+                    super::forwards::claim(context, forward, &mut records).map_err(|error| {
+                        match error.code {
+                            ErrorCode::TopicAuthorizationFailed => {
+                                ReplyCode::AccessRefused.because(error.message).into()
+                            }
+                            _ => Rejection::Failed(error),
+                        }
+                    })?;
+                }
+                Ok((records, effect))
+            }
             Self::PutUser(name, password, tags) => users::put(context, name, password, tags),
             Self::DeleteUser(name) => users::delete(context.image, name),
             Self::SetGlobalParameter(name, value) => global_parameters::set(context, name, value.as_deref()),
@@ -145,6 +157,21 @@ impl ChangeDefinitions {
 }
 
 impl VhostChange {
+    /// Returns the forward that the change defines. A rule names its owner itself.
+    fn forward(&self, vhost: &str) -> Option<ForwardId> {
+        match self {
+            Self::DeclareExchange(it)
+                if it.is_delayed() || it.arguments.get(ALTERNATE_EXCHANGE).is_some() =>
+            {
+                Some(ForwardId::Exchange { vhost: vhost.to_owned(), name: it.name.to_string() })
+            }
+            Self::DeclareQueue(queue) => ForwardId::of_arguments(vhost, &queue.name, &queue.arguments),
+            Self::Bind(binding) => ForwardId::of_binding(vhost, binding),
+            Self::PutPolicy(policy) => ForwardId::of_policy(vhost, policy),
+            _ => None,
+        }
+    }
+
     fn plan(&self, context: &mut CommandContext<'_>, vhost: &Vhost) -> Planned {
         match self {
             Self::Delete if context.image.namespace(&vhost.name).is_some() => {
@@ -170,7 +197,6 @@ impl VhostChange {
                 Ok((Vec::from_iter(vhost.bindings.contains(binding).then(removal)), Effect::Done))
             }
             Self::CreateRule(rule) => rules::create(context, vhost, rule),
-            Self::TransferRule(name, owner) => rules::transfer(vhost, name, owner),
             Self::DeleteRule(name) => {
                 Ok((Vec::from_iter(rules::removal(vhost, name).map(Record::from)), Effect::Done))
             }

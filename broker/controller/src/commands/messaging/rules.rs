@@ -1,4 +1,4 @@
-//! Creates, transfers and deletes [rules](broker_metadata::messaging::rule). The sender checks the owner's permissions.
+//! Creates and deletes [rules](broker_metadata::messaging::rule). The sender checks the owner's permissions.
 
 use broker_metadata::image::{MetadataImage, Topic};
 use broker_metadata::messaging::arguments::{check_name, precondition_failed};
@@ -58,14 +58,6 @@ pub(super) fn create(context: &CommandContext<'_>, vhost: &Vhost, wanted: &Rule)
         *partitions_from_end = (topic.partitions.len() as u32).min(*partitions_from_end);
     }
     Ok((vec![rule.to_record().into()], Effect::Created))
-}
-
-pub(super) fn transfer(vhost: &Vhost, name: &str, owner: &Authority) -> Planned {
-    check_owner(owner)?;
-    let missing = || ReplyCode::NotFound.because(format!("no rule '{name}' in vhost '{}'", vhost.name));
-    let current = vhost.rules.get(name).ok_or_else(missing)?;
-    let wanted = Rule { owner: owner.clone(), ..Rule::clone(current) };
-    Ok(super::put(Some(&current.to_record()), wanted.to_record()))
 }
 
 /// Returns the record that deletes a rule, if it exists.

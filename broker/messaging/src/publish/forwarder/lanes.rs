@@ -181,6 +181,10 @@ impl Lanes {
         self.messages.get(offset).is_some_and(|progress| progress.is_stored)
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_target.is_empty()
+    }
+
     pub(super) fn is_routing(&self) -> bool {
         self.by_target.contains_key(&Target::Exchange)
     }

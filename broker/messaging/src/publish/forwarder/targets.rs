@@ -1,5 +1,6 @@
 //! Finds the targets of a forwarded message, and sends it to one of them.
 
+use std::rc::Rc;
 use std::sync::Arc;
 
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
@@ -16,11 +17,11 @@ use wire::kafka::Str;
 use super::lanes::Target;
 use crate::dead_letter::Cycle;
 use crate::publish::routing::{Found, Router};
-use crate::publish::rules;
 use crate::publish::sender::{Destinations, Sender};
+use crate::topology::forwards::{Decision, Held};
 use crate::{Message, Topology};
 
-/// The user whose Kafka ACLs decide whether a forwarded message may be appended to the topic of an `x-source`.
+/// The user whose Kafka ACLs decide whether an unowned forward may append to the topic of an `x-source`.
 const FORWARDING_USER: &str = "__amqp";
 
 /// The result of routing a forwarded message.
@@ -32,6 +33,8 @@ pub(super) struct Routing {
     cycles: u64,
     /// The queues that were left out because [`authorize`] has failed.
     denied: Vec<Str>,
+    /// A paused forward on the route. The targets are then incomplete, and the message must wait.
+    pub(super) paused: Option<Rc<Held>>,
 }
 
 impl Routing {
@@ -44,7 +47,7 @@ impl Routing {
         let router = Router::new(topology, vhost, message);
         let found = vhost.exchanges.get(name).map(|exchange| router.route(exchange)).unwrap_or_default();
         let cycle = (!source.is_delay_queue).then(|| Cycle::of(message));
-        let mut routing = Self::default();
+        let mut routing = Self { paused: found.paused, ..Self::default() };
         let mut topics_of_rules = Vec::new();
         for queue in found.rules.iter().chain(found.queues.values()) {
             if topics_of_rules.contains(&queue.storage) {
@@ -55,7 +58,7 @@ impl Routing {
             } else if queue.rule.is_some() {
                 topics_of_rules.push(queue.storage);
                 routing.targets.push(Target::Queue(queue.id));
-            } else if authorize(topology, queue).is_err() {
+            } else if authorize(topology, source, queue).is_err() {
                 routing.denied.push(queue.name.clone());
             } else if let QueueStorage::Source(topic) = queue.storage {
                 routing.targets.extend(topology.image.topic_by_id(&topic).map(|_| Target::Topic(topic)));
@@ -69,7 +72,7 @@ impl Routing {
         routing.targets.sort_unstable();
         routing.targets.dedup();
         if routing.targets.is_empty() && settings.dead_letters_at_least_once {
-            routing = Self::default();
+            routing = Self { paused: routing.paused, ..Self::default() };
             routing.targets.push(Target::Nowhere);
         }
         routing
@@ -104,6 +107,11 @@ impl Target {
         }
     }
 
+    /// Checks that messages of `source` may be sent to the target.
+    pub(super) fn check_owners(self, topology: &Topology, source: &QueueDefinition) -> Decision {
+        topology.check_forwarding(source, self.queue(topology).map(Arc::as_ref))
+    }
+
     /// Returns whether messages can be sent to the target.
     pub(super) fn exists(self, topology: &Topology) -> bool {
         matches!(self, Self::Mqtt | Self::Reply) || self.queue(topology).is_some()
@@ -116,12 +124,6 @@ pub(super) fn send(sender: &Sender, source: &QueueDefinition, target: Target, mu
     let Some(vhost) = topology.vhost(&source.vhost).filter(|_| target.exists(&topology)) else {
         return false;
     };
-    if let Target::Queue(id) = target
-        && rules::pause_reason(&sender.messaging, id).is_some()
-    {
-        sender.fail_next();
-        return true;
-    }
     let found = Found {
         queues: target.queue(&topology).map(|queue| (queue.id, queue)).into_iter().collect(),
         has_reply_address: target == Target::Reply,
@@ -143,14 +145,20 @@ pub(super) fn count_discards(context: &Context, queue: &QueueDefinition, reason:
     context.shard.discards.count(reason, resource, messages);
 }
 
-/// Checks that forwarded messages may enter a queue. Without this, any client could write to the topic of an
-/// `x-source` by way of a dead-letter exchange or a delay.
+/// Checks that the messages of `source` may enter a queue, unless they have an owner. Without this, any client could
+/// write to the topic of an `x-source` by way of a dead-letter exchange or a delay.
 ///
 /// Without an authorizer, only the topic of another queue is protected, by the permissions on that queue.
-pub(in crate::publish) fn authorize(topology: &Topology, queue: &QueueDefinition) -> Result<(), Exception> {
+pub(in crate::publish) fn authorize(
+    topology: &Topology,
+    source: &QueueDefinition,
+    queue: &QueueDefinition,
+) -> Result<(), Exception> {
     let (QueueStorage::Source(id), image) = (queue.storage, &topology.image) else { return Ok(()) };
     let Some(topic) = image.topic_by_id(&id) else { return Ok(()) };
-    let is_allowed = if image.acls().are_enforced() {
+    let is_allowed = if topology.has_forwarding_owner(source) {
+        true
+    } else if image.acls().are_enforced() {
         let session = Session { principal: Principal::User(FORWARDING_USER.into()), ..Session::INTERNAL };
         image.view_for(&session).unaudited().authorize_topic(&topic.name, Operation::Write).is_ok()
     } else {

@@ -3,7 +3,7 @@
 //! It makes *passes* over the offsets that the lane has at their start, and sends them in *rounds*. After a failure, a
 //! round has a single message, so a stalled lane takes almost no memory or reads, however long it is.
 
-use std::cell::{RefCell, RefMut};
+use std::cell::{Cell, RefCell, RefMut};
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -12,6 +12,7 @@ use std::time::Duration;
 use broker_ledger::Budget;
 use broker_metadata::messaging::queue::Overflow;
 use broker_metrics::discards::Reason;
+use broker_server::forwards::ReportedPause;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::{Priority, SchedulingGroup};
 
@@ -24,6 +25,7 @@ use crate::limits::{
 };
 use crate::publish::confirms::{ConfirmSink, Outcome};
 use crate::publish::sender::Sender;
+use crate::topology::forwards::Held;
 use crate::{Message, Messaging};
 
 struct Worker {
@@ -33,6 +35,8 @@ struct Worker {
     /// The size from which a round takes no further message. It doubles with each success.
     window_bytes: usize,
     backoff: Duration,
+    /// Set while an owner may not write to the target.
+    pause: Cell<Option<Rc<ReportedPause>>>,
 }
 
 /// The messages that were sent together.
@@ -40,8 +44,8 @@ struct Worker {
 struct Round {
     offsets: Vec<i64>,
     body_bytes: u64,
-    /// Whether the round has ended because the source could not be read.
-    has_read_failed: bool,
+    /// Whether the round has ended because the source could not be read, or a forward is paused.
+    is_interrupted: bool,
 }
 
 /// One flag for each message of a round, which is set if the message was stored.
@@ -62,6 +66,7 @@ fn start_lanes(messaging: &Rc<Messaging>, source: &Rc<dyn Source>) {
             target,
             window_bytes: FORWARD_WINDOW_BYTES_INITIAL,
             backoff: PUBLISH_BACKOFF_MIN,
+            pause: Cell::default(),
         };
         reactor::spawn_in_group(SchedulingGroup::SYSTEM, Priority::Latency, "amqp-forward", worker.run())
             .detach();
@@ -71,6 +76,9 @@ fn start_lanes(messaging: &Rc<Messaging>, source: &Rc<dyn Source>) {
 impl Worker {
     async fn run(mut self) {
         while self.pass().await {}
+        if self.lanes().is_empty() {
+            self.source.forwarding().has_paused.set(false);
+        }
         self.charge_memory();
         self.source.forwarding().changed.notify_all();
     }
@@ -131,7 +139,7 @@ impl Worker {
         }
         self.charge_memory();
         let Some(offset) = first_failed else {
-            return if round.has_read_failed { Err(Outcome::Failed) } else { Ok(()) };
+            return if round.is_interrupted { Err(Outcome::Failed) } else { Ok(()) };
         };
         rest.start = offset;
         let Some(mut outcome) = sender.confirms.first_failure.get().filter(|_| exists) else { return Ok(()) };
@@ -165,8 +173,8 @@ impl Worker {
             if round.offsets.is_empty() {
                 sender.ready().await;
             }
-            let Ok(read) = self.source.read(offset).await else {
-                round.has_read_failed = true;
+            let Some(read) = self.source.read(offset).await.ok().filter(|_| !self.is_outdated()) else {
+                round.is_interrupted = true;
                 break;
             };
             if !sender.is_ready() {
@@ -178,9 +186,11 @@ impl Worker {
                 continue;
             };
             let (message_bytes, body_bytes) = (message.bytes(), message.body.len() as u64);
-            if self.check_route(offset, &message)
-                && targets::send(sender, &self.source.definition(), self.target, message)
-            {
+            let Ok(belongs) = self.admit(offset, &message) else {
+                (rest.start, round.is_interrupted) = (offset, true);
+                break;
+            };
+            if belongs && targets::send(sender, &self.source.definition(), self.target, message) {
                 round.offsets.push(offset);
                 round.body_bytes += body_bytes;
                 bytes += message_bytes;
@@ -189,15 +199,42 @@ impl Worker {
         round
     }
 
+    /// Returns whether the source has paused, and does not have its current definition yet. The owner that is recorded
+    /// for the new definition must not release messages on the old route.
+    fn is_outdated(&self) -> bool {
+        self.source.forwarding().has_paused_backlog() && {
+            let queue = self.source.definition();
+            self.messaging.topology().queue_by_id(&queue.id).is_none_or(|it| it.settings != queue.settings)
+        }
+    }
+
+    /// Returns whether to send a message to the target. If a forward is paused, it stalls the lane and fails.
+    fn admit(&self, offset: i64, message: &Message) -> Result<bool, Rc<Held>> {
+        let admitted = self.check_route(offset, message).and_then(|belongs| {
+            if belongs {
+                self.target.check_owners(&self.messaging.topology(), &self.source.definition())?;
+            }
+            Ok(belongs)
+        });
+        let (context, held) = (&self.messaging.context, admitted.as_ref().err());
+        let local = held.filter(|held| held.is_for_target);
+        self.pause.set(local.map(|held| context.paused_forwards.report(&context.shard, &held.pause)));
+        if held.is_some() {
+            self.source.forwarding().has_paused.set(true);
+            self.stall();
+        }
+        admitted
+    }
+
     /// Returns whether a message still belongs in this lane. If not, moves it to its current targets or discards it.
     /// Waiting messages thus follow changes to bindings and policies.
-    fn check_route(&self, offset: i64, message: &Message) -> bool {
+    fn check_route(&self, offset: i64, message: &Message) -> Result<bool, Rc<Held>> {
         let (topology, queue) = (self.messaging.topology(), self.source.definition());
         if !self.lanes().contains(self.target, offset) {
-            return false;
+            return Ok(false);
         }
         if self.target.queue(&topology).is_some() && !self.lanes().is_stalled(self.target) {
-            return true;
+            return Ok(true);
         }
         // Messages with different sizes cannot share a range, so sizes are kept only for a limit.
         let body_bytes = queue.settings.bytes_max.map_or(0, |_| message.body.len() as u32);
@@ -207,12 +244,17 @@ impl Worker {
                 self.lanes().remove(self.target, offset, false);
                 self.lanes().resume(offset, &remaining, body_bytes);
                 start_lanes(&self.messaging, &self.source);
-                return false;
+                return Ok(false);
             }
         }
         let routing = Routing::of(&topology, &queue, message);
-        if routing.targets.contains(&self.target) {
-            return true;
+        if routing.targets.contains(&self.target)
+            && !(self.target == Target::Nowhere && routing.paused.is_some())
+        {
+            return Ok(true);
+        }
+        if let Some(held) = routing.paused {
+            return Err(held);
         }
         if self.lanes().is_stored(offset) {
             self.discard(offset, Reason::Deleted);
@@ -227,7 +269,7 @@ impl Worker {
         } else {
             count_discards(&self.messaging.context, &queue, Reason::Deleted, 1);
         }
-        false
+        Ok(false)
     }
 
     /// Discards the oldest messages of a lane that has just failed, as far as the limits of its queues require.
@@ -255,6 +297,7 @@ impl Worker {
         let (queue, ready) = (self.source.definition(), self.source.ready());
         let (settings, waiting) = (&queue.settings, self.lanes().load(self.target));
         settings.overflow == Overflow::DropHead
+            && !self.source.forwarding().has_paused_backlog()
             && (settings.length_max.is_some_and(|max| ready.messages + waiting.messages > max)
                 || settings.bytes_max.is_some_and(|max| ready.body_bytes + waiting.body_bytes > max))
     }

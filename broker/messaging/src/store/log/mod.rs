@@ -234,6 +234,10 @@ impl Store for LogStore {
         Box::pin(self.peek_messages(count))
     }
 
+    fn has_paused_backlog(&self) -> bool {
+        self.forwarding.has_paused_backlog()
+    }
+
     fn depth(&self) -> Depth {
         let (ready, depth) = (self.ready_messages(), self.share.machine().depth(0));
         Depth {

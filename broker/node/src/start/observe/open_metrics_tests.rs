@@ -16,6 +16,7 @@ fn all_metrics() -> Vec<Metric> {
     [
         declared(AmqpSnapshot::METRICS),
         declared(StompSnapshot::METRICS),
+        declared(ForwardSnapshot::METRICS),
         declared(MqttSnapshot::METRICS),
         declared(LinkSnapshot::METRICS),
         broker_controller::admin::core_metrics(),

@@ -2,6 +2,8 @@
 //!
 //! Each module serves the operations `feature/*` of one feature, and authorizes them itself.
 
+mod forwards;
+
 use std::rc::{Rc, Weak};
 
 use broker_controller::command::CommandError;
@@ -24,6 +26,11 @@ pub(crate) fn register(messaging: &Rc<Messaging>) {
         let feature = Handlers { messaging: Rc::downgrade(messaging), serve, serve_peer };
         messaging.context.operations.register(name, Rc::new(feature));
     };
+    add(
+        "forwards",
+        |call| forwards::serve(call).boxed_local(),
+        Some(|call| async move { Ok(forwards::local_pauses(&call)) }.boxed_local()),
+    );
 }
 
 /// One invocation of an operation.

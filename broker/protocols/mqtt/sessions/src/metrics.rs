@@ -99,9 +99,6 @@ reactor::metrics! {
         fenced_by_queues: u64 = mqtt.fenced_by_queues => Mqtt Summed "corelane_mqtt_fenced_queue_messages_total"
             "late copies that queues or Kafka topics refused because their connection had been replaced"
             "";
-        rules_paused: usize = mqtt.rules.paused_count() => Mqtt Summed "corelane_mqtt_rules_paused"
-            "rules of the whole cluster whose owner lacks a permission"
-            "above 0: `corelane mqtt rule list` names the permission";
         rule_stalls: usize = mqtt.rules.stalled_count() => Mqtt Summed "corelane_mqtt_rule_stalled_partitions"
             "partitions whose next record a rule has been unable to pass to MQTT for 5 seconds"
             "above 0: check `corelane status`, disks and namespace quotas";

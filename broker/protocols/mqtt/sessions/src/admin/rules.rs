@@ -5,11 +5,15 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use broker_controller::command::CommandError;
+use broker_controller::commands::forwards::TransferForwards;
 use broker_controller::commands::messaging::{VhostChange, find_vhost};
-use broker_messaging::auth::{self, User};
+use broker_messaging::auth::User;
 use broker_messaging::publish::rules::{self, Progress};
 use broker_messaging::{Messaging, host};
+use broker_metadata::access::forwards::Owner;
 use broker_metadata::messaging::rule::{Authority, Direction, Rule};
+use broker_metadata::records::access::ForwardId;
+use broker_metadata::session::Principal;
 use broker_server::operations::{self, Feature, Reply, Request, invalid};
 use futures_util::future::LocalBoxFuture;
 use reactor::resource::ClientKey;
@@ -43,11 +47,10 @@ impl Feature for RuleAdmin {
                     create(&messaging, &request, Direction::ToMqtt { partitions_from_end }).await
                 }
                 "transfer" => {
-                    let mut rule = Arc::unwrap_or_clone(find(&messaging, &request)?);
-                    rule.owner = owner_in(&messaging, &request)?;
-                    check_owner(&messaging, &rule)?;
-                    commit(&messaging, &request, VhostChange::TransferRule(rule.name.into(), rule.owner))
-                        .await
+                    let forwards = vec![ForwardId::of_rule(&*find(&messaging, &request)?)];
+                    let to = request.body["owner"].as_str().map(str::to_owned);
+                    request.propose(TransferForwards { forwards, to }).await?;
+                    Ok(json!({ "created": false }))
                 }
                 "delete" => {
                     let name = find(&messaging, &request)?.name.as_str().into();
@@ -170,16 +173,17 @@ fn find(messaging: &Messaging, request: &Request) -> Result<Arc<Rule>, CommandEr
 }
 
 fn owner_in(messaging: &Messaging, request: &Request) -> Result<Authority, CommandError> {
-    auth::authority_of(messaging, &request.session, request.body["owner"].as_str())
-        .ok_or_else(|| invalid("The rule needs an owner."))
+    let (context, user) = (&messaging.context, request.body["owner"].as_str());
+    let owner = Authority::of(&context.shard.image(), &context.config, &request.session, user);
+    Principal::from_user_name(&owner.user).map_err(|_| invalid("The rule needs an owner."))?;
+    Ok(owner)
 }
 
 fn check_owner(messaging: &Messaging, rule: &Rule) -> Result<(), CommandError> {
-    rules::authorize(messaging, rule).map_err(|denial| {
-        CommandError::new(
-            ErrorCode::PolicyViolation,
-            format!("The owner lacks a permission: {}.", denial.reason),
-        )
+    let (image, forward) = (messaging.context.shard.image(), ForwardId::of_rule(rule));
+    let owner = Owner::new(&image, &messaging.context.config.administrators, &forward, &rule.owner);
+    owner.and_then(|owner| owner.check_rule(rule)).map_err(|denial| {
+        CommandError::new(ErrorCode::PolicyViolation, format!("The owner lacks a permission: {denial}."))
     })
 }
 

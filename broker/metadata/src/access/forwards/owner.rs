@@ -1,0 +1,86 @@
+//! Records who sets up a forward, and later checks permissions as that user.
+
+use broker_config::BrokerConfig;
+use broker_config::amqp::{Administrators, GUEST};
+use broker_config::listener::Service;
+
+use crate::access::{Action, Actor, Denial, Role, VhostAction};
+use crate::image::MetadataImage;
+use crate::records::access::{Authority, ForwardId};
+use crate::records::acl::{Access, CLUSTER, Resource};
+use crate::session::Session;
+
+/// The owner of a forward, with the privileges that it has in one image. Each check fails with the first permission
+/// that the owner lacks.
+#[derive(Debug, Clone)]
+pub struct Owner<'a> {
+    pub(super) image: &'a MetadataImage,
+    pub(super) admins: &'a Administrators,
+    pub(super) forward: &'a ForwardId,
+    session: Session,
+    is_superuser: bool,
+}
+
+impl Authority {
+    /// Returns the identity to record for a forward that the client of `session` sets up for `user`, or for itself.
+    pub fn of(image: &MetadataImage, config: &BrokerConfig, session: &Session, user: Option<&str>) -> Self {
+        let caller = session.principal.user();
+        let Some(user) = user.or(caller) else { return Self::default() };
+        let has_password = image.has_password(user);
+        // Without an authorizer every user has `Alter`, but only Kafka clients can use it.
+        let is_kafka = config
+            .listeners
+            .get(session.listener.0)
+            .is_some_and(|it| it.protocol.service() == Service::Kafka);
+        let is_guest =
+            user == GUEST && !has_password && config.administrators.guest_disabled_reason.is_none();
+        Self {
+            user: user.to_owned(),
+            host: session.address.ip().to_canonical().to_string(),
+            acts_as_operator: is_guest || (is_kafka && caller == Some(user)),
+            has_password,
+        }
+    }
+}
+
+impl<'a> Owner<'a> {
+    /// Looks up the privileges of a user for one forward.
+    ///
+    /// # Errors
+    /// Fails if the user is deleted or disabled, or has no access to the virtual host of the forward.
+    pub fn new(
+        image: &'a MetadataImage,
+        admins: &'a Administrators,
+        forward: &'a ForwardId,
+        authority: &Authority,
+    ) -> Result<Self, Denial> {
+        let name = authority.user.as_str();
+        if authority.has_password && !image.has_password(name) {
+            return Err(Denial {
+                missing: Action::Login.to_string(),
+                rule: format!("user '{name}' is deleted"),
+            });
+        }
+        let session = authority.session();
+        let allows = |action| image.allows(Actor::of(&session), action);
+        // The tag lets its holder import any definitions, which do not include rules.
+        let is_superuser = admins.names.contains(name)
+            || (authority.acts_as_operator
+                && allows(Action::Kafka(Access::Alter, Resource::Cluster, CLUSTER)))
+            || (!matches!(forward, ForwardId::Rule { .. }) && allows(Action::Manage(Role::Administrator)));
+        let owner = Self { image, admins, forward, session, is_superuser };
+        owner.check(Action::Login)?;
+        owner.check_in_vhost(VhostAction::Open)?;
+        Ok(owner)
+    }
+
+    /// Checks an action in the virtual host of the forward, if it has one.
+    pub fn check_in_vhost(&self, action: VhostAction<'_>) -> Result<(), Denial> {
+        self.forward.vhost().map_or(Ok(()), |vhost| self.check(Action::InVhost(vhost, action)))
+    }
+
+    pub(super) fn check(&self, action: Action<'_>) -> Result<(), Denial> {
+        self.image
+            .check(Actor { session: &self.session, is_superuser: self.is_superuser, client_id: None }, action)
+    }
+}

@@ -1,0 +1,70 @@
+//! Tracks the pauses of forwards that the metadata does not show, because they depend on the topic or the route of a
+//! waiting message (decision 0107).
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::{Rc, Weak};
+
+use broker_metadata::access::Denial;
+use broker_metadata::records::access::ForwardId;
+use broker_shard::shard::Shard;
+use tracing::warn;
+
+/// A forward whose owner lacks a permission.
+#[derive(Debug, Clone)]
+pub struct Pause {
+    /// The forward.
+    pub forward: ForwardId,
+    /// The missing permission.
+    pub denial: Denial,
+}
+
+/// The pauses for which messages wait on one shard.
+#[derive(Default)]
+pub struct LocalPauses(Rc<Entries>);
+
+/// Keeps a pause in [`LocalPauses`] until it is dropped.
+pub struct ReportedPause {
+    pause: Pause,
+    entries: Rc<Entries>,
+}
+
+type Entries = RefCell<BTreeMap<ForwardId, Weak<ReportedPause>>>;
+
+impl Pause {
+    /// Logs the start of the pause.
+    pub fn log(&self, shard: &Shard) {
+        if shard.log_limiter.allows() {
+            warn!(forward = self.forward.to_string(), reason = self.denial.to_string(), "paused a forward");
+        }
+    }
+}
+
+impl LocalPauses {
+    /// Reports a pause for as long as the result is kept. Concurrent reports for one forward share the first reason.
+    pub fn report(&self, shard: &Shard, pause: &Pause) -> Rc<ReportedPause> {
+        let mut entries = self.0.borrow_mut();
+        entries.get(&pause.forward).and_then(Weak::upgrade).unwrap_or_else(|| {
+            pause.log(shard);
+            let reported = Rc::new(ReportedPause { pause: pause.clone(), entries: Rc::clone(&self.0) });
+            entries.insert(pause.forward.clone(), Rc::downgrade(&reported));
+            reported
+        })
+    }
+
+    /// Returns the number of forwards.
+    pub fn count(&self) -> usize {
+        self.0.borrow().len()
+    }
+
+    /// Returns up to `limit` pauses.
+    pub fn list(&self, limit: usize) -> Vec<Pause> {
+        self.0.borrow().values().take(limit).filter_map(Weak::upgrade).map(|it| it.pause.clone()).collect()
+    }
+}
+
+impl Drop for ReportedPause {
+    fn drop(&mut self) {
+        self.entries.borrow_mut().remove(&self.pause.forward);
+    }
+}
