@@ -114,6 +114,7 @@ class WebPages(ProxyTest):
         for host in "evil.example:8082", "localhost.evil.example":
             self.expect(401, "GET", "/topics", headers={"Host": host})
             self.expect(400, "GET", "/topics", headers={"Host": host}, auth=("made", "up"))
+            self.expect(403, "GET", "/metrics", headers={"Host": host}, auth=("made", "up"))
         for host in "proxy.internal:80", "[::1]:1", "LOCALHOST":
             self.expect(204, "GET", f"/topics/{topic}/records", headers={"Host": host})
 

@@ -28,7 +28,7 @@ def group_list_call(password):
 
 class AdminPort(BrokerTestCase):
     def test_metrics_flood_does_not_delay_health_probes(self):
-        self.probe_during_flood(300, b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n" * 2000)
+        self.probe_during_flood(300, b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n" * 2000)
 
     def test_pending_console_calls_with_pipelined_data_do_not_delay_health_probes(self):
         call = group_list_call("wrong")

@@ -259,7 +259,7 @@ class Transports(ManagementTest):
 
     def test_body_is_not_awaited_before_authentication_or_above_the_limit(self):
         for authorization, status in ((b"", b"401"), (b"Authorization: Basic Z3Vlc3Q6Z3Vlc3Q=\r\n", b"413")):
-            head = b"POST /api/definitions HTTP/1.1\r\nHost: x\r\nContent-Length: 999999999\r\n%s\r\n" % authorization
+            head = b"POST /api/definitions HTTP/1.1\r\nHost: [::1]\r\nContent-Length: 999999999\r\n%s\r\n" % authorization
             self.assertEqual(send_raw(self, self.broker.nodes[0].management_port, head).readline().split()[1], status)
         self.assertIn("Basic", self.request("GET", "overview", auth=()).headers["WWW-Authenticate"])
 

@@ -43,6 +43,13 @@ def http(*arguments):
     run_unittest(*arguments)
 
 
+@suite("admin-api", seconds=3600)
+def admin_api(*arguments):
+    """The admin API against its OpenAPI document, with requests and schemathesis."""
+    use_python(*(requirements.CLIENTS if QUICK else requirements.SCHEMATHESIS))
+    run_unittest(*arguments)
+
+
 @suite("functions", seconds=0)
 def functions(*arguments):
     """jq, awk and Python as functions, under crashes, pauses and rebalances."""

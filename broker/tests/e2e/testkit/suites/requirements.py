@@ -26,6 +26,7 @@ KAFKA_CLIENTS = (
     "zstandard==0.25.0",
 )
 BROWSER = (*CLIENTS, "playwright==1.55.0")
+SCHEMATHESIS = (*CLIENTS, "schemathesis==4.32.5")
 SERIALIZERS = (*BROWSER, f"confluent-kafka[avro,json,protobuf]=={CONFLUENT_KAFKA}", "grpcio-tools==1.78.0")
 CELERY = ("celery==5.7.0", KOMBU, PY_AMQP, "pytest==9.1.1", REQUESTS)
 OLDER_CELERY = ("celery==5.5.3", "kombu==5.5.4", PY_AMQP, REQUESTS)

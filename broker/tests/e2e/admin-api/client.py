@@ -1,0 +1,75 @@
+"""A client of the admin API that checks every response against the OpenAPI document."""
+
+import re
+import time
+
+import requests
+from testkit.cases import BrokerTest
+from testkit.certificates import authority, jwks, signed_token
+from testkit.environment import TIMEOUT, WORK
+
+KEYS = WORK / "keys.json"
+TYPES = {"string": str, "integer": int, "boolean": bool, "array": list, "object": dict}
+
+
+def bearer(user, seconds=3600):
+    return "Bearer " + signed_token("k", {"sub": user, "exp": int(time.time() + seconds)})
+
+
+class ApiTest(BrokerTest):
+    """Tests against a broker of their own. If it is secure, its admin ports use HTTPS and accept tokens."""
+
+    @classmethod
+    def configure(cls, nodes):
+        cls.document, cls.succeeded = None, set()
+        for node in nodes:
+            node.admin_url = f"{'https' if cls.secure else 'http'}://127.0.0.1:{node.admin_port}"
+            if cls.secure:
+                KEYS.write_text(jwks("k"))
+                node.settings |= {
+                    "admin.listener": node.admin_url,
+                    "sasl.enabled.mechanisms": "OAUTHBEARER,SCRAM-SHA-256",
+                    "sasl.oauthbearer.jwks.endpoint.url": f"file://{KEYS}",
+                }
+
+    def setUp(self):
+        super().setUp()
+        self.node = self.broker.nodes[-1]
+        type(self).document = self.document or self.send("GET", "/v1/openapi.json", auth=None).json()
+
+    def send(self, method, path, **options):
+        if self.secure:
+            options = {"auth": (self.broker.user, self.broker.password), "verify": authority()} | options
+        return requests.request(method, self.node.admin_url + path, timeout=2 * TIMEOUT, **options)
+
+    def call(self, route, body=None, status=None, **options):
+        """Sends a request such as "GET topics", which must succeed or have `status`, and returns its body."""
+        method, path = route.split(" ")
+        response = self.send(method, f"/v1/{path}", json=body, **options)
+        expected = status or (201 if method == "POST" else 200)
+        self.assertEqual(response.status_code, expected, f"{route}: {response.text}")
+        schema = self.document["components"]["schemas"]["Error"]
+        if response.ok:
+            (operation,) = (
+                methods[method.lower()]
+                for template, methods in self.document["paths"].items()
+                if re.fullmatch(re.sub("{.*?}", "[^/]+", template), f"/v1/{path.split('?')[0]}")
+            )
+            schema = operation["responses"][str(expected)]["content"]["application/json"]["schema"]
+            self.succeeded.add(operation["operationId"])
+        self.check(response.json(), schema, route)
+        return response.json()
+
+    def column(self, route, member, **options):
+        return [item[member] for item in self.call(route, **options)["items"]]
+
+    def check(self, value, schema, where):
+        if "$ref" in schema:
+            return self.check(value, self.document["components"]["schemas"][schema["$ref"].split("/")[-1]], where)
+        if "anyOf" in schema:
+            return value is None or self.check(value, schema["anyOf"][0], where)
+        self.assertIs(type(value), TYPES[schema["type"]], where)
+        for item in value if "items" in schema else ():
+            self.check(item, schema["items"], where)
+        for name, member in schema.get("properties", {}).items():
+            self.check(value.get(name), member, f"{where}: {name}")

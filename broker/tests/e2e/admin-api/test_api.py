@@ -1,0 +1,229 @@
+"""The operations of the admin API, its authorization and audit, and its defence against web pages."""
+
+import pathlib
+import re
+
+from testkit.cases import slow
+
+from client import ApiTest, bearer
+
+REFERENCE = pathlib.Path(__file__).parents[4] / "docs/reference/admin-api.md"
+
+
+class Secured(ApiTest):
+    secure, settings = True, {"console": "open"}
+
+    def test_every_operation_works(self):
+        for use in self.use_topics, self.use_groups, self.use_queues, self.use_users, self.use_acls, self.use_cluster:
+            with self.subTest(use.__name__):
+                use()
+        operations = {each["operationId"] for path in self.document["paths"].values() for each in path.values()}
+        self.assertEqual(operations - self.succeeded, set())
+
+    def use_topics(self):
+        self.call("POST topics", {"topic": "t-a", "partitions": 2, "settings": {"retention.ms": "1d"}})
+        self.call("POST topics", {"topic": "t-a"}, 409)
+        self.call("POST topics", {"topic": "t-b"})
+        self.assertEqual(self.column("GET topics?contains=t-&limit=1", "topic"), ["t-a"])
+        self.assertEqual(self.column("GET topics?contains=t-&after=t-a", "topic"), ["t-b"])
+        self.call("POST topics/t-a/partitions", {"count": 1})
+        self.call("PATCH topics/t-a/settings", {"settings": {"retention.ms": None, "retention.bytes": "x"}}, 400)
+        self.assertEqual(self.column("GET topics/t-a/settings?setting=retention.ms", "value"), ["86400000"])
+        self.call("PATCH topics/t-a/settings", {"settings": {"retention.ms": None, "retention.bytes": 5000}})
+        topic = self.call("GET topics/t-a")
+        self.assertEqual((len(topic["partitions"]), [row["value"] for row in topic["settings"]]), (3, ["5000"]))
+        self.call("DELETE topics/t-a")
+        self.call("GET topics/t-a", status=404)
+
+    def use_groups(self):
+        self.call("POST topics", {"topic": "events"})
+        self.broker.cli("produce", "events", stdin="a\nb\nc\n")
+        self.call("PATCH groups/a%2Fb/offsets", {"topic": "events", "to": "-1"})
+        self.assertEqual(self.column("GET groups/a%2Fb/offsets/preview?shift_by=-2", "new_position"), [0])
+        self.assertEqual(self.call("GET groups/a%2Fb")["partitions"][0]["position"], 2)
+        self.assertIn("a/b", self.column("GET groups", "group"))
+        self.call("PATCH groups/a%2Fb/settings", {"settings": {"consumer.session.timeout.ms": "50s"}})
+        self.assertIn("50000", self.column("GET groups/a%2Fb/settings", "value"))
+        self.call("DELETE groups/a%2Fb")
+        self.call("GET groups/a%2Fb", status=404)
+
+    def use_queues(self):
+        self.call("POST topics", {"topic": "work"})
+        self.call("PUT queues/kafka/workers", {"topic": "work", "dead_letter_topic": "dlq.work"})
+        self.assertEqual(self.call("GET queues/kafka/workers")["dead_letter_topic"], "dlq.work")
+        self.call("PUT queues/amqp/jobs", {"arguments": {"x-max-length": 5, "note": "5"}})
+        self.call("PUT queues/amqp/feed", {"source": "work"})
+        self.channel(confirm=True).basic_publish("", "jobs", "x")
+        arguments = self.call("GET queues/amqp/jobs")["arguments"]
+        self.assertEqual((arguments["x-max-length"], arguments["note"]), (5, "5"))
+        self.assertCountEqual(self.column("GET queues", "queue"), ["feed", "jobs", "workers"])
+        self.assertEqual(self.column("GET queues?protocol=kafka", "queue"), ["workers"])
+        self.assertIn("feed", [reader["name"] for reader in self.call("GET topics/work")["readers"]])
+        self.assertIn("feed", str(self.call("DELETE topics/work", status=409)))
+        self.call("DELETE queues/amqp/jobs?if_empty=true", status=400)
+        self.call("DELETE queues/amqp/jobs/messages")
+        self.call("DELETE queues/amqp/jobs?if_empty=true")
+        self.call("DELETE queues/kafka/workers")
+        self.call("DELETE topics/work?force=true")
+        for queue in "amqp/jobs", "kafka/workers":
+            self.call(f"GET queues/{queue}", status=404)
+
+    def use_users(self):
+        login = "ann", "new: \N{SNOWMAN}".encode()
+        self.call("POST users", {"user": "ann", "password": "old"})
+        self.call("PUT users/ann/password", {"password": login[1].decode()})
+        self.call("POST topics", {"topic": "orders"})
+        for topic in "orders", "paid":
+            self.call("POST users/ann/grants", {"rights": ["read", "manage"], "topic": topic})
+        self.assertTrue(self.column("GET users/ann/can?operation=read&topic=orders", "allowed")[0])
+        self.call("POST topics", {"topic": "paid", "view_of": "orders", "filter": "a = 1"}, auth=login)
+        self.assertEqual(self.column("GET forwards?owner=ann", "state"), ["running"])
+        self.assertIn("orders", [right["object"]["name"] for right in self.call("GET users/ann")["rights"]])
+        self.assertEqual(len(self.call("PUT users/ann/disabled")["paused"]), 1)
+        self.call("GET topics", status=401, auth=login)
+        self.call("DELETE users/ann/disabled")
+        self.call("DELETE users/ann", status=409)
+        self.call("PATCH forwards", {"from": "ann", "to": "admin"})
+        self.call("DELETE users/ann/grants?rights=read,manage&topic=orders")
+        self.call("GET topics/orders", status=403, auth=login)
+        self.call("DELETE users/ann")
+        self.assertNotIn("ann", self.column("GET users", "user"))
+        self.call("DELETE users/ann", status=404)
+        self.call("PUT users/admin/disabled", status=409)
+
+    def use_acls(self):
+        for effect in "allow", "deny":
+            self.call(f"POST acls/{effect}", {"user": "bob", "operations": ["read"], "topic": "x", "prefix": True})
+            self.assertEqual(self.column("GET acls?user=bob", "permission"), [effect.title()])
+            for status in 200, 404:
+                self.call(f"DELETE acls/{effect}?user=bob&operations=read&topic=x&prefix=true", status=status)
+
+    def use_cluster(self):
+        self.call("GET openapi.json")
+        self.call("PATCH settings", {"settings": {"log.retention.ms": "2d"}})
+        self.eventually(lambda: self.column("GET settings?setting=log.retention.ms", "from") == ["cluster"])
+        self.assertEqual(len(self.call("GET health")["brokers"]), len(self.broker.nodes))
+
+    def test_requests_have_the_permissions_of_their_caller_and_are_audited(self):
+        def create(status, authorization):
+            self.call("POST topics", {"topic": "audited"}, status, auth=None, headers={"Authorization": authorization})
+
+        for authorization in None, "Basic !", "Basic YWRtaW46eA==", bearer("admin", -600):
+            create(401, authorization)
+        create(403, bearer("stranger"))
+        create(201, bearer("admin"))
+        self.call("POST users", {"user": "eve", "password": "planted-secret"})
+        eve = {"auth": ("eve", "planted-secret")}
+        self.assertEqual(self.column("GET topics", "topic", headers={"Host": "any.example"}, **eve), [])
+        for route, body in [
+            ("DELETE topics/audited", None),
+            ("GET users", None),
+            ("PUT queues/amqp/q", None),
+            ("PUT users/admin/password", {"password": "x"}),
+            ("POST users/eve/grants", {"rights": ["read"], "topic": "audited"}),
+            ("PATCH settings", {"settings": {"log.level": "off"}}),
+        ]:
+            self.call(route, body, 403, **eve)
+        log = self.node.log_text()
+        self.assertRegex(log, r'audit: admin API request user="admin".*POST /v1/users')
+        self.assertRegex(log, r'audit: refused user="eve".*DELETE /v1/topics/audited')
+        self.assertNotIn("planted-secret", log)
+
+
+class Anonymous(ApiTest):
+    secure = False
+
+    def test_reference_lists_every_operation(self):
+        served = {(method.upper(), path) for path, methods in self.document["paths"].items() for method in methods}
+        self.assertEqual(set(re.findall(r"^\| `(\w+) (/v1\S+)`", REFERENCE.read_text(), re.M)), served)
+
+    def test_invalid_request_changes_nothing(self):
+        for extra in {"partition": 3}, {"partitions": "3"}, {"partitions": 0}, {"settings": {"retention.ms=1": ""}}:
+            self.call("POST topics", {"topic": "invalid"} | extra, 400)
+        for data in "{", "[]", "{}", b"\xff":
+            self.call("POST topics", status=400, data=data)
+        self.call("POST topics", status=413, data=" " * (256 * 1024 + 1))
+        self.call("POST topics?partitions=3", {"topic": "invalid"}, 400)
+        self.call("POST topics", {"topic": "invalid"}, 400, auth=("made", "up"))
+        self.call("DELETE users/ann", {"dry_run": True}, 400)
+        self.call("DELETE users/ann?dryrun=true", status=400)
+        self.call("GET topics/invalid", status=404)
+        self.call("GET nothing", status=404)
+        self.assertEqual(self.send("PUT", "/v1/topics").headers["Allow"], "GET, POST")
+
+    def test_value_is_never_an_option(self):
+        self.call("POST topics", {"topic": "--dry-run"})
+        self.assertEqual(self.call("GET topics/--dry-run")["topic"], "--dry-run")
+        self.call("GET topics/--dry-run/settings")
+
+    def test_web_pages_are_rejected(self):
+        own = {"Origin": self.node.admin_url}
+        for path in "/v1/topics", "/metrics", "/health/ready", "/console/about":
+            for headers in {"Origin": "http://a.example"}, {"Sec-Fetch-Site": "same-site"}, {"Host": "a.example"}, own:
+                status = self.send("GET", path, headers=headers).status_code
+                self.assertEqual(status, 200 if headers is own else 403, f"{path} {headers}")
+        self.assertTrue(self.send("GET", "/", headers={"Sec-Fetch-Site": "cross-site"}).ok)
+        self.call("GET topics", status=403, headers={"X-Forwarded-For": "10.0.0.1"})
+
+    def test_guest_needs_a_literal_host_in_the_management_api(self):
+        self.api("PUT", "users/operator", {"password": "x", "tags": "management"})
+        for auth, host, status in (None, "a.example", 403), (None, "localhost", 200), (("operator", "x"), "a", 200):
+            response = self.request("GET", "whoami", node=self.broker.nodes[0], auth=auth, headers={"Host": host})
+            self.assertEqual(response.status_code, status)
+
+    def test_log_level_changes_on_all_nodes_but_keeps_the_audit_log(self):
+        def set_level(level, status=None):
+            self.call("PATCH settings", {"settings": {"log.level": level}}, status)
+
+        def log_of_a_change():
+            start = len(self.node.log_text())
+            self.call("POST topics", {"topic": (topic := self.unique())})
+            self.call(f"DELETE topics/{topic}")
+            return self.node.log_text()[start:]
+
+        for invalid in "debgu", "info,audit=off":
+            set_level(invalid, 400)
+        set_level("debug")
+        self.assertIn(" DEBUG ", log_of_a_change())
+        for node in self.broker.nodes:
+            self.eventually(lambda node=node: re.search("log level changed.*debug", node.log_text()))
+        set_level("off")
+        self.assertEqual({line.split()[2] for line in log_of_a_change().splitlines()}, {"audit:"})
+        set_level(None)
+        self.assertIn('log level changed filter="info"', self.node.log_text())
+        self.assertNotIn(" DEBUG ", log_of_a_change())
+
+
+@slow
+class Restarts(ApiTest):
+    secure, nodes = False, 1
+
+    def restart(self, **settings):
+        self.node.kill()
+        self.node.settings |= settings
+        self.broker.start()
+
+    def test_console_setting_decides_who_is_admitted(self):
+        self.restart(console="off")
+        self.call("GET topics", status=403)
+        self.restart(console="open")
+        self.call("GET topics", headers={"X-Forwarded-For": "10.0.0.1"})
+        self.call("GET topics", status=403, headers={"Host": "a.example"})
+
+    def test_log_level_survives_a_restart(self):
+        self.call("PATCH settings", {"broker": 1, "settings": {"log.level": "debug"}})
+        self.restart()
+        start = len(self.node.log_text())
+        self.call("POST topics", {"topic": "t"})
+        self.eventually(lambda: " DEBUG " in self.node.log_text()[start:])
+
+
+class Outage(ApiTest):
+    secure, nodes = False, 3
+
+    def test_health_fails_only_when_the_cluster_is_unavailable(self):
+        self.broker.nodes[0].kill()
+        self.eventually(lambda: self.send("GET", "/v1/health").json().get("health") == "degraded")
+        self.broker.nodes[1].kill()
+        self.eventually(lambda: self.send("GET", "/v1/health").status_code == 503)
+        self.assertEqual(self.call("GET health", status=503)["details"]["health"], "unavailable")
