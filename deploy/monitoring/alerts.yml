@@ -306,14 +306,33 @@ groups:
       # This rule also covers the resources that have no series of their own.
       - alert: CorelaneMessagesDiscarded
         expr: >-
-          sum by (job, reason) (increase(corelane_discarded_messages_total{reason=~"overtaken|delivery_limit|dead_letter_cycle|forward_.*|rule_skipped|slow_subscriber|corrupt"}[30m]) > 0
-          or (corelane_discarded_messages_total{reason=~"overtaken|delivery_limit|dead_letter_cycle|forward_.*|rule_skipped|slow_subscriber|corrupt"} > 0
-          unless corelane_discarded_messages_total offset 30m))
+          sum by (job, protocol, reason) (increase(corelane_protocol_discarded_messages_total{reason=~"overtaken|delivery_limit|dead_letter_cycle|forward_.*|rule_skipped|slow_subscriber|corrupt"}[30m]) > 0
+          or (corelane_protocol_discarded_messages_total{reason=~"overtaken|delivery_limit|dead_letter_cycle|forward_.*|rule_skipped|slow_subscriber|corrupt"} > 0
+          unless corelane_protocol_discarded_messages_total offset 30m))
         for: 0s
         labels: { severity: warning }
         annotations:
-          summary: 'Messages in {{ $labels.job }} were discarded for the reason {{ $labels.reason }}'
+          summary: 'Messages of the protocol {{ $labels.protocol }} in {{ $labels.job }} were discarded for the reason {{ $labels.reason }}'
           description: '`corelane discards` names the topics and queues. See docs/reference/discards.md.'
+
+      # Only traffic that was steady for six hours counts, so that batch jobs do not trigger this rule.
+      - alert: CorelaneTrafficStopped
+        expr: >-
+          sum by (job, protocol, direction) (rate(corelane_protocol_bytes_total[10m])) == 0
+          and count_over_time((sum by (job, protocol, direction) (rate(corelane_protocol_bytes_total[10m])) > 0)[7h:10m]) >= 36
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: 'The {{ $labels.protocol }} traffic ({{ $labels.direction }}) of {{ $labels.job }} has stopped'
+          description: 'Run `corelane connection list`. If the clients are gone, check the listener, its certificate and the audit log.'
+
+      - alert: CorelaneMqttDeliveriesDropped
+        expr: sum by (job) (increase(corelane_mqtt_dropped_messages_total[5m])) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: 'MQTT subscribers of {{ $labels.job }} keep missing messages, because they are too slow at QoS 0 or their sessions are full'
+          description: 'See "An MQTT message does not arrive" in docs/operations/troubleshooting.md.'
 
       - alert: CorelaneMqttPublishesDenied
         expr: >-
@@ -406,6 +425,14 @@ groups:
           summary: 'Cluster {{ $labels.job }} keeps nacking published messages'
           description: 'Run `corelane status`. If the cluster is healthy, look for a queue at its reject-publish limit.'
 
+      - alert: CorelaneAmqpMessagesUnroutable
+        expr: sum by (job, vhost, exchange) (increase(corelane_resource_discarded_messages_total{reason="unroutable"}[5m])) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: 'Exchange {{ $labels.exchange }} in virtual host {{ $labels.vhost }} keeps dropping messages that match no binding'
+          description: 'See "An AMQP message does not arrive" in docs/operations/troubleshooting.md. Exclude exchanges from this rule if their subscribers are optional.'
+
       - alert: CorelaneAmqpQueueWithoutConsumers
         expr: >-
           sum by (job, vhost, queue) (corelane_amqp_queue_ready_messages) > 0
@@ -451,13 +478,13 @@ groups:
           summary: '{{ $value | humanizePercentage }} of the budget {{ $labels.kind }} is in use on {{ $labels.instance }}'
           description: 'One user can fill 77%. Add memory, expire abandoned sessions, or clear retained messages. See docs/guides/mqtt-fleets.md.'
 
-      - alert: CorelaneMqttRulePaused
-        expr: max by (job) (corelane_mqtt_rules_paused) > 0
+      - alert: CorelaneForwardPaused
+        expr: max by (job) (corelane_forwards_paused) > 0
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: 'An MQTT rule in {{ $labels.job }} is paused because its owner lacks a permission'
-          description: '`corelane mqtt rule list` names the rule and the reason. See "Repair a rule" in docs/guides/mqtt-rules.md.'
+          summary: '{{ $value }} forwards in {{ $labels.job }} are paused because their owners lack a permission'
+          description: '`corelane forward list` names each view, dead-letter target or rule, and the reason. See docs/operations/forwards.md.'
 
       - alert: CorelaneMqttPublishersWaiting
         expr: sum by (job) (corelane_mqtt_waiting_publishers) > 0

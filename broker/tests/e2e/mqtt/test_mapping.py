@@ -1,5 +1,8 @@
 """The form that topics and properties take in AMQP messages and Kafka records."""
 
+import base64
+import json
+
 import pika
 
 from testkit.cases import corelane_only
@@ -49,7 +52,12 @@ class Mapping(MqttTest):
         body = {"routing_key": key, "properties": {"headers": headers}, "payload": "", "payload_encoding": "string"}
         self.api("POST", "exchanges/%2F/amq.topic/publish", body)
         self.broker.cli("produce", self.topic, "--header", "x-mqtt-topic=forged", "--header", "unit=C", stdin="a\n")
-        for _ in range(5):
+        encoded = base64.b64encode(b"".join(pika.BasicProperties(headers=headers).encode())).decode()
+        record = {"value": "", "headers": [{"key": "amqp", "value_base64": encoded}]}
+        self.broker.cli("produce", self.topic, "--json-lines", stdin=json.dumps(record))
+        shoveled = {"x-shovel-origin": {"exchange": "amq.topic", "routing-key": key}} | headers
+        self.amqp.basic_publish("", self.client_id, b"", pika.BasicProperties(headers=shoveled))
+        for _ in range(7):
             self.assertEqual(self.amqp.basic_get(self.client_id, auto_ack=True)[1].headers, {"unit": "C"})
 
     def test_routing_key_that_is_no_topic_name_reaches_no_subscriber(self):

@@ -74,7 +74,9 @@ class Monitoring(BrokerTestCase):
 
     def assert_panels_have_data(self, job, amqp):
         """Checks either the AMQP panels of the dashboard or all others."""
-        panels = json.loads((MONITORING_DIR / "dashboard.json").read_text())["panels"]
+        entries = json.loads((MONITORING_DIR / "dashboard.json").read_text())["panels"]
+        panels = [panel for entry in entries for panel in entry.get("panels", [entry])]
+        self.assertEqual([panel["title"] for panel in panels if not panel.get("description")], [])
         targets = [target for panel in panels if ("AMQP" in panel["title"]) == amqp for target in panel["targets"]]
         self.assertTrue(targets)
         for target in targets:
@@ -225,7 +227,7 @@ class Monitoring(BrokerTestCase):
             time.sleep(1.5)
         run("fallocate", "-l", str(shutil.disk_usage(disk).free - (20 << 20)), disk / "filler")
         (WORK / "second-disk").rename(WORK / "detached-disk")
-        self.await_alerts(*re.findall(r"alert: Corelane(?!Backup|Link|Mirror|Tier|Amqp|Mqtt)(\w+)", RULES))
+        self.await_alerts(*re.findall(r"alert: Corelane(?!Backup|Link|Mirror|Tier|Amqp|Mqtt|Forward|Traffic)(\w+)", RULES))
         timer_alerts = self.query('max_over_time(ALERTS{alertname=~"Corelane(Timers.*|Half.*Undecided)"}[1h])')
         self.assertEqual(
             {(item["metric"]["alertname"].removeprefix("Corelane"), item["metric"]["topic"]) for item in timer_alerts},
@@ -234,6 +236,21 @@ class Monitoring(BrokerTestCase):
         eventually(
             lambda: self.query(f'ALERTS{{alertname="CorelaneDiskFilling",instance="{standalone.admin_address}"}}')
         )
+
+    def test_traffic_alert_fires_for_steady_traffic_that_stops_but_not_for_a_batch_job(self):
+        minutes = {"mqtt": "0+9x420 3780x30", "amqp": "0x360 0+9x60 540x30", "kafka": "0+9x450", "stomp": "0x450"}
+        series = [
+            {"series": f'corelane_protocol_bytes_total{{protocol="{name}",direction="in"}}', "values": values}
+            for name, values in minutes.items()
+        ]
+        check = {
+            "expr": 'count by (protocol) (ALERTS{alertname="CorelaneTrafficStopped",alertstate="firing"})',
+            "eval_time": "445m",
+            "exp_samples": [{"labels": '{protocol="mqtt"}', "value": 1}],
+        }
+        test = {"interval": "1m", "input_series": series, "promql_expr_test": [check]}
+        document = {"rule_files": [str(MONITORING_DIR / "alerts.yml")], "evaluation_interval": "5m", "tests": [test]}
+        run("promtool", "test", "rules", write_file("traffic.yml", json.dumps(document)))
 
     def test_every_link_alert_fires(self):
         source, target = (self.start_node({"cores": 1, "link.sync.interval.ms": 200}) for _ in range(2))
@@ -271,6 +288,9 @@ class Monitoring(BrokerTestCase):
             "full": {"x-max-length": 0, "x-overflow": "reject-publish"},
             "stuck": {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "full"},
         }
+        channel.basic_publish("amq.direct", "unbound", b"x")
+        eventually(lambda: self.query('corelane_resource_discarded_messages_total{exchange="amq.direct"}'))
+        channel.basic_publish("amq.direct", "unbound", b"x")
         for name, arguments in queues.items():
             channel.queue_declare(name, durable=True, arguments=arguments)
         eventually(lambda: len(self.query("corelane_amqp_queue_ready_messages == 0")) == len(queues))
@@ -290,6 +310,7 @@ class Monitoring(BrokerTestCase):
         expected = {
             ("PublishersBlocked", None),
             ("PublishesNacked", None),
+            ("MessagesUnroutable", None),
             ("QueueWithoutConsumers", "idle"),
             ("ConsumersStuck", "held"),
             ("QueueLosesMessages", "overtaken"),
@@ -359,9 +380,9 @@ class Monitoring(BrokerTestCase):
         self.await_alerts("NamespaceFull")
         cli_json_lines(node, "mqtt rule from-kafka down acme.commands all --from-beginning --owner ann --vhost acme")
         self.await_alerts("MqttRuleStalled")
-        self.assertNotIn("MqttRulePaused", self.fired())
+        self.assertNotIn("ForwardPaused", self.fired())
         cli_json_lines(node, "amqp permission delete ann --vhost acme -y")
-        self.await_alerts("MqttRulePaused")
+        self.await_alerts("ForwardPaused")
 
     def test_every_tiering_alert_fires(self):
         bucket, copy = WORK / "tiering-bucket", WORK / "tiering-copy"
