@@ -35,7 +35,12 @@ pub enum Password {
 }
 
 /// Creates or updates a virtual host.
-pub async fn put_vhost(messaging: &Rc<Messaging>, caller: &User, name: &str, attributes: VhostAttributes) -> Result<bool> {
+pub async fn put_vhost(
+    messaging: &Rc<Messaging>,
+    caller: &User,
+    name: &str,
+    attributes: VhostAttributes,
+) -> Result<bool> {
     commit(messaging, caller, ChangeDefinitions::PutVhost(name.into(), attributes)).await
 }
 
@@ -46,7 +51,8 @@ pub async fn delete_vhost(messaging: &Rc<Messaging>, caller: &User, name: &str) 
 
 /// Creates or updates a user.
 pub async fn put_user(
-    messaging: &Rc<Messaging>, caller: &User,
+    messaging: &Rc<Messaging>,
+    caller: &User,
     name: &str,
     password: Password,
     tags: Vec<String>,
@@ -69,7 +75,8 @@ pub async fn delete_user(messaging: &Rc<Messaging>, caller: &User, name: &str) -
 
 /// Sets the `configure`, `write` and `read` patterns of a user in a virtual host.
 pub async fn put_permissions(
-    messaging: &Rc<Messaging>, caller: &User,
+    messaging: &Rc<Messaging>,
+    caller: &User,
     vhost: &str,
     user: &str,
     patterns: [String; 3],
@@ -84,7 +91,8 @@ pub async fn delete_permissions(messaging: &Rc<Messaging>, caller: &User, vhost:
 
 /// Sets the MQTT topic permissions of a user, or removes them. Returns whether the user had none before.
 pub async fn set_topic_permissions(
-    messaging: &Rc<Messaging>, caller: &User,
+    messaging: &Rc<Messaging>,
+    caller: &User,
     vhost: &str,
     user: &str,
     topics: Option<TopicPermissions>,
@@ -93,7 +101,12 @@ pub async fn set_topic_permissions(
 }
 
 /// Creates or replaces a policy.
-pub async fn put_policy(messaging: &Rc<Messaging>, caller: &User, vhost: &str, policy: Policy) -> Result<bool> {
+pub async fn put_policy(
+    messaging: &Rc<Messaging>,
+    caller: &User,
+    vhost: &str,
+    policy: Policy,
+) -> Result<bool> {
     commit_in(messaging, caller, vhost, VhostChange::PutPolicy(policy)).await
 }
 
@@ -109,7 +122,8 @@ pub async fn set_cluster_name(messaging: &Rc<Messaging>, caller: &User, name: &s
 
 /// Sets a global parameter to a JSON text, or deletes it. Returns whether it was created.
 pub async fn set_global_parameter(
-    messaging: &Rc<Messaging>, caller: &User,
+    messaging: &Rc<Messaging>,
+    caller: &User,
     name: &str,
     value: Option<String>,
 ) -> Result<bool> {
@@ -145,7 +159,12 @@ async fn commit(messaging: &Rc<Messaging>, caller: &User, change: ChangeDefiniti
     Ok(changes::commit(messaging, Some(caller), change).await? == Effect::Created)
 }
 
-async fn commit_in(messaging: &Rc<Messaging>, caller: &User, vhost: &str, change: VhostChange) -> Result<bool> {
+async fn commit_in(
+    messaging: &Rc<Messaging>,
+    caller: &User,
+    vhost: &str,
+    change: VhostChange,
+) -> Result<bool> {
     commit(messaging, caller, ChangeDefinitions::InVhost(vhost.into(), change)).await
 }
 

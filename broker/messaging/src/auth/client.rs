@@ -6,7 +6,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use broker_ledger::Owner;
-use broker_metadata::access::{Action, Actor, MqttRights, QueueOperation, Role, VhostAction, filter_of_key, topic_of_key};
+use broker_metadata::access::{
+    Action, Actor, MqttRights, QueueOperation, Role, VhostAction, filter_of_key, topic_of_key,
+};
 use broker_metadata::messaging::arguments::Subject;
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
 use broker_metadata::messaging::topic_permissions::{Identity, MQTT_EXCHANGE};
@@ -120,12 +122,24 @@ impl Client {
         let decide = || messaging.topology().image.allows(self.actor(), Action::InVhost(&self.vhost, action));
         let identity = Identity { user: &self.user.name, client_id: self.actor().client_id };
         match action {
-            VhostAction::MqttPublish(topic) => self.has_mqtt_right(messaging, |it| it.may_write(identity, topic)),
-            VhostAction::MqttReadAll(filter) => self.has_mqtt_right(messaging, |it| it.may_read_all(identity, filter)),
-            VhostAction::MqttReadSome(filter) => self.has_mqtt_right(messaging, |it| it.may_read_some(identity, filter)),
-            VhostAction::Exchange(Permission::Write, MQTT_EXCHANGE) => self.has_mqtt_right(messaging, MqttRights::may_write_some),
-            VhostAction::Exchange(Permission::Write, name) => self.decisions(messaging).exchanges.allows(name, decide),
- VhostAction::Enqueue { exchange: "", queue } => self.decisions(messaging).queues.allows(&queue.name, decide),
+            VhostAction::MqttPublish(topic) => {
+                self.has_mqtt_right(messaging, |it| it.may_write(identity, topic))
+            }
+            VhostAction::MqttReadAll(filter) => {
+                self.has_mqtt_right(messaging, |it| it.may_read_all(identity, filter))
+            }
+            VhostAction::MqttReadSome(filter) => {
+                self.has_mqtt_right(messaging, |it| it.may_read_some(identity, filter))
+            }
+            VhostAction::Exchange(Permission::Write, MQTT_EXCHANGE) => {
+                self.has_mqtt_right(messaging, MqttRights::may_write_some)
+            }
+            VhostAction::Exchange(Permission::Write, name) => {
+                self.decisions(messaging).exchanges.allows(name, decide)
+            }
+            VhostAction::Enqueue { exchange: "", queue } => {
+                self.decisions(messaging).queues.allows(&queue.name, decide)
+            }
             _ => decide(),
         }
     }
@@ -143,16 +157,28 @@ impl Client {
     }
 
     /// Authorizes an operation on a queue. The client's own exclusive, server-named queue counts as a subscription.
-    pub(crate) fn authorize_queue(&self, messaging: &Messaging, operation: QueueOperation, name: &str) -> Result<(), Exception> {
+    pub(crate) fn authorize_queue(
+        &self,
+        messaging: &Messaging,
+        operation: QueueOperation,
+        name: &str,
+    ) -> Result<(), Exception> {
         let is_own = name.starts_with(SERVER_NAMED)
-            && self.find_queue(messaging, name).is_ok_and(|queue| matches!(queue.storage, QueueStorage::Temporary { owner: Some(_), .. }));
+            && self
+                .find_queue(messaging, name)
+                .is_ok_and(|queue| matches!(queue.storage, QueueStorage::Temporary { owner: Some(_), .. }));
         let action = if is_own { VhostAction::Subscription } else { VhostAction::Queue };
         self.authorize(messaging, action(operation, name))
     }
 
     /// Checks that the client may publish to an exchange with a routing key. On `amq.topic` the key is an MQTT topic,
     /// so that another protocol cannot bypass topic permissions. A forward can use any key, and is checked as `#`.
-    pub(crate) fn authorize_routing_key(&self, messaging: &Messaging, exchange: &str, key: &str) -> Result<(), Exception> {
+    pub(crate) fn authorize_routing_key(
+        &self,
+        messaging: &Messaging,
+        exchange: &str,
+        key: &str,
+    ) -> Result<(), Exception> {
         self.authorize(messaging, VhostAction::Exchange(Permission::Write, exchange))?;
         if exchange == MQTT_EXCHANGE {
             self.authorize(messaging, VhostAction::MqttPublish(&topic_of_key(key)))?;
@@ -161,7 +187,12 @@ impl Client {
     }
 
     /// Checks that the client may read every message that a binding to an exchange selects.
-    pub(crate) fn authorize_binding_key(&self, messaging: &Messaging, exchange: &str, key: &str) -> Result<(), Exception> {
+    pub(crate) fn authorize_binding_key(
+        &self,
+        messaging: &Messaging,
+        exchange: &str,
+        key: &str,
+    ) -> Result<(), Exception> {
         self.authorize(messaging, VhostAction::Exchange(Permission::Read, exchange))?;
         if exchange == MQTT_EXCHANGE {
             self.authorize(messaging, VhostAction::MqttReadAll(&filter_of_key(key)))?;
@@ -190,12 +221,18 @@ impl Client {
     #[cold]
     pub(super) fn refusal(&self, action: VhostAction<'_>) -> Exception {
         let (access, kind, name) = match action {
-            VhostAction::Open => return ReplyCode::AccessRefused.because(self.user.vhost_refusal(&self.vhost)),
-            VhostAction::Queue(operation, name) | VhostAction::Subscription(operation, name) => match operation {
-                QueueOperation::Create | QueueOperation::Redeclare | QueueOperation::Delete => ("configure", "queue", name),
-                QueueOperation::Bind => ("write", "queue", name),
-                QueueOperation::Consume | QueueOperation::Purge => ("read", "queue", name),
-            },
+            VhostAction::Open => {
+                return ReplyCode::AccessRefused.because(self.user.vhost_refusal(&self.vhost));
+            }
+            VhostAction::Queue(operation, name) | VhostAction::Subscription(operation, name) => {
+                match operation {
+                    QueueOperation::Create | QueueOperation::Redeclare | QueueOperation::Delete => {
+                        ("configure", "queue", name)
+                    }
+                    QueueOperation::Bind => ("write", "queue", name),
+                    QueueOperation::Consume | QueueOperation::Purge => ("read", "queue", name),
+                }
+            }
             // The client has named the queue only on the default exchange.
             VhostAction::Enqueue { exchange: "", queue } => ("write", "queue", queue.name.as_str()),
             VhostAction::Enqueue { exchange, .. } => ("write", "a destination of exchange", exchange),
@@ -221,7 +258,8 @@ impl Client {
     }
 
     fn decisions(&self, messaging: &Messaging) -> RefMut<'_, Decisions> {
-        let (mut decisions, image_version) = (self.decisions.borrow_mut(), Some(messaging.context.shard.image_version()));
+        let (mut decisions, image_version) =
+            (self.decisions.borrow_mut(), Some(messaging.context.shard.image_version()));
         if decisions.image_version != image_version {
             let is_revoked = self.check_still_allowed(messaging).is_err();
             *decisions = Decisions { image_version, is_revoked, ..Decisions::default() };

@@ -222,9 +222,14 @@ impl Channel {
     pub(super) fn cancel_if_unauthorized(self: &Rc<Self>, id: SubscriptionId) {
         let state = self.state.borrow();
         let Some(consumer) = state.subscriptions.get(&id).and_then(|it| it.consumer) else { return };
-        let Some(Consumer { queue, authorized_at, is_started: true, .. }) = state.consumers.get(&consumer) else { return };
+        let Some(Consumer { queue, authorized_at, is_started: true, .. }) = state.consumers.get(&consumer)
+        else {
+            return;
+        };
         let version = self.messaging.context.shard.image_version();
-        if authorized_at.replace(version) != version && self.client.authorize_reading(&self.messaging, &queue.name).is_err() {
+        if authorized_at.replace(version) != version
+            && self.client.authorize_reading(&self.messaging, &queue.name).is_err()
+        {
             drop(state);
             self.cancel_and_notify(consumer);
         }
@@ -389,9 +394,7 @@ impl Channel {
         let shard = &self.messaging.context.shard;
         loop {
             let parts = self.messaging.topology().parts_of(&queue);
-            if parts.len() == 0
-                
-            {
+            if parts.len() == 0 {
                 return self.cancel_and_notify(id);
             }
             let known = self

@@ -6,8 +6,8 @@
 
 use broker_metadata::access::topic_of_key;
 use bytes::Bytes;
-use wire::amqp::table::ValueView;
 use wire::amqp::properties::Properties;
+use wire::amqp::table::ValueView;
 use wire::amqp::{Exception, ReplyCode, Table, Value};
 
 use super::routing::CC;

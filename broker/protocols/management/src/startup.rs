@@ -129,8 +129,13 @@ impl Management {
             info!(file, report = %String::from_utf8_lossy(&report.body), "imported definitions");
         }
         if self.messaging.topology().image.cluster_version() >= WITH_QUEUE_GUARANTEES {
-            admin::set_global_parameter(&self.messaging, &User::broker(), DIGEST_PARAMETER, Some(definitions.digest.clone()))
-                .await?;
+            admin::set_global_parameter(
+                &self.messaging,
+                &User::broker(),
+                DIGEST_PARAMETER,
+                Some(definitions.digest.clone()),
+            )
+            .await?;
         }
         Ok(())
     }

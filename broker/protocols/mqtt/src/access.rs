@@ -34,7 +34,12 @@ impl Access {
         let client = &self.client;
         if self.is_reserved(name) {
             let name = audit::qualified(&client.vhost, name);
-            audit::refused(&client.user.session, Subject::MqttTopic, &name, "write on $SYS, which only the broker has");
+            audit::refused(
+                &client.user.session,
+                Subject::MqttTopic,
+                &name,
+                "write on $SYS, which only the broker has",
+            );
             return false;
         }
         client.authorize(&self.messaging, VhostAction::MqttPublish(name)).is_ok()

@@ -4,8 +4,8 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use broker_gateway::limits::STEPS_PER_YIELD;
-use broker_metrics::protocols::ClientProtocol;
 use broker_gateway::{ForcedClose, OpenConnection as _};
+use broker_metrics::protocols::ClientProtocol;
 use broker_mqtt_sessions::{Delivery, Event};
 use reactor::YieldBudget;
 use wire_mqtt::{AckKind, Envelope, Failure, Message, Qos, ReasonCode};

@@ -96,7 +96,12 @@ impl Handshake<'_> {
         let client = Client::open(messaging, login.user, login.vhost, Some(connection.peer().connection))
             .map_err(|exception| {
                 // A login that names an unknown virtual host fails in the same way.
-                report_rejection(&connection.context, connection.peer(), CloseReason::Authentication, &exception.reason);
+                report_rejection(
+                    &connection.context,
+                    connection.peer(),
+                    CloseReason::Authentication,
+                    &exception.reason,
+                );
                 Rejection::Login
             })?;
         // An MQTT 3 client cannot be told about the limit, so its session follows later changes of the setting.

@@ -59,7 +59,12 @@ impl<'a> Login<'a> {
         let (invalid, sent) = (ReasonCode::ClientIdentifierNotValid, connect.client_id);
         let own = self.user.device().unwrap_or(&self.user.name);
         if self.requires_own_client_id && !sent.is_empty() && sent != own {
-            audit::refused(&self.user.session, Subject::MqttClientId, sent, "a login under that name (mqtt.client.id.policy)");
+            audit::refused(
+                &self.user.session,
+                Subject::MqttClientId,
+                sent,
+                "a login under that name (mqtt.client.id.policy)",
+            );
             return Err(invalid.because(format!(
                 "mqtt.client.id.policy requires the client ID '{own:.100}', not '{sent:.100}'"
             )));

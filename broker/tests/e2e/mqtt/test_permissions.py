@@ -199,3 +199,37 @@ class SecuredNode(AccessTest):
             self.assertEqual(self.api("GET", path), entries)
         self.broker.nodes[0].restart()
         self.assertEqual(self.client(login=self.device).publish("a", "").try_publish("b", ""), NOT_AUTHORIZED)
+
+
+@corelane_only
+class GrantsAndDisabling(AccessTest):
+    def test_grant_alone_opens_its_topics(self):
+        self.broker.cli("user", "grant", self.user, "read,write", "--mqtt-topic", "{client_id}/#", "--vhost", self.vhost)
+        self.api("DELETE", f"permissions/{self.vhost}/{self.user}")
+        device = self.session(login=self.device).subscribe("#")
+        self.assertEqual(device.try_publish("other", "denied"), NOT_AUTHORIZED)
+        self.client().publish("other", "hidden")
+        device.publish(f"{self.client_id}/a", "mine").expect("mine")
+
+    def test_disabled_user_keeps_its_backlog_and_loses_its_will(self):
+        node = self.broker.nodes[0]
+        watcher = self.client().subscribe("will")
+        device = self.raw_session(node=node, login=self.device, will_topic="will", ReceiveMaximum=1)
+        device.subscribe("a", 1)
+        self.client().publish_all("a", ["1", "2", "3"])
+        device.receive()
+        self.broker.cli("user", "disable", self.user)
+        self.assert_closed(device, NOT_AUTHORIZED)
+        self.assertEqual(self.unconnected(node=node).connect(unique(), self.device), NOT_AUTHORIZED)
+        self.eventually(lambda: any(f'name="{self.vhost}"' in node.log_text() for node in self.broker.nodes))
+        watcher.expect_silence()
+        self.broker.cli("user", "enable", self.user)
+        self.eventually(lambda: self.unconnected(node=node).connect(unique(), self.device) == 0)
+        self.session(node=node, login=self.device).expect("1", "2", "3")
+
+    def test_deleted_sessions_and_retained_messages_are_audited(self):
+        self.session().publish("a", "1", retain=True).disconnect()
+        self.broker.cli("mqtt", "session", "delete", self.client_id, "--vhost", self.vhost)
+        self.broker.cli("mqtt", "retained", "clear", "#", "--vhost", self.vhost, "--yes")
+        for event in f'MqttClientId name="{self.vhost}:{self.client_id}"', f'MqttTopic name="{self.vhost}:#"':
+            self.eventually(lambda event=event: any(event in node.log_text() for node in self.broker.nodes), event)

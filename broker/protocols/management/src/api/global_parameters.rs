@@ -33,8 +33,12 @@ impl Parameter {
     /// Stores the parameter, and returns whether it is new.
     pub(super) async fn store(self, call: &Call<'_>) -> std::result::Result<bool, wire::amqp::Exception> {
         match self {
-            Self::ClusterName(name) => admin::set_cluster_name(call.messaging, call.user, &name).await.map(|()| false),
-            Self::Other(name, value) => admin::set_global_parameter(call.messaging, call.user, &name, Some(value)).await,
+            Self::ClusterName(name) => {
+                admin::set_cluster_name(call.messaging, call.user, &name).await.map(|()| false)
+            }
+            Self::Other(name, value) => {
+                admin::set_global_parameter(call.messaging, call.user, &name, Some(value)).await
+            }
         }
     }
 }

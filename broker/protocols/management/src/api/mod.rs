@@ -117,11 +117,15 @@ impl Call<'_> {
     fn vhosts_for(&self, name: Option<&str>, role: Role) -> Result<Vec<&Arc<Vhost>>> {
         let (sees_all, image, actor) = (self.has_role(role), &self.topology.image, self.user.actor());
         let Some(name) = name else {
-            let is_visible = |vhost: &&Arc<Vhost>| sees_all || image.allows(actor, Action::InVhost(&vhost.name, VhostAction::Open));
+            let is_visible = |vhost: &&Arc<Vhost>| {
+                sees_all || image.allows(actor, Action::InVhost(&vhost.name, VhostAction::Open))
+            };
             return Ok(image.messaging().vhosts().filter(is_visible).collect());
         };
         if !sees_all {
-            image.authorize(actor, Action::InVhost(name, VhostAction::Open)).map_err(|_| no_vhost_access())?;
+            image
+                .authorize(actor, Action::InVhost(name, VhostAction::Open))
+                .map_err(|_| no_vhost_access())?;
         }
         Ok(vec![self.topology.vhost(name).ok_or_else(Failure::not_found)?])
     }

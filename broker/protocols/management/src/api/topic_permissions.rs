@@ -15,7 +15,9 @@ pub(super) async fn list(call: &Call<'_>, vhost: Option<&str>) -> Result {
 
 pub(super) async fn put(call: &Call<'_>, vhost: &str, user: &str) -> Result {
     let permissions = parse(call, &call.body()?, user)?;
-    Ok(Response::stored(admin::set_topic_permissions(call.messaging, call.user, vhost, user, Some(permissions)).await?))
+    Ok(Response::stored(
+        admin::set_topic_permissions(call.messaging, call.user, vhost, user, Some(permissions)).await?,
+    ))
 }
 
 pub(super) async fn delete(call: &Call<'_>, vhost: &str, user: &str) -> Result {

@@ -135,7 +135,8 @@ pub(super) async fn grant(
     patterns: [String; 3],
 ) -> std::result::Result<bool, Exception> {
     if is_guest(call, user) && call.topology.image.messaging().user(user).is_none() {
-        admin::put_user(call.messaging, call.user, user, Password::Unchanged, vec![ADMINISTRATOR.to_owned()]).await?;
+        admin::put_user(call.messaging, call.user, user, Password::Unchanged, vec![ADMINISTRATOR.to_owned()])
+            .await?;
     }
     admin::put_permissions(call.messaging, call.user, vhost, user, patterns).await
 }
@@ -146,13 +147,16 @@ pub(super) fn authorize_credential_change(call: &Call<'_>, name: &str) -> Result
     let (image, principal) = (&call.topology.image, format!("User:{name}"));
     let may_alter_cluster =
         || image.view_for(&call.user.session).unaudited().authorize_cluster(Access::Alter).is_ok();
-    let has_rights = image.acls().list(Some(&principal)).next().is_some() || image.grants(Some(name)).next().is_some();
+    let has_rights =
+        image.acls().list(Some(&principal)).next().is_some() || image.grants(Some(name)).next().is_some();
     let (permission, reason) = if call.user.is_superuser {
         return Ok(());
     } else if call.messaging.context.config.administrators.names.contains(name) {
         ("membership in super.users", format!("only a superuser may change or delete the superuser '{name}'"))
     } else if has_rights && !may_alter_cluster() {
-        let reason = format!("the user '{name}' has Kafka ACLs or grants, so changing or deleting it requires ALTER on the cluster");
+        let reason = format!(
+            "the user '{name}' has Kafka ACLs or grants, so changing or deleting it requires ALTER on the cluster"
+        );
         ("Alter on the cluster", reason)
     } else {
         return Ok(());

@@ -26,7 +26,14 @@ pub(super) async fn put(call: &Call<'_>, name: &str) -> Result {
     let attributes = parse(call, &call.body()?, current.unwrap_or_default())?;
     let is_new = admin::put_vhost(call.messaging, call.user, name, attributes).await?;
     if is_new && !call.user.is_superuser {
-        admin::put_permissions(call.messaging, call.user, name, &call.user.name, [".*"; 3].map(str::to_owned)).await?;
+        admin::put_permissions(
+            call.messaging,
+            call.user,
+            name,
+            &call.user.name,
+            [".*"; 3].map(str::to_owned),
+        )
+        .await?;
     }
     Ok(Response::stored(is_new))
 }

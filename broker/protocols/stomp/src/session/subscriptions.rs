@@ -99,7 +99,8 @@ impl Session {
         let (messaging, client) = (self.outlet.messaging.clone(), self.outlet.client.clone());
         let mut request = queue_for_exchange(frame, &source, &routing_key)?;
         // RabbitMQ's permissions allow the name `stomp-subscription-*`. Roles and grants allow a server-named queue.
-        if request.exclusive && frame.header("x-queue-name").is_none()
+        if request.exclusive
+            && frame.header("x-queue-name").is_none()
             && !client.allows(&messaging, VhostAction::Queue(QueueOperation::Create, &request.queue))
         {
             request.queue = Str::default();

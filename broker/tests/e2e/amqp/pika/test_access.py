@@ -258,7 +258,7 @@ class Secured(AccessTest):
     def test_source_needs_kafka_acls(self):
         topic = self.unique("topic")
         self.broker.cli("topic", "create", topic)
-        resource = f"Kafka topic '{topic}'"
+        resource = "queue 'view'"
         declare = lambda channel: channel.queue_declare("view", durable=True, arguments={"x-source": topic})
         with self.assertRaisesRegex(ChannelClosedByBroker, "403.*no Kafka ACL to read"):
             declare(self.channel(**self.login))

@@ -65,7 +65,9 @@ async fn apply(call: &Call<'_>, vhost: &str, change: Change) -> std::result::Res
         Change::User(name, password, tags) => {
             admin::put_user(messaging, call.user, &name, password, tags).await.map(drop)
         }
-        Change::Vhost(attributes) => admin::put_vhost(messaging, call.user, vhost, attributes).await.map(drop),
+        Change::Vhost(attributes) => {
+            admin::put_vhost(messaging, call.user, vhost, attributes).await.map(drop)
+        }
         Change::Permissions(user, patterns) => users::grant(call, vhost, &user, patterns).await.map(drop),
         Change::TopicPermissions(user, topics) => {
             admin::set_topic_permissions(messaging, call.user, vhost, &user, Some(topics)).await.map(drop)

@@ -6,8 +6,8 @@
 
 use broker_ledger::{Accounts, Budget, Owner};
 use broker_messaging::auth::GUEST;
-use broker_metadata::image::MetadataImage;
 use broker_metadata::access::{Action, Actor, VhostAction};
+use broker_metadata::image::MetadataImage;
 use broker_metadata::session::{Principal, Session};
 use reactor::resource::ClientKey;
 
@@ -56,8 +56,16 @@ impl SessionMemory {
     }
 }
 
-fn allows(image: &MetadataImage, SessionMetadata { key, owner, .. }: &SessionMetadata, is_superuser: bool, action: VhostAction<'_>) -> bool {
+fn allows(
+    image: &MetadataImage,
+    SessionMetadata { key, owner, .. }: &SessionMetadata,
+    is_superuser: bool,
+    action: VhostAction<'_>,
+) -> bool {
     let principal = Principal::User(owner.name.as_str().into());
     let session = &Session { principal, address: owner.address, ..Session::INTERNAL };
-    image.allows(Actor { session, is_superuser, client_id: Some(&key.client_id) }, Action::InVhost(&key.vhost, action))
+    image.allows(
+        Actor { session, is_superuser, client_id: Some(&key.client_id) },
+        Action::InVhost(&key.vhost, action),
+    )
 }
