@@ -229,7 +229,7 @@ class GrantsAndDisabling(AccessTest):
 
     def test_deleted_sessions_and_retained_messages_are_audited(self):
         self.session().publish("a", "1", retain=True).disconnect()
-        self.broker.cli("mqtt", "session", "delete", self.client_id, "--vhost", self.vhost)
+        self.broker.cli("mqtt", "session", "delete", self.client_id, "--vhost", self.vhost, "--yes")
         self.broker.cli("mqtt", "retained", "clear", "#", "--vhost", self.vhost, "--yes")
         for event in f'MqttClientId name="{self.vhost}:{self.client_id}"', f'MqttTopic name="{self.vhost}:#"':
             self.eventually(lambda event=event: any(event in node.log_text() for node in self.broker.nodes), event)

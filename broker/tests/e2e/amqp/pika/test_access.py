@@ -130,7 +130,7 @@ class Passwords(AccessTest):
 class Permissions(AccessTest):
     def test_vhost_must_exist_and_be_permitted(self):
         with self.assertRaisesRegex(ProbableAccessDeniedError, "NOT_ALLOWED - vhost missing not found"):
-            self.connect(**self.login | {"vhost": "missing"})
+            self.connect(vhost="missing")
         with self.assertRaisesRegex(ProbableAccessDeniedError, f"NOT_ALLOWED - access to vhost .*{self.user}"):
             self.connect(**self.login | {"vhost": "/"})
 
