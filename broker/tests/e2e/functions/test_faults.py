@@ -156,6 +156,8 @@ class FunctionTest(BrokerTest):
         self.wait_until_processed(name)
         sample = f'corelane_function_written_records_total{{function="{name}"}} 200'
         self.wait_until(lambda: sample in requests.get(f"http://{address}/metrics", timeout=10).text, sample)
+        for headers in {"Host": "a.example"}, {"Origin": "http://a.example"}:
+            self.assertEqual(requests.get(f"http://{address}/metrics", headers=headers, timeout=10).status_code, 403)
 
         self.assertEqual(self.start(name, ["cat"], source=self.topic()).wait(TIMEOUT), 1)
         self.assertIn("different --from", self.log.read_text())
