@@ -392,6 +392,7 @@ impl Controller {
     }
 
     fn replace_image(&mut self, image: Arc<MetadataImage>) -> Arc<MetadataImage> {
+        image.warn_of_upgrade_losses(self.image.cluster_version());
         self.published.send_modify(|published| published.image = Arc::clone(&image));
         std::mem::replace(&mut self.image, image)
     }

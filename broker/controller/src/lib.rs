@@ -506,7 +506,9 @@ fn initial_image(
     }
     startup_records.extend(commands::messaging::transient_removals(&image));
     if !startup_records.is_empty() {
+        let previous_version = image.cluster_version();
         image = image.apply(&startup_records).map_err(ControlError::Inconsistent)?.image;
+        image.warn_of_upgrade_losses(previous_version);
     }
     // Refresh the topics once, however often the broker configuration changed during replay.
     let image = image.refresh_topic_configs(usize::MAX).image;

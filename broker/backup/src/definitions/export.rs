@@ -9,7 +9,9 @@ use broker_metadata::records::acl::Acl;
 use broker_metadata::records::messaging::MessagingRecord;
 use broker_metadata::topic_name::TRANSACTIONS_TOPIC;
 use serde_json::Value;
+use wire::kafka::Str;
 
+use super::access::{GrantDefinition, Owner};
 use super::rule::RuleDefinition;
 use super::{
     AclDefinition, Definition, ExchangeDefinition, QueueDefinition, ScramDefinition, StoredQueue,
@@ -46,25 +48,37 @@ pub(crate) fn all<'a>(
 ) -> impl Iterator<Item = Definition> + 'a {
     let settings = image.broker_overrides(None).into_iter().flat_map(|overrides| overrides.iter());
     let views = image.topics().filter(|topic| topic.is_view());
-    let without_scram = image.messaging().users().map(|(name, _)| name);
+    let without_attributes = image.disabled_users().filter(|name| image.messaging().user(name).is_none());
+    let without_scram = image.messaging().users().map(|(name, _)| name.as_str()).chain(without_attributes);
     let without_scram = without_scram.filter(|name| image.users().credentials(name).next().is_none());
     settings
         .map(|(name, value)| Definition::BrokerConfig { name: name.clone(), value: value.clone() })
         .chain(image.topics().filter_map(move |each| topic(image, each, purpose)))
-        .chain(
-            views.map(|view| Definition::View {
-                name: view.name.to_string(),
-                configs: (*view.overrides).clone(),
-            }),
-        )
+        .chain(views.map(|view| Definition::View {
+            name: view.name.to_string(),
+            configs: (*view.overrides).clone(),
+            owner: None,
+        }))
         .chain(quotas(image))
-        .chain(image.users().names().chain(without_scram).map(|name| user(image, name)))
+        .chain(image.users().names().map(Str::as_str).chain(without_scram).map(|name| user(image, name)))
         .chain(image.messaging().snapshot_records().filter_map(move |record| messaging(record, purpose)))
         .chain(image.configured_groups().map(|(name, configs)| Definition::GroupConfig {
             name: name.to_string(),
             configs: configs.clone(),
+            owner: None,
         }))
         .chain(image.acls().list(None).map(|each| acl(each)))
+        .chain(
+            image
+                .grants(None)
+                .map(|(user, object, rights)| Definition::Grant(GrantDefinition::new(user, object, rights))),
+        )
+        .map(|mut definition| {
+            if let Some((forward, owner)) = definition.forward_mut() {
+                *owner = image.forward_owner(&forward).cloned().map(Owner);
+            }
+            definition
+        })
 }
 
 /// Returns the definitions for a file, as an array of their JSON texts.
@@ -138,6 +152,7 @@ fn user(image: &MetadataImage, name: &str) -> Definition {
     Definition::User(UserDefinition {
         name: name.to_owned(),
         scram: scram.collect(),
+        disabled: image.is_disabled(name),
         tags: attributes.map(|attributes| attributes.tags.clone()),
         password_hash: hash.map(|(algorithm, hash)| (algorithm.clone(), BASE64.encode(hash))),
     })
@@ -162,6 +177,7 @@ fn messaging(record: MessagingRecord, purpose: Purpose<'_>) -> Option<Definition
                 apply_to,
                 priority,
                 definition: BASE64.encode(definition),
+                owner: None,
             }
         }
         MessagingRecord::TopicPermissions { vhost, user, write, read } => {
@@ -182,6 +198,7 @@ fn messaging(record: MessagingRecord, purpose: Purpose<'_>) -> Option<Definition
             auto_delete: exchange.is_auto_delete,
             internal: exchange.is_internal,
             arguments: BASE64.encode(exchange.arguments),
+            owner: None,
             stored: exchange.delay_queue.filter(|_| is_backup).map(|(id, topic)| StoredQueue {
                 id,
                 topic,
@@ -195,6 +212,7 @@ fn messaging(record: MessagingRecord, purpose: Purpose<'_>) -> Option<Definition
             durable: queue.is_durable,
             auto_delete: queue.is_auto_delete,
             arguments: BASE64.encode(queue.arguments),
+            owner: None,
             stored: is_backup.then_some(StoredQueue {
                 id: queue.id,
                 topic: queue.topic,
@@ -208,6 +226,7 @@ fn messaging(record: MessagingRecord, purpose: Purpose<'_>) -> Option<Definition
             to_queue: binding.is_to_queue,
             routing_key: binding.routing_key,
             arguments: BASE64.encode(binding.arguments),
+            owner: None,
         },
         MessagingRecord::Rule(rule) => Definition::MqttRule(RuleDefinition::new(*rule, is_backup)),
         // Users are listed with their credentials, coordinators rebuild route summaries, and the rest are removals.

@@ -6,6 +6,7 @@ use base64::prelude::{BASE64_STANDARD as BASE64, Engine as _};
 use broker_config::resource::ResourceType;
 use broker_config::topic_config::Overrides;
 use broker_controller::command::{Command, CommandContext, Decision, Mode};
+use broker_controller::commands::access::{AccessChange, ChangeAccess};
 use broker_controller::commands::alter_acls::CreateAcl;
 use broker_controller::commands::alter_client_quotas::{AlterClientQuotas, CLIENT_ID, USER};
 use broker_controller::commands::alter_configs::{AlterConfigs, ConfigChange, ConfigOperation};
@@ -13,6 +14,7 @@ use broker_controller::commands::alter_user::check_user_name;
 use broker_controller::commands::create_topic::CreateTopic;
 use broker_controller::commands::messaging::{ChangeDefinitions, VhostChange};
 use broker_controller::limits::{ATTRIBUTES_BYTES_MAX, TOPIC_PARTITIONS_MAX, USERS_MAX, VHOSTS_MAX};
+use broker_metadata::access::AccessRecord;
 use broker_metadata::client_quotas::{EntityPart, Quota, QuotaEntity};
 use broker_metadata::image::MetadataImage;
 use broker_metadata::messaging::arguments::check_name;
@@ -33,6 +35,7 @@ use wire::kafka::create_acls::AclCreation;
 use wire::kafka::{Str, Uuid};
 use wire::scram::{Credential, Hash, ITERATIONS_MAX, ITERATIONS_MIN, SALT_BYTES_MAX};
 
+use super::access::GrantDefinition;
 use super::{
     AclDefinition, Definition, ExchangeDefinition, QueueDefinition, StoredQueue, TopicDefinition,
     UserDefinition,
@@ -81,10 +84,18 @@ pub(crate) async fn serve(request: Request) -> Result<Value> {
 }
 
 /// Returns the command that adds a definition.
-pub(crate) fn command(definition: Definition, origin: Origin) -> Decide<Outcome> {
+pub(crate) fn command(mut definition: Definition, origin: Origin) -> Decide<Outcome> {
+    let owner = definition
+        .forward_mut()
+        .and_then(|(forward, owner)| Some(AccessRecord::Owner { forward, owner: owner.take()?.0 }));
     Decide::new(move |context| {
-        let planned = plan(context, &definition, origin).and_then(|records| {
+        let planned = plan(context, &definition, origin).and_then(|mut records| {
+            // The importing user owns only the forwards of a file that names no owner.
+            if owner.is_some() || origin == Origin::Backup {
+                records.retain(|record| !matches!(record, Record::Access(it) if matches!(**it, AccessRecord::Owner { .. })));
+            }
             if !records.is_empty() {
+                records.extend(owner.clone().map(Record::from));
                 context.require_regex_version(&records)?;
                 context.image.apply(&records).map_err(|inconsistency| failed(inconsistency.0))?;
             }
@@ -133,9 +144,11 @@ fn plan(context: &mut CommandContext<'_>, definition: &Definition, origin: Origi
         Definition::BrokerConfig { name, value } => {
             set_configs(context, ResourceType::Broker, "", &[(name.clone(), value.clone())].into())
         }
-        Definition::GroupConfig { name, configs } => set_configs(context, ResourceType::Group, name, configs),
+        Definition::GroupConfig { name, configs, .. } => {
+            set_configs(context, ResourceType::Group, name, configs)
+        }
         Definition::Topic(topic) => Ok(create_topic(context, topic)?.records),
-        Definition::View { name, configs } => {
+        Definition::View { name, configs, .. } => {
             if origin == Origin::Backup
                 && !configs.get("view.source").is_some_and(|source| image.has_topic(source))
             {
@@ -152,13 +165,13 @@ fn plan(context: &mut CommandContext<'_>, definition: &Definition, origin: Origi
                 .decide(context)?
                 .records)
         }
-        Definition::User(user) => add_user(image, user),
+        Definition::User(user) => add_user(context, user),
         Definition::ClusterName { name } => change(context, &ChangeDefinitions::SetClusterName(text(name))),
         Definition::GlobalParameter { name, value } => {
             change(context, &ChangeDefinitions::SetGlobalParameter(text(name), Some(value.clone())))
         }
         Definition::Namespace { name, prefix, settings } => add_namespace(image, name, prefix, settings),
-        Definition::Policy { vhost, name, pattern, apply_to, priority, definition } => {
+        Definition::Policy { vhost, name, pattern, apply_to, priority, definition, .. } => {
             let (name, pattern, apply_to) = (text(name), pattern.clone(), apply_to.clone());
             let policy =
                 Policy { name, pattern, apply_to, priority: *priority, definition: table(definition)? };
@@ -176,7 +189,7 @@ fn plan(context: &mut CommandContext<'_>, definition: &Definition, origin: Origi
         }
         Definition::Exchange(exchange) => add_exchange(context, exchange.clone(), origin),
         Definition::Queue(queue) => add_queue(context, queue.clone(), origin),
-        Definition::Binding { vhost, source, destination, to_queue, routing_key, arguments } => {
+        Definition::Binding { vhost, source, destination, to_queue, routing_key, arguments, .. } => {
             let destination = if *to_queue {
                 Destination::Queue(text(destination))
             } else {
@@ -201,6 +214,7 @@ fn plan(context: &mut CommandContext<'_>, definition: &Definition, origin: Origi
             None => change_vhost(context, &rule.vhost, VhostChange::CreateRule(Box::new(rule.to_rule()))),
         },
         Definition::Acl(acl) => add_acl(context, acl),
+        Definition::Grant(grant) => add_grant(context, grant),
     }
 }
 
@@ -241,6 +255,9 @@ fn exists(image: &MetadataImage, definition: &Definition) -> bool {
         Definition::MqttRule(rule) => {
             messaging.vhost(&rule.vhost).is_some_and(|vhost| vhost.rules.contains_key(rule.name.as_str()))
         }
+        Definition::Grant(grant) => {
+            grant.object().is_some_and(|object| !image.granted(&grant.user, &object).is_empty())
+        }
         Definition::User(_)
         | Definition::Exchange(_)
         | Definition::Queue(_)
@@ -264,12 +281,13 @@ fn set_configs(
     Ok(AlterConfigs { resource_type: kind as i8, resource_name: text(name), change }.decide(context)?.records)
 }
 
-/// Adds a user. One that has a password gets no other, because the earlier one may have been revoked.
-fn add_user(image: &MetadataImage, user: &UserDefinition) -> Result<Vec<Record>> {
+/// Adds a user. One that has a password gets no other, because the earlier one may have been revoked, and it
+/// stays enabled if it is.
+fn add_user(context: &mut CommandContext<'_>, user: &UserDefinition) -> Result<Vec<Record>> {
+    let image = context.image;
     check_user_name(&user.name)?;
     let (users, attributes, mut records) = (image.users(), image.messaging().user(&user.name), Vec::new());
-    let has_password = users.credentials(&user.name).next().is_some()
-        || attributes.is_some_and(|existing| existing.password_hash.is_some());
+    let has_password = image.has_password(&user.name);
     let secret = reactor::blocking::random_bytes().map_err(failed)?;
     for scram in user.scram.iter().filter(|_| !has_password) {
         let (hash, iterations) = (
@@ -299,6 +317,9 @@ fn add_user(image: &MetadataImage, user: &UserDefinition) -> Result<Vec<Record>>
     }
     if !records.is_empty() && users.count().max(image.messaging().users().len()) >= USERS_MAX {
         return Err(failed(format!("the limit of {USERS_MAX} users is reached")));
+    }
+    if user.disabled && !has_password {
+        records.extend(change_access(context, AccessChange::Disable(user.name.clone()))?);
     }
     Ok(records)
 }
@@ -335,6 +356,7 @@ fn add_exchange(
         internal: is_internal,
         arguments,
         stored,
+        ..
     } = exchange;
     let Some(stored) = stored.filter(|_| origin == Origin::Backup) else {
         let (name, type_name, arguments) = (name.into(), kind.into(), table(&arguments)?);
@@ -361,6 +383,7 @@ fn add_queue(
         auto_delete: is_auto_delete,
         arguments,
         stored,
+        ..
     } = queue;
     let Some(stored @ StoredQueue { id, topic, owns_topic }) = stored.filter(|_| origin == Origin::Backup)
     else {
@@ -418,6 +441,15 @@ fn add_acl(context: &mut CommandContext<'_>, acl: &AclDefinition) -> Result<Vec<
         permission_type: find(Permission::EACH, &acl.permission)? as i8,
     };
     Ok(CreateAcl(creation).decide(context)?.records)
+}
+
+fn add_grant(context: &mut CommandContext<'_>, grant: &GrantDefinition) -> Result<Vec<Record>> {
+    let object = grant.object().ok_or_else(|| failed("unknown kind of object"))?;
+    change_access(context, AccessChange::Grant(grant.user.clone(), vec![(object, grant.rights)]))
+}
+
+fn change_access(context: &mut CommandContext<'_>, change: AccessChange) -> Result<Vec<Record>> {
+    Ok(ChangeAccess { change, transfer_to: None, force: false, dry_run: false }.decide(context)?.records)
 }
 
 fn change_vhost(context: &mut CommandContext<'_>, vhost: &str, inner: VhostChange) -> Result<Vec<Record>> {

@@ -3,6 +3,7 @@
 //! Backups and the files of `corelane backup export` store them in the same JSON form. Binary values, which include
 //! AMQP field tables, are in base64.
 
+mod access;
 pub(crate) mod export;
 pub(crate) mod import;
 mod rule;
@@ -29,6 +30,8 @@ pub(crate) enum Definition {
     View {
         name: String,
         configs: Overrides,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        owner: Option<access::Owner>,
     },
     /// `entity` has the keys `user` and `client-id`, whose value is null for the default.
     Quota {
@@ -57,6 +60,8 @@ pub(crate) enum Definition {
         apply_to: String,
         priority: i64,
         definition: String,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        owner: Option<access::Owner>,
     },
     TopicPermissions {
         vhost: String,
@@ -80,13 +85,18 @@ pub(crate) enum Definition {
         to_queue: bool,
         routing_key: String,
         arguments: String,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        owner: Option<access::Owner>,
     },
     MqttRule(rule::RuleDefinition),
     GroupConfig {
         name: String,
         configs: Overrides,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        owner: Option<access::Owner>,
     },
     Acl(AclDefinition),
+    Grant(access::GrantDefinition),
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -119,6 +129,8 @@ pub(crate) struct UserDefinition {
     tags: Option<Vec<String>>,
     /// The algorithm and value of a password hash that was imported from RabbitMQ.
     password_hash: Option<(String, String)>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    disabled: bool,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -140,6 +152,8 @@ pub(crate) struct ExchangeDefinition {
     auto_delete: bool,
     internal: bool,
     arguments: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    owner: Option<access::Owner>,
     /// The delay queue of a delayed exchange in a backup.
     #[serde(skip_serializing_if = "Option::is_none")]
     stored: Option<StoredQueue>,
@@ -156,6 +170,8 @@ pub(crate) struct QueueDefinition {
     arguments: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     stored: Option<StoredQueue>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    owner: Option<access::Owner>,
 }
 
 /// The backup-only fields of a queue: the ids that connect it to its messages and their state.
@@ -202,6 +218,7 @@ impl Definition {
             Self::Queue(queue) => ("Queue", &queue.name),
             Self::Binding { destination, .. } => ("Binding to", destination),
             Self::MqttRule(rule) => ("MQTT rule", &rule.name),
+            Self::Grant(grant) => ("Grant of", &grant.user),
             Self::Acl(acl) => ("ACL of", &acl.principal),
         };
         format!("{kind} '{name:.255}'")

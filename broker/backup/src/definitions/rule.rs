@@ -1,9 +1,10 @@
 //! The definition of a rule between MQTT topics and a Kafka topic.
 
-use broker_metadata::messaging::rule::{Authority, Direction, Rule};
+use broker_metadata::messaging::rule::{Direction, Rule};
 use serde_derive::{Deserialize, Serialize};
 
 use super::StoredQueue;
+use super::access::Owner;
 
 /// The fields of a [`Rule`].
 #[derive(Clone, Serialize, Deserialize)]
@@ -15,8 +16,7 @@ pub(crate) struct RuleDefinition {
     direction: Direction,
     mqtt_topic: String,
     kafka_topic: String,
-    #[serde(with = "AuthorityDefinition")]
-    owner: Authority,
+    owner: Owner,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) stored: Option<StoredQueue>,
 }
@@ -28,15 +28,6 @@ enum DirectionDefinition {
     ToMqtt { partitions_from_end: u32 },
 }
 
-#[derive(Serialize, Deserialize)]
-#[serde(remote = "Authority", deny_unknown_fields)]
-struct AuthorityDefinition {
-    user: String,
-    host: String,
-    acts_as_operator: bool,
-    has_password: bool,
-}
-
 impl RuleDefinition {
     pub(super) fn new(rule: Rule, is_backup: bool) -> Self {
         let Rule { id, vhost, name, mut direction, mqtt_topic, kafka_topic, topic_id, owner } = rule;
@@ -45,12 +36,13 @@ impl RuleDefinition {
             *partitions_from_end = u32::MAX;
         }
         let stored = is_backup.then_some(StoredQueue { id, topic: topic_id, owns_topic: false });
-        Self { vhost, name, direction, mqtt_topic, kafka_topic, owner, stored }
+        Self { vhost, name, direction, mqtt_topic, kafka_topic, owner: Owner(owner), stored }
     }
 
     /// Returns the rule. Its IDs are zero unless it comes from a backup.
     pub(super) fn to_rule(&self) -> Rule {
-        let Self { vhost, name, direction, mqtt_topic, kafka_topic, owner, stored } = self.clone();
+        let Self { vhost, name, direction, mqtt_topic, kafka_topic, owner: Owner(owner), stored } =
+            self.clone();
         let (id, topic_id) = stored.map(|stored| (stored.id, stored.topic)).unwrap_or_default();
         Rule { id, vhost, name, direction, mqtt_topic, kafka_topic, topic_id, owner }
     }

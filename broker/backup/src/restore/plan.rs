@@ -107,6 +107,7 @@ impl Plan {
             {
                 self.pattern.as_ref().is_none_or(|pattern| pattern.is_whole_match(name))
             }
+            Definition::Grant(grant) if grant.vhost.is_none() && !self.index.enforces_acls => false,
             Definition::Acl(_) if !self.index.enforces_acls => false,
             _ => !self.arguments.topics_only,
         }

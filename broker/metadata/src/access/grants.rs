@@ -1,18 +1,9 @@
-//! Reads, validates and applies [`AccessRecord`]s.
+//! Reads and applies [`AccessRecord`]s.
 
-use broker_config::authorizer::USER_PREFIX;
-
-use super::action::DEFAULT_EXCHANGE;
 use crate::image::MetadataImage;
-use crate::limits::{DEFINITION_NAME_BYTES_MAX, PATTERN_BYTES_MAX, TOPIC_PERMISSION_FILTERS_MAX};
-use crate::messaging::topic_permissions::{MQTT_EXCHANGE, TopicPermissions};
 use crate::records::access::{AccessRecord, Authority, ForwardId, Object, Rights};
-use crate::records::acl::WILDCARD;
 use crate::records::messaging::MessagingRecord;
 use crate::records::rule::Rule;
-use crate::session::Principal;
-use crate::topic_name;
-use crate::users::grants::{GrantsByName, Kind};
 
 impl MetadataImage {
     /// Returns whether a user name is disabled.
@@ -57,64 +48,6 @@ impl MetadataImage {
     /// Returns the records that rebuild the disabled users, the grants and the owners, in that order.
     pub fn access_records(&self) -> impl Iterator<Item = AccessRecord> {
         self.grants.records().chain(self.messaging.owners.records())
-    }
-
-    /// Checks that a new grant would have the effect that its text suggests.
-    ///
-    /// # Errors
-    /// Returns a message that says what to do instead.
-    pub fn check_grant(&self, user: &str, object: &Object, rights: Rights) -> Result<(), String> {
-        Principal::from_user_name(user)?;
-        let (kind, name) = (object.kind(), object.name());
-        if user == WILDCARD || user.starts_with(USER_PREFIX) || name == WILDCARD {
-            return Err(format!(
-                "a grant names one user, without {USER_PREFIX}, and one {kind}; use an ACL or an AMQP permission for more"
-            ));
-        }
-        match object.vhost() {
-            Some(vhost) if self.messaging.vhost(vhost).is_none() => {
-                return Err(format!("vhost '{vhost:.100}' does not exist"));
-            }
-            None if !self.acls.are_enforced() => {
-                return Err(format!(
-                    "a grant on a {kind} has no effect without an authorizer, because Kafka clients may then do \
-                     everything; set authorizer.class.name=StandardAuthorizer"
-                ));
-            }
-            _ => {}
-        }
-        let bytes_max = match object {
-            Object::Topic(_) => return topic_name::check(name),
-            Object::MqttTopic { .. } if rights.manage => {
-                return Err("an MQTT topic has only the rights read and write".to_owned());
-            }
-            Object::MqttTopic { vhost, filter } => {
-                let is_full = |all: &GrantsByName| {
-                    all.size() >= TOPIC_PERMISSION_FILTERS_MAX && !all.contains_key(name)
-                };
-                if self.grants.of_kind(user, vhost, Kind::MqttTopic).is_some_and(is_full) {
-                    return Err(format!(
-                        "a user can have at most {TOPIC_PERMISSION_FILTERS_MAX} grants on MQTT topics; use wildcards"
-                    ));
-                }
-                return TopicPermissions { write: vec![filter.clone()], read: Vec::new() }.validate();
-            }
-            Object::Exchange { .. } if name.is_empty() || name == DEFAULT_EXCHANGE => {
-                return Err(
-                    "the default exchange reaches every queue; grant write on a queue instead".to_owned()
-                );
-            }
-            Object::Exchange { .. } if name == MQTT_EXCHANGE => {
-                return Err(format!("{MQTT_EXCHANGE} carries all MQTT topics; grant an MQTT topic instead"));
-            }
-            Object::Queue { .. } | Object::Exchange { .. } => DEFINITION_NAME_BYTES_MAX,
-            Object::Group(_) | Object::TransactionalId(_) => PATTERN_BYTES_MAX,
-        };
-        if (1..=bytes_max).contains(&name.len()) {
-            Ok(())
-        } else {
-            Err(format!("the {kind} name must have 1 to {bytes_max} bytes"))
-        }
     }
 
     pub(crate) fn apply_access(&mut self, record: &AccessRecord) -> Result<(), String> {

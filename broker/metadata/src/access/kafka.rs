@@ -114,12 +114,11 @@ fn granted_by(access: Access, resource: Resource) -> Option<(Kind, Rights)> {
         Resource::TransactionalId => Kind::TransactionalId,
         Resource::Cluster | Resource::DelegationToken | Resource::User => return None,
     };
-    let rights = match (access, kind) {
-        (Access::Describe | Access::DescribeConfigs, _) => Rights::ALL,
-        (Access::Read, Kind::Topic) => Rights::READ,
-        (Access::Write, Kind::Topic) => Rights::WRITE,
-        (Access::Read | Access::Write, _) => Rights::READ.union(Rights::WRITE),
-        (Access::Create | Access::Alter | Access::AlterConfigs | Access::Delete, _) => Rights::MANAGE,
+    let rights = match access {
+        Access::Describe | Access::DescribeConfigs => Rights::ALL,
+        Access::Read => Rights::READ,
+        Access::Write => Rights::WRITE,
+        Access::Create | Access::Alter | Access::AlterConfigs | Access::Delete => Rights::MANAGE,
         _ => return None,
     };
     Some((kind, rights))

@@ -1,20 +1,23 @@
-//! Lists the access that ends at cluster version [`UNIFIED_ACCESS`](crate::version::UNIFIED_ACCESS), by running the
+//! Lists the access that ends at cluster version [`UNIFIED_ACCESS`], by running the
 //! evaluator with the rules before and after it. The result is the same at either version.
 
 use std::collections::BTreeSet;
 use std::iter::once;
 
 use broker_config::authorizer::USER_PREFIX;
+use tracing::warn;
 
 use super::action::{Action, Actor, QueueOperation, Role, VhostAction};
 use super::evaluator::Evaluator;
 use super::reason::Refused;
 use crate::image::MetadataImage;
+use crate::limits::UPGRADE_SUMMARY_CHECKS_MAX;
 use crate::messaging::topic_permissions::MQTT_EXCHANGE;
 use crate::messaging::vhost::{Permission, Vhost};
 use crate::records::access::Authority;
 use crate::records::acl::{self, Access, Acl, CLUSTER, Resource, WILDCARD};
 use crate::session::Session;
+use crate::version::UNIFIED_ACCESS;
 
 /// Stands for the queues that the broker names.
 const SERVER_NAMED_QUEUE: &str = "amq.gen-*";
@@ -67,6 +70,24 @@ impl MetadataImage {
             }
         }
         users.into_iter().flat_map(move |user| once(None).chain(self.losses_of(user).into_iter().flatten()))
+    }
+
+    /// Logs a summary of [`Self::upgrade_losses`] if the cluster has reached the version since it was at `previous`.
+    pub fn warn_of_upgrade_losses(&self, previous: u8) {
+        if previous >= UNIFIED_ACCESS || self.cluster_version() < UNIFIED_ACCESS {
+            return;
+        }
+        let mut checks = self.upgrade_losses();
+        let users: BTreeSet<String> =
+            checks.by_ref().take(UPGRADE_SUMMARY_CHECKS_MAX).flatten().map(|loss| loss.user).collect();
+        let complete = checks.next().is_none();
+        if !users.is_empty() || !complete {
+            let first = users.first().map(String::as_str);
+            warn!(
+                users = users.len(),
+                first, complete, "DENY ACLs now cover all protocols; see corelane user upgrade-report"
+            );
+        }
     }
 
     /// Returns `None` if no DENY applies to the user.

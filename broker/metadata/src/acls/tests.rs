@@ -8,8 +8,12 @@ use broker_config::Settings;
 use broker_config::ids::NodeId;
 use broker_config::listener::ListenerId;
 
+use wire::kafka::Uuid;
+
 use super::*;
+use crate::access::{Action, Actor};
 use crate::image::{LocalContext, MetadataImage};
+use crate::records::acl::Access;
 use crate::records::{self, Record};
 use crate::session::Principal;
 
@@ -34,6 +38,16 @@ fn enforced(all: &[Acl]) -> Acls {
     let mut acls = Acls::new(Some(Authorizer::default()));
     all.iter().try_for_each(|acl| acls.add(acl)).unwrap();
     acls
+}
+
+fn image_with(acls: &Acls) -> MetadataImage {
+    let mut image = MetadataImage::empty(LocalContext { node: NodeId(1), settings: Arc::default() }).unwrap();
+    image.acls = acls.clone();
+    image
+}
+
+fn allows(image: &MetadataImage, session: &Session, access: Access, topic: &str) -> bool {
+    image.allows(Actor::of(session), Action::Kafka(access, Resource::Topic, topic))
 }
 
 fn choose<T: Clone>(rng: &mut Rng, options: &[T]) -> T {
@@ -75,6 +89,7 @@ fn index_and_cache_match_reference_under_random_changes() {
         let (mut rng, mut all, is_unnamed_open) = (Rng::with_seed(seed), Vec::<Acl>::new(), seed % 2 == 0);
         let mut acls =
             Acls::new(Some(Authorizer { allow_if_no_acl_found: is_unnamed_open, ..Authorizer::default() }));
+        let mut image = image_with(&acls);
         for _ in 0..100 {
             let new = Acl {
                 principal: choose(&mut rng, &["User:ann", "User:bob", "User:*", "Group:ann", "ann"]).into(),
@@ -98,6 +113,7 @@ fn index_and_cache_match_reference_under_random_changes() {
                 acls.add(&acl).unwrap();
                 all.push(acl);
             }
+            image.acls = acls.clone();
             for _ in 0..8 {
                 let ((user, host), topic) = (
                     (choose(&mut rng, &["ann", "bob"]), choose(&mut rng, &["10.0.0.1", "10.0.0.2"])),
@@ -106,12 +122,15 @@ fn index_and_cache_match_reference_under_random_changes() {
                 // All of these ids map to the same cache slot.
                 let mut id = Uuid::ZERO;
                 id.0[..topic.len()].copy_from_slice(topic.as_bytes());
-                let permissions = acls.topic_permissions(&session(user, host), id, topic);
+                let client = session(user, host);
+                let operations = image.authorized_operations(&client, Resource::Topic, topic);
                 for access in Resource::Topic.operations() {
                     let expected =
                         reference_decision(&all, user, host, topic, *access).unwrap_or(is_unnamed_open);
                     assert_eq!(
-                        permissions.allows(*access),
+                        cache::is_allowed(acls.generation, &client, id, *access, || operations
+                            & 1 << *access as u8
+                            != 0),
                         expected,
                         "seed {seed}: {user} {host} {access:?} {topic} {all:#?}"
                     );
@@ -127,6 +146,7 @@ fn index_and_cache_match_reference_under_random_changes() {
         all.iter().try_for_each(|acl| acls.remove(acl)).unwrap();
         assert!(
             acls.bytes == 0
+                && acls.denials == 0
                 && acls.pattern_counts.is_empty()
                 && acls.principals.iter().all(RedBlackTreeMapSync::is_empty)
         );
@@ -137,12 +157,10 @@ fn index_and_cache_match_reference_under_random_changes() {
 #[test]
 fn permissions_are_computed_once_per_generation() {
     let (generation, ann) = (AclGeneration::next(), session("ann", "::1"));
-    cache::get_or_compute(generation, &ann, Uuid::ZERO, || Permissions::ALL);
-    assert_eq!(cache::get_or_compute(generation, &ann, Uuid::ZERO, || Permissions::NONE), Permissions::ALL);
-    assert_eq!(
-        cache::get_or_compute(AclGeneration::next(), &ann, Uuid::ZERO, || Permissions::NONE),
-        Permissions::NONE
-    );
+    assert!(cache::is_allowed(generation, &ann, Uuid::ZERO, Access::Read, || true));
+    assert!(cache::is_allowed(generation, &ann, Uuid::ZERO, Access::Read, || false));
+    assert!(!cache::is_allowed(generation, &ann, Uuid::ZERO, Access::Write, || false));
+    assert!(!cache::is_allowed(AclGeneration::next(), &ann, Uuid::ZERO, Access::Read, || false));
 }
 
 #[test]
@@ -152,10 +170,7 @@ fn host_matches_any_notation_of_its_address() {
     {
         let acls =
             enforced(&[Acl { host: host.into(), ..write_acl(Permission::Allow, Pattern::Literal, "t") }]);
-        assert_eq!(
-            acls.permissions(&session("ann", client), Resource::Topic, "t").allows(Access::Write),
-            is_same
-        );
+        assert_eq!(allows(&image_with(&acls), &session("ann", client), Access::Write, "t"), is_same);
     }
 }
 
@@ -175,7 +190,7 @@ fn some_topic_is_writable_unless_every_allow_is_denied() {
             write_acl(Permission::Deny, denied.0, denied.1),
         ]);
         assert_eq!(
-            acls.any_topic_write_checks(&session("ann", "::1")).any(|can_write| can_write),
+            image_with(&acls).any_topic_write_checks(&session("ann", "::1")).any(|can_write| can_write),
             expected,
             "{allowed:?} {denied:?}"
         );
@@ -185,7 +200,7 @@ fn some_topic_is_writable_unless_every_allow_is_denied() {
 #[test]
 fn parking_topic_also_requires_the_permission_on_its_source() {
     let may_write = |acls: &Acls, user: &str| {
-        acls.permissions(&session(user, "10.0.0.1"), Resource::Topic, "pay-half-parked").allows(Access::Write)
+        allows(&image_with(acls), &session(user, "10.0.0.1"), Access::Write, "pay-half-parked")
     };
     let allow = |pattern: Pattern, name: &str| write_acl(Permission::Allow, pattern, name);
     let denial = write_acl(Permission::Deny, Pattern::Literal, "pay");

@@ -115,9 +115,9 @@ impl Rights {
     #[must_use]
     pub fn union(self, other: Self) -> Self {
         Self {
-            read: self.read | other.read,
-            write: self.write | other.write,
-            manage: self.manage | other.manage,
+            read: self.read || other.read,
+            write: self.write || other.write,
+            manage: self.manage || other.manage,
         }
     }
 
@@ -125,9 +125,9 @@ impl Rights {
     #[must_use]
     pub fn without(self, other: Self) -> Self {
         Self {
-            read: self.read & !other.read,
-            write: self.write & !other.write,
-            manage: self.manage & !other.manage,
+            read: self.read && !other.read,
+            write: self.write && !other.write,
+            manage: self.manage && !other.manage,
         }
     }
 
