@@ -86,7 +86,12 @@ pub(super) fn claim(
         .apply(records)
         .map_err(|fault| CommandError::new(ErrorCode::UnknownServerError, fault.to_string()))?;
     if let Err(denial) = after.image.check_forward(&context.config.administrators, &forward, &owner) {
-        audit::refused(context.session, Subject::Forward, &forward.to_string(), &denial.missing);
+        audit::refused(
+            context.session,
+            Subject::Forward,
+            &forward.to_string(),
+            &format!("{} ({})", denial.missing, denial.rule),
+        );
         let message = format!(
             "{forward} would forward messages for user '{}', who needs read access to its sources and write access to its target",
             owner.user

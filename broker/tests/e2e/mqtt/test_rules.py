@@ -213,18 +213,30 @@ class Owners(RuleTest):
         self.assertEqual([record["value"] for record in self.records()], ["first", "second", "online"])
         watcher.expect("online")
 
+    def test_will_waits_behind_a_paused_binding(self):
+        owner, topic, watcher = self.create_user("write"), f"{self.topic}/k", self.device()
+        self.channel().queue_declare(queue := unique(), durable=True, arguments={"x-source": self.topic})
+        self.channel(user=owner).queue_bind(queue, "amq.topic", f"{self.topic}.k")
+        self.broker.cli("mqtt", "permission", "set", owner, "--none")
+        self.assertGreaterEqual(self.client().try_publish(topic, "rejected"), 0x80)
+        self.client(will={"topic": topic}).vanish()
+        watcher.expect("gone")
+        self.assertEqual(self.records(), [])
+        self.broker.cli("mqtt", "permission", "delete", owner, "--yes")
+        eventually(lambda: [record["value"] for record in self.records()] == ["gone"])
+
     def test_rule_from_kafka_keeps_its_position_until_it_has_a_new_owner(self):
         owner, device = self.create_user("read"), self.device()
         name = self.from_kafka("--owner", owner)
-        for revoke in (("acl", "deny", "USER", "read", "--topic", self.topic), ("user", "delete", "USER")):
+        for revoke in (("acl", "deny", "USER", "read", "--topic", self.topic), ("user", "delete", "USER", "--force")):
             self.broker.cli(*(owner if word == "USER" else word for word in revoke))
-            eventually(lambda: self.metric("corelane_mqtt_rules_paused") == len(self.broker.nodes))
+            eventually(lambda: self.metric("corelane_forwards_paused") == len(self.broker.nodes))
             self.produce(*numbers(5))
             self.await_state(name, "paused", 5)
             device.expect_silence()
             self.rule("transfer", name, "--owner", owner := self.create_user("read"))
             device.expect(*numbers(5))
-            eventually(lambda: self.metric("corelane_mqtt_rules_paused") == 0)
+            eventually(lambda: self.metric("corelane_forwards_paused") == 0)
         logs = "".join(node.log_text() for node in self.broker.nodes)
         self.assertRegex(logs, f"audit.*admin.*set MQTT rule.*{name}.*{owner}")
 

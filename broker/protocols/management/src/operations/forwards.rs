@@ -1,9 +1,10 @@
-//! The operations `forwards/list` and `forwards/transfer` (decision 0107).
+//! The operations `forwards/list`, `forwards/status` and `forwards/transfer` (decision 0107).
 //!
 //! A client without `Describe` on the cluster sees only its own forwards and those of the namespaces that it
 //! administers.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use broker_controller::command::CommandError;
 use broker_controller::commands::forwards::TransferForwards;
@@ -12,9 +13,11 @@ use broker_messaging::topology::forwards::{self, Forward};
 use broker_metadata::access::ForwardId;
 use broker_metadata::access::forwards::{End, ForwardState};
 use broker_metadata::image::MetadataImage;
+use broker_metadata::version::UNIFIED_ACCESS;
 use broker_metadata::view::Access;
+use broker_server::monitor::MONITOR_SHARD;
 use broker_server::operations::{self, Reply, invalid};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use super::{Call, not_found, page, reference};
 
@@ -24,6 +27,7 @@ const BATCH_FORWARDS_MAX: usize = 250;
 pub(super) async fn serve(call: Call) -> Reply {
     match call.request.action.as_str() {
         "list" => Ok(list(&call).await),
+        "status" => status(&call).await,
         "transfer" => transfer(&call).await,
         _ => Err(call.request.unknown_action()),
     }
@@ -49,19 +53,7 @@ pub(super) fn row(messaging: &Messaging, id: &ForwardId) -> Value {
 /// Lists the forwards in the order of their IDs. The arguments `owner`, `state` and `vhost` are optional filters.
 async fn list(call: &Call) -> Value {
     let (topology, body) = (call.messaging.topology(), &call.request.body);
-    let (mut pauses, mut missing_nodes) = (serde_json::Map::new(), BTreeSet::new());
-    if topology.image.cluster_version() >= broker_metadata::version::UNIFIED_ACCESS
-        && body["state"] != "unowned"
-    {
-        for (from, reply) in
-            operations::gather_shards(&call.request.context, "forwards/pauses", &Value::Null).await
-        {
-            match reply {
-                Ok(Value::Object(reasons)) => pauses.extend(reasons),
-                _ => _ = missing_nodes.insert(from.node.0),
-            }
-        }
-    }
+    let (pauses, missing_nodes) = gather_pauses(call).await;
     let (mut rows, mut has_more, sees_all) = (BTreeMap::new(), false, call.has(Access::Describe));
     forwards::visit_all(&topology, &mut |forward| {
         let id = forward.id.to_string();
@@ -82,6 +74,32 @@ async fn list(call: &Call) -> Value {
     .await;
     let next = rows.keys().next_back().filter(|_| has_more).cloned();
     page(rows.into_values().collect(), next.as_deref(), &Vec::from_iter(missing_nodes))
+}
+
+/// Returns `{paused, unowned}`: the counts of this node's last periodic check, and the pauses for single targets.
+async fn status(call: &Call) -> Reply {
+    call.require(Access::Describe)?;
+    let read = |messaging: Rc<Messaging>| async move {
+        let metrics = forwards::metrics(&messaging);
+        (metrics.paused - messaging.context.paused_forwards.count(), metrics.unowned)
+    };
+    let (paused, unowned) = call.messaging.on_shard(MONITOR_SHARD, read).await.unwrap_or_default();
+    let (for_targets, _) = gather_pauses(call).await;
+    Ok(json!({ "paused": paused + for_targets.len(), "unowned": unowned }))
+}
+
+/// Returns the [`local_pauses`] of all shards, and the nodes that did not respond.
+async fn gather_pauses(call: &Call) -> (Map<String, Value>, BTreeSet<i32>) {
+    let (context, mut pauses, mut missing_nodes) = (&call.request.context, Map::new(), BTreeSet::new());
+    if context.shard.image().cluster_version() >= UNIFIED_ACCESS {
+        for (from, reply) in operations::gather_shards(context, "forwards/pauses", &Value::Null).await {
+            match reply {
+                Ok(Value::Object(reasons)) => pauses.extend(reasons),
+                _ => _ = missing_nodes.insert(from.node.0),
+            }
+        }
+    }
+    (pauses, missing_nodes)
 }
 
 /// Gives forwards to the user `to`, or else to the client. It selects them by one of `ids`, `from` and `unowned`.

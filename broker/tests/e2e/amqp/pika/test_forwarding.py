@@ -64,8 +64,6 @@ class Cycles(ForwardingTest):
     def test_dead_letter_is_no_duplicate_of_itself(self):
         topic, work = unique("topic"), unique("work")
         self.broker.cli("topic", "create", topic, "--partitions", 1, "--config", "dedup.window.ms=600000")
-        if self.broker.secure:
-            self.broker.cli("acl", "allow", "__amqp", "write", "--topic", topic)
         self.queue(name=work, arguments={"x-source": topic} | to(self.queue(arguments=to(work) | EXPIRING)))
         for body in ("original", "duplicate"):
             self.publish("", work, body, headers={"x-msg-id": "1"})
@@ -191,8 +189,6 @@ class Order(ForwardingTest):
         # A round has several batches. The compacted topic rejects the whole one that has the message without a key.
         topic, configs = unique("compacted"), ("cleanup.policy=compact", "max.message.bytes=20000")
         self.broker.cli("topic", "create", topic, "--partitions", 1, *(f"--config={config}" for config in configs))
-        if self.broker.secure:
-            self.broker.cli("acl", "allow", "__amqp", "write", "--topic", topic)
         target = self.queue(arguments={"x-source": topic})
         queue, channel = self.queue(arguments=to(target)), self.channel(confirm=True)
         for number in range(30):
@@ -232,8 +228,6 @@ class UnavailableTarget(ForwardingTest, ClusterTest):
     def test_backlog_for_an_offline_queue_neither_delays_nor_duplicates_the_messages_of_another(self):
         topic, count = unique("topic"), 300
         self.broker.cli("topic", "create", topic, "--partitions", 1, "--replication-factor", 1)
-        if self.broker.secure:
-            self.broker.cli("acl", "allow", "__amqp", "write", "--topic", topic)
         offline = self.queue(arguments={"x-source": topic})
         admin = AdminClient(self.broker.kafka_config() | {"log_level": 0})
         self.broker.nodes[admin.list_topics(topic, TIMEOUT).topics[topic].partitions[0].leader - 1].stop()

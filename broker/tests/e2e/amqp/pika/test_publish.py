@@ -351,16 +351,16 @@ class Sources(PublishTest):
     def test_no_route_bypasses_the_acl_of_the_topic(self):
         exchange, user = self.delayed_exchange("fanout"), unique("user")
         queue, observer = self.source_queue(exchange), self.queue(exchange)
-        expiring = self.queue(arguments={"x-dead-letter-exchange": exchange, "x-message-ttl": 0})
         self.api("PUT", f"users/{user}", {"password": user, "tags": ""})
         self.api("PUT", f"permissions/%2F/{user}", {"configure": ".*", "write": ".*", "read": ".*"})
         limited = lambda: self.channel(confirm=True, user=user, password=user)
         self.assert_closed("ACCESS_REFUSED", "", queue, limited())
         self.assert_closed("ACCESS_REFUSED", exchange, "", limited(), headers={"x-delay": 1})
-        limited().basic_publish("", expiring, b"dropped")
+        arguments = {"x-dead-letter-exchange": exchange, "x-message-ttl": 0}
+        limited().queue_declare(expiring := unique("queue"), durable=True, arguments=arguments)
+        limited().basic_publish("", expiring, b"held")
         self.get(observer)
         self.records(0)
-        self.broker.cli("acl", "allow", "__amqp", "write", "--topic", self.topic)
         self.publish(exchange, "", "allowed", headers={"x-delay": 500})
         self.assertEqual(self.records(1)[0].value(), b"allowed")
 
