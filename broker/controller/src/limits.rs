@@ -111,6 +111,13 @@ pub const ACL_TEXT_BYTES_MAX: usize = 4 << 10;
 /// The maximum number of ACLs for one principal and resource pattern. They differ by host and operation, and
 /// a lookup scans them all.
 pub const ACLS_PER_PATTERN_MAX: usize = 1_000;
+/// The maximum number of grants of one user. Deleting the user removes them in one batch of records.
+pub const GRANTS_PER_USER_MAX: usize = 1_000;
+/// The number of grants in a namespace up to which its own administrators can add more, so that one tenant cannot use
+/// up [`ACLS_BYTES_MAX`].
+pub const DELEGATED_GRANTS_MAX: usize = 2_000;
+/// The maximum number of forwards that change their owner in one batch of records.
+pub const FORWARDS_PER_TRANSFER_MAX: usize = 1_000;
 /// The number of ACLs that are matched against a filter per work unit.
 pub const ACLS_FILTERED_PER_UNIT: u64 = 10;
 /// The maximum payload size of a metadata log frame.

@@ -15,7 +15,8 @@ use reactor::Instant;
 
 use crate::context::Context;
 use crate::limits::{AUTH_FRAME_BYTES_MAX, AUTH_TIMEOUT, SESSION_EXPIRY_GRACE_PERIOD, TOKEN_FRAME_BYTES_MAX};
-use crate::peer::Peer;
+use crate::net::revocation;
+use crate::peer::{Login, Peer};
 pub use exchange::Failure;
 use exchange::{Exchange, Step};
 
@@ -163,6 +164,14 @@ impl<'a> Authenticator<'a> {
             return Err("Cannot change principals during re-authentication".into());
         }
         session.principal = principal;
+        drop(session);
+        let login = match &enabled.mechanism {
+            Mechanism::Plain(static_users) if static_users.check(user, "").is_some() => Login::External,
+            Mechanism::Plain(_) | Mechanism::Scram(_) => Login::StoredPassword,
+            Mechanism::Bearer(..) => Login::External,
+        };
+        revocation::admit(self.context, self.peer, login)
+            .map_err(|reason| format!("Authentication failed: {reason}"))?;
         self.context.shard.metrics.logins.add(1);
         Ok(SaslSession {
             enabled,

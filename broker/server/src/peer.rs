@@ -132,6 +132,15 @@ impl ClientLiveness {
     }
 }
 
+/// The basis of a connection's identity, which decides whether deleting the user ends it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Login {
+    /// A password in the metadata.
+    StoredPassword,
+    /// A certificate, a token, a password in the configuration, or no authentication.
+    External,
+}
+
 /// The client of one connection. All requests on the connection share it.
 pub struct Peer {
     /// The connection's ID within the shard.
@@ -151,6 +160,8 @@ pub struct Peer {
     /// The time after which requests are no longer served because the SASL session has expired. `None` if it
     /// never expires.
     pub served_until: Cell<Option<Instant>>,
+    /// How the client has logged in, once [`revocation`](crate::net::revocation) watches the connection.
+    pub(crate) login: Cell<Option<Login>>,
     /// Whether the client appears to be a producer, judging by its requests so far.
     pub is_producer: Cell<bool>,
     /// The current session. Each request takes a copy when it arrives.

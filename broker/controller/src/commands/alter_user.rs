@@ -3,11 +3,12 @@
 
 use std::num::NonZeroU32;
 
+use broker_metadata::messaging::vhost::UserAttributes;
 use bytes::Bytes;
 use wire::kafka::{ErrorCode, Str};
 use wire::scram::{Credential, Hash, ITERATIONS_MAX, ITERATIONS_MIN, SALT_BYTES_MAX};
 
-use super::messaging::users::after_credential_change;
+use super::user_removal::{self, applied, check_administrator_remains};
 use crate::command::{Command, CommandContext, CommandError, Decision, DecisionResult};
 use crate::limits::USER_BYTES_MAX;
 use crate::limits::USERS_MAX;
@@ -61,6 +62,12 @@ impl Command for AlterUser {
                 "Attempt to delete a user credential that does not exist",
             ));
         }
+        // Deleting the last credential deletes the user.
+        if credential.is_none() && users.credentials(&self.name).all(|existing| existing.hash == hash) {
+            let records = user_removal::records(context.image, &self.name);
+            check_administrator_remains(context, &applied(context.image, &records)?, &self.name)?;
+            return Ok(Decision { records, response: () });
+        }
         if users.count() >= USERS_MAX && users.credentials(&self.name).next().is_none() {
             return Err(CommandError::new(
                 ErrorCode::PolicyViolation,
@@ -69,7 +76,15 @@ impl Command for AlterUser {
         }
         let random_secret = reactor::blocking::random_bytes()
             .map_err(|error| CommandError::new(ErrorCode::UnknownServerError, error.to_string()))?;
-        records.extend(after_credential_change(context.image, &self.name, hash, credential.is_some()));
+        // A new password replaces an imported one.
+        if let Some(user) = context.image.messaging().user(&self.name)
+            && user.password_hash.is_some()
+            && credential.is_some()
+        {
+            records.push(
+                UserAttributes { tags: user.tags.clone(), password_hash: None }.to_record(&self.name).into(),
+            );
+        }
         records.push(users.record(&self.name, hash, credential, random_secret));
         Ok(Decision { records, response: () })
     }

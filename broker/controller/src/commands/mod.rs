@@ -1,6 +1,7 @@
 //! The control plane's [commands](super::command), one per file. Error codes and messages follow Kafka's
 //! controller.
 
+pub mod access;
 pub mod alter_acls;
 pub mod alter_client_quotas;
 pub mod alter_configs;
@@ -20,4 +21,5 @@ pub mod namespaces;
 pub mod new_partitions;
 pub mod reassign_partitions;
 pub mod tiering;
+mod user_removal;
 mod views;

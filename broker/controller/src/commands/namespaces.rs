@@ -13,6 +13,7 @@ use broker_metadata::namespaces::{
     DEPTH_MAX, Namespace, NamespaceQuota, NamespaceSettings, Namespaces, charged_vhost,
 };
 use broker_metadata::records::Record;
+use broker_metadata::records::access::Object;
 use broker_metadata::records::acl::{Acl, WILDCARD};
 use broker_metadata::records::messaging::MessagingRecord;
 use broker_metadata::view::Access;
@@ -20,7 +21,7 @@ use wire::kafka::ErrorCode;
 
 use super::alter_user::check_user_name;
 use super::create_topic::{CreateTopic, checked_override};
-use super::views;
+use super::{user_removal, views};
 use crate::command::{Command, CommandContext, CommandError, Decision, DecisionResult};
 use crate::limits::{ACLS_BYTES_MAX, ATTRIBUTES_BYTES_MAX, NAMESPACE_USERS_MAX, VHOSTS_MAX};
 
@@ -46,7 +47,7 @@ pub enum NamespaceChange {
     },
     /// Changes quotas and topic defaults.
     Alter(SettingChanges),
-    /// Deletes the namespace, which must be empty, with its virtual host and roles.
+    /// Deletes the namespace, which must be empty, with its virtual host, roles and grants.
     Delete,
     /// Replaces or removes the role of a user.
     SetRole(String, Option<Role>),
@@ -297,9 +298,20 @@ fn delete(image: &MetadataImage, namespace: &Namespace, vhost: &Vhost) -> Planne
     if let Some(content) = queue.or_else(|| find_content(image, &namespace.prefix)) {
         return Err(violation(format!("The namespace is not empty: it contains {content}.")));
     }
-    let grants = image.acls().list(None).filter(|acl| is_grant(acl, &namespace.prefix));
+    // The grants in the vhost are removed with it.
+    let grants = image.grants(None).filter_map(|(user, object, _)| {
+        let (Object::Topic(name) | Object::Group(name) | Object::TransactionalId(name)) = object else {
+            return None;
+        };
+        name.starts_with(namespace.prefix.as_str()).then(|| user_removal::grant_removal(user, object))
+    });
+    let roles = image.acls().list(None).filter(|acl| is_grant(acl, &namespace.prefix));
     let removal = MessagingRecord::RemoveNamespace { name: namespace.name.to_string() };
-    Ok(grants.map(|acl| Record::RemoveAcl(Box::new(Acl::clone(acl)))).chain([removal.into()]).collect())
+    Ok(roles
+        .map(|acl| Record::RemoveAcl(Box::new(Acl::clone(acl))))
+        .chain(grants)
+        .chain([removal.into()])
+        .collect())
 }
 
 fn set_role(image: &MetadataImage, vhost: &Vhost, user: &str, role: Option<Role>) -> Planned {

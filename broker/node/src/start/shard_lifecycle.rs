@@ -42,7 +42,7 @@ use broker_server::context::{self, Context, MeshCall, ShutdownSignal};
 use broker_server::monitor::{self, Monitor};
 use broker_server::net::admission::AcceptRateLimiter;
 use broker_server::net::unread::UnreadResponses;
-use broker_server::net::{listener, sweep};
+use broker_server::net::{listener, revocation, sweep};
 use broker_server::queue::Queues;
 use broker_server::record_features::dedup::Deduplication;
 use broker_server::record_features::key_index::KeyIndexes;
@@ -235,14 +235,9 @@ fn spawn_background_tasks(context: &Rc<Context>, disk: &Arc<Disk>) {
     let reserving = super::offset_reservations::run(context.clone());
     reactor::spawn(Priority::Background, "offset-reservations", reserving).detach();
     reactor::spawn(Priority::Background, "scrub-reports", record_scrub_findings(context.clone())).detach();
-    if context.shard.image().acls().are_enforced() {
-        reactor::spawn(
-            Priority::Background,
-            "audit",
-            audit::flush_periodically(reactor::sleep, reactor::yield_if_needed),
-        )
-        .detach();
-    }
+    reactor::spawn(Priority::Latency, "revocation", revocation::run(context.clone())).detach();
+    let auditing = audit::flush_periodically(reactor::sleep, reactor::yield_if_needed);
+    reactor::spawn(Priority::Background, "audit", auditing).detach();
 }
 
 type Listeners = Vec<(ListenerId, Rc<TcpListener>)>;

@@ -246,6 +246,7 @@ impl Connections {
             stream,
             peer: Rc::new(Peer {
                 served_until: Cell::new(None),
+                login: Cell::new(None),
                 is_producer: Cell::new(false),
                 opened: reactor::now(),
                 connection: id,

@@ -15,6 +15,7 @@ pub mod listener;
 pub mod outgoing;
 mod pending;
 pub mod protocol;
+pub mod revocation;
 mod send;
 mod slow_reader;
 pub mod sweep;

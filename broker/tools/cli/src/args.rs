@@ -129,7 +129,7 @@ pub enum Command {
     /// List, add, remove and replace the disks of nodes
     #[command(subcommand)]
     Disks(disks::DisksCommand),
-    /// Manage SCRAM users and their passwords
+    /// Manage users, their passwords and their rights in all protocols
     User(CommandGroup<UserCommand>),
     /// Manage access control lists (ACLs)
     Acl(CommandGroup<acl::AclCommand>),

@@ -125,7 +125,15 @@ fn is_allowed_in_console(command: &Command) -> bool {
         },
         C::User(noun) => match &noun.verb {
             UserCommand::Create(args) | UserCommand::Password(args) => args.password_file.is_none(),
-            UserCommand::List | UserCommand::Delete { .. } => true,
+            UserCommand::List
+            | UserCommand::Describe { .. }
+            | UserCommand::Grant(_)
+            | UserCommand::Revoke { .. }
+            | UserCommand::Can(_)
+            | UserCommand::Disable(_)
+            | UserCommand::Enable { .. }
+            | UserCommand::Delete(_)
+            | UserCommand::UpgradeReport => true,
         },
         C::Serve(_)
         | C::Health(_)

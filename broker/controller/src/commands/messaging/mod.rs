@@ -145,7 +145,7 @@ impl ChangeDefinitions {
                 Ok((records, effect))
             }
             Self::PutUser(name, password, tags) => users::put(context, name, password, tags),
-            Self::DeleteUser(name) => users::delete(context.image, name),
+            Self::DeleteUser(name) => users::delete(context, name),
             Self::SetGlobalParameter(name, value) => global_parameters::set(context, name, value.as_deref()),
             Self::CreateDefaultUser(user) => users::create_default(context, user),
             Self::SetClusterName(name) => {

@@ -13,9 +13,10 @@ use wire::kafka::Str;
 use wire::scram::Hash;
 
 use super::vhosts::{self, check_attributes};
-use super::{Effect, Planned, global_parameters};
+use super::{Effect, Planned, Rejection, global_parameters};
 use crate::command::{Command as _, CommandContext};
 use crate::commands::alter_user::{AlterUser, SaltedPassword, check_user_name};
+use crate::commands::user_removal::{self, applied, check_administrator_remains, credential_removals};
 use crate::limits::USERS_MAX;
 
 /// The global parameter that keeps a deleted default user from returning.
@@ -59,25 +60,6 @@ pub enum PasswordChange {
     Imported(String, Vec<u8>),
 }
 
-/// Returns the record that must accompany a Kafka request which sets or deletes a user's credential for `hash`.
-///
-/// A new password replaces an imported one. Deleting the last credential deletes the user, so that a later user with
-/// that name inherits no permissions.
-pub(in crate::commands) fn after_credential_change(
-    image: &MetadataImage,
-    name: &str,
-    hash: Hash,
-    is_set: bool,
-) -> Option<Record> {
-    if is_set {
-        let user = image.messaging().user(name).filter(|user| user.password_hash.is_some())?;
-        return Some(UserAttributes { tags: user.tags.clone(), password_hash: None }.to_record(name).into());
-    }
-    let is_last = image.users().credentials(name).all(|credential| credential.hash == hash);
-    (is_last && image.messaging().mentions_user(name))
-        .then(|| MessagingRecord::RemoveUser { name: name.to_owned() }.into())
-}
-
 pub(super) fn put(
     context: &mut CommandContext<'_>,
     name: &Str,
@@ -112,6 +94,9 @@ pub(super) fn put(
     let attributes = UserAttributes { tags: tags.to_vec(), password_hash }.to_record(name);
     check_attributes(&attributes)?;
     records.push(attributes.into());
+    if matches!(password, PasswordChange::Remove) {
+        check_removal(context, name, &records)?;
+    }
     Ok((records, if exists(image, name) { Effect::Done } else { Effect::Created }))
 }
 
@@ -133,12 +118,13 @@ pub(super) fn create_default(context: &mut CommandContext<'_>, user: &DefaultUse
     Ok((records, effect))
 }
 
-pub(super) fn delete(image: &MetadataImage, name: &str) -> Planned {
-    if !exists(image, name) {
+pub(super) fn delete(context: &CommandContext<'_>, name: &str) -> Planned {
+    if !exists(context.image, name) {
         return Err(not_found(name).into());
     }
-    let removal = MessagingRecord::RemoveUser { name: name.to_owned() };
-    Ok((credential_removals(image, name).chain([removal.into()]).collect(), Effect::Done))
+    let records = user_removal::records(context.image, name);
+    check_removal(context, name, &records)?;
+    Ok((records, Effect::Done))
 }
 
 pub(super) fn put_permissions(
@@ -194,10 +180,8 @@ fn not_found(name: &str) -> Exception {
     ReplyCode::NotFound.because(format!("user '{name}' not found"))
 }
 
-fn credential_removals<'a>(image: &'a MetadataImage, name: &'a str) -> impl Iterator<Item = Record> {
-    // A credential exists, so the shared secret does too, and the one given here is not used.
-    image
-        .users()
-        .credentials(name)
-        .map(move |credential| image.users().record(name, credential.hash, None, [0; 32]))
+fn check_removal(context: &CommandContext<'_>, name: &str, records: &[Record]) -> Result<(), Rejection> {
+    let after = applied(context.image, records)?;
+    check_administrator_remains(context, &after, name)
+        .map_err(|error| precondition_failed(error.message).into())
 }

@@ -26,10 +26,10 @@ use broker_server::append::Backlog;
 use broker_server::auth::SaslSession;
 use broker_server::net::connection::Connection;
 use broker_server::net::frame_reader::{FrameError, FrameHead, FrameReader};
-use broker_server::net::handshake;
 use broker_server::net::outgoing::OutgoingFrame;
 use broker_server::net::protocol::Protocol;
-use broker_server::peer::ClientLiveness;
+use broker_server::net::{handshake, revocation};
+use broker_server::peer::{ClientLiveness, Login};
 use broker_server::queue::sessions;
 use futures_util::future::{Either, select};
 use reactor::injected_bugs::{InjectedBug, is_injected};
@@ -191,7 +191,14 @@ impl<'a> ReaderTask<'a> {
         self,
         reader: &mut FrameReader<KafkaProtocol>,
     ) -> Result<Option<SaslSession<'a>>, FrameError> {
-        if self.connection.context.security_for(self.connection.peer()).mechanisms.is_empty() {
+        let (context, peer) = (&self.connection.context, self.connection.peer());
+        if context.security_for(peer).mechanisms.is_empty() {
+            if let Err(reason) = revocation::admit(context, peer, Login::External) {
+                // Other nodes may share the listener and the principal. The caller recognizes them by this error.
+                Box::pin(reader.read_head(|| ())).await?;
+                handshake::report_rejection(context, peer, CloseReason::Authentication, reason);
+                return Err(FrameError::Closed);
+            }
             self.connection.mark_authenticated();
             return Ok(None);
         }

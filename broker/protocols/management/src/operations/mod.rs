@@ -2,6 +2,7 @@
 //!
 //! Each module serves the operations `feature/*` of one feature, and authorizes them itself.
 
+mod access;
 mod forwards;
 
 use std::rc::{Rc, Weak};
@@ -26,6 +27,7 @@ pub(crate) fn register(messaging: &Rc<Messaging>) {
         let feature = Handlers { messaging: Rc::downgrade(messaging), serve, serve_peer };
         messaging.context.operations.register(name, Rc::new(feature));
     };
+    add("access", |call| access::serve(call).boxed_local(), None);
     add(
         "forwards",
         |call| forwards::serve(call).boxed_local(),

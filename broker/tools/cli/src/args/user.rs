@@ -1,8 +1,9 @@
 //! Arguments of `corelane user`.
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand};
+use clap::{ArgAction, Args, Subcommand};
 
 /// Subcommands of `corelane user`.
 #[derive(Debug, Subcommand)]
@@ -12,15 +13,130 @@ pub enum UserCommand {
     Create(PasswordArgs),
     /// Change a user's password; generates and prints one unless it is given
     Password(PasswordArgs),
-    /// List users and their SCRAM mechanisms
+    /// List users
     #[command(visible_alias = "ls")]
     List,
-    /// Delete a user
-    #[command(visible_alias = "rm")]
-    Delete {
+    /// Show a user's rights in all protocols, and the forwards that it owns
+    Describe {
         /// User name
         name: String,
     },
+    /// Give a user rights on a topic, queue or other object, and on nothing else
+    #[command(after_help = "Examples:\n  corelane user grant alice read --topic orders --group billing\n  \
+                            corelane user grant alice read,write --queue jobs\n  \
+                            corelane user grant sensor write --mqtt-topic 'sensors/{username}/#'")]
+    Grant(GrantArgs),
+    /// Take back granted rights, also from connected clients
+    Revoke {
+        /// The user, the rights and the objects.
+        #[command(flatten)]
+        grant: GrantArgs,
+        /// Give the forwards that would pause to this user
+        #[arg(long, value_name = "USER")]
+        transfer_to: Option<String>,
+        /// Show the effect without changing anything
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Show whether a user may perform an operation, and the rule that decides it
+    #[command(after_help = "Example:\n  corelane user can alice write --queue jobs")]
+    Can(CanArgs),
+    /// Refuse a user in all protocols and close its connections; it keeps its password and rights
+    Disable(RemovalArgs),
+    /// Let a disabled user log in again
+    Enable {
+        /// User name
+        name: String,
+    },
+    /// Delete a user with its grants, tags and permissions, and close its connections
+    #[command(visible_alias = "rm")]
+    Delete(RemovalArgs),
+    /// List the access that users lose with cluster version 17, in which deny ACLs cover all protocols
+    UpgradeReport,
+}
+
+/// Arguments of `corelane user grant` and `revoke`.
+#[derive(Debug, Args)]
+pub struct GrantArgs {
+    /// User name
+    pub name: String,
+    /// Rights, separated by commas
+    #[arg(required = true, num_args = 1, action = ArgAction::Set, value_delimiter = ',')]
+    #[arg(value_parser = ["read", "write", "manage"])]
+    pub rights: Vec<String>,
+    /// The objects to which the rights apply.
+    #[command(flatten)]
+    pub objects: ObjectArgs,
+}
+
+/// The objects on which a user can have rights.
+#[derive(Debug, Args)]
+pub struct ObjectArgs {
+    /// Topic or view; a consumer also needs --group
+    #[arg(long, short, value_name = "NAME")]
+    pub topic: Vec<String>,
+    /// Consumer group or share group
+    #[arg(long, short, value_name = "NAME")]
+    pub group: Vec<String>,
+    /// AMQP or STOMP queue, or stream
+    #[arg(long, value_name = "NAME")]
+    pub queue: Vec<String>,
+    /// AMQP exchange
+    #[arg(long, value_name = "NAME")]
+    pub exchange: Vec<String>,
+    /// MQTT topic or filter, which also covers the same keys on amq.topic
+    #[arg(long, value_name = "FILTER")]
+    pub mqtt_topic: Vec<String>,
+    /// Transactional ID of a producer
+    #[arg(long, value_name = "ID")]
+    pub transactional_id: Vec<String>,
+    /// Virtual host of the queues, exchanges and MQTT topics [default: /]
+    #[arg(long, value_name = "NAME")]
+    pub vhost: Option<String>,
+}
+
+/// Arguments of `corelane user can`.
+#[derive(Debug, Args)]
+pub struct CanArgs {
+    /// User name
+    pub name: String,
+    /// Operation; manage checks all operations that this right gives on the object
+    #[arg(value_parser = [
+        "login", "read", "write", "manage", "describe", "create", "alter", "delete", "bind", "purge", "describe-configs",
+        "alter-configs",
+    ])]
+    pub operation: String,
+    /// The object of the operation.
+    #[command(flatten)]
+    pub objects: ObjectArgs,
+    /// Check an operation on the cluster
+    #[arg(long)]
+    pub cluster: bool,
+    /// Address of the user's client, for ACLs that name a host [default: the address of this command]
+    #[arg(long, value_name = "IP")]
+    pub host: Option<IpAddr>,
+    /// MQTT client ID, for filters that contain it
+    #[arg(long, value_name = "ID")]
+    pub client_id: Option<String>,
+    /// Show only this protocol
+    #[arg(long, value_parser = ["kafka", "amqp", "mqtt", "stomp", "management"])]
+    pub protocol: Option<String>,
+}
+
+/// Arguments of `corelane user disable` and `delete`.
+#[derive(Debug, Args)]
+pub struct RemovalArgs {
+    /// User name
+    pub name: String,
+    /// Give the user's views, dead-letter routes and other forwards to this user, so that they keep running
+    #[arg(long, value_name = "USER")]
+    pub transfer_to: Option<String>,
+    /// Proceed even if this is the last administrator, or if a deletion pauses forwards
+    #[arg(long)]
+    pub force: bool,
+    /// Show the effect without changing anything
+    #[arg(long)]
+    pub dry_run: bool,
 }
 
 /// A user name and the source of the user's password.

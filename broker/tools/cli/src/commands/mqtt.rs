@@ -169,13 +169,19 @@ fn permission(connection: &mut Connection, vhost: Option<&str>, command: &Permis
         PermissionCommand::Set { user, write, read, .. } => {
             let target = target_of(user);
             api.put("set", &target, &json!({ "write": write, "read": read }))?;
-            output::print_message(&format!("set {target}"))
+            output::print_message(&format!(
+                "set {target}; they only narrow the vhost permissions on amq.topic, whereas `corelane user grant \
+                 --mqtt-topic` needs none"
+            ))
         }
         PermissionCommand::Delete { user, yes } => {
             let target = target_of(user);
             output::confirm(*yes, &format!("Delete {target}? This can allow more topics."))?;
             api.delete("delete", &target)?;
-            output::print_message(&format!("deleted {target}"))
+            output::print_message(&format!(
+                "deleted {target}; a user without topic permissions, its own or those of '*', may use all topics if \
+                 its vhost permissions cover amq.topic"
+            ))
         }
     }
 }

@@ -1,5 +1,7 @@
-//! `corelane user`: manages SCRAM users. Passwords are hashed on the client for both SCRAM mechanisms and are
-//! never sent to the broker.
+//! `corelane user`: manages users and their [`access`]. Passwords are hashed on the client for both SCRAM
+//! mechanisms and are never sent to the broker.
+
+mod access;
 
 use std::io::Write as _;
 
@@ -8,7 +10,7 @@ use broker_client::connection::Connection;
 use broker_client::error::CliError;
 use broker_client::output::{self, note};
 use reactor::blocking::random_bytes;
-use serde_json::json;
+use serde_json::{Value, json};
 use wire::kafka::ErrorCode;
 use wire::kafka::alter_user_scram_credentials::{
     AlterUserScramCredentialsRequest, ScramCredentialDeletion, ScramCredentialUpsertion,
@@ -16,50 +18,92 @@ use wire::kafka::alter_user_scram_credentials::{
 use wire::kafka::describe_user_scram_credentials::{DescribeUserScramCredentialsRequest, UserName};
 use wire::scram::{Hash, ITERATIONS_MIN, SALT_BYTES, to_alphanumeric};
 
-use crate::args::user::{PasswordArgs, UserCommand};
+use crate::args::user::{PasswordArgs, RemovalArgs, UserCommand};
+use crate::operation;
 
 pub(crate) fn run(command: &UserCommand) -> Result<(), CliError> {
-    let mut connection = Connection::open(client_settings::server())?;
-    let not_found = |name| CliError::Failed(format!("user {name} does not exist; see `corelane user list`"));
+    let connection = &mut Connection::open(client_settings::server())?;
     match command {
-        UserCommand::List => {
-            let names = |hashes: Vec<Hash>| hashes.iter().map(|hash| hash.name()).collect::<Vec<_>>();
-            let users = describe(&mut connection, None)?.into_iter();
-            output::list(
-                users.map(|(name, hashes)| json!({ "user": name, "mechanisms": names(hashes) })).collect(),
-                &["user", "mechanisms"],
-            )?;
-        }
+        UserCommand::List => output::list(
+            list(connection, None)?,
+            &["user", "mechanisms", "tags", "administrator", "disabled"],
+        ),
         UserCommand::Create(args @ PasswordArgs { name, .. }) => {
-            if !describe(&mut connection, Some(name))?.is_empty() {
+            let current = list(connection, Some(name))?.pop().unwrap_or_default();
+            if !current["mechanisms"][0].is_null() {
                 return Err(CliError::Failed(format!(
                     "user {name} already exists; use `corelane user password` to change the password"
                 )));
             }
-            set_password(&mut connection, args)?;
-            report(&format!("created user {name}"))?;
+            set_password(connection, args)?;
+            let is_disabled = current["disabled"] == true;
+            let advice =
+                if is_disabled { "; the name is disabled until you run `corelane user enable`" } else { "" };
+            report(&format!("created user {name}{advice}"))
         }
         UserCommand::Password(args @ PasswordArgs { name, .. }) => {
-            describe(&mut connection, Some(name))?.pop().ok_or_else(|| not_found(name))?;
-            set_password(&mut connection, args)?;
-            report(&format!("changed the password of user {name}"))?;
-        }
-        UserCommand::Delete { name, .. } => {
-            for hash in describe(&mut connection, Some(name))?.pop().ok_or_else(|| not_found(name))?.1 {
-                let deletions =
-                    vec![ScramCredentialDeletion { name: name.as_str().into(), mechanism: hash.code() }];
-                alter(
-                    &mut connection,
-                    &AlterUserScramCredentialsRequest { deletions, upsertions: Vec::new() },
-                )?;
-            }
+            list(connection, Some(name))?.pop().ok_or_else(|| not_found(name))?;
+            set_password(connection, args)?;
             report(&format!(
-                "deleted user {name}; existing connections stay open until they must re-authenticate \
-                 (connections.max.reauth.ms)"
-            ))?;
+                "changed the password of user {name}; its connections stay open unless you run `corelane user disable`"
+            ))
         }
+        UserCommand::Describe { name } => access::describe(connection, name),
+        UserCommand::Grant(args) => access::grant(connection, args),
+        UserCommand::Revoke { grant, transfer_to, dry_run } => {
+            access::revoke(connection, grant, transfer_to.as_deref(), *dry_run)
+        }
+        UserCommand::Can(args) => access::can(connection, args),
+        UserCommand::Disable(args) => access::remove(connection, "disable", args)?
+            .then_some(())
+            .ok_or_else(|| unsupported("disabling a user")),
+        UserCommand::Enable { name } => access::enable(connection, name),
+        UserCommand::Delete(args) => {
+            if access::remove(connection, "delete", args)? {
+                Ok(())
+            } else {
+                delete_credentials(connection, args)
+            }
+        }
+        UserCommand::UpgradeReport => access::upgrade_report(),
     }
-    Ok(())
+}
+
+/// Returns the row of one user, if it exists, or of all users for `None`. Kafka and older brokers report only the
+/// mechanisms.
+fn list(connection: &mut Connection, name: Option<&str>) -> Result<Vec<Value>, CliError> {
+    operation::collect_pages(&json!({ "user": name }), |body| {
+        if let Some(page) =
+            operation::call_on_if_supported(connection, "access/list", body, "describe users")?
+        {
+            return Ok(page);
+        }
+        let names = |hashes: Vec<Hash>| hashes.iter().map(|hash| hash.name()).collect::<Vec<_>>();
+        let users = describe(connection, name)?.into_iter();
+        let rows: Vec<_> =
+            users.map(|(name, hashes)| json!({ "user": name, "mechanisms": names(hashes) })).collect();
+        Ok(json!({ "items": rows }))
+    })
+}
+
+/// Deletes a user of Kafka or of an older broker.
+fn delete_credentials(connection: &mut Connection, args: &RemovalArgs) -> Result<(), CliError> {
+    let RemovalArgs { name, transfer_to: None, dry_run: false, .. } = args else {
+        return Err(unsupported("--transfer-to or --dry-run"));
+    };
+    for hash in describe(connection, Some(name))?.pop().ok_or_else(|| not_found(name))?.1 {
+        let deletions = vec![ScramCredentialDeletion { name: name.as_str().into(), mechanism: hash.code() }];
+        alter(connection, &AlterUserScramCredentialsRequest { deletions, upsertions: Vec::new() })?;
+    }
+    output::print_message(&format!("deleted user {name}; this broker leaves its Kafka connections open"))
+}
+
+fn not_found(name: &str) -> CliError {
+    CliError::NotFound(format!("user {name} does not exist; see `corelane user list`"))
+}
+
+fn unsupported(feature: &str) -> CliError {
+    CliError::Failed(format!("{feature} requires a current version of Corelane on the broker"))
 }
 
 /// Prints a result message. In text mode it goes to standard error, because standard output is reserved for

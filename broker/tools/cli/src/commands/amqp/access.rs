@@ -37,7 +37,9 @@ pub(super) fn user(api: &mut Api<'_>, command: &UserCommand) -> Result {
             }
             let password = user::choose_password(user)?;
             api.put("create", &target, &json!({ "password": password, "tags": tags }))?;
-            user::report(&format!("created {target}; grant access with `corelane amqp permission set`"))
+            user::report(&format!(
+                "created {target}; grant access with `corelane user grant` or `corelane amqp permission set`"
+            ))
         }
         UserCommand::Tags { name, tags } => {
             let target = api.object(&USER, name)?;

@@ -1,0 +1,148 @@
+//! Validates grants, and merges them with a user's current ones.
+
+use std::collections::BTreeSet;
+
+use broker_config::authorizer::USER_PREFIX;
+use broker_metadata::image::MetadataImage;
+use broker_metadata::records::Record;
+use broker_metadata::records::access::{AccessRecord, Object, Rights};
+use broker_metadata::records::acl::WILDCARD;
+use broker_metadata::view::Access;
+use wire::kafka::ErrorCode;
+
+use crate::command::{CommandContext, CommandError};
+use crate::commands::alter_user::check_user_name;
+use crate::commands::user_removal::applied;
+use crate::limits::{ACLS_BYTES_MAX, ACLS_FILTERED_PER_UNIT, DELEGATED_GRANTS_MAX, GRANTS_PER_USER_MAX};
+
+/// Returns the records that add rights. Neither the user nor the objects need to exist.
+pub(super) fn grant(
+    image: &MetadataImage,
+    user: &str,
+    wanted: &[(Object, Rights)],
+) -> Result<Vec<Record>, CommandError> {
+    merge(image, user, wanted, |image, object, named| {
+        image.check_grant(user, object, named).map_err(invalid)?;
+        Ok(image.granted(user, object).union(named))
+    })
+}
+
+/// Returns the records that remove rights.
+pub(super) fn revoke(
+    image: &MetadataImage,
+    user: &str,
+    unwanted: &[(Object, Rights)],
+) -> Result<Vec<Record>, CommandError> {
+    merge(image, user, unwanted, |image, object, mut named| {
+        // Either right allows the use of these objects, and an imported grant can have both.
+        if matches!(object, Object::Group(_) | Object::TransactionalId(_)) && named != Rights::MANAGE {
+            named = Rights { read: true, write: true, ..named };
+        }
+        Ok(image.granted(user, object).without(named))
+    })
+}
+
+/// Checks the number and the size of the grants `after` the addition of `wanted`.
+pub(super) fn check_limits(
+    context: &mut CommandContext<'_>,
+    after: &MetadataImage,
+    user: &str,
+    wanted: &[(Object, Rights)],
+) -> Result<(), CommandError> {
+    if after.acls().bytes() <= context.image.acls().bytes() {
+        return Ok(());
+    }
+    if after.acls().bytes() > ACLS_BYTES_MAX {
+        return Err(violation(format!(
+            "ACLs and grants are limited to {ACLS_BYTES_MAX} bytes in total. Delete some first."
+        )));
+    }
+    if after.grants(Some(user)).count() > GRANTS_PER_USER_MAX {
+        return Err(violation(format!(
+            "A user can have at most {GRANTS_PER_USER_MAX} grants. Use a role in a namespace, or a prefixed ACL."
+        )));
+    }
+    if context.view().unaudited().authorize_cluster(Access::Alter).is_ok() {
+        return Ok(());
+    }
+    let prefixes: BTreeSet<_> =
+        wanted.iter().map(|(object, _)| after.namespaces().owner(namespaced_name(after, object))).collect();
+    for prefix in prefixes {
+        let mut scanned = 0;
+        let all = after.grants(None).inspect(|_| scanned += 1);
+        let count = all.filter(|(_, object, _)| namespaced_name(after, object).starts_with(prefix)).count();
+        context.work += scanned / ACLS_FILTERED_PER_UNIT;
+        if count > DELEGATED_GRANTS_MAX {
+            return Err(violation(format!(
+                "The limit of {DELEGATED_GRANTS_MAX} grants in a namespace is reached."
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether `name` is in a namespace that the client administers.
+pub(super) fn administers(context: &CommandContext<'_>, name: &str) -> bool {
+    let image = context.image;
+    // The whole name is checked, so that an administrator cannot pass on a topic that an ACL denies to it.
+    !image.namespaces().owner(name).is_empty() && image.is_namespace_admin(context.session, name)
+}
+
+/// Returns a name that starts with the prefix of the object's namespace.
+pub(super) fn namespaced_name<'a>(image: &'a MetadataImage, object: &'a Object) -> &'a str {
+    let prefix = |vhost| image.namespace(vhost).map_or("", |namespace| namespace.prefix.as_str());
+    object.vhost().map_or(object.name(), prefix)
+}
+
+/// Checks that `user` names one user, and is not written like the principal of an ACL.
+pub(super) fn check_principal(user: &str) -> Result<(), CommandError> {
+    check_user_name(user)?;
+    if user == WILDCARD || user.starts_with(USER_PREFIX) {
+        return Err(invalid(format!("Expected the name of one user, without '{USER_PREFIX}'.")));
+    }
+    Ok(())
+}
+
+pub(super) fn invalid(message: impl Into<String>) -> CommandError {
+    CommandError::new(ErrorCode::InvalidRequest, message)
+}
+
+pub(super) fn violation(message: impl Into<String>) -> CommandError {
+    CommandError::new(ErrorCode::PolicyViolation, message)
+}
+
+/// Returns a record for each object whose rights change. `combine` returns the new rights, given the named ones.
+fn merge(
+    image: &MetadataImage,
+    user: &str,
+    changes: &[(Object, Rights)],
+    combine: impl Fn(&MetadataImage, &Object, Rights) -> Result<Rights, CommandError>,
+) -> Result<Vec<Record>, CommandError> {
+    check_principal(user)?;
+    let (mut image, mut records) = (image.clone(), Vec::new());
+    for (object, named) in changes {
+        let rights = combine(&image, object, applicable(object, *named)?)?;
+        if rights != image.granted(user, object) {
+            let grant =
+                [AccessRecord::Grant { user: user.to_owned(), object: object.clone(), rights }.into()];
+            image = applied(&image, &grant)?;
+            records.extend(grant);
+        }
+    }
+    Ok(records)
+}
+
+/// Returns the part of `rights` that has a meaning for `object`, so that one command can name a topic and a group.
+fn applicable(object: &Object, rights: Rights) -> Result<Rights, CommandError> {
+    let (rights, message) = match object {
+        Object::Group(_) => (Rights { write: false, ..rights }, "The rights on a group are read and manage."),
+        Object::TransactionalId(_) => {
+            (Rights { read: false, ..rights }, "The rights on a transactional ID are write and manage.")
+        }
+        Object::MqttTopic { .. } => {
+            (Rights { manage: false, ..rights }, "The rights on an MQTT topic are read and write.")
+        }
+        _ => (rights, "Expected at least one of the rights read, write and manage."),
+    };
+    if rights.is_empty() { Err(invalid(message)) } else { Ok(rights) }
+}

@@ -1,0 +1,134 @@
+//! `access/change`: commits a [`ChangeAccess`], and reports where its effect differs from the likely intent.
+
+use broker_controller::command::CommandError;
+use broker_controller::commands::access::{AccessChange, ChangeAccess};
+use broker_metadata::access::{Authority, Object, Rights};
+use broker_server::operations::{Reply, invalid};
+use serde_json::{Value, json};
+
+use super::decisions::{Examined, parse_object};
+use super::describe::{forward_rows, open_kafka_note};
+use crate::operations::Call;
+
+/// Takes `{change, user, rights, objects, transfer_to, force, dry_run}`, and returns
+/// `{changed, is_caller, paused, paused_count, transferred, transferred_count, still_allowed_by, notes}`.
+pub(super) async fn serve(call: &Call) -> Reply {
+    let request = &call.request;
+    let (body, name, context) = (&request.body, request.text("user")?, &request.context);
+    let change = match request.text("change")? {
+        "grant" => AccessChange::Grant(name.to_owned(), parse_grants(body)?),
+        "revoke" => AccessChange::Revoke(name.to_owned(), parse_grants(body)?),
+        "disable" => AccessChange::Disable(name.to_owned()),
+        "enable" => AccessChange::Enable(name.to_owned()),
+        "delete" => AccessChange::Delete(name.to_owned()),
+        other => return Err(invalid(format!("Unknown change '{other:.50}'."))),
+    };
+    let authority =
+        |owner| Authority::of(&context.shard.image(), &context.config, &request.session, Some(owner));
+    let (force, dry_run) = (body["force"] == true, body["dry_run"] == true);
+    let transfer_to = body["transfer_to"].as_str().map(authority);
+    let impact =
+        request.propose(ChangeAccess { change: change.clone(), transfer_to, force, dry_run }).await?;
+
+    let user = Examined::new(call, name);
+    let (mut notes, mut still_allowed_by) = (Vec::new(), Vec::new());
+    match &change {
+        AccessChange::Grant(_, grants) if !dry_run => notes = grant_notes(call, &user, grants).await,
+        AccessChange::Revoke(_, grants) if !dry_run => {
+            for (object, rights) in grants {
+                still_allowed_by.extend(remaining_rules(&user, object, *rights));
+                reactor::yield_if_needed().await;
+            }
+        }
+        AccessChange::Disable(_) => notes.extend(user.password_note(call)),
+        AccessChange::Delete(_) => notes = deletion_notes(&user),
+        _ => {}
+    }
+    let (paused, transferred) =
+        (forward_rows(call, &impact.paused).await, forward_rows(call, &impact.transferred).await);
+    Ok(json!({
+        "changed": impact.has_changes,
+        "is_caller": request.session.principal.user() == Some(name),
+        "paused": paused,
+        "paused_count": impact.paused.len(),
+        "transferred": transferred,
+        "transferred_count": impact.transferred.len(),
+        "still_allowed_by": still_allowed_by,
+        "notes": notes,
+    }))
+}
+
+fn parse_grants(body: &Value) -> Result<Vec<(Object, Rights)>, CommandError> {
+    let mut rights = Rights::default();
+    for right in body["rights"].as_array().into_iter().flatten() {
+        match right.as_str() {
+            Some("read") => rights.read = true,
+            Some("write") => rights.write = true,
+            Some("manage") => rights.manage = true,
+            _ => return Err(invalid("The rights are read, write and manage.")),
+        }
+    }
+    let objects = body["objects"].as_array().filter(|objects| !objects.is_empty());
+    let objects = objects.ok_or_else(|| invalid("Expected at least one object."))?;
+    objects.iter().map(|object| Ok((parse_object(object)?, rights))).collect()
+}
+
+/// Lists everything that the user still lacks to use its new grants.
+async fn grant_notes(call: &Call, user: &Examined<'_>, grants: &[(Object, Rights)]) -> Vec<String> {
+    let (topology, image, mut notes) = (&user.topology, &user.topology.image, Vec::new());
+    for (object, rights) in grants {
+        notes.extend(user.ineffective(object, *rights));
+        let exists = match object {
+            Object::Topic(name) => image.has_topic(name),
+            Object::Queue { vhost, name } => topology.queue(vhost, name).is_some(),
+            Object::Exchange { vhost, name } => topology.exchange(vhost, name).is_some(),
+            _ => true,
+        };
+        if !exists && !user.verdicts(object, "create").iter().any(|verdict| verdict.explanation.is_allowed) {
+            notes.push(format!(
+                "{object} does not exist yet; create it, or also grant manage so that {} can",
+                user.name
+            ));
+        }
+        reactor::yield_if_needed().await;
+    }
+    let readable = grants.iter().find(|(object, rights)| rights.read && matches!(object, Object::Topic(_)));
+    notes.extend(readable.and_then(|(topic, _)| user.reading_note(topic)));
+    notes.extend(user.password_note(call));
+    notes.extend(open_kafka_note(image));
+    if image.is_disabled(user.name) {
+        notes.push(format!("{} is disabled; see `corelane user enable`", user.name));
+    }
+    notes
+}
+
+/// Names the rules that allow an operation although `rights` were revoked.
+fn remaining_rules(user: &Examined<'_>, object: &Object, rights: Rights) -> Vec<String> {
+    let verdicts = rights.names().flat_map(|right| user.verdicts(object, right));
+    let mut rules = Vec::new();
+    for verdict in verdicts.filter(|verdict| verdict.explanation.is_allowed) {
+        let (operation, rule) = (verdict.operation, verdict.explanation.rule);
+        rules.push(if verdict.is_indirect {
+            format!("{operation}: {rule}")
+        } else {
+            format!("{operation} {object}: {rule}")
+        });
+    }
+    rules.dedup();
+    rules
+}
+
+fn deletion_notes(user: &Examined<'_>) -> Vec<String> {
+    let (image, name, mut notes) = (&user.topology.image, user.name, Vec::new());
+    if image.acls().list(Some(&format!("User:{name}"))).next().is_some() {
+        notes.push(format!(
+            "the ACLs of {name} remain, and apply to the next user with that name; see `corelane acl list`"
+        ));
+    }
+    if image.is_disabled(name) {
+        notes.push(format!(
+            "the name stays disabled, also for certificates and tokens, until `corelane user enable {name}`"
+        ));
+    }
+    notes
+}

@@ -1,0 +1,239 @@
+//! `access/list` and `access/describe`: the users, and the rules of every kind that apply to one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use broker_metadata::access::{Action, ForwardId, Object, Role};
+use broker_metadata::image::MetadataImage;
+use broker_metadata::messaging::topic_permissions::OTHER_USERS;
+use broker_metadata::messaging::vhost::{Permission, Vhost};
+use broker_metadata::records::acl::{self, Access, CLUSTER, Pattern, Resource, WILDCARD};
+use broker_metadata::version::UNIFIED_ACCESS;
+use broker_server::operations::Reply;
+use broker_server::yielding;
+use serde_json::{Value, json};
+
+use super::decisions::{Examined, KAFKA, MANAGEMENT, QUEUE_PROTOCOLS, VHOST_PROTOCOLS, kebab_case};
+use crate::limits::{ACCESS_RULES_MAX, OPERATION_ITEMS_MAX};
+use crate::operations::{Call, forwards, page, reference};
+
+const ALL: &[&str] = &["all"];
+const TOPIC_PROTOCOLS: &[&str] = &["kafka", "amqp", "stomp"];
+const EVERY_USER: &str = "User:*";
+
+/// Returns a page of the names that are stored, disabled or have a grant, or only the one in the argument `user`.
+pub(super) async fn list(call: &Call) -> Reply {
+    call.require(Access::Describe)?;
+    let (image, limit, after) = (call.request.context.shard.image(), call.limit(), call.after());
+    let stored = image.users().names().chain(image.messaging().users().map(|(name, _)| name));
+    let all = stored
+        .map(|name| &**name)
+        .chain(image.disabled_users())
+        .chain(image.grants(None).map(|(user, ..)| user));
+    let (only, mut names) = (call.request.body["user"].as_str(), BTreeSet::new());
+    yielding::for_each(all, |name| {
+        if Some(name) > after
+            && only.is_none_or(|only| only == name)
+            && names.insert(name)
+            && names.len() > limit
+        {
+            names.pop_last();
+        }
+    })
+    .await;
+    let items = yielding::collect(names.iter().map(|name| summary(&Examined::new(call, name)))).await;
+    Ok(page(items, names.last().copied().filter(|_| names.len() == limit), &[]))
+}
+
+/// Returns the row of [`list`], with `rights: [{object, operations, effect, source, protocols}]`, `forwards`,
+/// `forwards_count` and `notes`.
+pub(super) async fn user(call: &Call) -> Reply {
+    let user = Examined::requested(call)?;
+    let (image, sees_all) = (&user.topology.image, call.has(Access::Describe));
+    let (mut rights, mut notes) = (general_rights(&user), Vec::new());
+    if image.is_disabled(user.name) {
+        notes.push("the user is disabled, so none of its rights apply".to_owned());
+    }
+    let mut readable = None;
+    for (_, object, granted) in image.grants(Some(user.name)) {
+        let protocols = match object {
+            Object::Topic(_) => TOPIC_PROTOCOLS,
+            Object::Group(_) | Object::TransactionalId(_) => KAFKA,
+            Object::Queue { .. } | Object::Exchange { .. } => QUEUE_PROTOCOLS,
+            Object::MqttTopic { .. } => VHOST_PROTOCOLS,
+        };
+        let named = reference(object.kind(), object.vhost(), object.name());
+        rights.push(right(&named, &granted.names().collect::<Vec<_>>(), "grant", protocols));
+        if sees_all {
+            notes.extend(user.ineffective(object, granted));
+        }
+        if granted.read && matches!(object, Object::Topic(_)) {
+            readable = Some(object);
+        }
+        reactor::yield_if_needed().await;
+    }
+    let mut is_complete = add_acls(&user, sees_all, &mut rights).await;
+    yielding::for_each(image.messaging().vhosts(), |vhost| {
+        is_complete &= rights.len() < ACCESS_RULES_MAX;
+        if rights.len() < ACCESS_RULES_MAX {
+            add_vhost_rights(&user, vhost, &mut rights);
+        }
+    })
+    .await;
+    notes.extend(
+        (!is_complete).then(|| "the user has too many rules to show all; use `corelane user can`".to_owned()),
+    );
+    notes.extend(readable.and_then(|topic| user.reading_note(topic)));
+    notes.extend(user.password_note(call));
+
+    let mut owned = Vec::new();
+    let is_owned =
+        |forward: &ForwardId| image.forward_owner(forward).is_some_and(|owner| owner.user == user.name);
+    yielding::for_each(image.scan_forwards(), |forward| owned.extend(forward.filter(is_owned))).await;
+    let mut description = summary(&user);
+    description["forwards"] = forward_rows(call, &owned).await.into();
+    description["forwards_count"] = owned.len().into();
+    description["rights"] = rights.into();
+    description["notes"] = notes.into();
+    Ok(description)
+}
+
+/// Describes as many of `ids` as fit in one page.
+pub(super) async fn forward_rows(call: &Call, ids: &[ForwardId]) -> Vec<Value> {
+    yielding::collect(
+        ids.iter().take(OPERATION_ITEMS_MAX as usize).map(|id| forwards::row(&call.messaging, id)),
+    )
+    .await
+}
+
+pub(super) fn open_kafka_note(image: &MetadataImage) -> Option<String> {
+    let note = "authorization is not enabled, so every client of a Kafka listener has all rights; set authorizer.class.name";
+    (!image.acls().are_enforced()).then(|| note.to_owned())
+}
+
+fn summary(user: &Examined<'_>) -> Value {
+    let (image, name) = (&user.topology.image, user.name);
+    let mechanisms: Vec<_> =
+        image.users().credentials(name).map(|credential| credential.hash.name()).collect();
+    let is_administrator = user.allows(Action::Manage(Role::Administrator))
+        || (image.acls().are_enforced()
+            && user.allows(Action::Kafka(Access::Alter, Resource::Cluster, CLUSTER)));
+    json!({
+        "user": name,
+        "mechanisms": mechanisms,
+        "has_password": image.has_password(name),
+        "tags": tags(user),
+        "administrator": is_administrator,
+        "disabled": image.is_disabled(name),
+    })
+}
+
+fn tags<'a>(user: &'a Examined<'_>) -> Vec<&'a str> {
+    let attributes = user.topology.image.messaging().user(user.name);
+    attributes.into_iter().flat_map(|attributes| &attributes.tags).map(String::as_str).collect()
+}
+
+fn right(object: &Value, operations: &[&str], source: &str, protocols: &[&str]) -> Value {
+    json!({ "object": object, "operations": operations, "effect": "allow", "source": source, "protocols": protocols })
+}
+
+/// Returns the rights that come from settings and tags.
+fn general_rights(user: &Examined<'_>) -> Vec<Value> {
+    const OPEN_BY_DEFAULT: &str = "allow.everyone.if.no.acl.found";
+    let (image, everything, mut rights) =
+        (&user.topology.image, reference("any", None, WILDCARD), Vec::new());
+    if user.is_superuser {
+        rights.push(right(&everything, ALL, "superuser", ALL));
+    } else if !image.acls().are_enforced() {
+        rights.push(right(&everything, ALL, "no authorizer", KAFKA));
+    } else if image.settings().text(OPEN_BY_DEFAULT).is_some_and(|value| value.eq_ignore_ascii_case("true")) {
+        rights.push(right(&reference("any", None, "without an ACL"), ALL, OPEN_BY_DEFAULT, KAFKA));
+    }
+    let tags = tags(user);
+    rights.extend(
+        (!tags.is_empty()).then(|| right(&reference("cluster", None, CLUSTER), &tags, "tags", MANAGEMENT)),
+    );
+    rights
+}
+
+/// Adds a row for each set of ACLs that differ only in their operation. Returns whether all ACLs were visited.
+async fn add_acls(user: &Examined<'_>, sees_all: bool, rights: &mut Vec<Value>) -> bool {
+    let (image, principal) = (&user.topology.image, format!("User:{}", user.name));
+    if user.is_superuser || !image.acls().are_enforced() {
+        return true;
+    }
+    let mut acls = image.acls().list(Some(&principal)).chain(image.acls().list(Some(EVERY_USER)));
+    let mut sets = BTreeMap::<_, (&acl::Acl, Vec<String>)>::new();
+    yielding::for_each(acls.by_ref().take(ACCESS_RULES_MAX), |acl| {
+        // A DENY for all users can name the topics of any namespace.
+        if sees_all || acl.permission == acl::Permission::Allow || acl.principal == principal {
+            let key = (acl.permission, acl.resource, &acl.name, acl.pattern, &acl.principal, &acl.host);
+            sets.entry(key).or_insert((&**acl, Vec::new())).1.push(kebab_case(acl.access));
+        }
+    })
+    .await;
+    yielding::for_each(sets.into_values(), |(acl, operations)| {
+        let (is_deny, is_prefix) =
+            (acl.permission == acl::Permission::Deny, acl.pattern == Pattern::Prefixed);
+        let source = if acl.principal == EVERY_USER { "ACL for all users" } else { "ACL" };
+        let source =
+            if acl.host == WILDCARD { source.to_owned() } else { format!("{source} from {}", acl.host) };
+        let is_wide = is_deny
+            && image.cluster_version() >= UNIFIED_ACCESS
+            && matches!(acl.resource, Resource::Topic | Resource::Cluster);
+        let name = [acl.name.as_str(), if is_prefix { WILDCARD } else { "" }].concat();
+        let mut row = right(
+            &reference(&kebab_case(acl.resource), None, &name),
+            &[],
+            &source,
+            if is_wide { ALL } else { KAFKA },
+        );
+        row["operations"] = operations.into();
+        row["effect"] = kebab_case(acl.permission).into();
+        rights.push(row);
+    })
+    .await;
+    acls.next().is_none()
+}
+
+/// Adds the user's patterns in a virtual host, and the MQTT topics that they open.
+fn add_vhost_rights(user: &Examined<'_>, vhost: &Vhost, rights: &mut Vec<Value>) {
+    let Some(permissions) = vhost.permissions.get(user.name).filter(|_| !user.is_superuser) else { return };
+    let named = |kind, name: &str| reference(kind, Some(&vhost.name), name);
+    let mut patterns = BTreeMap::<_, Vec<_>>::new();
+    for (permission, name) in
+        [(Permission::Configure, "configure"), (Permission::Write, "write"), (Permission::Read, "read")]
+    {
+        patterns.entry(permissions.pattern(permission)).or_default().push(name);
+    }
+    for (pattern, operations) in patterns.into_iter().filter(|(pattern, _)| !pattern.is_empty()) {
+        rights.push(right(&named("pattern", pattern), &operations, "vhost permission", QUEUE_PROTOCOLS));
+    }
+    let is_allowed = |object: &Object, operation| {
+        user.verdicts(object, operation).first().is_some_and(|verdict| verdict.explanation.is_allowed)
+    };
+    // NUL stands for the names that no rule mentions.
+    if is_allowed(&Object::Queue { vhost: vhost.name.to_string(), name: "\0".to_owned() }, "write") {
+        rights.push(right(
+            &named("queue", WILDCARD),
+            &["write"],
+            "vhost permission on amq.default",
+            QUEUE_PROTOCOLS,
+        ));
+    }
+    let filters = vhost.topic_permissions.get(user.name).or_else(|| vhost.topic_permissions.get(OTHER_USERS));
+    let all_topics = vec!["#".to_owned()];
+    let (read, write, source) = filters
+        .map_or((&all_topics, &all_topics, "vhost permission on amq.topic"), |filters| {
+            (&filters.read, &filters.write, "MQTT permission")
+        });
+    for (operation, filters) in [("read", read), ("write", write)] {
+        for filter in filters {
+            if is_allowed(
+                &Object::MqttTopic { vhost: vhost.name.to_string(), filter: filter.clone() },
+                operation,
+            ) {
+                rights.push(right(&named("mqtt-topic", filter), &[operation], source, VHOST_PROTOCOLS));
+            }
+        }
+    }
+}
