@@ -54,11 +54,6 @@ impl MetadataImage {
 }
 
 impl ViewIndex {
-    /// Returns the names of all views.
-    pub(crate) fn names(&self) -> impl Iterator<Item = &Str> {
-        self.0.values().flatten()
-    }
-
     /// Returns the names of all views, ordered by source.
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
         self.0.values().flatten().map(Str::as_str)
