@@ -171,10 +171,10 @@ class Owners(RuleTest):
         cases = (("to-kafka", "write", "a/#", self.topic), ("from-kafka", "read", self.topic, "a/{key}"))
         for verb, access, *ends in cases:
             create = (verb, unique(), *ends, "--owner")
-            self.assertIn(f"{access} access to Kafka topic", self.rule(*create, self.create_user(), check=False))
+            self.assertIn(f"{access.title()} on topic", self.rule(*create, self.create_user(), check=False))
             owner = self.create_user(access)
             self.broker.cli("mqtt", "permission", "set", owner, "--write", "a/+", "--read", "a/+")
-            self.assertIn("access to topic 'a/#'", self.rule(*create, owner, check=False))
+            self.assertIn("on MQTT topic 'a/#'", self.rule(*create, owner, check=False))
 
     def test_rule_to_kafka_acknowledges_nothing_while_it_is_paused(self):
         owner, login, topic = self.create_user("write"), (self.create_user(), self.broker.password), f"{self.topic}/k"
