@@ -74,6 +74,8 @@ impl Topology {
         source: &QueueDefinition,
         target: Option<&QueueDefinition>,
     ) -> Decision {
+        // The caller's definition can be older than this topology, for which the decision is kept.
+        let source = self.queue_by_id(&source.id).map_or(source, Arc::as_ref);
         self.decide(Question::Source(source.id), || {
             self.check_owners(source, &|owner| self.check_source(owner, source))
         })?;
