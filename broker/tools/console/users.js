@@ -69,7 +69,7 @@ export function users(name) {
   });
   const lookUp = action("Look up", "Look up the user of a certificate or token", {
     fields: [{ name: "user", label: "Name", placeholder: "CN=checkout", required: true }],
-    args: (form) => command("user describe", [form.user]),
+    args: (form) => command("user describe", [form.user], "--external"),
     report: ([{ user }]) => [
       h("p", { onclick: ({ target }) => target.closest("dialog").close() }, "Open the page of ", link("users", user)),
     ],
@@ -159,7 +159,7 @@ function userPage(user) {
   const [summary, notes, forwards] = [tiles(), h("div", { class: "stack" }), forwardTable("Forwards of this user")];
   const [disableButton, enableButton] = [disable(user), enable(user)];
   async function refresh(read) {
-    const [row] = await read(command("user describe", [user]));
+    const [row] = await read(command("user describe", [user], "--external"));
     summary.show({
       State: state(row),
       Administrator: row.administrator ? "Yes" : "No",

@@ -1,5 +1,6 @@
 """Credentials, permissions, quotas and requests from web pages."""
 
+import concurrent.futures
 import functools
 import http.server
 import os
@@ -64,6 +65,19 @@ class Logins(ProxyTest):
         self.assertEqual(self.expect(200, "GET", "/topics", auth=login).json(), [topic])
         self.broker.cli("user", "delete", login[0])
         self.eventually(lambda: self.proxy.request("GET", "/topics", auth=login).status_code == 401)
+
+    def test_revocation_reaches_pooled_connections_and_long_polls(self):
+        for change, status in (("disable {0}", 401), ("delete {0}", 401), ("revoke {0} read --topic {1}", 403)):
+            login = self.writer(topic := self.topic())
+            self.broker.cli("user", "grant", login[0], "read", "--topic", topic)
+            poll = functools.partial(self.proxy.request, "GET", auth=login)
+            self.eventually(lambda: poll(f"/topics/{topic}/records").ok)
+            with concurrent.futures.ThreadPoolExecutor() as pool:
+                waiting = pool.submit(poll, f"/topics/{topic}/records?timeout=20s")
+                self.broker.cli("user", *change.format(login[0], topic).split())
+                self.eventually(lambda: poll(f"/topics/{topic}/records").status_code == status)
+                self.post(topic, "secret")
+                self.assertEqual(waiting.result().status_code, status)
 
     def test_bearer_token(self):
         topic = self.topic()

@@ -81,15 +81,17 @@ pub(super) fn check_limits(
     Ok(())
 }
 
-/// Returns whether `name` is in a namespace that the client administers.
-pub(super) fn administers(context: &CommandContext<'_>, name: &str) -> bool {
-    let image = context.image;
-    // The whole name is checked, so that an administrator cannot pass on a topic that an ACL denies to it.
-    !image.namespaces().owner(name).is_empty() && image.is_namespace_admin(context.session, name)
+/// Returns whether an object is in a namespace that the client administers.
+pub(super) fn administers(context: &CommandContext<'_>, object: &Object) -> bool {
+    let (image, name) = (context.image, namespaced_name(context.image, object));
+    // An administrator must not pass on a topic or queue that an ACL denies to it.
+    let topic = [name, if matches!(object, Object::Queue { .. }) { object.name() } else { "" }].concat();
+    !image.namespaces().owner(name).is_empty()
+        && [name, &topic].iter().all(|name| image.is_namespace_admin(context.session, name))
 }
 
 /// Returns a name that starts with the prefix of the object's namespace.
-pub(super) fn namespaced_name<'a>(image: &'a MetadataImage, object: &'a Object) -> &'a str {
+fn namespaced_name<'a>(image: &'a MetadataImage, object: &'a Object) -> &'a str {
     let prefix = |vhost| image.namespace(vhost).map_or("", |namespace| namespace.prefix.as_str());
     object.vhost().map_or(object.name(), prefix)
 }

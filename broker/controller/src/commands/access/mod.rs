@@ -108,13 +108,13 @@ impl Command for ChangeAccess {
 impl ChangeAccess {
     /// Returns whether the change stays within namespaces that the client administers.
     fn is_delegated(&self, context: &CommandContext<'_>) -> bool {
-        let (image, caller) = (context.image, context.session.principal.user());
+        let caller = context.session.principal.user();
         let (AccessChange::Grant(_, named) | AccessChange::Revoke(_, named)) = &self.change else {
             return false;
         };
         self.transfer_to.as_ref().is_none_or(|owner| Some(owner.user.as_str()) == caller)
             && !named.is_empty()
-            && named.iter().all(|(object, _)| administers(context, grants::namespaced_name(image, object)))
+            && named.iter().all(|(object, _)| administers(context, object))
     }
 
     fn plan(&self, context: &CommandContext<'_>) -> Planned {
@@ -157,7 +157,7 @@ impl ChangeAccess {
         Ok(vec![AccessRecord::Disabled { user: user.to_owned(), is_disabled }.into()])
     }
 
-    /// Returns the forwards to transfer if there is a new owner, or else the ones that are paused only `after` the change.
+    /// Returns the forwards to transfer if there is a new owner, or else the ones that the change pauses.
     fn affected_forwards(&self, context: &mut CommandContext<'_>, after: &MetadataImage) -> Vec<ForwardId> {
         let (before, administrators) = (context.image, &context.config.administrators);
         let user = match &self.change {
@@ -176,7 +176,9 @@ impl ChangeAccess {
             .collect();
         context.work += scanned / ACLS_FILTERED_PER_UNIT + owned.len() as u64 * ELEMENT_WORK;
         if self.transfer_to.is_none() || matches!(self.change, AccessChange::Revoke(..)) {
-            owned.retain(|forward| is_paused(after, forward) && !is_paused(before, forward));
+            // A deletion makes the pause of a disabled user's forwards permanent.
+            let is_deletion = matches!(self.change, AccessChange::Delete(_));
+            owned.retain(|forward| is_paused(after, forward) && (is_deletion || !is_paused(before, forward)));
         }
         owned
     }

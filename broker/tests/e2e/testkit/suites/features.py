@@ -68,6 +68,13 @@ def schemas(*arguments):
     run_unittest(*arguments)
 
 
+@suite("users")
+def users(*arguments):
+    """The `corelane user` commands, and their effect on the clients of every protocol."""
+    use_python(*requirements.CLIENTS)
+    run_unittest(*arguments)
+
+
 @suite("security", seconds=3600)
 def security(*arguments):
     """TLS, SASL and ACLs, with OpenSSL and an independent SCRAM client."""

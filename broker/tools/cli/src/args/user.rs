@@ -20,6 +20,9 @@ pub enum UserCommand {
     Describe {
         /// User name
         name: String,
+        /// Accept a name that no rule mentions, such as that of a certificate or token
+        #[arg(long)]
+        external: bool,
     },
     /// Give a user rights on a topic, queue or other object, and on nothing else
     #[command(after_help = "Examples:\n  corelane user grant alice read --topic orders --group billing\n  \

@@ -48,7 +48,7 @@ pub(crate) fn run(command: &UserCommand) -> Result<(), CliError> {
                 "changed the password of user {name}; its connections stay open unless you run `corelane user disable`"
             ))
         }
-        UserCommand::Describe { name } => access::describe(connection, name),
+        UserCommand::Describe { name, external } => access::describe(connection, name, *external),
         UserCommand::Grant(args) => access::grant(connection, args),
         UserCommand::Revoke { grant, transfer_to, dry_run } => {
             access::revoke(connection, grant, transfer_to.as_deref(), *dry_run)

@@ -211,13 +211,16 @@ impl<'a> Examined<'a> {
         }
     }
 
+    /// Returns whether the name is known to belong to a client.
+    pub(super) fn is_known(&self, call: &Call) -> bool {
+        self.is_superuser
+            || self.topology.image.has_password(self.name)
+            || [call.request.session.principal.user(), Principal::Anonymous.user()].contains(&Some(self.name))
+    }
+
     /// Returns a note if no password is stored for the name, which is often a typing error.
     pub(super) fn password_note(&self, call: &Call) -> Option<String> {
-        let is_known = self.is_superuser
-            || self.topology.image.has_password(self.name)
-            || [call.request.session.principal.user(), Principal::Anonymous.user()]
-                .contains(&Some(self.name));
-        (!is_known && call.has(Access::Describe)).then(|| {
+        (!self.is_known(call) && call.has(Access::Describe)).then(|| {
             format!(
                 "{} has no stored password; check the name, unless it is that of a certificate or token",
                 self.name

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::decisions::{Examined, KAFKA, MANAGEMENT, QUEUE_PROTOCOLS, VHOST_PROTOCOLS, kebab_case};
 use crate::limits::{ACCESS_RULES_MAX, OPERATION_ITEMS_MAX};
-use crate::operations::{Call, forwards, page, reference};
+use crate::operations::{Call, forwards, not_found, page, reference};
 
 const ALL: &[&str] = &["all"];
 const TOPIC_PROTOCOLS: &[&str] = &["kafka", "amqp", "stomp"];
@@ -45,7 +45,7 @@ pub(super) async fn list(call: &Call) -> Reply {
 }
 
 /// Returns the row of [`list`], with `rights: [{object, operations, effect, source, protocols}]`, `forwards`,
-/// `forwards_count` and `notes`.
+/// `forwards_count` and `notes`. A name that nothing mentions needs the argument `external`.
 pub(super) async fn user(call: &Call) -> Reply {
     let user = Examined::requested(call)?;
     let (image, sees_all) = (&user.topology.image, call.has(Access::Describe));
@@ -89,6 +89,11 @@ pub(super) async fn user(call: &Call) -> Reply {
     let is_owned =
         |forward: &ForwardId| image.forward_owner(forward).is_some_and(|owner| owner.user == user.name);
     yielding::for_each(image.scan_forwards(), |forward| owned.extend(forward.filter(is_owned))).await;
+    if owned.is_empty() && call.request.body["external"] != true && !is_mentioned(call, &user) {
+        return Err(not_found(
+            "The user does not exist. For the name in a certificate or token, add --external.",
+        ));
+    }
     let mut description = summary(&user);
     description["forwards"] = forward_rows(call, &owned).await.into();
     description["forwards_count"] = owned.len().into();
@@ -108,6 +113,15 @@ pub(super) async fn forward_rows(call: &Call, ids: &[ForwardId]) -> Vec<Value> {
 pub(super) fn open_kafka_note(image: &MetadataImage) -> Option<String> {
     let note = "authorization is not enabled, so every client of a Kafka listener has all rights; set authorizer.class.name";
     (!image.acls().are_enforced()).then(|| note.to_owned())
+}
+
+fn is_mentioned(call: &Call, user: &Examined<'_>) -> bool {
+    let (image, name, principal) = (&user.topology.image, user.name, format!("User:{}", user.name));
+    user.is_known(call)
+        || image.is_disabled(name)
+        || image.grants(Some(name)).next().is_some()
+        || image.acls().list(Some(&principal)).next().is_some()
+        || image.messaging().mentions_user(name)
 }
 
 fn summary(user: &Examined<'_>) -> Value {

@@ -76,9 +76,14 @@ pub(super) fn remove(connection: &mut Connection, change: &str, args: &RemovalAr
     print_change(result, user, &format!("{change}d user {user} and closed {scope}"), false).map(|()| true)
 }
 
-pub(super) fn describe(connection: &mut Connection, user: &str) -> Result {
+pub(super) fn describe(connection: &mut Connection, user: &str, external: bool) -> Result {
     let purpose = format!("describe user {user}");
-    let description = operation::call_on(connection, "access/describe", &json!({ "user": user }), &purpose)?;
+    let description = operation::call_on(
+        connection,
+        "access/describe",
+        &json!({ "user": user, "external": external }),
+        &purpose,
+    )?;
     output::print(&description, |description| {
         let columns = ["effect", "operations", "kind", "vhost", "name", "protocols", "source"];
         output::sections([

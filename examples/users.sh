@@ -1,0 +1,45 @@
+#!/usr/bin/env bash
+# Gives a user one topic and one queue, explains its rights, and then disables it in all protocols.
+# See docs/operations/users.md.
+# Usage: examples/users.sh [PORT], with corelane on the PATH.
+set -euo pipefail
+export CORELANE_BOOTSTRAP=127.0.0.1:${1:-9092}
+work=$(mktemp -d)
+trap 'kill $(jobs -p) 2>/dev/null; wait; rm -rf "$work"' EXIT
+cd "$work"
+
+head -c 18 /dev/urandom | base64 >admin.password
+corelane --cores 1 --data data --listen "SASL_PLAINTEXT://$CORELANE_BOOTSTRAP" --set admin.listener=none \
+    --set commit.log.bytes=8388608 --set authorizer.class.name=StandardAuthorizer --set super.users=User:admin \
+    --set bootstrap.user.name=admin --set bootstrap.user.password.file=admin.password >broker.log 2>&1 &
+until grep -qs 'is ready' broker.log; do
+    kill -0 $! || { cat broker.log; exit 1; }
+    sleep 0.2
+done
+
+run_as() {
+    echo "$1\$ corelane ${*:2}" >&2
+    corelane "${@:2}" --sasl-user "$1" --sasl-password-file "$1.password"
+}
+fail_as() { if run_as "$@"; then exit 1; fi; }
+
+run_as admin topic create orders
+run_as admin amqp queue declare jobs
+run_as admin user create alice >alice.password
+run_as admin user grant alice read,write --topic orders
+run_as admin user grant alice read --group billing
+run_as admin user grant alice read,write --queue jobs
+echo "the first order" | run_as alice produce orders
+run_as alice consume orders --group billing --from beginning --exit
+fail_as alice consume jobs --exit
+
+run_as admin user describe alice
+run_as admin user can alice write --queue jobs
+run_as admin user revoke alice write --topic orders
+echo "another order" | fail_as alice produce orders
+
+run_as admin user disable alice
+fail_as alice topic list
+fail_as admin user disable admin
+run_as admin user list
+grep audit broker.log
