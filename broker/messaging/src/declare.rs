@@ -17,6 +17,7 @@ use broker_metadata::messaging::declaration::{ExchangeDeclaration, QueueDeclarat
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage, QueueType};
 use broker_metadata::messaging::vhost::Permission;
 use broker_metadata::version::UNIFIED_ACCESS;
+use tracing::warn;
 use wire::amqp::method::{ExchangeDeclare, ExchangeDelete, QueueDeclare, QueueDeclareOk, QueueDelete};
 use wire::amqp::{Exception, ReplyCode, Value};
 use wire::kafka::{Str, Uuid};
@@ -252,7 +253,19 @@ async fn create_queue(
     )?;
     if !declaration.is_temporary() {
         let change = VhostChange::DeclareQueue(declaration.clone());
-        return Ok(commit(messaging, Some(&client.user), vhost, change).await? == Effect::Created);
+        let is_created = commit(messaging, Some(&client.user), vhost, change).await? == Effect::Created;
+        let topology = messaging.topology();
+        if let Some(topic) = topology.queue(vhost, name).and_then(|queue| topology.unrelated_topic(queue))
+            && is_created
+            && messaging.context.shard.log_limiter.allows()
+        {
+            let (queue, topic) = (name.as_str(), topic.name.as_str());
+            warn!(
+                ?vhost,
+                queue, topic, "a new queue does not read the topic with its name; that needs x-source"
+            );
+        }
+        return Ok(is_created);
     }
     if declaration.is_exclusive && client.connection.is_none() {
         return Err(precondition_failed("only a connection can declare an exclusive queue"));

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use broker_config::ids::ShardAddress;
-use broker_metadata::image::MetadataImage;
+use broker_metadata::image::{MetadataImage, Topic};
 use broker_metadata::messaging::bindings::Bindings;
 use broker_metadata::messaging::exchange::Exchange;
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage, QueueType};
@@ -121,6 +121,14 @@ impl Topology {
     /// Returns the stored bindings of a virtual host, followed by those of its temporary queues.
     pub fn bindings<'a>(&'a self, vhost: &'a Vhost) -> impl Iterator<Item = &'a Bindings> {
         [&vhost.bindings].into_iter().chain(self.temporary.bindings(&vhost.name))
+    }
+
+    /// Returns the topic that has the name of a stored queue, if the queue keeps its messages in a topic with a generated
+    /// name instead. Kafka producers of that topic do not reach the queue.
+    pub fn unrelated_topic(&self, queue: &QueueDefinition) -> Option<&Arc<Topic>> {
+        let QueueStorage::Topic(own) = queue.storage else { return None };
+        let name = format!("{}{}", self.vhost(&queue.vhost)?.prefix, queue.name);
+        self.image.topic(&name).filter(|topic| topic.id != own)
     }
 
     /// Returns the parts of a queue. There are none if the topic of its `x-source` was deleted.

@@ -24,6 +24,7 @@ mod namespace_rate;
 mod outbox;
 mod pending_copy;
 mod receiver;
+pub mod route_test;
 pub(crate) mod routing;
 pub mod rules;
 mod sender;
@@ -283,6 +284,16 @@ impl Publisher {
         })
     }
 
+    /// Lists the client's connection among the writers of the topics in which its message is stored.
+    fn record_topics(&self, found: &Found<'_>) {
+        let mut topics =
+            found.queues.values().chain(&found.rules).filter_map(|queue| queue.topic()).peekable();
+        let connections = &self.sender.messaging.context.connections;
+        if let Some(peer) = topics.peek().and(self.client.connection).and_then(|id| connections.peer(id)) {
+            topics.for_each(|topic| peer.written_topics.insert(topic));
+        }
+    }
+
     fn quota(&self) -> Option<EffectiveQuota<'_>> {
         let shard = &self.sender.messaging.context.shard;
         shard.client_quota(&self.client.user.session, "", Quota::ProducerByteRate)
@@ -337,6 +348,7 @@ impl Publisher {
                 delays.try_for_each(|delay| forwarder::authorize(topology, delay, queue))?;
             }
         }
+        self.record_topics(&found);
         let counters = Some(messaging.stats.exchange(&client.vhost, &exchange.name));
         let destinations = Destinations::new(&self.sender, topology, vhost, &found, message);
         Ok((Destinations { is_routable, counters, ..destinations }.into(), found.depends_on_headers))

@@ -65,3 +65,9 @@ pub(crate) const OPERATION_ITEMS_MAX: u64 = 1_000;
 pub(crate) const ACCESS_RULES_MAX: usize = 2_000;
 /// The maximum number of a topic's queues that `access/can` also checks.
 pub(crate) const ACCESS_QUEUES_MAX: usize = 20;
+/// The number of clients that are listed as the readers of a topic, and also as its writers.
+pub(crate) const TOPIC_CLIENTS_MAX: usize = 50;
+/// How long the description of a topic waits for the clients of a shard.
+pub(crate) const TOPIC_CLIENTS_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a leader may take to load the queues in which a record's state is requested.
+pub(crate) const RECORD_STATE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -10,6 +10,7 @@ pub mod functions;
 pub mod groups;
 pub mod half;
 pub mod host;
+pub mod inventory;
 pub mod link;
 pub mod mqtt;
 pub mod namespaces;
@@ -83,15 +84,21 @@ pub enum Command {
     Search(SearchArgs),
     /// Find records by key, message ID or time, with the help of the topic's key index
     Query(queries::QueryArgs),
-    /// Show a record's state, and what became of it in every group
+    /// Show a record's state, and what became of it in every group and queue
     Where(queries::WhereArgs),
+    /// Find topics, queues, exchanges, groups, users and MQTT sessions by name
+    Find(inventory::FindArgs),
+    /// Show how messages flow through exchanges, queues, topics and groups, with their rates
+    Flow(inventory::FlowArgs),
+    /// Show the queues, topics and MQTT sessions that a routing key or an MQTT topic would reach
+    Route(inventory::RouteArgs),
     /// Show how many messages were discarded since the nodes started, where and why
     Discards(ServerArgs),
     /// List and cancel the pending delayed records of a topic
     Timers(queries::TimersArgs),
     /// List, describe and delete consumer groups and share groups, and reset their offsets
     Group(CommandGroup<groups::GroupCommand>),
-    /// Create and inspect work queues (share groups) and their dead letters
+    /// List the queues of all protocols; create and inspect share groups and their dead letters
     Queue(CommandGroup<queues::QueueCommand>),
     /// Manage AMQP queues, exchanges, bindings, connections, virtual hosts and users
     Amqp(amqp::AmqpArgs),
@@ -211,6 +218,9 @@ impl Command {
             | Self::Search(SearchArgs { server, .. })
             | Self::Query(queries::QueryArgs { server, .. })
             | Self::Where(queries::WhereArgs { server, .. })
+            | Self::Find(inventory::FindArgs { server, .. })
+            | Self::Flow(inventory::FlowArgs { server, .. })
+            | Self::Route(inventory::RouteArgs { server, .. })
             | Self::Timers(queries::TimersArgs { server, .. })
             | Self::Redrive(RedriveArgs { server, .. })
             | Self::Amqp(amqp::AmqpArgs { server, .. })
@@ -242,9 +252,9 @@ impl Command {
 /// Subcommands of `corelane connection`.
 #[derive(Debug, Subcommand)]
 pub enum ConnectionCommand {
-    /// List the client connections on all nodes
+    /// List the client connections of all protocols on all nodes
     #[command(visible_alias = "ls")]
-    List,
+    List(inventory::ConnectionListArgs),
 }
 
 /// Options for starting the broker.
@@ -559,6 +569,9 @@ pub enum TopicCommand {
         /// Succeed if a topic does not exist
         #[arg(long)]
         if_exists: bool,
+        /// Delete a topic even if AMQP queues read it, which deletes them too, or if it is a dead-letter topic
+        #[arg(long)]
+        force: bool,
     },
 }
 

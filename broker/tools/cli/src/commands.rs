@@ -16,6 +16,7 @@ pub(crate) mod function;
 pub(crate) mod group;
 pub(crate) mod half;
 pub(crate) mod health;
+pub(crate) mod inventory;
 pub(crate) mod link;
 pub(crate) mod mqtt;
 pub(crate) mod namespace;

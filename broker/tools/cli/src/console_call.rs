@@ -100,6 +100,9 @@ fn is_allowed_in_console(command: &Command) -> bool {
         | C::Search(_)
         | C::Query(_)
         | C::Where(_)
+        | C::Find(_)
+        | C::Flow(_)
+        | C::Route(_)
         | C::Discards(_)
         | C::Timers(_)
         | C::Status(_) => true,

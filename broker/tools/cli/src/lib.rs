@@ -30,8 +30,8 @@ use crate::args::disks::DisksCommand;
 use crate::args::{Args, Command};
 use crate::commands::{
     acl, amqp, backup, cluster, config, connection, context, debug, discards, disks, function, group, half,
-    health, link, mqtt, namespace, query, queue, quota, remote, status, timers, topic, transactions, user,
-    whereabouts,
+    health, inventory, link, mqtt, namespace, query, queue, quota, remote, status, timers, topic,
+    transactions, user, whereabouts,
 };
 
 /// Runs a client command, prints any error, and returns the exit code.
@@ -92,7 +92,10 @@ fn execute(command: &Command) -> Result<(), CliError> {
         Command::Forward(args) => commands::forward::run(&args.verb),
         Command::Namespace(args) => namespace::run(&args.verb),
         Command::Remote(args) => remote::run(&args.verb),
-        Command::Connection(_) => connection::list(),
+        Command::Connection(args) => connection::run(&args.verb),
+        Command::Find(args) => inventory::find::run(args),
+        Command::Flow(args) => inventory::flow::run(args),
+        Command::Route(args) => inventory::route::run(args),
         Command::User(args) => user::run(&args.verb),
         Command::Acl(args) => acl::run(&args.verb),
         Command::Cluster(args) => cluster::run(&args.verb),

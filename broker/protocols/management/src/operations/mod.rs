@@ -4,6 +4,8 @@
 
 mod access;
 mod forwards;
+mod inventory;
+mod route;
 
 use std::rc::{Rc, Weak};
 
@@ -28,6 +30,12 @@ pub(crate) fn register(messaging: &Rc<Messaging>) {
         messaging.context.operations.register(name, Rc::new(feature));
     };
     add("access", |call| access::serve(call).boxed_local(), None);
+    add(
+        "inventory",
+        |call| inventory::serve(call).boxed_local(),
+        Some(|call| inventory::serve_peer(call).boxed_local()),
+    );
+    add("route", |call| route::serve(call).boxed_local(), None);
     add(
         "forwards",
         |call| forwards::serve(call).boxed_local(),
@@ -72,6 +80,24 @@ impl Call {
     /// Returns the argument `after`, which is the `next` of the previous [`page`].
     fn after(&self) -> Option<&str> {
         self.request.body["after"].as_str()
+    }
+}
+
+/// A list that drops the items beyond a limit.
+struct Capped {
+    items: Vec<Value>,
+    limit: usize,
+    is_truncated: bool,
+}
+
+impl Capped {
+    fn new(limit: usize) -> Self {
+        Self { items: Vec::new(), limit, is_truncated: false }
+    }
+
+    fn push(&mut self, item: impl FnOnce() -> Value) {
+        self.is_truncated = self.items.len() == self.limit;
+        self.items.extend((!self.is_truncated).then(item));
     }
 }
 

@@ -4,6 +4,7 @@
 //! of retained messages, because it reveals payloads regardless of topic permissions.
 
 mod rules;
+mod search;
 
 use std::rc::{Rc, Weak};
 
@@ -41,7 +42,7 @@ pub(crate) fn register(mqtt: &Rc<Mqtt>) {
 
 impl Feature for Admin {
     fn required_access(&self, action: &str) -> Option<Access> {
-        Some(if matches!(action, "list-sessions" | "describe-session") {
+        Some(if matches!(action, "list-sessions" | "find-sessions" | "describe-session") {
             Access::Describe
         } else {
             Access::Alter
@@ -58,10 +59,21 @@ impl Feature for Admin {
             }
             match request.action.as_str() {
                 "list-sessions" => list_sessions(&mqtt, &request).await,
+                "find-sessions" => Ok(search::find(&mqtt, &request).await),
                 "describe-session" => describe_session(&mqtt, &request).await,
                 "delete-session" => delete_session(&mqtt, &request).await,
                 "list-retained" => list_retained(&mqtt, &request).await,
                 "clear-retained" => clear_retained(&mqtt, &request).await,
+                _ => Err(request.unknown_action()),
+            }
+        })
+    }
+
+    fn serve_peer(self: Rc<Self>, request: Request) -> LocalBoxFuture<'static, Reply> {
+        Box::pin(async move {
+            let mqtt = self.0.upgrade().ok_or(SessionError::Unavailable)?;
+            match request.action.as_str() {
+                "find-sessions" => search::on_shard(&mqtt, &request).await,
                 _ => Err(request.unknown_action()),
             }
         })

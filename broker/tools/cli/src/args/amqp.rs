@@ -202,7 +202,7 @@ pub enum DefinitionsCommand {
 pub type Argument = (String, Value);
 
 /// Parses `KEY=VALUE`. A value that is valid JSON has that type, and any other is a string.
-fn parse_argument(text: &str) -> Result<Argument, &'static str> {
+pub(super) fn parse_argument(text: &str) -> Result<Argument, &'static str> {
     let (key, value) = text.split_once('=').filter(|(key, _)| !key.is_empty()).ok_or("expected KEY=VALUE")?;
     Ok((key.to_owned(), serde_json::from_str(value).unwrap_or_else(|_| value.into())))
 }

@@ -15,9 +15,9 @@ Examples:
   corelane queue create billing --topic orders --backoff 1s,10s,1m --dead-letter-topic dlq.orders
   corelane queue create billing --delivery-limit 4")]
     Create(CreateQueueArgs),
-    /// List the queues of all share groups, with one row per group and topic
+    /// List the AMQP queues, and the share groups with one row per topic
     #[command(visible_alias = "ls")]
-    List,
+    List(super::inventory::QueueListArgs),
     /// Show a share group's settings, members and partitions, and what holds its records up
     Describe {
         /// Share group ID

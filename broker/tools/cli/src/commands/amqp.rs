@@ -12,8 +12,6 @@ mod messages;
 pub(crate) mod redrive;
 mod show;
 
-use std::collections::BTreeMap;
-
 use broker_client::connection::Connection;
 use broker_client::error::CliError;
 use broker_client::{client_settings, output};
@@ -67,20 +65,6 @@ pub(crate) fn uses_local_resources(command: &AmqpCommand) -> bool {
         AmqpCommand::Shovel(_) => true,
         _ => false,
     }
-}
-
-/// Returns the name and virtual host of the queue that owns each topic, by topic name. It is empty if the broker
-/// or the user has no access to AMQP queues.
-pub(crate) fn queues_by_topic(connection: &mut Connection) -> BTreeMap<String, Value> {
-    let target = Target::new(&["queues"], "the queues")
-        .with("disable_stats", "true")
-        .with("columns", "name,vhost,topic,arguments.x-source");
-    let queues = Api::new(connection, None).and_then(|mut api| api.get(&target)).unwrap_or_default();
-    let owners = show::items(&queues).iter().filter(|queue| queue["arguments"].is_null());
-    let entry = |queue: &Value| {
-        Some((queue["topic"].as_str()?.to_owned(), json!({ "name": queue["name"], "vhost": queue["vhost"] })))
-    };
-    owners.filter_map(entry).collect()
 }
 
 /// Returns a queue as the management API describes it, without statistics.

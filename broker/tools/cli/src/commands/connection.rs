@@ -5,13 +5,22 @@ use broker_client::cluster::Cluster;
 use broker_client::error::CliError;
 use broker_client::output;
 use serde_json::json;
-use wire::kafka::describe_cluster::DescribeClusterRequest;
+use wire::kafka::describe_cluster::{DescribeClusterRequest, DescribedConnection};
 
-pub(crate) fn list() -> Result<(), CliError> {
+use crate::args::ConnectionCommand;
+
+pub(crate) fn run(ConnectionCommand::List(args): &ConnectionCommand) -> Result<(), CliError> {
+    let text = args.text.as_deref().unwrap_or_default().to_lowercase();
+    let is_selected = |it: &&DescribedConnection| {
+        args.protocol.as_deref().is_none_or(|protocol| it.protocol == protocol)
+            && args.vhost.as_deref().is_none_or(|vhost| it.vhost == vhost)
+            && [&it.address, &it.user, &it.client_id].iter().any(|field| field.to_lowercase().contains(&text))
+    };
+    let (count, mut is_supported) = (args.count.unwrap_or(usize::MAX), false);
     let (mut cluster, mut rows) = (Cluster::connect_default()?, Vec::new());
     for broker in cluster.brokers()? {
         let mut from = Some(0);
-        while let Some(connections_from) = from {
+        while let Some(connections_from) = from.filter(|_| rows.len() <= count) {
             let response = cluster
                 .connection_to(broker)?
                 .call(&DescribeClusterRequest { connections_from, ..Default::default() })?;
@@ -21,9 +30,15 @@ pub(crate) fn list() -> Result<(), CliError> {
                 None,
             )?;
             from = Some(response.connections_next).filter(|next| *next > connections_from);
-            rows.extend(response.connections.iter().map(|connection| {
+            is_supported |= !response.connections.is_empty();
+            rows.extend(response.connections.iter().filter(is_selected).map(|connection| {
+                let [protocol, vhost, name] = [&connection.protocol, &connection.vhost, &connection.name]
+                    .map(|field| (!field.is_empty()).then_some(field.as_str()));
                 json!({
                     "broker": broker,
+                    "protocol": protocol,
+                    "vhost": vhost,
+                    "connection": name,
                     "address": &*connection.address,
                     "listener": &*connection.listener,
                     "user": &*connection.user,
@@ -36,8 +51,22 @@ pub(crate) fn list() -> Result<(), CliError> {
         }
     }
     // A broker that supports this request reports at least this command's own connection.
-    if rows.is_empty() {
+    if !is_supported {
         return Err(CliError::Failed("this broker does not support listing connections".to_owned()));
     }
-    output::list(rows, &["broker", "address", "user", "client_id", "age_ms", "idle_ms", "traffic_bytes"])
+    rows.truncate(count);
+    output::list(
+        rows,
+        &[
+            "broker",
+            "protocol",
+            "address",
+            "user",
+            "vhost",
+            "client_id",
+            "age_ms",
+            "idle_ms",
+            "traffic_bytes",
+        ],
+    )
 }

@@ -29,7 +29,7 @@ use wire::kafka::{ErrorCode, Str};
 use super::queue;
 use crate::args::groups::{GroupCommand, ResetArgs};
 
-const GROUPS_PER_REQUEST: usize = 50;
+pub(super) const GROUPS_PER_REQUEST: usize = 50;
 const OFFSETS_PER_REQUEST: usize = 1_000;
 
 /// How far a consumer group has read one partition.

@@ -8,6 +8,8 @@
 //!
 //! - `queue list` prints an array with one row per group and topic: `group`, `topic`, `state`, `consumers`,
 //!   `dead_letter_topic` (or null) and the figures. A group without a topic has one row, whose `topic` is null.
+//!   Every row also has `queue`, `protocol` and `type`. The rows of AMQP queues follow, which have `vhost`,
+//!   `owns_topic`, `publish_per_second` and `deliver_per_second` instead of `group` and some of the figures.
 //! - `queue describe` prints an object with `group`, `state`, `protocol` (always `share`), `lag`, `topics` (names),
 //!   `dead_letter_topic` and these arrays:
 //!   - `queues`: the group's rows of `queue list`.
@@ -35,7 +37,8 @@ use serde_json::{Value, json};
 use wire::kafka::ErrorCode;
 use wire::kafka::describe_share_group_offsets::DescribeShareGroupOffsetsResponsePartition as Partition;
 
-use super::{config, group};
+use super::{config, group, inventory};
+use crate::args::inventory::QueueListArgs;
 use crate::args::queues::QueueCommand;
 
 /// The figures that the tables show.
@@ -46,28 +49,46 @@ const KEY_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) fn run(command: &QueueCommand) -> Result<(), CliError> {
     match command {
         QueueCommand::Create(args) => create::run(args),
-        QueueCommand::List => list(&mut Cluster::connect_default()?),
+        QueueCommand::List(args) => list(&mut Cluster::connect_default()?, args),
         QueueCommand::Describe { group } => {
             let mut cluster = Cluster::connect_default()?;
-            let group = ShareGroup::get(&mut cluster, group)?;
+            let group = find(&mut cluster, group, "describe")?;
             describe(&mut cluster, &group)
         }
         QueueCommand::DeadLetters(args) => dead_letters::run(args),
         QueueCommand::Delete { group, yes } => {
             let mut cluster = Cluster::connect_default()?;
-            ShareGroup::get(&mut cluster, group)?;
+            find(&mut cluster, group, "delete")?;
             output::confirm(*yes, &format!("Delete {group} and the delivery state of its queues?"))?;
             group::delete(&mut cluster, group)
         }
     }
 }
 
+/// Returns a share group. If only an AMQP queue has the name, a note shows the command `verb` for that queue.
+fn find(cluster: &mut Cluster, name: &str, verb: &str) -> Result<ShareGroup, CliError> {
+    ShareGroup::get(cluster, name).inspect_err(|_| {
+        let queues =
+            inventory::amqp_queues(cluster.bootstrap(), &json!({ "text": name, "names_only": true }));
+        if queues.is_ok_and(|queues| queues.iter().any(|queue| queue["queue"] == name)) {
+            note(&format!("for the AMQP queue with this name, use `corelane amqp queue {verb}`"));
+        }
+    })
+}
+
 /// Prints the queues of all brokers that respond, then returns the first broker error.
-fn list(cluster: &mut Cluster) -> Result<(), CliError> {
-    let (mut groups, outcome) = group::describe_all(cluster, |coordinator, listed| {
-        let shared = listed.iter().filter(|group| group.group_type.eq_ignore_ascii_case(GROUP_TYPE));
-        ShareGroup::fetch(coordinator, &shared.map(|group| group.group_id.clone()).collect::<Vec<_>>())
-    })?;
+fn list(cluster: &mut Cluster, args: &QueueListArgs) -> Result<(), CliError> {
+    let text = args.text.as_deref().unwrap_or_default().to_lowercase();
+    let includes = |protocol: &str| args.protocol.as_deref().is_none_or(|wanted| wanted == protocol);
+    let (mut groups, mut outcome) = (Vec::new(), Ok(()));
+    if includes("kafka") && args.vhost.is_none() {
+        (groups, outcome) = group::describe_all(cluster, |coordinator, listed| {
+            let shared = listed.iter().filter(|group| group.group_type.eq_ignore_ascii_case(GROUP_TYPE));
+            let ids =
+                shared.map(|group| group.group_id.clone()).filter(|id| id.to_lowercase().contains(&text));
+            ShareGroup::fetch(coordinator, &ids.collect::<Vec<_>>())
+        })?;
+    }
     groups.sort_by(|a, b| a.id.cmp(&b.id));
     let mut rows = Vec::new();
     for group in &groups {
@@ -75,7 +96,15 @@ fn list(cluster: &mut Cluster) -> Result<(), CliError> {
         let settings = queue_settings::fetch(cluster, &group.id).unwrap_or_default();
         rows.extend(queue_rows(group, queue_settings::dead_letter_topic(&settings)));
     }
-    output::list(rows, &[&["group", "topic", "consumers"][..], &FIGURES].concat())?;
+    if includes("amqp") {
+        rows.extend(inventory::amqp_queues(
+            cluster.bootstrap(),
+            &json!({ "text": text, "vhost": args.vhost }),
+        )?);
+    }
+    let mut columns = [&["queue", "protocol", "vhost", "topic", "consumers"][..], &FIGURES].concat();
+    columns.retain(|column| rows.iter().any(|row| row.get(column).is_some()));
+    output::list(rows, &columns)?;
     // The table has no columns for these problems.
     for group in groups.iter().filter(|_| !output::is_json()) {
         for problem in waiting_dead_letters(group).take(1).chain(expired_locks(group)) {
@@ -136,6 +165,8 @@ fn queue_rows(group: &ShareGroup, dead_letter_topic: Option<&str>) -> Vec<Value>
             members.filter(|member| member.subscribed_topic_names.iter().any(|name| is_topic(name)));
         let mut row = share_group::figures(&partitions.collect::<Vec<_>>());
         row["group"] = group.id.as_str().into();
+        row["queue"] = group.id.as_str().into();
+        (row["protocol"], row["type"]) = ("kafka".into(), GROUP_TYPE.into());
         row["topic"] = topic.into();
         row["state"] = group.state.as_str().into();
         row["consumers"] = consumers.count().into();

@@ -9,6 +9,7 @@ use broker_client::error::CliError;
 use broker_client::output::{self, format_size, note, pluralize};
 use broker_client::share_group::GROUP_TYPE;
 use broker_client::{client_settings, cluster, operation};
+use broker_config::group::FUNCTION_GROUP_SUFFIX;
 use broker_metrics::activity::Rates;
 use serde_json::{Value, json};
 use wire::kafka::describe_cluster::NodeStatus;
@@ -68,6 +69,11 @@ pub(crate) fn run() -> Result<(), CliError> {
     let groups = listed.as_ref().map(|listed| listed.iter().map(Vec::len).sum::<usize>());
     if let Some(groups) = groups {
         let all = listed.iter().flatten().flatten();
+        if let Some(features) = report["features"].as_array_mut()
+            && all.clone().any(|group| group.group_id.ends_with(FUNCTION_GROUP_SUFFIX))
+        {
+            features.push("functions".into());
+        }
         let shared = all.filter(|group| group.group_type.eq_ignore_ascii_case(GROUP_TYPE)).count();
         write!(out, "{}", pluralize(groups - shared, "consumer group"))?;
         if shared > 0 {

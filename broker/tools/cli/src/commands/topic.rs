@@ -26,8 +26,9 @@ use wire::kafka::describe_configs::{
 use wire::kafka::metadata::{ListingRequest, MetadataResponsePartition, MetadataResponseTopic};
 use wire::kafka::{ErrorCode, Request as _, Str};
 
+use super::inventory::{self, topic_usage};
 use super::partition_figures::PartitionFigures;
-use super::{amqp, config, remote};
+use super::{config, remote};
 use crate::args::{CreateTopicArgs, TopicCommand};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -54,7 +55,8 @@ pub(crate) fn run(command: &TopicCommand) -> Result<(), CliError> {
         TopicCommand::Trim { name, before, partition, id, consent } => {
             trim(name, id.as_deref(), &Target::parse(before)?, *partition, *consent)
         }
-        TopicCommand::Delete { names, yes, if_exists } => {
+        TopicCommand::Delete { names, yes, if_exists, force } => {
+            topic_usage::check_deletion(Cluster::connect_default()?.bootstrap(), names, *force)?;
             output::confirm(*yes, &format!("Delete {} and all records?", names.join(", ")))?;
             delete(names, *if_exists)
         }
@@ -116,7 +118,7 @@ fn list(
     is_long: bool,
 ) -> Result<(), CliError> {
     let (mut cluster, mut rows) = (Cluster::connect_default()?, output::PagedList::default());
-    let queues = if is_long { amqp::queues_by_topic(cluster.bootstrap()) } else { BTreeMap::new() };
+    let queues = if is_long { queues_by_topic(&mut cluster, None)? } else { BTreeMap::new() };
     let mut listing = ListingRequest {
         partitions_max: PAGE_PARTITIONS,
         first_name: after.into(),
@@ -147,7 +149,7 @@ fn list(
 fn print_rows(
     cluster: &mut Cluster,
     topics: &[MetadataResponseTopic],
-    queues: &BTreeMap<String, Value>,
+    queues: &BTreeMap<String, Vec<Value>>,
     rows: &mut output::PagedList,
 ) -> Result<(), CliError> {
     const COLUMNS: [&str; 9] = [
@@ -180,7 +182,7 @@ fn print_rows(
     };
     let view_column = topics.iter().any(|topic| topic.is_view).then_some("view_of");
     let queue_column =
-        topics.iter().any(|topic| queues.contains_key(&*name_of(topic))).then_some("amqp_queue");
+        topics.iter().any(|topic| queues.contains_key(&*name_of(topic))).then_some("amqp_queues");
     rows.add(
         topics.iter().map(row).collect(),
         &COLUMNS.into_iter().chain(view_column).chain(queue_column).collect::<Vec<_>>(),
@@ -235,11 +237,27 @@ fn add_view(mut row: Value, topic: &MetadataResponseTopic, views: &Views) -> Val
     row
 }
 
-/// Adds the AMQP queue that stores its messages in a topic, if there is one, to the topic's JSON object.
-fn add_queue(row: &mut Value, queue: Option<&Value>) {
-    if let Some(queue) = queue {
-        row["amqp_queue"] = queue["name"].clone();
-        row["amqp_vhost"] = queue["vhost"].clone();
+/// Returns the AMQP queues of one topic or of all, by topic name.
+fn queues_by_topic(
+    cluster: &mut Cluster,
+    topic: Option<&str>,
+) -> Result<BTreeMap<String, Vec<Value>>, CliError> {
+    let mut queues = BTreeMap::<_, Vec<_>>::new();
+    for queue in inventory::amqp_queues(cluster.bootstrap(), &json!({ "topic": topic, "names_only": true }))?
+    {
+        if let Some(topic) = queue["topic"].as_str() {
+            queues.entry(topic.to_owned()).or_default().push(queue);
+        }
+    }
+    Ok(queues)
+}
+
+/// Adds the names of a topic's AMQP queues to its JSON object, and the queue that owns it, if any.
+fn add_queue(row: &mut Value, queues: Option<&Vec<Value>>) {
+    let Some(queues) = queues else { return };
+    row["amqp_queues"] = queues.iter().map(|queue| queue["queue"].clone()).collect();
+    if let Some(owner) = queues.iter().find(|queue| queue["owns_topic"] == true) {
+        (row["amqp_queue"], row["amqp_vhost"]) = (owner["queue"].clone(), owner["vhost"].clone());
     }
 }
 
@@ -309,7 +327,8 @@ fn describe(name: &str) -> Result<(), CliError> {
     });
     let views = fetch_views(&mut cluster, std::slice::from_ref(&topic))?;
     let mut description = add_view(description, &topic, &views);
-    add_queue(&mut description, amqp::queues_by_topic(cluster.bootstrap()).get(name));
+    add_queue(&mut description, queues_by_topic(&mut cluster, Some(name))?.get(name));
+    topic_usage::add_to(&mut description, cluster.bootstrap(), name)?;
     // Kafka also has tiered topics, but does not report their size.
     let has_remote_sizes = is_enabled(&settings, "remote.storage.enable")
         && !topic.is_view
@@ -333,6 +352,7 @@ fn describe(name: &str) -> Result<(), CliError> {
             summary + &explain_queue(description),
             output::table(&description["partitions"], &columns),
             output::table(&description["settings"], &["setting", "value"]),
+            topic_usage::render(description),
         ])
     })
 }

@@ -1,4 +1,4 @@
-//! `corelane where`: shows a record, its state, and what became of it in every group (decision 0056).
+//! `corelane where`: shows a record, its state, and what became of it in every group and queue (decision 0056).
 //!
 //! Groups never receive a hidden record. The command therefore follows a duplicate to its original, and a delivered
 //! record to its copy, and reports the groups for the visible record at the end of that chain.
@@ -31,6 +31,7 @@ use super::query::found::{COLUMNS, FoundRecord, format_time};
 use super::query::pager::{Pager, RETRY_TIMEOUT};
 use super::topic::source_of_view;
 use crate::args::queries::WhereArgs;
+use crate::operation;
 
 /// How long the command searches for a delivered copy, and again for dead letters.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
@@ -73,11 +74,12 @@ pub(crate) fn run(args: &WhereArgs) -> Result<(), CliError> {
             for delivery in &described.share_groups {
                 groups.push(share_group_row(&id, delivery, deadline)?);
             }
+            groups.extend(amqp_rows(&mut router, &id)?);
             if groups.is_empty() && listed.is_ok() {
                 // The brokers omit the groups that the user may not describe without saying so.
                 let limit =
                     if acl::is_disabled(router.cluster.bootstrap()) { "" } else { " that you may describe" };
-                notes.push(format!("No group{limit} reads this partition."));
+                notes.push(format!("No group or queue{limit} reads this partition."));
             }
             outcome = listed;
         } else if found.state == RecordState::Delivered {
@@ -95,10 +97,12 @@ pub(crate) fn run(args: &WhereArgs) -> Result<(), CliError> {
     let report = json!({ "records": records, "notes": notes, "groups": groups });
     let printed = output::print(&report, |report| {
         let sentences = chain.iter().map(FoundRecord::description).chain(notes);
+        let mut columns = vec!["group", "type", "vhost", "topic", "state", "deliveries", "detail"];
+        columns.retain(|column| *column != "vhost" || groups.iter().any(|row| row["vhost"].is_string()));
         output::sections([
             output::table(&chain.iter().map(FoundRecord::row).collect(), &COLUMNS),
             sentences.map(|sentence| sentence + "\n").collect(),
-            output::table(&report["groups"], &["group", "type", "topic", "state", "deliveries", "detail"]),
+            output::table(&report["groups"], &columns),
         ])
     });
     printed.and(outcome)
@@ -120,6 +124,15 @@ fn describe(router: &mut Router, id: &RecordId) -> Result<DescribeRecordResponse
         )?;
         Ok(response)
     })
+}
+
+/// Returns the state of a record in the AMQP queues and MQTT rules that read its topic.
+fn amqp_rows(router: &mut Router, id: &RecordId) -> Result<Vec<Value>, CliError> {
+    let body = json!({ "topic": id.topic, "partition": id.partition, "offset": id.offset });
+    let purpose = format!("find {id} in the AMQP queues");
+    let rows =
+        operation::call_on_if_supported(router.cluster.bootstrap(), "inventory/record", &body, &purpose)?;
+    Ok(operation::take_items(&mut rows.unwrap_or_default()))
 }
 
 /// Finds the copy of a delivered record. It is usually one of the first records after the due time, so the search starts

@@ -8,6 +8,7 @@ use crate::protocol::{
     Barrier, ChannelId, Command, CommandBatch, ConnectionId, Listing, Outstanding, Relay, Reply, Request,
     Response, Room, SessionName, Submitted,
 };
+use crate::state::{FoundSession, SessionQuery};
 use crate::{Qos, SessionKey};
 
 impl SessionCoordinator {
@@ -75,6 +76,16 @@ impl SessionCoordinator {
                 self.delete(&name.unwrap_or_default()).await
             }
         }
+    }
+
+    /// Searches the next sessions, and returns the name to continue after. Returns `None` unless it is serving.
+    pub(crate) async fn search(
+        &self,
+        query: &SessionQuery<'_>,
+        after: Option<&SessionName>,
+    ) -> Option<(Vec<FoundSession>, Option<SessionName>)> {
+        self.log.check_serving().ok()?;
+        self.step(|state| state.search(query, after)).await
     }
 
     async fn delete(&self, name: &SessionName) -> Option<Response> {

@@ -2,13 +2,75 @@
 
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
+use wire_mqtt::topic;
+
 use super::records::Presence;
 use super::{Session, State};
-use crate::limits::{BATCH_BYTES, ITEM_BYTES};
+use crate::limits::{BATCH_BYTES, ITEM_BYTES, WORK_PER_STEP};
 use crate::protocol::{Listing, SessionName};
 use crate::{SessionKey, SessionSummary};
 
+/// The cost of examining a session, relative to that of matching one filter.
+const SEARCH_WORK_PER_SESSION: usize = 8;
+
+/// Selects sessions for [`State::search`].
+pub(crate) enum SessionQuery<'a> {
+    /// The client identifier contains this lowercase text, ignoring case.
+    Contains(String),
+    /// A subscription matches this topic, and the session's user may read it.
+    Receives { vhost: &'a str, topic: &'a str },
+}
+
+/// A session that a [`SessionQuery`] selects.
+pub(crate) struct FoundSession {
+    pub(crate) name: SessionName,
+    pub(crate) is_connected: bool,
+    /// A matching subscription, which is a shared one only if there is no other.
+    pub(crate) filter: Option<String>,
+}
+
 impl State {
+    /// Searches a limited number of sessions. Also returns the name to continue after, if any may be left.
+    pub(crate) fn search(
+        &self,
+        query: &SessionQuery<'_>,
+        after: Option<&SessionName>,
+    ) -> (Vec<FoundSession>, Option<SessionName>) {
+        let (mut found, mut work) = (Vec::new(), 0);
+        for (name, id) in self.by_key.range::<SessionName, _>((after.map_or(Unbounded, Excluded), Unbounded))
+        {
+            let (Session { metadata, subscriptions, .. }, mut filter) = (&*self.sessions[id], None);
+            let is_match = match query {
+                SessionQuery::Contains(text) => name.key.client_id.to_lowercase().contains(text),
+                SessionQuery::Receives { vhost, .. } if *vhost != name.key.vhost => false,
+                SessionQuery::Receives { topic: wanted, .. } => {
+                    let matching = subscriptions.keys().filter(|filter| {
+                        work += 1;
+                        topic::matches(
+                            topic::split_shared(filter).map_or(&filter[..], |(_, rest)| rest),
+                            wanted,
+                        )
+                    });
+                    filter = matching.min_by_key(|filter| topic::split_shared(filter).is_some());
+                    filter.is_some() && self.access.may_read(metadata, wanted)
+                }
+            };
+            if is_match && !self.backlog.retired.contains(id) {
+                let is_connected = matches!(metadata.presence, Presence::Online { .. });
+                found.push(FoundSession {
+                    name: name.clone(),
+                    is_connected,
+                    filter: filter.map(ToString::to_string),
+                });
+            }
+            work += SEARCH_WORK_PER_SESSION;
+            if work >= WORK_PER_STEP {
+                return (found, Some(name.clone()));
+            }
+        }
+        (found, None)
+    }
+
     /// Describes the next sessions of a listing. Also returns the name to continue after, if any may be left.
     pub(crate) fn list(&self, listing: &Listing) -> (Vec<SessionSummary>, Option<SessionName>) {
         let (vhost, client_id) = (listing.vhost.as_deref(), listing.client_id.as_deref());

@@ -66,6 +66,7 @@ use self::broadcasts::Broadcasts;
 use self::delivery::SubscriptionOptions;
 pub(crate) use self::fetch::PayloadSource;
 use self::filter_map::FilterMap;
+pub(crate) use self::listing::{FoundSession, SessionQuery};
 use self::membership::Groups;
 use self::messages::Messages;
 use self::queue::Queue;

@@ -33,7 +33,7 @@ const ADVICE: [(&str, &str); 9] = [
 
 /// A connection, with the virtual host that the command line selects.
 pub(crate) struct Api<'a> {
-    connection: &'a mut Connection,
+    pub(super) connection: &'a mut Connection,
     /// The value of `--vhost`.
     pub(super) selected_vhost: Option<&'a str>,
 }

@@ -10,12 +10,17 @@ use super::{Result, messages, remove, show, table};
 use crate::args::amqp::entities::{
     BindArgs, BindingCommand, DeclareArgs, DeclareQueueArgs, ExchangeCommand, QueueCommand,
 };
+use crate::commands::inventory;
 
 pub(super) fn queue(api: &mut Api<'_>, command: &QueueCommand) -> Result {
     match command {
         QueueCommand::List(list) => show::list(api, &QUEUE, list),
         QueueCommand::Describe { name } => show::describe_queue(api, name),
-        QueueCommand::Declare(args) => declare(api, &QUEUE, &args.common, json!({}), &queue_arguments(args)),
+        QueueCommand::Declare(args) => {
+            declare(api, &QUEUE, &args.common, json!({}), &queue_arguments(args))?;
+            warn_of_unrelated_topic(api, &args.common.name);
+            Ok(())
+        }
         QueueCommand::Delete { queue, if_empty, if_unused } => {
             let target = api.object(&QUEUE, &queue.name)?;
             let target = target.with_flag("if-empty", *if_empty).with_flag("if-unused", *if_unused);
@@ -104,6 +109,20 @@ fn declare(api: &mut Api<'_>, kind: &Kind, args: &DeclareArgs, mut body: Value, 
     } else {
         format!("{target} already exists")
     })
+}
+
+/// Warns if a topic has the name of the queue, but is not the topic that stores its messages.
+fn warn_of_unrelated_topic(api: &mut Api<'_>, name: &str) {
+    let filter = json!({ "vhost": api.vhost(), "text": name, "names_only": true });
+    let queues = inventory::amqp_queues(api.connection, &filter).unwrap_or_default();
+    if let Some(topic) =
+        queues.iter().find(|queue| queue["queue"] == name).and_then(|it| it["unrelated_topic"].as_str())
+    {
+        output::note(&format!(
+            "warning: the queue does not receive the records of the existing topic {topic}; to consume them, delete the \
+             queue and declare it with --source {topic} (x-source)"
+        ));
+    }
 }
 
 fn queue_arguments(args: &DeclareQueueArgs) -> Value {

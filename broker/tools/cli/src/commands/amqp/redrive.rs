@@ -16,7 +16,8 @@ use serde_json::{Value, json};
 
 use super::api::Api;
 use super::kinds::QUEUE;
-use super::{Result, queues_by_topic, show};
+use super::{Result, show};
+use crate::commands::inventory;
 
 /// The number of steps per second over which `--rate` is spread.
 const STEPS_PER_SECOND: u64 = 10;
@@ -55,10 +56,10 @@ pub(crate) fn run(args: &RedriveArgs) -> Result {
 fn with_queues_for_topics(args: &RedriveArgs) -> Result<Option<RedriveArgs>> {
     let Some(from) = &args.from else { return Ok(None) };
     let mut connection = Connection::open(client_settings::server())?;
-    let queues = queues_by_topic(&mut connection);
+    let queues = inventory::amqp_queues(&mut connection, &json!({ "names_only": true }))?;
     let queue_of = |topic: &str| {
-        let queue = queues.get(topic)?;
-        Some((queue["vhost"].as_str()?, queue["name"].as_str()?))
+        let queue = queues.iter().find(|queue| queue["topic"] == topic && queue["owns_topic"] == true)?;
+        Some((queue["vhost"].as_str()?, queue["queue"].as_str()?))
     };
     let Some((vhost, queue)) = queue_of(from) else { return Ok(None) };
     if super::queue_definition(&mut connection, Some(vhost), queue)?["type"] == "stream" {

@@ -1,0 +1,84 @@
+//! Finds resources by name, and reports the features that a cluster uses.
+
+use std::collections::BTreeSet;
+
+use broker_config::listener::Service;
+use broker_metadata::topic_name::MQTT_SESSIONS_TOPIC;
+use broker_metadata::view::Access;
+use broker_server::operations::Reply;
+use broker_server::yielding;
+use serde_json::{Value, json};
+
+use super::graph::{Graph, Node};
+use crate::operations::reference;
+
+/// Returns as `items` the resources whose names contain `text`, ignoring case. The shortest names come first,
+/// so that an exact match is never cut off by `limit`.
+pub(super) async fn find(graph: &Graph<'_>) -> Reply {
+    let (image, vhosts) = (&graph.topology.image, graph.vhosts()?);
+    let (text, limit) = (graph.call.request.text("text")?.to_lowercase(), graph.call.limit());
+    let nodes = (vhosts.iter().flat_map(|vhost| graph.nodes_in(vhost)))
+        .chain(image.links().all().map(Node::Link))
+        .chain(image.topics().filter(|topic| !topic.internal).map(|topic| Node::Topic(topic)));
+    let hosts = vhosts.iter().map(|vhost| {
+        (
+            if image.namespace(&vhost.name).is_some() { "namespace" } else { "vhost" },
+            None,
+            vhost.name.as_str(),
+        )
+    });
+    let is_operator = graph.call.has(Access::Describe);
+    let users = (image.users().names().chain(image.messaging().users().map(|(name, _)| name)))
+        .map(|name| &**name)
+        .chain(image.grants(None).map(|(name, ..)| name))
+        .take_while(|_| is_operator)
+        .map(|name| ("user", None, name));
+    let all = nodes
+        .map(|node| (node.identity(), Some(node)))
+        .chain(hosts.chain(users).map(|identity| (identity, None)));
+    let mut best = BTreeSet::new();
+    yielding::for_each(all, |((kind, vhost, name), node)| {
+        if name.to_lowercase().contains(&text) && node.is_none_or(|node| graph.is_visible(node)) {
+            best.insert((name.len(), name, kind, vhost));
+            if best.len() > limit {
+                best.pop_last();
+            }
+        }
+    })
+    .await;
+    let items =
+        yielding::collect(best.into_iter().map(|(_, name, kind, vhost)| reference(kind, vhost, name))).await;
+    Ok(json!({ "items": items, "may_list_sessions": is_operator }))
+}
+
+/// Returns `{features}`, the names of the optional features in use. Functions are not in the metadata.
+pub(super) async fn features(graph: &Graph<'_>) -> Value {
+    let (image, config) = (&graph.topology.image, &graph.call.request.context.config);
+    let serves = |service| config.listeners.iter().any(|listener| listener.protocol.service() == service);
+    let has_queues = image.messaging().vhosts().any(|vhost| graph.topology.queues(vhost).next().is_some());
+    let is_operator = graph.call.has(Access::Describe);
+    let mut has_forwards = false;
+    for forward in image.scan_forwards() {
+        has_forwards = forward.is_some();
+        if has_forwards {
+            break;
+        }
+        reactor::yield_if_needed().await;
+    }
+    let features = [
+        ("forwards", has_forwards),
+        ("amqp", serves(Service::Amqp) || has_queues),
+        ("mqtt", serves(Service::Mqtt) || image.has_topic(MQTT_SESSIONS_TOPIC)),
+        ("stomp", serves(Service::Stomp)),
+        ("queues", has_queues || image.share_state_topic().is_some()),
+        ("transactions", image.transactions_topic().is_some()),
+        ("acls", image.acls().are_enforced()),
+        ("namespaces", !image.namespaces().is_empty()),
+        ("quotas", is_operator && image.client_quotas().count() > 0),
+        ("links", is_operator && image.links().all().next().is_some()),
+        ("tiering", is_operator && config.remote_storage.enable),
+        ("backups", is_operator && image.backups().last_backup_id > 0),
+    ];
+    let used: Vec<_> = features.into_iter().filter_map(|(name, is_used)| is_used.then_some(name)).collect();
+    json!({ "features": used })
+}

@@ -1,0 +1,99 @@
+//! Arguments of the commands that show the resources of all protocols together.
+
+use broker_client::args::ServerArgs;
+use clap::{ArgGroup, Args};
+
+use super::amqp::{Argument, parse_argument};
+
+/// Options of `corelane queue list`.
+#[derive(Debug, Args)]
+pub struct QueueListArgs {
+    /// List only the queues whose names contain this text
+    pub text: Option<String>,
+    /// List only share groups (kafka), or only the queues of AMQP and STOMP clients (amqp)
+    #[arg(long, value_parser = ["kafka", "amqp"])]
+    pub protocol: Option<String>,
+    /// List only the AMQP queues of this virtual host
+    #[arg(long, value_name = "NAME")]
+    pub vhost: Option<String>,
+}
+
+/// Options of `corelane connection list`.
+#[derive(Debug, Args)]
+pub struct ConnectionListArgs {
+    /// List only the connections whose address, user or client ID contains this text
+    pub text: Option<String>,
+    /// List only the connections of this protocol
+    #[arg(long, value_parser = ["kafka", "amqp", "mqtt", "stomp", "management"])]
+    pub protocol: Option<String>,
+    /// List only the connections to this virtual host
+    #[arg(long, value_name = "NAME")]
+    pub vhost: Option<String>,
+    /// List at most N connections
+    #[arg(long, short = 'n', value_name = "N")]
+    pub count: Option<usize>,
+}
+
+/// Options of `corelane find`.
+#[derive(Debug, Args)]
+pub struct FindArgs {
+    /// A part of the name, in any case
+    pub text: String,
+    /// Show at most N resources, with the shortest names first
+    #[arg(long, short = 'n', value_name = "N", default_value_t = 50)]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=200))]
+    pub count: u16,
+    /// Connection options.
+    #[command(flatten)]
+    pub server: ServerArgs,
+}
+
+/// Options of `corelane flow`.
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("focus"))]
+pub struct FlowArgs {
+    /// Show only the paths into and out of this topic
+    #[arg(long, value_name = "NAME", group = "focus")]
+    pub topic: Option<String>,
+    /// Show only the paths into and out of this AMQP queue
+    #[arg(long, value_name = "NAME", group = "focus")]
+    pub queue: Option<String>,
+    /// Show only the paths into and out of this exchange
+    #[arg(long, value_name = "NAME", group = "focus")]
+    pub exchange: Option<String>,
+    /// Virtual host [default: / for --queue and --exchange, otherwise all]
+    #[arg(long, value_name = "NAME")]
+    pub vhost: Option<String>,
+    /// Connection options.
+    #[command(flatten)]
+    pub server: ServerArgs,
+}
+
+/// Options of `corelane route`.
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("start").required(true), after_help = "\
+No message is sent. To check a publisher's permissions, use `corelane user can`.
+
+Examples:
+  corelane route --exchange events --key order.paid
+  corelane route --mqtt-topic sensors/7/temperature")]
+pub struct RouteArgs {
+    /// Exchange to which the message is published; amq.default is the default exchange
+    #[arg(long, value_name = "NAME", group = "start")]
+    pub exchange: Option<String>,
+    /// Routing key
+    #[arg(long, short, conflicts_with = "mqtt_topic")]
+    pub key: Option<String>,
+    /// MQTT topic to which the message is published
+    #[arg(long, value_name = "TOPIC", group = "start")]
+    pub mqtt_topic: Option<String>,
+    /// Message header, whose value has its JSON type or is a string (repeatable)
+    #[arg(long = "header", short = 'H', value_name = "KEY=VALUE", value_parser = parse_argument)]
+    pub headers: Vec<Argument>,
+    /// Virtual host
+    #[arg(long, value_name = "NAME", default_value = "/")]
+    pub vhost: String,
+    /// Connection options.
+    #[command(flatten)]
+    pub server: ServerArgs,
+}
