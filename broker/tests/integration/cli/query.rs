@@ -225,7 +225,7 @@ fn permissions_limit_records_views_and_groups() {
         broker.produce(&by("admin", &format!("orders -H {header}")), "k:v\n");
     }
     let notes = broker.json(&by("operator", "where orders-0-0"))["notes"].take();
-    assert_eq!(notes, json!(["No group that you may describe reads this partition."]));
+    assert_eq!(notes, json!(["No group or queue that you may describe reads this partition."]));
     for line in [
         "group reset public-a -t orders -t paid -t secret --to 0 -y",
         "group reset private-a -t orders --to 0 -y",

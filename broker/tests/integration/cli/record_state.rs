@@ -125,7 +125,7 @@ fn record_of_a_view_is_looked_up_in_its_source() {
     broker.produce("orders -H x-tag=paid", "k:0\n");
     broker.text("topic create paid --view-of orders --filter paid");
     assert_eq!(chain(&broker, "paid-0-0"), ["orders-0-0 visible"]);
-    assert_eq!(broker.json("where orders-0-0")["notes"][0], "No group reads this partition.");
+    assert_eq!(broker.json("where orders-0-0")["notes"][0], "No group or queue reads this partition.");
     for line in ["timers paid", "half list paid", "timers cancel paid-0-0"] {
         broker.assert_fails(line, 1, "paid is a read-only view; use its source, orders");
     }

@@ -247,7 +247,7 @@ class Topics(DefinitionsTest):
         self.fails(406, "x-filter", "queue_declare", "q", arguments=source | {"x-filter": "tag ="})
         self.fails(406, "requires x-source", "queue_declare", "q", arguments={"x-filter": "tag = 'a'"})
         self.call("queue_declare", "q", arguments=source)
-        self.broker.cli("topic", "delete", topic, "--yes")
+        self.broker.cli("topic", "delete", topic, "--force")
         self.assertFalse(self.exists("queue", "q"))
 
 

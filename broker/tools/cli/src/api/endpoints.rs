@@ -276,7 +276,7 @@ const QUEUES: &[Endpoint] = &[
         response: "[QueueSummary]",
         parameters: &[
             CONTAINS,
-            option("protocol", OneOf(&["kafka", "amqp", "stomp"]), "Lists only the queues of this protocol."),
+            option("protocol", OneOf(&["kafka", "amqp"]), "Lists only the queues of this protocol."),
             option("vhost", Name, "Lists only the queues of this virtual host."),
         ],
     },

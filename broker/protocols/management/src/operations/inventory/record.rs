@@ -7,7 +7,7 @@ use broker_controller::command::CommandError;
 use broker_filter::Filter;
 use broker_messaging::stats::gather;
 use broker_metadata::messaging::queue::{QueueDefinition, QueueType};
-use broker_metadata::view::{Operation, PartitionAccess, TopicRef};
+use broker_metadata::view::{Access, Operation, PartitionAccess, TopicRef};
 use broker_server::operations::{self, Reply, Request, invalid};
 use broker_server::record_features::query;
 use broker_server::yielding;
@@ -24,8 +24,9 @@ use crate::operations::Call;
 type States = BTreeMap<String, (i8, i16)>;
 
 /// Returns the rows of `corelane where` for the record at `topic`, `partition` and `offset`. The caller must be able to
-/// read the topic.
+/// read the topic and to describe the cluster, as for `DescribeRecord`.
 pub(super) async fn describe(graph: &Graph<'_>) -> Reply {
+    graph.call.require(Access::Describe)?;
     let (Call { messaging, request }, image) = (graph.call, &graph.topology.image);
     let (topic, partition) = image.view_for(&request.session).find_partition(requested(request)?)?;
     let mut queues = Vec::new();
