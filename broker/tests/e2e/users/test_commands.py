@@ -156,7 +156,7 @@ class Commands(UserTest):
         stomp = tls.wrap_socket(socket.create_connection(address, TIMEOUT), server_hostname=address[0])
         self.addCleanup(stomp.close)
         stomp.sendall(f"CONNECT\naccept-version:1.2\nlogin:{user}\npasscode:{self.broker.password}\n\n\0".encode())
-        protocols = lambda: {row["protocol"] for row in self.json(f"connection list --user {user}")}
+        protocols = lambda: {row["protocol"] for row in self.json("connection list") if row["user"] == user}
         eventually(lambda: protocols() >= {"kafka", "amqp", "mqtt", "stomp"})
 
         self.cli(f"user disable {user}")

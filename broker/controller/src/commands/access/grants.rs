@@ -4,9 +4,12 @@ use std::collections::BTreeSet;
 
 use broker_config::authorizer::USER_PREFIX;
 use broker_metadata::image::MetadataImage;
+use broker_metadata::messaging::arguments::check_name;
+use broker_metadata::messaging::topic_permissions::{MQTT_EXCHANGE, TopicPermissions};
 use broker_metadata::records::Record;
 use broker_metadata::records::access::{AccessRecord, Object, Rights};
 use broker_metadata::records::acl::WILDCARD;
+use broker_metadata::topic_name;
 use broker_metadata::view::Access;
 use wire::kafka::ErrorCode;
 
@@ -22,7 +25,7 @@ pub(super) fn grant(
     wanted: &[(Object, Rights)],
 ) -> Result<Vec<Record>, CommandError> {
     merge(image, user, wanted, |image, object, named| {
-        image.check_grant(user, object, named).map_err(invalid)?;
+        check_object(image, user, object)?;
         Ok(image.granted(user, object).union(named))
     })
 }
@@ -105,7 +108,7 @@ pub(super) fn check_principal(user: &str) -> Result<(), CommandError> {
     Ok(())
 }
 
-pub(super) fn invalid(message: impl Into<String>) -> CommandError {
+fn invalid(message: impl Into<String>) -> CommandError {
     CommandError::new(ErrorCode::InvalidRequest, message)
 }
 
@@ -147,4 +150,39 @@ fn applicable(object: &Object, rights: Rights) -> Result<Rights, CommandError> {
         _ => (rights, "Expected at least one of the rights read, write and manage."),
     };
     if rights.is_empty() { Err(invalid(message)) } else { Ok(rights) }
+}
+
+/// Checks that a new grant would have the effect that its text suggests.
+fn check_object(image: &MetadataImage, user: &str, object: &Object) -> Result<(), CommandError> {
+    let (vhost, name) = (object.vhost(), object.name());
+    if vhost.is_none() && !image.acls().are_enforced() {
+        let text = "The grant would confine no Kafka client, because authorization is not enabled. Set \
+                    authorizer.class.name first.";
+        return Err(CommandError::new(ErrorCode::SecurityDisabled, text));
+    }
+    if let Some(vhost) = vhost.filter(|vhost| image.messaging().vhost(vhost).is_none()) {
+        let message = format!("Vhost '{vhost:.255}' does not exist. See `corelane amqp vhost list`.");
+        return Err(CommandError::new(ErrorCode::ResourceNotFound, message));
+    }
+    match object {
+        Object::MqttTopic { .. } => {
+            // Each message is compared with all filters, so their number has the limit of topic permissions.
+            let granted = image.grants(Some(user)).map(|(_, other, _)| other);
+            let others =
+                granted.filter(|it| it.kind() == object.kind() && it.vhost() == vhost && it.name() != name);
+            let read = others.map(Object::name).chain([name]).map(str::to_owned).collect();
+            TopicPermissions { write: Vec::new(), read }.validate().map_err(invalid)
+        }
+        Object::Exchange { .. } if name.is_empty() || name == "amq.default" => {
+            Err(invalid("The default exchange reaches every queue. Grant write on a queue instead."))
+        }
+        Object::Exchange { .. } if name == MQTT_EXCHANGE => Err(invalid(format!(
+            "{MQTT_EXCHANGE} carries every MQTT topic. Grant an MQTT topic filter instead."
+        ))),
+        _ if name.is_empty() || name.ends_with(WILDCARD) => Err(invalid(
+            "A grant names one object. For many, use a role in a namespace, a prefixed ACL or a vhost permission.",
+        )),
+        Object::Topic(_) => topic_name::check(name).map_err(invalid),
+        _ => check_name("the name", name).map_err(|error| invalid(error.to_string())),
+    }
 }

@@ -12,7 +12,7 @@ use broker_metadata::version::UNIFIED_ACCESS;
 use broker_metadata::view::Access;
 use wire::kafka::ErrorCode;
 
-use self::grants::{administers, check_principal, invalid, violation};
+use self::grants::{administers, check_principal, violation};
 use super::forwards::transfer_records;
 use super::user_removal::{self, applied, check_administrator_remains};
 use crate::command::{Command, CommandContext, CommandError, Decision, DecisionResult};
