@@ -252,6 +252,21 @@ fn deny_covers_a_generated_topic_but_not_its_prefix() {
 }
 
 #[test]
+fn only_a_deny_of_read_stops_a_subscription() {
+    for denied in [Access::Read, Access::Write, Access::Create, Access::Delete] {
+        let image = image_with(&[grant("ann", "exchange", "x", Rights::READ), add(acl(Deny, denied, "*"))]);
+        let may = |operation| {
+            allows(&image, Action::InVhost("/", VhostAction::Subscription(operation, "amq.gen-1")))
+        };
+        assert_eq!(
+            [Create, Bind, Consume, Delete].into_iter().all(may),
+            denied != Access::Read,
+            "{denied:?}"
+        );
+    }
+}
+
+#[test]
 fn disabled_superuser_may_do_nothing() {
     let (image, root) = (image_with(&[disable("root", true)]), authority("root").session());
     let actor = Actor { is_superuser: true, ..Actor::of(&root) };

@@ -25,10 +25,11 @@ impl<'a> Evaluator<'a> {
         };
         match action {
             VhostAction::Open => self.open(vhost),
-            VhostAction::Queue(operation, name) => self.queue(vhost, operation, name, None),
-            VhostAction::Subscription(operation, name) => {
-                let grant = self.any_grant(vhost, &[Kind::Exchange, Kind::MqttTopic], Rights::READ);
-                self.queue(vhost, operation, name, grant.filter(|_| !vhost.queues.contains_key(name)))
+            VhostAction::Subscription(operation, name) if !vhost.queues.contains_key(name) => {
+                self.subscription(vhost, operation, name)
+            }
+            VhostAction::Queue(operation, name) | VhostAction::Subscription(operation, name) => {
+                self.queue(vhost, operation, name)
             }
             VhostAction::Exchange(Permission::Read, name) => exchange(Permission::Read, name, Rights::READ),
             VhostAction::Exchange(Permission::Write, name) => {
@@ -87,28 +88,24 @@ impl<'a> Evaluator<'a> {
             .ok_or(Refused::NoPermissions)
     }
 
-    /// Decides an operation on a queue. `subscription` is a grant that gives the actor this queue for its own use.
-    fn queue(
-        &self,
-        vhost: &'a Vhost,
-        operation: QueueOperation,
-        name: &str,
-        subscription: Option<&'a Grant>,
-    ) -> Verdict<'a> {
+    /// A subscription only reads, so a DENY of other operations does not keep the actor from managing its queue.
+    fn subscription(&self, vhost: &'a Vhost, operation: QueueOperation, name: &str) -> Verdict<'a> {
+        if operation == QueueOperation::Consume {
+            self.check_queue_deny(vhost, Access::Read, name, None)?;
+        }
+        let grant = self.any_grant(vhost, &[Kind::Exchange, Kind::MqttTopic], Rights::READ);
+        self.by_grant_or_pattern(vhost, grant, needs(operation).0, name)
+    }
+
+    fn queue(&self, vhost: &'a Vhost, operation: QueueOperation, name: &str) -> Verdict<'a> {
         let stored: Option<&QueueDefinition> = vhost.queues.get(name).map(AsRef::as_ref);
         let access = operation.access();
         self.check_queue_deny(vhost, access, name, stored)?;
         if operation == QueueOperation::Purge {
             self.check_queue_deny(vhost, Access::Delete, name, stored)?;
         }
-        let (permission, rights) = match operation {
-            QueueOperation::Create | QueueOperation::Delete => (Permission::Configure, Rights::MANAGE),
-            QueueOperation::Redeclare => (Permission::Configure, Rights::ALL),
-            QueueOperation::Bind => (Permission::Write, Rights::MANAGE),
-            QueueOperation::Consume => (Permission::Read, Rights::READ),
-            QueueOperation::Purge => (Permission::Read, Rights::MANAGE),
-        };
-        let grant = subscription.or_else(|| self.queue_grant(vhost, name, stored, rights));
+        let (permission, rights) = needs(operation);
+        let grant = self.queue_grant(vhost, name, stored, rights);
         let allowed = self.by_grant_or_pattern(vhost, grant, permission, name)?;
         if let Some(queue) = stored.filter(|_| permission != Permission::Configure) {
             self.check_source(access, queue)?;
@@ -220,5 +217,16 @@ impl<'a> Evaluator<'a> {
                 .and_then(|topic| image.messaging().owner_of_topic(&topic.id));
             queue.is_some_and(|queue| queue.vhost == vhost.name && !queue.is_delay_queue)
         })
+    }
+}
+
+/// Returns RabbitMQ's permission for an operation, and the rights of which a grant needs one instead.
+fn needs(operation: QueueOperation) -> (Permission, Rights) {
+    match operation {
+        QueueOperation::Create | QueueOperation::Delete => (Permission::Configure, Rights::MANAGE),
+        QueueOperation::Redeclare => (Permission::Configure, Rights::ALL),
+        QueueOperation::Bind => (Permission::Write, Rights::MANAGE),
+        QueueOperation::Consume => (Permission::Read, Rights::READ),
+        QueueOperation::Purge => (Permission::Read, Rights::MANAGE),
     }
 }

@@ -82,6 +82,13 @@ def security(*arguments):
     run_unittest(*(["-k", "KafkaParity"] if os.environ.get("KAFKA") else arguments))
 
 
+@suite("permissions")
+def permissions(*arguments):
+    """Each cell of docs/reference/permissions.md, and access rules across upgrades and backups."""
+    use_python(*requirements.CLIENTS)
+    run_unittest(*arguments)
+
+
 @suite("operations", seconds=0)
 def operations(*arguments):
     """The CLI, the console, backups, alerts and outages. It needs root, for a loop device."""
