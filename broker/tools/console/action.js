@@ -25,6 +25,7 @@ export const closeButton = (name) =>
  * - `preview`: columns for the result of a dry run. If set, the first submit runs `args` without
  *   `previewRows` and displays the result, and the second submit passes the displayed rows.
  * - `warning`: describes effects that cannot be undone.
+ * - `prepare()`: loads current facts before the dialog opens, and returns `fields` and the elements `details`.
  * - `stepMs`: runs the command in steps of this length, each with the `cursor` that the previous one printed,
  *   until there is no cursor or the dialog closes.
  * - `report(results)`: returns the elements that describe the values that the command has printed so far.
@@ -32,27 +33,35 @@ export const closeButton = (name) =>
  * - `dismiss`: the name of the button that closes the dialog without a change, "Cancel" by default.
  */
 export function action(name, title, spec) {
+  async function onclick({ target }) {
+    if (!spec.prepare) return confirmAction(name, title, spec);
+    if (target.ariaBusy) return;
+    target.ariaBusy = "true";
+    const prepared = await spec.prepare().catch((error) => ({ details: h("p", { class: "warning" }, error.message) }));
+    target.ariaBusy = null;
+    if (target.isConnected) confirmAction(name, title, { ...spec, ...prepared });
+  }
   return h(
     "button",
     {
       type: "button",
       class: spec.warning && "danger",
       "aria-label": title.startsWith(name) && title,
-      onclick: () => confirmAction(name, title, spec),
+      onclick,
     },
     name,
   );
 }
 
 function confirmAction(name, title, spec) {
-  const { fields = [], args, input, preview, warning, stepMs, report, redirect, dismiss = "Cancel" } = spec;
+  const { fields = [], args, input, preview, warning, details, stepMs, report, redirect, dismiss = "Cancel" } = spec;
   const [commandText, errorBox, outcome] = [
     h("pre"),
     h("p", { class: "error", role: "alert" }),
     h("div", { class: "stack", role: "status" }),
   ];
   const [submit, close] = [h("button", { type: "submit", class: warning && "danger" }), closeButton(dismiss)];
-  const inputs = h("div", { class: "stack" }, warning && h("p", {}, warning), (fields.call?.() ?? fields).map(field));
+  const inputs = h("div", { class: "stack" }, warning && h("p", {}, warning), details, (fields.call?.() ?? fields).map(field));
   const node = dialog(
     title,
     inputs,

@@ -15,7 +15,8 @@ const fieldOptions = (fields, form) => fields.flatMap(({ name }) => option(`--${
 
 function declare(noun, vhost, types, fields, example) {
   fields = [...fields, checkbox("transient", "Transient (not durable)"), checkbox("auto_delete", "Auto-delete")];
-  return action(`Declare ${noun}`, `Declare ${noun}`, {
+  const title = noun === "queue" ? "Declare AMQP queue" : "Declare exchange";
+  return action(title, title, {
     fields: [
       ...vhostField(vhost),
       NAME,

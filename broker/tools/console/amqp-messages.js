@@ -2,7 +2,7 @@
 
 import { closeButton, dialog } from "./action.js";
 import { command, option, runCommand } from "./call.js";
-import { FORMAT_FIELD, PREVIEW_BYTES_MAX, codeColumn, copyButton, formatField } from "./records.js";
+import { FORMAT_FIELD, PREVIEW_BYTES_MAX, amqpProperties, codeColumn, copyButton, formatField } from "./records.js";
 import { field, h, size, table } from "./view.js";
 
 const MESSAGES_MAX = 50;
@@ -26,24 +26,17 @@ function showMessage(message, number) {
   const isTruncated = message.payload_bytes > BODY_BYTES_MAX;
   choice.oninput = () => (text.textContent = formatField(content, "value", choice.control.value, BODY_BYTES_MAX));
   choice.oninput();
-  const { headers = {}, ...properties } = message.properties;
-  const { exchange, routing_key, redelivered } = message;
-  const section = (title, members) => {
-    const lines = Object.entries(members).map(([name, value]) => `${name}: ${JSON.stringify(value)}`);
-    return lines.length > 0 && h("div", {}, h("small", {}, title), h("pre", {}, lines.join("\n")));
-  };
   const extent = size(message.payload_bytes) + (isTruncated ? `, of which ${size(BODY_BYTES_MAX)} are shown` : "");
   dialog(
     `Message ${number}`,
-    section("Properties", { exchange, routing_key, redelivered, ...properties }),
-    section("Headers", headers),
+    amqpProperties(message),
     choice,
     h("div", {}, h("small", {}, `Body (${extent})`), text),
     h("div", { class: "bar" }, closeButton("Close"), !isTruncated && copyButton("Copy body", content.value)),
   );
 }
 
-export function messages(vhost, queue) {
+export function messages(vhost, queue, ...tools) {
   const openButton = ({ number, message }) =>
     h("button", { "aria-label": `Open message ${number}`, onclick: () => showMessage(message, number) }, "Open");
   const columns = [
@@ -55,7 +48,7 @@ export function messages(vhost, queue) {
     { key: "redelivered", show: (row) => (row.redelivered ? "yes" : "no") },
   ];
   const peek = h("button", { type: "button" }, "Peek");
-  const list = table("Next messages", columns, { tools: [peek], empty: "The queue has no ready messages." });
+  const list = table("Next messages", columns, { tools: [...tools, peek], empty: "The queue has no ready messages." });
   const hint = h("small", {}, `Peek shows the next ${MESSAGES_MAX} ready messages, and leaves them in the queue.`);
   const errorBox = h("p", { class: "error", role: "alert" });
   list.firstChild.after(hint, errorBox);

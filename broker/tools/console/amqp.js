@@ -1,14 +1,23 @@
 // The AMQP section, at #/amqp/TAB/VHOST/NAME. Without a name, a tab lists its objects; an empty VHOST selects all
-// virtual hosts.
+// virtual hosts. Queues and connections have their own pages here, but are listed with those of other protocols.
 
 import { action } from "./action.js";
 import { bindAction, declareExchange, declareQueue, publishAction, unbindButton } from "./amqp-actions.js";
 import { messages } from "./amqp-messages.js";
 import { command, option } from "./call.js";
-import { chart, count, field, h, link, route, size, statusLabel, table, tiles } from "./view.js";
+import { connections } from "./clients.js";
+import { redriveQueue } from "./dead-letters.js";
+import { selector } from "./lists.js";
+import { queueList } from "./queues.js";
+import { DEFAULT_EXCHANGE, flowButton, queueListRoute } from "./resources.js";
+import { routeTestButton } from "./route-test.js";
+import { chart, count, h, link, optionalColumn, route, size, statusLabel, table, tiles, warningCount } from "./view.js";
 
-const TABS = ["Overview", "Queues", "Exchanges", "Bindings", "Connections"];
-const DEFAULT_EXCHANGE = "amq.default";
+/** The two menu entries that have tabs. */
+const SECTIONS = [
+  { title: "AMQP", menu: "amqp", tabs: { overview, channels } },
+  { title: "Exchanges", menu: "amqp/exchanges", tabs: { exchanges, bindings } },
+];
 const VHOSTS_SHOWN_MAX = 500;
 
 const objectLink = (tab, vhost, name) =>
@@ -33,39 +42,38 @@ const BINDING_COLUMNS = [
   { key: "arguments", show: (row) => h("span", { title: formatTable(row.arguments) }, formatTable(row.arguments) || "–") },
   { title: "Action", show: (row) => (row.exchange === DEFAULT_EXCHANGE ? "" : unbindButton(row)) },
 ];
+const UNROUTABLE_COLUMNS = [
+  { key: "unroutable_dropped", title: "Unroutable", show: (row) => warningCount(row.unroutable_dropped) },
+  optionalColumn("unroutable_returned", { title: "Returned" }),
+];
 const INCOMING_COLUMNS = BINDING_COLUMNS.toSpliced(1, 1);
 const kind = (binding) => binding.to === "exchange" && h("small", {}, " exchange");
 
 export function amqp(requestedTab, vhost = "", name = "") {
-  const tab = TABS.map((title) => title.toLowerCase()).find((title) => title === requestedTab) ?? "overview";
-  const detail = name && { queues: queue, exchanges: exchange, connections: connection }[tab];
-  const page = detail ? detail(vhost, name) : { overview, queues, exchanges, bindings, connections }[tab](vhost);
-  const links = TABS.map((title) => {
-    const isCurrent = title.toLowerCase() === tab;
-    return h("a", { href: route("amqp", title.toLowerCase(), vhost), "aria-current": isCurrent && "page" }, title);
-  });
-  const selector = !detail && tab !== "overview" ? vhostSelector(tab, vhost) : null;
+  if (requestedTab === "queues") return name ? queue(vhost, name) : queueList("amqp", vhost);
+  if (requestedTab === "connections") return name ? connection(vhost, name) : connections("amqp", vhost);
+  if (requestedTab === "exchanges" && name) return exchange(vhost, name);
+  const section = SECTIONS.find(({ tabs }) => Object.hasOwn(tabs, requestedTab));
+  const [{ title, menu, tabs }, tab] = section ? [section, requestedTab] : [SECTIONS[0], "overview"];
+  const links = Object.keys(tabs).map((key) =>
+    h("a", { href: route("amqp", key, vhost), "aria-current": key === tab && "page" }, key[0].toUpperCase() + key.slice(1)),
+  );
+  const [page, vhosts] = [tabs[tab](vhost), tab === "overview" ? null : vhostSelector(tab, vhost)];
   return {
-    title: detail ? name : "AMQP",
+    title,
+    menu,
     tools: page.tools,
-    parts: [h("div", { class: "bar tabs" }, h("nav", { "aria-label": "AMQP tabs" }, links), selector), ...page.parts],
-    refresh: (read) => Promise.all([page.refresh(read), selector?.load(read)]),
+    parts: [h("div", { class: "bar tabs" }, h("nav", { "aria-label": `${title} tabs` }, links), vhosts), ...page.parts],
+    refresh: (read) => Promise.all([page.refresh(read), vhosts?.load(read)]),
   };
 }
 
 /** Returns the control that selects a virtual host. `load(read)` fills it once. */
 function vhostSelector(tab, vhost) {
-  const node = field({ name: "vhost", label: "Virtual host", choices: [] });
-  function show(names) {
-    const options = [...new Set(["", vhost, ...names])].map((value) => h("option", { value }, value || "All"));
-    node.control.replaceChildren(...options);
-    node.control.value = vhost;
-  }
-  show([]);
-  node.control.onchange = () => (location.hash = route("amqp", tab, node.control.value));
+  const node = selector("Virtual host", vhost, (value) => route("amqp", tab, value));
   node.load = async (read) => {
     const [rows] = await read(["amqp", "vhost", "list", "--count", VHOSTS_SHOWN_MAX]);
-    show(rows.map((row) => row.vhost));
+    node.show(rows.map((row) => row.vhost));
     node.load = () => {};
   };
   return node;
@@ -128,7 +136,7 @@ const features = (object) =>
 
 function overview() {
   const [summary, charts] = [tiles(), trafficCharts()];
-  const name = { key: "vhost", title: "Name", show: ({ vhost }) => h("a", { href: route("amqp", "queues", vhost) }, vhost) };
+  const name = { key: "vhost", title: "Name", show: ({ vhost }) => h("a", { href: queueListRoute("", vhost) }, vhost) };
   const vhosts = listing("Virtual hosts", "vhost", "/", [name, "ready", "unacked", ...RATES.slice(0, 2), "description"]);
   const listeners = table("Listeners", ["node", "protocol", "address", { ...flagColumn("tls"), title: "TLS" }]);
   const notEnabled = h(
@@ -144,7 +152,7 @@ function overview() {
     {},
     h("h2", {}, "No AMQP queues yet"),
     h("p", {}, "Queues appear here when a RabbitMQ client declares them."),
-    h("p", {}, "You can also select Declare queue, or import the definitions of a RabbitMQ cluster:"),
+    h("p", {}, "You can also select Declare AMQP queue, or import the definitions of a RabbitMQ cluster:"),
     h("pre", {}, "corelane amqp definitions import definitions.json"),
   );
   const parts = [notEnabled, noQueues, summary, charts, vhosts, listeners];
@@ -164,15 +172,10 @@ function overview() {
   return { tools: [declareQueue("")], parts, refresh };
 }
 
-function queues(vhost) {
-  const columns = [linkColumn("queue"), { key: "ready", bar: true }, "unacked", "consumers", ...RATES, "type", STATE];
-  const empty = "No queues. Select Declare queue, or let a client declare one.";
-  return listPage([declareQueue(vhost)], listing("Queues", "queue", vhost, columns, { empty }));
-}
-
 function exchanges(vhost) {
   const rates = ["In", "Out"].map(rateColumn);
-  const columns = [linkColumn("exchange"), "type", { title: "Features", show: features }, ...rates, "delayed"];
+  const columns = [linkColumn("exchange"), "type", { title: "Features", show: features }, ...rates];
+  columns.push(...UNROUTABLE_COLUMNS, optionalColumn("delayed"));
   return listPage([declareExchange(vhost)], listing("Exchanges", "exchange", vhost, columns));
 }
 
@@ -181,16 +184,10 @@ function bindings(vhost) {
   return listPage([bindAction(vhost, {})], listing("Bindings", "binding", vhost, BINDING_COLUMNS, { empty }));
 }
 
-function connections(vhost) {
+function channels(vhost) {
   const client = linkColumn("connection");
-  const traffic = [
-    { key: "in_byte_rate", title: "In" },
-    { key: "out_byte_rate", title: "Out" },
-  ];
-  const columns = [client, "protocol", "client_name", "user", STATE, "channels", ...traffic];
   return listPage(
     [],
-    listing("Connections", "connection", vhost, columns, { empty: "No AMQP, MQTT or STOMP clients are connected." }),
     listing("Channels", "channel", vhost, [client, ...CHANNEL_COLUMNS], { empty: "No channels." }),
     listing("Consumers", "consumer", vhost, [linkColumn("queue"), client, ...CONSUMER_COLUMNS], { empty: "No consumers." }),
   );
@@ -208,8 +205,9 @@ function queue(vhost, name) {
   const remove = action("Delete", `Delete ${name}`, {
     warning: "The queue and all its messages are deleted permanently, and its consumers are canceled.",
     args: () => inVhost("delete"),
-    redirect: route("amqp", "queues", vhost),
+    redirect: route("queues"),
   });
+  const [redrive, find] = [redriveQueue(vhost, name), h("a", { class: "button", hidden: true }, "Find a message")];
   async function refresh(read) {
     const [[queue]] = await Promise.all([read(inVhost("describe")), bound.load(read)]);
     summary.show({
@@ -222,7 +220,8 @@ function queue(vhost, name) {
     });
     charts.add(queue);
     consumers.show(queue.consumer_details);
-    purge.hidden = queue.type === "stream";
+    purge.hidden = redrive.hidden = queue.type === "stream";
+    [find.hidden, find.href] = [!queue.topic, route("topics", queue.topic, "query")];
     details.show({
       "Virtual host": vhost,
       Type: `${queue.type}, ${features(queue)}`,
@@ -234,15 +233,24 @@ function queue(vhost, name) {
     });
   }
   return {
-    tools: [publishAction(vhost, { queue: name }), bindAction(vhost, { queue: name }), purge, remove],
-    parts: [summary, charts, messages(vhost, name), bound, consumers, details],
+    title: name,
+    menu: "queues",
+    tools: [
+      flowButton("queue", vhost, name),
+      publishAction(vhost, { queue: name }),
+      bindAction(vhost, { queue: name }),
+      redrive,
+      purge,
+      remove,
+    ],
+    parts: [summary, charts, messages(vhost, name, find), bound, consumers, details],
     refresh,
   };
 }
 
 function exchange(vhost, name) {
   const inVhost = (verb) => command(`amqp exchange ${verb}`, [name], option("--vhost", vhost));
-  const [rates, details] = [chart("Message rates", ["In", "Out"], perSecond), properties()];
+  const [summary, rates, details] = [tiles(), chart("Message rates", ["In", "Out"], perSecond), properties()];
   const outgoing = listing("Bindings from this exchange", "binding", vhost, BINDING_COLUMNS.slice(1), {
     options: option("--exchange", name),
     empty: "No bindings, so this exchange routes messages only to its alternate exchange, if it has one.",
@@ -258,6 +266,12 @@ function exchange(vhost, name) {
   [bind.hidden, remove.hidden] = [name === DEFAULT_EXCHANGE, name.startsWith("amq.")];
   async function refresh(read) {
     const [[exchange]] = await Promise.all([read(inVhost("describe")), outgoing.load(read)]);
+    summary.show({
+      In: perSecond(exchange.in_per_second ?? 0),
+      Out: perSecond(exchange.out_per_second ?? 0),
+      "Unroutable, dropped": warningCount(exchange.unroutable_dropped ?? 0),
+      "Unroutable, returned": count(exchange.unroutable_returned ?? 0),
+    });
     rates.add(exchange.in_per_second ?? 0, exchange.out_per_second ?? 0);
     incoming.show(exchange.incoming_bindings);
     [incoming.hidden, publish.hidden] = [!exchange.incoming_bindings.length, exchange.internal];
@@ -269,7 +283,8 @@ function exchange(vhost, name) {
       ...(exchange.delayed != null && { "Delayed messages": count(exchange.delayed) }),
     });
   }
-  return { tools: [publish, bind, remove], parts: [rates, outgoing, incoming, details], refresh };
+  const tools = [flowButton("exchange", vhost, name), routeTestButton(vhost, name), publish, bind, remove];
+  return { title: name, menu: "amqp/exchanges", tools, parts: [summary, rates, outgoing, incoming, details], refresh };
 }
 
 function connection(vhost, name) {
@@ -280,7 +295,7 @@ function connection(vhost, name) {
     warning: "Its unacknowledged messages are requeued, and its exclusive queues are deleted. The client may reconnect.",
     fields: [{ name: "reason", label: "Reason", placeholder: "Closed by an operator" }],
     args: (form) => command("amqp connection close", [name], option("--reason", form.reason)),
-    redirect: route("amqp", "connections", vhost),
+    redirect: route("connections"),
   });
   async function refresh(read) {
     async function own(noun) {
@@ -304,5 +319,5 @@ function connection(vhost, name) {
       Traffic: `${size(client.in_byte_rate)}/s in, ${size(client.out_byte_rate)}/s out`,
     });
   }
-  return { tools: [close], parts: [channels, consumers, details], refresh };
+  return { title: name, menu: "connections", tools: [close], parts: [channels, consumers, details], refresh };
 }

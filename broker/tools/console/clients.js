@@ -1,8 +1,10 @@
-// The Connections, Users and ACLs, and Quotas pages.
+// The Connections, ACLs and Quotas pages.
 
 import { action } from "./action.js";
 import { command, option, session } from "./call.js";
-import { table, statusLabel } from "./view.js";
+import { cappedTable, selector } from "./lists.js";
+import { PROTOCOL_COLUMN, VHOST_COLUMN, protocolName, resourceLink } from "./resources.js";
+import { h, route, table, statusLabel } from "./view.js";
 
 const HTTP_PROXY_CLIENT_ID = "corelane-http";
 const RESOURCES = { Topic: "--topic", Group: "--group", TransactionalId: "--transactional-id", Cluster: "--cluster" };
@@ -49,7 +51,13 @@ function httpProxyRows(connections) {
   return [...rows.values()];
 }
 
-export function connections() {
+const addressLink = ({ address, vhost, connection }) =>
+  connection && vhost ? h("a", { href: route("amqp", "connections", vhost, connection) }, address) : address;
+const clientLink = ({ protocol, vhost, user, client_id: name }) =>
+  resourceLink({ kind: protocol === "mqtt" && vhost && name ? "session" : "client", vhost, name, user });
+
+/** Returns the list of the connections of all protocols, at #/connections/PROTOCOL/VHOST. */
+export function connections(protocol = "", vhost = "") {
   const proxies = table("HTTP proxy users", [
     "user",
     "proxy_host",
@@ -58,43 +66,35 @@ export function connections() {
     { key: "traffic_bytes", bar: true },
   ]);
   proxies.hidden = true;
-  const list = table("Client connections", [
-    "address",
+  const protocols = selector("Protocol", protocol, (value) => route("connections", value), protocolName);
+  const vhosts = selector("Virtual host", vhost, (value) => route("connections", protocol, value));
+  const columns = [
+    { key: "address", show: addressLink },
+    PROTOCOL_COLUMN,
+    { key: "client_id", show: clientLink },
     "user",
-    "client_id",
+    VHOST_COLUMN,
     "broker",
     "listener",
     "age_ms",
     "idle_ms",
     { key: "traffic_bytes", bar: true },
-  ]);
+  ];
+  const list = cappedTable("Client connections", columns, { tools: [protocols, vhosts], empty: "No connections." });
   const byTraffic = (a, b) => b.traffic_bytes - a.traffic_bytes;
   async function refresh(read) {
-    const [rows] = await read(["connection", "list"]);
+    const rows = await list.load(read, "connection list", option("--protocol", protocol), option("--vhost", vhost));
+    protocols.show(protocol ? ["amqp", "kafka", "mqtt", "stomp"] : rows.map((row) => row.protocol));
+    vhosts.show(rows.map((row) => row.vhost));
     const proxyRows = httpProxyRows(rows);
     proxies.hidden = !proxyRows.length;
     proxies.show(proxyRows.sort(byTraffic));
     list.show(rows.sort(byTraffic));
   }
-  return { title: "Connections", parts: [proxies, list], refresh };
+  return { title: "Connections", menu: "connections", parts: [proxies, list], refresh };
 }
 
-export function users() {
-  const userActions = ({ user }) => [
-    action("Reset password", `Reset password for ${user}`, {
-      warning: "The current password stops working.",
-      args: () => command("user password", [user]),
-    }),
-    action("Delete", `Delete user ${user}`, {
-      warning: "The user can no longer authenticate. The user's ACLs are not deleted.",
-      args: () => command("user delete", [user]),
-    }),
-  ];
-  const create = action("Create", "Create a user", {
-    fields: [{ name: "user", label: "Name", required: true }],
-    args: (form) => command("user create", [form.user]),
-  });
-  const list = table("Users", ["user", "mechanisms", { title: "Actions", show: userActions }], { tools: [create] });
+export function acls() {
   const add = action("Add", "Add an ACL", {
     fields: [
       { name: "user", label: "User", placeholder: "* matches all users", required: true },
@@ -129,8 +129,8 @@ export function users() {
       },
     );
   const permission = { key: "permission", show: (acl) => statusLabel(acl.permission === "Allow", acl.permission) };
-  const acls = table(
-    "ACLs",
+  const list = table(
+    "Kafka ACLs",
     [
       "user",
       permission,
@@ -143,10 +143,9 @@ export function users() {
     session.about.authorizer ? { tools: [add] } : { empty: NO_AUTHORIZER },
   );
   async function refresh(read) {
-    list.show(...(await read(["user", "list"])));
-    acls.show(session.about.authorizer ? (await read(["acl", "list"]))[0] : []);
+    list.show(session.about.authorizer ? (await read(["acl", "list"]))[0] : []);
   }
-  return { title: "Users and ACLs", parts: [list, acls], refresh };
+  return { title: "ACLs", parts: [list], refresh };
 }
 
 export function quotas() {

@@ -1,4 +1,5 @@
-// The dead letters of a share group, the parked half messages of a topic, and the actions that deliver them again.
+// The dead letters of a share group, the parked half messages of a topic, and the actions that deliver them
+// and the dead letters of AMQP queues again.
 
 import { action } from "./action.js";
 import { FILTER_FIELD, command, option } from "./call.js";
@@ -23,25 +24,62 @@ const PARKED = {
   targets: "their topic",
   effect: "Redriven half messages are undecided, and get check-backs again.",
 };
+const REDRIVE_FIELDS = [
+  { name: "rate", label: "Records per second", type: "number", min: 1, value: 100, placeholder: "unlimited" },
+  { name: "skip", label: "Skip records that cannot be redriven", type: "checkbox" },
+];
 const TOPIC_HINT = "The topic must exist and have errors.deadletterqueue.group.enable=true.";
 
 const records = (number) => `${count(number)} ${number === 1 ? "record" : "records"}`;
 const originText = ({ topic, partition, offset }) => `${topic}-${partition}, offset ${offset}`;
 
+/** Describes the progress of a redrive. `failureColumns` identify a record among the `failures`. */
+function redriveProgress({ redriven, failed, unmatched, remaining, cursor, failures }, failureColumns) {
+  const done = redriven + failed + unmatched;
+  const failureTable = table("Records that were not redriven", [...failureColumns, "reason"]);
+  failureTable.show(failures);
+  const others = [failed && `${count(failed)} failed`, unmatched && `${count(unmatched)} did not match the filter`];
+  const text = `${[`Redrove ${records(redriven)}`, ...others.filter(Boolean)].join("; ")}.`;
+  return [
+    cursor && h("progress", { value: done, max: done + remaining, "aria-label": "Redrive progress" }),
+    h("p", { class: !cursor && "good" }, cursor ? `${text} ${count(remaining)} remaining.` : `Done. ${text}`),
+    failed > 0 && failureTable,
+  ].filter(Boolean);
+}
+
+/** Returns the action that moves the messages of an AMQP queue. */
+export const redriveQueue = (vhost, queue) =>
+  action("Redrive", `Redrive the messages in ${queue}`, {
+    warning: "Each ready message leaves this queue once its target has stored it. Closing this dialog stops the redrive.",
+    fields: [
+      { name: "to", label: "Target queue", placeholder: "the queue that dead-lettered each message" },
+      { name: "message_id", label: "Message ID", placeholder: "any" },
+      ...REDRIVE_FIELDS,
+    ],
+    args: (form) =>
+      command(
+        "redrive",
+        [],
+        option("--queue", queue),
+        option("--vhost", vhost),
+        option("--to", form.to),
+        option("--msg-id", form.message_id),
+        option("--rate", form.rate),
+        option("--skip-failed", form.skip),
+      ),
+    stepMs: STEP_MS,
+    report(results) {
+      // Skipped messages stay in the queue, so the latest step has counted all of them.
+      const totals = { ...results.at(-1), redriven: sum(results, (result) => result.redriven) };
+      return redriveProgress(totals, [{ key: "message_id", title: "Message ID" }]);
+    },
+  });
+
 function redriveAll(topic, { title, targets, effect }) {
   function report(results) {
-    const total = (key) => sum(results, (result) => result[key]);
-    const [redriven, failed, unmatched] = ["redriven", "failed", "unmatched"].map(total);
-    const [done, { remaining, cursor }] = [redriven + failed + unmatched, results.at(-1)];
-    const failures = table("Records that were not redriven", ["partition", "offset", "reason"]);
-    failures.show(results.flatMap((result) => result.failures));
-    const others = [failed && `${count(failed)} failed`, unmatched && `${count(unmatched)} did not match the filter`];
-    const text = `${[`Redrove ${records(redriven)}`, ...others.filter(Boolean)].join("; ")}.`;
-    return [
-      cursor && h("progress", { value: done, max: done + remaining, "aria-label": "Redrive progress" }),
-      h("p", { class: !cursor && "good" }, cursor ? `${text} ${count(remaining)} remaining.` : `Done. ${text}`),
-      failed > 0 && failures,
-    ].filter(Boolean);
+    const totals = { ...results.at(-1), failures: results.flatMap((result) => result.failures) };
+    for (const key of ["redriven", "failed", "unmatched"]) totals[key] = sum(results, (result) => result[key]);
+    return redriveProgress(totals, ["partition", "offset"]);
   }
   return action("Redrive all", `Redrive all ${title.toLowerCase()} in ${topic}`, {
     warning:
@@ -49,8 +87,7 @@ function redriveAll(topic, { title, targets, effect }) {
       "Closing this dialog stops the redrive, and the next one continues from there.",
     fields: [
       { ...FILTER_FIELD, help: "With a filter, the dead letters that do not match remain for a later redrive." },
-      { name: "rate", label: "Records per second", type: "number", min: 1, value: 100, placeholder: "unlimited" },
-      { name: "skip", label: "Skip records that cannot be redriven", type: "checkbox" },
+      ...REDRIVE_FIELDS,
     ],
     args: (form) =>
       command(

@@ -1,8 +1,9 @@
 // Routing, login and periodic refresh.
 //
 // A page is a function that takes the remaining segments of the route and returns `{title, tools, parts,
-// refresh(read), isPaused(), readsHealth}`. `read(args)` runs a command, returns the JSON values that it
-// printed, and displays its errors and warnings above the page.
+// refresh(read), isPaused(), readsHealth, menu}`. `read(args)` runs a command, returns the JSON values that it
+// printed, and displays its errors and warnings above the page. `menu` is the path of the page's menu entry, if
+// that is not the first segment of the route.
 //
 // Every page shows the cluster's health problems. They come from the page's own status command if it sets
 // `readsHealth`, and otherwise from the node, which does not name topics or settings.
@@ -10,26 +11,36 @@
 import { amqp } from "./amqp.js";
 import { backups } from "./backups.js";
 import { fetchJson, logIn, logOut, runCommand, session } from "./call.js";
-import { connections, quotas, users } from "./clients.js";
+import { acls, connections, quotas } from "./clients.js";
 import { discards } from "./discards.js";
+import { flow } from "./flow.js";
+import { forwards } from "./forwards.js";
 import { functions } from "./functions.js";
 import { links } from "./links.js";
 import { groups, transactions } from "./groups.js";
 import { healthPanel } from "./health.js";
+import { refreshFeatures, selectMenuEntry } from "./menu.js";
 import { mqtt } from "./mqtt.js";
 import { namespaces } from "./namespaces.js";
 import { nodes } from "./nodes.js";
 import { overview } from "./overview.js";
 import { where } from "./query.js";
 import { queues } from "./queues.js";
+import { routeTest } from "./route-test.js";
+import { searchBox } from "./search.js";
 import { settings } from "./settings.js";
 import { tiering } from "./tiering.js";
 import { topics } from "./topics.js";
-import { route, field, h, formValues } from "./view.js";
+import { users } from "./users.js";
+import { field, h, formValues } from "./view.js";
 
 const REFRESH_MS = 2000;
-const PAGES = { overview, topics, groups, queues, amqp, mqtt, functions, where, discards, transactions, connections, users, quotas, namespaces, links, tiering, backups, nodes, settings };
-const PAGE_TITLES = { amqp: "AMQP", mqtt: "MQTT", tiering: "Tiered storage", users: "Users and ACLs" };
+const PAGES = {
+  overview, topics, queues, functions, flow, route: routeTest, where, discards,
+  connections, groups, transactions, amqp, mqtt,
+  users, acls, forwards, quotas, namespaces,
+  nodes, links, tiering, backups, settings,
+};
 const [main, nav, pause, theme, logout, about] = ["main", "nav", "#pause", "#theme", "#logout", "#about"].map((item) =>
   document.querySelector(item),
 );
@@ -49,7 +60,8 @@ function showPage() {
   current = { page, errorBox: h("p", { class: "error", role: "alert" }), noticeBox: h("p", { class: "notice" }) };
   [nav.hidden, logout.hidden, document.title] = [needsLogin, !session.login, `${page.title} · Corelane`];
   about.textContent = [session.login?.user, session.about.server, session.about.version].filter(Boolean).join(" · ");
-  for (const item of nav.children) item.ariaCurrent = item.hash === route(name) ? "page" : null;
+  searchBox.hidden = needsLogin;
+  selectMenuEntry(page.menu ?? name);
   main.replaceChildren(
     h("div", { class: "bar" }, heading, page.tools ?? []),
     ...(needsLogin ? [] : [banner]),
@@ -59,6 +71,8 @@ function showPage() {
   );
   (needsLogin ? main.querySelector("input") : heading).focus();
   refreshNow();
+  // The Overview page receives the features with its own status command.
+  if (!needsLogin && name !== "overview") refreshFeatures();
 }
 
 function refreshNow() {
@@ -146,11 +160,6 @@ theme.onclick = () => {
 };
 pause.onclick = () => (pause.ariaPressed = pause.ariaPressed !== "true");
 logout.onclick = () => logOut().finally(() => location.reload());
-nav.append(
-  ...Object.keys(PAGES).map((name) =>
-    h("a", { href: route(name) }, PAGE_TITLES[name] ?? name[0].toUpperCase() + name.slice(1)),
-  ),
-);
 session.about = await (await fetch("console/about")).json();
 addEventListener("hashchange", showPage);
 addEventListener("loggedout", showPage);

@@ -4,7 +4,7 @@ import { action } from "./action.js";
 import { command, option, optionPerLine } from "./call.js";
 import { count, duration, field, formValues, h, route, size, statusLabel, table, tiles } from "./view.js";
 
-const TABS = ["Sessions", "Clients", "Retained", "Permissions", "Rules"];
+const TABS = ["Sessions", "Retained", "Permissions", "Rules"];
 const ROWS_MAX = 1000;
 const VHOST = { key: "vhost", title: "Virtual host" };
 const QOS = { key: "qos", title: "QoS" };
@@ -25,12 +25,13 @@ function fullness({ percent_full: percent }) {
 
 export function mqtt(requestedTab, vhost = "", name = "", user = "") {
   const tab = TABS.map((title) => title.toLowerCase()).find((title) => title === requestedTab) ?? "sessions";
-  const page = { sessions: name ? session : sessions, clients, retained, permissions, rules }[tab](vhost, name, user);
+  const page = { sessions: name ? session : sessions, retained, permissions, rules }[tab](vhost, name, user);
   const links = TABS.map((title) => {
     const isCurrent = title.toLowerCase() === tab;
     return h("a", { href: route("mqtt", title.toLowerCase(), vhost), "aria-current": isCurrent && "page" }, title);
   });
-  const tabs = h("div", { class: "bar tabs" }, h("nav", { "aria-label": "MQTT tabs" }, links));
+  const clients = h("a", { href: route("connections", "mqtt", vhost) }, "Connected clients");
+  const tabs = h("div", { class: "bar tabs" }, h("nav", { "aria-label": "MQTT tabs" }, links), clients);
   return { title: "MQTT", ...page, parts: [tabs, ...page.parts] };
 }
 
@@ -95,11 +96,6 @@ function session(vhost, clientId, user) {
     subscriptions.show(row.filters);
   }
   return { title: `Session ${clientId}`, tools: [remove], parts: [summary, backlog, subscriptions], refresh };
-}
-
-function clients(vhost) {
-  const columns = [CLIENT_ID, VHOST, "user", "address", "protocol", flagColumn("tls", "TLS"), "in_bytes", "out_bytes"];
-  return listPage(selector("clients", vhost), table("Clients", columns), "client", vhost);
 }
 
 function retained(selectedVhost, selectedFilter) {

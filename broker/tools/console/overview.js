@@ -3,6 +3,8 @@
 
 import { fetchJson } from "./call.js";
 import { healthLabel, stateLabel } from "./health.js";
+import { showFeatures } from "./menu.js";
+import { PROTOCOL_COLUMN } from "./resources.js";
 import {
   RATE_COLUMNS,
   chart,
@@ -12,10 +14,12 @@ import {
   internalTopicsNote,
   link,
   patch,
+  route,
   size,
   table,
   tiles,
   usageBar,
+  warningCount,
 } from "./view.js";
 
 /** Returns a section with one bar for each core, grouped by node. */
@@ -35,8 +39,33 @@ function coreLoads() {
   return node;
 }
 
+function protocolTable() {
+  const byteRate = (key, title) => ({ key, title, show: (row) => (row[key] == null ? "–" : `${size(row[key])}/s`) });
+  const discarded = (row) => (row.discarded ? h("a", { href: route("discards") }, count(row.discarded)) : "0");
+  const node = table("Traffic by protocol", [
+    PROTOCOL_COLUMN,
+    { key: "messages_in", title: "Messages in/s", bar: true },
+    { key: "messages_out", title: "Messages out/s" },
+    byteRate("bytes_in", "In"),
+    byteRate("bytes_out", "Out"),
+    { key: "discards", title: "Discards/s", show: (row) => warningCount(row.discards) },
+    { key: "discarded", title: "Discarded in total", show: discarded },
+  ]);
+  node.hidden = true;
+  return node;
+}
+
+/** Returns a tile for the forwards in each state that needs attention. */
+function forwardTiles(forwards) {
+  const tile = (total, style) => h("a", { class: style, href: route("forwards") }, count(total));
+  return {
+    ...(forwards?.paused > 0 && { "Paused forwards": tile(forwards.paused, "bad") }),
+    ...(forwards?.unowned > 0 && { "Unowned forwards": tile(forwards.unowned, "warning") }),
+  };
+}
+
 export function overview() {
-  const [summary, cores] = [tiles(), coreLoads()];
+  const [summary, protocols, cores] = [tiles(), protocolTable(), coreLoads()];
   // Each chart selects its values from a sample of console/history.
   const charts = [
     [chart("Throughput", ["in", "out"], (rate) => `${size(rate)}/s`), (sample) => sample.slice(1, 3)],
@@ -87,7 +116,13 @@ export function overview() {
       Topics: count(status.topics),
       Partitions: [count(status.partitions), internal],
       Groups: count(status.groups),
+      ...forwardTiles(status.forwards),
     });
+    showFeatures(status.features);
+    const isUsed = ({ protocol, messages_in, discarded }) =>
+      protocol === "kafka" || status.features?.includes(protocol) || messages_in > 0 || discarded > 0;
+    protocols.hidden = !status.protocols?.length;
+    protocols.show(status.protocols?.filter(isUsed) ?? []);
     brokers.show(status.brokers);
     cores.show(status.cores);
     busiest.hidden = !status.busiest_topics;
@@ -97,6 +132,7 @@ export function overview() {
     title: "Overview",
     parts: [
       summary,
+      protocols,
       h(
         "div",
         { class: "charts" },

@@ -1,8 +1,9 @@
-// The Query tab of a topic, and the Where page. Unlike the record browser, they have the brokers do the search, so
-// they can use the key index and show hidden records. The query is part of the URL, so it can be shared.
+// The Query tab of a topic, and the page "Find a message". Unlike the record browser, they have the brokers do the
+// search, so they can use the key index and show hidden records. The query is part of the URL, so it can be shared.
 
-import { POSITION_HINT, command, commandLine, option } from "./call.js";
+import { POSITION_HINT, command, commandLine, option, runCommand } from "./call.js";
 import { PREVIEW_BYTES_MAX, codeColumn, formatField, showRecord, time } from "./records.js";
+import { RECORD_ID, labeledLink } from "./resources.js";
 import { count, field, formValues, h, link, patch, route, table } from "./view.js";
 
 /** The number of matches on one page. */
@@ -11,6 +12,8 @@ const PAGE_RECORDS = 50;
 const STEP_MS = 1000;
 /** The states in which a record never reaches a consumer, or has failed in a group. */
 const BAD_STATES = ["aborted", "canceled", "rolled-back", "parked", "dead", "dead-lettered", "dead-letter-waiting"];
+/** The kind of resource for each `type` that `where` prints, other than consumer groups. */
+const READER_KINDS = { share: "share-group", amqp: "queue", rule: "rule" };
 
 export const STATE_COLUMN = {
   key: "state",
@@ -117,6 +120,37 @@ export function query(topic, saved) {
   };
 }
 
+/** Returns the section that starts a query in a topic, or in the topic that stores an AMQP queue. */
+function lookUpSection() {
+  const fields = [
+    { name: "kind", label: "Look in", choices: ["Topic", "AMQP queue"] },
+    { name: "source", label: "Name", required: true, size: 16 },
+    { name: "vhost", label: "Virtual host", placeholder: "/", size: 10 },
+    { name: "message_id", label: "Message ID", placeholder: "any", size: 16 },
+    { name: "key", label: "Key", placeholder: "any", size: 12 },
+  ];
+  const form = h("form", { class: "bar" }, fields.map(field), h("button", { type: "submit" }, "Find"));
+  const errorBox = h("p", { class: "error", role: "alert" });
+  form.oninput = () => void (form.elements.vhost.parentNode.hidden = form.elements.kind.value === "Topic");
+  form.oninput();
+  async function topicOf({ kind, source, vhost }) {
+    if (kind === "Topic") return source;
+    const { stderr, values } = await runCommand(command("amqp queue describe", [source], option("--vhost", vhost)));
+    if (values[0]?.topic) return values[0].topic;
+    throw new Error(values.length ? "A temporary queue cannot be searched. Select Peek on its page instead." : stderr);
+  }
+  form.onsubmit = () => {
+    const entered = formValues(form);
+    const conditions = new URLSearchParams({ "msg-id": entered.message_id, key: entered.key }).toString();
+    topicOf(entered).then(
+      (topic) => (location.hash = route("topics", topic, "query", conditions)),
+      (error) => (errorBox.textContent = error.message),
+    );
+    return false;
+  };
+  return h("section", {}, h("h2", {}, "Search by message ID or key"), form, errorBox);
+}
+
 /** Returns the page that shows what became of the record with the ID `TOPIC-PARTITION-OFFSET`. */
 export function where(id) {
   const input = { name: "record", label: "Record ID", placeholder: "orders-3-1042", required: true, size: 32 };
@@ -128,9 +162,9 @@ export function where(id) {
   const help = "A record ID consists of the topic, the partition and the offset. The Query tab of a topic finds it.";
   const story = h("div", { class: "stack" }, h("small", {}, help));
   const records = recordTable("Records");
-  const groups = table("Groups", [
-    { key: "group", show: (row) => link(row.type === "share" ? "queues" : "groups", row.group) },
-    "type",
+  const reader = ({ type, vhost, group: name }) => labeledLink({ kind: READER_KINDS[type] ?? "group", vhost, name });
+  const groups = table("Groups and queues", [
+    { key: "group", title: "Reader", show: reader },
     { key: "topic", show: (row) => link("topics", row.topic) },
     STATE_COLUMN,
     "deliveries",
@@ -139,7 +173,7 @@ export function where(id) {
   records.hidden = groups.hidden = true;
   async function refresh(read) {
     if (!id) return;
-    if (!/.-\d+-\d+$/.test(id))
+    if (!RECORD_ID.test(id))
       throw new Error(`${id} is not a record ID such as orders-3-1042. To find a message ID, use the topic's Query tab.`);
     const args = command("where", [id]);
     const [report] = await read(args);
@@ -149,5 +183,6 @@ export function where(id) {
     records.show(report.records.map(toRow));
     groups.show(report.groups);
   }
-  return { title: "Where is a record?", parts: [h("section", {}, form, story), records, groups], refresh };
+  const trace = h("section", {}, h("h2", {}, "See what became of a record"), form, story);
+  return { title: "Find a message", parts: id ? [trace, records, groups] : [lookUpSection(), trace], refresh };
 }

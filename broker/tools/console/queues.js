@@ -1,40 +1,62 @@
-// The queue list and the detail page of a share group.
+// The list of the queues of all protocols, at #/queues//PROTOCOL/VHOST, and the page of a share group.
 
 import { action } from "./action.js";
+import { declareQueue } from "./amqp-actions.js";
 import { FILTER_FIELD, POSITION_HINT, command, option, optionPerLine } from "./call.js";
 import { deadLetters } from "./dead-letters.js";
+import { cappedTable, selector } from "./lists.js";
+import { usesAny } from "./menu.js";
+import { PROTOCOL_COLUMN, VHOST_COLUMN, protocolName, queueListRoute, resourceLink } from "./resources.js";
 import { settingsPanel } from "./settings.js";
-import { count, duration, h, link, patch, route, sum, table, tiles } from "./view.js";
+import { count, duration, h, link, optionalColumn, patch, route, statusLabel, sum, table, tiles } from "./view.js";
 
 const topicColumn = { key: "topic", show: (row) => (row.topic ? link("topics", row.topic) : "–") };
 const age = (row) => (row.lag ? duration(row.oldest_age_ms) : "–");
 const AGE_COLUMN = { key: "oldest_age_ms", title: "Oldest", show: age };
 
-export function queues(group, tab) {
-  if (group !== undefined) return queue(group, tab);
+const isMeasured = (value) => value != null;
+
+export const queues = (group, ...rest) => (group ? queue(group, ...rest) : queueList(...rest));
+
+function queueName({ group, queue: name, vhost, type, state }) {
+  const label = state === "down" ? statusLabel(false, "down") : type === "stream" && type;
+  return [resourceLink({ kind: group ? "share-group" : "queue", vhost, name }), label && h("small", { class: "name" }, label)];
+}
+
+export function queueList(protocol = "", vhost = "") {
   const dead = (row) => [
     row.dead_letters_waiting > 0 && h("span", { class: "warning" }, `${count(row.dead_letters_waiting)} waiting + `),
-    row.dead ? h("a", { href: route("queues", row.group, "dead-letters") }, count(row.dead)) : count(row.dead),
+    row.dead && row.group ? h("a", { href: route("queues", row.group, "dead-letters") }, count(row.dead)) : count(row.dead),
   ];
-  const list = table("All queues", [
-    { key: "group", title: "Share group", show: (row) => link("queues", row.group) },
-    topicColumn,
+  const protocols = selector("Protocol", protocol, (value) => queueListRoute(value, ""), protocolName);
+  const vhosts = selector("Virtual host", vhost, (value) => queueListRoute(protocol, value));
+  const columns = [
+    { key: "queue", show: queueName },
+    PROTOCOL_COLUMN,
+    VHOST_COLUMN,
+    optionalColumn("topic", { ...topicColumn, title: "Reads topic" }),
     { key: "ready", bar: true },
     "in_flight",
-    "in_backoff",
-    "blocked",
+    optionalColumn("in_backoff"),
+    optionalColumn("blocked"),
     { key: "dead", show: dead },
-    AGE_COLUMN,
+    { ...AGE_COLUMN, isRelevant: isMeasured },
     "consumers",
-  ]);
-  const introduction = emptyState();
-  list.hidden = introduction.hidden = true;
+    { key: "publish_per_second", title: "In/s", isRelevant: isMeasured },
+    { key: "deliver_per_second", title: "Out/s", isRelevant: isMeasured },
+  ];
+  const list = cappedTable("All queues", columns, { tools: [protocols, vhosts], empty: "No queues." });
+  const [introduction, declare] = [emptyState(), declareQueue(vhost)];
+  list.hidden = introduction.hidden = declare.hidden = true;
   async function refresh(read) {
-    const [rows] = await read(["queue", "list"]);
-    [list.hidden, introduction.hidden] = [!rows.length, rows.length > 0];
-    list.show(rows.sort((a, b) => b.lag - a.lag));
+    const rows = await list.load(read, "queue list", option("--protocol", protocol), option("--vhost", vhost));
+    list.hidden = !rows.length && !protocol && !vhost && !list.query().text;
+    [introduction.hidden, declare.hidden] = [!list.hidden, !vhost && !usesAny("amqp", "stomp")];
+    protocols.show(protocol ? ["amqp", "kafka"] : rows.map((row) => row.protocol));
+    vhosts.show(rows.map((row) => row.vhost));
+    list.show(rows.map((row) => (row.owns_topic ? { ...row, topic: null } : row)).sort((a, b) => b.lag - a.lag));
   }
-  return { title: "Queues", tools: [createAction()], parts: [introduction, list], refresh };
+  return { title: "Queues", menu: "queues", tools: [createAction(), declare], parts: [introduction, list], refresh };
 }
 
 function emptyState() {
@@ -45,12 +67,12 @@ function emptyState() {
     h(
       "p",
       {},
-      "A queue is a topic that a share group reads. Any number of consumers take records from it and acknowledge ",
+      "For Kafka clients, a queue is a topic that a share group reads. Any number of consumers take records from it and acknowledge ",
       "each one. Failed records are retried, and can then go to a dead-letter topic.",
     ),
-    h("p", {}, "Select Create to choose these settings, or start a share consumer with the default ones:"),
+    h("p", {}, "Select Create share group to choose these settings, or start a share consumer with the default ones:"),
     h("pre", {}, "corelane consume orders --share-group billing"),
-    h("p", {}, "The queues of RabbitMQ clients are on the ", h("a", { href: "#/amqp/queues" }, "AMQP page"), "."),
+    h("p", {}, "The queues of AMQP and STOMP clients appear here as soon as they are declared."),
   );
 }
 
@@ -61,7 +83,7 @@ function createAction() {
     "Highest x-priority header first": ["--priority", "header"],
     "Highest partition first": ["--priority", "partition"],
   };
-  return action("Create", "Create a queue", {
+  return action("Create share group", "Create share group", {
     fields: [
       { name: "group", label: "Share group", required: true },
       { name: "topic", label: "Topic", required: true },

@@ -12,6 +12,8 @@ const [LOADED_RECORDS_MAX, LOADED_BYTES_MAX] = [2000, 32 << 20];
 /** How long one command searches before the page shows its progress. */
 const STEP_MS = 1000;
 const HEADERS_SHOWN_MAX = 200;
+/** The record headers that the member `amqp` of a record presents in decoded form. */
+const AMQP_HEADERS = ["amqp", "amqp.exchange", "amqp.key"];
 const [NEWEST, OLDEST, COMMITTED] = ["Newest first", "Oldest first", "Committed only"];
 export const PREVIEW_BYTES_MAX = 200;
 const DETAIL_BYTES_MAX = 1 << 18;
@@ -80,14 +82,26 @@ function schemaNote(schema) {
   return schema.error ? ` (not decoded: ${schema.error})` : ` (${schema.type} schema ${schema.id})`;
 }
 
+/** Returns the elements that show the properties and headers of an AMQP message. */
+export function amqpProperties({ exchange, routing_key, redelivered, properties: { headers = {}, ...properties } }) {
+  const sections = { Properties: { exchange, routing_key, redelivered, ...properties }, Headers: headers };
+  return Object.entries(sections).flatMap(([title, members]) => {
+    const present = Object.entries(members).filter(([, value]) => value !== undefined);
+    const lines = present.map(([name, value]) => `${name}: ${JSON.stringify(value)}`);
+    return lines.length ? h("div", {}, h("small", {}, title), h("pre", {}, lines.join("\n"))) : [];
+  });
+}
+
 /** Opens a dialog with a record's key, value and headers, below the optional `details`. */
 export function showRecord(record, format, details = "") {
   const [choice, parts] = [field({ ...FORMAT_FIELD, value: format }), h("div", { class: "stack" })];
   choice.oninput = () => {
+    const isDecoded = record.amqp && choice.control.value !== "Hex";
+    const headers = record.headers.filter(({ key }) => !(isDecoded && AMQP_HEADERS.includes(key)));
     const sections = [
       ["Key", record, "key"],
       ["Value", record, "value"],
-      ...record.headers.slice(0, HEADERS_SHOWN_MAX).map((header) => [`Header ${header.key}`, header, "value"]),
+      ...headers.slice(0, HEADERS_SHOWN_MAX).map((header) => [`Header ${header.key}`, header, "value"]),
     ];
     parts.replaceChildren(
       ...sections.map(([title, source, name]) => {
@@ -99,6 +113,7 @@ export function showRecord(record, format, details = "") {
           h("pre", {}, text),
         );
       }),
+      ...(isDecoded ? amqpProperties(record.amqp) : []),
     );
   };
   dialog(

@@ -4,8 +4,10 @@ import { action } from "./action.js";
 import { POSITION_HINT, command, option, optionPerLine } from "./call.js";
 import { query } from "./query.js";
 import { records } from "./records.js";
+import { flowButton } from "./resources.js";
 import { quantityField, quantityValue, settingsPanel } from "./settings.js";
 import { halfMessages, timers } from "./timers.js";
+import { deleteTopic, usage } from "./topic-usage.js";
 import { RATE_COLUMNS, route, count, h, link, size, sum, table, tiles, statusLabel } from "./view.js";
 
 /** Number of topics whose offsets and sizes are loaded until the user asks for more. */
@@ -34,7 +36,12 @@ const viewNote = ({ view_of, filter }) => (view_of ? h("small", { title: filter 
 /** Links to the AMQP queue that stores its messages in a topic. */
 const queueLink = ({ amqp_queue, amqp_vhost }, text) =>
   h("a", { href: route("amqp", "queues", amqp_vhost, amqp_queue), title: amqp_queue }, text);
-const queueNote = (row) => row.amqp_queue != null && h("small", {}, " ", queueLink(row, "AMQP queue"));
+const usageRoute = (topic) => route("topics", topic, "readers-and-writers");
+
+function queueNote(row) {
+  if (row.amqp_queue != null) return h("small", {}, " ", queueLink(row, "AMQP queue"));
+  return row.amqp_queues && h("small", {}, " ", h("a", { href: usageRoute(row.topic) }, "read by AMQP"));
+}
 
 export function topics(name, tab, tabState) {
   if (name) return topic(name, tab, tabState);
@@ -122,18 +129,20 @@ function topic(name, requestedTab, tabState) {
   const tabs = {
     Records: records,
     Query: () => query(name, tabState),
+    "Readers and writers": usage,
     Timers: timers,
     "Half messages": halfMessages,
     Partitions: partitions,
     Settings: settings,
   };
-  const segment = (tab) => tab.toLowerCase().replace(" ", "-");
+  const segment = (tab) => tab.toLowerCase().replaceAll(" ", "-");
   const chosen = Object.keys(tabs).find((tab) => segment(tab) === requestedTab) ?? "Records";
   const links = Object.keys(tabs).map((tab) =>
     h("a", { href: route("topics", name, segment(tab)), "aria-current": tab === chosen && "page" }, tab),
   );
   const hiddenRecordLinks = links.filter((node) => ["Timers", "Half messages"].includes(node.textContent));
   const [summary, tab, writeTools] = [tiles(), tabs[chosen](name), recordTools(name)];
+  const usageLink = h("a", { href: usageRoute(name), hidden: true });
   async function refresh(read) {
     const [topic] = await read(command("topic describe", [name]));
     const total = (key) =>
@@ -152,6 +161,9 @@ function topic(name, requestedTab, tabState) {
           Out: rate("out_byte_rate"),
         };
     for (const node of [...writeTools, ...hiddenRecordLinks]) node.hidden = Boolean(topic.view_of);
+    const users = (key, noun) => `${count(topic[key].length)} ${noun}${topic[key].length === 1 ? "" : "s"}`;
+    usageLink.hidden = false;
+    usageLink.textContent = `${users("writers", "writer")}, ${users("readers", "reader")}`;
     summary.show({
       ...contents,
       ...(topic.amqp_queue != null && { "AMQP queue": h("small", {}, queueLink(topic, topic.amqp_queue)) }),
@@ -162,8 +174,8 @@ function topic(name, requestedTab, tabState) {
   }
   return {
     title: name,
-    tools: [...writeTools, deleteTool(name)],
-    parts: [summary, h("nav", { "aria-label": "Topic tabs" }, links), ...tab.parts],
+    tools: [flowButton("topic", "", name), ...writeTools, deleteTopic(name)],
+    parts: [summary, h("div", { class: "bar tabs" }, h("nav", { "aria-label": "Topic tabs" }, links), usageLink), ...tab.parts],
     refresh,
     isPaused: tab.isPaused,
   };
@@ -232,10 +244,3 @@ function recordTools(name) {
     }),
   ];
 }
-
-const deleteTool = (name) =>
-  action("Delete", `Delete ${name}`, {
-    warning: "The topic and all records that it stores are deleted permanently.",
-    args: () => command("topic delete", [name]),
-    redirect: route("topics"),
-  });

@@ -2,8 +2,8 @@
 // inject markup.
 
 const PAGE_SIZE = 50;
-/** How long a table waits for further keystrokes before it filters on the server. */
-const TYPING_PAUSE_MS = 200;
+/** How long to wait for further keystrokes before searching on the server. */
+export const TYPING_PAUSE_MS = 200;
 const SAMPLES_MAX = 900;
 /** Column titles for JSON keys whose default title would not be Kafka's term. */
 const COLUMN_TITLES = {
@@ -17,6 +17,7 @@ const COLUMN_TITLES = {
   new_start: "New start offset",
   position: "Committed offset",
   start: "Start offset",
+  vhost: "Virtual host",
 };
 /** The columns for the traffic of a topic or partition. */
 export const RATE_COLUMNS = [
@@ -28,11 +29,11 @@ const numberFormat = new Intl.NumberFormat("en", { maximumFractionDigits: 1 });
 const compareText = new Intl.Collator("en", { numeric: true }).compare;
 
 /** Creates an element. Attributes that start with "on" become handlers; null and false values are skipped. */
-export function h(tag, attributes = {}, ...children) {
-  const node = document.createElementNS(
-    ["svg", "polyline"].includes(tag) ? "http://www.w3.org/2000/svg" : "http://www.w3.org/1999/xhtml",
-    tag,
-  );
+export const h = (tag, ...content) => fill(document.createElement(tag), ...content);
+/** Creates an SVG element, with the same arguments as `h`. */
+export const svg = (tag, ...content) => fill(document.createElementNS("http://www.w3.org/2000/svg", tag), ...content);
+
+function fill(node, attributes = {}, ...children) {
   for (const [name, value] of Object.entries(attributes)) {
     if (name.startsWith("on")) node[name] = value;
     else if (value != null && value !== false) node.setAttribute(name, value === true ? "" : value);
@@ -46,6 +47,10 @@ export const sum = (rows, select) => rows.reduce((total, row) => total + (select
 export const route = (...parts) => "#/" + parts.map(encodeURIComponent).join("/");
 export const link = (page, name) => h("a", { href: route(page, name), title: name }, name);
 export const statusLabel = (isGood, text) => h("span", { class: isGood ? "good" : "bad" }, text);
+export const warningCount = (number) => h("span", { class: number > 0 && "warning" }, count(number));
+
+/** Returns a column that is shown only while some row has a value other than zero in it. */
+export const optionalColumn = (key, rest) => ({ key, isRelevant: Boolean, ...rest });
 
 export const internalTopicsNote = () => h("small", {}, "Counts include internal topics.");
 
@@ -143,7 +148,8 @@ function cell({ key, show, bar }, row, max) {
  * Returns a table with client-side filtering, sorting and paging. `show(rows)` replaces its rows.
  *
  * A column is either a key or `{key, title, show(row), bar}`. The key's suffix (`_bytes`, `_rate`, `_ms`)
- * selects the number format. `onfilter` lets a caller that has loaded only some rows filter on the server.
+ * selects the number format. A column with `isRelevant(value)` is hidden unless that holds for some row.
+ * `onfilter` lets a caller that has loaded only some rows filter on the server.
  *
  * If `isRemote` is set, the server also sorts and pages. The caller then loads the page that `query()`
  * describes, and passes it to `show(rows, total)` with the number of matching rows.
@@ -216,9 +222,10 @@ export function table(title, columns, { empty = "No entries.", tools = [], onfil
     const total = isRemote ? remoteTotal : matching.length;
     page = Math.max(0, Math.min(page, Math.ceil(total / PAGE_SIZE) - 1));
     const [first, end] = [page * PAGE_SIZE, Math.min(total, (page + 1) * PAGE_SIZE)];
-    const cellClasses = columns.map(({ key }) =>
-      matching.some((row) => typeof row[key] === "number") ? "number" : "",
-    );
+    const cellClasses = columns.map(({ key, isRelevant }) => {
+      if (isRelevant && !rows.some((row) => isRelevant(row[key]))) return "unused";
+      return matching.some((row) => typeof row[key] === "number") ? "number" : "";
+    });
     const maxima = columns.map(({ key, bar }) => bar && rows.reduce((max, row) => Math.max(max, row[key] ?? 0), 0));
     const tooltip = (value) => typeof value === "string" && value.length > 24 && value.slice(0, 1000);
     const cells = (row) =>
@@ -281,7 +288,7 @@ export function chart(title, names, format, samples = []) {
         else runs.at(-1).push(`${100 - (100 * (last.at - at)) / span},${100 - (100 * values[series]) / (top || 1)}`);
       }
       // The first point is repeated, so that a run of one point is drawn as a dot.
-      const line = (points) => h("polyline", { class: `series-${series}`, points: [points[0], ...points].join(" ") });
+      const line = (points) => svg("polyline", { class: `series-${series}`, points: [points[0], ...points].join(" ") });
       return runs.filter((points) => points.length).map(line);
     }
     const legend = (name, index) =>
@@ -293,7 +300,7 @@ export function chart(title, names, format, samples = []) {
     patch(header, [h("h2", {}, title), ...names.map(legend)]);
     plot.replaceChildren(
       h("small", {}, format(top)),
-      h(
+      svg(
         "svg",
         {
           class: "plot",

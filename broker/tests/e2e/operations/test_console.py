@@ -20,7 +20,7 @@ from testkit.security import SECRET, SETTINGS, BrokerTestCase, Node, eventually
 
 from helpers import BackgroundLoop, await_ready, cli_json, cli_json_lines, leave_open, settle, transactional
 
-PAGES = "overview topics topics/orders topics/orders/partitions topics/orders/settings groups groups/billing queues queues/shipping queues/shipping/dead-letters queues/shipping/settings transactions connections users quotas nodes settings".split()
+PAGES = "overview topics topics/orders topics/orders/partitions topics/orders/settings groups groups/billing queues queues/shipping queues/shipping/dead-letters queues/shipping/settings transactions connections users acls quotas nodes settings".split()
 WITH_ACLS = {
     "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
     "super.users": "User:ANONYMOUS;User:pat",
@@ -66,6 +66,16 @@ class ConsoleTestCase(BrokerTestCase):
 
     def press(self, name):
         self.page.get_by_role("button", name=name).first.click()
+
+    def rows(self, title):
+        return self.page.get_by_role("group", name=title, exact=True).locator("tbody tr")
+
+    def follow(self, name):
+        self.page.locator("main").get_by_role("link", name=name, exact=True).first.click()
+
+    def switch_theme(self):
+        """Presses the Theme button, which is inside the folded menu on a narrow screen."""
+        self.page.locator("#theme").dispatch_event("click")
 
     def check_accessibility(self, name):
         """Saves a screenshot, and asserts that the page passes axe and does not scroll horizontally."""
@@ -153,7 +163,7 @@ class Console(ConsoleTestCase):
                     page,
                 )
                 self.check_accessibility(f"{variant}-{page}")
-            self.press("Theme")
+            self.switch_theme()
         self.page.set_viewport_size({"width": 1280, "height": 860})
         nodes[2].broker.stop()
         self.navigate("nodes")
@@ -198,7 +208,7 @@ class Console(ConsoleTestCase):
         self.navigate("overview")
         points = self.page.locator("section", has_text="Record rate").locator("polyline").get_attribute("points")
         self.assertGreater(len(set(points.split())), 1, "the chart must start with the earlier samples")
-        self.navigate("users")
+        self.navigate("acls")
         self.assert_shows("Authorization is not enabled")
         self.assertEqual(self.page.locator(".error").text_content(), "")
         self.navigate("topics/orders/settings")
@@ -289,13 +299,13 @@ class Console(ConsoleTestCase):
             ("users", "Reset password for bob", {"outcome": "not be shown again"}, "user list", 2),
             ("users", "Delete user bob", {}, "user list", 1),
             (
-                "users",
+                "acls",
                 "Add",
                 {"user": "paul", "operation_read": True, "operation_delete": True, "name": "orders"},
                 "acl list",
                 2,
             ),
-            ("users", "Delete ACL: Allow paul Delete", {}, "acl list", 1),
+            ("acls", "Delete ACL: Allow paul Delete", {}, "acl list", 1),
             ("nodes", "Balance", {"outcome": "is balanced"}, "topic list orders", 1),
         ):
             self.navigate(page)
@@ -498,7 +508,7 @@ class Console(ConsoleTestCase):
         check_both_widths("parked")
         self.run_action("Redrive all", "Done. Redrove 1 record.")
         self.assert_tile("Undecided", "1")
-        self.page.get_by_role("link", name="Where", exact=True).click()
+        self.page.get_by_role("link", name="Find a message", exact=True).click()
         for offset, text in ((170, "was canceled"), (173, "was rolled back"), (172, "delivered copy of cancel-0-172")):
             self.page.get_by_label("Record ID").fill(f"cancel-0-{offset}")
             self.press("Show")
@@ -513,7 +523,7 @@ class Console(ConsoleTestCase):
         self.assert_shows("topic plain does not have delay.enable=true")
         self.navigate("topics/paid/query")
         expect(self.page.get_by_label("Topic tabs").get_by_role("link")).to_have_text(
-            ["Records", "Query", "Partitions", "Settings"]
+            ["Records", "Query", "Readers and writers", "Partitions", "Settings"]
         )
 
     def browse_records(self, node):

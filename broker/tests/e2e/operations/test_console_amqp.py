@@ -18,13 +18,13 @@ def amqp_route(*parts):
     return "/".join(urllib.parse.quote(part, safe="") for part in ("amqp", *parts))
 
 
-class AmqpConsole(ConsoleTestCase):
+class MessagingConsoleTestCase(ConsoleTestCase):
     def start_amqp_node(self):
         port = free_port(NODE_PORTS)
-        self.amqp_port = port + 1
+        self.amqp_port, self.mqtt_port = port + 1, port + 2
         listeners = f"PLAINTEXT://127.0.0.1:{port},AMQP://127.0.0.1:{self.amqp_port}"
         self.management_address = f"127.0.0.1:{free_port()}"
-        listeners += f",MANAGEMENT://{self.management_address}"
+        listeners += f",MQTT://127.0.0.1:{self.mqtt_port},MANAGEMENT://{self.management_address}"
         node = Node(dict.fromkeys(SETTINGS) | {"listeners": listeners, "advertised.listeners": None}, port)
         self.addCleanup(node.destroy)
         node.broker.spawn()
@@ -37,12 +37,8 @@ class AmqpConsole(ConsoleTestCase):
         self.addCleanup(lambda: connection.is_open and connection.close())
         return connection.channel()
 
-    def rows(self, title):
-        return self.page.get_by_role("group", name=title, exact=True).locator("tbody tr")
 
-    def follow(self, name):
-        self.page.locator("main").get_by_role("link", name=name, exact=True).first.click()
-
+class AmqpConsole(MessagingConsoleTestCase):
     def test_management_port_serves_the_console_after_a_login(self):
         self.open_console(self.start_amqp_node(), self.management_address)
         self.channel().queue_declare("invoices", durable=True)
@@ -80,7 +76,7 @@ class AmqpConsole(ConsoleTestCase):
         channel.basic_qos(prefetch_count=3)
         channel.basic_consume("orders", lambda *_: None)
         connection = cli_json(node, "amqp connection list")[0]["connection"]
-        pages = {tab: amqp_route(tab) for tab in ("overview", "queues", "exchanges", "bindings", "connections")}
+        pages = {tab: amqp_route(tab) for tab in ("overview", "queues", "exchanges", "bindings", "channels")}
         pages["queue"] = amqp_route("queues", "/", "orders")
         pages["exchange"] = amqp_route("exchanges", "/", "events")
         pages["connection"] = amqp_route("connections", "/", connection)
@@ -92,7 +88,9 @@ class AmqpConsole(ConsoleTestCase):
                 self.assertEqual(self.page.locator("main > .error").text_content(), "", name)
                 expect(self.page.locator("tbody tr").first).to_be_visible()
                 self.check_accessibility(f"{variant}-amqp-{name}")
-            self.press("Theme")
+            self.switch_theme()
+        self.navigate("connections/amqp")
+        self.rows("Client connections").get_by_role("link").click()
         self.run_action("Close connection", reason="for maintenance")
         with self.assertRaisesRegex(pika.exceptions.ConnectionClosedByBroker, "for maintenance"):
             channel.connection.sleep(30)
@@ -108,8 +106,8 @@ class AmqpConsole(ConsoleTestCase):
         self.page.get_by_label("Virtual host").select_option(value="a/b  c")
         expect(self.page.get_by_role("columnheader", name="Virtual host")).to_have_count(0)
         self.run_action("Declare exchange", name=MARKUP)
-        self.follow("Queues")
-        self.run_action("Declare queue", name=MARKUP, message_ttl="1h", arguments="x-max-priority=5")
+        self.navigate(amqp_route("queues", "a/b  c"))
+        self.run_action("Declare AMQP queue", name=MARKUP, message_ttl="1h", arguments="x-max-priority=5")
         self.follow(MARKUP)
         self.assert_shows("x-max-priority=5 x-message-ttl=3600000")
         for kind in ("a", "b"):
@@ -124,7 +122,7 @@ class AmqpConsole(ConsoleTestCase):
             self.run_action("Unbind")
             expect(self.rows("Bindings from this exchange")).to_have_count(remaining)
         self.run_action("Delete")
-        self.follow("Queues")
+        self.navigate("queues")
         self.follow(MARKUP)
         channel = self.channel("a/b  c")
         # The console truncates this body in the middle of a character.
@@ -147,35 +145,37 @@ class AmqpConsole(ConsoleTestCase):
         self.run_action("Purge")
         self.assert_tile("Ready", "0")
         self.run_action("Delete")
-        self.assert_shows("No queues.")
+        expect(self.page.get_by_text("No queues yet")).to_be_visible()
         self.assertEqual(cli_json(node, "amqp queue list"), [])
         self.assertEqual(cli_json(node, "amqp exchange list img"), [])
         expect(self.page.locator("main img")).to_have_count(0)
 
-    def test_broker_filters_sorts_and_pages_the_queue_list(self):
+    def test_queues_and_exchanges_are_filtered_sorted_and_paged(self):
         node, total = self.start_amqp_node(), int(os.environ.get("QUEUES", 120))
         names = [f"queue-{number:05}" for number in range(total)]
         definitions = {"queues": [{"name": name, "vhost": "/", "durable": True} for name in names]}
+        definitions["exchanges"] = [queue | {"type": "direct"} for queue in definitions["queues"]]
         cli_json_lines(node, "amqp definitions import", json.dumps(definitions))
         cli_json_lines(node, f"amqp publish --queue {names[70]} hello")
         eventually(lambda: cli_json(node, f"amqp queue describe {names[70]}")["ready"] == 1)
         self.open_console(node)
-        self.navigate("amqp/queues")
-        rows = self.rows("Queues")
+        self.navigate("queues")
         self.assert_shows(f"1 to 50 of {total:,}")
-        self.press("Next")
-        expect(rows.first).to_contain_text(names[50])
-        self.press("Ready")
-        expect(rows.first).to_contain_text(names[70])
-        self.page.get_by_label("Filter Queues").fill(names[-1].upper())
-        expect(rows).to_have_count(1)
-        expect(rows).to_contain_text(names[-1])
-        self.page.get_by_label("Filter Queues").fill("queue-000")
+        expect(self.rows("All queues").first).to_contain_text(names[70])
+        self.page.get_by_label("Filter All queues").fill(names[-1].upper())
+        expect(self.rows("All queues")).to_contain_text(names[-1])
+
+        # The broker filters, sorts and pages the exchanges.
+        self.navigate("amqp/exchanges")
+        rows = self.rows("Exchanges")
+        self.page.get_by_role("button", name="Exchange", exact=True).dblclick()
+        expect(rows.first).to_contain_text(names[-1])
+        self.page.get_by_label("Filter Exchanges").fill("QUEUE-000")
         self.assert_shows("1 to 50 of 100")
         self.press("Next")
         self.assert_shows("51 to 100 of 100")
         for name in names[:50]:
-            cli_json_lines(node, f"amqp queue delete {name}")
+            cli_json_lines(node, f"amqp exchange delete {name}")
         expect(self.page.get_by_role("button", name="Next")).to_be_hidden()
         expect(rows).to_have_count(50)
         expect(self.page.locator("main > .error")).to_be_empty()

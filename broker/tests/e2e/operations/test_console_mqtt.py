@@ -45,10 +45,10 @@ class MqttConsole(ConsoleTestCase):
         self.run_action("Create rule from Kafka", rule="down", topic="events", template="d/{key}", beginning=True)
 
         cli_json(self.node, "config set mqtt.session.queued.messages.max=3")
-        pages = {"sessions": MARKUP, "sessions/%2F/valve": "commands/valve", "clients": "valve"}
+        pages = {"sessions": MARKUP, "sessions/%2F/valve": "commands/valve"}
         pages |= {"retained": MARKUP, "rules": "meters/#", "permissions": "alerts"}
         for variant, width in (("dark-phone", 340), ("light", 1280)):
-            self.press("Theme")
+            self.switch_theme()
             self.page.set_viewport_size({"width": width, "height": 860})
             for page, text in pages.items():
                 self.navigate(f"mqtt/{page}")
@@ -56,6 +56,9 @@ class MqttConsole(ConsoleTestCase):
                 self.check_accessibility(f"{variant}-mqtt-{page}")
         self.run_action("Delete the topic permissions")
         self.assertEqual(cli_json(self.node, "mqtt permission list"), [])
+
+        self.follow("Connected clients")
+        expect(self.rows("Client connections")).to_contain_text("valve")
 
         self.navigate("mqtt/rules")
         self.run_action("Transfer rule up")

@@ -21,7 +21,7 @@ class UsersConsole(ConsoleTestCase):
         self.run_action("Check what", "Allowed to read (kafka): grant", name="orders")
         node.cli("forward", "transfer", "view:paid", "--to", "ann")
         for variant, width in (("dark-phone", 340), ("light", 1280)):
-            self.press("Theme")
+            self.switch_theme()
             self.page.set_viewport_size({"width": width, "height": 860})
             for page, text in (("users", "Enabled"), ("users/ann", MARKUP)):
                 self.navigate(page)

@@ -1,0 +1,139 @@
+// Draws the nodes and edges that `corelane flow` prints as SVG.
+
+import { COLUMN_GAP, NODE_HEIGHT, NODE_WIDTH, layOut, reachable } from "./flow-layout.js";
+import { kindLabel, resourceRoute } from "./resources.js";
+import { h, patch, svg } from "./view.js";
+
+const [MARGIN, PADDING, LABEL_HEIGHT, BACKLOG_WIDTH] = [6, 12, 14, 64];
+/** A diagram shrinks to this scale to fit the page, and scrolls if that is not enough. */
+const SCALE_MIN = 0.75;
+const [NAME_FONT, SMALL_FONT] = ["600 13px system-ui, sans-serif", "11px system-ui, sans-serif"];
+const compact = new Intl.NumberFormat("en", { notation: "compact" }).format;
+const ruler = document.createElement("canvas").getContext("2d");
+
+/** Returns whether an edge carries only the messages that failed or matched no binding. */
+const isFallback = ({ kind }) => ["dead-letter", "alternate"].includes(kind);
+const edgeLabel = (edge) => (isFallback(edge) ? edge.kind.replace("-", " ") : edge.label);
+
+/** Returns a text element. A text that is wider than `width` loses its middle, because names often differ at the end. */
+function fittedText(text, font, width, attributes) {
+  const characters = [...text];
+  ruler.font = font;
+  for (let half = Math.min(24, characters.length >> 1); half > 0 && ruler.measureText(text).width > width; half--)
+    text = [...characters.slice(0, half), "…", ...characters.slice(-half)].join("");
+  const node = svg("text", attributes, text);
+  node.style.font = font;
+  return node;
+}
+
+/** Merges the edges that have the same ends and appearance, such as the bindings of one queue. */
+function bundle(edges) {
+  const style = (edge) => (edge.state === "paused" ? "paused" : isFallback(edge) ? "fallback" : "normal");
+  return [...Map.groupBy(edges, (edge) => JSON.stringify([edge.from, edge.to, style(edge)])).values()].map((group) => {
+    const labels = [...new Set(group.map(edgeLabel).filter(Boolean))];
+    const label = labels.length > 1 ? `${labels[0]} +${labels.length - 1}` : labels[0];
+    const title = group.map((edge) => [edge.kind, edge.label].filter(Boolean).join(": ")).join("\n");
+    const { from, to, state } = group[0];
+    return { from, to, title, style: style(group[0]), label: state === "paused" ? state : label };
+  });
+}
+
+/** Draws an edge. Its label is omitted if it would cover one of the `labelPlaces`, to which it is otherwise added. */
+function drawEdge({ label, title, style }, points, labelPlaces) {
+  const curves = points.slice(1).map(([x, y], index) => {
+    const [fromX, fromY] = points[index];
+    const bend = x === fromX ? x + COLUMN_GAP / 2 : (fromX + x) / 2;
+    return `C${bend},${fromY} ${bend},${y} ${x},${y}`;
+  });
+  const [[fromX, fromY], [toX, toY]] = points.slice(-2);
+  const x = toX === fromX ? toX + COLUMN_GAP / 2 : (fromX + toX) / 2;
+  const isFree = (y) => labelPlaces.every((place) => place.x !== x || Math.abs(place.y - y) >= LABEL_HEIGHT);
+  const y = label ? [0.5, 0.75, 0.25].map((share) => fromY + share * (toY - fromY)).find(isFree) : undefined;
+  const back = toX > fromX ? -7 : 7;
+  const line = svg(
+    "g",
+    { class: `edge ${style}` },
+    svg("title", {}, title),
+    svg("path", { d: `M${points[0]} ${curves.join(" ")}` }),
+    svg("polygon", { points: `${toX},${toY} ${toX + back},${toY - 4} ${toX + back},${toY + 4}` }),
+  );
+  if (y === undefined) return [line];
+  labelPlaces.push({ x, y });
+  return [line, fittedText(label, SMALL_FONT, COLUMN_GAP - 10, { class: `edge-label ${style}`, x, y: y - 6 })];
+}
+
+function drawNode(node, { x, y }, isFocus) {
+  const width = NODE_WIDTH - 2 * PADDING;
+  // A queue shares this line with its backlog.
+  const kindWidth = node.kind === "queue" ? width - BACKLOG_WIDTH : width;
+  return svg(
+    "a",
+    {
+      class: isFocus ? "node focus" : "node",
+      "data-kind": node.kind,
+      href: resourceRoute(node),
+      transform: `translate(${x} ${y - NODE_HEIGHT / 2})`,
+    },
+    svg("title", {}, `${kindLabel(node)}: ${node.name}`),
+    svg("rect", { width: NODE_WIDTH, height: NODE_HEIGHT, rx: 8 }),
+    fittedText(kindLabel(node), SMALL_FONT, kindWidth, { class: "kind", x: PADDING, y: 17 }),
+    fittedText(node.name, NAME_FONT, width, { x: PADDING, y: 35 }),
+    svg("text", { class: "backlog", x: NODE_WIDTH - PADDING, y: 17 }),
+    svg("text", { class: "rates", x: PADDING, y: 53 }),
+  );
+}
+
+const drawRates = (node) =>
+  Object.entries({ in: node.rate_in, out: node.rate_out })
+    .filter(([, rate]) => rate != null)
+    .map(([name, rate], index) =>
+      svg("tspan", { class: rate > 0 && "active", dx: 8 * index }, `${name} ${compact(Number(rate.toFixed(1)))}/s `),
+    );
+
+/** Returns the IDs of a node and of all nodes upstream or downstream of it. */
+function pathThrough(id, edges) {
+  function follow(near, far) {
+    const byEnd = Map.groupBy(edges, (edge) => edge[near]);
+    return reachable(id, (current) => (byEnd.get(current) ?? []).map((edge) => edge[far]));
+  }
+  return new Set([...follow("from", "to"), ...follow("to", "from")]);
+}
+
+/** Returns the diagram. `show(nodes, edges, focusId)` draws it again only if more than the figures have changed. */
+export function flowDiagram() {
+  const container = h("div", { class: "flow", tabindex: 0, role: "group", "aria-label": "Flow diagram" });
+  let [structure, boxes] = [];
+  function draw(nodes, edges, focusId) {
+    const ids = nodes.map((node) => node.id);
+    const [layout, labelPlaces] = [layOut(ids, edges), []];
+    const drawn = edges.map((edge, index) => drawEdge(edge, layout.paths[index], labelPlaces));
+    boxes = nodes.map((node) => drawNode(node, layout.boxes.get(node.id), node.id === focusId));
+    function highlight(kept) {
+      boxes.forEach((box, index) => box.classList.toggle("dimmed", !kept.has(ids[index])));
+      edges.forEach(({ from, to }, index) => {
+        for (const part of drawn[index]) part.classList.toggle("dimmed", !kept.has(from) || !kept.has(to));
+      });
+    }
+    boxes.forEach((box, index) => {
+      box.onpointermove = box.onfocus = () => highlight(pathThrough(ids[index], edges));
+      box.onpointerleave = box.onblur = () => highlight(new Set(ids));
+    });
+    const [width, height] = [layout.width + 2 * MARGIN, layout.height + 2 * MARGIN];
+    const [lines, labels] = [0, 1].map((part) => drawn.map((parts) => parts[part]));
+    const picture = svg("svg", { viewBox: `${-MARGIN} ${-MARGIN} ${width} ${height}` }, lines, labels, boxes);
+    picture.style.width = `clamp(${SCALE_MIN * width}px, 100%, ${width}px)`;
+    container.replaceChildren(picture);
+  }
+  container.show = (nodes, edges, focusId) => {
+    const bundles = bundle(edges);
+    const latest = JSON.stringify([nodes.map(({ id, kind, vhost, name }) => [id, kind, vhost, name]), bundles, focusId]);
+    if (latest !== structure) draw(nodes, bundles, focusId);
+    structure = latest;
+    nodes.forEach((node, index) => {
+      const hasBacklog = node.kind === "queue" && node.backlog > 0;
+      boxes[index].querySelector(".backlog").textContent = hasBacklog ? `${compact(node.backlog)} ready` : "";
+      patch(boxes[index].querySelector(".rates"), drawRates(node));
+    });
+  };
+  return container;
+}

@@ -1,0 +1,61 @@
+// Labels and links for protocols, and for the references `{kind, vhost, name}` that commands print.
+
+import { h, optionalColumn, route } from "./view.js";
+
+export const RECORD_ID = /.-\d+-\d+$/;
+export const DEFAULT_EXCHANGE = "amq.default";
+
+/** The label of each kind of resource, and the route of its page. */
+const KINDS = {
+  topic: ["Topic", ({ name }) => route("topics", name)],
+  view: ["View", ({ name }) => route("topics", name)],
+  queue: ["Queue", ({ vhost, name }) => route("amqp", "queues", vhost, name)],
+  exchange: ["Exchange", ({ vhost, name }) => route("amqp", "exchanges", vhost, name || DEFAULT_EXCHANGE)],
+  group: ["Consumer group", ({ name }) => route("groups", name)],
+  "share-group": ["Share group", ({ name }) => route("queues", name)],
+  function: ["Function", ({ name }) => route("functions", name)],
+  link: ["Link", ({ name }) => route("links", name)],
+  rule: ["MQTT rule", ({ vhost }) => route("mqtt", "rules", vhost)],
+  "mqtt-topic": ["MQTT topic"],
+  session: ["MQTT session", ({ vhost, name, user }) => route("mqtt", "sessions", vhost, name, user ?? "")],
+  user: ["User", ({ name }) => route("users", name)],
+  namespace: ["Namespace", ({ name }) => route("namespaces", name)],
+  vhost: ["Virtual host", ({ name }) => queueListRoute("", name)],
+};
+
+export const queueListRoute = (protocol, vhost) => route("queues", "", protocol, vhost);
+
+const isOtherVhost = (vhost) => Boolean(vhost) && vhost !== "/";
+const sentenceCase = (word) => word[0].toUpperCase() + word.slice(1).replaceAll("-", " ");
+
+/** Names the kind of a resource, with its virtual host unless that is the default one. */
+export const kindLabel = ({ kind, vhost }) =>
+  (KINDS[kind]?.[0] ?? sentenceCase(kind)) + (isOtherVhost(vhost) ? ` in ${vhost}` : "");
+
+/** Returns the route of a resource's page, or undefined if its kind has none. */
+export const resourceRoute = (ref) => KINDS[ref.kind]?.[1]?.(ref);
+
+export function resourceLink(ref) {
+  const [href, name] = [resourceRoute(ref), ref.name || (ref.kind === "exchange" ? DEFAULT_EXCHANGE : "–")];
+  return h(href ? "a" : "span", { class: "name", href, title: name }, name);
+}
+
+/** Returns a link to a resource, followed by its kind. */
+export const labeledLink = (ref) => [resourceLink(ref), h("small", { class: "name" }, kindLabel(ref))];
+
+export const flowButton = (kind, vhost, name) =>
+  h("a", { class: "button", href: route("flow", kind, vhost, name) }, "Show flow");
+
+export const protocolName = (name) => (["amqp", "mqtt", "stomp"].includes(name) ? name.toUpperCase() : sentenceCase(name));
+const protocolBadge = ({ protocol }) =>
+  protocol ? h("span", { class: "badge", "data-protocol": protocol }, protocolName(protocol)) : "–";
+
+export const PROTOCOL_COLUMN = { key: "protocol", show: protocolBadge };
+export const VHOST_COLUMN = { key: "vhost", isRelevant: isOtherVhost };
+/** The columns of a table whose rows are references with `protocol` and `detail`. */
+export const RESOURCE_COLUMNS = [
+  { key: "name", show: resourceLink },
+  { key: "kind", show: kindLabel },
+  PROTOCOL_COLUMN,
+  optionalColumn("detail"),
+];
