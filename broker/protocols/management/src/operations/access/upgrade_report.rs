@@ -26,7 +26,7 @@ pub(super) async fn serve(call: &Call) -> Reply {
             }
         }
     };
-    yielding::for_each(topology.image.upgrade_losses(), |loss| {
+    yielding::for_each(Box::new(topology.image.upgrade_losses()), |loss| {
         if let Some(loss) = loss {
             add(
                 &loss.user,
