@@ -44,7 +44,13 @@ pub(super) enum TopicUse {
 
 /// Returns the MQTT topic that corresponds to a routing key on `amq.topic`.
 pub fn topic_of_key(key: &str) -> String {
-    levels(key).collect::<Vec<_>>().join("/")
+    let mut topic = String::with_capacity(key.len());
+    topic.extend(key.chars().map(|character| match character {
+        '.' => '/',
+        '/' => '.',
+        other => other,
+    }));
+    topic
 }
 
 /// Returns the MQTT filter that corresponds to a binding key on `amq.topic`. A check ends at the first `#`, which
