@@ -120,7 +120,10 @@ impl MetadataImage {
             .into_iter()
             .chain(views)
             .chain(vhosts.flat_map(move |vhost| self.probes_in(vhost, &denials)));
-        Some(probes.map(move |probe| sessions.iter().find_map(|session| self.compare(session, &probe))))
+        Some(
+            Box::new(probes)
+                .map(move |probe| sessions.iter().find_map(|session| self.compare(session, &probe))),
+        )
     }
 
     fn probes_in<'a>(
@@ -167,7 +170,8 @@ impl MetadataImage {
             probe("mqtt-topic", "#", "write", VhostAction::Exchange(Permission::Write, MQTT_EXCHANGE)),
             probe("mqtt-topic", "#", "read", VhostAction::Exchange(Permission::Read, MQTT_EXCHANGE)),
         ];
-        queues.chain(targets).chain(exchanges).chain(topics)
+        // Each enclosing `flat_map` would double the size of this large iterator.
+        Box::new(queues.chain(targets).chain(exchanges).chain(topics))
     }
 
     fn compare(&self, session: &Session, probe: &Probe<'_>) -> Option<Loss> {
