@@ -49,7 +49,7 @@ pub(super) fn applied(image: &MetadataImage, records: &[Record]) -> Result<Metad
 /// Checks that a change which disables `user` or removes its password could be undone `after` it.
 ///
 /// An administrator is an enabled user with `Alter` on the cluster who is known to be able to log in: one with a SCRAM
-/// credential, the client itself, or `ANONYMOUS` if a Kafka listener is open.
+/// credential if a Kafka listener has SASL, `ANONYMOUS` if one is open, or the client itself.
 pub(super) fn check_administrator_remains(
     context: &CommandContext<'_>,
     after: &MetadataImage,
@@ -64,13 +64,14 @@ pub(super) fn check_administrator_remains(
     let is_open = |listener: &Listener| {
         !(listener.protocol.has_sasl() || listener.protocol.has_tls() || listener.is_peer_only)
     };
+    let has_sasl = context.config.kafka_listeners().iter().any(|listener| listener.protocol.has_sasl());
     let anonymous = Principal::Anonymous;
     let mut candidates = (!before.has_password(caller))
         .then_some(caller)
         .into_iter()
         .chain(anonymous.user().filter(|_| context.config.kafka_listeners().iter().any(is_open)))
-        .chain(after.users().names().map(|name| &**name));
-    let could_log_in = user == caller || before.users().credentials(user).next().is_some();
+        .chain(after.users().names().map(|name| &**name).take_while(|_| has_sasl));
+    let could_log_in = user == caller || (has_sasl && before.users().credentials(user).next().is_some());
     if !(could_log_in && may_administer(before, user)) || candidates.any(|name| may_administer(after, name)) {
         return Ok(());
     }

@@ -234,3 +234,16 @@ class LastAdministrator(UserTest):
         self.cli("user enable admin", deputy)
         self.assertIn("deleted user", self.cli(f"user delete {deputy}", deputy))
         self.assertEqual([row["user"] for row in self.json("user list")], ["admin"])
+
+
+class WithoutAuthentication(UserTest):
+    secure = False
+
+    def test_user_that_cannot_log_in_does_not_count_as_an_administrator(self):
+        self.cli("user create ann")
+        self.assert_refused("user disable ANONYMOUS", "last administrator")
+        self.cli("user delete ann")
+
+    def test_grant_says_that_kafka_clients_are_not_confined(self):
+        self.assert_refused("user grant bob read --topic orders", "authorizer.class.name")
+        self.assertIn("authorizer.class.name", self.cli("user grant bob read --queue jobs"))
