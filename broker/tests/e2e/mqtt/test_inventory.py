@@ -56,7 +56,8 @@ class Inventory(InventoryTest):
             [(row["queue"], row["protocol"], row["ready"]) for row in rows],
             [(self.group, "kafka", 1), ("work", "amqp", 1)],
         )
-        self.assertEqual([row["queue"] for row in self.in_vhost("queue", "list", "DEA")], ["dead"])
+        self.assertEqual([row["queue"] for row in self.in_vhost("queue", "list", "WOR")], ["work"])
+        self.assertEqual([row["queue"] for row in self.in_vhost("queue", "list", "--count", 1)], ["dead"])
         rows = self.in_vhost("connection", "list")
         clients = {row["protocol"]: row["client_id"] for row in rows}
         self.assertEqual(clients, {"amqp": "shop", "mqtt": f"{self.vhost}-device"})
@@ -204,6 +205,8 @@ class Visibility(InventoryTest):
         topic = user.json("topic", "describe", self.topic)
         self.assertEqual(topic["readers"] + topic["writers"], [])
         self.assertIn("1 unlisted queue", user.cli("topic", "delete", self.topic, check=False))
+        self.amqp.queue_declare("", exclusive=True)
+        self.api("PUT", f"permissions/{self.vhost}/{user.user}", {"configure": "", "write": "", "read": "^amq.gen-"})
         self.in_vhost("user", "grant", user.user, "read", "--queue", "dead")
         self.assertEqual([row["queue"] for row in user.json("queue", "list")], ["dead"])
 

@@ -16,6 +16,9 @@ pub struct QueueListArgs {
     /// List only the AMQP queues of this virtual host
     #[arg(long, value_name = "NAME")]
     pub vhost: Option<String>,
+    /// List at most N queues
+    #[arg(long, short = 'n', value_name = "N")]
+    pub count: Option<usize>,
 }
 
 /// Options of `corelane connection list`.

@@ -17,10 +17,18 @@ use serde_json::Value;
 use crate::operation;
 
 /// Returns the AMQP queues that `filter` selects and that the user may see. Kafka and older brokers report none.
+/// If `filter` has a `limit`, no further page is requested after that many queues.
 pub(crate) fn amqp_queues(connection: &mut Connection, filter: &Value) -> Result<Vec<Value>, CliError> {
+    let mut left = filter["limit"].as_u64().map_or(usize::MAX, |limit| limit as usize);
     operation::collect_pages(filter, |body| {
-        operation::call_on_if_supported(connection, "inventory/queues", body, "list the AMQP queues")
-            .map(Option::unwrap_or_default)
+        if left == 0 {
+            return Ok(Value::Null);
+        }
+        let page =
+            operation::call_on_if_supported(connection, "inventory/queues", body, "list the AMQP queues")?
+                .unwrap_or_default();
+        left = left.saturating_sub(page["items"].as_array().map_or(0, Vec::len));
+        Ok(page)
     })
 }
 

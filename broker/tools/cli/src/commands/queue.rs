@@ -99,9 +99,10 @@ fn list(cluster: &mut Cluster, args: &QueueListArgs) -> Result<(), CliError> {
     if includes("amqp") {
         rows.extend(inventory::amqp_queues(
             cluster.bootstrap(),
-            &json!({ "text": text, "vhost": args.vhost }),
+            &json!({ "text": text, "vhost": args.vhost, "limit": args.count }),
         )?);
     }
+    rows.truncate(args.count.unwrap_or(usize::MAX));
     let mut columns = [&["queue", "protocol", "vhost", "topic", "consumers"][..], &FIGURES].concat();
     columns.retain(|column| rows.iter().any(|row| row.get(column).is_some()));
     output::list(rows, &columns)?;
