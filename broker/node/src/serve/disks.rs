@@ -14,7 +14,7 @@ use crate::start::{disk_commands, io_backend};
 /// Loads the configuration of a stopped node, and prepares this process to work on its files.
 pub fn prepare(sources: &Sources) -> Result<BrokerConfig, String> {
     let mut config = sources.load().map_err(|error| error.to_string())?.config;
-    logging::init(Some(&config.operation)).1?;
+    logging::init(Some(&config.operation));
     // If this fails, the operation that runs out of descriptors reports it.
     let _ = reactor::process::raise_descriptor_limit();
     io_backend::select(&mut config).map_err(|error| error.to_string())?;
