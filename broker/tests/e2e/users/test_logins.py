@@ -18,7 +18,7 @@ class Logins(BrokerTestCase):
         return conn
 
     def test_disabling_ends_every_kind_of_login_and_survives_a_restart(self):
-        node, pem = self.node, certificate("till", CA)
+        node, pem = self.node, certificate("till", CA, subject="")
         logins = [("scram",), ("plain", "ann"), ("plain", "pat"), ("bearer", token())]
         conns = [self.logged_in(*login) for login in logins] + [RawClient(node, "SSL", pem)]
         bystander = self.logged_in("plain", "paul")

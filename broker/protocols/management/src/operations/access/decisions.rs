@@ -222,7 +222,8 @@ impl<'a> Examined<'a> {
     pub(super) fn password_note(&self, call: &Call) -> Option<String> {
         (!self.is_known(call) && call.has(Access::Describe)).then(|| {
             format!(
-                "{} has no stored password; check the name, unless it is that of a certificate or token",
+                "{} has no stored password; check the name, which for a certificate or token must be the one in \
+                 `corelane connection list`",
                 self.name
             )
         })

@@ -8,6 +8,7 @@ use broker_metadata::messaging::topic_permissions::OTHER_USERS;
 use broker_metadata::messaging::vhost::{Permission, Vhost};
 use broker_metadata::records::acl::{self, Access, CLUSTER, Pattern, Resource, WILDCARD};
 use broker_metadata::version::UNIFIED_ACCESS;
+use broker_metadata::view::{Operation, TopicRef};
 use broker_server::operations::Reply;
 use broker_server::yielding;
 use serde_json::{Value, json};
@@ -56,8 +57,8 @@ pub(super) async fn user(call: &Call) -> Reply {
     let mut readable = None;
     for (_, object, granted) in image.grants(Some(user.name)) {
         let protocols = match object {
-            Object::Topic(_) => TOPIC_PROTOCOLS,
-            Object::Group(_) | Object::TransactionalId(_) => KAFKA,
+            Object::Topic(name) if belongs_to_queue(image, name) => TOPIC_PROTOCOLS,
+            Object::Topic(_) | Object::Group(_) | Object::TransactionalId(_) => KAFKA,
             Object::Queue { .. } | Object::Exchange { .. } => QUEUE_PROTOCOLS,
             Object::MqttTopic { .. } => VHOST_PROTOCOLS,
         };
@@ -113,6 +114,11 @@ pub(super) async fn forward_rows(call: &Call, ids: &[ForwardId]) -> Vec<Value> {
 pub(super) fn open_kafka_note(image: &MetadataImage) -> Option<String> {
     let note = "authorization is not enabled, so every client of a Kafka listener has all rights; set authorizer.class.name";
     (!image.acls().are_enforced()).then(|| note.to_owned())
+}
+
+fn belongs_to_queue(image: &MetadataImage, topic: &str) -> bool {
+    let topic = image.operator_view().find(TopicRef::Name(topic), Operation::Describe);
+    topic.is_ok_and(|topic| image.messaging().owner_of_topic(&topic.id).is_some())
 }
 
 fn is_mentioned(call: &Call, user: &Examined<'_>) -> bool {

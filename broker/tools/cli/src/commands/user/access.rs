@@ -1,10 +1,10 @@
 //! The `corelane user` commands that cover all protocols. Each invokes an operation `access/*`.
 
-use broker_client::client_settings;
 use broker_client::connection::Connection;
 use broker_client::error::CliError;
 use broker_client::output::{self, pluralize, sanitize};
 use serde_json::{Value, json};
+use wire::kafka::ErrorCode;
 
 use crate::args::user::{CanArgs, GrantArgs, ObjectArgs, RemovalArgs};
 use crate::operation;
@@ -65,8 +65,10 @@ pub(super) fn remove(connection: &mut Connection, change: &str, args: &RemovalAr
         output::write(forwards_text(&preview, "paused", "would pause").as_bytes())?;
     }
     body["dry_run"] = false.into();
-    let is_locked_out =
-        || matches!(Connection::open(client_settings::server()), Err(CliError::AccessDenied(_)));
+    let address = connection.address().to_owned();
+    let is_locked_out = || {
+        Connection::open(&address).is_err_and(|error| error.has_code(&[ErrorCode::SaslAuthenticationFailed]))
+    };
     let result = match operation::call_on(connection, CHANGE, &body, &purpose) {
         // A user that removes itself loses its connection before the response is sent.
         Err(CliError::Unreachable { .. }) if preview["is_caller"] == true && is_locked_out() => preview,
@@ -116,8 +118,17 @@ pub(super) fn can(connection: &mut Connection, args: &CanArgs) -> Result {
         "protocol": args.protocol,
     });
     let result = operation::call_on(connection, "access/can", &body, "check the operation")?;
+    // A table would truncate the rule to the width of the terminal.
+    let line = |row: &Value| {
+        let [protocol, operation, rule] =
+            ["protocol", "operation", "rule"].map(|key| sanitize(row[key].as_str().unwrap_or_default()));
+        format!(
+            "{protocol}: {} to {operation} ({rule})\n",
+            if row["allowed"] == true { "allowed" } else { "not allowed" }
+        )
+    };
     output::print(&result["items"], |rows| {
-        output::table(rows, &["protocol", "operation", "allowed", "rule"]) + &lines("note", &result["notes"])
+        rows.as_array().into_iter().flatten().map(line).chain([lines("note", &result["notes"])]).collect()
     })
 }
 
