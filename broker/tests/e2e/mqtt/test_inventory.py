@@ -187,7 +187,7 @@ class Visibility(InventoryTest):
     def test_tenant_sees_nothing_of_another_namespace(self):
         tenant = self.create_user()
         self.cli("namespace", "create", own := unique("own"))
-        self.cli("namespace", "grant", own, tenant.user, "admin")
+        self.cli("namespace", "grant", own, "--user", tenant.user, "--role", "admin")
         self.cli("amqp", "queue", "declare", "mine", "--vhost", own)
         self.client(self.client_id)
         for command in (["find", ""], ["flow"], ["queue", "list"]):

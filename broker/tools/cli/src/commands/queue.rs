@@ -52,28 +52,17 @@ pub(crate) fn run(command: &QueueCommand) -> Result<(), CliError> {
         QueueCommand::List(args) => list(&mut Cluster::connect_default()?, args),
         QueueCommand::Describe { group } => {
             let mut cluster = Cluster::connect_default()?;
-            let group = find(&mut cluster, group, "describe")?;
+            let group = ShareGroup::get(&mut cluster, group)?;
             describe(&mut cluster, &group)
         }
         QueueCommand::DeadLetters(args) => dead_letters::run(args),
         QueueCommand::Delete { group, yes } => {
             let mut cluster = Cluster::connect_default()?;
-            find(&mut cluster, group, "delete")?;
+            ShareGroup::get(&mut cluster, group)?;
             output::confirm(*yes, &format!("Delete {group} and the delivery state of its queues?"))?;
             group::delete(&mut cluster, group)
         }
     }
-}
-
-/// Returns a share group. If only an AMQP queue has the name, a note shows the command `verb` for that queue.
-fn find(cluster: &mut Cluster, name: &str, verb: &str) -> Result<ShareGroup, CliError> {
-    ShareGroup::get(cluster, name).inspect_err(|_| {
-        let queues =
-            inventory::amqp_queues(cluster.bootstrap(), &json!({ "text": name, "names_only": true }));
-        if queues.is_ok_and(|queues| queues.iter().any(|queue| queue["queue"] == name)) {
-            note(&format!("for the AMQP queue with this name, use `corelane amqp queue {verb}`"));
-        }
-    })
 }
 
 /// Prints the queues of all brokers that respond, then returns the first broker error.
