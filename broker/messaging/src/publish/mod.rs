@@ -328,7 +328,15 @@ impl Publisher {
                 return Err(ReplyCode::PreconditionFailed.because(reason));
             }
             let all = Router::new(topology, vhost, message).without_pauses().route(exchange);
-            found.queues.extend(all.queues.into_iter().filter(|(_, queue)| queue.topic().is_some()));
+            for (id, queue) in all.queues {
+                if queue.topic().is_some() {
+                    found.queues.insert(id, queue);
+                } else if !found.queues.contains_key(&id) {
+                    // A will has only one attempt at a temporary queue.
+                    let missed = discards::Resource::queue(&queue.vhost, &queue.name);
+                    messaging.context.shard.discards.count(Reason::ForwardRefused, missed, 1);
+                }
+            }
         }
         found.reaches_mqtt &= !self.sender.is_mqtt;
         self.authorize_destinations(&name, &found)?;

@@ -88,11 +88,12 @@ class Owners(OwnerTest):
         self.assertEqual(self.bodies(copy, 3), list("cde"))
         eventually(lambda: self.request("GET", f"queues/%2F/{limited}").status_code == 404)
 
+    @slow
     def test_temporary_queue_forwards_for_its_declarer_on_every_node(self):
         arguments = to(target := self.queue()) | EXPIRING
         queue = self.own_queue(arguments, temporary=True)
         full = self.own_queue(to(target) | {"x-max-length": 0, "x-overflow": "reject-publish-dlx"}, temporary=True)
-        self.assertEqual(self.api("GET", f"queues/%2F/{queue}")["arguments"], arguments)
+        self.assertEqual(self.api("GET", f"queues/%2F/{queue}")["arguments"], arguments | {"x-queue-type": "classic"})
         self.permit(write="")
         for node in self.broker.nodes:
             self.assertRaises(NackError, self.channel(node, confirm=True).basic_publish, "", full, b"rejected")
@@ -102,6 +103,7 @@ class Owners(OwnerTest):
         self.permit()
         self.assertEqual(self.bodies(target, 1), ["kept"])
 
+    @slow
     def test_denied_target_of_a_delay_holds_up_no_other_target(self):
         exchange = unique("later")
         self.own.exchange_declare(exchange, "x-delayed-message", arguments={"x-delayed-type": "fanout"})
@@ -113,6 +115,7 @@ class Owners(OwnerTest):
         self.take_over(f"exchange:/:{exchange}")
         self.assertEqual((self.bodies(denied, 2), self.drain(allowed)), (["a", "b"], []))
 
+    @slow
     def test_policy_can_neither_tap_nor_redirect_a_topic_that_its_owner_may_not_read(self):
         target, name = self.queue(), unique("tapped")
         policy = {"pattern": name, "definition": {"dead-letter-routing-key": target}}
@@ -131,6 +134,7 @@ class Owners(OwnerTest):
         self.take_over(f"policy:/:{name}")
         self.assertEqual(self.bodies(target, 1), ["secret"])
 
+    @slow
     def test_paused_alternate_exchange_rejects_publishes_and_holds_dead_letters(self):
         exchange, alternate = unique("exchange"), self.exchange("fanout")
         self.own.exchange_declare(exchange, "direct", arguments={"alternate-exchange": alternate})
@@ -165,6 +169,7 @@ class Owners(OwnerTest):
         self.assertIn("4 forwards", self.cli(f"forward transfer --from {self.owner}"))
         self.assertEqual(self.bodies(copy, 1), ["secret"])
 
+    @slow
     def test_view_pauses_without_read_on_its_source(self):
         view, foreign = unique("view"), self.queue(arguments=to("key"))
         self.cli(f"acl allow {self.owner} all --topic {view}")
@@ -180,6 +185,7 @@ class Owners(OwnerTest):
         self.take_over(f"view:{view}")
         self.assertEqual(read(), "a\n")
 
+    @slow
     def test_dead_letters_of_a_share_group_need_both_ends(self):
         group, target = unique("group"), f"dlq.{self.topic}"
         self.cli(f"queue create {group} --topic {self.topic} --dead-letter-topic {target}")
