@@ -74,12 +74,14 @@ pub(crate) fn run(args: &WhereArgs) -> Result<(), CliError> {
             for delivery in &described.share_groups {
                 groups.push(share_group_row(&id, delivery, deadline)?);
             }
-            groups.extend(amqp_rows(&mut router, &id)?);
+            let queues = amqp_rows(&mut router, &id)?;
+            let readers = if queues.is_some() { "group or queue" } else { "group" };
+            groups.extend(queues.into_iter().flatten());
             if groups.is_empty() && listed.is_ok() {
                 // The brokers omit the groups that the user may not describe without saying so.
                 let limit =
                     if acl::is_disabled(router.cluster.bootstrap()) { "" } else { " that you may describe" };
-                notes.push(format!("No group or queue{limit} reads this partition."));
+                notes.push(format!("No {readers}{limit} reads this partition."));
             }
             outcome = listed;
         } else if found.state == RecordState::Delivered {
@@ -126,13 +128,13 @@ fn describe(router: &mut Router, id: &RecordId) -> Result<DescribeRecordResponse
     })
 }
 
-/// Returns the state of a record in the AMQP queues and MQTT rules that read its topic.
-fn amqp_rows(router: &mut Router, id: &RecordId) -> Result<Vec<Value>, CliError> {
+/// Returns the state of a record in the AMQP queues and MQTT rules that read its topic, unless the broker is too old.
+fn amqp_rows(router: &mut Router, id: &RecordId) -> Result<Option<Vec<Value>>, CliError> {
     let body = json!({ "topic": id.topic, "partition": id.partition, "offset": id.offset });
     let purpose = format!("find {id} in the AMQP queues");
     let rows =
         operation::call_on_if_supported(router.cluster.bootstrap(), "inventory/record", &body, &purpose)?;
-    Ok(operation::take_items(&mut rows.unwrap_or_default()))
+    Ok(rows.map(|mut rows| operation::take_items(&mut rows)))
 }
 
 /// Finds the copy of a delivered record. It is usually one of the first records after the due time, so the search starts
