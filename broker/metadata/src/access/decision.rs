@@ -5,6 +5,7 @@ use super::audit::{self, Event, Outcome};
 use super::evaluator::Evaluator;
 use super::reason::Refused;
 use crate::image::MetadataImage;
+use crate::records::acl::Resource;
 
 /// A decision with the rule behind it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,12 +64,21 @@ impl MetadataImage {
 
 impl Denial {
     fn new(action: Action<'_>, rule: Refused<'_>) -> Self {
-        Self { missing: action.to_string(), rule: rule.to_string() }
+        Self { missing: missing(action, rule).to_string(), rule: rule.to_string() }
+    }
+}
+
+/// Returns the action whose permission is missing. For a queue with `x-source`, that can be the one on its topic.
+fn missing<'a>(action: Action<'a>, rule: Refused<'a>) -> Action<'a> {
+    match (action, rule) {
+        (Action::InVhost(..), Refused::NoAcl(access, topic)) => Action::Kafka(access, Resource::Topic, topic),
+        _ => action,
     }
 }
 
 #[cold]
 fn audit_refusal(actor: Actor<'_>, action: Action<'_>, rule: Refused<'_>) {
+    let action = missing(action, rule);
     let (access, subject, name) = action.target();
     let name = match action {
         Action::InVhost(vhost, action) if !matches!(action, VhostAction::Open) => {

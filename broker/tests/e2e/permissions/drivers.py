@@ -1,6 +1,7 @@
 """Performs the operations of docs/reference/permissions.md. A driver raises Refused if it lacks a permission."""
 
 import contextlib
+import logging
 import queue
 import struct
 
@@ -20,6 +21,9 @@ AUTHORIZATION_ERRORS, COORDINATOR_ERRORS, GROUP_ID_NOT_FOUND = (29, 30, 31, 53),
 RESOURCES = "topic group cluster transactional-id".split()
 ACL_OPERATIONS = "read write create delete alter describe cluster-action describe-configs alter-configs".split()
 MQTT_NOT_AUTHORIZED = 0x87
+
+# stomp.py warns when both sides close a connection.
+logging.getLogger("stomp.py").setLevel(logging.ERROR)
 
 
 class Refused(Exception):

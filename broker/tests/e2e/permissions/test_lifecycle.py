@@ -1,5 +1,7 @@
 """Access rules across the upgrade to cluster version 17, restarts, exports and backups."""
 
+import tempfile
+
 from pika.exceptions import ChannelClosedByBroker
 
 from testkit.cases import Broker, BrokerTest
@@ -54,7 +56,7 @@ class Upgrade(LifecycleTest):
 
 
 class Backups(LifecycleTest):
-    settings = {"remote.log.storage.url": f"file://{WORK / unique('bucket')}"}
+    settings = {"remote.log.storage.url": f"file://{tempfile.mkdtemp(dir=WORK)}"}
 
     def test_grants_disabled_users_and_owners_are_preserved(self):
         self.add_ann()

@@ -161,7 +161,7 @@ class PermissionTable(BrokerTest):
 
     def assert_audited(self, missing, names):
         """Waits for a refusal that names the missing permission, or the object that the user has asked for."""
-        asked = [names.Q, names.M] if missing.name.startswith("amq.") else []
+        asked = [names.Q, names.R, names.N, names.M] if missing.name.startswith("amq.") else []
         subjects = "|".join(map(re.escape, [missing.name or missing.kind or missing.right, *asked]))
         line = re.compile(f'audit: refused user="{self.user}".* missing=".*({subjects})')
         self.eventually(lambda: line.search(self.node.log_text()), line.pattern, timeout=5)
@@ -174,7 +174,7 @@ class PermissionTable(BrokerTest):
         if protocol == "Management" and not any(rule.system == "tag" for rule in needed):
             complete.add(Rule("tag", "management"))
         # This opens the virtual host, so that it is the operation that is refused and not the login.
-        member = set() if protocol == "Kafka" else {Rule("grant", "read", "queue", "unrelated")}
+        member = set() if protocol == "Kafka" else {Rule("grant", "write", "queue", "unrelated")}
         for missing in needed:
             rules = complete - {missing.with_right(right)} | missing.near_misses() | member
             self.assertTrue(self.attempt(operation, protocol, names, rules), f"allowed without {missing}")
