@@ -8,13 +8,14 @@ from test_console import MARKUP, WITH_ACLS, ConsoleTestCase
 
 class UsersConsole(ConsoleTestCase):
     def test_user_pages_are_accessible_and_their_actions_take_effect(self):
-        node = self.start_node(WITH_ACLS)
+        node = self.start_node(WITH_ACLS | {"console.listener.name": "SASL_SSL"})
         for line in ("topic create orders", "topic create paid --view-of orders --filter paid"):
             node.cli(*line.split())
         node.cli("acl", "deny", "ann", "write", "--topic", "orders")
         node.cli("user", "grant", "ann", "read,write", f"--queue={MARKUP}")
         describe = lambda: cli_json(node, "user describe ann")
         self.open_console(node)
+        self.log_in("pat")
         self.navigate("users/ann")
         self.run_action("Grant rights", "no consumer group", right_read=True, name="orders")
         self.run_action("Grant rights", right_read=True, name="orders", group="billing")
