@@ -8,7 +8,6 @@ pub mod disks;
 mod logging;
 mod supervisor;
 
-use std::fmt;
 use std::io::{IsTerminal as _, Write as _};
 use std::net::ToSocketAddrs as _;
 use std::path::Path;
@@ -109,12 +108,6 @@ fn wait_for_shutdown(signals: &Signals, broker: &Broker, config: &BrokerConfig) 
 struct StartupFailure {
     reason: String,
     exit_code: u8,
-}
-
-impl StartupFailure {
-    fn configuration(reason: impl fmt::Display) -> Self {
-        Self { reason: reason.to_string(), exit_code: CONFIGURATION_EXIT_CODE }
-    }
 }
 
 impl From<ConfigError> for StartupFailure {

@@ -3,6 +3,7 @@
 import re
 import time
 
+import pika
 import requests
 from testkit.cases import BrokerTest
 from testkit.certificates import authority, jwks, signed_token
@@ -62,6 +63,14 @@ class ApiTest(BrokerTest):
 
     def column(self, route, member, **options):
         return [item[member] for item in self.call(route, **options)["items"]]
+
+    def provoke_log_lines(self):
+        """Causes an audit event and a debug message, and returns the lines that the node logs meanwhile."""
+        start = len(self.node.log_text())
+        with self.assertRaises(pika.exceptions.ChannelClosedByBroker):
+            self.channel(self.node).queue_declare("missing", passive=True)
+        self.call(f"PUT queues/amqp/{self.unique()}")
+        return self.node.log_text()[start:]
 
     def check(self, value, schema, where):
         if "$ref" in schema:

@@ -175,23 +175,17 @@ class Anonymous(ApiTest):
         def set_level(level, status=None):
             self.call("PATCH settings", {"settings": {"log.level": level}}, status)
 
-        def log_of_a_change():
-            start = len(self.node.log_text())
-            self.call("POST topics", {"topic": (topic := self.unique())})
-            self.call(f"DELETE topics/{topic}")
-            return self.node.log_text()[start:]
-
         for invalid in "debgu", "info,audit=off":
             set_level(invalid, 400)
         set_level("debug")
-        self.assertIn(" DEBUG ", log_of_a_change())
+        self.assertIn(" DEBUG ", self.provoke_log_lines())
         for node in self.broker.nodes:
             self.eventually(lambda node=node: re.search("log level changed.*debug", node.log_text()))
         set_level("off")
-        self.assertEqual({line.split()[2] for line in log_of_a_change().splitlines()}, {"audit:"})
+        self.assertEqual({line.split()[2] for line in self.provoke_log_lines().splitlines()}, {"audit:"})
         set_level(None)
         self.assertIn('log level changed filter="info"', self.node.log_text())
-        self.assertNotIn(" DEBUG ", log_of_a_change())
+        self.assertNotIn(" DEBUG ", self.provoke_log_lines())
 
 
 @slow
@@ -213,9 +207,7 @@ class Restarts(ApiTest):
     def test_log_level_survives_a_restart(self):
         self.call("PATCH settings", {"broker": 1, "settings": {"log.level": "debug"}})
         self.restart()
-        start = len(self.node.log_text())
-        self.call("POST topics", {"topic": "t"})
-        self.eventually(lambda: " DEBUG " in self.node.log_text()[start:])
+        self.assertIn(" DEBUG ", self.provoke_log_lines())
 
 
 class Outage(ApiTest):

@@ -1,7 +1,7 @@
 //! The table of endpoints. Their paths, parameters and IDs are a stable interface, so only add to them.
 
 use super::parameter::Kind::{
-    Arguments, Boolean, Changes, Integer, Name, OneOf, Password, Settings, SomeOf, Text,
+    Arguments, Boolean, Changes, Integer, LongText, Name, OneOf, Password, Settings, SomeOf, Text,
 };
 use super::parameter::{Parameter, argument, option};
 
@@ -88,6 +88,8 @@ const PASSWORD: Parameter = argument("password", Password, "The new password.");
 const VHOST: Parameter = option("vhost", Name, "The virtual host; / by default.");
 const CONTAINS: Parameter =
     argument("contains", Text, "Lists only the names that contain this text.").optional();
+const LIMIT: Parameter =
+    option("limit", Integer(1, INT_MAX), "The maximum number of items.").passed_as("count");
 const DRY_RUN: Parameter = option("dry_run", Boolean, "Reports the effect without changing anything.");
 const FORCE: Parameter =
     option("force", Boolean, "Proceeds even for the last administrator, or if forwards would pause.");
@@ -114,14 +116,14 @@ const RESET: &[Parameter] = &[
     option(
         "shift_by",
         Integer(-INT_MAX, INT_MAX),
-        "Moves each offset by this number, instead of to a position.",
+        "Moves each offset by this number. Pass either this or `to`.",
     ),
     option("topic", Name, "Resets only this topic."),
     option("partition", Integer(0, INT_MAX), "Resets only this partition of the topic."),
 ];
 const ACL: &[Parameter] = &[
     USER,
-    argument("operations", SomeOf(ACL_OPERATIONS), "The operations on each named resource."),
+    argument("operations", SomeOf(ACL_OPERATIONS), "The operations. Each must apply to a named resource."),
     ON_TOPIC,
     ON_GROUP,
     ON_TRANSACTIONAL_ID,
@@ -140,7 +142,7 @@ const TOPICS: &[Endpoint] = &[
         parameters: &[
             CONTAINS,
             option("after", Text, "Starts after this name, such as the last one of the previous page."),
-            option("limit", Integer(1, INT_MAX), "The maximum number of topics.").passed_as("count"),
+            LIMIT,
             option("internal", Boolean, "Includes internal topics."),
         ],
     },
@@ -160,7 +162,7 @@ const TOPICS: &[Endpoint] = &[
             ),
             INITIAL_SETTINGS,
             option("view_of", Name, "Creates a view of this topic. Requires filter."),
-            option("filter", Name, "The filter expression of a view."),
+            option("filter", LongText, "The filter expression of a view."),
         ],
     },
     Endpoint {
@@ -278,6 +280,7 @@ const QUEUES: &[Endpoint] = &[
             CONTAINS,
             option("protocol", OneOf(&["kafka", "amqp"]), "Lists only the queues of this protocol."),
             option("vhost", Name, "Lists only the queues of this virtual host."),
+            LIMIT,
         ],
     },
     Endpoint {
@@ -539,7 +542,7 @@ const GRANTS: &[Endpoint] = &[
         summary: "Give forwards to another owner, selected by one of id, from and unowned",
         response: "Message",
         parameters: &[
-            argument("id", Name, "The ID of one forward.").optional(),
+            argument("id", LongText, "The ID of one forward.").optional(),
             option("from", Name, "Selects all forwards of this user."),
             option("unowned", Boolean, "Selects all forwards without an owner."),
             argument("to", Name, "The new owner.").passed_as("to"),

@@ -49,6 +49,8 @@ fn operation(tag: &str, endpoint: &Endpoint) -> Value {
         "parameters": in_url.map(|parameter| url_parameter(endpoint, parameter)).collect::<Value>(),
         "responses": failures.chain([success]).collect::<Value>(),
     });
+    // The HTTP server sends this response itself, without a body.
+    operation["responses"]["414"] = json!({ "description": "The URL is too long." });
     if endpoint.command.is_empty() {
         operation["security"] = json!([]);
     } else {

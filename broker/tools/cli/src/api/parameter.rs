@@ -2,8 +2,10 @@
 
 use serde_json::{Value, json};
 
-/// The maximum length of a string. In UTF-8, it always fits a string of the Kafka protocol.
-const TEXT_CHARACTERS_MAX: usize = 8000;
+/// The maximum length of a name. With percent-encoding, ten of them fit the admin port's limit of 64 KiB on a URL.
+const TEXT_CHARACTERS_MAX: usize = 512;
+/// The maximum length of a value in a body. In UTF-8, it always fits a string of the Kafka protocol.
+const LONG_TEXT_CHARACTERS_MAX: usize = 8000;
 
 /// The type of a parameter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -12,6 +14,8 @@ pub(super) enum Kind {
     Name,
     /// A string that may be empty.
     Text,
+    /// Like `Text`, but possibly too long for a URL.
+    LongText,
     /// Like `Name`, but never part of a command line.
     Password,
     /// An integer in the inclusive range.
@@ -108,13 +112,14 @@ impl Kind {
     pub(super) fn accepts(self, value: &Value) -> bool {
         let fits = |text: &str| text.chars().count() <= TEXT_CHARACTERS_MAX;
         let is_member = |(key, value): (&String, &Value)| {
-            let is_scalar = value.is_number() || value.is_boolean() || Self::Text.accepts(value);
+            let is_scalar = value.is_number() || value.is_boolean() || Self::LongText.accepts(value);
             let is_key = !key.is_empty() && !key.contains('=') && fits(key);
             is_key && (is_scalar || (value.is_null() && self == Self::Changes))
         };
         match (self, value) {
             (Self::Name | Self::Password, Value::String(text)) => !text.is_empty() && fits(text),
             (Self::Text, Value::String(text)) => fits(text),
+            (Self::LongText, Value::String(text)) => text.chars().count() <= LONG_TEXT_CHARACTERS_MAX,
             (Self::Integer(min, max), _) => {
                 value.as_i64().is_some_and(|number| (min..=max).contains(&number))
             }
@@ -133,6 +138,7 @@ impl Kind {
     pub(super) fn expected(self) -> String {
         match self {
             Self::Name | Self::Password => format!("a string of 1 to {TEXT_CHARACTERS_MAX} characters"),
+            Self::LongText => format!("a string of at most {LONG_TEXT_CHARACTERS_MAX} characters"),
             Self::Text => format!("a string of at most {TEXT_CHARACTERS_MAX} characters"),
             Self::Integer(min, max) => format!("an integer from {min} to {max}"),
             Self::Boolean => "true or false".to_owned(),
@@ -150,13 +156,14 @@ impl Kind {
                 "type": "object",
                 "minProperties": members_min,
                 "propertyNames": { "pattern": "^[^=]+$", "maxLength": TEXT_CHARACTERS_MAX },
-                "additionalProperties": { "type": types, "maxLength": TEXT_CHARACTERS_MAX },
+                "additionalProperties": { "type": types, "maxLength": LONG_TEXT_CHARACTERS_MAX },
             })
         };
         match self {
             Self::Name | Self::Password => {
                 json!({ "type": "string", "minLength": 1, "maxLength": TEXT_CHARACTERS_MAX })
             }
+            Self::LongText => json!({ "type": "string", "maxLength": LONG_TEXT_CHARACTERS_MAX }),
             Self::Text => json!({ "type": "string", "maxLength": TEXT_CHARACTERS_MAX }),
             Self::Integer(min, max) => json!({ "type": "integer", "minimum": min, "maximum": max }),
             Self::Boolean => json!({ "type": "boolean" }),
