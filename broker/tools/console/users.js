@@ -6,6 +6,7 @@ import { forwardTable } from "./forwards.js";
 import { h, link, route, statusLabel, table, tiles } from "./view.js";
 
 const RIGHTS = ["read", "write", "manage"];
+const PATTERNS = ["configure", "write", "read"];
 const KINDS = ["topic", "queue", "exchange", "mqtt-topic", "group", "transactional-id"];
 const VHOST_FIELD = { name: "vhost", label: "Virtual host of a queue, exchange or MQTT topic", placeholder: "/" };
 const TRANSFER_FIELD = { name: "heir", label: "Transfer its forwards to", placeholder: "Another user" };
@@ -144,6 +145,25 @@ function userPage(user) {
       args: (form) => command("user revoke", [user, form.rights], objectArgs(row), option("--transfer-to", form.heir)),
       report,
     });
+  const setPatterns = action("Set AMQP permissions", `Set AMQP permissions of ${user}`, {
+    fields: [
+      { name: "vhost", label: "Virtual host", placeholder: "/", help: "This replaces all three patterns there." },
+      ...PATTERNS.map((name) => ({ name, label: `Pattern for ${name}`, placeholder: "Nothing; .* matches all names" })),
+    ],
+    args: (form) =>
+      command(
+        "amqp permission set",
+        [user],
+        option("--vhost", form.vhost),
+        PATTERNS.map((name) => `--${name}=${form[name]}`),
+      ),
+  });
+  const removePatterns = ({ kind, vhost }) =>
+    kind === "pattern" &&
+    action("Remove", `Remove the AMQP permissions in ${vhost}`, {
+      warning: "All three patterns are removed, including for connected clients.",
+      args: () => command("amqp permission delete", [user], option("--vhost", vhost)),
+    });
   const rights = table(
     "Rights",
     [
@@ -152,9 +172,9 @@ function userPage(user) {
       ...OBJECT_COLUMNS,
       "protocols",
       "source",
-      { title: "Actions", show: revoke },
+      { title: "Actions", show: (row) => revoke(row) || removePatterns(row) },
     ],
-    { tools: [grant, check], empty: "The user has no rights." },
+    { tools: [grant, check, setPatterns], empty: "The user has no rights." },
   );
   const [summary, notes, forwards] = [tiles(), h("div", { class: "stack" }), forwardTable("Forwards of this user")];
   const [disableButton, enableButton] = [disable(user), enable(user)];

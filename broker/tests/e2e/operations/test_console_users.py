@@ -8,7 +8,7 @@ from test_console import MARKUP, WITH_ACLS, ConsoleTestCase
 
 class UsersConsole(ConsoleTestCase):
     def test_user_pages_are_accessible_and_their_actions_take_effect(self):
-        node = self.start_node(WITH_ACLS | {"console.listener.name": "SASL_SSL"})
+        node = self.start_node(WITH_ACLS)
         for line in ("topic create orders", "topic create paid --view-of orders --filter paid"):
             node.cli(*line.split())
         node.cli("acl", "deny", "ann", "write", "--topic", "orders")
@@ -31,6 +31,10 @@ class UsersConsole(ConsoleTestCase):
 
         self.run_action("Revoke read,write on queue", rights="write")
         self.assertEqual([row["operations"] for row in describe()["rights"] if row["source"] == "grant"], [["read"]] * 3)
+        self.run_action("Set AMQP permissions", read="^jobs")
+        self.assertEqual(cli_json(node, "amqp permission list")[0]["read"], "^jobs")
+        self.run_action("Remove the AMQP permissions")
+        self.assertEqual(cli_json(node, "amqp permission list"), [])
         self.run_action("Disable user ann", "view:paid")
         self.assert_tile("State", "Disabled")
         self.run_action("Enable user ann")

@@ -178,6 +178,7 @@ class Commands(UserTest):
         states = lambda user: [row["state"] for row in self.json(f"user describe {user}")["forwards"]]
         self.assertIn(f"view:{view}", self.cli(f"user revoke {owner} read --topic {topic} --dry-run"))
         self.assert_refused(f"user delete {owner}", f"view:{view}.*--transfer-to")
+        self.assert_refused(f"amqp user delete {owner}", f"view:{view}")
         for unfit in (heir, owner):
             self.assert_refused(f"user delete {owner} --transfer-to {unfit}", "lacks a permission")
         self.assertEqual(states(owner), ["running"])
@@ -247,3 +248,20 @@ class WithoutAuthentication(UserTest):
     def test_grant_says_that_kafka_clients_are_not_confined(self):
         self.assert_refused("user grant bob read --topic orders", "authorizer.class.name")
         self.assertIn("authorizer.class.name", self.cli("user grant bob read --queue jobs"))
+
+
+class BeforeTheUpgrade(UserTest):
+    settings = {"cluster.version.max": 16}
+
+    def test_report_lists_a_subscription_and_only_deletion_is_possible(self):
+        self.cli(f"amqp permission set {(user := self.create_user())} --all")
+        channel = self.channel(self.broker.nodes[0], user=user)
+        queue = channel.queue_declare("", exclusive=True).method.queue
+        channel.queue_bind(queue, "amq.topic", "plant.#")
+        channel.basic_consume(queue, print)
+        self.assertEqual(self.json("user upgrade-report"), [])
+        self.cli(f"mqtt permission set {user} --read office/#")
+        self.assertEqual([row["object"]["name"] for row in self.json("user upgrade-report")], [queue])
+        for line in (f"user disable {user}", f"user grant {user} read --queue jobs"):
+            self.assert_refused(line, "cluster version 17")
+        self.cli(f"user delete {user}")

@@ -18,6 +18,7 @@ use wire::kafka::alter_user_scram_credentials::{
 use wire::kafka::describe_user_scram_credentials::{DescribeUserScramCredentialsRequest, UserName};
 use wire::scram::{Hash, ITERATIONS_MIN, SALT_BYTES, to_alphanumeric};
 
+pub(crate) use self::access::check_pauses_nothing;
 use crate::args::user::{PasswordArgs, RemovalArgs, UserCommand};
 use crate::operation;
 

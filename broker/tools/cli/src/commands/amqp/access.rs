@@ -49,6 +49,7 @@ pub(super) fn user(api: &mut Api<'_>, command: &UserCommand) -> Result {
             output::print_message(&format!("set the tags of {target} to [{}]", tags.join(", ")))
         }
         UserCommand::Delete(user) => {
+            user::check_pauses_nothing(&user.name)?;
             remove(api, &api.object(&USER, &user.name)?, user.yes, ", also for Kafka clients")
         }
     }

@@ -78,6 +78,19 @@ pub(super) fn remove(connection: &mut Connection, change: &str, args: &RemovalAr
     print_change(result, user, &format!("{change}d user {user} and closed {scope}"), false).map(|()| true)
 }
 
+/// Fails if deleting `user` would pause forwards. It passes for a caller that may not preview the deletion.
+pub(crate) fn check_pauses_nothing(user: &str) -> Result {
+    let body = json!({ "change": "delete", "user": user, "dry_run": true });
+    let preview = operation::call(CHANGE, &body, "preview the deletion").unwrap_or_default();
+    let paused = forwards_text(&preview, "paused", "would pause");
+    if paused.is_empty() {
+        return Ok(());
+    }
+    Err(CliError::Failed(format!(
+        "deleting user {user} {paused}use `corelane user delete` with --transfer-to or --force"
+    )))
+}
+
 pub(super) fn describe(connection: &mut Connection, user: &str, external: bool) -> Result {
     let purpose = format!("describe user {user}");
     let description = operation::call_on(
