@@ -74,9 +74,17 @@ class Devices(FleetTest):
     def test_invalid_tokens_and_the_names_of_users_are_refused(self):
         forged = token_login("a")[1].rpartition(".")[0] + "." + token_login("b")[1].rpartition(".")[2]
         tokens = [token_login("a", seconds=-60), token_login("a", audience="other"), token_login("admin")]
-        for login in (None, ("DVES_USER", "DVES_PASS"), ("jwt", forged), *tokens):
+        for login in (None, ("DVES_USER", "DVES_PASS"), ("jwt", forged), token_login("\0a"), *tokens):
             self.assertEqual(self.unconnected().connect("a", login), NOT_AUTHORIZED, login)
         self.assertEqual(self.with_certificate("admin").connect("a", None), NOT_AUTHORIZED)
+
+    def test_device_can_be_disabled_by_its_name(self):
+        device, other = self.raw(login=token_login(self.client_id)), self.raw(login=token_login(self.topic))
+        self.broker.cli("user", "disable", self.client_id)
+        self.assert_closed(device, NOT_AUTHORIZED)
+        self.eventually(lambda: self.unconnected().connect("a", token_login(self.client_id)) == NOT_AUTHORIZED)
+        self.eventually(lambda: self.with_certificate(self.client_id).connect("a", None) == NOT_AUTHORIZED)
+        other.ping()
 
     def test_user_with_its_name_disconnects_a_device(self):
         device = self.raw(login=token_login(self.client_id))

@@ -204,7 +204,7 @@ class SecuredNode(AccessTest):
 @corelane_only
 class GrantsAndDisabling(AccessTest):
     def test_grant_alone_opens_its_topics(self):
-        self.broker.cli("user", "grant", self.user, "read,write", "--mqtt-topic", "{client_id}/#", "--vhost", self.vhost)
+        self.broker.cli("user", "grant", self.user, "read,write", "--mqtt-topic={client_id}/#", "--vhost", self.vhost)
         self.api("DELETE", f"permissions/{self.vhost}/{self.user}")
         device = self.session(login=self.device).subscribe("#")
         self.assertEqual(device.try_publish("other", "denied"), NOT_AUTHORIZED)

@@ -115,7 +115,8 @@ class Access(StompTest):
             admin.queue_bind(queue, self.name)
         self.change("acl", "deny", self.user, "write", "--topic", denied)
         for headers in {}, {"x-delay": 1}:
-            self.assertNotIn(denied, self.refused("basic_publish", self.name, "", b"", BasicProperties(headers=headers)))
+            text = self.refused("basic_publish", self.name, "", b"", BasicProperties(headers=headers))
+            self.assertNotIn(denied, text)
         self.assertIsNone(admin.basic_get(allowed)[0])
         self.assert_audited("refused", f"write on queue '{denied}'")
 
@@ -155,7 +156,7 @@ class Access(StompTest):
     def test_unknown_and_forbidden_virtual_hosts_look_alike(self):
         def responses():
             with self.assertRaises(ProbableAccessDeniedError) as caught:
-                self.connect(vhost=self.name, **self.amqp)
+                self.connect(self.broker.nodes[0], vhost=self.name, **self.amqp)
             texts = [self.request(method, f"queues/{self.name}/q", {}, **self.http).text for method in ("GET", "PUT")]
             return str(caught.exception), self.attempt(host=self.name, **self.stomp).expect("ERROR"), texts
 

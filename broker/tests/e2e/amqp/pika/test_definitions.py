@@ -293,7 +293,7 @@ class KafkaAcls(DefinitionsTest):
             self.fails(403, f"topic '{topic}'", "queue_declare", "reader", arguments={"x-source": topic})
         self.broker.cli("acl", "allow", "ann", "read", "--topic", "events")
         self.call("queue_declare", "reader", arguments={"x-source": "events"})
-        self.fails(403, "events", "queue_bind", "reader", "amq.fanout")
+        self.fails(403, "access to queue 'reader' @", "queue_bind", "reader", "amq.fanout")
 
 
 class Restart(DefinitionsTest):
