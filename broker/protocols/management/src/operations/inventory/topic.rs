@@ -2,9 +2,7 @@
 
 use std::sync::Arc;
 
-use broker_controller::command::CommandError;
 use broker_messaging::stats::gather;
-use broker_metadata::image::Topic;
 use broker_metadata::messaging::queue::QueueStorage;
 use broker_metadata::view::{Operation, TopicRef};
 use broker_server::operations::Reply;
@@ -18,7 +16,8 @@ use crate::operations::Capped;
 
 /// Returns `{readers, writers, dependents, complete}` for the topic `topic`. Each list has [rows](Node::row).
 pub(super) async fn usage(graph: &Graph<'_>) -> Reply {
-    let (call, topic) = (graph.call, requested(graph)?);
+    let (call, view) = (graph.call, graph.topology.image.view_for(&graph.call.request.session));
+    let topic = view.find(TopicRef::Name(call.request.text("topic")?), Operation::Describe)?;
     let (mut readers, mut writers) = (Capped::new(call.limit()), Capped::new(call.limit()));
     let mut queues = Vec::new();
     match graph.of_topic(topic) {
@@ -65,7 +64,11 @@ pub(super) async fn usage(graph: &Graph<'_>) -> Reply {
 ///
 /// One row of the kind `hidden` counts the remaining resources that need force.
 pub(super) async fn dependents(graph: &Graph<'_>) -> Reply {
-    let (image, topic) = (&graph.topology.image, requested(graph)?);
+    let (image, name) = (&graph.topology.image, graph.call.request.text("topic")?);
+    // The deletion itself reports and audits an unknown or forbidden topic.
+    let Ok(topic) = graph.view().find(TopicRef::Name(name), Operation::Describe) else {
+        return Ok(json!([]));
+    };
     let (mut rows, mut hidden) = (Vec::new(), 0);
     let blocks = ("must be deleted first", false);
     let queues = image.messaging().queues_of_topic(&topic.id).map(|queue| {
@@ -101,12 +104,6 @@ pub(super) async fn dependents(graph: &Graph<'_>) -> Reply {
         );
     }
     Ok(Value::Array(rows))
-}
-
-fn requested<'a>(graph: &'a Graph<'_>) -> Result<&'a Topic, CommandError> {
-    let request = &graph.call.request;
-    let view = graph.topology.image.view_for(&request.session);
-    Ok(view.find(TopicRef::Name(request.text("topic")?), Operation::Describe)?.as_ref())
 }
 
 fn detail(edge: &Edge<'_>) -> String {

@@ -4,7 +4,6 @@ use broker_client::connection::Connection;
 use broker_client::error::CliError;
 use broker_client::output::{self, note};
 use serde_json::{Value, json};
-use wire::kafka::ErrorCode;
 
 use super::groups::{self, GroupUsage};
 use super::{phrase, text};
@@ -64,19 +63,7 @@ pub(crate) fn check_deletion(
 ) -> Result<(), CliError> {
     let ((groups, _), mut obstacles) = (groups::usage(), Vec::new());
     for topic in topics {
-        let mut dependents = match call(connection, "inventory/dependents", topic) {
-            // The deletion itself reports these errors.
-            Err(CliError::Rejected { code, .. })
-                if [
-                    ErrorCode::UnknownTopicOrPartition.code(),
-                    ErrorCode::TopicAuthorizationFailed.code(),
-                ]
-                .contains(&code) =>
-            {
-                continue;
-            }
-            reply => take_items(&mut reply?),
-        };
+        let mut dependents = take_items(&mut call(connection, "inventory/dependents", topic)?);
         dependents.extend(groups.iter().filter_map(|group| as_dependent(group, topic)));
         dependents.retain(|it| it["kind"] != "view" || !topics.iter().any(|name| it["name"] == *name));
         for dependent in &dependents {
