@@ -241,6 +241,8 @@ class Acls(BrokerTestCase):
         acl(node, "allow pat read --topic t --group g")
         acl(node, "allow pat create,describe,describe-configs --topic dlq.t")
         acl(node, "allow pat alter-configs --group g")
+        self.assert_exit(as_pat("queue create g --topic t --dead-letter-topic dlq.t"), 1, "write access to its target")
+        acl(node, "allow pat write --topic dlq.t")
         self.assert_exit(as_pat("queue create g --topic t --dead-letter-topic dlq.t"), 0, "created a queue")
         self.assert_exit(as_pat("consume t --share-group other -n 1"), 1, "group authorization failed")
         self.assert_exit(as_pat("consume t --share-group g -n 1 --ack reject"), 0, "precious")

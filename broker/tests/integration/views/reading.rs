@@ -211,6 +211,15 @@ fn read_committed_consumer_sees_only_committed_matching_records() {
 
 #[test]
 fn readers_need_permission_on_the_view_and_creators_on_the_source() {
+    revoke_while_fetching(VIEW);
+}
+
+#[test]
+fn deny_on_the_source_covers_its_view() {
+    revoke_while_fetching(SOURCE);
+}
+
+fn revoke_while_fetching(revoked_topic: &str) {
     let (broker, id) =
         start(1, &["authorizer.class.name=StandardAuthorizer", "allow.everyone.if.no.acl.found=true"]);
     let deny = |topic: &str, denied| {
@@ -236,23 +245,19 @@ fn readers_need_permission_on_the_view_and_creators_on_the_source() {
         produce(&broker, 0, &["paid", "new"]);
         waiting.join().unwrap().responses.remove(0).partitions.remove(0)
     };
-    let (read, describe, denied) = (3, 8, ErrorCode::TopicAuthorizationFailed);
+    let (read, write, denied) = (3, 4, ErrorCode::TopicAuthorizationFailed);
 
-    assert_eq!(
-        offsets(&fetch_during(0, &|| [read, describe].into_iter().for_each(|denied| deny(SOURCE, denied)))),
-        [0]
-    );
-    assert_eq!(code(fetch(&broker, SOURCE, 0).error_code), denied);
+    assert_eq!(offsets(&fetch_during(0, &|| deny(VIEW, write))), [0]);
     assert_eq!(poll_positions(&testkit::records::reader(broker.bootstrap(), VIEW, 1), 1), [(0, 0)]);
+    let revoked = fetch_during(2, &|| deny(revoked_topic, read));
+    assert_eq!((code(revoked.error_code), batches(&revoked).count()), (denied, 0));
 
+    deny(SOURCE, read);
+    assert_eq!(code(fetch(&broker, SOURCE, 0).error_code), denied);
     let everything = ("view.filter", "tag IS NOT NULL");
     let created = try_create(&broker, new_topic("all", &[("view.source", SOURCE), everything]));
     assert_eq!(code(created.error_code), denied);
     assert_eq!(try_set_configs(broker.bootstrap(), TOPIC_RESOURCE, VIEW, &[everything]), denied);
-    assert_eq!(offsets(&fetch(&broker, VIEW, 0)), [0]);
-
-    let revoked = fetch_during(2, &|| deny(VIEW, read));
-    assert_eq!((code(revoked.error_code), batches(&revoked).count()), (denied, 0));
 }
 
 #[test]
