@@ -280,7 +280,8 @@ impl Worker {
                 .host_of(self.part)
                 .is_some_and(|host| host.address == context.address())
             && !self.store.is_closed()
-            && !self.is_paused() && !self.lacks_space()
+            && !self.is_paused()
+            && !self.lacks_space()
     }
 
     /// Stamps the next round, and returns its routes. Returns `None` if the rule cannot publish now.
