@@ -61,6 +61,7 @@ class Redrive(DeadLetters):
         self.assertEqual(received, [(self.work, f"key.{name}", name) for name in "bac"])
         self.assertEqual((self.bodies(self.dead), self.bodies(other)), ("", "abc"))
 
+    @slow
     def test_plain_and_forged_messages_stay_untouched(self):
         victim = self.declare()
         self.amqp.basic_publish("", self.dead, "p")
@@ -79,6 +80,7 @@ class Redrive(DeadLetters):
         self.assert_fails("rejected messages", "redrive", "--from", self.dead, "--to", small)
         self.assertEqual((self.bodies(small), self.bodies(self.dead)), ("ab", "cde"))
 
+    @slow
     def test_redrive_ends_although_messages_die_again(self):
         hopeless = self.declare(self.dead_lettering | {"x-message-ttl": 0})
         self.kill("abc")
@@ -87,6 +89,7 @@ class Redrive(DeadLetters):
         self.assertEqual(self.redrive("--to", hopeless, "--cursor", first["cursor"], "--rate", 10)["redriven"], 2)
         self.eventually(lambda: self.depth(self.dead) == 3)
 
+    @slow
     def test_redriven_message_is_not_taken_for_a_duplicate(self):
         self.broker.cli("topic", "create", topic := self.unique(), "-p", 1, "-c", "dedup.window.ms=600000")
         queue = self.declare(self.dead_lettering | {"x-source": topic})
@@ -94,6 +97,7 @@ class Redrive(DeadLetters):
         self.redrive()
         self.assertEqual(self.bodies(queue), "a")
 
+    @slow
     def test_caller_needs_rights_at_both_ends(self):
         self.kill("a")
         auth, path = (self.unique(), "a-long-password"), f"queues/%2F/{self.dead}/redrive"
