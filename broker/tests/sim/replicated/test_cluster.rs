@@ -9,6 +9,7 @@ use std::time::Duration;
 use async_channel::{Receiver, Sender};
 use broker_config::ids::NodeId;
 use broker_controller::recovery;
+use broker_node::start::error::StartError;
 use broker_node::start::simulated::{self, Broker};
 use futures_util::future::{LocalBoxFuture, join_all};
 use reactor::injected_bugs::InjectedBug;
@@ -106,9 +107,15 @@ impl TestCluster {
         let shards = self.shards;
         sim.start(machine, move || async move {
             let address = config.listeners[0].address;
-            let broker = Broker::start(config, address, shards).await.unwrap();
-            let _ = stopping.recv().await;
-            broker.stop().await;
+            match Broker::start(config, address, shards).await {
+                Ok(broker) => {
+                    let _ = stopping.recv().await;
+                    broker.stop().await;
+                }
+                // The disk can fill up during resharding, once the previous shard count is no longer an option.
+                Err(StartError::Storage(error)) if error.is_no_space() => {}
+                Err(error) => panic!("node {} failed to start: {error}", node + 1),
+            }
             end.close();
             std::future::pending::<()>().await;
         });
@@ -161,6 +168,9 @@ impl TestCluster {
 
     /// Starts a node, unless it is already running.
     pub(super) async fn start(&self, node: usize) {
+        if self.processes.borrow()[node].as_ref().is_some_and(|process| process.ended.is_closed()) {
+            self.kill(node).await;
+        }
         if self.processes.borrow()[node].is_none() {
             let cluster = self.clone();
             self.apply(move |sim, machines| cluster.spawn(sim, machines[node], node)).await;
