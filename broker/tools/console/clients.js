@@ -56,8 +56,8 @@ const addressLink = ({ address, vhost, connection }) =>
 const clientLink = ({ protocol, vhost, user, client_id: name }) =>
   resourceLink({ kind: protocol === "mqtt" && vhost && name ? "session" : "client", vhost, name, user });
 
-/** Returns the list of the connections of all protocols, at #/connections/PROTOCOL/VHOST. */
-export function connections(protocol = "", vhost = "") {
+/** Returns the list of the connections of all protocols, at #/connections/PROTOCOL/VHOST/TEXT. */
+export function connections(protocol = "", vhost = "", text = "") {
   const proxies = table("HTTP proxy users", [
     "user",
     "proxy_host",
@@ -66,8 +66,8 @@ export function connections(protocol = "", vhost = "") {
     { key: "traffic_bytes", bar: true },
   ]);
   proxies.hidden = true;
-  const protocols = selector("Protocol", protocol, (value) => route("connections", value), protocolName);
-  const vhosts = selector("Virtual host", vhost, (value) => route("connections", protocol, value));
+  const protocols = selector("Protocol", protocol, (value) => route("connections", value, "", text), protocolName);
+  const vhosts = selector("Virtual host", vhost, (value) => route("connections", protocol, value, text));
   const columns = [
     { key: "address", show: addressLink },
     PROTOCOL_COLUMN,
@@ -80,7 +80,8 @@ export function connections(protocol = "", vhost = "") {
     "idle_ms",
     { key: "traffic_bytes", bar: true },
   ];
-  const list = cappedTable("Client connections", columns, { tools: [protocols, vhosts], empty: "No connections." });
+  const title = text ? `Client connections that match ${text}` : "Client connections";
+  const list = cappedTable(title, columns, { text, tools: [protocols, vhosts], empty: "No connections." });
   const byTraffic = (a, b) => b.traffic_bytes - a.traffic_bytes;
   async function refresh(read) {
     const rows = await list.load(read, "connection list", option("--protocol", protocol), option("--vhost", vhost));

@@ -13,7 +13,12 @@ const ruler = document.createElement("canvas").getContext("2d");
 
 /** Returns whether an edge carries only the messages that failed or matched no binding. */
 const isFallback = ({ kind }) => ["dead-letter", "alternate"].includes(kind);
-const edgeLabel = (edge) => (isFallback(edge) ? edge.kind.replace("-", " ") : edge.label);
+
+function edgeLabel(edge) {
+  if (isFallback(edge)) return edge.kind.replace("-", " ");
+  // Every edge of a rule has its MQTT topic, which selects messages only where they leave the exchange.
+  return edge.kind === "rule" && !edge.from.startsWith("exchange:") ? "" : edge.label;
+}
 
 /** Returns a text element. A text that is wider than `width` loses its middle, because names often differ at the end. */
 function fittedText(text, font, width, attributes) {
@@ -38,17 +43,14 @@ function bundle(edges) {
   });
 }
 
-/** Draws an edge. Its label is omitted if it would cover one of the `labelPlaces`, to which it is otherwise added. */
+/** Returns the arrow of an edge, followed by its label if that has room. */
 function drawEdge({ label, title, style }, points, labelPlaces) {
   const curves = points.slice(1).map(([x, y], index) => {
     const [fromX, fromY] = points[index];
     const bend = x === fromX ? x + COLUMN_GAP / 2 : (fromX + x) / 2;
     return `C${bend},${fromY} ${bend},${y} ${x},${y}`;
   });
-  const [[fromX, fromY], [toX, toY]] = points.slice(-2);
-  const x = toX === fromX ? toX + COLUMN_GAP / 2 : (fromX + toX) / 2;
-  const isFree = (y) => labelPlaces.every((place) => place.x !== x || Math.abs(place.y - y) >= LABEL_HEIGHT);
-  const y = label ? [0.5, 0.75, 0.25].map((share) => fromY + share * (toY - fromY)).find(isFree) : undefined;
+  const [[fromX], [toX, toY]] = points.slice(-2);
   const back = toX > fromX ? -7 : 7;
   const line = svg(
     "g",
@@ -57,9 +59,22 @@ function drawEdge({ label, title, style }, points, labelPlaces) {
     svg("path", { d: `M${points[0]} ${curves.join(" ")}` }),
     svg("polygon", { points: `${toX},${toY} ${toX + back},${toY - 4} ${toX + back},${toY + 4}` }),
   );
-  if (y === undefined) return [line];
-  labelPlaces.push({ x, y });
-  return [line, fittedText(label, SMALL_FONT, COLUMN_GAP - 10, { class: `edge-label ${style}`, x, y: y - 6 })];
+  return [line, label ? drawLabel(label, style, points, labelPlaces) : null].filter(Boolean);
+}
+
+/** Draws the label of an edge and adds it to `places`. Returns null if it would cover another label. */
+function drawLabel(label, style, points, places) {
+  // An edge that passes through a layer has the most room there.
+  const [[fromX, fromY], [toX, toY]] = points.length > 2 ? points.slice(1) : points;
+  const x = toX === fromX ? toX + COLUMN_GAP / 2 : (fromX + toX) / 2;
+  // A label sits above a level edge, and across a sloping one.
+  const offset = Math.abs(toY - fromY) < LABEL_HEIGHT ? -5 : 4;
+  const isFree = (y) => places.every((place) => place.x !== x || Math.abs(place.y - y) >= LABEL_HEIGHT);
+  const y = [0.5, 0.75, 0.25].map((share) => fromY + share * (toY - fromY) + offset).find(isFree);
+  if (y === undefined) return null;
+  places.push({ x, y });
+  const width = Math.max(COLUMN_GAP, Math.abs(toX - fromX)) - 10;
+  return fittedText(label, SMALL_FONT, width, { class: `edge-label ${style}`, x, y });
 }
 
 function drawNode(node, { x, y }, isFocus) {

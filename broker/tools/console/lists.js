@@ -27,15 +27,16 @@ export function selector(label, selected, routeOf, format = (value) => value) {
 
 /**
  * Returns a table for a command that takes a text and `--count`. `load(read, verb, ...options)` returns its rows.
- * Once there have been too many to load, the table's filter is passed to the command.
+ * Once there have been too many to load, the table's filter is passed to the command. A given `text` always is.
  */
-export function cappedTable(title, columns, { tools = [], ...rest }) {
+export function cappedTable(title, columns, { tools = [], text, ...rest }) {
   let isLarge = false;
   const note = h("small", { hidden: true }, `Only ${count(ROWS_MAX)} rows are listed and sorted. Filter to find others.`);
   const onfilter = () => isLarge && dispatchEvent(new Event("changed"));
   const node = table(title, columns, { ...rest, tools: [...tools, note], onfilter });
   node.load = async (read, verb, ...options) => {
-    const [rows] = await read(command(verb, isLarge ? [node.query().text] : [], ...options, "--count", ROWS_MAX + 1));
+    const wanted = text || (isLarge && node.query().text);
+    const [rows] = await read(command(verb, wanted ? [wanted] : [], ...options, "--count", ROWS_MAX + 1));
     note.hidden = rows.length <= ROWS_MAX;
     isLarge ||= !note.hidden;
     return rows.slice(0, ROWS_MAX);

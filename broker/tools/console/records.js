@@ -113,8 +113,8 @@ export function showRecord(record, format, details = "") {
           h("pre", {}, text),
         );
       }),
-      ...(isDecoded ? amqpProperties(record.amqp) : []),
     );
+    if (isDecoded) parts.children[1].after(...amqpProperties(record.amqp));
   };
   dialog(
     `Record at offset ${record.offset} in partition ${record.partition}`,

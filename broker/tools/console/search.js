@@ -58,7 +58,9 @@ async function find(text, signal) {
   ];
   const isExact = ({ name }) => name.toLowerCase() === lowerCase;
   results.sort((a, b) => isExact(b) - isExact(a));
-  const hint = found.length > RESULTS_MAX ? "More names match. Keep typing." : results.length ? "" : "No matches.";
+  const hint = found.length > RESULTS_MAX ? "More names match. Keep typing." : results.length ? "" : "No resource has such a name.";
+  // Connections can be too numerous to search at every keystroke.
+  results.push({ name: `Connections that match ${text}`, label: "Search", href: route("connections", "", "", text) });
   inFlight = null;
   show(results, stderr || hint);
   if (opensFirst) list.firstChild?.click();

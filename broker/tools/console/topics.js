@@ -141,6 +141,7 @@ function topic(name, requestedTab, tabState) {
     h("a", { href: route("topics", name, segment(tab)), "aria-current": tab === chosen && "page" }, tab),
   );
   const hiddenRecordLinks = links.filter((node) => ["Timers", "Half messages"].includes(node.textContent));
+  for (const node of hiddenRecordLinks) node.hidden = !node.ariaCurrent;
   const [summary, tab, writeTools] = [tiles(), tabs[chosen](name), recordTools(name)];
   const usageLink = h("a", { href: usageRoute(name), hidden: true });
   async function refresh(read) {
@@ -160,7 +161,11 @@ function topic(name, requestedTab, tabState) {
           In: rate("in_byte_rate"),
           Out: rate("out_byte_rate"),
         };
-    for (const node of [...writeTools, ...hiddenRecordLinks]) node.hidden = Boolean(topic.view_of);
+    for (const node of writeTools) node.hidden = Boolean(topic.view_of);
+    // The features are unknown without the right to describe the settings. Records stay pending after
+    // delay.enable=false, so any value of that setting counts.
+    const mayDelay = !topic.features || topic.settings.some((row) => row.setting === "delay.enable");
+    for (const node of hiddenRecordLinks) node.hidden = Boolean(topic.view_of) || !(mayDelay || node.ariaCurrent);
     const users = (key, noun) => `${count(topic[key].length)} ${noun}${topic[key].length === 1 ? "" : "s"}`;
     usageLink.hidden = false;
     usageLink.textContent = `${users("writers", "writer")}, ${users("readers", "reader")}`;
@@ -168,7 +173,7 @@ function topic(name, requestedTab, tabState) {
       ...contents,
       ...(topic.amqp_queue != null && { "AMQP queue": h("small", {}, queueLink(topic, topic.amqp_queue)) }),
       Partitions: count(topic.partitions.length),
-      "Replication factor": count(topic.partitions[0].replicas.length),
+      Replicas: count(topic.partitions[0].replicas.length),
     });
     await tab.refresh(read, topic);
   }

@@ -521,10 +521,11 @@ class Console(ConsoleTestCase):
         cli_json_lines(node, "topic create paid --view-of cancel --filter paid")
         self.navigate("topics/plain/timers")
         self.assert_shows("topic plain does not have delay.enable=true")
-        self.navigate("topics/paid/query")
-        expect(self.page.get_by_label("Topic tabs").get_by_role("link")).to_have_text(
-            ["Records", "Query", "Readers and writers", "Partitions", "Settings"]
-        )
+        for topic, optional in (("paid", []), ("plain", []), ("cancel", ["Timers", "Half messages"])):
+            self.navigate(f"topics/{topic}/query")
+            expect(self.page.get_by_label("Topic tabs").get_by_role("link")).to_have_text(
+                ["Records", "Query", "Readers and writers", *optional, "Partitions", "Settings"]
+            )
 
     def browse_records(self, node):
         rows = self.page.locator("tbody tr")

@@ -24,6 +24,7 @@ LAY_OUT_JS = """async ([ids, edges]) => {
 class UnusedBroker(ConsoleTestCase):
     def setUp(self):
         self.node = self.start_node({"console.listener.name": "PLAINTEXT"})
+        self.node.cli("topic", "delete", "--yes", *(row["topic"] for row in cli_json(self.node, "topic list")))
         self.open_console(self.node)
         self.assert_shows("Brokers running")
 
@@ -173,18 +174,21 @@ class Shop(MessagingConsoleTestCase):
             self.page.keyboard.press("Control+k")
             self.page.keyboard.type(text + "\n")
             expect(self.page.locator("h1")).to_have_text(title)
-        self.navigate("flow")
         box = self.page.get_by_label("Search all resources")
         box.fill("absent")
-        self.assert_shows("No matches.")
+        self.assert_shows("No resource has such a name.")
+        box.fill("wall")
+        self.page.get_by_role("option", name="Connections that match wall").click()
+        expect(self.rows("Client connections that match wall")).to_contain_text("wall-panel")
+        self.navigate("flow")
         box.fill("orders")
-        expect(self.page.get_by_role("option")).to_have_text(["ordersTopic", "dlq.ordersTopic", "paid-ordersView"])
+        expect(self.page.get_by_role("option")).to_contain_text(["ordersTopic", "dlq.ordersTopic", "paid-ordersView"])
         self.check_accessibility("search")
-        box.press("ArrowUp")
-        box.press("Enter")
+        for key in ("ArrowUp", "ArrowUp", "Enter"):
+            box.press(key)
         expect(self.page.locator("h1")).to_have_text("paid-orders")
         box.fill("even")
-        self.page.get_by_role("option", name="events").click()
+        self.page.get_by_role("option", name="events Exchange").click()
 
         self.follow("Test route")
         names = self.rows("Destinations").get_by_role("link")
@@ -227,6 +231,22 @@ class Shop(MessagingConsoleTestCase):
         self.run_action("Redrive", "Done. Redrove 2 records.")
         self.assert_tile("Ready", "0")
         self.assertEqual([channel.basic_get("invoices")[2] for _ in range(4)], [b"bill 1", b"bill 0", b"bill 2", None])
+
+    def test_filter_finds_queues_beyond_the_limit_on_rows(self):
+        def lower_the_limit(route):
+            response = route.fetch()
+            route.fulfill(response=response, body=response.text().replace("ROWS_MAX = 10_000", "ROWS_MAX = 10"))
+
+        channel = self.channel()
+        for number in range(9):
+            channel.queue_declare(f"worker-{number}", exclusive=True)
+        self.page.route("**/lists.js", lower_the_limit)
+        self.navigate("queues")
+        self.page.reload()
+        expect(self.page.get_by_text("Only 10 rows are listed")).to_be_visible()
+        expect(self.rows("All queues").filter(has_text="worker-8")).to_have_count(0)
+        self.page.get_by_label("Filter All queues").fill("worker-8")
+        expect(self.rows("All queues")).to_contain_text("worker-8")
 
     def test_deleting_a_topic_names_its_dependents_and_needs_consent(self):
         self.navigate("topics/readings")
@@ -277,4 +297,4 @@ class SecuredCluster(ConsoleTestCase):
             expect(self.page.locator("main > .error")).to_be_empty()
         expect(self.page.locator(".flow .node")).to_contain_text("order-notes")
         self.page.get_by_label("Search all resources").fill("order")
-        expect(self.page.get_by_role("option")).to_have_text(["order-notesTopic"])
+        expect(self.page.get_by_role("option")).to_have_text(["order-notesTopic", "Connections that match orderSearch"])
