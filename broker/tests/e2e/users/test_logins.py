@@ -1,8 +1,20 @@
 """The Kafka connections of disabled and deleted users. No authorizer is set, so only closing a connection stops it."""
 
 from testkit.certificates import certificate
+from testkit.ports import free_port
 from testkit.sasl_client import RawClient
-from testkit.security import CA, PASSWORD_FILE, BrokerTestCase, eventually, token
+from testkit.security import (
+    CA,
+    NODE_PORTS,
+    PASSWORD_FILE,
+    SECRET,
+    BrokerTestCase,
+    Node,
+    eventually,
+    run_cli,
+    token,
+    write_file,
+)
 
 AUTH_OK = (0, "")
 DISABLED = (58, "Authentication failed: the user is disabled")
@@ -54,3 +66,22 @@ class Logins(BrokerTestCase):
         self.assertIn("stays disabled", node.cli("user", "delete", "ann"))
         self.assertEqual(RawClient(node).bearer(token()), DISABLED)
         self.assertIn("user enable", node.cli("user", "create", "ann", "--password-file", PASSWORD_FILE))
+
+
+class Peers(BrokerTestCase):
+    def test_disabling_anonymous_does_not_lock_out_other_nodes(self):
+        ports = [free_port(NODE_PORTS) for _ in range(3)]
+        settings = {"cluster": ",".join(f"127.0.0.1:{port}" for port in ports), "cores": 1}
+        settings["cluster.secret.file"] = write_file("secret", SECRET * 2)
+        nodes = [Node(settings, port) for port in ports]
+        is_ready = lambda: all(run_cli("health", "--ready", "-a", node.admin_address)[0] == 0 for node in nodes)
+        for node in nodes:
+            self.addCleanup(node.destroy)
+            node.broker.spawn()
+        eventually(is_ready)
+        login = ["--sasl-mechanism", "PLAIN", "--sasl-user", "pat", "--sasl-password-file", PASSWORD_FILE]
+        self.assertEqual(run_cli("user", "disable", "ANONYMOUS", "-s", nodes[0].address("SASL_PLAINTEXT"), *login)[0], 0)
+        nodes[2].broker.kill()
+        nodes[2].broker.spawn()
+        eventually(is_ready)
+        self.assertFalse(any(RawClient(node, "PLAINTEXT").is_served() for node in nodes))
