@@ -294,5 +294,5 @@ OPERATIONS = {
     "List nodes": (lambda d, n: d.call("GET", "nodes"), "describe cluster"),
     "Set policies": (lambda d, n: d.set_policy(n.N),),
     "Change users and virtual hosts": (lambda d, n: d.call("PUT", f"vhosts/{n.N}"), "alter cluster"),
-    "Publish with the user_id of another user": (lambda d, n: d.publish("", n.N, user_id="other"),),
+    "Publish to queue Q with another user_id": (lambda d, n: d.publish("", n.Q, user_id="other"),),
 }

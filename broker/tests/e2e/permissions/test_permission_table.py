@@ -161,7 +161,7 @@ class PermissionTable(BrokerTest):
 
     def assert_audited(self, missing, names):
         """Waits for a refusal that names the missing permission, or the object that the user has asked for."""
-        asked = [names.Q, names.R, names.N, names.M] if missing.name.startswith("amq.") else []
+        asked = [names.Q, names.R, names.M] if missing.name.startswith("amq.") else []
         subjects = "|".join(map(re.escape, [missing.name or missing.kind or missing.right, *asked]))
         line = re.compile(f'audit: refused user="{self.user}".* missing=".*({subjects})')
         self.eventually(lambda: line.search(self.node.log_text()), line.pattern, timeout=5)
