@@ -25,7 +25,7 @@ use wire::kafka::{Str, Uuid};
 use crate::auth::{Client, SERVER_NAMED, User};
 use crate::limits::{CHANGE_RETRY_DELAY, DECLARE_ATTEMPTS_MAX};
 use crate::temporary::reply;
-use crate::{Messaging, Topology, changes, host, temporary};
+use crate::{Messaging, Topology, changes, host, successors, temporary};
 
 type Result<T = ()> = std::result::Result<T, Exception>;
 
@@ -53,6 +53,7 @@ pub async fn declare_exchange(
         if let Some(current) = find() {
             client.authorize(messaging, VhostAction::RedeclareExchange(&name))?;
             declaration.check_equivalent(vhost, &current)?;
+            successors::add_for_exchange(messaging, client, &current).await;
             changes::barrier(messaging).await;
             return Ok(());
         }
@@ -118,6 +119,7 @@ pub async fn declare_queue(
         client.authorize(messaging, action)?;
         if let Some(current) = find_optional_queue(messaging, client, name)? {
             check_redeclaration(messaging, &declaration, &current)?;
+            successors::add_for_queue(messaging, client, &current).await;
             changes::barrier(messaging).await;
             match report_use(messaging, &current, request.no_wait).await {
                 // The queue was deleted meanwhile.

@@ -13,7 +13,7 @@ use super::routing::{Found, Router};
 use super::sender::{Destinations, Routes, Sender};
 use crate::{Message, Messaging, mqtt};
 
-/// A durable queue or a rule to Kafka. Its layout is part of the data format.
+/// A durable queue, a rule to Kafka, or a temporary queue behind a paused forward. The layout is part of the data format.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CopyTarget {
     /// The ID of the queue.
@@ -62,6 +62,7 @@ pub async fn send(
     let owner = messaging.context.shard.ledger.namespace_owner(vhost);
     let mut sender = Sender::new(messaging, &owner, Origin::Client, Rc::new(NoSink));
     sender.is_mqtt = true;
+    sender.confirms.ignores_temporary_queues.set(true);
     sender.confirms.stamp.set(stamp);
     sender.ready().await;
     let routes = {

@@ -47,6 +47,7 @@ use reactor::Instant;
 use tracing::warn;
 use wire::amqp::properties::Properties;
 use wire::amqp::{Exception, ReplyCode};
+use wire::kafka::Uuid;
 
 pub use self::confirms::ConfirmSink;
 use self::confirms::Origin;
@@ -322,21 +323,15 @@ impl Publisher {
             }
             router.route(exchange)
         };
+        let mut behind_pause: BTreeSet<Uuid> = BTreeSet::new();
         if found.paused.is_some() {
             if !self.routes_through_pauses {
                 let reason = format!("a binding or an alternate exchange behind {} is paused", describe());
                 return Err(ReplyCode::PreconditionFailed.because(reason));
             }
             let all = Router::new(topology, vhost, message).without_pauses().route(exchange);
-            for (id, queue) in all.queues {
-                if queue.topic().is_some() {
-                    found.queues.insert(id, queue);
-                } else if !found.queues.contains_key(&id) {
-                    // A will has only one attempt at a temporary queue.
-                    let missed = discards::Resource::queue(&queue.vhost, &queue.name);
-                    messaging.context.shard.discards.count(Reason::ForwardRefused, missed, 1);
-                }
-            }
+            behind_pause.extend(all.queues.keys().filter(|id| !found.queues.contains_key(*id)));
+            found.queues = all.queues;
         }
         found.reaches_mqtt &= !self.sender.is_mqtt;
         self.authorize_destinations(&name, &found)?;
@@ -359,6 +354,9 @@ impl Publisher {
         self.record_topics(&found);
         let counters = Some(messaging.stats.exchange(&client.vhost, &exchange.name));
         let destinations = Destinations::new(&self.sender, topology, vhost, &found, message);
-        Ok((Destinations { is_routable, counters, ..destinations }.into(), found.depends_on_headers))
+        Ok((
+            Destinations { is_routable, counters, behind_pause, ..destinations }.into(),
+            found.depends_on_headers,
+        ))
     }
 }

@@ -50,6 +50,8 @@ pub(super) struct Destinations {
     pub(super) append_bytes_max: usize,
     pub(super) is_routable: bool,
     pub(super) counters: Option<Rc<ExchangeCounters>>,
+    /// The queues that a will reaches only through a paused forward.
+    pub(super) behind_pause: BTreeSet<Uuid>,
 }
 
 /// The way in which the outbox for a message is chosen.
@@ -119,11 +121,14 @@ impl Routes {
     }
 
     /// Returns the routes to temporary queues, and the IDs of the other queues with the partitions of a message's key.
+    /// A temporary queue behind a paused forward is among the latter.
     pub(super) fn split_durable(&self, message: &Message) -> (Self, Vec<(Uuid, u32)>) {
         let Some(mut rest) = self.0.as_deref().cloned() else { return (Self(None), Vec::new()) };
         let mut durable = Vec::new();
         for (queue, placement) in std::mem::take(&mut rest.queues) {
-            if matches!(queue.storage, QueueStorage::Temporary { .. }) {
+            if matches!(queue.storage, QueueStorage::Temporary { .. })
+                && !rest.behind_pause.contains(&queue.id)
+            {
                 rest.queues.push((queue, placement));
             } else if let Placement::Partitioned { partitions, .. } = placement {
                 let partition =
@@ -224,6 +229,7 @@ impl Destinations {
             properties_with_bcc,
             append_bytes_max: messaging.context.shard.store.append_bytes_max(),
             counters: None,
+            behind_pause: BTreeSet::new(),
         }
     }
 }

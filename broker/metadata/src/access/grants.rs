@@ -22,6 +22,11 @@ impl MetadataImage {
             || self.messaging.user(user).is_some_and(|user| user.password_hash.is_some())
     }
 
+    /// Returns whether the owner of a forward has lost the password that it had.
+    pub fn is_deleted(&self, owner: &Authority) -> bool {
+        owner.has_password && !self.has_password(&owner.user)
+    }
+
     /// Returns the grants of `user`, or of all users in name order, each with its user.
     pub fn grants<'a>(
         &'a self,
@@ -61,7 +66,7 @@ impl MetadataImage {
             }
             AccessRecord::Owner { forward, owner } => {
                 self.messaging.owners.insert(forward, owner);
-                // Clients declare queues and bindings all the time, and no Kafka permission depends on their owners.
+                // Clients declare queues and bindings all the time, and a permitted new owner revokes nothing.
                 if !matches!(forward, ForwardId::View(_) | ForwardId::Group(_)) {
                     return Ok(());
                 }
@@ -71,11 +76,16 @@ impl MetadataImage {
         Ok(())
     }
 
-    /// Applies the effect that a change to the AMQP definitions has on grants and passwords.
+    /// Applies the effect that a change to the AMQP definitions has on grants and cached decisions.
     pub(crate) fn update_access(&mut self, record: &MessagingRecord) {
         match record {
             MessagingRecord::RemoveNamespace { name } => self.grants.remove_vhost(name),
-            MessagingRecord::User { .. } | MessagingRecord::RemoveUser { .. } => {}
+            MessagingRecord::User { .. }
+            | MessagingRecord::RemoveUser { .. }
+            | MessagingRecord::Permissions { .. }
+            | MessagingRecord::RemovePermissions { .. }
+            | MessagingRecord::TopicPermissions { .. }
+            | MessagingRecord::RemoveTopicPermissions { .. } => {}
             _ => return,
         }
         self.renew_access();

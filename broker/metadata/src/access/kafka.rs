@@ -3,12 +3,13 @@
 //! The result for an existing topic is cached per [`AclGeneration`](crate::acls::AclGeneration), so a change to
 //! anything that it depends on must renew the generation.
 
-use super::action::{Action, Actor};
+use super::action::{Action, Actor, Role, VhostAction};
 use super::evaluator::Evaluator;
+use super::mqtt::filter_of_key;
 use super::reason::{Allowed, Refused, Verdict};
 use crate::image::MetadataImage;
 use crate::records::access::{ForwardId, Object, Rights};
-use crate::records::acl::{Access, Resource};
+use crate::records::acl::{Access, CLUSTER, Resource};
 use crate::session::Session;
 use crate::topic_name::PARKING_SUFFIX;
 use crate::users::grants::Kind;
@@ -53,8 +54,35 @@ impl<'a> Evaluator<'a> {
             if self.is_unified && (access == Access::Read || self.may_be_denied()) {
                 self.check_view(access, name)?;
             }
+            if access == Access::Read {
+                self.check_own_bindings(name)?;
+            }
         }
         Ok(allowed)
+    }
+
+    /// If `topic` stores a queue, checks that the actor may still read the MQTT topics that it has bound to the queue.
+    /// Such a binding keeps filling the topic after its owner has lost them.
+    fn check_own_bindings(&self, topic: &str) -> Result<(), Refused<'a>> {
+        let image = self.image;
+        let queue = image.topic(topic).and_then(|topic| image.messaging().owner_of_topic(&topic.id));
+        let Some(queue) = queue else { return Ok(()) };
+        for (forward, owner) in image.messaging.owners.bindings_to(queue) {
+            if let ForwardId::Binding(binding) = forward
+                && owner.user == self.user
+            {
+                let is_superuser = self.actor.is_superuser
+                    || image.allows(self.actor, Action::Manage(Role::Administrator))
+                    || (owner.acts_as_operator
+                        && self.kafka(Access::Alter, Resource::Cluster, CLUSTER).is_ok());
+                let filter = filter_of_key(&binding.routing_key);
+                let reading = Action::InVhost(&binding.vhost, VhostAction::MqttReadAll(&filter));
+                if !image.allows(Actor { is_superuser, ..self.actor }, reading) {
+                    return Err(Refused::RevokedBinding(&binding.routing_key));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Applies the ACLs and the grant that match one name.
@@ -94,9 +122,8 @@ impl<'a> Evaluator<'a> {
         if access == Access::Read
             && let Some(owner) = image.forward_owner(&ForwardId::View(name.to_owned()))
         {
-            let is_deleted = owner.has_password && !image.has_password(&owner.user);
             // The source is never a view, so this does not recurse further.
-            if is_deleted
+            if image.is_deleted(owner)
                 || !image.allows(Actor::of(&owner.session()), Action::Kafka(access, Resource::Topic, source))
             {
                 return Err(Refused::PausedView(&owner.user));

@@ -35,6 +35,8 @@ pub(super) enum Refused<'a> {
     NoAcl(Access, &'a str),
     /// Holds the owner of the view.
     PausedView(&'a str),
+    /// Holds the key of the binding.
+    RevokedBinding(&'a str),
     NoVhost,
     NoPermissions,
     Pattern(Permission, &'a str),
@@ -74,6 +76,10 @@ impl fmt::Display for Refused<'_> {
             Self::PausedView(owner) => {
                 write!(f, "the view is paused, because its owner '{owner}' may not read its source")
             }
+            Self::RevokedBinding(key) => write!(
+                f,
+                "the user's binding '{key}' fills the topic from MQTT topics that the user may no longer read"
+            ),
             Self::NoVhost => f.write_str("the vhost does not exist"),
             Self::NoPermissions => {
                 f.write_str("no grant allows it, and the user has no AMQP permissions in the vhost")

@@ -5,6 +5,8 @@ use std::borrow::Cow;
 use rpds::RedBlackTreeMapSync;
 
 use super::bindings::Binding;
+use super::queue::QueueDefinition;
+use super::topic_permissions::MQTT_EXCHANGE;
 use crate::records::access::{AccessRecord, Authority, ForwardId};
 use crate::records::messaging::BindingRecord;
 
@@ -19,6 +21,25 @@ pub(crate) struct Owners {
 impl Owners {
     pub(crate) fn get(&self, forward: &ForwardId) -> Option<&Authority> {
         self.by_forward.get(&*canonical(forward))
+    }
+
+    /// Returns the owned bindings from `amq.topic` to a queue.
+    pub(crate) fn bindings_to<'a>(
+        &'a self,
+        queue: &'a QueueDefinition,
+    ) -> impl Iterator<Item = (&'a ForwardId, &'a Authority)> {
+        let first = ForwardId::Binding(Box::new(BindingRecord {
+            vhost: queue.vhost.to_string(),
+            source: MQTT_EXCHANGE.to_owned(),
+            destination: queue.name.to_string(),
+            is_to_queue: true,
+            routing_key: String::new(),
+            arguments: Vec::new(),
+        }));
+        self.by_forward.range(first..).take_while(move |(forward, _)| {
+            matches!(forward, ForwardId::Binding(it)
+                if it.vhost == queue.vhost.as_str() && it.destination == queue.name.as_str())
+        })
     }
 
     pub(crate) fn insert(&mut self, forward: &ForwardId, owner: &Authority) {

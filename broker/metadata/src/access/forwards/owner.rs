@@ -55,7 +55,7 @@ impl<'a> Owner<'a> {
         authority: &Authority,
     ) -> Result<Self, Denial> {
         let name = authority.user.as_str();
-        if authority.has_password && !image.has_password(name) {
+        if image.is_deleted(authority) {
             return Err(Denial {
                 missing: Action::Login.to_string(),
                 rule: format!("user '{name}' is deleted"),

@@ -24,6 +24,9 @@ use super::{Call, not_found, page, reference};
 /// The number of forwards that one transfer changes, and the number of pauses that one shard reports.
 const BATCH_FORWARDS_MAX: usize = 250;
 
+/// The number of forwards that a note names.
+const NOTE_FORWARDS_MAX: usize = 10;
+
 pub(super) async fn serve(call: Call) -> Reply {
     match call.request.action.as_str() {
         "list" => Ok(list(&call).await),
@@ -48,6 +51,27 @@ pub(super) fn row(messaging: &Messaging, id: &ForwardId) -> Value {
         &Forward { id: id.clone(), owner: image.forward_owner(id), state, temporary_ends: None },
         None,
     )
+}
+
+/// Names the forwards of the temporary queues that a user has declared, which the controller does not know.
+pub(super) async fn temporary_note(call: &Call, user: &str) -> Option<String> {
+    let (topology, sees_all) = (call.messaging.topology(), call.has(Access::Describe));
+    let (mut ids, mut count) = (Vec::new(), 0);
+    forwards::visit_all(&topology, &mut |forward| {
+        if forward.temporary_ends.is_some()
+            && forward.owner.is_some_and(|owner| owner.user == user)
+            && (sees_all || is_own(call, &topology.image, &forward))
+        {
+            count += 1;
+            ids.extend((count <= NOTE_FORWARDS_MAX).then(|| forward.id.to_string()));
+        }
+    })
+    .await;
+    ids.extend((count > NOTE_FORWARDS_MAX).then(|| format!("and {} more", count - NOTE_FORWARDS_MAX)));
+    (count > 0).then(|| {
+        let ids = ids.join(", ");
+        format!("these forwards of temporary queues depend on the access of {user}, and cannot be transferred: {ids}")
+    })
 }
 
 /// Lists the forwards in the order of their IDs. The arguments `owner`, `state` and `vhost` are optional filters.

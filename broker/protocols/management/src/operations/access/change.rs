@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::decisions::{Examined, parse_object};
 use super::describe::{forward_rows, open_kafka_note};
-use crate::operations::Call;
+use crate::operations::{Call, forwards};
 
 /// Takes `{change, user, rights, objects, transfer_to, force, dry_run}`, and returns
 /// `{changed, is_caller, paused, paused_count, transferred, transferred_count, still_allowed_by, notes}`.
@@ -27,6 +27,11 @@ pub(super) async fn serve(call: &Call) -> Reply {
         |owner| Authority::of(&context.shard.image(), &context.config, &request.session, Some(owner));
     let (force, dry_run) = (body["force"] == true, body["dry_run"] == true);
     let transfer_to = body["transfer_to"].as_str().map(authority);
+    // The change can close the connections of the user, which removes most of its temporary queues.
+    let temporary_note = match change {
+        AccessChange::Grant(..) | AccessChange::Enable(_) => None,
+        _ => forwards::temporary_note(call, name).await,
+    };
     let impact =
         request.propose(ChangeAccess { change: change.clone(), transfer_to, force, dry_run }).await?;
 
@@ -44,6 +49,7 @@ pub(super) async fn serve(call: &Call) -> Reply {
         AccessChange::Delete(_) => notes = deletion_notes(&user),
         _ => {}
     }
+    notes.extend(temporary_note);
     let (paused, transferred) =
         (forward_rows(call, &impact.paused).await, forward_rows(call, &impact.transferred).await);
     Ok(json!({
