@@ -61,6 +61,12 @@ class Commands(UserTest):
         finally:
             consumer.close()
 
+    def test_produce_without_any_write_right_names_that_right(self):
+        user, topic = self.create_user(), self.create_topic()
+        self.cli(f"user grant {user} read --topic {topic}")
+        with self.assertRaisesRegex(AssertionError, "may not write to any topic"):
+            self.cli(f"produce {topic}", user, stdin="first")
+
     def test_read_grant_names_the_missing_group_and_works_with_it(self):
         user, topic, other = self.create_user(), self.create_topic(), self.create_topic()
         self.assertEqual(self.json(f"user grant {user} write --topic {topic}")["notes"], [])

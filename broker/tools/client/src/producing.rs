@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use wire::kafka::ErrorCode;
 use wire::kafka::batch_builder;
 use wire::kafka::init_producer_id::InitProducerIdRequest;
 use wire::kafka::reserved_headers::{HALF_COMMIT, HALF_ROLLBACK, TIMER_CANCEL};
@@ -36,7 +37,10 @@ impl Idempotence {
         loop {
             let response = cluster.bootstrap().call(&InitProducerIdRequest::default())?;
             let code = response.error_code;
-            match CliError::check(|| "cannot obtain a producer ID".to_owned(), code, None) {
+            // Write on any topic suffices (KIP-679), so the name of this error points to the wrong permission.
+            let reason = (code == ErrorCode::ClusterAuthorizationFailed.code())
+                .then_some("authorization failed, because the user may not write to any topic");
+            match CliError::check(|| "cannot obtain a producer ID".to_owned(), code, reason) {
                 Ok(()) => {
                     retry.reset();
                     return Ok(Some(Self::new(response.producer_id, response.producer_epoch)));

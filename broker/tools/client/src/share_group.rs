@@ -54,7 +54,7 @@ impl ShareGroup {
         let advice = if consumer_group::committed_offsets(cluster, id)?.is_some() {
             format!("{id} is a consumer group, see `corelane group describe {id}`")
         } else {
-            "see `corelane queue list`, or `corelane amqp queue list` for AMQP queues".to_owned()
+            "if `corelane queue list` shows it as an AMQP queue, use `corelane amqp queue` instead".to_owned()
         };
         Err(CliError::NotFound(format!("share group {id} does not exist; {advice}")))
     }

@@ -150,7 +150,7 @@ fn connection(connection: &ConnectionReport) -> Value {
         "channel_max": channel_max, "frame_max": frame_max, "timeout": heartbeat,
         "channels": connection.channels.len(), "client_properties": properties,
     });
-    if let Some(name) = properties["connection_name"].as_str() {
+    if let Some(name) = properties["connection_name"].as_str().or_else(|| properties["client_id"].as_str()) {
         item["user_provided_name"] = name.into();
     }
     extend(&mut item, identity(connection));

@@ -170,8 +170,8 @@ fn permission(connection: &mut Connection, vhost: Option<&str>, command: &Permis
             let target = target_of(user);
             api.put("set", &target, &json!({ "write": write, "read": read }))?;
             output::print_message(&format!(
-                "set {target}; they only narrow the vhost permissions on amq.topic, whereas `corelane user grant \
-                 --mqtt-topic` needs none"
+                "set {target}; they only restrict a user who has permissions on amq.topic, so use `corelane user \
+                 grant --mqtt-topic` to give access"
             ))
         }
         PermissionCommand::Delete { user, yes } => {
@@ -179,8 +179,7 @@ fn permission(connection: &mut Connection, vhost: Option<&str>, command: &Permis
             output::confirm(*yes, &format!("Delete {target}? This can allow more topics."))?;
             api.delete("delete", &target)?;
             output::print_message(&format!(
-                "deleted {target}; a user without topic permissions, its own or those of '*', may use all topics if \
-                 its vhost permissions cover amq.topic"
+                "deleted {target}; this can widen access to all topics, so check `corelane user describe`"
             ))
         }
     }

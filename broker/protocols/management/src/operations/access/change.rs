@@ -92,7 +92,7 @@ async fn grant_notes(call: &Call, user: &Examined<'_>, grants: &[(Object, Rights
         };
         if !exists && !user.verdicts(object, "create").iter().any(|verdict| verdict.explanation.is_allowed) {
             notes.push(format!(
-                "{object} does not exist yet; create it, or also grant manage so that {} can",
+                "{object} does not exist yet; create it, or grant manage so that {} may create it",
                 user.name
             ));
         }

@@ -61,22 +61,25 @@ pub(crate) fn check_deletion(
     topics: &[String],
     force: bool,
 ) -> Result<(), CliError> {
-    let ((groups, _), mut obstacles) = (groups::usage(), Vec::new());
+    let ((groups, _), mut effects, mut needs_force) = (groups::usage(), Vec::new(), false);
     for topic in topics {
         let mut dependents = take_items(&mut call(connection, "inventory/dependents", topic)?);
         dependents.extend(groups.iter().filter_map(|group| as_dependent(group, topic)));
         dependents.retain(|it| it["kind"] != "view" || !topics.iter().any(|name| it["name"] == *name));
         for dependent in &dependents {
-            let line = format!("{topic}: {} {}", phrase(dependent), text(dependent, "effect"));
-            if dependent["needs_force"] == true && !force { obstacles.push(line) } else { note(&line) }
+            effects.push(format!("{topic}: {} {}", phrase(dependent), text(dependent, "effect")));
+            needs_force |= dependent["needs_force"] == true;
         }
     }
-    if obstacles.is_empty() {
+    if force || !needs_force {
+        for effect in &effects {
+            note(effect);
+        }
         return Ok(());
     }
     Err(CliError::Failed(format!(
         "nothing was deleted, because queues would be affected; pass --force to accept these effects:\n  {}",
-        obstacles.join("\n  ")
+        effects.join("\n  ")
     )))
 }
 

@@ -135,6 +135,7 @@ pub(super) fn can(connection: &mut Connection, args: &CanArgs) -> Result {
     let line = |row: &Value| {
         let [protocol, operation, rule] =
             ["protocol", "operation", "rule"].map(|key| sanitize(row[key].as_str().unwrap_or_default()));
+        let operation = if operation == "login" { "log in" } else { &*operation };
         format!(
             "{protocol}: {} to {operation} ({rule})\n",
             if row["allowed"] == true { "allowed" } else { "not allowed" }
