@@ -5,7 +5,7 @@ export const COLUMN_GAP = 88;
 const COLUMN_WIDTH = NODE_WIDTH + COLUMN_GAP;
 const [ROW_GAP, COMPONENT_GAP] = [12, 24];
 /** The room for an edge that passes through a layer. */
-const LANE_HEIGHT = 6;
+const LANE_HEIGHT = 18;
 /** The width that unconnected nodes fill, if the graph is narrower. */
 const GRID_WIDTH_MIN = 4 * COLUMN_WIDTH - COLUMN_GAP;
 const SWEEPS = 4;

@@ -150,7 +150,8 @@ class BrokerTestCase(unittest.TestCase):
 
     def spawn_cluster(self, settings, last_node_settings):
         """Spawns a three-node cluster without waiting for it to become ready."""
-        ports = [free_port(NODE_PORTS) for _ in range(3)]
+        # Node IDs follow the order of the addresses.
+        ports = sorted(free_port(NODE_PORTS) for _ in range(3))
         shared = {
             "cluster": ",".join(f"127.0.0.1:{port + 4}" for port in ports),
             "cluster.secret.file": write_file("secret", SECRET * 2),
