@@ -17,6 +17,7 @@ use broker_metadata::messaging::declaration::{ExchangeDeclaration, QueueDeclarat
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage, QueueType};
 use broker_metadata::messaging::vhost::Permission;
 use broker_metadata::version::UNIFIED_ACCESS;
+use broker_metadata::view::Access;
 use tracing::warn;
 use wire::amqp::method::{ExchangeDeclare, ExchangeDelete, QueueDeclare, QueueDeclareOk, QueueDelete};
 use wire::amqp::{Exception, ReplyCode, Value};
@@ -92,7 +93,14 @@ pub async fn declare_queue(
         return Err(Subject::queue(vhost, &name).not_found());
     }
     if request.passive {
-        let queue = client.find_queue(messaging, &name)?;
+        let found = client.find_queue(messaging, &name);
+        let is_own = found
+            .as_ref()
+            .is_ok_and(|it| matches!(it.storage, QueueStorage::Temporary { owner: Some(_), .. }));
+        if !is_own {
+            client.authorize(messaging, VhostAction::Administer(Access::Describe, &name))?;
+        }
+        let queue = found?;
         return report_use(messaging, &queue, request.no_wait).await;
     }
     if name.starts_with("amq.") {
@@ -184,7 +192,13 @@ pub async fn bind(messaging: &Rc<Messaging>, client: &Client, binding: Binding) 
         if queue.topic().is_none() {
             check_table(&binding.arguments)?;
             binding.validate(kind)?;
-            return temporary::bind(messaging, &queue, binding).await;
+            temporary::bind(messaging, &queue, binding.clone()).await?;
+            // After a revocation in the meantime, the queue's consumers were checked without this binding.
+            let decision = client.authorize_binding_key(messaging, &binding.source, &binding.routing_key);
+            if decision.is_err() {
+                temporary::unbind(messaging, &queue, binding).await?;
+            }
+            return decision;
         }
     }
     if is_stored(messaging, vhost, &binding) {

@@ -281,8 +281,7 @@ fn set_configs(
     Ok(AlterConfigs { resource_type: kind as i8, resource_name: text(name), change }.decide(context)?.records)
 }
 
-/// Adds a user. One that has a password gets no other, because the earlier one may have been revoked, and it
-/// stays enabled if it is.
+/// Adds a user. One that has a password gets no other, because the earlier one may have been revoked.
 fn add_user(context: &mut CommandContext<'_>, user: &UserDefinition) -> Result<Vec<Record>> {
     let image = context.image;
     check_user_name(&user.name)?;
@@ -318,7 +317,10 @@ fn add_user(context: &mut CommandContext<'_>, user: &UserDefinition) -> Result<V
     if !records.is_empty() && users.count().max(image.messaging().users().len()) >= USERS_MAX {
         return Err(failed(format!("the limit of {USERS_MAX} users is reached")));
     }
-    if user.disabled && !has_password {
+    // An import must not lock out the administrators of the target.
+    let is_administrator = context.config.administrators.names.contains(&user.name)
+        || context.session.principal.user() == Some(user.name.as_str());
+    if user.disabled && !(has_password && is_administrator) {
         records.extend(change_access(context, AccessChange::Disable(user.name.clone()))?);
     }
     Ok(records)

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use broker_config::authorizer::USER_PREFIX;
 use broker_controller::command::Command as _;
 use broker_controller::commands::alter_acls::CreateAcl;
 use broker_metadata::acls::Acls;
@@ -23,7 +24,7 @@ use crate::source::Source;
 /// The filter value that matches every resource type, pattern type, operation or permission.
 const ANY: i8 = 1;
 
-/// Returns all ACLs of the source.
+/// Returns all ACLs of the source. The ACLs of a disabled user become denials, so a failover does not restore its access.
 pub(crate) async fn read(source: &mut Source) -> Result<Vec<Acl>, LinkError> {
     let request = DescribeAclsRequest {
         resource_type_filter: ANY,
@@ -36,8 +37,11 @@ pub(crate) async fn read(source: &mut Source) -> Result<Vec<Acl>, LinkError> {
     };
     let response = source.call(&request, 1, 3).await?;
     check(response.error_code, || "read the ACLs".to_owned())?;
+    let disabled = &Box::pin(source.disabled_users()).await?;
     let acls = response.resources.iter().flat_map(|resource| {
         resource.acls.iter().filter_map(move |entry| {
+            let is_disabled =
+                entry.principal.strip_prefix(USER_PREFIX).is_some_and(|user| disabled.contains(user));
             Some(Acl {
                 principal: entry.principal.to_string(),
                 resource: Resource::of_code(resource.resource_type)?,
@@ -45,7 +49,11 @@ pub(crate) async fn read(source: &mut Source) -> Result<Vec<Acl>, LinkError> {
                 pattern: Pattern::of_code(resource.pattern_type)?,
                 host: entry.host.to_string(),
                 access: Access::of_code(entry.operation)?,
-                permission: Permission::of_code(entry.permission_type)?,
+                permission: if is_disabled {
+                    Permission::Deny
+                } else {
+                    Permission::of_code(entry.permission_type)?
+                },
             })
         })
     });

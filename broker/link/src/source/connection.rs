@@ -1,5 +1,6 @@
 //! A connection to one broker of the source. After an error or a canceled call, it must be dropped.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs as _};
@@ -107,6 +108,35 @@ impl Connection {
         let response = self.exchange(&request, *ManagementRequest::VERSIONS.start()).await?;
         check(response.error_code, || "list the source's links".to_owned())?;
         Ok(serde_json::from_slice(&response.body).unwrap_or_default())
+    }
+
+    /// Returns the names that are disabled in the source. Kafka and older versions of Corelane have none.
+    pub(crate) async fn disabled_users(&mut self) -> Result<BTreeSet<String>, LinkError> {
+        let (mut names, mut arguments) = (BTreeSet::new(), serde_json::json!({ "disabled": true }));
+        while self.has_extension::<ManagementRequest>().await? {
+            let request = ManagementRequest {
+                method: OPERATION_METHOD.into(),
+                path: "access/list".into(),
+                body: arguments.to_string().into(),
+            };
+            let response = self.exchange(&request, *ManagementRequest::VERSIONS.start()).await?;
+            let page: serde_json::Value = serde_json::from_slice(&response.body).unwrap_or_default();
+            // Released brokers have no separate error code for an unknown operation.
+            if page["reason"]
+                .as_str()
+                .is_some_and(|it| it.starts_with("This broker does not have the operation"))
+            {
+                break;
+            }
+            check(response.error_code, || "list the disabled users".to_owned())?;
+            let users = page["items"].as_array().into_iter().flatten().filter(|it| it["disabled"] == true);
+            names.extend(users.filter_map(|it| it["user"].as_str()).map(str::to_owned));
+            if page["next"].is_null() {
+                break;
+            }
+            arguments["after"] = page["next"].clone();
+        }
+        Ok(names)
     }
 
     /// Authenticates again if that is due. No request may be in flight.

@@ -3,7 +3,7 @@
 mod connection;
 mod properties;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use broker_metadata::records::link::LinkDefinition;
@@ -65,6 +65,14 @@ impl Source {
         self.idle.clear();
     }
 
+    /// Returns the disabled user names. It uses the connection that a successful [`Self::call`] has left open.
+    pub(crate) async fn disabled_users(&mut self) -> Result<BTreeSet<String>, LinkError> {
+        let (address, mut connection) = self.idle.pop_first().ok_or_else(no_broker)?;
+        let names = connection.disabled_users().await?;
+        self.release(&address, connection);
+        Ok(names)
+    }
+
     /// Sends a request to any broker that responds. Open connections are tried first.
     pub(crate) async fn call<R: Request>(
         &mut self,
@@ -79,8 +87,7 @@ impl Source {
         // A random order keeps one unresponsive or stale broker from being asked first every time.
         others.sort_by_cached_key(|_| reactor::random_u64());
         let addresses: Vec<String> = self.idle.keys().take(1).cloned().chain(others).collect();
-        let mut failure =
-            LinkError::Rejected { action: "connect".to_owned(), code: ErrorCode::BrokerNotAvailable };
+        let mut failure = no_broker();
         for address in addresses {
             let attempt = async {
                 let mut connection = self.acquire(&address).await?;
@@ -184,4 +191,8 @@ pub(crate) async fn list_offsets(
 /// Returns the error for a partition whose leader is unknown.
 pub(crate) fn no_leader((name, index): &PartitionKey) -> LinkError {
     LinkError::Rejected { action: format!("read {name}-{index}"), code: ErrorCode::LeaderNotAvailable }
+}
+
+fn no_broker() -> LinkError {
+    LinkError::Rejected { action: "connect".to_owned(), code: ErrorCode::BrokerNotAvailable }
 }

@@ -233,6 +233,7 @@ impl Client {
                     QueueOperation::Consume | QueueOperation::Purge => ("read", "queue", name),
                 }
             }
+            VhostAction::Administer(_, name) => ("configure", "queue", name),
             // The client has named the queue only on the default exchange.
             VhostAction::Enqueue { exchange: "", queue } => ("write", "queue", queue.name.as_str()),
             VhostAction::Enqueue { exchange, .. } => ("write", "a destination of exchange", exchange),

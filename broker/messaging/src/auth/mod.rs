@@ -186,6 +186,14 @@ impl User {
         Self::of_kafka_client(session, messaging.context.client_keys.key_for(address, name), is_superuser)
     }
 
+    /// Turns an [absent client](Self::of_absent_client) of a listener's device user into the device that it was.
+    #[must_use]
+    pub fn with_client_id(self, messaging: &Messaging, client_id: &str) -> Self {
+        let mut listeners = messaging.context.listener_security.iter();
+        let is_device = listeners.any(|it| it.mqtt.device_user.as_deref() == Some(self.name.as_str()));
+        if is_device { Self { method: Method::Device(client_id.into()), ..self } } else { self }
+    }
+
     /// Returns the user as the subject of an access decision.
     pub fn actor(&self) -> Actor<'_> {
         Actor { session: &self.session, is_superuser: self.is_superuser, client_id: None }

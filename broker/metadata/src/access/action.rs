@@ -47,6 +47,10 @@ pub enum VhostAction<'a> {
     Queue(QueueOperation, &'a str),
     /// Like [`Self::Queue`], for a server-named exclusive queue. The caller must have checked that it is the actor's.
     Subscription(QueueOperation, &'a str),
+    /// An operation that RabbitMQ's patterns do not govern, on the queue with this name: `Describe` for a listing or a
+    /// passive declaration, `AlterConfigs` for a policy, or `Delete` for the deletion of its virtual host. The caller
+    /// must have checked the access to the virtual host, and the role.
+    Administer(Access, &'a str),
     /// Creating an exchange, writing to it, or binding from it.
     ///
     /// The result is provisional for two exchanges. On the default exchange, the caller must also check
@@ -146,6 +150,7 @@ impl<'a> VhostAction<'a> {
             Self::Queue(operation, name) | Self::Subscription(operation, name) => {
                 (operation.access(), Subject::Queue, name)
             }
+            Self::Administer(access, name) => (access, Subject::Queue, name),
             Self::Exchange(Permission::Configure, name) => exchange(Access::Create, name),
             Self::Exchange(Permission::Write, name) => exchange(Access::Write, name),
             Self::Exchange(Permission::Read, name) => exchange(Access::Read, name),
@@ -224,6 +229,7 @@ impl fmt::Display for Action<'_> {
                 let permission = match (action, access) {
                     (VhostAction::Queue(QueueOperation::Purge, _), _) => "purge",
                     (VhostAction::Queue(QueueOperation::Bind, _), _) => "bind",
+                    (VhostAction::Administer(..), Access::Describe) => "describe",
                     (_, Access::Read) => "read",
                     (_, Access::Write) => "write",
                     _ => "configure",

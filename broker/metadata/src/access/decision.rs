@@ -33,6 +33,11 @@ impl MetadataImage {
         Evaluator::new(self, actor).decide(action).is_ok()
     }
 
+    /// Like [`Self::allows`], as if the user were enabled. Use it only to decide what the broker keeps for the user.
+    pub fn allows_when_enabled(&self, actor: Actor<'_>, action: Action<'_>) -> bool {
+        Evaluator { assumes_enabled: true, ..Evaluator::new(self, actor) }.decide(action).is_ok()
+    }
+
     /// Decides an action that a client has requested, and writes a refusal to the audit log.
     pub fn authorize(&self, actor: Actor<'_>, action: Action<'_>) -> Result<(), Denial> {
         let Err(rule) = Evaluator::new(self, actor).decide(action) else { return Ok(()) };

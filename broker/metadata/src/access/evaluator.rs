@@ -17,12 +17,20 @@ pub(super) struct Evaluator<'a> {
     pub(super) user: &'a str,
     /// Whether the rules of [`UNIFIED_ACCESS`] apply: grants, and a DENY that reaches beyond its own resource.
     pub(super) is_unified: bool,
+    /// Whether to decide for a disabled user as if it were enabled.
+    pub(super) assumes_enabled: bool,
 }
 
 impl<'a> Evaluator<'a> {
     pub(super) fn new(image: &'a MetadataImage, actor: Actor<'a>) -> Self {
         let user = actor.session.principal.user().unwrap_or_default();
-        Self { image, actor, user, is_unified: image.cluster_version() >= UNIFIED_ACCESS }
+        Self {
+            image,
+            actor,
+            user,
+            is_unified: image.cluster_version() >= UNIFIED_ACCESS,
+            assumes_enabled: false,
+        }
     }
 
     pub(super) fn decide(&self, action: Action<'a>) -> Verdict<'a> {
@@ -50,7 +58,7 @@ impl<'a> Evaluator<'a> {
     /// Returns the verdict for an actor whose identity decides every action.
     pub(super) fn by_identity(&self) -> Option<Verdict<'a>> {
         let Some(user) = self.actor.session.principal.user() else { return Some(Ok(Allowed::Broker)) };
-        if self.image.is_disabled(user) {
+        if !self.assumes_enabled && self.image.is_disabled(user) {
             return Some(Err(Refused::Disabled));
         }
         self.image.acls.authorizer()?.super_users.contains(user).then_some(Ok(Allowed::Superuser))
@@ -98,7 +106,7 @@ impl<'a> Evaluator<'a> {
         self.grants(vhost, kind)?.get(name).filter(|grant| grant.rights.intersects(any_of))
     }
 
-    fn by_tag(&self, role: Role) -> Verdict<'a> {
+    pub(super) fn by_tag(&self, role: Role) -> Verdict<'a> {
         let user = self.image.messaging().user(self.user).ok_or(Refused::NoTag)?;
         user.tags
             .iter()

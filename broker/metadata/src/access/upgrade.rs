@@ -29,6 +29,8 @@ const QUEUE_OPERATIONS: [(&str, QueueOperation); 6] = [
     ("purge", QueueOperation::Purge),
     ("delete", QueueOperation::Delete),
 ];
+const ADMINISTRATION: [(&str, Access); 3] =
+    [("describe", Access::Describe), ("set-policy", Access::AlterConfigs), ("delete-vhost", Access::Delete)];
 
 /// An operation that earlier versions allowed, and that a DENY now covers.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -113,7 +115,9 @@ impl MetadataImage {
                 )
             })
         });
-        let is_operator = sessions.iter().any(|session| self.alters_cluster(session));
+        let is_operator = sessions.iter().any(|session| {
+            self.alters_cluster(session) || self.allows_before(session, Action::Manage(Role::Administrator))
+        });
         let vhosts =
             self.messaging.vhosts().filter(move |vhost| is_operator || vhost.permissions.contains_key(user));
         let probes = tags
@@ -144,8 +148,11 @@ impl MetadataImage {
             .collect();
         let queues =
             vhost.queues.values().map(|queue| queue.name.as_str()).chain(unstored).flat_map(move |name| {
-                QUEUE_OPERATIONS
-                    .map(|(text, operation)| probe("queue", name, text, VhostAction::Queue(operation, name)))
+                let uses =
+                    QUEUE_OPERATIONS.map(|(text, operation)| (text, VhostAction::Queue(operation, name)));
+                let others =
+                    ADMINISTRATION.map(|(text, access)| (text, VhostAction::Administer(access, name)));
+                uses.into_iter().chain(others).map(move |(text, action)| probe("queue", name, text, action))
             });
         let targets =
             vhost.queues.values().chain(self.messaging.rule_queues(vhost)).filter_map(move |queue| {
@@ -196,6 +203,10 @@ impl MetadataImage {
             operation: probe.operation.clone(),
             rule: rule.to_string(),
         })
+    }
+
+    fn allows_before(&self, session: &Session, action: Action<'_>) -> bool {
+        Evaluator { is_unified: false, ..Evaluator::new(self, Actor::of(session)) }.decide(action).is_ok()
     }
 
     /// Returns whether the client is a superuser in every virtual host when it uses the CLI.

@@ -1,6 +1,6 @@
 //! Decides operations on virtual hosts, queues and exchanges.
 
-use super::action::{DEFAULT_EXCHANGE, QueueOperation, VhostAction};
+use super::action::{DEFAULT_EXCHANGE, QueueOperation, Role, VhostAction};
 use super::evaluator::Evaluator;
 use super::mqtt::TopicUse;
 use super::reason::{Allowed, Refused, Verdict};
@@ -31,6 +31,7 @@ impl<'a> Evaluator<'a> {
             VhostAction::Queue(operation, name) | VhostAction::Subscription(operation, name) => {
                 self.queue(vhost, operation, name)
             }
+            VhostAction::Administer(access, name) => self.administer(vhost, access, name),
             VhostAction::Exchange(Permission::Read, name) => exchange(Permission::Read, name, Rights::READ),
             VhostAction::Exchange(Permission::Write, name) => {
                 exchange(Permission::Write, name, Rights::WRITE)
@@ -111,6 +112,21 @@ impl<'a> Evaluator<'a> {
             self.check_source(access, queue)?;
         }
         Ok(allowed)
+    }
+
+    fn administer(&self, vhost: &'a Vhost, access: Access, name: &str) -> Verdict<'a> {
+        let stored: Option<&QueueDefinition> = vhost.queues.get(name).map(AsRef::as_ref);
+        self.check_queue_deny(vhost, access, name, stored)?;
+        match access {
+            _ if self.actor.is_superuser => Ok(Allowed::Superuser),
+            Access::Describe if vhost.permissions.contains_key(self.user) => Ok(Allowed::Member),
+            Access::Describe => self.by_tag(Role::Management).or_else(|_| {
+                let grant = self.queue_grant(vhost, name, stored, Rights::ALL);
+                grant.map(Allowed::Grant).ok_or(Refused::NoPermissions)
+            }),
+            Access::AlterConfigs => self.by_tag(Role::Policymaker),
+            _ => self.by_tag(Role::Administrator),
+        }
     }
 
     fn enqueue(&self, vhost: &'a Vhost, exchange: &str, queue: &QueueDefinition) -> Verdict<'a> {

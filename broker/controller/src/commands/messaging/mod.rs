@@ -181,7 +181,7 @@ impl VhostChange {
                     format!("vhost '{}' is a namespace; use `corelane namespace delete`", vhost.name);
                 Err(ReplyCode::PreconditionFailed.because(reason).into())
             }
-            Self::Delete => Ok(vhosts::delete(vhost)),
+            Self::Delete => vhosts::delete(context, vhost),
             Self::DeclareExchange(exchange) => routing::declare_exchange(context, vhost, exchange),
             Self::DeleteExchange { name, if_unused } => routing::delete_exchange(vhost, name, *if_unused),
             Self::DeclareQueue(queue) => routing::declare_queue(context, vhost, queue),

@@ -1,12 +1,16 @@
 //! Creates and deletes virtual hosts and their policies.
 
+use std::sync::Arc;
+
+use broker_metadata::access::{Action, Actor, VhostAction};
 use broker_metadata::image::MetadataImage;
 use broker_metadata::messaging::arguments::{check_name, precondition_failed};
 use broker_metadata::messaging::policy::Policy;
-use broker_metadata::messaging::queue::{QueueStorage, QueueType};
+use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage, QueueType};
 use broker_metadata::messaging::vhost::{Vhost, VhostAttributes};
 use broker_metadata::records::Record;
 use broker_metadata::records::messaging::MessagingRecord;
+use broker_metadata::view::Access;
 use wire::amqp::{Exception, ReplyCode};
 
 use super::{Effect, Planned, topics};
@@ -40,14 +44,15 @@ pub(super) fn put(image: &MetadataImage, name: &str, attributes: &VhostAttribute
 
 /// Deletes some queues of a virtual host and, if those were the last, the virtual host itself. Permissions are
 /// revoked in the first step, so that clients stop declaring queues.
-pub(super) fn delete(vhost: &Vhost) -> (Vec<Record>, Effect) {
+pub(super) fn delete(context: &CommandContext<'_>, vhost: &Vhost) -> Planned {
+    check_denials(context, Access::Delete, vhost.queues.values())?;
     let delay_queues = vhost.exchanges.values().filter_map(|exchange| exchange.delay_queue.as_ref());
     let mut queues = vhost.queues.values().chain(delay_queues);
     let step = queues.by_ref().take(QUEUES_DELETED_PER_STEP);
     let mut records: Vec<_> = step.flat_map(|queue| topics::removal_records(queue)).collect();
     if queues.next().is_none() {
         records.push(MessagingRecord::RemoveNamespace { name: vhost.name.to_string() }.into());
-        return (records, Effect::Done);
+        return Ok((records, Effect::Done));
     }
     records.extend(vhost.permissions.keys().map(|user| {
         Record::from(MessagingRecord::RemovePermissions {
@@ -55,7 +60,7 @@ pub(super) fn delete(vhost: &Vhost) -> (Vec<Record>, Effect) {
             user: user.to_string(),
         })
     }));
-    (records, Effect::Partial)
+    Ok((records, Effect::Partial))
 }
 
 pub(super) fn put_policy(context: &mut CommandContext<'_>, vhost: &Vhost, policy: &Policy) -> Planned {
@@ -66,7 +71,7 @@ pub(super) fn put_policy(context: &mut CommandContext<'_>, vhost: &Vhost, policy
         return Err(precondition_failed(reason).into());
     }
     let (mut records, effect) = super::put(current.as_ref(), policy.to_record(&vhost.name));
-    records.extend(retention_changes(context, vhost, &policy.name, Some(policy.clone())));
+    records.extend(retention_changes(context, vhost, &policy.name, Some(policy.clone()))?);
     Ok((records, effect))
 }
 
@@ -76,7 +81,7 @@ pub(super) fn delete_policy(context: &mut CommandContext<'_>, vhost: &Vhost, nam
             .because(format!("no policy '{name}' in vhost '{}'", vhost.name))
             .into());
     }
-    let mut records = retention_changes(context, vhost, name, None);
+    let mut records = retention_changes(context, vhost, name, None)?;
     records
         .push(MessagingRecord::RemovePolicy { vhost: vhost.name.to_string(), name: name.to_owned() }.into());
     Ok((records, Effect::Done))
@@ -92,15 +97,34 @@ pub(super) fn check_attributes(record: &MessagingRecord) -> Result<(), Exception
     Ok(())
 }
 
-/// Returns the records that update the topics of streams when a policy is replaced or removed.
+/// Fails if a DENY covers an operation on one of `queues`. The client's role has been checked, and allows the rest.
+fn check_denials<'a>(
+    context: &CommandContext<'_>,
+    access: Access,
+    mut queues: impl Iterator<Item = &'a Arc<QueueDefinition>>,
+) -> Result<(), Exception> {
+    let actor = Actor { is_superuser: true, ..Actor::of(context.session) };
+    queues
+        .try_for_each(|queue| {
+            let action = VhostAction::Administer(access, &queue.name);
+            context.image.authorize(actor, Action::InVhost(&queue.vhost, action))
+        })
+        .map_err(|_| {
+            ReplyCode::AccessRefused.because(format!("an ACL denies {access:?} on an affected queue"))
+        })
+}
+
+/// Returns the records that update the topics of streams when a policy is replaced or removed. Fails if the client may
+/// not change the settings of an affected queue.
 fn retention_changes(
     context: &mut CommandContext<'_>,
     vhost: &Vhost,
     name: &str,
     policy: Option<Policy>,
-) -> Vec<Record> {
+) -> Result<Vec<Record>, Exception> {
     context.work += (vhost.queues.size() + vhost.exchanges.size()) as u64;
     let mut changed = vhost.clone().set_policy(name, policy);
+    check_denials(context, Access::AlterConfigs, changed.iter())?;
     // The topic that `x-source` names has other readers, and keeps its own retention.
     changed.retain(|queue| matches!(queue.storage, QueueStorage::Topic(_)));
     changed.retain(|after| {
@@ -110,5 +134,5 @@ fn retention_changes(
                 || before.settings.retention != after.settings.retention
         })
     });
-    changed.iter().flat_map(|stream| topics::retention_records(stream)).collect()
+    Ok(changed.iter().flat_map(|stream| topics::retention_records(stream)).collect())
 }

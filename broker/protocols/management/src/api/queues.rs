@@ -8,8 +8,10 @@ use broker_messaging::declare;
 use broker_messaging::host::ConsumerStatus;
 use broker_messaging::stats::gather;
 use broker_messaging::stats::report::{ConnectionReport, PagedOut, QueueReport};
+use broker_metadata::access::{Action, VhostAction};
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage, QueueType};
 use broker_metadata::messaging::vhost::Vhost;
+use broker_metadata::view::Access;
 use broker_server::yielding;
 use futures_util::future::join;
 use serde_json::{Value, json};
@@ -33,6 +35,9 @@ pub(super) async fn list(call: &Call<'_>, vhost: Option<&str>) -> Result {
 }
 
 pub(super) async fn get(call: &Call<'_>, vhost: &str, name: &str) -> Result {
+    call.vhost(vhost)?;
+    let decision = call.topology.image.authorize(call.user.actor(), describing(vhost, name));
+    decision.map_err(|_| Failure::not_authorized("User not authorised to access queue"))?;
     let queue = find(call, vhost, name)?;
     let (mut reports, paged_out) = reports(call, std::slice::from_ref(queue)).await;
     let report = reports.pop().flatten();
@@ -96,9 +101,20 @@ pub(super) fn find<'a>(call: &'a Call<'_>, vhost: &str, name: &str) -> Result<&'
     call.topology.queue(vhost, name).ok_or_else(Failure::not_found)
 }
 
-/// Returns the queues of each virtual host in turn.
+/// Returns the queues of each virtual host in turn, except the ones that a DENY hides from the user.
 pub(super) async fn of_vhosts(call: &Call<'_>, vhosts: &[&Arc<Vhost>]) -> Vec<Arc<QueueDefinition>> {
-    yielding::collect(vhosts.iter().flat_map(|vhost| call.topology.queues(vhost)).cloned()).await
+    let mut visible = Vec::new();
+    yielding::for_each(vhosts.iter().flat_map(|vhost| call.topology.queues(vhost)), |queue| {
+        if call.topology.image.allows(call.user.actor(), describing(&queue.vhost, &queue.name)) {
+            visible.push(Arc::clone(queue));
+        }
+    })
+    .await;
+    visible
+}
+
+fn describing<'a>(vhost: &'a str, queue: &'a str) -> Action<'a> {
+    Action::InVhost(vhost, VhostAction::Administer(Access::Describe, queue))
 }
 
 /// Returns the sum of the queues that are available, and the number of their consumers.

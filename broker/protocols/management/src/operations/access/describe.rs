@@ -22,6 +22,7 @@ const TOPIC_PROTOCOLS: &[&str] = &["kafka", "amqp", "stomp"];
 const EVERY_USER: &str = "User:*";
 
 /// Returns a page of the names that are stored, disabled or have a grant, or only the one in the argument `user`.
+/// The argument `disabled` selects the disabled names.
 pub(super) async fn list(call: &Call) -> Reply {
     call.require(Access::Describe)?;
     let (image, limit, after) = (call.request.context.shard.image(), call.limit(), call.after());
@@ -31,8 +32,10 @@ pub(super) async fn list(call: &Call) -> Reply {
         .chain(image.disabled_users())
         .chain(image.grants(None).map(|(user, ..)| user));
     let (only, mut names) = (call.request.body["user"].as_str(), BTreeSet::new());
+    let includes_enabled = call.request.body["disabled"] != true;
     yielding::for_each(all, |name| {
         if Some(name) > after
+            && (includes_enabled || image.is_disabled(name))
             && only.is_none_or(|only| only == name)
             && names.insert(name)
             && names.len() > limit

@@ -114,6 +114,11 @@ impl<'a> Graph<'a> {
             Node::Topic(topic) => self.view().authorize_topic(&topic.name, Operation::Describe).is_ok(),
             Node::ShareGroup(id) => self.view().authorize_group(id, Access::Describe).is_ok(),
             Node::Rule(_) | Node::MqttTopic(_) | Node::Link(_) => self.call.has(Access::Describe),
+            Node::Queue(queue)
+                if !self.allows(&queue.vhost, VhostAction::Administer(Access::Describe, &queue.name)) =>
+            {
+                false
+            }
             // Users often share a pattern for such queues, and rely on their names being secret.
             Node::Queue(queue) if queue.topic().is_none() || queue.name.starts_with("amq.") => {
                 self.manages(&queue.vhost)

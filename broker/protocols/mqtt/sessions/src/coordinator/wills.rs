@@ -212,11 +212,13 @@ async fn route(
     stamp: Option<Stamp>,
 ) -> Result<(Publisher, Vec<CopyTarget>), Exception> {
     let messaging = &mqtt.messaging;
-    let user = User::of_absent_client(messaging, &owner.name, owner.address, owner.is_superuser);
+    let user = User::of_absent_client(messaging, &owner.name, owner.address, owner.is_superuser)
+        .with_client_id(messaging, &publication.origin.client_id);
     let client = Client::open(messaging, user, &publication.origin.vhost, None)?;
     client.mqtt_client_id.get_or_init(|| publication.origin.client_id.clone());
     let publisher = Publisher::for_copies(messaging, &client);
     publisher.ready().await;
+    client.check_still_allowed(messaging)?;
     client.authorize(messaging, VhostAction::MqttPublish(&publication.topic))?;
     let mut message = mapping::to_message(publication);
     let routes = publisher.route(&mut message)?;

@@ -3,6 +3,8 @@
 //! A gateway authorizes each delivery. The coordinator also checks read permission before it queues a message or
 //! delivers one to a member of a shared subscription. Otherwise, messages that the gateway will discard would fill
 //! the session's queue, or be lost to the authorized members.
+//!
+//! A disabled user may be enabled again, so its sessions are treated like the ones of any offline client.
 
 use broker_ledger::{Accounts, Budget, Owner};
 use broker_messaging::auth::GUEST;
@@ -37,11 +39,9 @@ impl Access for MetadataImage {
 
     /// Superuser status does not protect the sessions of the development user [`GUEST`], so that its devices can
     /// reconnect as real users with the same client identifiers.
-    /// A disabled user keeps its sessions, because it may be enabled again.
     fn is_protected(&self, session: &SessionMetadata) -> bool {
         let owner = &session.owner;
-        owner.name != GUEST && (owner.is_superuser || self.is_disabled(&owner.name))
-            || allows(self, session, false, VhostAction::Open)
+        owner.name != GUEST && owner.is_superuser || allows(self, session, false, VhostAction::Open)
     }
 }
 
@@ -64,7 +64,7 @@ fn allows(
 ) -> bool {
     let principal = Principal::User(owner.name.as_str().into());
     let session = &Session { principal, address: owner.address, ..Session::INTERNAL };
-    image.allows(
+    image.allows_when_enabled(
         Actor { session, is_superuser, client_id: Some(&key.client_id) },
         Action::InVhost(&key.vhost, action),
     )
