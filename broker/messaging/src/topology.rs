@@ -63,6 +63,12 @@ impl Messaging {
         Rc::clone(cached.insert(Rc::new(Topology { image: self.context.shard.image(), temporary, forwards })))
     }
 
+    /// Returns the topology that an uncommitted image would have, for a dry run.
+    pub fn topology_with(&self, image: MetadataImage) -> Topology {
+        let temporary = Arc::clone(&self.temporary.queues.borrow());
+        Topology { image: Arc::new(image), temporary, forwards: Decisions::new(&self.context.config) }
+    }
+
     /// Waits for the next change to the topology.
     pub async fn topology_changed(&self) {
         let shard = &self.context.shard;

@@ -378,6 +378,12 @@ fn acls_are_copied_in_one_direction_and_only_for_mirrors() {
     pair.link("--acls --topics [a-z]+ --groups app");
     pair.catch_up();
     assert_eq!(pair.new.ok("acl list bob"), pair.old.ok("acl list bob"));
+    for (command, is_allowed) in [("disable", false), ("enable", true)] {
+        pair.old.ok(&format!("user {command} bob"));
+        eventually_within(LONG_TIMEOUT, "the copies follow the user's state", || {
+            pair.new.ok("user can bob read --topic mirrored").contains("kafka: allowed") == is_allowed
+        });
+    }
     let copied = || {
         let acls = pair.new.ok("acl list alice");
         ["payroll", "absent", "moved", "mirrored"].map(|topic| acls.contains(topic))

@@ -11,8 +11,11 @@ use crate::image::MetadataImage;
 use crate::records::access::{ForwardId, Object, Rights};
 use crate::records::acl::{Access, CLUSTER, Resource};
 use crate::session::Session;
-use crate::topic_name::PARKING_SUFFIX;
+use crate::topic_name::{MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC, PARKING_SUFFIX};
 use crate::users::grants::Kind;
+
+/// The internal topics that hold the MQTT messages of all virtual hosts. Reading them bypasses MQTT's permissions.
+pub(super) const MQTT_STORES: [&str; 2] = [MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC];
 
 impl MetadataImage {
     /// Yields a sequence of checks, at least one of which is `true` if the client may write to some topic
@@ -89,11 +92,15 @@ impl<'a> Evaluator<'a> {
     fn by_name(&self, access: Access, resource: Resource, name: &'a str) -> Verdict<'a> {
         let acls = &self.image.acls;
         let Some(authorizer) = acls.authorizer() else { return Ok(Allowed::NoAuthorizer) };
+        let needs_own_rule = self.is_unified
+            && (access, resource) == (Access::Read, Resource::Topic)
+            && MQTT_STORES.contains(&name)
+            && self.by_name(Access::Alter, Resource::Cluster, CLUSTER).is_err();
         let (mut allow, mut deny) = (None, None);
         acls.for_each_match(self.actor.session, resource, name, |acl| {
             if acl.denies(access) {
                 deny = Some(acl);
-            } else if acl.allows(access) {
+            } else if acl.allows(access) && (!needs_own_rule || acl.name == name) {
                 allow = Some(acl);
             }
         });

@@ -9,6 +9,7 @@ use tracing::warn;
 
 use super::action::{Action, Actor, QueueOperation, Role, VhostAction};
 use super::evaluator::Evaluator;
+use super::kafka::MQTT_STORES;
 use super::reason::Refused;
 use crate::image::MetadataImage;
 use crate::limits::UPGRADE_SUMMARY_CHECKS_MAX;
@@ -32,12 +33,12 @@ const QUEUE_OPERATIONS: [(&str, QueueOperation); 6] = [
 const ADMINISTRATION: [(&str, Access); 3] =
     [("describe", Access::Describe), ("set-policy", Access::AlterConfigs), ("delete-vhost", Access::Delete)];
 
-/// An operation that earlier versions allowed, and that a DENY now covers.
+/// An operation that earlier versions allowed, and that is now refused.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Loss {
     /// The user name, or `*` for the users that only `User:*` matches.
     pub user: String,
-    /// One of `view`, `queue`, `exchange`, `mqtt-topic`, `rule` and `cluster`.
+    /// One of `topic`, `view`, `queue`, `exchange`, `mqtt-topic`, `rule` and `cluster`.
     pub kind: &'static str,
     /// The virtual host of the object, if it has one.
     pub vhost: Option<String>,
@@ -45,7 +46,7 @@ pub struct Loss {
     pub name: String,
     /// The operation, such as `read`, or the tag that loses its effect.
     pub operation: String,
-    /// The DENY.
+    /// The rule that refuses it, which is usually a DENY.
     pub rule: String,
 }
 
@@ -64,14 +65,15 @@ impl MetadataImage {
     /// between them.
     pub fn upgrade_losses(&self) -> impl Iterator<Item = Option<Loss>> {
         let mut users = BTreeSet::new();
-        if self.acls.has_enforced_denials() {
+        if self.acls.has_enforced_denials() || self.acls.are_enforced() && self.mqtt_stores().next().is_some()
+        {
             users.extend(self.acls.list(None).filter_map(|acl| acl.principal.strip_prefix(USER_PREFIX)));
             users.extend(self.messaging.users().map(|(name, _)| name.as_str()));
             for vhost in self.messaging.vhosts() {
                 users.extend(vhost.permissions.keys().map(wire::kafka::Str::as_str));
             }
         }
-        users.into_iter().flat_map(move |user| once(None).chain(self.losses_of(user).into_iter().flatten()))
+        users.into_iter().flat_map(move |user| once(None).chain(self.losses_of(user)))
     }
 
     /// Logs a summary of [`Self::upgrade_losses`] if the cluster has reached the version since it was at `previous`.
@@ -92,11 +94,14 @@ impl MetadataImage {
         }
     }
 
-    /// Returns `None` if no DENY applies to the user.
-    fn losses_of<'a>(&'a self, user: &'a str) -> Option<impl Iterator<Item = Option<Loss>> + 'a> {
+    fn mqtt_stores(&self) -> impl Iterator<Item = &'static str> {
+        MQTT_STORES.into_iter().filter(move |name| self.has_topic(name))
+    }
+
+    fn losses_of<'a>(&'a self, user: &'a str) -> impl Iterator<Item = Option<Loss>> + 'a {
         let denials: Vec<&Acl> =
             self.acls.of_user(user).filter(|acl| acl.permission == acl::Permission::Deny).collect();
-        denials.first()?;
+        let has_denials = !denials.is_empty();
         // One address of each host or subnet reaches every ACL.
         let hosts: BTreeSet<&str> =
             self.acls.of_user(user).filter_map(|acl| acl.host.split('/').next()).collect();
@@ -124,10 +129,12 @@ impl MetadataImage {
             .into_iter()
             .chain(views)
             .chain(vhosts.flat_map(move |vhost| self.probes_in(vhost, &denials)));
-        Some(
-            Box::new(probes)
-                .map(move |probe| sessions.iter().find_map(|session| self.compare(session, &probe))),
-        )
+        let stores = self.mqtt_stores().map(|name| {
+            Probe::new("topic", name, "read", Action::Kafka(Access::Read, Resource::Topic, name))
+        });
+        stores
+            .chain(Box::new(probes).take_while(move |_| has_denials))
+            .map(move |probe| sessions.iter().find_map(|session| self.compare(session, &probe)))
     }
 
     fn probes_in<'a>(
@@ -185,7 +192,9 @@ impl MetadataImage {
         let actor = Actor { is_superuser: self.alters_cluster(session), ..Actor::of(session) };
         let [before, after] =
             [false, true].map(|is_unified| Evaluator { is_unified, ..Evaluator::new(self, actor) });
-        let Err(rule @ Refused::Acl(_)) = after.decide(probe.action) else { return None };
+        let Err(rule @ (Refused::Acl(_) | Refused::NoAcl(..))) = after.decide(probe.action) else {
+            return None;
+        };
         before.decide(probe.action).ok()?;
         let vhost = if let Action::InVhost(vhost, _) = probe.action { Some(vhost) } else { None };
         if let Action::InVhost(name, VhostAction::Enqueue { .. }) = probe.action {

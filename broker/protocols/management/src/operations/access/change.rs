@@ -2,7 +2,8 @@
 
 use broker_controller::command::CommandError;
 use broker_controller::commands::access::{AccessChange, ChangeAccess};
-use broker_metadata::access::{Authority, Object, Rights};
+use broker_metadata::access::{AccessRecord, Authority, Object, Rights};
+use broker_metadata::image::MetadataImage;
 use broker_server::operations::{Reply, invalid};
 use serde_json::{Value, json};
 
@@ -35,11 +36,14 @@ pub(super) async fn serve(call: &Call) -> Reply {
     let impact =
         request.propose(ChangeAccess { change: change.clone(), transfer_to, force, dry_run }).await?;
 
-    let user = Examined::new(call, name);
+    let mut user = Examined::new(call, name);
     let (mut notes, mut still_allowed_by) = (Vec::new(), Vec::new());
     match &change {
         AccessChange::Grant(_, grants) if !dry_run => notes = grant_notes(call, &user, grants).await,
-        AccessChange::Revoke(_, grants) if !dry_run => {
+        AccessChange::Revoke(_, grants) => {
+            if dry_run {
+                user.topology = call.messaging.topology_with(without_grants(&user, grants)?).into();
+            }
             for (object, rights) in grants {
                 still_allowed_by.extend(remaining_rules(&user, object, *rights));
                 reactor::yield_if_needed().await;
@@ -106,6 +110,17 @@ async fn grant_notes(call: &Call, user: &Examined<'_>, grants: &[(Object, Rights
         notes.push(format!("{} is disabled; see `corelane user enable`", user.name));
     }
     notes
+}
+
+/// Returns the image in which the user's `revoked` rights are gone.
+fn without_grants(user: &Examined<'_>, revoked: &[(Object, Rights)]) -> Result<MetadataImage, CommandError> {
+    let mut image = MetadataImage::clone(&user.topology.image);
+    for (object, rights) in revoked {
+        let rights = image.granted(user.name, object).without(*rights);
+        let record = AccessRecord::Grant { user: user.name.to_owned(), object: object.clone(), rights };
+        image.apply_in_place(&[record.into()]).map_err(|fault| invalid(fault.to_string()))?;
+    }
+    Ok(image)
 }
 
 /// Names the rules that allow an operation although `rights` were revoked.

@@ -1,10 +1,11 @@
 //! `access/upgrade-report`: the access that users have below cluster version 17 and lose with it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use broker_messaging::auth::refused_binding;
 use broker_messaging::stats::gather;
+use broker_metadata::messaging::queue::QueueStorage;
 use broker_metadata::view::Access;
 use broker_server::operations::Reply;
 use broker_server::yielding;
@@ -43,10 +44,15 @@ pub(super) async fn serve(call: &Call) -> Reply {
     yielding::for_each(all, |queue| queues.extend(queue.topic().is_none().then(|| queue.clone()))).await;
     let reports = gather::queues(&call.messaging, &queues).await;
     let connections = gather::consumer_connections(&call.messaging, reports.iter().flatten()).await;
+    let mut missing = BTreeSet::new();
     for (queue, report) in queues.iter().zip(&reports) {
+        if let (None, QueueStorage::Temporary { node, .. }) = (report, &queue.storage) {
+            missing.insert(*node);
+        }
         for consumer in report.iter().flat_map(|report| &report.consumers) {
             reactor::yield_if_needed().await;
             let Some(connection) = connections.get(&(consumer.gateway, consumer.connection)) else {
+                missing.insert(consumer.gateway.node);
                 continue;
             };
             let mut user = Examined::new(call, &connection.user);
@@ -61,5 +67,5 @@ pub(super) async fn serve(call: &Call) -> Reply {
         }
     }
     let next = rows.keys().next_back().filter(|_| rows.len() == limit).cloned();
-    Ok(page(rows.into_values().collect(), next.as_deref(), &[]))
+    Ok(page(rows.into_values().collect(), next.as_deref(), &Vec::from_iter(missing)))
 }
