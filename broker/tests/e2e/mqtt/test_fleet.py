@@ -79,12 +79,14 @@ class Devices(FleetTest):
         self.assertEqual(self.with_certificate("admin").connect("a", None), NOT_AUTHORIZED)
 
     def test_device_can_be_disabled_by_its_name(self):
-        device, other = self.raw(login=token_login(self.client_id)), self.raw(login=token_login(self.topic))
+        device = self.raw(login=token_login(self.client_id), will_topic=self.up)
+        other, backend = self.raw(login=token_login(self.topic)), self.client().subscribe(self.up)
         self.broker.cli("user", "disable", self.client_id)
         self.assert_closed(device, NOT_AUTHORIZED)
         self.eventually(lambda: self.unconnected().connect("a", token_login(self.client_id)) == NOT_AUTHORIZED)
         self.eventually(lambda: self.with_certificate(self.client_id).connect("a", None) == NOT_AUTHORIZED)
         other.ping()
+        backend.expect_silence()
 
     def test_user_with_its_name_disconnects_a_device(self):
         device = self.raw(login=token_login(self.client_id))

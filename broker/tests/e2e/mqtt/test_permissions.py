@@ -185,6 +185,13 @@ class SecuredNode(AccessTest):
             self.assertEqual(RawClient(stream, 5).connect("a", (self.login[0], "")), 0)
             self.assertEqual(self.api("GET", f"vhosts/{self.vhost}/connections")[0]["user"], "CN=sensor")
 
+    def test_deny_on_all_topics_stops_an_open_connection(self):
+        device = self.client(login=self.device).subscribe("a")
+        self.broker.cli("acl", "deny", self.user, "all", "--cluster", "--topic", "*")
+        self.eventually(lambda: device.try_publish("b", "") == NOT_AUTHORIZED)
+        self.client().publish("a", "secret").publish("a", "secret", qos=0)
+        device.expect_silence()
+
     def test_topic_permissions_survive_both_exports_and_a_restart(self):
         self.restrict(write=["a"])
         path, file = f"mqtt-permissions/{self.vhost}", WORK / unique("definitions")
@@ -216,6 +223,7 @@ class GrantsAndDisabling(AccessTest):
         watcher = self.client().subscribe("will")
         device = self.raw_session(node=node, login=self.device, will_topic="will", ReceiveMaximum=1)
         device.subscribe("a", 1)
+        device.subscribe("$share/workers/b", 1)
         self.client().publish_all("a", ["1", "2", "3"])
         device.receive()
         self.broker.cli("user", "disable", self.user)
@@ -223,9 +231,10 @@ class GrantsAndDisabling(AccessTest):
         self.assertEqual(self.unconnected(node=node).connect(unique(), self.device), NOT_AUTHORIZED)
         self.eventually(lambda: any(f'name="{self.vhost}"' in node.log_text() for node in self.broker.nodes))
         watcher.expect_silence()
+        self.client().publish("a", "4").publish("b", "5")
         self.broker.cli("user", "enable", self.user)
         self.eventually(lambda: self.unconnected(node=node).connect(unique(), self.device) == 0)
-        self.session(node=node, login=self.device).expect("1", "2", "3")
+        self.session(node=node, login=self.device).expect("1", "2", "3", "4", "5")
 
     def test_deleted_sessions_and_retained_messages_are_audited(self):
         self.session().publish("a", "1", retain=True).disconnect()

@@ -81,3 +81,6 @@ class Backups(LifecycleTest):
             self.addCleanup((copy := Broker(1, self.settings, secure=True)).destroy)
             copy.start().cli("backup", *words)
             self.assertEqual(state(copy), expected, words)
+        self.broker.cli("user", "enable", "ann")
+        self.broker.cli("backup", "import", file)
+        self.assertEqual(state(self.broker), expected)

@@ -103,6 +103,9 @@ class Access(StompTest):
         mine, other = self.declare(), self.declare()
         self.change("user", "grant", self.user, "read,write", "--queue", mine)
         self.refused("basic_publish", "", other, b"")
+        self.api("PUT", f"users/{self.user}", {"tags": ""})
+        self.refused("queue_declare", other, passive=True)
+        self.channel(**self.amqp).queue_declare(mine, passive=True)
         self.refused("basic_publish", "", mine, b"refused", BasicProperties(headers={"CC": [other]}))
         client = self.client(**self.stomp).send(f"/queue/{mine}", "a").subscribe(f"/queue/{mine}")
         self.assertEqual(client.bodies(1), ["a"])
@@ -137,6 +140,25 @@ class Access(StompTest):
         self.refused("basic_publish", "amq.topic", "a", b"")
         self.refused("queue_delete", self.name)
         self.assertEqual(self.request("PUT", "users/backdoor", {"tags": "administrator"}, **self.http).status_code, 401)
+
+    def test_deny_on_a_queue_covers_listings_policies_and_its_virtual_host(self):
+        self.api("PUT", f"users/{self.user}", {"tags": "administrator"})
+        self.api("PUT", f"vhosts/{(vhost := self.name)}", **self.http)
+        for queue in ("jobs", "pay"):
+            self.api("PUT", f"queues/{vhost}/{queue}", {"durable": True})
+        self.change("acl", "deny", self.user, "all", "--topic", f"{vhost}.pay")
+        self.assertEqual([queue["name"] for queue in self.api("GET", f"queues/{vhost}", **self.http)], ["jobs"])
+        self.amqp["vhost"] = vhost
+        self.refused("queue_declare", "pay", passive=True)
+        policy = {"pattern": "jobs", "definition": {"max-length": 0}}
+        self.api("PUT", f"policies/{vhost}/drop", policy, **self.http)
+        for request in (
+            ("GET", f"queues/{vhost}/pay"),
+            ("PUT", f"policies/{vhost}/drop", policy | {"pattern": ".*"}),
+            ("DELETE", f"vhosts/{vhost}"),
+        ):
+            self.assertEqual(self.request(*request, **self.http).status_code, 401, request)
+        self.assert_audited("refused", "AlterConfigs", "queue 'pay'")
 
     def test_disabled_user_loses_its_connections_and_logins(self):
         self.permit()

@@ -107,7 +107,8 @@ class Commands(UserTest):
         self.cli(f"acl deny {user} write --topic {topic}")
         self.cli(f"acl allow {user} read --topic {topic}")
         self.assertIn("granted but refused: ACL: Deny", self.cli(f"user grant {user} read,write --topic {topic}"))
-        self.assertIn("ACL: Allow", self.json(f"user revoke {user} read --topic {topic}")["still_allowed_by"][0])
+        for option in ("--dry-run", ""):
+            self.assertIn("ACL: Allow", self.json(f"user revoke {user} read --topic {topic} {option}")["still_allowed_by"][0])
         self.assertIn("has no grant", self.cli(f"user revoke {user} read --topic {topic}"))
 
     def test_upgrade_report_lists_a_queue_that_a_deny_now_covers(self):
@@ -116,6 +117,15 @@ class Commands(UserTest):
         self.cli(f"amqp permission set {user} --all")
         self.cli(f"acl deny {user} read --topic {queue}")
         self.assertEqual({row["object"]["name"] for row in self.json("user upgrade-report") if row["user"] == user}, {queue})
+
+    def test_wildcard_acl_does_not_read_the_mqtt_stores(self):
+        user, store = self.create_user(), "__mqtt_retained"
+        self.cli(f"topic create {store}", check=False)
+        self.cli(f"acl allow {user} read --topic *")
+        self.assert_refused(f"consume {store} --from beginning --exit", "authoriz", user)
+        self.assertIn(store, [row["object"]["name"] for row in self.json("user upgrade-report") if row["user"] == user])
+        self.cli(f"acl allow {user} read --topic {store}")
+        self.assertEqual(self.can(f"{user} read --topic {store}"), {"kafka": True})
 
     def test_describe_shows_all_kinds_of_rules_and_deletion_removes_them(self):
         user = self.create_user()

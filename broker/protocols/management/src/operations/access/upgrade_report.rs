@@ -47,12 +47,12 @@ pub(super) async fn serve(call: &Call) -> Reply {
     let mut missing = BTreeSet::new();
     for (queue, report) in queues.iter().zip(&reports) {
         if let (None, QueueStorage::Temporary { node, .. }) = (report, &queue.storage) {
-            missing.insert(*node);
+            missing.insert(node.0);
         }
         for consumer in report.iter().flat_map(|report| &report.consumers) {
             reactor::yield_if_needed().await;
             let Some(connection) = connections.get(&(consumer.gateway, consumer.connection)) else {
-                missing.insert(consumer.gateway.node);
+                missing.insert(consumer.gateway.node.0);
                 continue;
             };
             let mut user = Examined::new(call, &connection.user);
