@@ -10,6 +10,8 @@ from testkit.environment import WORK
 
 from client import ApiTest, bearer
 
+HERE = pathlib.Path(__file__).parent
+
 
 @slow
 class Generated(ApiTest):
@@ -22,12 +24,13 @@ class Generated(ApiTest):
         self.call("PUT queues/kafka/workers", {"topic": "orders", "dead_letter_topic": "dlq.orders"})
         self.call("PUT queues/amqp/jobs")
         self.call("POST users", {"user": "ann", "password": "x"})
-        command = ["schemathesis", "run", f"{self.node.admin_url}/v1/openapi.json", "--tls-verify", authority()]
+        command = ["schemathesis", "--config-file", HERE / "schemathesis.toml"]
+        command += ["run", f"{self.node.admin_url}/v1/openapi.json", "--tls-verify", authority()]
         command += ["--header", f"Authorization: {bearer('admin', 86400)}", "--request-timeout", "40"]
         command += ["--max-examples", os.environ.get("ROUNDS", "5"), "--suppress-health-check", "all"]
         command += ["--phases", os.environ.get("PHASES", "coverage,fuzzing,stateful")]
         # The broker rejects more than a schema can express, such as the name of an unknown setting.
         command += ["--checks", "all", "--exclude-checks", "positive_data_acceptance"]
-        hooks = {"SCHEMATHESIS_HOOKS": "hooks", "PYTHONPATH": str(pathlib.Path(__file__).parent)}
+        hooks = {"SCHEMATHESIS_HOOKS": "hooks", "PYTHONPATH": str(HERE)}
         self.assertEqual(subprocess.call(command, cwd=WORK, env=os.environ | hooks), 0)
         self.call("GET health")
