@@ -217,12 +217,16 @@ class Owners(RuleTest):
         owner, topic, watcher = self.create_user("write"), f"{self.topic}/k", self.device()
         self.channel().queue_declare(queue := unique(), durable=True, arguments={"x-source": self.topic})
         self.channel(user=owner).queue_bind(queue, "amq.topic", f"{self.topic}.k")
+        (channel := self.channel()).exchange_declare(relay := unique(), "fanout")
+        channel.queue_bind(temporary := channel.queue_declare("", exclusive=True).method.queue, relay)
+        self.channel(user=owner).exchange_bind(relay, "amq.topic", f"{self.topic}.k")
         self.broker.cli("mqtt", "permission", "set", owner, "--none")
         self.assertGreaterEqual(self.client().try_publish(topic, "rejected"), 0x80)
         self.client(will={"topic": topic}).vanish()
         watcher.expect("gone")
-        self.assertEqual(self.records(), [])
+        self.assertEqual((self.records(), channel.basic_get(temporary)[2]), ([], None))
         self.broker.cli("mqtt", "permission", "delete", owner, "--yes")
+        eventually(lambda: channel.basic_get(temporary)[2] == b"gone")
         eventually(lambda: [record["value"] for record in self.records()] == ["gone"])
 
     def test_rule_from_kafka_keeps_its_position_until_it_has_a_new_owner(self):

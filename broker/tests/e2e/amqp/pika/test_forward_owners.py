@@ -5,7 +5,7 @@ import subprocess
 from pika import BasicProperties
 from pika.exceptions import ChannelClosedByBroker, NackError
 
-from testkit.cases import slow
+from testkit.cases import ClusterTest, slow
 from testkit.certificates import authority
 from testkit.environment import BINARY, TIMEOUT, unique
 from testkit.polling import eventually
@@ -94,6 +94,7 @@ class Owners(OwnerTest):
         queue = self.own_queue(arguments, temporary=True)
         full = self.own_queue(to(target) | {"x-max-length": 0, "x-overflow": "reject-publish-dlx"}, temporary=True)
         self.assertEqual(self.api("GET", f"queues/%2F/{queue}")["arguments"], arguments | {"x-queue-type": "classic"})
+        self.assertIn(f"queue:/:{queue}", self.cli(f"user disable {self.owner} --dry-run"))
         self.permit(write="")
         for node in self.broker.nodes:
             self.assertRaises(NackError, self.channel(node, confirm=True).basic_publish, "", full, b"rejected")
@@ -170,6 +171,39 @@ class Owners(OwnerTest):
         self.assertEqual(self.bodies(copy, 1), ["secret"])
 
     @slow
+    def test_owner_of_a_revoked_binding_cannot_read_its_queue_over_kafka(self):
+        self.own.queue_bind(queue := self.own_queue(), "amq.topic", self.topic)
+        self.cli(f"acl allow {self.owner} read --topic {queue}")
+        self.publish("amq.topic", self.topic, "a")
+        read = lambda: self.owner_cli(f"consume {queue} --from beginning --exit").stdout
+        self.assertEqual(read(), "a\n")
+        self.cli(f"mqtt permission set {self.owner} --read other")
+        self.assertEqual(read(), "")
+        self.api("DELETE", f"permissions/%2F/{self.owner}")
+        self.assertEqual(read(), "")
+        self.cli(f"forward transfer --from {self.owner}")
+        eventually(lambda: read() == "a\n")
+
+    @slow
+    def test_another_declarer_inherits_the_forwards_of_a_deleted_user(self):
+        arguments, exchange = to(target := self.queue()) | EXPIRING, unique("exchange")
+        early, late, replaced, imported = (self.own_queue(arguments) for _ in range(4))
+        for channel in (self.own, self.main):
+            channel.exchange_declare(exchange, "direct", arguments={"alternate-exchange": "amq.fanout"})
+        for name in (early, replaced):
+            self.queue(name=name, arguments=arguments)
+        self.own.queue_delete(replaced)
+        self.own.queue_declare(replaced, durable=True, arguments=to("elsewhere"))
+        self.api("DELETE", f"users/{self.owner}")
+        self.api("PUT", f"queues/%2F/{imported}", {"durable": True, "arguments": arguments})
+        self.queue(name=late, arguments=arguments)
+        for name in (early, late):
+            self.publish("", name, name)
+            self.assertEqual(self.bodies(target, 1), [name])
+        self.assertEqual(self.await_state(f"exchange:/:{exchange}", "running")["owner"], "admin")
+        self.assertIn("2 forwards", self.cli(f"forward transfer --from {self.owner}"))
+
+    @slow
     def test_view_pauses_without_read_on_its_source(self):
         view, foreign = unique("view"), self.queue(arguments=to("key"))
         self.cli(f"acl allow {self.owner} all --topic {view}")
@@ -200,6 +234,22 @@ class Owners(OwnerTest):
         self.assertEqual(letters(), "")
         self.take_over(f"group:{group}")
         eventually(lambda: letters() == "secret\n")
+
+
+@slow
+class Failovers(OwnerTest, ClusterTest):
+    def test_paused_dead_letters_survive_the_restart_of_every_node(self):
+        queue = self.own_queue(to(target := self.queue()) | EXPIRING | {"x-max-length": 1})
+        self.cli(f"user disable {self.owner}")
+        for node, body in zip(self.broker.nodes, "abc"):
+            self.publish("", queue, body)
+            node.stop()
+            self.broker.start()
+            self.main = self.channel(confirm=True)
+        self.await_waiting(queue, 3)
+        self.assertEqual(self.drain(target), [])
+        self.cli(f"user enable {self.owner}")
+        self.assertEqual(self.bodies(target, 3), list("abc"))
 
 
 @slow
