@@ -13,6 +13,7 @@ use wire::kafka::Uuid;
 
 use crate::HISTOGRAM_BUCKETS;
 use crate::health::{Facts, Health, StorageFaults, Tally};
+use crate::protocols::ByProtocol;
 
 /// The bucket counts of a latency histogram. See [`HISTOGRAM_BUCKETS`].
 pub type LatencyBuckets = [u64; HISTOGRAM_BUCKETS];
@@ -73,6 +74,8 @@ pub struct HistorySample {
     pub produce_latency_ms: Option<[f32; 2]>,
     /// The p50 and p99 in milliseconds, or `None` if there were no commits.
     pub fsync_latency_ms: Option<[f32; 2]>,
+    /// The published and the delivered messages per second, or `None` if they were not gathered.
+    pub message_rates: Option<ByProtocol<[f32; 2]>>,
 }
 
 /// One node's most recent view of the whole cluster.
@@ -130,6 +133,7 @@ impl HistorySample {
             rates: total.rates,
             produce_latency_ms: percentiles(&total.produce_latency),
             fsync_latency_ms: percentiles(&total.fsync_latency),
+            message_rates: None,
         }
     }
 }

@@ -20,6 +20,7 @@ use broker_metrics::health::{Facts, NodeFacts, NodeState, PartitionFacts, Partit
 use broker_metrics::protocols::ByProtocol;
 use broker_shard::rpc::NodeReportRequest;
 use broker_shard::traffic::PartitionScanner;
+use futures_util::future::join;
 use reactor::metrics::Gauge;
 use reactor::{Instant, Priority, YieldBudget};
 use tracing::warn;
@@ -97,7 +98,8 @@ async fn watch_cluster(context: Rc<Context>) {
         let is_sample_due = sampled_at.elapsed() >= ACTIVITY_INTERVAL;
         let own = reactor::timeout(NODE_REPORT_TIMEOUT, local.report(&context, is_sample_due)).await;
         context.monitor.node.replace(own.ok().flatten());
-        watcher.collect_reports(&context).await;
+        let sampling = async { if is_sample_due { traffic::message_rates(&context).await } else { None } };
+        let ((), message_rates) = join(watcher.collect_reports(&context), sampling).await;
         let quorum = match &context.replica_manager {
             Some(replica_manager) => replica_manager.cluster().status().await,
             None => None,
@@ -108,7 +110,7 @@ async fn watch_cluster(context: Rc<Context>) {
         let facts = watcher.facts(&context.shard.image(), quorum.as_ref()).await;
         if is_sample_due {
             sampled_at = reactor::now();
-            watcher.record_history();
+            watcher.record_history(message_rates);
             watcher.log_drift(&context, &facts);
         }
         context.monitor.cluster.replace(Some(Arc::new(ClusterReport {
@@ -207,7 +209,7 @@ impl ClusterWatcher {
         }
     }
 
-    fn record_history(&mut self) {
+    fn record_history(&mut self, message_rates: Option<ByProtocol<[f32; 2]>>) {
         let current = self.reports.values().filter(|(at, _)| at.elapsed() < NODE_REPORT_AGE_MAX);
         let sample =
             HistorySample::new(reactor::wall_clock_ms(), current.map(|(_, report)| &report.activity));
@@ -215,7 +217,7 @@ impl ClusterWatcher {
         if history.len() == HISTORY_SAMPLES_MAX {
             history.pop_front();
         }
-        history.push_back(sample);
+        history.push_back(HistorySample { message_rates, ..sample });
     }
 
     /// Logs each setting once, when it differs in a second consecutive sample. A dynamic change reaches the

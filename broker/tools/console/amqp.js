@@ -8,6 +8,7 @@ import { command, option } from "./call.js";
 import { connections } from "./clients.js";
 import { redriveQueue } from "./dead-letters.js";
 import { selector } from "./lists.js";
+import { messageRateChart } from "./overview.js";
 import { queueList } from "./queues.js";
 import { DEFAULT_EXCHANGE, flowButton, queueListRoute } from "./resources.js";
 import { routeTestButton } from "./route-test.js";
@@ -107,10 +108,12 @@ const listPage = (tools, ...lists) => ({
   refresh: (read) => Promise.all(lists.map((list) => list.load(read))),
 });
 
-/** Returns the charts of the rates and the backlog. `add(row)` appends a sample. */
+const backlogChart = () => chart("Queued messages", ["Ready", "Unacked"], count);
+
+/** Returns the charts of a queue's rates and backlog. `add(row)` appends a sample. */
 function trafficCharts() {
   const rates = chart("Message rates", ["Publish", "Deliver"], perSecond);
-  const backlog = chart("Queued messages", ["Ready", "Unacked"], count);
+  const backlog = backlogChart();
   const node = h("div", { class: "charts" }, rates, backlog);
   node.add = (row) => {
     rates.add(row.publish_per_second, row.deliver_per_second);
@@ -135,7 +138,8 @@ const features = (object) =>
     .replace("_", "-");
 
 function overview() {
-  const [summary, charts] = [tiles(), trafficCharts()];
+  const [summary, rates, backlog] = [tiles(), messageRateChart("amqp", "stomp"), backlogChart()];
+  const charts = h("div", { class: "charts" }, rates, backlog);
   const name = { key: "vhost", title: "Name", show: ({ vhost }) => h("a", { href: queueListRoute("", vhost) }, vhost) };
   const vhosts = listing("Virtual hosts", "vhost", "/", [name, "ready", "unacked", ...RATES.slice(0, 2), "description"]);
   const listeners = table("Listeners", ["node", "protocol", "address", { ...flagColumn("tls"), title: "TLS" }]);
@@ -158,7 +162,7 @@ function overview() {
   const parts = [notEnabled, noQueues, summary, charts, vhosts, listeners];
   for (const part of parts) part.hidden = true;
   async function refresh(read) {
-    const [[status]] = await Promise.all([read(["amqp", "status"]), vhosts.load(read)]);
+    const [[status]] = await Promise.all([read(["amqp", "status"]), vhosts.load(read), rates.load()]);
     const isUnused = !status.queues && !status.connections;
     notEnabled.hidden = status.enabled !== false;
     noQueues.hidden = status.queues > 0 || !notEnabled.hidden;
@@ -166,7 +170,7 @@ function overview() {
     listeners.hidden = !status.listeners.length;
     const totals = ["Queues", "Exchanges", "Connections", "Channels", "Consumers"];
     summary.show(Object.fromEntries(totals.map((title) => [title, count(status[title.toLowerCase()])])));
-    charts.add(status);
+    backlog.add(status.ready, status.unacked);
     listeners.show(status.listeners);
   }
   return { tools: [declareQueue("")], parts, refresh };

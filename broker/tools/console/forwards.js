@@ -47,7 +47,7 @@ export function forwardTable(title) {
 export function forwards() {
   const list = forwardTable("All forwards");
   const adopt = transfer("Transfer unowned", "Transfer unowned forwards", [], "--unowned");
-  const handOver = action("Transfer all of a user", "Transfer all of a user's forwards", {
+  const handOver = action("Transfer by owner", "Transfer by owner: all forwards of one user", {
     fields: [{ name: "from", label: "Current owner", required: true }, NEW_OWNER],
     args: (form) => command("forward transfer", [], option("--from", form.from), option("--to", form.to)),
   });

@@ -2,6 +2,7 @@
 
 import { action } from "./action.js";
 import { command, option, optionPerLine } from "./call.js";
+import { messageRateChart } from "./overview.js";
 import { count, duration, field, formValues, h, route, size, statusLabel, table, tiles } from "./view.js";
 
 const TABS = ["Sessions", "Retained", "Permissions", "Rules"];
@@ -65,7 +66,8 @@ function sessions(vhost) {
   const columns = [CLIENT_ID, VHOST, "user", { key: "state", show: state }, flagColumn("persistent"), ...backlog];
   const empty = "No sessions. To accept MQTT clients, start the broker with --enable mqtt.";
   const form = selector("sessions", vhost, { label: "Client ID" }, { label: "User", placeholder: "If several have this ID" });
-  return listPage(form, table("Sessions", columns, { empty }), "session", vhost);
+  const [rates, list] = [messageRateChart("mqtt"), listPage(form, table("Sessions", columns, { empty }), "session", vhost)];
+  return { parts: [rates, ...list.parts], refresh: (read) => Promise.all([list.refresh(read), rates.load()]) };
 }
 
 function session(vhost, clientId, user) {

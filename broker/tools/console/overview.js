@@ -55,6 +55,18 @@ function protocolTable() {
   return node;
 }
 
+/** Returns a chart of the summed message rates of some protocols in the whole cluster. `load()` updates it. */
+export function messageRateChart(...protocols) {
+  const node = chart("Message rates of the cluster", ["Publish", "Deliver"], (rate) => `${count(rate)}/s`);
+  node.load = async () => {
+    const history = await fetchJson("console/history");
+    const total = (rates, side) => protocols.reduce((sum, name) => sum + rates[history.protocols.indexOf(name)][side], 0);
+    const values = (rates) => (rates ? [total(rates, 0), total(rates, 1)] : []);
+    node.show((history?.samples ?? []).map((sample) => ({ at: sample[0], values: values(sample[6]) })));
+  };
+  return node;
+}
+
 /** Returns a tile for the forwards in each state that needs attention. */
 function forwardTiles(forwards) {
   const tile = (total, style) => h("a", { class: style, href: route("forwards") }, count(total));

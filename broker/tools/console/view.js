@@ -280,10 +280,12 @@ export function chart(title, names, format, samples = []) {
     const last = samples.at(-1) ?? { at: 0, values: [] };
     const span = Math.max(2000, last.at - (samples[0]?.at ?? 0));
     const top = Math.max(0, ...samples.flatMap((sample) => sample.values));
+    // The first sample is drawn as a level line, so that a new chart does not look empty.
+    const drawn = samples.length === 1 ? [{ ...last, at: last.at - span }, last] : samples;
     // A line is interrupted where values are missing.
     function lines(_, series) {
       const runs = [[]];
-      for (const { at, values } of samples) {
+      for (const { at, values } of drawn) {
         if (values[series] == null) runs.push([]);
         else runs.at(-1).push(`${100 - (100 * (last.at - at)) / span},${100 - (100 * values[series]) / (top || 1)}`);
       }

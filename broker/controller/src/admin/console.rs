@@ -37,6 +37,7 @@ use broker_config::security::{ADMIN_PORT, ClientAuth};
 use broker_config::web::WebHeaders;
 use broker_config::{BrokerConfig, ConfigError};
 use broker_metrics::activity::{ClusterReport, HistorySample, Rates};
+use broker_metrics::protocols::ClientProtocol;
 use broker_security::auth::certificates::Certificates;
 use broker_security::auth::listener_security::ListenerSecurity;
 use broker_security::auth::schema_registry::RegistryAccess;
@@ -391,14 +392,17 @@ fn describe_health(report: &ClusterReport) -> Value {
     json!({ "health": report.health.verdict().name(), "problems": report.health.public_reasons() })
 }
 
-/// Lists each sample as its time, the three rates, and the p50 and p99 of the produce and fsync latencies.
+/// Lists each sample as its time, the three rates, the p50 and p99 of the produce and fsync latencies, and the
+/// published and delivered messages per second for each of `protocols`.
 fn describe_history(report: &ClusterReport) -> Value {
     let round = |value: f32| (f64::from(value) * 100.0).round() / 100.0;
     let sample = |sample: &HistorySample| {
         let Rates { bytes_in, records_in, bytes_out } = sample.rates;
         let [produce, fsync] = [sample.produce_latency_ms, sample.fsync_latency_ms]
             .map(|latency| latency.map(|both| both.map(round)));
-        json!([sample.at_ms, round(bytes_in), round(bytes_out), round(records_in), produce, fsync])
+        let messages = sample.message_rates.map(|protocols| protocols.map(|both| both.map(round)));
+        json!([sample.at_ms, round(bytes_in), round(bytes_out), round(records_in), produce, fsync, messages])
     };
-    json!({ "samples": report.history.iter().map(sample).collect::<Value>() })
+    let protocols = ClientProtocol::ALL.map(ClientProtocol::name);
+    json!({ "protocols": protocols, "samples": report.history.iter().map(sample).collect::<Value>() })
 }

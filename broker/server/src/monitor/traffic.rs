@@ -1,11 +1,12 @@
 //! Serves `traffic/status`, the traffic and discards of each protocol in the whole cluster (decision 0108).
 //!
-//! The figures are gathered on request, because a new field in a node's report would break rolling upgrades.
+//! The figures are gathered separately, because a new field in a node's report would break rolling upgrades.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
+use broker_config::listener::Service;
 use broker_metrics::activity::Rates;
 use broker_metrics::protocols::{ByProtocol, ClientProtocol, ProtocolTraffic};
 use futures_util::future::LocalBoxFuture;
@@ -78,7 +79,8 @@ impl Feature for Admin {
     fn serve(self: Rc<Self>, request: Request) -> LocalBoxFuture<'static, Reply> {
         Box::pin(async move {
             if request.action == "status" {
-                Ok(status(&request.context).await)
+                let (sums, missing) = gather(&request.context).await;
+                Ok(json!({ "protocols": describe(&sums), "missing_nodes": missing }))
             } else {
                 Err(request.unknown_action())
             }
@@ -90,8 +92,18 @@ impl Feature for Admin {
     }
 }
 
+/// Returns the messages per second that the clients of all nodes publish and receive, for the console's history.
+/// A node that serves only Kafka makes no calls and returns `None`.
+pub(super) async fn message_rates(context: &Rc<Context>) -> Option<ByProtocol<[f32; 2]>> {
+    if context.config.listeners.iter().all(|listener| listener.protocol.service() == Service::Kafka) {
+        return None;
+    }
+    let (sums, _) = gather(context).await;
+    Some(sums.map(|sum| [sum.per_second.messages_in as f32, sum.per_second.messages_out as f32]))
+}
+
 /// Returns the sums of all live nodes, and the live nodes whose figures are missing.
-async fn status(context: &Rc<Context>) -> Value {
+async fn gather(context: &Rc<Context>) -> (ByProtocol<ProtocolActivity>, BTreeSet<i32>) {
     let (mut sums, mut missing) = (ByProtocol::<ProtocolActivity>::default(), BTreeSet::new());
     // A node that hangs must not delay `corelane status` for the usual timeout of operations.
     let calls = rpc::live_nodes(context).into_iter().map(|to| async move {
@@ -108,7 +120,7 @@ async fn status(context: &Rc<Context>) -> Value {
             sum.add_node(row);
         }
     }
-    json!({ "protocols": describe(&sums), "missing_nodes": missing })
+    (sums, missing)
 }
 
 fn describe(protocols: &ByProtocol<ProtocolActivity>) -> Value {

@@ -118,6 +118,17 @@ class Shop(MessagingConsoleTestCase):
 
         BackgroundLoop(self, step, 0.3)
 
+    def test_rate_charts_of_amqp_and_mqtt_start_with_the_earlier_traffic(self):
+        self.start_traffic()
+        history = "async () => (await (await fetch('/console/history')).json()).samples"
+        eventually(lambda: sum(min(sample[6][1] + sample[6][2]) > 0 for sample in self.page.evaluate(history)) >= 2)
+        for page in ("amqp", "mqtt"):
+            self.navigate(page)
+            expect(self.page.locator("h1")).to_have_text(page.upper())
+            chart = self.page.locator("section", has_text="Message rates")
+            expect(chart.locator("polyline")).to_have_count(2)
+            self.assertNotRegex(chart.inner_text(), r"(Publish|Deliver) 0/s|\n2 s ago")
+
     def test_lists_and_flow_show_the_resources_and_traffic_of_every_protocol(self):
         self.start_traffic()
         traffic = self.rows("Traffic by protocol")
@@ -286,7 +297,7 @@ class SecuredCluster(ConsoleTestCase):
         expect(self.rows("All forwards")).to_contain_text("annpaused")
         self.check_accessibility("forward-paused")
         self.run_action("Transfer view:paid", "cannot transfer", to="paul")
-        self.run_action("Transfer all of a user", **{"from": "ann"})
+        self.run_action("Transfer by owner", **{"from": "ann"})
         expect(self.rows("All forwards")).to_contain_text("patrunning")
 
         self.navigate("overview")

@@ -103,7 +103,9 @@ async fn grant_notes(call: &Call, user: &Examined<'_>, grants: &[(Object, Rights
         reactor::yield_if_needed().await;
     }
     let readable = grants.iter().find(|(object, rights)| rights.read && matches!(object, Object::Topic(_)));
-    notes.extend(readable.and_then(|(topic, _)| user.reading_note(topic)));
+    // A topic that is granted together with a queue is its `x-source`, whose consumers need no group.
+    let has_queue = grants.iter().any(|(object, _)| matches!(object, Object::Queue { .. }));
+    notes.extend(readable.filter(|_| !has_queue).and_then(|(topic, _)| user.reading_note(topic)));
     notes.extend(user.password_note(call));
     notes.extend(open_kafka_note(image));
     if image.is_disabled(user.name) {
