@@ -8,6 +8,8 @@ import { labeledLink } from "./resources.js";
 import { count, h, optionalColumn, route, table } from "./view.js";
 
 const FOCUS_KINDS = ["topic", "queue", "exchange"];
+/** The rates of groups are averages over this time, which spans several commits of their offsets. */
+const RATE_WINDOW_MS = 30_000;
 const LEGEND = "Rates are in messages per second. Dashed paths carry dead letters or unroutable messages.";
 
 export function flow(kind, vhost = "", name = "") {
@@ -38,9 +40,13 @@ export function flow(kind, vhost = "", name = "") {
   };
   // A resource stays in the picture once it has been active, so that bursts do not rearrange it.
   let active = new Set();
+  const samples = [];
 
   async function refresh(read) {
-    const [{ nodes, edges, truncated }] = await read(command("flow", [], focus, option("--vhost", vhost)));
+    while (samples[1]?.at < Date.now() - RATE_WINDOW_MS) samples.shift();
+    const since = `--since=${samples[0]?.sample ?? ""}`;
+    const [{ nodes, edges, truncated, sample }] = await read(command("flow", [], focus, option("--vhost", vhost), since));
+    samples.push({ at: Date.now(), sample });
     const connected = new Set(edges.flatMap(({ from, to }) => [from, to]));
     const isActive = (node) => active.has(node.id) || node.rate_in > 0 || node.rate_out > 0 || node.backlog > 0;
     active = new Set(nodes.filter(isActive).map((node) => node.id));

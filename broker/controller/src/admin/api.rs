@@ -38,7 +38,10 @@ pub(super) fn failure(status: StatusCode, error: &str, message: &str) -> Respons
 }
 
 fn respond(status: StatusCode, body: Bytes) -> Response {
-    (status, SECURITY_HEADERS, [(header::CONTENT_TYPE, "application/json")], body).into_response()
+    // The listener drops a request on a connection that has reached its maximum age. Browsers resend it, but most HTTP
+    // libraries fail.
+    let headers = [(header::CONTENT_TYPE, "application/json"), (header::CONNECTION, "close")];
+    (status, SECURITY_HEADERS, headers, body).into_response()
 }
 
 async fn serve(
@@ -63,11 +66,13 @@ async fn serve(
     let Some(permit) = console.acquire_permit().await else {
         return unavailable("Too many requests are running. This one was not started; try again.");
     };
+    let text = |name: &str| head.headers.get(name).map(|value| value.to_str().unwrap_or_default());
     let http = json!({
         "method": head.method.as_str(),
         "path": head.uri.path(),
         "query": head.uri.query(),
-        "authorization": head.headers.get(header::AUTHORIZATION).map(|value| value.to_str().unwrap_or_default()),
+        "authorization": text("authorization"),
+        "mechanism": text("sasl-mechanism"),
         "body": body,
     });
     let (mut bytes, mut stderr_bytes) = (Vec::new(), Vec::new());

@@ -29,7 +29,7 @@ class ApiTest(BrokerTest):
                 KEYS.write_text(jwks("k"))
                 node.settings |= {
                     "admin.listener": node.admin_url,
-                    "sasl.enabled.mechanisms": "OAUTHBEARER,SCRAM-SHA-256",
+                    "sasl.enabled.mechanisms": "OAUTHBEARER,SCRAM-SHA-256,SCRAM-SHA-512",
                     "sasl.oauthbearer.jwks.endpoint.url": f"file://{KEYS}",
                 }
 

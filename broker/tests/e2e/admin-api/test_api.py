@@ -3,6 +3,7 @@
 import pathlib
 import re
 
+from confluent_kafka.admin import AdminClient, ScramCredentialInfo, ScramMechanism, UserScramCredentialUpsertion
 from testkit.cases import slow
 
 from client import ApiTest, bearer
@@ -58,6 +59,7 @@ class Secured(ApiTest):
         self.assertEqual((arguments["x-max-length"], arguments["note"]), (5, "5"))
         self.assertCountEqual(self.column("GET queues", "queue"), ["feed", "jobs", "workers"])
         self.assertEqual(self.column("GET queues?protocol=kafka", "queue"), ["workers"])
+        self.assertEqual(self.column("GET queues?after=feed", "queue"), ["jobs"])
         self.assertIn("feed", [reader["name"] for reader in self.call("GET topics/work")["readers"]])
         self.assertIn("feed", str(self.call("DELETE topics/work", status=409)))
         self.call("DELETE queues/amqp/jobs?if_empty=true", status=400)
@@ -103,6 +105,12 @@ class Secured(ApiTest):
         self.call("PATCH settings", {"settings": {"log.retention.ms": "2d"}})
         self.eventually(lambda: self.column("GET settings?setting=log.retention.ms", "from") == ["cluster"])
         self.assertEqual(len(self.call("GET health")["brokers"]), len(self.broker.nodes))
+
+    def test_caller_can_choose_the_mechanism_of_its_password(self):
+        admin, info = AdminClient(self.broker.kafka_config()), ScramCredentialInfo(ScramMechanism.SCRAM_SHA_512, 4096)
+        admin.alter_user_scram_credentials([UserScramCredentialUpsertion("sam", info, b"secret")])["sam"].result()
+        for mechanism, status in (None, 401), ("PLAIN", 400), ("SCRAM-SHA-512", 200):
+            self.call("GET topics", status=status, auth=("sam", "secret"), headers={"Sasl-Mechanism": mechanism})
 
     def test_requests_have_the_permissions_of_their_caller_and_are_audited(self):
         def create(status, authorization):
@@ -150,6 +158,9 @@ class Anonymous(ApiTest):
         self.call("GET topics/invalid", status=404)
         self.call("GET nothing", status=404)
         self.assertEqual(self.send("PUT", "/v1/topics").headers["Allow"], "GET, POST")
+
+    def test_client_never_reuses_a_connection_that_the_port_would_drop(self):
+        self.assertEqual(self.send("GET", "/v1/topics").headers["Connection"], "close")
 
     def test_value_is_never_an_option(self):
         self.call("POST topics", {"topic": "--dry-run"})

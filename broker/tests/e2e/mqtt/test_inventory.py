@@ -132,9 +132,45 @@ class Inventory(InventoryTest):
             self.amqp.basic_publish("in", "order.paid", "x")
             self.amqp.basic_get("work", auto_ack=True)
             nodes = {node["name"]: node for node in self.in_vhost("flow")["nodes"]}
-            return nodes["in"]["rate_in"] and nodes[self.topic]["rate_in"] and nodes["work"]["rate_out"]
+            topic = nodes[self.topic]
+            return nodes["in"]["rate_in"] and topic["rate_in"] and topic["rate_out"] and nodes["work"]["rate_out"]
 
         eventually(is_flowing)
+
+    @slow
+    def test_flow_has_the_rates_of_groups_and_the_output_of_topics(self):
+        self.cli("produce", self.topic, stdin="x\n" * 100)
+        self.cli("group", "reset", self.group, "--topic", self.topic, "--to", "beginning", "--yes")
+        self.cli("queue", "create", shared := f"{self.vhost}.shared", "--topic", self.topic)
+        sample = self.in_vhost("flow")["sample"]
+        for group, offset in (self.group, 100), (shared, 50):
+            self.cli("group", "reset", group, "--topic", self.topic, "--to", offset, "--yes")
+        nodes = {node["name"]: node for node in self.in_vhost("flow", "--since", sample)["nodes"]}
+        self.assertGreater(rate := nodes[shared]["rate_in"], 0)
+        self.assertAlmostEqual(nodes[self.group]["rate_in"], 2 * rate, delta=0.3)
+        self.assertAlmostEqual(nodes[self.topic]["rate_out"], 3 * rate, delta=0.3)
+
+    @slow
+    def test_flow_shows_a_mirror_and_its_pause(self):
+        def labels():
+            flow = self.broker.json("flow", "--topic", f"copy.{self.topic}")
+            return [(edge["from"], edge["kind"], edge["label"]) for edge in flow["edges"]]
+
+        if self.broker.secure:
+            self.skipTest("the link has no credentials")
+        options = "--from", self.broker.address, "--topics", self.topic, "--prefix", "copy."
+        self.cli("link", "create", link := unique("link"), *options)
+        eventually(lambda: self.broker.json("topic", "list", f"copy.{self.topic}"))
+        self.assertEqual(labels(), [(f"link::{link}", "mirror", "")])
+        self.cli("link", "pause", link)
+        eventually(lambda: labels() == [(f"link::{link}", "mirror", "paused")])
+
+    def test_dead_letters_reach_a_topic_through_any_of_its_queues(self):
+        self.declare("second", source=self.topic)
+        for target in "work", "second":
+            self.declare(f"to-{target}", dead_letter_exchange="", dead_letter_routing_key=target)
+        writers = self.broker.json("topic", "describe", self.topic)["writers"]
+        self.assertEqual(names(writers), [("exchange", "in"), ("queue", "to-second"), ("queue", "to-work")])
 
     @slow
     def test_long_lists_are_paged_and_large_flows_are_truncated(self):
@@ -174,6 +210,14 @@ class Inventory(InventoryTest):
         eventually(lambda: any("that needs x-source" in node.log_text() for node in self.broker.nodes))
 
 
+class Outage(MqttTest):
+    nodes = 3
+
+    def test_connections_of_the_other_brokers_are_listed(self):
+        self.broker.nodes[0].pause()
+        self.assertEqual({row["broker"] for row in self.broker.json("connection", "list")}, {2, 3})
+
+
 class Visibility(InventoryTest):
     secure = True
 
@@ -209,6 +253,20 @@ class Visibility(InventoryTest):
         self.api("PUT", f"permissions/{self.vhost}/{user.user}", {"configure": "", "write": "", "read": "^amq.gen-"})
         self.in_vhost("user", "grant", user.user, "read", "--queue", "dead")
         self.assertEqual([row["queue"] for row in user.json("queue", "list")], ["dead"])
+
+    @slow
+    def test_flow_shows_a_forward_that_is_paused_for_one_target(self):
+        def states():
+            return [edge["state"] for edge in self.in_vhost("flow")["edges"] if edge["from"].endswith(".short")]
+
+        name = self.create_user().user
+        self.api("PUT", f"permissions/{self.vhost}/{name}", {"configure": ".*", "write": ".*", "read": ".*"})
+        arguments = {"x-dead-letter-exchange": "in", "x-dead-letter-routing-key": "order.late", "x-message-ttl": 1}
+        self.channel(vhost=self.vhost, user=name).queue_declare("short", durable=True, arguments=arguments)
+        self.assertEqual(states(), ["running"])
+        self.cli("acl", "deny", name, "write", "--topic", self.topic)
+        self.amqp.basic_publish("", "short", "x")
+        eventually(lambda: states() == ["paused"])
 
     def test_route_omits_a_session_that_may_not_read_the_topic(self):
         name = self.create_user().user

@@ -35,6 +35,9 @@ class Traffic(StompTest):
         for _ in range(4):
             channel.basic_get(self.name, auto_ack=True)
         stomp.subscribe(f"/amq/queue/{self.name}").bodies(5)
+        (row,) = self.broker.json("connection", "list", "--protocol", "stomp")
+        self.assertEqual((row["user"], row["vhost"]), (self.broker.user, "/"))
+        self.assertIn("stomp", [row["protocol"] for row in self.broker.json("topic", "describe", self.name)["writers"]])
         for protocol, counts in {"kafka": (4, 0), "amqp": (2, 4), "mqtt": (1, 1), "stomp": (3, 5)}.items():
             for direction, count in zip(("in", "out"), counts):
                 labels = f'{{protocol="{protocol}",direction="{direction}"'

@@ -113,7 +113,7 @@ async fn status(call: &Call) -> Reply {
 }
 
 /// Returns the [`local_pauses`] of all shards, and the nodes that did not respond.
-async fn gather_pauses(call: &Call) -> (Map<String, Value>, BTreeSet<i32>) {
+pub(super) async fn gather_pauses(call: &Call) -> (Map<String, Value>, BTreeSet<i32>) {
     let (context, mut pauses, mut missing_nodes) = (&call.request.context, Map::new(), BTreeSet::new());
     if context.shard.image().cluster_version() >= UNIFIED_ACCESS {
         for (from, reply) in operations::gather_shards(context, "forwards/pauses", &Value::Null).await {

@@ -280,6 +280,7 @@ const QUEUES: &[Endpoint] = &[
             CONTAINS,
             option("protocol", OneOf(&["kafka", "amqp"]), "Lists only the queues of this protocol."),
             option("vhost", Name, "Lists only the queues of this virtual host."),
+            option("after", Text, "Starts after the AMQP queue of this name in `vhost`, or else in /."),
             LIMIT,
         ],
     },

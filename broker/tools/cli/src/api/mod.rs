@@ -26,7 +26,7 @@ use crate::args::Command;
 /// Stands in the admin port's audit event for the user of a token, whose name only the broker determines.
 const TOKEN_USER: &str = "(token)";
 
-/// Serves `{method, path, query, authorization, body}`, and prints the response for the admin port.
+/// Serves `{method, path, query, authorization, mechanism, body}`, and prints the response for the admin port.
 ///
 /// `mechanisms` are the SASL mechanisms of the listener to which `execute` connects.
 pub(crate) fn serve(
@@ -40,7 +40,7 @@ pub(crate) fn serve(
         if route.endpoint.command.is_empty() {
             return Ok(Response::new(200, openapi::document(!mechanisms.is_empty())));
         }
-        let login = credentials(http["authorization"].as_str(), mechanisms)?;
+        let login = credentials(http, mechanisms)?;
         let command = route.command(text("query"), text("body"))?;
         user = login.as_ref().map(|login| login.user.clone());
         let (notes, (printed, outcome)) =
@@ -54,13 +54,21 @@ pub(crate) fn serve(
     output::write(format!("{head}\n{}\n", response.body).as_bytes())
 }
 
-/// Converts the `Authorization` header into a SASL login. A password uses the first mechanism that takes one.
-fn credentials(header: Option<&str>, mechanisms: &[Mechanism]) -> Result<Option<Credentials>, Response> {
+/// Converts the `Authorization` header into a SASL login. A password uses the mechanism in the header `Sasl-Mechanism`,
+/// or else the first that takes one.
+fn credentials(http: &Value, mechanisms: &[Mechanism]) -> Result<Option<Credentials>, Response> {
+    let header = http["authorization"].as_str();
     if mechanisms.is_empty() {
         let message = "the broker does not authenticate its clients; omit the Authorization header";
         return header.map_or(Ok(None), |_| Err(Response::failure(400, message)));
     }
-    let for_password = mechanisms.iter().copied().find(|mechanism| *mechanism != Mechanism::OAuthBearer);
+    let mut offered = mechanisms.iter().copied().filter(|mechanism| *mechanism != Mechanism::OAuthBearer);
+    let for_password = match http["mechanism"].as_str() {
+        Some(name) => Some(offered.find(|it| name.parse().ok() == Some(*it)).ok_or_else(|| {
+            Response::failure(400, "Sasl-Mechanism must be a password mechanism in sasl.enabled.mechanisms")
+        })?),
+        None => offered.next(),
+    };
     let mut login = header
         .and_then(|header| {
             broker_http::parse_authorization(header, for_password.unwrap_or(Mechanism::DEFAULT))

@@ -16,6 +16,9 @@ pub struct QueueListArgs {
     /// List only the AMQP queues of this virtual host
     #[arg(long, value_name = "NAME")]
     pub vhost: Option<String>,
+    /// Start after the AMQP queue of this name, in the virtual host of --vhost or else in /
+    #[arg(long, value_name = "NAME")]
+    pub after: Option<String>,
     /// List at most N queues
     #[arg(long, short = 'n', value_name = "N")]
     pub count: Option<usize>,
@@ -67,6 +70,9 @@ pub struct FlowArgs {
     /// Virtual host [default: / for --queue and --exchange, otherwise all]
     #[arg(long, value_name = "NAME")]
     pub vhost: Option<String>,
+    /// Measure the rates of groups since this `sample` of an earlier JSON output, instead of waiting
+    #[arg(long, value_name = "SAMPLE", hide = true)]
+    pub since: Option<String>,
     /// Connection options.
     #[command(flatten)]
     pub server: ServerArgs,

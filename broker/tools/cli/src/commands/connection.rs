@@ -1,6 +1,8 @@
 //! `corelane connection list`. The Kafka protocol has no request for listing connections, so Corelane returns
 //! them in tagged fields of `DescribeCluster`.
 
+use std::time::Duration;
+
 use broker_client::cluster::Cluster;
 use broker_client::error::CliError;
 use broker_client::output;
@@ -9,6 +11,10 @@ use wire::kafka::describe_cluster::{DescribeClusterRequest, DescribedConnection}
 
 use crate::args::ConnectionCommand;
 
+/// How long a broker may take for one page.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Prints the connections of the brokers that respond, and names the others.
 pub(crate) fn run(ConnectionCommand::List(args): &ConnectionCommand) -> Result<(), CliError> {
     let text = args.text.as_deref().unwrap_or_default().to_lowercase();
     let is_selected = |it: &&DescribedConnection| {
@@ -17,13 +23,19 @@ pub(crate) fn run(ConnectionCommand::List(args): &ConnectionCommand) -> Result<(
             && [&it.address, &it.user, &it.client_id].iter().any(|field| field.to_lowercase().contains(&text))
     };
     let (count, mut is_supported) = (args.count.unwrap_or(usize::MAX), false);
-    let (mut cluster, mut rows) = (Cluster::connect_default()?, Vec::new());
+    let (mut cluster, mut rows) = (Cluster::connect_with_timeout(TIMEOUT)?, Vec::new());
+    let mut failures = Vec::new();
     for broker in cluster.brokers()? {
         let mut from = Some(0);
         while let Some(connections_from) = from.filter(|_| rows.len() <= count) {
-            let response = cluster
-                .connection_to(broker)?
-                .call(&DescribeClusterRequest { connections_from, ..Default::default() })?;
+            let request = DescribeClusterRequest { connections_from, ..Default::default() };
+            let response = match cluster.connection_to(broker).and_then(|it| it.call(&request)) {
+                Ok(response) => response,
+                Err(error) => {
+                    failures.push((broker, error));
+                    break;
+                }
+            };
             CliError::check(
                 || format!("cannot list the connections of broker {broker}"),
                 response.error_code,
@@ -52,7 +64,11 @@ pub(crate) fn run(ConnectionCommand::List(args): &ConnectionCommand) -> Result<(
     }
     // A broker that supports this request reports at least this command's own connection.
     if !is_supported {
-        return Err(CliError::Failed("this broker does not support listing connections".to_owned()));
+        let unsupported = || CliError::Failed("this broker does not support listing connections".to_owned());
+        return Err(failures.pop().map_or_else(unsupported, |(_, error)| error));
+    }
+    for (broker, error) in failures {
+        output::note(&format!("the connections of broker {broker} are missing: {}", error.cause()));
     }
     rows.truncate(count);
     output::list(

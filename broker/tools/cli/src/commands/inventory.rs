@@ -5,6 +5,7 @@
 
 pub(crate) mod find;
 pub(crate) mod flow;
+mod group_rates;
 mod groups;
 pub(crate) mod route;
 pub(crate) mod topic_usage;

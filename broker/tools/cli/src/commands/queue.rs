@@ -70,7 +70,7 @@ fn list(cluster: &mut Cluster, args: &QueueListArgs) -> Result<(), CliError> {
     let text = args.text.as_deref().unwrap_or_default().to_lowercase();
     let includes = |protocol: &str| args.protocol.as_deref().is_none_or(|wanted| wanted == protocol);
     let (mut groups, mut outcome) = (Vec::new(), Ok(()));
-    if includes("kafka") && args.vhost.is_none() {
+    if includes("kafka") && args.vhost.is_none() && args.after.is_none() {
         (groups, outcome) = group::describe_all(cluster, |coordinator, listed| {
             let shared = listed.iter().filter(|group| group.group_type.eq_ignore_ascii_case(GROUP_TYPE));
             let ids =
@@ -86,9 +86,11 @@ fn list(cluster: &mut Cluster, args: &QueueListArgs) -> Result<(), CliError> {
         rows.extend(queue_rows(group, queue_settings::dead_letter_topic(&settings)));
     }
     if includes("amqp") {
+        let after =
+            args.after.as_ref().map(|name| format!("{}\0{name}", args.vhost.as_deref().unwrap_or("/")));
         rows.extend(inventory::amqp_queues(
             cluster.bootstrap(),
-            &json!({ "text": text, "vhost": args.vhost, "limit": args.count }),
+            &json!({ "text": text, "vhost": args.vhost, "after": after, "limit": args.count }),
         )?);
     }
     rows.truncate(args.count.unwrap_or(usize::MAX));

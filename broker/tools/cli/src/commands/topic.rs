@@ -118,7 +118,6 @@ fn list(
     is_long: bool,
 ) -> Result<(), CliError> {
     let (mut cluster, mut rows) = (Cluster::connect_default()?, output::PagedList::default());
-    let queues = if is_long { queues_by_topic(&mut cluster, None)? } else { BTreeMap::new() };
     let mut listing = ListingRequest {
         partitions_max: PAGE_PARTITIONS,
         first_name: after.into(),
@@ -133,6 +132,7 @@ fn list(
         topics.truncate(count);
         count -= topics.len();
         if is_long {
+            let queues = queues_by_topic(&mut cluster, &topics, text)?;
             print_rows(&mut cluster, &topics, &queues, &mut rows)?;
         } else {
             let lines = topics.iter().flat_map(|topic| [topic.name.as_deref().unwrap_or_default(), "\n"]);
@@ -237,13 +237,16 @@ fn add_view(mut row: Value, topic: &MetadataResponseTopic, views: &Views) -> Val
     row
 }
 
-/// Returns the AMQP queues of one topic or of all, by topic name.
+/// Returns the AMQP queues of one page of topics, by topic name. The topics are sorted, and their names contain `text`.
 fn queues_by_topic(
     cluster: &mut Cluster,
-    topic: Option<&str>,
+    topics: &[MetadataResponseTopic],
+    text: &str,
 ) -> Result<BTreeMap<String, Vec<Value>>, CliError> {
     let mut queues = BTreeMap::<_, Vec<_>>::new();
-    for queue in inventory::amqp_queues(cluster.bootstrap(), &json!({ "topic": topic, "names_only": true }))?
+    let Some((first, last)) = topics.first().zip(topics.last()) else { return Ok(queues) };
+    let page = json!({ "first": first.name.as_deref(), "last": last.name.as_deref(), "text": text });
+    for queue in inventory::amqp_queues(cluster.bootstrap(), &json!({ "topics": page, "names_only": true }))?
     {
         if let Some(topic) = queue["topic"].as_str() {
             queues.entry(topic.to_owned()).or_default().push(queue);
@@ -327,7 +330,7 @@ fn describe(name: &str) -> Result<(), CliError> {
     });
     let views = fetch_views(&mut cluster, std::slice::from_ref(&topic))?;
     let mut description = add_view(description, &topic, &views);
-    add_queue(&mut description, queues_by_topic(&mut cluster, Some(name))?.get(name));
+    add_queue(&mut description, queues_by_topic(&mut cluster, std::slice::from_ref(&topic), "")?.get(name));
     topic_usage::add_to(&mut description, cluster.bootstrap(), name)?;
     // Kafka also has tiered topics, but does not report their size.
     let has_remote_sizes = is_enabled(&settings, "remote.storage.enable")

@@ -16,15 +16,21 @@ use broker_metadata::topic_name::MQTT_SESSIONS_TOPIC;
 use broker_server::operations::Reply;
 use broker_server::yielding;
 use futures_util::future::join;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use wire::kafka::Uuid;
 
 use super::graph::{Edges, Graph, Node};
 use super::queues::rate;
 use crate::operations::Capped;
+use crate::operations::forwards::gather_pauses;
 
 /// The states of the forwards that were checked, because one policy can have many edges.
-type States = BTreeMap<ForwardId, &'static str>;
+#[derive(Default)]
+struct States {
+    checked: BTreeMap<ForwardId, &'static str>,
+    /// The forwards that their hosts have paused for single targets. They are gathered on first use.
+    pauses: Option<Map<String, Value>>,
+}
 
 /// Returns `{nodes, edges, truncated}` for the cluster, or for the virtual host `vhost` and its topics.
 pub(super) async fn overview(graph: &Graph<'_>) -> Reply {
@@ -38,7 +44,7 @@ pub(super) async fn overview(graph: &Graph<'_>) -> Reply {
             image.topics_with_prefix(prefix).filter(|topic| !topic.internal).map(|topic| Node::Topic(topic)),
         );
     let (mut nodes, mut edges) = (Capped::new(graph.call.limit()), Capped::new(graph.call.limit()));
-    let mut states = States::new();
+    let mut states = States::default();
     for node in all {
         reactor::yield_if_needed().await;
         let is_shown_alone = match node {
@@ -65,7 +71,7 @@ pub(super) async fn overview(graph: &Graph<'_>) -> Reply {
 /// Returns `{edges, truncated}`: the edges that start at the references `nodes`, or end there if `upstream` is set.
 pub(super) async fn edges(graph: &Graph<'_>) -> Value {
     let is_upstream = graph.call.request.body["upstream"] == true;
-    let (mut edges, mut states) = (Capped::new(graph.call.limit()), States::new());
+    let (mut edges, mut states) = (Capped::new(graph.call.limit()), States::default());
     for node in requested(graph).await.into_iter().flatten() {
         add_edges(
             graph,
@@ -81,7 +87,8 @@ pub(super) async fn edges(graph: &Graph<'_>) -> Value {
 }
 
 /// Returns the node for each reference in `nodes`, or null if it is unknown or hidden. Queues, exchanges and rules to
-/// MQTT have `rate_in` and `rate_out` in messages per second, and queues have `backlog`.
+/// MQTT have `rate_in` and `rate_out` in messages per second, and queues have `backlog`. The `rate_out` of a topic
+/// covers its queues and rules, unless they are too many.
 pub(super) async fn nodes(graph: &Graph<'_>) -> Value {
     let (messaging, nodes) = (&graph.call.messaging, requested(graph).await);
     let queue_of = |node: Node<'_>| match node {
@@ -89,13 +96,36 @@ pub(super) async fn nodes(graph: &Graph<'_>) -> Value {
         Node::Rule(rule) if !rule.is_to_kafka() => graph.topology.queue_by_id(&Uuid(rule.id)).cloned(),
         _ => None,
     };
-    let queues: Vec<_> = nodes.iter().filter_map(|node| queue_of((*node)?)).collect();
+    let mut queues: BTreeMap<_, _> =
+        nodes.iter().filter_map(|node| queue_of((*node)?)).map(|it| (it.id, it)).collect();
+    let mut readers = BTreeMap::new();
+    for node in nodes.iter().flatten() {
+        let Node::Topic(topic) = node else { continue };
+        let mut found = Vec::new();
+        yielding::for_each(graph.outgoing(*node), |edge| {
+            found.extend(edge.filter(|it| graph.is_visible(it.to)).and_then(|it| queue_of(it.to)));
+        })
+        .await;
+        if queues.len() + found.len() <= graph.call.limit() {
+            readers.insert(topic.id, found.iter().map(|it| it.id).collect::<Vec<_>>());
+            queues.extend(found.into_iter().map(|it| (it.id, it)));
+        }
+    }
+    let queues: Vec<_> = queues.into_values().collect();
     let (reports, exchanges) = join(gather::queues(messaging, &queues), gather::exchanges(messaging)).await;
-    let mut reports = reports.into_iter();
+    let reports: BTreeMap<_, _> = queues
+        .iter()
+        .zip(&reports)
+        .filter_map(|(queue, report)| Some((queue.id, report.as_ref()?)))
+        .collect();
     let rows = nodes.iter().map(|node| {
         let Some(node) = *node else { return Value::Null };
         let mut row = describe(graph, node);
-        if let Some(report) = queue_of(node).and_then(|_| reports.next()?) {
+        if let Node::Topic(topic) = node {
+            let delivered = |id: &Uuid| Some(reports.get(id)?.delivered.rate);
+            row["rate_out"] =
+                readers.get(&topic.id).and_then(|ids| ids.iter().map(delivered).sum::<Option<f32>>()).into();
+        } else if let Some(report) = queue_of(node).and_then(|queue| reports.get(&queue.id)) {
             // The input of a queue with `x-source` is measured at its topic.
             if matches!(node, Node::Queue(queue) if !matches!(queue.storage, QueueStorage::Source(_))) {
                 row["rate_in"] = rate(report.published);
@@ -127,10 +157,15 @@ async fn add_edges<'a>(graph: &Graph<'a>, found: Edges<'a>, edges: &mut Capped, 
         let Some(edge) = edge.filter(|edge| graph.is_visible(edge.from) && graph.is_visible(edge.to)) else {
             continue;
         };
-        if let Some(id) = edge.forward.as_ref().filter(|id| !states.contains_key(id)) {
-            states.insert(id.clone(), state_of(graph, id).await.name());
+        if let Some(id) = edge.forward.as_ref().filter(|id| !states.checked.contains_key(id)) {
+            if states.pauses.is_none() {
+                states.pauses = Some(gather_pauses(graph.call).await.0);
+            }
+            let is_paused = states.pauses.as_ref().is_some_and(|it| it.contains_key(&id.to_string()));
+            let state = if is_paused { "paused" } else { state_of(graph, id).await.name() };
+            states.checked.insert(id.clone(), state);
         }
-        let state = edge.forward.as_ref().and_then(|id| states.get(id));
+        let state = edge.forward.as_ref().and_then(|id| states.checked.get(id));
         let [from, to] = [edge.from, edge.to].map(|node| describe(graph, node));
         edges.push(
             || json!({ "from": from, "to": to, "kind": edge.kind, "label": edge.label, "state": state }),

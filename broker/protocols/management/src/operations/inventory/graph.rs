@@ -3,6 +3,7 @@
 //! A queue and the topic that it owns are one node. A message that is routed to a queue with `x-source` is appended
 //! to the source, where all readers get it, so such a binding ends at the topic.
 
+use std::collections::BTreeSet;
 use std::iter::{empty, once};
 use std::sync::Arc;
 
@@ -54,7 +55,7 @@ pub(super) struct Edge<'a> {
     pub(super) from: Node<'a>,
     pub(super) to: Node<'a>,
     pub(super) kind: &'static str,
-    /// The routing key or filter that selects the messages. It may be empty.
+    /// The routing key or filter that selects the messages, or `paused` for a paused mirror. It may be empty.
     pub(super) label: &'a str,
     /// The stored forward on whose owner's authority the messages pass, if any.
     pub(super) forward: Option<ForwardId>,
@@ -255,7 +256,10 @@ impl<'a> Graph<'a> {
     pub(super) fn incoming(&'a self, node: Node<'a>) -> Edges<'a> {
         match (self.topic_of(node), node) {
             (Some(topic), _) => self.writers_of(topic),
-            (_, Node::Queue(queue)) => Box::new(once(self.source_edge(queue)).chain(self.routes_to(queue))),
+            (_, Node::Queue(queue)) => {
+                let dead_letters = self.dead_letters_to(&queue.vhost, move |name| queue.name == name);
+                Box::new(once(self.source_edge(queue)).chain(self.routes_to(queue)).chain(dead_letters))
+            }
             (_, Node::Exchange(vhost, exchange)) => {
                 let name = Some(&exchange.name);
                 let dead_letters = self.topology.queues(vhost).map(move |queue| {
@@ -275,8 +279,16 @@ impl<'a> Graph<'a> {
 
     fn writers_of(&'a self, topic: &'a Topic) -> Edges<'a> {
         let image = &self.topology.image;
-        let routes =
-            image.messaging().queues_of_topic(&topic.id).flat_map(move |queue| self.routes_to(queue));
+        // A topic can have thousands of queues, so each virtual host is scanned for dead letters only once.
+        let mut scanned = BTreeSet::new();
+        let routes = image.messaging().queues_of_topic(&topic.id).flat_map(move |queue| {
+            let is_target = move |name: &str| {
+                self.topology.queue(&queue.vhost, name).is_some_and(|it| it.topic() == Some(topic.id))
+            };
+            let dead_letters =
+                scanned.insert(queue.vhost.as_str()).then(|| self.dead_letters_to(&queue.vhost, is_target));
+            once(None).chain(self.routes_to(queue)).chain(dead_letters.into_iter().flatten())
+        });
         let groups = image.configured_groups().map(move |(id, settings)| {
             (topic.name == settings.get(DEAD_LETTER_TOPIC)?.as_str()).then(|| self.group_edge(id))?
         });
@@ -288,15 +300,23 @@ impl<'a> Graph<'a> {
         Box::new(once(self.view_edge(topic)).chain(groups).chain(mirrors).chain(routes))
     }
 
-    /// Returns the edges along which the broker appends to a queue.
+    /// Returns the edges of dead letters through the default exchange to the queues whose names satisfy `is_target`.
+    fn dead_letters_to(&'a self, vhost: &str, is_target: impl Fn(&str) -> bool + 'a) -> Edges<'a> {
+        let Some(vhost) = self.topology.vhost(vhost) else { return Box::new(empty()) };
+        let queues = self.topology.queues(vhost);
+        Box::new(
+            queues.map(move |queue| {
+                is_target(dead_letter_queue(queue)?).then(|| self.dead_letter_edge(queue))?
+            }),
+        )
+    }
+
+    /// Returns the bindings or the rule through which the broker appends to a queue.
     fn routes_to(&'a self, queue: &'a QueueDefinition) -> Edges<'a> {
         match (&queue.rule, self.topology.vhost(&queue.vhost)) {
             (Some(rule), _) if rule.is_to_kafka() => Box::new(once(self.rule_output(rule))),
             (None, Some(vhost)) if !queue.is_delay_queue => {
-                let dead_letters = self.topology.queues(vhost).map(move |other| {
-                    (queue.name == dead_letter_queue(other)?).then(|| self.dead_letter_edge(other))?
-                });
-                Box::new(self.bindings_to(vhost, Destination::Queue(queue.name.clone())).chain(dead_letters))
+                self.bindings_to(vhost, Destination::Queue(queue.name.clone()))
             }
             _ => Box::new(empty()),
         }
@@ -364,7 +384,8 @@ impl<'a> Graph<'a> {
     fn mirror_edge(&self, link: &'a Link, mirror: &Mirror) -> Option<Edge<'a>> {
         let to = Node::Topic(self.topology.image.topic_by_id(&Uuid(mirror.topic))?);
         let is_mirrored = matches!(mirror.state, LinkState::Active | LinkState::Paused);
-        is_mirrored.then_some(Edge { from: Node::Link(link), to, kind: "mirror", label: "", forward: None })
+        let label = if mirror.state == LinkState::Paused { "paused" } else { "" };
+        is_mirrored.then_some(Edge { from: Node::Link(link), to, kind: "mirror", label, forward: None })
     }
 
     fn rule_input(&self, rule: &'a Rule) -> Option<Edge<'a>> {

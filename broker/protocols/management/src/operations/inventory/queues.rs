@@ -13,15 +13,18 @@ use serde_json::{Value, json};
 use super::graph::{Graph, Node};
 use crate::operations::page;
 
-/// Returns a page of the queues that the optional `text`, `vhost` and `topic` select, ordered by virtual host and name.
+/// Returns a page of the queues that the optional `text` and `vhost` select, ordered by virtual host and name.
+/// `topics` selects the queues of the topics from `first` to `last` whose names contain its `text`.
 /// The figures are omitted if `names_only` is set.
 pub(super) async fn list(graph: &Graph<'_>) -> Reply {
     let (call, limit, mut first) = (graph.call, graph.call.limit(), BTreeMap::new());
     let text = call.request.body["text"].as_str().unwrap_or_default().to_lowercase();
     let after = call.after().and_then(|after| after.split_once('\0'));
-    let topic = call.request.body["topic"].as_str();
+    let topics = &call.request.body["topics"];
+    let [from, to, part] = ["first", "last", "text"].map(|key| topics[key].as_str().unwrap_or_default());
+    let is_listed = |name: &str| from <= name && name <= to && name.contains(part);
     let is_selected = |queue: &Arc<QueueDefinition>| {
-        topic.is_none_or(|name| visible_topic(graph, queue) == Some(name))
+        (topics.is_null() || visible_topic(graph, queue).is_some_and(is_listed))
             && queue.name.to_lowercase().contains(&text)
             && graph.is_visible(Node::Queue(queue))
     };

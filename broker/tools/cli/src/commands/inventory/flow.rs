@@ -2,16 +2,20 @@
 //!
 //! The JSON object has `nodes`, `edges` and `truncated`. A node is a reference with `id`, `backlog`, and `rate_in` and
 //! `rate_out` in messages per second, which are null where the broker does not measure them. An edge has the IDs `from`
-//! and `to`, `kind`, `label`, and the `state` of its forward, if any.
+//! and `to`, `kind`, `label`, and the `state` of its forward, if any. The console passes an
+//! earlier `sample` to `--since`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, SystemTime};
 
 use broker_client::cluster::{Cluster, IfMissing};
 use broker_client::error::CliError;
 use broker_client::output::{self, note};
 use serde_json::{Value, json};
 
-use super::{groups, phrase, text};
+use super::group_rates::Sample;
+use super::groups::{self, GroupUsage};
+use super::{phrase, text};
 use crate::args::inventory::FlowArgs;
 use crate::commands::partition_figures::PartitionFigures;
 use crate::operation::{self, take_items};
@@ -19,6 +23,10 @@ use crate::operation::{self, take_items};
 const NODES_MAX: usize = 200;
 /// The number of references with the longest names that fit into one request.
 const NODES_PER_REQUEST: usize = 70;
+/// The time between the two samples of the groups' offsets: the default of `auto.commit.interval.ms`.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a broker may take to respond. It exceeds the time that a broker waits for its peers.
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The part of the graph that is shown.
 #[derive(Default)]
@@ -26,11 +34,17 @@ struct Flow {
     nodes: BTreeMap<String, Value>,
     /// The state of each edge, by the IDs of its ends, its kind and its label.
     edges: BTreeMap<[String; 4], Value>,
+    groups: Vec<GroupUsage>,
     is_truncated: bool,
 }
 
 pub(crate) fn run(args: &FlowArgs) -> Result<(), CliError> {
-    let (cluster, mut flow) = (&mut Cluster::connect_default()?, Flow::default());
+    let (cluster, started) = (&mut Cluster::connect_with_timeout(TIMEOUT)?, SystemTime::now());
+    let (groups, has_all_groups) = groups::usage();
+    if !has_all_groups {
+        note("a coordinator did not respond, so groups may be missing");
+    }
+    let mut flow = Flow { groups, ..Flow::default() };
     let focus = [("topic", &args.topic), ("queue", &args.queue), ("exchange", &args.exchange)]
         .into_iter()
         .find_map(|(kind, name)| Some(json!({ "kind": kind, "vhost": args.vhost, "name": name.as_ref()? })));
@@ -38,11 +52,21 @@ pub(crate) fn run(args: &FlowArgs) -> Result<(), CliError> {
         Some(focus) => flow.add_paths(cluster, &focus)?,
         None => flow.add_all(cluster, args.vhost.as_deref())?,
     }
+    let (mut earlier, mut sample) = (args.since.as_deref().map(Sample::decode), flow.sample(started));
+    let is_active = |group: &GroupUsage| group.has_members && flow.nodes.contains_key(&id_of(&group.row));
+    if earlier.is_none() && flow.groups.iter().any(is_active) {
+        broker_client::progress::set_status("measuring the rates of groups".to_owned());
+        std::thread::sleep(SAMPLE_INTERVAL.saturating_sub(started.elapsed().unwrap_or_default()));
+        let now = SystemTime::now();
+        flow.groups = groups::usage().0;
+        earlier = Some(std::mem::replace(&mut sample, flow.sample(now)));
+    }
     flow.add_rates(cluster)?;
+    flow.add_group_rates(&earlier.unwrap_or_default(), &sample);
     if flow.is_truncated && !output::is_json() {
         note("showing only a part; select one with --topic, --queue, --exchange or --vhost");
     }
-    flow.print()
+    flow.print(&sample)
 }
 
 impl Flow {
@@ -51,7 +75,7 @@ impl Flow {
         let mut overview = self.call(cluster, "overview", &json!({ "vhost": vhost }))?;
         let nodes = take_items(&mut overview["nodes"]);
         let ids: BTreeSet<_> = nodes.iter().map(id_of).collect();
-        let mut of_groups = group_edges();
+        let mut of_groups = group_edges(&self.groups);
         of_groups.retain(|edge| {
             vhost.is_none() || ["from", "to"].iter().any(|end| ids.contains(&id_of(&edge[end])))
         });
@@ -71,7 +95,7 @@ impl Flow {
             CliError::NotFound(format!("{} does not exist, or you may not describe it", phrase(focus)))
         })?;
         self.add_nodes(&[&start]);
-        let (of_groups, mut visited) = (group_edges(), BTreeSet::new());
+        let (of_groups, mut visited) = (group_edges(&self.groups), BTreeSet::new());
         let mut frontiers = [("to", "from", vec![start.clone()]), ("from", "to", vec![start])];
         while frontiers.iter().any(|(.., frontier)| !frontier.is_empty()) {
             for (near, far, frontier) in &mut frontiers {
@@ -112,7 +136,8 @@ impl Flow {
     }
 
     fn add_rates(&mut self, cluster: &mut Cluster) -> Result<(), CliError> {
-        for nodes in self.nodes.values().cloned().collect::<Vec<_>>().chunks(NODES_PER_REQUEST) {
+        let known_to_broker = self.nodes.values().filter(|node| !is_group(node));
+        for nodes in known_to_broker.cloned().collect::<Vec<_>>().chunks(NODES_PER_REQUEST) {
             let described = take_items(&mut self.call(cluster, "nodes", &json!({ "nodes": nodes }))?);
             self.nodes.extend(nodes.iter().map(id_of).zip(described).filter(|(_, node)| node.is_object()));
         }
@@ -130,13 +155,40 @@ impl Flow {
             let partitions =
                 topic.partitions.iter().map(|partition| (name.clone(), partition.partition_index));
             if let Some(node) = self.nodes.get_mut(&id_of(&topic_node(&name))) {
-                node["rate_in"] = figures.add_usage(json!({}), partitions)["records_per_second"].take();
+                let mut usage = figures.add_usage(json!({}), partitions);
+                node["rate_in"] = usage["records_per_second"].take();
+                node["is_read"] = (usage["out_byte_rate"] != 0).into();
             }
         }
         Ok(())
     }
 
-    fn print(&self) -> Result<(), CliError> {
+    /// Returns the offsets of the groups that are shown, and of all groups in the topics that are shown.
+    fn sample(&self, at: SystemTime) -> Sample {
+        let offsets = self.groups.iter().flat_map(|group| {
+            group.positions.iter().flat_map(move |((topic, _), offset)| {
+                [(id_of(&group.row), *offset), (id_of(&topic_node(topic)), *offset)]
+            })
+        });
+        Sample::new(at, offsets.filter(|(id, _)| self.nodes.contains_key(id)))
+    }
+
+    /// Sets the input of each group, and adds it to the output of its topics.
+    fn add_group_rates(&mut self, earlier: &Sample, sample: &Sample) {
+        let round = |rate: f64| (rate * 10.0).round() / 10.0;
+        for (id, node) in &mut self.nodes {
+            let rate = sample.rate_since(earlier, id);
+            if is_group(node) {
+                node["rate_in"] = rate.map(round).into();
+            } else if node["kind"] == "topic" || node["kind"] == "view" {
+                let total = node["rate_out"].as_f64().map(|to_queues| to_queues + rate.unwrap_or(0.0));
+                // The rate of a consumer that commits no offsets is unknown, not zero.
+                node["rate_out"] = total.filter(|it| *it > 0.0 || node["is_read"] == false).map(round).into();
+            }
+        }
+    }
+
+    fn print(&self, sample: &Sample) -> Result<(), CliError> {
         let edges = |name_of: &dyn Fn(&str) -> String| -> Value {
             let row = |([from, to, kind, label], state): (&[String; 4], &Value)| json!({ "from": name_of(from), "to": name_of(to), "kind": kind, "label": label, "state": state });
             self.edges.iter().map(row).collect()
@@ -145,7 +197,10 @@ impl Flow {
             let keys = ["kind", "vhost", "name", "rate_in", "rate_out", "backlog"].into_iter();
             keys.map(|key| (key, node[key].clone())).chain([("id", json!(id))]).collect::<Value>()
         });
-        let report = json!({ "nodes": nodes.collect::<Value>(), "edges": edges(&str::to_owned), "truncated": self.is_truncated });
+        let report = json!({
+            "nodes": nodes.collect::<Value>(), "edges": edges(&str::to_owned), "truncated": self.is_truncated,
+            "sample": sample.encode(),
+        });
         output::print(&report, |report| {
             output::sections([
                 output::table(
@@ -165,12 +220,13 @@ impl Flow {
     }
 }
 
-fn group_edges() -> Vec<Value> {
-    let ((groups, is_complete), mut edges) = (groups::usage(), Vec::new());
-    if !is_complete {
-        note("a coordinator did not respond, so groups may be missing");
-    }
-    for group in &groups {
+fn is_group(node: &Value) -> bool {
+    matches!(text(node, "kind"), "group" | "share-group" | "function")
+}
+
+fn group_edges(groups: &[GroupUsage]) -> Vec<Value> {
+    let mut edges = Vec::new();
+    for group in groups {
         edges.extend(
             group
                 .reads

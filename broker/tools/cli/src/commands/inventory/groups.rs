@@ -10,6 +10,7 @@ use broker_client::cluster::Cluster;
 use broker_client::connection::Connection;
 use broker_client::consumer_group::{Group, describe_groups};
 use broker_client::error::CliError;
+use broker_client::offsets::Offsets;
 use broker_client::output::pluralize;
 use broker_client::share_group::{GROUP_TYPE, ShareGroup};
 use broker_config::group::FUNCTION_GROUP_SUFFIX;
@@ -18,7 +19,7 @@ use wire::kafka::list_groups::{ListGroupsRequest, ListedGroup};
 
 use crate::commands::group::GROUPS_PER_REQUEST;
 
-/// How long one response may take, and the time after which no further groups are requested.
+/// How long one response may take, and the time after which no further groups are requested from a broker.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A group with its topics.
@@ -28,6 +29,9 @@ pub(super) struct GroupUsage {
     pub(super) reads: BTreeSet<String>,
     /// The topics that a function writes, each with the kind of its edge.
     pub(super) writes: BTreeSet<(String, &'static str)>,
+    pub(super) has_members: bool,
+    /// The committed offsets, or the start offsets of a share group.
+    pub(super) positions: Offsets,
 }
 
 /// Returns the references of all groups, and whether every broker has responded.
@@ -49,11 +53,13 @@ pub(super) fn usage() -> (Vec<GroupUsage>, bool) {
             (describe_groups(coordinator, &ids(false))?, ShareGroup::fetch(coordinator, &ids(true))?);
         let groups = groups.iter().map(|group| GroupUsage {
             writes: outputs(group),
+            positions: group.committed.clone(),
             ..GroupUsage::new(reference(&group.id, false), group.members.len(), group.topics())
         });
-        let shared = shared
-            .iter()
-            .map(|it| GroupUsage::new(reference(&it.id, true), it.members.len(), it.topic_names()));
+        let shared = shared.iter().map(|it| GroupUsage {
+            positions: it.start_offsets().unwrap_or_default(),
+            ..GroupUsage::new(reference(&it.id, true), it.members.len(), it.topic_names())
+        });
         Ok(groups.chain(shared).collect())
     })
 }
@@ -61,7 +67,13 @@ pub(super) fn usage() -> (Vec<GroupUsage>, bool) {
 impl GroupUsage {
     fn new(mut row: Value, members: usize, topics: BTreeSet<&str>) -> Self {
         (row["protocol"], row["detail"]) = ("kafka".into(), pluralize(members, "member").into());
-        Self { row, reads: topics.into_iter().map(str::to_owned).collect(), writes: BTreeSet::new() }
+        Self {
+            row,
+            reads: topics.into_iter().map(str::to_owned).collect(),
+            writes: BTreeSet::new(),
+            has_members: members > 0,
+            positions: Offsets::new(),
+        }
     }
 }
 
@@ -81,14 +93,13 @@ fn outputs(group: &Group) -> BTreeSet<(String, &'static str)> {
 fn collect<T>(
     describe: impl Fn(&mut Connection, &[ListedGroup]) -> Result<Vec<T>, CliError>,
 ) -> (Vec<T>, bool) {
-    let (deadline, mut found) = (Instant::now() + TIMEOUT, Vec::new());
+    let mut found = Vec::new();
     let mut visit = |cluster: &mut Cluster, broker| {
-        let check_time = || (Instant::now() < deadline).then_some(());
-        check_time()?;
+        let deadline = Instant::now() + TIMEOUT;
         let connection = cluster.connection_to(broker).ok()?;
         let listed = connection.call(&ListGroupsRequest::default()).ok()?;
         for groups in listed.groups.chunks(GROUPS_PER_REQUEST) {
-            check_time()?;
+            (Instant::now() < deadline).then_some(())?;
             found.extend(describe(connection, groups).ok()?);
         }
         (listed.error_code == 0).then_some(())

@@ -61,7 +61,10 @@ pub(crate) fn check_deletion(
     topics: &[String],
     force: bool,
 ) -> Result<(), CliError> {
-    let ((groups, _), mut effects, mut needs_force) = (groups::usage(), Vec::new(), false);
+    let ((groups, has_all_groups), mut effects, mut needs_force) = (groups::usage(), Vec::new(), false);
+    if !has_all_groups {
+        note("a coordinator did not respond, so more groups may depend on the topic");
+    }
     for topic in topics {
         let mut dependents = take_items(&mut call(connection, "inventory/dependents", topic)?);
         dependents.extend(groups.iter().filter_map(|group| as_dependent(group, topic)));
