@@ -17,6 +17,7 @@ const KINDS = {
   link: ["Link", ({ name }) => route("links", name)],
   rule: ["MQTT rule", ({ vhost }) => route("mqtt", "rules", vhost)],
   "mqtt-topic": ["MQTT topic"],
+  "mqtt-sessions": ["MQTT sessions", ({ vhost }) => route("mqtt", "sessions", vhost)],
   session: ["MQTT session", ({ vhost, name, user }) => route("mqtt", "sessions", vhost, name, user ?? "")],
   user: ["User", ({ name }) => route("users", name)],
   namespace: ["Namespace", ({ name }) => route("namespaces", name)],

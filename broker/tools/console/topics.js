@@ -145,7 +145,9 @@ function topic(name, requestedTab, tabState) {
   const [summary, tab, writeTools] = [tiles(), tabs[chosen](name), recordTools(name)];
   const usageLink = h("a", { href: usageRoute(name), hidden: true });
   async function refresh(read) {
-    const [topic] = await read(command("topic describe", [name]));
+    // Finding the readers searches all groups and connections, so only their own tab repeats it.
+    const skipsUsage = !usageLink.hidden && tabs[chosen] !== usage;
+    const [topic] = await read(command("topic describe", [name], option("--no-usage", skipsUsage)));
     const total = (key) =>
       topic.partitions.some((row) => row[key] == null) ? null : sum(topic.partitions, (row) => row[key]);
     const rate = (key) => (total(key) == null ? "–" : `${size(total(key))}/s`);
@@ -168,7 +170,7 @@ function topic(name, requestedTab, tabState) {
     for (const node of hiddenRecordLinks) node.hidden = Boolean(topic.view_of) || !(mayDelay || node.ariaCurrent);
     const users = (key, noun) => `${count(topic[key].length)} ${noun}${topic[key].length === 1 ? "" : "s"}`;
     usageLink.hidden = false;
-    usageLink.textContent = `${users("writers", "writer")}, ${users("readers", "reader")}`;
+    if (!skipsUsage) usageLink.textContent = `${users("writers", "writer")}, ${users("readers", "reader")}`;
     summary.show({
       ...contents,
       ...(topic.amqp_queue != null && { "AMQP queue": h("small", {}, queueLink(topic, topic.amqp_queue)) }),

@@ -1,6 +1,7 @@
 """One view of all protocols: queues, connections, the users of a topic, flows, routes and the search by name."""
 
 import copy
+from concurrent.futures import ThreadPoolExecutor
 
 import pika
 from confluent_kafka import Consumer, Producer, TopicPartition
@@ -125,6 +126,8 @@ class Inventory(InventoryTest):
         for focus in (("--topic", self.topic), ("--queue", "dead")):
             self.assertEqual(self.paths(*focus), paths)
         self.assertEqual(self.paths(), paths | {"in binding sibling"})
+        self.client("device").subscribe("order/+")
+        self.assertEqual(self.paths("--exchange", "amq.topic"), {"amq.topic consume subscribers"})
 
     @slow
     def test_flow_has_rates(self):
@@ -202,6 +205,7 @@ class Inventory(InventoryTest):
             route = self.in_vhost("route", "--exchange", "amq.headers", "-H", f"size={size}")
             self.assertEqual(names(route["queues"]), queues)
         self.assertIn("wildcard", self.cli("route", "--mqtt-topic", "order/#", check=False))
+        self.assertIn("255", self.cli("route", "--exchange", "amq.topic", "--key", "k" * 256, check=False))
 
     def test_queue_with_the_name_of_a_topic_is_reported(self):
         self.declare("orders")
@@ -213,9 +217,13 @@ class Inventory(InventoryTest):
 class Outage(MqttTest):
     nodes = 3
 
-    def test_connections_of_the_other_brokers_are_listed(self):
+    def test_lists_are_shown_while_a_broker_hangs(self):
+        self.broker.cli("topic", "create", "t", "--partitions", 3)
         self.broker.nodes[0].pause()
-        self.assertEqual({row["broker"] for row in self.broker.json("connection", "list")}, {2, 3})
+        with ThreadPoolExecutor() as pool:
+            connections, topics = pool.map(lambda noun: self.broker.json(noun, "list"), ["connection", "topic"])
+        self.assertEqual({row["broker"] for row in connections}, {2, 3})
+        self.assertEqual([row["topic"] for row in topics], ["t"])
 
 
 class Visibility(InventoryTest):

@@ -506,6 +506,9 @@ pub enum TopicCommand {
     Describe {
         /// Topic name
         name: String,
+        /// Omit the readers and writers, for which all groups and connections are searched
+        #[arg(long)]
+        no_usage: bool,
     },
     /// Change a topic's settings
     #[command(

@@ -27,6 +27,8 @@ const LEADER_WAIT: Duration = Duration::from_secs(15);
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long to wait for automatic topic creation before asking the broker why it has not happened.
 const AUTO_CREATE_WAIT: Duration = Duration::from_secs(1);
+/// How long a listing waits for each step of a new connection to one of several brokers.
+const LISTING_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The first `CreateTopics` version that supports the broker's default partition count and replication factor
 /// (KIP-464).
 const VERSION_WITH_DEFAULTS: i16 = 4;
@@ -48,6 +50,8 @@ pub struct Cluster {
     /// that a broker is down, not that `advertised.listeners` is wrong.
     reached: BTreeSet<String>,
     response_timeout: Duration,
+    /// The brokers that a [listing](Self::connect_for_listing) has given up on. `None` for other commands.
+    unresponsive: Option<BTreeSet<i32>>,
 }
 
 /// What to do if a requested topic does not exist.
@@ -77,6 +81,12 @@ impl Cluster {
     /// Like [`Self::connect_default`], but gives up on a broker that does not respond within `response_timeout`.
     pub fn connect_with_timeout(response_timeout: Duration) -> Result<Self, CliError> {
         Self::connect_to(client_settings::server(), response_timeout)
+    }
+
+    /// Like [`Self::connect_default`], for a command that can show partial results. A broker that hangs delays it only
+    /// once, and briefly.
+    pub fn connect_for_listing() -> Result<Self, CliError> {
+        Ok(Self { unresponsive: Some(BTreeSet::new()), ..Self::connect_default()? })
     }
 
     /// Returns the IDs of the cluster's brokers.
@@ -117,6 +127,7 @@ impl Cluster {
             connections: BTreeMap::new(),
             reached,
             response_timeout,
+            unresponsive: None,
         })
     }
 
@@ -267,8 +278,11 @@ impl Cluster {
 
     /// Connects to a broker's advertised address.
     pub fn open(&mut self, address: &str) -> Result<Connection, CliError> {
-        match Connection::open_with_timeout(address, self.response_timeout) {
-            Ok(connection) => {
+        let is_optional = self.unresponsive.is_some() && self.brokers.addresses().len() > 1;
+        let timeout = if is_optional { LISTING_HANDSHAKE_TIMEOUT } else { self.response_timeout };
+        match Connection::open_with_timeout(address, timeout) {
+            Ok(mut connection) => {
+                connection.set_timeout(self.response_timeout);
                 self.reached.insert(address.to_owned());
                 Ok(connection)
             }
@@ -281,7 +295,16 @@ impl Cluster {
 
     fn open_broker(&mut self, id: i32) -> Result<Connection, CliError> {
         let address = self.brokers.address(id).map(str::to_owned);
-        self.open(&address.ok_or_else(|| CliError::Protocol(format!("broker {id} has no address")))?)
+        let address = address.ok_or_else(|| CliError::Protocol(format!("broker {id} has no address")))?;
+        if self.unresponsive.as_ref().is_some_and(|brokers| brokers.contains(&id)) {
+            return Err(CliError::Unreachable { address, error: ErrorKind::TimedOut.into() });
+        }
+        let started = Instant::now();
+        self.open(&address).inspect_err(|_| {
+            if let Some(brokers) = &mut self.unresponsive {
+                brokers.extend((started.elapsed() >= LISTING_HANDSHAKE_TIMEOUT).then_some(id));
+            }
+        })
     }
 
     /// Attributes a failure to connect to an advertised address to the broker's configuration.

@@ -38,6 +38,9 @@ pub(super) async fn serve(call: Call) -> Reply {
         Some(topic) => route_test::routing_key_of(topic).ok_or_else(|| {
             invalid("A client cannot publish to this MQTT topic: it is empty, has a wildcard, or is in $SYS.")
         })?,
+        None if request.text("key")?.len() > usize::from(u8::MAX) => {
+            return Err(invalid("A routing key has at most 255 bytes."));
+        }
         None => Bytes::copy_from_slice(request.text("key")?.as_bytes()),
     };
     let headers = tables::from_json(request.body["headers"].as_object().unwrap_or(&Map::new()));

@@ -74,6 +74,7 @@ impl Feature for Admin {
             let mqtt = self.0.upgrade().ok_or(SessionError::Unavailable)?;
             match request.action.as_str() {
                 "find-sessions" => search::on_shard(&mqtt, &request).await,
+                "vhosts" => Ok(search::vhosts_on_shard(&mqtt).await),
                 _ => Err(request.unknown_action()),
             }
         })

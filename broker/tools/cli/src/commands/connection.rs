@@ -1,8 +1,6 @@
 //! `corelane connection list`. The Kafka protocol has no request for listing connections, so Corelane returns
 //! them in tagged fields of `DescribeCluster`.
 
-use std::time::Duration;
-
 use broker_client::cluster::Cluster;
 use broker_client::error::CliError;
 use broker_client::output;
@@ -10,9 +8,6 @@ use serde_json::json;
 use wire::kafka::describe_cluster::{DescribeClusterRequest, DescribedConnection};
 
 use crate::args::ConnectionCommand;
-
-/// How long a broker may take for one page.
-const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Prints the connections of the brokers that respond, and names the others.
 pub(crate) fn run(ConnectionCommand::List(args): &ConnectionCommand) -> Result<(), CliError> {
@@ -23,7 +18,7 @@ pub(crate) fn run(ConnectionCommand::List(args): &ConnectionCommand) -> Result<(
             && [&it.address, &it.user, &it.client_id].iter().any(|field| field.to_lowercase().contains(&text))
     };
     let (count, mut is_supported) = (args.count.unwrap_or(usize::MAX), false);
-    let (mut cluster, mut rows) = (Cluster::connect_with_timeout(TIMEOUT)?, Vec::new());
+    let (mut cluster, mut rows) = (Cluster::connect_for_listing()?, Vec::new());
     let mut failures = Vec::new();
     for broker in cluster.brokers()? {
         let mut from = Some(0);

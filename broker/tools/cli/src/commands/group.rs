@@ -41,7 +41,8 @@ pub(crate) struct GroupPosition {
 }
 
 pub(crate) fn run(command: &GroupCommand) -> Result<(), CliError> {
-    let mut cluster = Cluster::connect_default()?;
+    let is_listing = matches!(command, GroupCommand::List);
+    let mut cluster = if is_listing { Cluster::connect_for_listing() } else { Cluster::connect_default() }?;
     match command {
         GroupCommand::List => list(&mut cluster),
         GroupCommand::Describe { group } => describe(&mut cluster, group),

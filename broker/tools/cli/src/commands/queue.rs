@@ -49,7 +49,7 @@ const KEY_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) fn run(command: &QueueCommand) -> Result<(), CliError> {
     match command {
         QueueCommand::Create(args) => create::run(args),
-        QueueCommand::List(args) => list(&mut Cluster::connect_default()?, args),
+        QueueCommand::List(args) => list(&mut Cluster::connect_for_listing()?, args),
         QueueCommand::Describe { group } => {
             let mut cluster = Cluster::connect_default()?;
             let group = ShareGroup::get(&mut cluster, group)?;

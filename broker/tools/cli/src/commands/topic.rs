@@ -47,7 +47,7 @@ pub(crate) fn run(command: &TopicCommand) -> Result<(), CliError> {
             let [text, after] = [text, after].map(|word| word.as_deref().unwrap_or_default());
             list(text, after, count.unwrap_or(usize::MAX), *internal, is_long)
         }
-        TopicCommand::Describe { name } => describe(name),
+        TopicCommand::Describe { name, no_usage } => describe(name, !no_usage),
         TopicCommand::Alter { name, configs, unset } => config::alter(&config_target(name), configs, unset),
         TopicCommand::AddPartitions { name, count, num } => {
             add_partitions(name, count.or(*num).unwrap_or_default())
@@ -117,7 +117,7 @@ fn list(
     with_internal: bool,
     is_long: bool,
 ) -> Result<(), CliError> {
-    let (mut cluster, mut rows) = (Cluster::connect_default()?, output::PagedList::default());
+    let (mut cluster, mut rows) = (Cluster::connect_for_listing()?, output::PagedList::default());
     let mut listing = ListingRequest {
         partitions_max: PAGE_PARTITIONS,
         first_name: after.into(),
@@ -292,8 +292,8 @@ const PARTITION_COLUMNS: [&str; 11] = [
     "out_byte_rate",
 ];
 
-fn describe(name: &str) -> Result<(), CliError> {
-    let mut cluster = Cluster::connect_default()?;
+fn describe(name: &str, with_usage: bool) -> Result<(), CliError> {
+    let mut cluster = Cluster::connect_for_listing()?;
     let found =
         cluster.metadata(Some(&[name]), IfMissing::Fail)?.topics.pop().filter(|topic| topic.error_code == 0);
     let mut topic = found.map_or_else(|| cluster.topic(name, IfMissing::Fail), Ok)?;
@@ -331,7 +331,9 @@ fn describe(name: &str) -> Result<(), CliError> {
     let views = fetch_views(&mut cluster, std::slice::from_ref(&topic))?;
     let mut description = add_view(description, &topic, &views);
     add_queue(&mut description, queues_by_topic(&mut cluster, std::slice::from_ref(&topic), "")?.get(name));
-    topic_usage::add_to(&mut description, cluster.bootstrap(), name)?;
+    if with_usage {
+        topic_usage::add_to(&mut description, cluster.bootstrap(), name)?;
+    }
     // Kafka also has tiered topics, but does not report their size.
     let has_remote_sizes = is_enabled(&settings, "remote.storage.enable")
         && !topic.is_view

@@ -3,7 +3,7 @@
 //! A node is a reference with `topic`, the name of the topic that it is or owns. An edge has two such nodes in `from`
 //! and `to`, and `kind`, `label` and `state`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use broker_messaging::mqtt;
@@ -13,7 +13,8 @@ use broker_metadata::access::forwards::ForwardState;
 use broker_metadata::messaging::exchange::is_reserved_name;
 use broker_metadata::messaging::queue::QueueStorage;
 use broker_metadata::topic_name::MQTT_SESSIONS_TOPIC;
-use broker_server::operations::Reply;
+use broker_metadata::view::Access;
+use broker_server::operations::{self, Reply};
 use broker_server::yielding;
 use futures_util::future::join;
 use serde_json::{Map, Value, json};
@@ -21,8 +22,8 @@ use wire::kafka::Uuid;
 
 use super::graph::{Edges, Graph, Node};
 use super::queues::rate;
-use crate::operations::Capped;
 use crate::operations::forwards::gather_pauses;
+use crate::operations::{Capped, reference};
 
 /// The states of the forwards that were checked, because one policy can have many edges.
 #[derive(Default)]
@@ -141,6 +142,29 @@ pub(super) async fn nodes(graph: &Graph<'_>) -> Value {
         row
     });
     yielding::collect(rows).await.into()
+}
+
+/// Returns `edges` from `amq.topic` to the MQTT sessions of each virtual host that has any. `is_whole_cluster` says
+/// that the caller may describe the cluster, and that no virtual host is omitted.
+pub(super) async fn sessions(graph: &Graph<'_>) -> Value {
+    let (call, mut vhosts, mut edges) = (graph.call, BTreeSet::new(), Capped::new(graph.call.limit()));
+    if graph.topology.image.has_topic(MQTT_SESSIONS_TOPIC) {
+        for (_, reply) in operations::gather_shards(&call.request.context, "mqtt/vhosts", &Value::Null).await
+        {
+            vhosts
+                .extend(serde_json::from_value::<Vec<String>>(reply.unwrap_or_default()).unwrap_or_default());
+            reactor::yield_if_needed().await;
+        }
+    }
+    yielding::for_each(vhosts.iter(), |vhost| {
+        if graph.manages(vhost) {
+            let from = reference("exchange", Some(vhost), mqtt::EXCHANGE);
+            let to = reference("mqtt-sessions", Some(vhost), "subscribers");
+            edges.push(|| json!({ "from": from, "to": to, "kind": "consume" }));
+        }
+    })
+    .await;
+    json!({ "is_whole_cluster": call.has(Access::Describe) && edges.items.len() == vhosts.len(), "edges": edges.items })
 }
 
 async fn requested<'a>(graph: &Graph<'a>) -> Vec<Option<Node<'a>>> {

@@ -30,6 +30,7 @@ pub(super) async fn serve(call: Call) -> Reply {
         "features" => Ok(search::features(graph).await),
         "overview" => flow::overview(graph).await,
         "edges" => Ok(flow::edges(graph).await),
+        "sessions" => Ok(flow::sessions(graph).await),
         "nodes" => Ok(flow::nodes(graph).await),
         "same-namespace" => same_namespace(&call),
         _ => Err(call.request.unknown_action()),

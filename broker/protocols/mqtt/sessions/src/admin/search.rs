@@ -2,6 +2,8 @@
 //!
 //! Each shard searches the coordinators that it leads, so only the matches cross the network.
 
+use std::collections::BTreeSet;
+
 use broker_server::operations::{self, Reply, Request};
 use serde_json::{Value, json};
 
@@ -64,6 +66,21 @@ pub(super) async fn on_shard(mqtt: &Mqtt, request: &Request) -> Reply {
         }
     }
     Ok(json!({ "sessions": sessions, "coordinators": coordinators }))
+}
+
+/// Returns the names of the virtual hosts that have sessions on this shard, for `corelane flow`.
+pub(super) async fn vhosts_on_shard(mqtt: &Mqtt) -> Value {
+    let mut vhosts = BTreeSet::new();
+    for coordinator in mqtt.coordinators.all() {
+        let mut after = None;
+        while let Some((found, Some(next))) =
+            coordinator.search(&SessionQuery::FirstOfVhost, after.as_ref()).await
+        {
+            vhosts.extend(found.iter().map(|it| it.name.key.vhost.clone()));
+            after = Some(next);
+        }
+    }
+    json!(vhosts)
 }
 
 /// Keeps the shortest client identifiers, and so any exact match. One extra session shows that the result is truncated.

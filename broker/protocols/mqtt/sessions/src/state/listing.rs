@@ -17,6 +17,8 @@ const SEARCH_WORK_PER_SESSION: usize = 8;
 pub(crate) enum SessionQuery<'a> {
     /// The client identifier contains this lowercase text, ignoring case.
     Contains(String),
+    /// The first session of each virtual host. The others are not examined.
+    FirstOfVhost,
     /// A subscription matches this topic, and the session's user may read it.
     Receives { vhost: &'a str, topic: &'a str },
 }
@@ -41,6 +43,7 @@ impl State {
         {
             let (Session { metadata, subscriptions, .. }, mut filter) = (&*self.sessions[id], None);
             let is_match = match query {
+                SessionQuery::FirstOfVhost => true,
                 SessionQuery::Contains(text) => name.key.client_id.to_lowercase().contains(text),
                 SessionQuery::Receives { vhost, .. } if *vhost != name.key.vhost => false,
                 SessionQuery::Receives { topic: wanted, .. } => {
@@ -62,6 +65,9 @@ impl State {
                     is_connected,
                     filter: filter.map(ToString::to_string),
                 });
+                if matches!(query, SessionQuery::FirstOfVhost) {
+                    return (found, Some(SessionName::before(&format!("{}\0", name.key.vhost), "")));
+                }
             }
             work += SEARCH_WORK_PER_SESSION;
             if work >= WORK_PER_STEP {

@@ -25,8 +25,6 @@ const NODES_MAX: usize = 200;
 const NODES_PER_REQUEST: usize = 70;
 /// The time between the two samples of the groups' offsets: the default of `auto.commit.interval.ms`.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a broker may take to respond. It exceeds the time that a broker waits for its peers.
-const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The part of the graph that is shown.
 #[derive(Default)]
@@ -35,16 +33,19 @@ struct Flow {
     /// The state of each edge, by the IDs of its ends, its kind and its label.
     edges: BTreeMap<[String; 4], Value>,
     groups: Vec<GroupUsage>,
+    /// The edges of groups and MQTT sessions, which are not in the metadata.
+    client_edges: Vec<Value>,
     is_truncated: bool,
 }
 
 pub(crate) fn run(args: &FlowArgs) -> Result<(), CliError> {
-    let (cluster, started) = (&mut Cluster::connect_with_timeout(TIMEOUT)?, SystemTime::now());
+    let (cluster, started) = (&mut Cluster::connect_for_listing()?, SystemTime::now());
     let (groups, has_all_groups) = groups::usage();
     if !has_all_groups {
         note("a coordinator did not respond, so groups may be missing");
     }
-    let mut flow = Flow { groups, ..Flow::default() };
+    let mut flow = Flow { client_edges: group_edges(&groups), groups, ..Flow::default() };
+    flow.add_session_edges(cluster)?;
     let focus = [("topic", &args.topic), ("queue", &args.queue), ("exchange", &args.exchange)]
         .into_iter()
         .find_map(|(kind, name)| Some(json!({ "kind": kind, "vhost": args.vhost, "name": name.as_ref()? })));
@@ -70,16 +71,33 @@ pub(crate) fn run(args: &FlowArgs) -> Result<(), CliError> {
 }
 
 impl Flow {
+    fn add_session_edges(&mut self, cluster: &mut Cluster) -> Result<(), CliError> {
+        let mut reply = self.call(cluster, "sessions", &json!({}))?;
+        let mut edges = take_items(&mut reply["edges"]);
+        // Deliveries are counted for the whole cluster.
+        if let [edge] = &mut edges[..]
+            && reply["is_whole_cluster"] == true
+        {
+            let mut traffic =
+                operation::call_on(cluster.bootstrap(), "traffic/status", &json!({}), "show the flow")?;
+            let mqtt =
+                take_items(&mut traffic["protocols"]).into_iter().find(|row| row["protocol"] == "mqtt");
+            edge["to"]["rate_in"] = mqtt.and_then(|row| row["messages_out"].as_f64()).map(round).into();
+        }
+        self.client_edges.extend(edges);
+        Ok(())
+    }
+
     /// Adds the connected resources, and then the others as far as they fit.
     fn add_all(&mut self, cluster: &mut Cluster, vhost: Option<&str>) -> Result<(), CliError> {
         let mut overview = self.call(cluster, "overview", &json!({ "vhost": vhost }))?;
         let nodes = take_items(&mut overview["nodes"]);
         let ids: BTreeSet<_> = nodes.iter().map(id_of).collect();
-        let mut of_groups = group_edges(&self.groups);
-        of_groups.retain(|edge| {
+        let mut of_clients = std::mem::take(&mut self.client_edges);
+        of_clients.retain(|edge| {
             vhost.is_none() || ["from", "to"].iter().any(|end| ids.contains(&id_of(&edge[end])))
         });
-        for edge in take_items(&mut overview["edges"]).iter().chain(&of_groups) {
+        for edge in take_items(&mut overview["edges"]).iter().chain(&of_clients) {
             self.add_edge(edge);
         }
         for node in &nodes {
@@ -95,7 +113,7 @@ impl Flow {
             CliError::NotFound(format!("{} does not exist, or you may not describe it", phrase(focus)))
         })?;
         self.add_nodes(&[&start]);
-        let (of_groups, mut visited) = (group_edges(&self.groups), BTreeSet::new());
+        let (of_clients, mut visited) = (std::mem::take(&mut self.client_edges), BTreeSet::new());
         let mut frontiers = [("to", "from", vec![start.clone()]), ("from", "to", vec![start])];
         while frontiers.iter().any(|(.., frontier)| !frontier.is_empty()) {
             for (near, far, frontier) in &mut frontiers {
@@ -105,7 +123,7 @@ impl Flow {
                     let body = json!({ "nodes": nodes, "upstream": *near == "to" });
                     edges.extend(take_items(&mut self.call(cluster, "edges", &body)?["edges"]));
                 }
-                let adjacent = of_groups.iter().filter(|edge| ids.contains(&id_of(&edge[*near])));
+                let adjacent = of_clients.iter().filter(|edge| ids.contains(&id_of(&edge[*near])));
                 *frontier = edges
                     .iter()
                     .chain(adjacent)
@@ -175,7 +193,6 @@ impl Flow {
 
     /// Sets the input of each group, and adds it to the output of its topics.
     fn add_group_rates(&mut self, earlier: &Sample, sample: &Sample) {
-        let round = |rate: f64| (rate * 10.0).round() / 10.0;
         for (id, node) in &mut self.nodes {
             let rate = sample.rate_since(earlier, id);
             if is_group(node) {
@@ -218,6 +235,10 @@ impl Flow {
         self.is_truncated |= reply["truncated"] == true;
         Ok(reply)
     }
+}
+
+fn round(rate: f64) -> f64 {
+    (rate * 10.0).round() / 10.0
 }
 
 fn is_group(node: &Value) -> bool {
