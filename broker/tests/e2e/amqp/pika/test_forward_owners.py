@@ -172,7 +172,7 @@ class Owners(OwnerTest):
 
     @slow
     def test_owner_of_a_revoked_binding_cannot_read_its_queue_over_kafka(self):
-        self.own.queue_bind(queue := self.own_queue(), "amq.topic", self.topic)
+        self.own.queue_bind(queue := self.queue(), "amq.topic", self.topic)
         self.cli(f"acl allow {self.owner} read --topic {queue}")
         self.publish("amq.topic", self.topic, "a")
         read = lambda: self.owner_cli(f"consume {queue} --from beginning --exit").stdout
