@@ -4,6 +4,8 @@
 //! request that changes nothing is served from this shard's metadata. As in RabbitMQ 4.2, passive declarations need
 //! no permission.
 
+mod successors;
+
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -23,10 +25,11 @@ use wire::amqp::method::{ExchangeDeclare, ExchangeDelete, QueueDeclare, QueueDec
 use wire::amqp::{Exception, ReplyCode, Value};
 use wire::kafka::{Str, Uuid};
 
+pub(crate) use self::successors::Successors;
 use crate::auth::{Client, SERVER_NAMED, User};
 use crate::limits::{CHANGE_RETRY_DELAY, DECLARE_ATTEMPTS_MAX};
 use crate::temporary::reply;
-use crate::{Messaging, Topology, changes, host, successors, temporary};
+use crate::{Messaging, Topology, changes, host, temporary};
 
 type Result<T = ()> = std::result::Result<T, Exception>;
 

@@ -17,7 +17,6 @@
 //! | `store` | host | a queue's messages: in a partition, in a stream or in memory |
 //! | [`temporary`] | all | tells every shard about temporary queues and their bindings |
 //! | [`topology::forwards`] | all | checks the owners of dead letters, delays, rules and other forwards |
-//! | `successors` | gateway | passes the forwards of a deleted user to another user that has declared them |
 //! | [`mqtt`] | all | passes the messages of `amq.topic` on to MQTT subscribers |
 //! | `service` | all | passes the requests of other shards to these modules |
 //! | [`stats`] | all | connections, channels and message counts, for the management API |
@@ -39,7 +38,6 @@ mod service;
 pub mod shared_body;
 pub mod stats;
 mod store;
-mod successors;
 pub mod temporary;
 pub mod topology;
 
@@ -71,7 +69,7 @@ pub struct Messaging {
     pub rules: publish::rules::Rules,
     passwords: auth::PasswordCache,
     forwards: topology::forwards::ForwardMetrics,
-    successors: successors::Successors,
+    successors: declare::Successors,
     topology: RefCell<Option<Rc<Topology>>>,
     barrier: changes::Barrier,
     publishing: publish::Publishing,
@@ -99,7 +97,7 @@ impl Messaging {
             passwords: auth::PasswordCache::default(),
             rules: publish::rules::Rules::default(),
             forwards: topology::forwards::ForwardMetrics::default(),
-            successors: successors::Successors::default(),
+            successors: declare::Successors::default(),
             topology: RefCell::default(),
             barrier: changes::Barrier::default(),
             publishing: publish::Publishing::default(),

@@ -43,7 +43,7 @@ enum Declared {
 }
 
 /// Records that a client has declared an existing queue.
-pub(crate) async fn add_for_queue(messaging: &Rc<Messaging>, client: &Client, queue: &QueueDefinition) {
+pub(super) async fn add_for_queue(messaging: &Rc<Messaging>, client: &Client, queue: &QueueDefinition) {
     if let Some(forward) = ForwardId::of_arguments(&queue.vhost, &queue.name, &queue.arguments)
         && client.allows(messaging, VhostAction::Queue(QueueOperation::Create, &queue.name))
     {
@@ -52,7 +52,7 @@ pub(crate) async fn add_for_queue(messaging: &Rc<Messaging>, client: &Client, qu
 }
 
 /// Records that a client has declared an existing exchange.
-pub(crate) async fn add_for_exchange(messaging: &Rc<Messaging>, client: &Client, exchange: &Exchange) {
+pub(super) async fn add_for_exchange(messaging: &Rc<Messaging>, client: &Client, exchange: &Exchange) {
     if (exchange.alternate.is_some() || exchange.delay_queue.is_some())
         && client.allows(messaging, VhostAction::Exchange(Permission::Configure, &exchange.name))
     {
