@@ -8,6 +8,7 @@ import pika
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer
 from confluent_kafka.admin import AdminClient, ScramMechanism, UserScramCredentialDeletion
 from paho.mqtt import client as paho
+from paho.mqtt import publish
 
 from testkit.cases import BrokerTest
 from testkit.certificates import authority
@@ -125,7 +126,8 @@ class Commands(UserTest):
 
     def test_wildcard_acl_does_not_read_the_mqtt_stores(self):
         user, store = self.create_user(), "__mqtt_retained"
-        self.cli(f"topic create {store}", check=False)
+        login = {"auth": {"username": "admin", "password": self.broker.password}, "tls": {"ca_certs": authority()}}
+        publish.single(user, "secret", 1, retain=True, hostname="127.0.0.1", port=self.broker.nodes[0].mqtt_port, **login)
         self.cli(f"acl allow {user} read --topic *")
         self.assert_refused(f"consume {store} --from beginning --exit", "authoriz", user)
         self.assertIn(store, [row["object"]["name"] for row in self.json("user upgrade-report") if row["user"] == user])
