@@ -265,7 +265,7 @@ class Visibility(InventoryTest):
     @slow
     def test_flow_shows_a_forward_that_is_paused_for_one_target(self):
         def states():
-            return [edge["state"] for edge in self.in_vhost("flow")["edges"] if edge["from"].endswith(".short")]
+            return [edge["state"] for edge in self.in_vhost("flow")["edges"] if edge["label"] == "order.late"]
 
         name = self.create_user().user
         self.api("PUT", f"permissions/{self.vhost}/{name}", {"configure": ".*", "write": ".*", "read": ".*"})
