@@ -170,7 +170,7 @@ function queue(group, requestedTab) {
   );
   const [summary, problems, tab] = [tiles(), problemsPanel(), createTab(group)];
   async function refresh(read) {
-    const [description] = await read(command("queue describe", [group]));
+    const [description] = await read(command("queue describe", [group], "--share-group"));
     const rows = description.queues.filter((row) => row.topic);
     const isKnown = (key) => rows.every((row) => row[key] != null);
     const total = (key) => count(isKnown(key) ? sum(rows, (row) => row[key]) : null);

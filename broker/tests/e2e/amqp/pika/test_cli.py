@@ -78,6 +78,10 @@ class Commands(CliTest):
             "x-single-active-consumer": True,
         }
         self.assertEqual(self.value("queue describe orders")["arguments"], arguments)
+        name = self.unique("common")
+        self.broker.cli("amqp", "queue", "declare", name)
+        self.addCleanup(self.broker.cli, "amqp", "queue", "delete", name, "--yes")
+        self.assertEqual(self.broker.json("queue", "describe", name)["ready"], 0)
         channel = self.channel(vhost=self.vhost)
         channel.queue_declare("orders", durable=True, arguments=arguments)
         self.amqp("queue declare log --type stream --max-age 7d")

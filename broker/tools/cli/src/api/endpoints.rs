@@ -307,7 +307,7 @@ const QUEUES: &[Endpoint] = &[
     Endpoint {
         id: "describeShareQueue",
         route: "GET /v1/queues/kafka/{group}",
-        command: "queue describe",
+        command: "queue describe --share-group",
         summary: "Describe the queues of a share group",
         response: "Group",
         parameters: &[GROUP],

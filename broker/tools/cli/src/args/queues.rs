@@ -18,10 +18,17 @@ Examples:
     /// List the AMQP queues, and the share groups with one row per topic
     #[command(visible_alias = "ls")]
     List(super::inventory::QueueListArgs),
-    /// Show a share group's settings, members and partitions, and what holds its records up
+    /// Show a share group's settings, members and partitions, and what holds its records up; or show an
+    /// AMQP queue, if no share group has that name
     Describe {
-        /// Share group ID
-        group: String,
+        /// Share group ID or AMQP queue name
+        name: String,
+        /// Look only for an AMQP queue, in this virtual host
+        #[arg(long, value_name = "NAME")]
+        vhost: Option<String>,
+        /// Look only for a share group
+        #[arg(long, conflicts_with = "vhost")]
+        share_group: bool,
     },
     /// Show the latest dead letters of a share group or of a dead-letter topic; for a group without such a
     /// topic, show its dead records

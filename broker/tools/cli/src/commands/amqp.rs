@@ -55,6 +55,11 @@ pub(crate) fn run(args: &AmqpArgs) -> Result {
     }
 }
 
+/// Prints the description of an AMQP queue, for `corelane queue describe`.
+pub(super) fn describe_queue(connection: &mut Connection, vhost: Option<&str>, name: &str) -> Result {
+    show::describe_queue(&mut Api::new(connection, vhost)?, name)
+}
+
 /// Returns whether the command reads or writes a local file, or connects to a host that it names.
 pub(crate) fn uses_local_resources(command: &AmqpCommand) -> bool {
     match command {

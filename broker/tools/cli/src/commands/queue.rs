@@ -18,6 +18,7 @@
 //!   - `members`: `member`, `client_id`, `host`, `topics` and the number of assigned `partitions`.
 //!   - `settings`: the group's share settings, as the rows of `config get`.
 //!   - `problems`: sentences that say what holds records up, and what to do.
+//! - For an AMQP queue, `queue describe` prints the object of `amqp queue describe` instead.
 //! - `queue create` prints one `{"message"}` per step.
 //! - For `queue dead-letters`, see [`dead_letters`].
 
@@ -37,7 +38,7 @@ use serde_json::{Value, json};
 use wire::kafka::ErrorCode;
 use wire::kafka::describe_share_group_offsets::DescribeShareGroupOffsetsResponsePartition as Partition;
 
-use super::{config, group, inventory};
+use super::{amqp, config, group, inventory};
 use crate::args::inventory::QueueListArgs;
 use crate::args::queues::QueueCommand;
 
@@ -50,10 +51,16 @@ pub(crate) fn run(command: &QueueCommand) -> Result<(), CliError> {
     match command {
         QueueCommand::Create(args) => create::run(args),
         QueueCommand::List(args) => list(&mut Cluster::connect_for_listing()?, args),
-        QueueCommand::Describe { group } => {
+        QueueCommand::Describe { name, vhost, share_group } => {
             let mut cluster = Cluster::connect_default()?;
-            let group = ShareGroup::get(&mut cluster, group)?;
-            describe(&mut cluster, &group)
+            if vhost.is_some() {
+                return amqp::describe_queue(cluster.bootstrap(), vhost.as_deref(), name);
+            }
+            match ShareGroup::get(&mut cluster, name) {
+                Ok(group) => describe(&mut cluster, &group),
+                Err(error) if *share_group => Err(error),
+                Err(error) => amqp::describe_queue(cluster.bootstrap(), None, name).or(Err(error)),
+            }
         }
         QueueCommand::DeadLetters(args) => dead_letters::run(args),
         QueueCommand::Delete { group, yes } => {
