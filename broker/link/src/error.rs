@@ -16,6 +16,8 @@ pub(crate) enum LinkError {
     OtherCluster { expected: String, found: String },
     #[error("the source has too many committed offsets; select fewer groups with --groups")]
     TooManyOffsets,
+    #[error("the source has too many disabled users and ACLs for User:*; delete some, or use prefixed ACLs")]
+    TooManyDenials,
     #[error(
         "pending delayed records and half messages are not copied; allow the link Describe on the source cluster"
     )]

@@ -378,11 +378,17 @@ fn acls_are_copied_in_one_direction_and_only_for_mirrors() {
     pair.link("--acls --topics [a-z]+ --groups app");
     pair.catch_up();
     assert_eq!(pair.new.ok("acl list bob"), pair.old.ok("acl list bob"));
+    pair.old.ok("acl allow * write --topic mirrored");
+    let can = |user: &str, operation: &str| {
+        pair.new.ok(&format!("user can {user} {operation} --topic mirrored")).contains("kafka: allowed")
+    };
+    eventually_within(LONG_TIMEOUT, "the ACL for all users is copied", || can("bob", "write"));
     for (command, is_allowed) in [("disable", false), ("enable", true)] {
         pair.old.ok(&format!("user {command} bob"));
         eventually_within(LONG_TIMEOUT, "the copies follow the user's state", || {
-            pair.new.ok("user can bob read --topic mirrored").contains("kafka: allowed") == is_allowed
+            can("bob", "read") == is_allowed && can("bob", "write") == is_allowed
         });
+        assert!(can("alice", "write"));
     }
     let copied = || {
         let acls = pair.new.ok("acl list alice");

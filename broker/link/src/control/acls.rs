@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use broker_config::authorizer::USER_PREFIX;
 use broker_controller::command::Command as _;
 use broker_controller::commands::alter_acls::CreateAcl;
+use broker_controller::limits::ACLS_BYTES_MAX;
 use broker_metadata::acls::Acls;
 use broker_metadata::links::Link;
 use broker_metadata::records::Record;
@@ -57,7 +58,33 @@ pub(crate) async fn read(source: &mut Source) -> Result<Vec<Acl>, LinkError> {
             })
         })
     });
-    Ok(acls.collect())
+    let mut acls: Vec<_> = acls.collect();
+    acls.extend(wildcard_exceptions(&acls, disabled)?);
+    Ok(acls)
+}
+
+/// Returns the denials that exclude `users` from each grant to `User:*`. Fails if no cluster could store them.
+fn wildcard_exceptions(acls: &[Acl], users: &BTreeSet<String>) -> Result<Vec<Acl>, LinkError> {
+    // `All`, because a grant also implies `Describe`, whereas a denial implies nothing.
+    let templates: BTreeSet<_> = acls
+        .iter()
+        .filter(|acl| {
+            acl.permission == Permission::Allow && acl.principal.strip_prefix(USER_PREFIX) == Some(WILDCARD)
+        })
+        .map(|grant| Acl { access: Access::All, permission: Permission::Deny, ..grant.clone() })
+        .collect();
+    let (mut denials, mut bytes) = (Vec::new(), 0);
+    for template in &templates {
+        for user in users {
+            let denial = Acl { principal: format!("{USER_PREFIX}{user}"), ..template.clone() };
+            bytes += denial.bytes();
+            if bytes > ACLS_BYTES_MAX {
+                return Err(LinkError::TooManyDenials);
+            }
+            denials.push(denial);
+        }
+    }
+    Ok(denials)
 }
 
 /// Copies the ACLs that apply to the link's topics and groups, and deletes the copies whose original is gone.
