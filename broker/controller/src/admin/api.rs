@@ -76,7 +76,9 @@ async fn serve(
         "body": body,
     });
     let (mut bytes, mut stderr_bytes) = (Vec::new(), Vec::new());
-    match timeout_at(deadline, console.run(json!({ "http": http }), &mut bytes, &mut stderr_bytes)).await {
+    match timeout_at(deadline, console.run(peer.from, json!({ "http": http }), &mut bytes, &mut stderr_bytes))
+        .await
+    {
         Ok(Ok(Some(0))) => {}
         Ok(Ok(Some(_))) => return unavailable(String::from_utf8_lossy(&stderr_bytes).trim()),
         Ok(Ok(None)) => {

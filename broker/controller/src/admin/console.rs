@@ -224,6 +224,7 @@ impl Console {
     /// command printed too much.
     pub(super) async fn run(
         &self,
+        caller: SocketAddr,
         mut task: Value,
         stdout_bytes: &mut Vec<u8>,
         stderr_bytes: &mut Vec<u8>,
@@ -236,6 +237,7 @@ impl Console {
         task["way"] = json!({
             "detours": self.address_map,
             "trusted": trusted,
+            "caller": self.has_authorizer.then(|| caller.ip().to_canonical().to_string()),
             "registry": self.registry,
             "mechanisms": self.mechanisms,
         });
@@ -326,8 +328,13 @@ fn web(headers: &HeaderMap) -> WebHeaders<'_> {
 async fn call(
     State(console): State<Arc<Console>>,
     forwarded: Option<Extension<Forwarded>>,
+    direct: Option<Extension<ConnectInfo<PeerInfo>>>,
     body: Bytes,
 ) -> Response {
+    let direct = direct.map(|Extension(ConnectInfo(peer))| peer.from);
+    let Some(caller) = forwarded.as_ref().map(|it| it.0.from).or(direct) else {
+        return (StatusCode::FORBIDDEN, "The client's address is unknown.\n").into_response();
+    };
     let deadline = Instant::now() + CONSOLE_CALL_TIMEOUT;
     let Some(permit) = console.acquire_permit().await else {
         return (StatusCode::SERVICE_UNAVAILABLE, "The console is busy; the command was not run.\n")
@@ -364,7 +371,7 @@ async fn call(
         recent_ids.push_front(id);
     }
     let (mut bytes, mut stderr_bytes) = (Vec::new(), Vec::new());
-    let running = console.run(json!({ "call": call }), &mut bytes, &mut stderr_bytes);
+    let running = console.run(caller, json!({ "call": call }), &mut bytes, &mut stderr_bytes);
     let exit = timeout_at(deadline, running).await;
     match exit.unwrap_or(Ok(None)) {
         Ok(code) => {

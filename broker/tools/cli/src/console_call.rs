@@ -2,17 +2,22 @@
 //! `broker/controller/src/admin/console.rs` starts.
 //!
 //! The first line of standard input is a JSON object. Its `way` field comes from the broker and says how to
-//! connect to it. Its `call` field comes from the browser and is untrusted until the broker has authenticated
+//! connect to it, and for which address. Its `call` field comes from the browser and is untrusted until the broker has authenticated
 //! its credentials. For that reason, only commands that name no local file are allowed, and their connection
 //! and schema registry options are ignored. The rest of standard input is the command's input.
 //!
 //! A request for the admin `api` has the field `http` instead of `call`.
 
+use std::sync::OnceLock;
+
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use broker_client::client_settings::{self, ClientSettings};
+use broker_client::connection::{self, Connection};
 use broker_client::error::CliError;
+use broker_client::operation;
 use broker_client::output::{self, OutputFormat};
-use serde_json::Value;
+use serde_json::{Value, json};
+use wire::kafka::ErrorCode;
 use wire_client::properties::Login;
 use wire_client::sasl::Credentials;
 use wire_tls::trust;
@@ -67,7 +72,27 @@ fn execute(endpoint: &Value, command: &Command, login: Option<Credentials>) -> R
         );
     }
     output::set_format(OutputFormat::Json);
-    super::execute(command)
+    endpoint["caller"].as_str().map_or_else(|| super::execute(command), |caller| execute_for(caller, command))
+}
+
+/// Runs a command, unless ACLs favor this node's address over the IP address `caller`.
+fn execute_for(caller: &str, command: &Command) -> Result<(), CliError> {
+    static DENIAL: OnceLock<String> = OnceLock::new();
+    let (body, purpose) = (json!({ "host": caller }), format!("act for a client at {caller}"));
+    let check = move |connection: &mut Connection| {
+        operation::call_on(connection, "access/check-caller", &body, &purpose).inspect_err(|error| {
+            if error.has_code(&[ErrorCode::ClusterAuthorizationFailed]) {
+                let _ = DENIAL.set(error.to_string());
+            }
+        })
+    };
+    if check(&mut Connection::open(client_settings::server())?)?["depends_on_host"] != false {
+        // Each node may see this process at a different address.
+        connection::require(move |connection| check(connection).map(drop));
+    }
+    let outcome = super::execute(command);
+    // Some commands skip the nodes to which they cannot connect.
+    DENIAL.get().map_or(outcome, |denial| Err(CliError::AccessDenied(denial.clone())))
 }
 
 fn parse_login(login: &Value) -> Result<Credentials, CliError> {

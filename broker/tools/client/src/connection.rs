@@ -3,6 +3,7 @@
 
 use std::io;
 use std::net::{TcpStream, ToSocketAddrs as _};
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use wire::kafka::Request;
@@ -23,6 +24,15 @@ pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long to wait for a response before printing the reason for the delay, if one was given.
 const SLOW_NOTICE_DELAY: Duration = Duration::from_millis(500);
+
+type Check = Box<dyn Fn(&mut Connection) -> Result<(), CliError> + Send + Sync>;
+
+static CHECK: OnceLock<Check> = OnceLock::new();
+
+/// Makes every later connection of this process pass `check` after its login. Only the first call has an effect.
+pub fn require(check: impl Fn(&mut Connection) -> Result<(), CliError> + Send + Sync + 'static) {
+    let _ = CHECK.set(Box::new(check));
+}
 
 /// An open connection to a broker.
 #[derive(Debug)]
@@ -95,6 +105,11 @@ impl Connection {
         connection.client.session.negotiate(&response);
         error::record_broker_response();
         connection.authenticate()?;
+        if let Some(check) = CHECK.get() {
+            // A failed check must not probe for SASL, because the probe would be checked in turn.
+            connection.is_admitted = true;
+            check(&mut connection)?;
+        }
         Ok(connection)
     }
 

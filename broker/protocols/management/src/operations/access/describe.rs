@@ -19,7 +19,7 @@ use crate::operations::{Call, forwards, not_found, page, reference};
 
 const ALL: &[&str] = &["all"];
 const TOPIC_PROTOCOLS: &[&str] = &["kafka", "amqp", "stomp"];
-const EVERY_USER: &str = "User:*";
+pub(super) const EVERY_USER: &str = "User:*";
 
 /// Returns a page of the names that are stored, disabled or have a grant, or only the one in the argument `user`.
 /// The argument `disabled` selects the disabled names.

@@ -2,6 +2,7 @@
 //!
 //! A user may inspect itself. Inspecting others requires `Describe` on the cluster. The controller authorizes changes.
 
+mod caller;
 mod change;
 mod decisions;
 mod describe;
@@ -14,6 +15,7 @@ use super::Call;
 pub(super) async fn serve(call: Call) -> Reply {
     match call.request.action.as_str() {
         "change" => change::serve(&call).await,
+        "check-caller" => caller::serve(&call).await,
         "list" => describe::list(&call).await,
         "describe" => describe::user(&call).await,
         "can" => decisions::serve(&call),
