@@ -3,6 +3,7 @@
 import copy
 import socket
 import ssl
+import subprocess
 
 import pika
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer
@@ -10,10 +11,10 @@ from confluent_kafka.admin import AdminClient, ScramMechanism, UserScramCredenti
 from paho.mqtt import client as paho
 from paho.mqtt import publish
 
-from testkit.cases import BrokerTest
+from testkit.cases import BrokerTest, slow
 from testkit.certificates import authority
 from testkit.cluster import AMQP_PROTOCOLS
-from testkit.environment import TIMEOUT, unique
+from testkit.environment import BINARY, TIMEOUT, unique
 from testkit.polling import eventually
 
 
@@ -288,3 +289,25 @@ class BeforeTheUpgrade(UserTest):
         for line in (f"user disable {user}", f"user grant {user} read --queue jobs"):
             self.assert_refused(line, "cluster version 17")
         self.cli(f"user delete {user}")
+
+
+@slow
+class UnreachableNode(BrokerTest):
+    # The long session keeps the cluster from fencing the node and dropping its temporary queues.
+    nodes, secure, settings = 3, False, {"cluster.version.max": 16, "broker.session.timeout.ms": 60_000}
+
+    def test_upgrade_report_names_the_node_whose_subscriptions_it_cannot_check(self):
+        asked, _, lost = self.broker.nodes
+
+        def warnings():
+            command = [BINARY, "user", "upgrade-report", "-s", asked.address]
+            return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=True).stderr
+
+        channel = self.channel(lost)
+        queue = channel.queue_declare("", exclusive=True).method.queue
+        channel.queue_bind(queue, "amq.topic", "plant.#")
+        channel.basic_consume(queue, print)
+        eventually(lambda: queue in [row["name"] for row in self.api("GET", "queues", node=asked)], "the queue")
+        self.assertNotIn("did not respond", warnings())
+        lost.kill()
+        self.assertIn("node 3 did not respond, so the list may be incomplete", warnings())
