@@ -71,7 +71,7 @@ use crate::{Message, Messaging, Topology, mqtt};
 pub(crate) struct Publishing {
     outboxes: Outboxes,
     stamped: stamped::StampedAppends,
-    /// See [`mqtt::fenced_messages`](crate::mqtt::fenced_messages).
+    /// See [`mqtt::fenced_messages`].
     pub(crate) fenced_messages: Cell<u64>,
     /// The hosts that have rejected a batch because their disk is full, and have not recovered since.
     full_hosts: RefCell<BTreeSet<ShardAddress>>,

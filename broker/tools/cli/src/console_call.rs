@@ -2,9 +2,9 @@
 //! `broker/controller/src/admin/console.rs` starts.
 //!
 //! The first line of standard input is a JSON object. Its `way` field comes from the broker and says how to
-//! connect to it, and for which address. Its `call` field comes from the browser and is untrusted until the broker has authenticated
-//! its credentials. For that reason, only commands that name no local file are allowed, and their connection
-//! and schema registry options are ignored. The rest of standard input is the command's input.
+//! connect to it, and for which address. Its `call` field comes from the browser and is untrusted until the broker
+//! has authenticated its credentials. For that reason, only commands that name no local file are allowed, and their
+//! connection and schema registry options are ignored. The rest of standard input is the command's input.
 //!
 //! A request for the admin `api` has the field `http` instead of `call`.
 
