@@ -238,5 +238,7 @@ class SharedBatch(MqttTest):
         self.broker.start()
         for client in (first, other, other):
             self.assertLess(client.expect(PUBACK)[2:3], b"\x80")
-        self.assertEqual(self.broker.cli("consume", "blocked", "--from", "beginning", "--exit").split(), list("124"))
+        # Only the messages of one client have an order.
+        stored = self.broker.cli("consume", "blocked", "--from", "beginning", "--exit").split()
+        self.assertIn("".join(stored), ("124", "214", "241"))
         self.eventually(lambda: gateway.metric("corelane_mqtt_fenced_queue_messages_total") == 1)

@@ -93,7 +93,11 @@ class Run:
 
     def finish(self, code=0, note=""):
         """Waits for the exit, and returns the state and the number of moved messages of each queue."""
-        self.lines = list(map(json.loads, self.process.communicate(timeout=5 * TIMEOUT)[0].splitlines()))
+        try:
+            output = self.process.communicate(timeout=5 * TIMEOUT)[0]
+        except subprocess.TimeoutExpired as expired:
+            self.test.fail(f"the shovel is still running: {(expired.output or b'')[-1000:]}\n{self.log.read_text()}")
+        self.lines = list(map(json.loads, output.splitlines()))
         self.test.assertEqual(self.process.returncode, code, self.log.read_text())
         self.test.assertIn(note, self.log.read_text())
         return {row["queue"]: (row["state"], row["moved"]) for line in self.lines for row in line.get("queues", [])}
