@@ -390,6 +390,9 @@ fn acls_are_copied_in_one_direction_and_only_for_mirrors() {
         });
         assert!(can("alice", "write"));
     }
+    // The listing for a user includes the ACLs for all users.
+    pair.old.ok("acl delete * write --topic mirrored");
+    eventually_within(LONG_TIMEOUT, "the ACL for all users is revoked", || !can("alice", "write"));
     let copied = || {
         let acls = pair.new.ok("acl list alice");
         ["payroll", "absent", "moved", "mirrored"].map(|topic| acls.contains(topic))

@@ -5,6 +5,7 @@ import json
 import os
 import signal
 import subprocess
+import time
 
 import pika
 from testkit.cases import BrokerTest, LocalRabbitMq, close_quietly
@@ -338,6 +339,8 @@ class Shovel(BrokerTest):
 
     def test_killed_source_is_reconnected(self):
         run = self.shovel_halfway()
+        # RabbitMQ registers a new quorum queue on disk lazily. If it is killed earlier, the queue never recovers.
+        time.sleep(2)
         self.rabbitmq.kill()
         run.process.send_signal(signal.SIGCONT)
         self.rabbitmq.start()
