@@ -77,7 +77,7 @@ impl Client {
         }
         let decision = topology.image.authorize(user.actor(), Action::InVhost(vhost, VhostAction::Open));
         let (Some(found), Ok(())) = (found, decision) else {
-            return Err(ReplyCode::NotAllowed.because(user.vhost_refusal(vhost)));
+            return Err(ReplyCode::NotAllowed.because(user.vhost_denial(vhost)));
         };
         Ok(Rc::new(Self {
             owner: messaging.context.shard.ledger.owner(vhost, &user.name, user.key),
@@ -102,7 +102,7 @@ impl Client {
             return Err(code.because(format!("vhost '{}' is down", self.vhost)));
         }
         if !topology.image.allows(self.actor(), Action::InVhost(&self.vhost, VhostAction::Open)) {
-            return Err(code.because(self.user.vhost_refusal(&self.vhost)));
+            return Err(code.because(self.user.vhost_denial(&self.vhost)));
         }
         Ok(())
     }
@@ -153,7 +153,7 @@ impl Client {
             return Ok(());
         }
         let _ = messaging.topology().image.authorize(self.actor(), Action::InVhost(&self.vhost, action));
-        Err(self.refusal(action))
+        Err(self.denial(action))
     }
 
     /// Authorizes an operation on a queue. The client's own exclusive, server-named queue counts as a subscription.
@@ -219,10 +219,10 @@ impl Client {
 
     /// Returns RabbitMQ's error for a denied action.
     #[cold]
-    pub(super) fn refusal(&self, action: VhostAction<'_>) -> Exception {
+    pub(super) fn denial(&self, action: VhostAction<'_>) -> Exception {
         let (access, kind, name) = match action {
             VhostAction::Open => {
-                return ReplyCode::AccessRefused.because(self.user.vhost_refusal(&self.vhost));
+                return ReplyCode::AccessRefused.because(self.user.vhost_denial(&self.vhost));
             }
             VhostAction::Queue(operation, name) | VhostAction::Subscription(operation, name) => {
                 match operation {

@@ -211,7 +211,7 @@ impl User {
     }
 
     /// Returns the reason that the user's client receives when it may not open a virtual host.
-    pub fn vhost_refusal(&self, vhost: &str) -> String {
+    pub fn vhost_denial(&self, vhost: &str) -> String {
         format!("access to vhost '{vhost}' refused for user '{}'", self.name)
     }
 

@@ -66,7 +66,7 @@ impl Client {
         for binding in refused.as_deref().into_iter().chain(topology.paused_bindings(queue)) {
             // For a temporary queue this repeats the check, so that the audit log names the missing permission.
             self.authorize_binding_key(messaging, &binding.source, &binding.routing_key)
-                .map_err(|_| self.refusal(VhostAction::Queue(QueueOperation::Consume, name)))?;
+                .map_err(|_| self.denial(VhostAction::Queue(QueueOperation::Consume, name)))?;
         }
         Ok(())
     }

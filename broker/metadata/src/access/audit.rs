@@ -67,9 +67,9 @@ pub(super) struct Event {
 struct AuditEvent {
     key: (Event, IpAddr),
     name: String,
-    /// For a refusal, the missing permission.
+    /// For a denial, the missing permission.
     missing: Option<String>,
-    /// For a refusal, the rule that decided.
+    /// For a denial, the rule that decided.
     rule: Option<String>,
     repeats: u64,
 }
@@ -100,7 +100,7 @@ pub fn done(session: &Session, description: &'static str, subject: Subject, name
     log(session, Event { outcome: Outcome::Done(description), access: None, subject }, name, None, None);
 }
 
-/// Logs a refusal that no single [`Action`](crate::access::Action) describes. `missing` names the permission.
+/// Logs a denial that no single [`Action`](crate::access::Action) describes. `missing` names the permission.
 pub fn refused(session: &Session, subject: Subject, name: &str, missing: &str) {
     log(session, Event { outcome: Outcome::Denied, access: None, subject }, name, Some(&missing), None);
 }

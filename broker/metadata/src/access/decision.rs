@@ -16,7 +16,7 @@ pub struct Explanation {
     pub rule: String,
 }
 
-/// The reason for a refusal. It can name objects of other namespaces, so it is only for the audit log and for
+/// The reason for a denial. It can name objects of other namespaces, so it is only for the audit log and for
 /// administrators.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("needs {missing} ({rule})")]
@@ -38,10 +38,10 @@ impl MetadataImage {
         Evaluator { assumes_enabled: true, ..Evaluator::new(self, actor) }.decide(action).is_ok()
     }
 
-    /// Decides an action that a client has requested, and writes a refusal to the audit log.
+    /// Decides an action that a client has requested, and writes a denial to the audit log.
     pub fn authorize(&self, actor: Actor<'_>, action: Action<'_>) -> Result<(), Denial> {
         let Err(rule) = Evaluator::new(self, actor).decide(action) else { return Ok(()) };
-        audit_refusal(actor, action, rule);
+        audit_denial(actor, action, rule);
         Err(Denial::new(action, rule))
     }
 
@@ -50,11 +50,11 @@ impl MetadataImage {
         Evaluator::new(self, actor).decide(action).map(drop).map_err(|rule| Denial::new(action, rule))
     }
 
-    /// Like [`Self::authorize`], but formats nothing for a repeated refusal, of which a request can cause a million.
+    /// Like [`Self::authorize`], but formats nothing for a repeated denial, of which a request can cause a million.
     pub(crate) fn allows_audited(&self, actor: Actor<'_>, action: Action<'_>) -> bool {
         Evaluator::new(self, actor)
             .decide(action)
-            .inspect_err(|rule| audit_refusal(actor, action, *rule))
+            .inspect_err(|rule| audit_denial(actor, action, *rule))
             .is_ok()
     }
 
@@ -82,7 +82,7 @@ fn missing<'a>(action: Action<'a>, rule: Refused<'a>) -> Action<'a> {
 }
 
 #[cold]
-fn audit_refusal(actor: Actor<'_>, action: Action<'_>, rule: Refused<'_>) {
+fn audit_denial(actor: Actor<'_>, action: Action<'_>, rule: Refused<'_>) {
     let action = missing(action, rule);
     let (access, subject, name) = action.target();
     let name = match action {

@@ -26,7 +26,7 @@ thread_local! {
 }
 
 /// Returns whether an operation on a topic is allowed. Calls `decide` unless the cache knows that it is, so every
-/// refusal reaches the audit log.
+/// denial reaches the audit log.
 pub(crate) fn is_allowed(
     generation: AclGeneration,
     session: &Session,

@@ -106,10 +106,10 @@ async fn negotiate(
     let host = header("host");
     let is_vhost = host.contains('/') || messaging.topology().vhost(host).is_some();
     // The error for the default virtual host names `host`, so that it does not reveal whether that exists.
-    let refusal = (!is_vhost && !host.is_empty()).then(|| user.vhost_refusal(host));
+    let denial = (!is_vhost && !host.is_empty()).then(|| user.vhost_denial(host));
     let client =
         Client::open(messaging, user, if is_vhost { host } else { DEFAULT_VHOST }, Some(peer.connection))
-            .map_err(|exception| denied(refusal.as_deref().unwrap_or(&exception.reason)))?;
+            .map_err(|exception| denied(denial.as_deref().unwrap_or(&exception.reason)))?;
     let protocol = format!("{}STOMP {}", if stream.is_websocket() { "Web " } else { "" }, version.name());
     let heartbeat_s = heartbeats.client.unwrap_or_default().as_secs().try_into().unwrap_or(u16::MAX);
     let info = Rc::new(ConnectionInfo {

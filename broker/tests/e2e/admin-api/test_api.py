@@ -118,7 +118,7 @@ class Secured(ApiTest):
 
         for authorization in None, "Basic !", "Basic YWRtaW46eA==", bearer("admin", -600):
             create(401, authorization)
-        create(403, bearer("stranger"))
+        create(403, bearer("unprivileged"))
         create(201, bearer("admin"))
         self.call("POST users", {"user": "eve", "password": "planted-secret"})
         eve = {"auth": ("eve", "planted-secret")}

@@ -144,9 +144,9 @@ class PermissionTable(BrokerTest):
                 self.api("PUT" if system == "tag" or any(body.values()) else "DELETE", f"{path}/{self.user}", body)
 
     def attempt(self, operation, protocol, names, rules):
-        """Performs the operation with these rules. Returns the refusal, or None."""
+        """Performs the operation with these rules. Returns the denial, or None."""
         self.set_rules(rules)
-        (perform, *questions), refusal, decisions = OPERATIONS[operation], None, []
+        (perform, *questions), denial, decisions = OPERATIONS[operation], None, []
         for rule in (Rule.parse(f"can {question}", names) for question in questions):
             asked = "amqp" if protocol == "Management" and rule.kind != "cluster" else protocol.lower()
             decisions += self.broker.json("user", "can", self.user, rule.right, *rule.options(), "--protocol", asked)
@@ -154,13 +154,13 @@ class PermissionTable(BrokerTest):
             with DRIVERS[protocol].session(self.broker, self.user) as driver:
                 perform(driver, names)
         except Refused as error:
-            refusal = error
+            denial = error
         if questions:
-            self.assertEqual(all(row["allowed"] for row in decisions), refusal is None, (decisions, refusal, rules))
-        return refusal
+            self.assertEqual(all(row["allowed"] for row in decisions), denial is None, (decisions, denial, rules))
+        return denial
 
     def assert_audited(self, missing, names):
-        """Waits for a refusal that names the missing permission, or the object that the user has asked for."""
+        """Waits for a denial that names the missing permission, or the object that the user has asked for."""
         asked = [names.Q, names.R, names.M] if missing.name.startswith("amq.") else []
         subjects = "|".join(map(re.escape, [missing.name or missing.kind or missing.right, *asked]))
         line = re.compile(f'audit: refused user="{self.user}".* missing=".*({subjects})')

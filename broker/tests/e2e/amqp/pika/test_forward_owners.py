@@ -124,8 +124,8 @@ class Owners(OwnerTest):
         self.queue(name=name, arguments={"x-source": self.topic, "x-dead-letter-exchange": ""} | EXPIRING)
         plain = self.queue(arguments={"x-source": self.topic})
         tap = {"pattern": plain, "definition": {"dead-letter-exchange": "amq.fanout"}}
-        refusal = self.request("PUT", f"policies/%2F/{plain}", tap, auth=self.login)
-        self.assertEqual((refusal.ok, self.topic in refusal.text), (False, False))
+        denial = self.request("PUT", f"policies/%2F/{plain}", tap, auth=self.login)
+        self.assertEqual((denial.ok, self.topic in denial.text), (False, False))
         logs = lambda: "".join(node.log_text() for node in self.broker.nodes).splitlines()
         eventually(lambda: any(f"policy:/:{plain}" in line and self.topic in line for line in logs()), "an audit line")
         self.cli(f"produce {self.topic}", stdin="secret\n")
