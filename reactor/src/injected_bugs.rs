@@ -393,6 +393,18 @@ pub enum InjectedBug {
     MqttPublishesToAll,
     /// A publish of a replaced connection is applied after those of its successor.
     MqttAdmitsReplacedConnection,
+    /// An ISR change is requested before the records that were acknowledged early are durable on the new ISR.
+    IsrChangeIgnoresEarlyAcks,
+    /// Records are acknowledged early while an ISR change is pending.
+    EarlyAckDuringIsrChange,
+    /// A leader that is alone in the ISR acknowledges `acks=all` records before its sync.
+    EarlyAckAlone,
+    /// A restarted follower is confirmed without the records for which it had sent a receipt.
+    CaughtUpIgnoresReceipts,
+    /// A candidate reports its flushed offset in an election without syncing its staged records.
+    ReportBeforeSync,
+    /// A forward to a queue with `durability=async` is acknowledged before it is committed.
+    ForwardAckedEarly,
 }
 
 impl InjectedBug {
