@@ -157,6 +157,8 @@ pub(crate) fn become_leader(manager: &Rc<ReplicaManager>, replica: &Rc<HostedRep
         isr_health: Cell::new(IsrHealth::Healthy),
         replicated_log_start: Cell::new(Offset::ZERO),
         lowest_in_sync_end: Cell::new(Offset::ZERO),
+        receipts_wanted_end: Cell::new(Offset::ZERO),
+        early_end: Cell::new(Offset::ZERO),
         checks_requested: Cell::new(0),
         checks_confirmed: Cell::new(0),
         checks_awaited: Cell::new(0),

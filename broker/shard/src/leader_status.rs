@@ -42,6 +42,11 @@ pub struct LeaderStatus {
     pub replicated_log_start: Cell<Offset>,
     /// An offset that the log of every ISR member has reached.
     pub lowest_in_sync_end: Cell<Offset>,
+    /// The end of the last batch that waits for an early acknowledgement with `acks=all`. The partition raises
+    /// it, and then adds its log to `changed_logs`.
+    pub receipts_wanted_end: Cell<Offset>,
+    /// The offset below which enough replicas hold the records for an early acknowledgement (decision 0111).
+    pub early_end: Cell<Offset>,
     /// The number of leadership checks requested so far. A check confirms that no other leader has been
     /// elected.
     pub checks_requested: Cell<u64>,

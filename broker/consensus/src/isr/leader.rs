@@ -1,4 +1,9 @@
 //! The leader's view of one leader epoch: replica progress, the high watermark and ISR changes.
+//!
+//! With `durability=async`, a producer gets an *early acknowledgement* once a commit quorum of at least two
+//! replicas holds its records, synced or not (decision 0111). A crash makes one of them unconfirmed, so the
+//! [election](super::election) waits for another. Every later ISR of the epoch has such a quorum too, or consists
+//! of the leader, which has then synced the records.
 
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use storage::types::{LeaderEpoch, LogId, Offset};
@@ -22,6 +27,9 @@ pub struct IsrTracker {
     /// log id.
     durable_ends: Vec<(LogId, Offset)>,
     high_watermark: Option<Offset>,
+    /// The highest receipt of each replica, even if it has restarted since. Sorted by log id.
+    received_ends: Vec<(LogId, Offset)>,
+    early_end: Offset,
 }
 
 /// What a replica has synced to disk. A greater value means a more complete replica.
@@ -45,6 +53,8 @@ pub enum IsrChangeError {
     BelowMinIsr,
     /// The joining replica, or too many members of the new ISR, lack the marker or committed records.
     NotCaughtUp,
+    /// In the new ISR, one crash could lose records that were acknowledged early.
+    EarlyAcksAtRisk,
 }
 
 impl IsrTracker {
@@ -61,6 +71,8 @@ impl IsrTracker {
             pending_change: None,
             durable_ends: Vec::new(),
             high_watermark: None,
+            received_ends: Vec::new(),
+            early_end: Offset::ZERO,
         }
     }
 
@@ -87,6 +99,23 @@ impl IsrTracker {
         self.high_watermark
     }
 
+    /// Returns the offset below which records may be acknowledged early. It never passes the leader's own
+    /// [receipt](Self::record_received), so it may be below the high watermark.
+    pub fn early_end(&self) -> Offset {
+        self.early_end
+    }
+
+    /// Records a *receipt*: a follower, or the leader itself, has staged the records below `end`.
+    ///
+    /// A follower's receipt must come from its current replication session. It is ignored until the replica has
+    /// synced the marker, without which it could lose an election to a replica with a shorter log.
+    pub fn record_received(&mut self, log: LogId, end: Offset) {
+        if self.durable_end(log).is_some() {
+            raise_end(&mut self.received_ends, log, end);
+            self.advance_early_end();
+        }
+    }
+
     /// Records the durable state of a follower or of the leader itself.
     ///
     /// The state must describe *this leader's* log: a follower must have reported it in a replication session
@@ -99,10 +128,7 @@ impl IsrTracker {
         if newest_mark != self.epoch && !is_injected(InjectedBug::CountsWithoutEpochMarker) {
             return;
         }
-        match self.durable_ends.binary_search_by_key(&log, |(id, _)| *id) {
-            Ok(index) => self.durable_ends[index].1 = end.max(self.durable_ends[index].1),
-            Err(index) => self.durable_ends.insert(index, (log, end)),
-        }
+        raise_end(&mut self.durable_ends, log, end);
         self.advance_high_watermark();
     }
 
@@ -152,14 +178,25 @@ impl IsrTracker {
             IsrChange::Add(log) if !is_caught_up(self.durable_end(log)) => {
                 return Err(IsrChangeError::NotCaughtUp);
             }
-            _ if !is_caught_up(self.quorum_end(&new, needed))
+            _ if !is_caught_up(quorum_end(&new, needed, |log| self.durable_end(log)))
                 && !is_injected(InjectedBug::IsrShrinkUnchecked) =>
             {
                 return Err(IsrChangeError::NotCaughtUp);
             }
+            _ if !self.keeps_early_acks(&new, needed) => return Err(IsrChangeError::EarlyAcksAtRisk),
             _ => self.pending_change = Some((change, new)),
         }
         Ok(IsrChangeRequest { epoch: self.epoch, version: self.isr.version, change })
+    }
+
+    /// Returns whether `count` members of `isr` hold the records that were acknowledged early. A sole member must
+    /// have synced them.
+    ///
+    /// Requiring a sync of several members would keep the ISR from shrinking after all followers have died.
+    fn keeps_early_acks(&self, isr: &Isr, count: usize) -> bool {
+        let end_of = |log| if count == 1 { self.durable_end(log) } else { self.held_end(log) };
+        quorum_end(isr, count, end_of).unwrap_or(Offset::ZERO) >= self.early_end
+            || is_injected(InjectedBug::IsrChangeIgnoresEarlyAcks)
     }
 
     /// Returns the pending request, which the caller resends until the ISR changes.
@@ -186,17 +223,17 @@ impl IsrTracker {
     /// Returns whether a follower that has the marker and the records below `end` has everything that this
     /// leader relies on it for. That may not be so if it has lost records while it was down.
     pub fn has_all_acknowledged(&self, log: LogId, end: Offset) -> bool {
-        Some(end) >= self.durable_end(log)
+        let ignores_receipts = is_injected(InjectedBug::CaughtUpIgnoresReceipts);
+        Some(end) >= if ignores_receipts { self.durable_end(log) } else { self.held_end(log) }
     }
 
     fn durable_end(&self, log: LogId) -> Option<Offset> {
-        self.durable_ends.iter().find(|(id, _)| *id == log).map(|(_, end)| *end)
+        find_end(&self.durable_ends, log)
     }
 
-    /// Returns the highest offset that at least `count` members of `isr` have synced.
-    fn quorum_end(&self, isr: &Isr, count: usize) -> Option<Offset> {
-        let ends = || self.durable_ends.iter().filter(|(log, _)| isr.contains(*log)).map(|(_, end)| *end);
-        ends().filter(|end| ends().filter(|other| other >= end).count() >= count).max()
+    /// Returns the end of the records that a replica has received or synced.
+    fn held_end(&self, log: LogId) -> Option<Offset> {
+        self.durable_end(log).max(find_end(&self.received_ends, log))
     }
 
     fn advance_high_watermark(&mut self) {
@@ -206,9 +243,98 @@ impl IsrTracker {
                 .filter(|_| pending_change.is_none() || !is_injected(InjectedBug::OnlyProposedIsrCounts)),
             pending_change,
         ];
-        let ends =
-            sets.into_iter().flatten().map(|isr| self.quorum_end(isr, isr.commit_quorum(self.min_isr)));
+        let ends = sets
+            .into_iter()
+            .flatten()
+            .map(|isr| quorum_end(isr, isr.commit_quorum(self.min_isr), |log| self.durable_end(log)));
         self.high_watermark =
             self.high_watermark.max(ends.fold(self.durable_end(self.local_log), Option::min));
+        self.advance_early_end();
+    }
+
+    fn advance_early_end(&mut self) {
+        let Some(local_end) = find_end(&self.received_ends, self.local_log) else { return };
+        let is_stable = self.pending_change.is_none() || is_injected(InjectedBug::EarlyAckDuringIsrChange);
+        let has_followers = self.isr.members().len() > 1 || is_injected(InjectedBug::EarlyAckAlone);
+        if is_stable
+            && has_followers
+            && let Some(end) =
+                quorum_end(&self.isr, self.isr.commit_quorum(self.min_isr), |log| self.held_end(log))
+        {
+            assert!(
+                self.high_watermark.is_some() || self.pending_change.is_some(),
+                "the marker is not committed"
+            );
+            self.early_end = self.early_end.max(end.min(local_end));
+        }
+    }
+}
+
+fn find_end(ends: &[(LogId, Offset)], log: LogId) -> Option<Offset> {
+    ends.iter().find(|(id, _)| *id == log).map(|(_, end)| *end)
+}
+
+fn raise_end(ends: &mut Vec<(LogId, Offset)>, log: LogId, end: Offset) {
+    match ends.binary_search_by_key(&log, |(id, _)| *id) {
+        Ok(index) => ends[index].1 = end.max(ends[index].1),
+        Err(index) => ends.insert(index, (log, end)),
+    }
+}
+
+/// Returns the highest offset that at least `count` members of `isr` have reached.
+fn quorum_end(isr: &Isr, count: usize, end_of: impl Fn(LogId) -> Option<Offset>) -> Option<Offset> {
+    let ends = || isr.members().iter().filter_map(|log| end_of(*log));
+    ends().filter(|end| ends().filter(|other| other >= end).count() >= count).max()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LEADER: LogId = LogId(0);
+    const FAST: LogId = LogId(1);
+    const SLOW: LogId = LogId(2);
+
+    fn sync(tracker: &mut IsrTracker, log: LogId, end: i64) {
+        tracker.record_durable(log, DurableState { marker_epoch: tracker.epoch(), end: Offset(end) });
+    }
+
+    /// Returns a tracker whose leader has staged nine records, of which one follower has received five.
+    fn tracker(min_isr: usize, with_marker: &[LogId]) -> IsrTracker {
+        let isr = Isr::new(0, [LEADER, FAST, SLOW]).unwrap();
+        let mut tracker = IsrTracker::new(LEADER, LeaderEpoch(1), Offset::ZERO, isr, min_isr);
+        for log in with_marker {
+            sync(&mut tracker, *log, 0);
+        }
+        tracker.record_received(LEADER, Offset(9));
+        tracker.record_received(FAST, Offset(5));
+        tracker
+    }
+
+    fn remove(tracker: &mut IsrTracker, log: LogId) -> Result<(), IsrChangeError> {
+        let request = tracker.request_change(IsrChange::Remove(log))?;
+        tracker.update_isr(&tracker.isr().with_change(request.change).unwrap());
+        Ok(())
+    }
+
+    #[test]
+    fn early_acks_need_a_commit_quorum_with_the_marker_and_commit_nothing() {
+        assert_eq!(tracker(2, &[LEADER, SLOW]).early_end(), Offset::ZERO);
+        let mut tracker = tracker(3, &[LEADER, FAST, SLOW]);
+        assert_eq!(tracker.early_end(), Offset::ZERO);
+        sync(&mut tracker, SLOW, 7);
+        assert_eq!((tracker.early_end(), tracker.high_watermark()), (Offset(5), Some(Offset::ZERO)));
+        assert!(!tracker.has_all_acknowledged(FAST, Offset(4)));
+    }
+
+    #[test]
+    fn isr_shrinks_to_the_leader_although_both_followers_died_before_syncing() {
+        let mut tracker = tracker(1, &[LEADER, FAST, SLOW]);
+        assert_eq!(remove(&mut tracker, FAST), Err(IsrChangeError::EarlyAcksAtRisk));
+        assert_eq!(remove(&mut tracker, SLOW), Ok(()));
+        assert_eq!(remove(&mut tracker, FAST), Err(IsrChangeError::EarlyAcksAtRisk));
+        sync(&mut tracker, LEADER, 5);
+        assert_eq!(remove(&mut tracker, FAST), Ok(()));
+        assert_eq!(tracker.early_end(), Offset(5));
     }
 }
