@@ -143,6 +143,14 @@ impl PoolBuffer {
         }
     }
 
+    /// Discards the contents and keeps the capacity.
+    pub fn clear(&mut self) {
+        match &mut self.memory {
+            Memory::Plain { bytes, .. } => bytes.clear(),
+            Memory::Pooled { start, end, .. } => *end = *start,
+        }
+    }
+
     /// Discards the first `length` bytes.
     ///
     /// # Panics

@@ -41,6 +41,13 @@ pub struct Append<'a> {
     pub client: ClientKey,
     /// The admission class, which depends on how much the client sends.
     pub weight: Weight,
+    /// Whether to accept the batch if it [skips sequence numbers](Log::is_sequence_gap), because a crash may have
+    /// lost its acknowledged predecessors. The caller must ensure that the client will not retry those.
+    pub allows_sequence_gap: bool,
+    /// Whether the caller expects to acknowledge the batch before it is durable. Its commit may then start a few
+    /// milliseconds later, unless the log is [watched](Log::watch), a task waits for the commit, or
+    /// [`Log::expedite_commit`] is called.
+    pub is_deferrable: bool,
 }
 
 impl<'a> Append<'a> {
@@ -53,6 +60,8 @@ impl<'a> Append<'a> {
             purpose: Purpose::Data,
             client: ClientKey::UNKNOWN,
             weight: Weight::Light,
+            allows_sequence_gap: false,
+            is_deferrable: false,
         }
     }
 }
@@ -258,10 +267,13 @@ impl Log {
             core.dirty_bytes += incoming.bytes;
             (slot, released)
         };
+        let is_deferrable = append.is_deferrable
+            && (reactor::experiment("defer_watched", 0) == 1
+                || self.cell.with_watchers(|watchers| watchers.count() == 0));
         let target = self.store.commit.append(
             &self.cell,
             &slot,
-            BatchToStage { bytes, header, epoch: incoming.epoch, weight },
+            BatchToStage { bytes, header, epoch: incoming.epoch, weight, is_deferrable },
         );
         self.store.mark_dirty(&self.cell);
         if slot.at.position == 0 {
@@ -333,6 +345,7 @@ fn check_producer(
         ProducerCheck::TooManyProducers if attributes.is_transactional() && !batch.has_sequence() => {
             ProducerCheck::Ok
         }
+        checked if append.allows_sequence_gap && checked.is_sequence_gap(append.header) => ProducerCheck::Ok,
         checked => checked,
     };
     let open = core

@@ -12,7 +12,10 @@
 //! [`COMMIT_EAGER_BYTES`](crate::limits::COMMIT_EAGER_BYTES) of staged data or for a light append, and only
 //! as far as the device keeps up without queueing (see `window`). Commits may complete in any order but are
 //! acknowledged in sequence order. A buffer is immutable, including header and checksums, before it is
-//! written, and readers get slices of the same memory.
+//! written, and readers get slices of the same memory, or of an unpadded copy if the commit is small.
+//!
+//! A small commit that has only [deferrable](crate::Append::is_deferrable) appends stays open a little longer,
+//! unless a task waits for it.
 //!
 //! Large batches may be written to their segments first, and are then left out of their commits (see `bypass`).
 //!
@@ -31,9 +34,11 @@ mod committer;
 pub(crate) mod downgrade_guard;
 pub(crate) mod format;
 mod fragments;
+mod linger;
 pub(crate) mod reference;
 pub(crate) mod ring;
 mod trickle;
+mod unsynced;
 mod window;
 
 use std::cell::{Cell, RefCell};
@@ -65,8 +70,10 @@ use bypass::Bypass;
 use format::{ENTRY_BYTES, Entry, EntryKind, HEADER_BYTES};
 use fragments::LargeAppends;
 pub(crate) use fragments::{BatchToStage, CommitTarget};
+use linger::Linger;
 use ring::{Ring, RingFile};
 use trickle::TrickleDetector;
+use unsynced::OpenBatches;
 use window::CommitWindow;
 
 /// The initial state of a commit log, as produced by recovery.
@@ -146,7 +153,11 @@ struct SealedCommit {
     sequence: u64,
     /// Light if any of the commit's appends is light.
     weight: Weight,
+    /// When the first entry was staged.
+    opened_at: Instant,
     bytes: Bytes,
+    /// The size of the memory that the logs hold slices of.
+    cached_bytes: usize,
     /// The commit to write instead of `bytes`, if some appends have bypassed the commit log.
     abridged: Option<Vec<u8>>,
     entries: Vec<StagedEntry>,
@@ -174,6 +185,14 @@ struct State {
     buffer: PoolBuffer,
     body_crc: BodyCrc,
     entries: Vec<StagedEntry>,
+    open_batches: OpenBatches,
+    /// When the first entry of the open commit was staged.
+    opened_at: Instant,
+    /// Whether the open commit has only deferrable appends, and no task waits for it.
+    is_deferred: bool,
+    linger: Linger,
+    /// When the committer has to look at the open commit again, if it is being held back.
+    seal_at: Option<Instant>,
     sealed: VecDeque<SealedCommit>,
     in_flight: VecDeque<InFlight>,
     in_flight_bytes: usize,
@@ -282,6 +301,11 @@ impl CommitLog {
             buffer: PoolBuffer::default(),
             body_crc: BodyCrc::new(),
             entries: Vec::new(),
+            open_batches: OpenBatches::default(),
+            opened_at: reactor::now(),
+            is_deferred: false,
+            linger: Linger::default(),
+            seal_at: None,
             sealed: VecDeque::new(),
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
@@ -417,6 +441,9 @@ impl CommitLog {
 
     /// Waits until the commit with this sequence, and all earlier ones, are on disk.
     pub(crate) async fn wait_durable(&self, sequence: u64) -> Result<(), StorageError> {
+        if sequence == self.lsn().sequence {
+            self.expedite();
+        }
         let notify = {
             let mut state = self.inner.state.borrow_mut();
             if state.durable >= sequence {
@@ -662,65 +689,4 @@ impl State {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::options::{Catalog, DirectIo, LogConfig, LogSpec, StoreOptions};
-    use crate::store::Store;
-    use crate::types::LogId;
-
-    /// Calls `test` with the commit log of a new store and one log.
-    fn run<Fut: Future<Output = ()> + 'static>(test: impl FnOnce(CommitLog, Rc<LogCell>) -> Fut + 'static) {
-        let dir = tempfile::tempdir().unwrap();
-        let options =
-            StoreOptions { direct: DirectIo::Off, free_bytes_min: 0, ..StoreOptions::new(dir.path(), 0) };
-        let spec = LogSpec { id: LogId(1), name: "orders-0".to_owned(), config: LogConfig::default() };
-        let catalog = Catalog { live: [(LogId(1), spec.clone())].into(), issued_max: LogId(1) };
-        let main = move || async move {
-            let (store, _) = Store::open(options, &catalog).await.unwrap();
-            let log = store.create_log(spec).unwrap();
-            test(log.store.commit.clone(), Rc::clone(&log.cell)).await;
-        };
-        reactor::Builder::new("test").run(main).unwrap();
-    }
-
-    fn stage_entry(commit: &CommitLog, cell: &Rc<LogCell>) -> u64 {
-        let end = cell.core.borrow().end_position();
-        commit.stage_internal(
-            cell,
-            &Entry::without_payload(format::EntryKind::LogStart, cell.id, end, Offset::ZERO),
-            &[],
-        )
-    }
-
-    #[test]
-    fn closing_log_stages_no_empty_commit() {
-        run(|commit, cell| async move {
-            commit.wait_durable(stage_entry(&commit, &cell)).await.unwrap();
-            let next = commit.lsn();
-            commit.reject_appends();
-            commit.advertise_durable();
-            assert_eq!(commit.lsn(), next, "staged a commit that shutdown would not wait for");
-        });
-    }
-
-    #[test]
-    fn empty_commit_keeps_the_rest_of_the_buffer() {
-        run(|commit, cell| async move {
-            commit.wait_durable(stage_entry(&commit, &cell)).await.unwrap();
-            let capacity = || commit.inner.state.borrow().buffer.capacity();
-            let before = capacity();
-            commit.inner.seal(&mut commit.inner.state.borrow_mut());
-            assert_eq!(capacity(), before - BLOCK as usize);
-        });
-    }
-
-    #[test]
-    fn stop_waits_for_staged_commits() {
-        run(|commit, cell| async move {
-            let staged = stage_entry(&commit, &cell);
-            commit.stop();
-            commit.wait_stopped().await;
-            assert_eq!(commit.durable_sequence(), staged);
-        });
-    }
-}
+mod tests;

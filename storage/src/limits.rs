@@ -27,6 +27,12 @@ pub const ALIGNED_PAYLOAD_BYTES_MIN: usize = 16 << 10;
 pub const COMMITS_IN_FLIGHT_MAX: usize = 4;
 /// Staged bytes at which a commit starts even though another one is in flight.
 pub const COMMIT_EAGER_BYTES: Knob = Knob::new("COMMIT_EAGER_BYTES", 256 << 10, 4096..60_000);
+/// Maximum size of a commit whose batches are cached as a copy, so that its padding takes no memory.
+pub const COMMIT_COPY_BYTES_MAX: usize = 3 << 10;
+/// Maximum size of a shard's commits that are not durable yet, for an append to be acknowledged early.
+pub const ASYNC_WINDOW_BYTES_MAX: usize = 4 << 20;
+/// Maximum age of a shard's oldest commit that is not durable yet, for an append to be acknowledged early.
+pub const ASYNC_WINDOW_AGE_MAX: Duration = Duration::from_millis(100);
 /// Lower bound of the commit window: this many bytes may always be in flight, however slow the device is.
 pub const COMMIT_WINDOW_BYTES_MIN: usize = COMMIT_BYTES_MAX + (128 << 10);
 /// Upper bound of the commit window, reached when more bytes in flight do not increase latency.

@@ -44,6 +44,23 @@ impl Log {
         self.cell.core.borrow().producers.contains(id)
     }
 
+    /// Returns the last offset of this producer's latest staged batch, if the log has state for it.
+    pub fn last_offset_of(&self, id: ProducerId) -> Option<Offset> {
+        self.cell.core.borrow().producers.last_offset_of(id)
+    }
+
+    /// See [`Store::is_within_async_window`](crate::Store::is_within_async_window).
+    pub fn is_within_async_window(&self) -> bool {
+        self.store.commit.is_within_async_window()
+    }
+
+    /// Ends the delay of this log's [deferrable](crate::Append::is_deferrable) appends.
+    pub fn expedite_commit(&self) {
+        if self.flushed_offset() < self.end_offset() {
+            self.store.commit.expedite();
+        }
+    }
+
     /// Returns whether `offset` is a flushed record that is not in the tail cache, so that reading it needs
     /// file I/O.
     pub fn is_in_files(&self, offset: Offset) -> bool {
@@ -85,6 +102,9 @@ impl Log {
     /// registering.
     pub fn watch(&self, watch: &Watch, token: u32) {
         self.cell.watch(watch.watcher(token));
+        if reactor::experiment("defer_watched", 0) == 0 {
+            self.expedite_commit();
+        }
         crate::shard_state::watch_sweep::on_watcher_added(&self.store);
     }
 
@@ -206,6 +226,18 @@ impl Log {
         let (count, next_offset) = whole?;
         parts.truncate(count);
         Some((parts, next_offset))
+    }
+
+    /// Copies whole batches out of the open commit until they reach `max_bytes`, for replication. Returns them
+    /// with the offset after them.
+    ///
+    /// Returns `None` unless the batch that starts at `from` is entirely in the open commit. A batch that spans
+    /// commits becomes available only through [`Self::sealed_batches`].
+    pub fn open_batches(&self, from: Offset, max_bytes: usize) -> Option<(Bytes, Offset)> {
+        if from >= self.end_offset() || self.cell.core.borrow().truncation.is_some() {
+            return None;
+        }
+        self.store.commit.open_batches(self.cell.id, from, max_bytes)
     }
 
     /// Returns the leader epoch under which the record at `offset` was written.
@@ -367,6 +399,12 @@ impl Log {
     /// Returns whether a batch would currently be rejected for an out-of-order sequence.
     pub fn is_out_of_order(&self, header: &BatchHeader) -> bool {
         matches!(self.check_producer(header), Some(ProducerCheck::OutOfOrderSequence { .. }))
+    }
+
+    /// Returns whether a nontransactional batch skips sequence numbers: it is ahead of its producer's next
+    /// sequence, or starts a newer producer epoch above 0.
+    pub fn is_sequence_gap(&self, header: &BatchHeader) -> bool {
+        self.check_producer(header).is_some_and(|checked| checked.is_sequence_gap(header))
     }
 
     /// Returns whether the log has one of its producer's recent batches with the sequence numbers of `header`.

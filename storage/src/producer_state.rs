@@ -182,6 +182,16 @@ pub enum ProducerCheck {
     TooManyProducers,
 }
 
+impl ProducerCheck {
+    /// Returns whether this result rejects a nontransactional batch only because it is ahead of the expected
+    /// sequence. Sequences wrap, so being ahead by more than half of their range counts as being behind.
+    pub(crate) fn is_sequence_gap(self, header: &BatchHeader) -> bool {
+        let Self::OutOfOrderSequence { expected } = self else { return false };
+        !header.attributes.is_transactional()
+            && Sequence(header.base_sequence).wrapping_sub(expected.0).0 <= i32::MAX / 2
+    }
+}
+
 /// The state of all producers of one partition.
 pub struct ProducerState {
     /// The committed state, or `None` if it is empty. It is boxed so that a partition without producers pays
@@ -243,8 +253,10 @@ impl ProducerState {
 
     /// Records a batch that was staged or replayed at `base_offset`, at broker time `now`.
     ///
-    /// For a new batch, `check` must have returned [`ProducerCheck::Ok`]. A replayed batch is trusted, since
-    /// it was checked when it was first written. Panics if a producer's offsets do not ascend.
+    /// For a new batch, `check` must have returned [`ProducerCheck::Ok`] or a permitted gap. A replayed batch
+    /// is trusted, since it was checked when it was first written.
+    ///
+    /// Panics if a producer's offsets do not ascend.
     pub fn record(&mut self, batch: &ProducerBatch, base_offset: Offset, now: Timestamp) {
         let written = WrittenBatch::new(batch, base_offset);
         if let Some(producer) = self.producers.as_mut().and_then(|producers| producers.get_mut(batch.id)) {
@@ -529,6 +541,11 @@ impl ProducerState {
     /// Returns whether there is state for this producer.
     pub fn contains(&self, id: ProducerId) -> bool {
         self.get(id).is_some()
+    }
+
+    /// Returns the last offset of this producer's latest batch, if there is state for it.
+    pub fn last_offset_of(&self, id: ProducerId) -> Option<Offset> {
+        self.get(id).map(|producer| producer.newest.last_offset)
     }
 
     fn get(&self, id: ProducerId) -> Option<&Producer> {

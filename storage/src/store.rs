@@ -408,6 +408,14 @@ impl Store {
         self.inner().commit.wait_progress().await;
     }
 
+    /// Returns whether everything staged so far may be acknowledged before it is durable: the store is neither
+    /// poisoned nor closing, and its pending commits are within
+    /// [`ASYNC_WINDOW_BYTES_MAX`](crate::limits::ASYNC_WINDOW_BYTES_MAX) and
+    /// [`ASYNC_WINDOW_AGE_MAX`](crate::limits::ASYNC_WINDOW_AGE_MAX).
+    pub fn is_within_async_window(&self) -> bool {
+        self.inner().commit.is_within_async_window()
+    }
+
     /// Returns whether the commit log has failed, so that nothing is acknowledged until restart.
     pub fn is_poisoned(&self) -> bool {
         self.inner().commit.poisoned().is_some()

@@ -409,6 +409,8 @@ impl Partition {
             purpose,
             client: client_key,
             weight,
+            allows_sequence_gap: false,
+            is_deferrable: false,
         };
         let staged = self
             .while_leading(

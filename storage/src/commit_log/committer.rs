@@ -5,16 +5,19 @@ use std::future::poll_fn;
 use std::ops::Range;
 use std::pin::{Pin, pin};
 use std::task::Poll;
+use std::time::Duration;
 
-use reactor::PoolBuffer;
+use bytes::Bytes;
 use reactor::injected_bugs::{InjectedBug, is_injected};
+use reactor::{Instant, PoolBuffer};
 
 use super::body_crc::BodyCrc;
 use super::format::{CommitHeader, ENTRY_BYTES, Entry, HEADER_BYTES};
+use super::unsynced::OpenBatches;
 use super::{CommitLimits, InFlight, Inner, RetainedCommit, SealedCommit, State};
 use crate::limits::{
     BLOCK, BODY_CRC_SAMPLE_INTERVAL, CHECKPOINT_THRESHOLD_DIVISOR, COMMIT_BUFFER_BYTES, COMMIT_BYTES_MAX,
-    COMMIT_EAGER_BYTES, EVICT_BYTES_PER_STEP, EVICT_LOGS_PER_STEP, TAIL_BYTES_MIN,
+    COMMIT_COPY_BYTES_MAX, COMMIT_EAGER_BYTES, EVICT_BYTES_PER_STEP, EVICT_LOGS_PER_STEP, TAIL_BYTES_MIN,
 };
 use crate::log_state::tail::Chunk;
 use crate::types::Weight;
@@ -39,7 +42,9 @@ impl Inner {
                 state.buffer = pooled.unwrap_or_else(|| PoolBuffer::plain(COMMIT_BYTES_MAX));
             }
             state.buffer.extend_to(HEADER_BYTES);
+            state.opened_at = reactor::now();
         }
+        state.is_deferred = false;
         let padding = entry.padding(state.buffer.len());
         state.buffer.extend_from_slice(&entry.encode(padding));
         let start = state.buffer.len() + padding;
@@ -56,6 +61,7 @@ impl Inner {
                 state.buffer = PoolBuffer::plain(BLOCK as usize);
             }
             state.buffer.extend_to(HEADER_BYTES);
+            state.opened_at = reactor::now();
         }
         let length = state.buffer.len();
         assert!(state.entries.is_empty() == (length == HEADER_BYTES));
@@ -78,16 +84,16 @@ impl Inner {
         };
         let (bytes, crc) = header.encode();
         state.buffer[..HEADER_BYTES].copy_from_slice(&bytes);
-        let padded = length.next_multiple_of(BLOCK as usize);
-        state.buffer.extend_to(padded);
-        let bytes = state.buffer.split_to(padded);
+        let (bytes, cached) = take_commit(&mut state.buffer);
         assert!(reactor::is_aligned(&bytes));
+        state.open_batches = OpenBatches::default();
+        state.linger.record_seal(state.entries.len());
         let mut entries = std::mem::take(&mut state.entries);
         for entry in &mut entries {
             let Some(chunk) = entry.chunk.take() else { continue };
             entry.cell.push_chunk(Chunk {
                 at: chunk.at,
-                bytes: bytes.slice(chunk.range),
+                bytes: cached.slice(chunk.range),
                 sequence: state.next_sequence,
                 base_offset: chunk.base_offset,
                 next_offset: chunk.next_offset,
@@ -99,6 +105,8 @@ impl Inner {
             sequence: state.next_sequence,
             weight,
             bytes,
+            cached_bytes: cached.len(),
+            opened_at: state.opened_at,
             abridged: None,
             entries,
         });
@@ -118,6 +126,7 @@ impl Inner {
     pub(super) fn submit_ready(&self) -> bool {
         let state = &mut *self.state.borrow_mut();
         let mut started = false;
+        state.seal_at = None;
         let light_active = self.rate.has_light_producer(reactor::now());
         while state.poisoned.is_none()
             && !self.bypass.is_holding()
@@ -125,6 +134,10 @@ impl Inner {
         {
             if state.sealed.is_empty() {
                 if !state.should_seal(light_active) {
+                    return started;
+                }
+                state.seal_at = state.hold_until().filter(|_| !self.closing.get());
+                if state.seal_at.is_some() {
                     return started;
                 }
                 self.seal(state);
@@ -174,6 +187,8 @@ impl Inner {
         self.rate.record_commit(now, sealed.weight);
         let latency = now.since(started);
         state.window.record_commit(sealed.ring_bytes(), latency, now);
+        let entries = sealed.entries.len() + state.entries.len();
+        state.linger.record_commit(entries, latency, now);
         let us = latency.as_micros() as u64;
         let stats = &mut state.stats;
         stats.commits += 1;
@@ -197,7 +212,7 @@ impl Inner {
             self.apply_bypassed(cell);
         }
         self.notifier.notify_logs(cells.iter().filter(|cell| cell.take_grown()));
-        let bytes = sealed.bytes.len();
+        let bytes = sealed.cached_bytes;
         state.retained_bytes += bytes;
         state.retained_chunks += chunks;
         let retained_bytes = state.retained_bytes as u64;
@@ -269,7 +284,39 @@ impl Inner {
     }
 }
 
+/// Empties `buffer`, which holds a complete commit. Returns the padded commit to write, and the bytes to cache.
+///
+/// A small commit is mostly padding, so both are copies, and the next commit reuses its place in the buffer.
+fn take_commit(buffer: &mut PoolBuffer) -> (Bytes, Bytes) {
+    let padded = buffer.len().next_multiple_of(BLOCK as usize);
+    if buffer.len() > COMMIT_COPY_BYTES_MAX || reactor::experiment("unpadded", 1) == 0 {
+        buffer.extend_to(padded);
+        let bytes = buffer.split_to(padded);
+        return (bytes.clone(), bytes);
+    }
+    let cached = Bytes::copy_from_slice(buffer);
+    buffer.clear();
+    let mut block = reactor::aligned(padded);
+    block.extend_from_slice(&cached);
+    block.resize(padded, 0);
+    (block.freeze(), cached)
+}
+
 impl State {
+    /// Returns until when the open commit should gather more entries, or `None` if it should start now.
+    fn hold_until(&mut self) -> Option<Instant> {
+        let now = reactor::now();
+        if self.is_deferred {
+            let due = self.opened_at + Duration::from_micros(reactor::experiment("defer_us", 2000));
+            let bytes_max = reactor::experiment("defer_bytes", COMMIT_EAGER_BYTES.get());
+            return (now < due && (self.buffer.len() as u64) < bytes_max).then_some(due);
+        }
+        if self.buffer.len() >= COMMIT_EAGER_BYTES.count() || !self.in_flight.is_empty() {
+            return None;
+        }
+        self.linger.deadline(self.entries.len(), now)
+    }
+
     fn writes_in_flight(&self) -> usize {
         self.in_flight.iter().filter(|in_flight| in_flight.commit.is_some()).count()
     }
@@ -310,6 +357,7 @@ pub(super) async fn run(inner: &Inner) {
             reactor::yield_now().await;
         }
         let mut woken = pin!(inner.wake.notified());
+        let mut timer = inner.state.borrow().seal_at.map(reactor::sleep_until);
         let finished = poll_fn(|context| {
             if let Some(oldest) = inner.state.borrow_mut().in_flight.front_mut()
                 && let Poll::Ready(result) = oldest
@@ -319,7 +367,7 @@ pub(super) async fn run(inner: &Inner) {
             {
                 return Poll::Ready(Some(result));
             }
-            if has_more_work {
+            if has_more_work || timer.as_mut().is_some_and(|timer| Pin::new(timer).poll(context).is_ready()) {
                 return Poll::Ready(None);
             }
             woken.as_mut().poll(context).map(|()| None)

@@ -44,6 +44,8 @@ pub(crate) struct BatchToStage<'a> {
     pub(crate) header: &'a BatchHeader,
     pub(crate) epoch: LeaderEpoch,
     pub(crate) weight: Weight,
+    /// See [`Append::is_deferrable`](crate::Append::is_deferrable).
+    pub(crate) is_deferrable: bool,
 }
 
 /// The data shared by all fragments of an append.
@@ -106,7 +108,7 @@ impl CommitLog {
         batch: BatchToStage<'_>,
     ) -> CommitTarget {
         let inner = &self.inner;
-        let BatchToStage { bytes, header, epoch, weight } = batch;
+        let BatchToStage { bytes, header, epoch, weight, is_deferrable } = batch;
         assert!(slot.next_offset.0 - slot.base_offset.0 == i64::from(header.last_offset_delta) + 1);
         self.flush_large_append(cell);
         let target = if inner.limits.is_large(bytes.len(), weight) {
@@ -130,11 +132,14 @@ impl CommitLog {
         } else {
             let state = &mut *inner.state.borrow_mut();
             let source = FragmentSource { cell, slot, bytes, epoch, header };
+            let (sequence, may_defer) = (state.next_sequence, state.is_deferred || state.buffer.is_empty());
             let mut at = 0;
             while at < bytes.len() {
                 at += inner.put_fragment(state, &source, at);
             }
             state.weight = state.weight.min(weight);
+            // A follower cannot get a fragmented batch until its last commit is sealed.
+            state.is_deferred = is_deferrable && may_defer && state.next_sequence == sequence;
             CommitTarget::Commit(state.next_sequence)
         };
         inner.charge_dirty(bytes.len() as u64);

@@ -158,7 +158,7 @@ impl Producer {
     }
 
     /// See [`super::ProducerState::record`]. A batch that does not continue the retained ones replaces them.
-    /// This happens when replay crosses a point at which the producer had expired.
+    /// This happens after a permitted gap, and when replay crosses a point at which the producer had expired.
     pub(super) fn record(&mut self, epoch: ProducerEpoch, batch: WrittenBatch, last_seen: Timestamp) {
         assert!(self.newest.last_offset < batch.base_offset());
         if epoch == self.epoch && !batch.has_sequence() {
