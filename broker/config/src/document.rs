@@ -31,10 +31,9 @@ Settings are validated at startup:
 - An unknown key causes a warning. It stops the broker if it looks like a security, replication or retention setting,
   such as `min.in.sync.replicas` or the topic-level name `retention.ms`.
 - Kafka settings that do not apply to Corelane, such as `num.io.threads`, are accepted and listed in a single warning.
-- Unimplemented features are rejected: Java plugins, delegation tokens, and the mode
-  `durability=replicated`,
-  which would acknowledge records before they are synced to disk. Replication itself is supported; see
-  [the cluster guide](../operations/cluster.md).
+- Unimplemented features are rejected: Java plugins, delegation tokens, and the mode `durability=replicated`. To
+  acknowledge records before they are synced, use [`durability=async`](../guides/async-durability.md). For replication,
+  see [the cluster guide](../operations/cluster.md).
 
 The *update mode* column shows how a setting can be changed:
 

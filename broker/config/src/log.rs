@@ -3,10 +3,8 @@
 use crate::definition::{Check, Scope, Unsupported, choice, settings};
 
 /// The durability mode that is recognized but not implemented.
-pub(crate) const UNSUPPORTED_DURABILITY: Unsupported = Unsupported {
-    value: "replicated",
-    reason: "replicas always sync to disk before acknowledging, use fsync",
-};
+pub(crate) const UNSUPPORTED_DURABILITY: Unsupported =
+    Unsupported { value: "replicated", reason: "to acknowledge records before they are synced, use async" };
 /// The durability modes that cannot be the default of a broker.
 const UNSUPPORTED_DEFAULT_DURABILITY: &[Unsupported] = &[
     UNSUPPORTED_DURABILITY,
@@ -20,6 +18,8 @@ choice! {
     pub enum Durability {
         /// The record has been synced to disk.
         Fsync = "fsync",
+        /// The record is in the memory of the replicas that `acks` requires, and is about to be synced.
+        Async = "async",
         /// The record is in the memory of every in-sync replica. Not implemented.
         Replicated = "replicated",
         /// The record is in the memory of its only replica.
@@ -116,12 +116,12 @@ settings! {
             scope: Scope::ClusterWide;
         /// Whether segment files are preallocated. No effect: segments always allocate space as they grow.
         "log.preallocate" => preallocate: bool = Some("false"), scope: Scope::ClusterWide;
-        /// The number of records between fsyncs. No effect: every record is synced to disk before it is
-        /// acknowledged.
+        /// With durability=async, the number of unsynced records in a partition at which producers wait for the
+        /// sync. With fsync, they always wait.
         "log.flush.interval.messages" => flush_interval_messages: i64 = Some("9223372036854775807"),
             check: Check::AtLeast(1), scope: Scope::ClusterWide;
-        /// The maximum time between fsyncs. No effect: every record is synced to disk before it is
-        /// acknowledged.
+        /// The maximum time between fsyncs. Syncs start within milliseconds regardless of this setting. A value
+        /// below 100 makes durability=async behave like fsync.
         "log.flush.interval.ms" => flush_interval_ms: Option<i64> = None, check: Check::AtLeast(0),
             scope: Scope::ClusterWide;
         /// Whether record timestamps are set by the producer (CreateTime) or by the broker (LogAppendTime).
@@ -188,8 +188,8 @@ settings! {
         /// How long a shard waits before checking again when no partition is eligible for compaction.
         "log.cleaner.backoff.ms" => cleaner_backoff_ms: i64 = Some("15000"), check: Check::AtLeast(0),
             scope: Scope::ClusterWide;
-        /// The default durability of topics. The only supported value is fsync: an acknowledged record has been
-        /// synced to disk. Individual topics can be created with durability=memory.
+        /// The default durability of topics: fsync or async. It does not apply to internal topics or to AMQP queues.
+        /// Individual topics can also be created with durability=memory.
         "durability" => durability: Durability = Some("fsync"), check: Check::OneOf(Durability::WORDS),
             scope: Scope::ClusterWide, unsupported: UNSUPPORTED_DEFAULT_DURABILITY;
         /// How long the state of an idle idempotent producer is retained.

@@ -33,9 +33,11 @@ pub type Overrides = BTreeMap<String, String>;
 /// The setting that makes a topic a read-only mirror.
 pub const MIRROR_SOURCE: &str = "mirror.source";
 
-/// The setting that makes a topic a memory topic.
+/// The setting that selects what an acknowledgement guarantees.
 pub const DURABILITY: &str = "durability";
 
+/// The lowest `flush.ms` that early acknowledgements satisfy. They stop once a record has been unsynced for so long.
+const ASYNC_FLUSH_MS_MIN: i64 = 100;
 const HOUR_MS: i64 = 3_600_000;
 
 settings! {
@@ -103,12 +105,12 @@ settings! {
         /// How far a record's timestamp may be ahead of the broker's clock.
         "message.timestamp.after.max.ms" => timestamp_after_max_ms: i64 = Some("3600000"), scope: Scope::Topic,
             check: Check::AtLeast(0), synonyms: &[Synonym::same("log.message.timestamp.after.max.ms")];
-        /// The number of records between fsyncs. No effect: every record is synced to disk before it is
-        /// acknowledged.
+        /// With durability=async, the number of unsynced records in a partition at which producers wait for the
+        /// sync. With fsync, they always wait.
         "flush.messages" => flush_messages: i64 = Some("9223372036854775807"), scope: Scope::Topic,
             check: Check::AtLeast(1), synonyms: &[Synonym::same("log.flush.interval.messages")];
-        /// The maximum time between fsyncs. No effect: every record is synced to disk before it is
-        /// acknowledged.
+        /// The maximum time between fsyncs. Syncs start within milliseconds regardless of this setting. A value
+        /// below 100 makes durability=async behave like fsync.
         "flush.ms" => flush_ms: i64 = Some("9223372036854775807"), scope: Scope::Topic, check: Check::AtLeast(0),
             synonyms: &[Synonym::same("log.flush.interval.ms")];
         /// Whether an out-of-sync replica may become leader after too few ISR members have been available for
@@ -210,9 +212,10 @@ settings! {
         /// The link and the source topic that this topic copies. While it is set, the topic is a read-only mirror,
         /// and its own retention limits do not apply. Only the broker can set or remove it.
         "mirror.source" => mirror_source: Option<String> = None, scope: Scope::Topic, check: Check::NotEmpty;
-        /// The durability guaranteed by an acknowledgement, which is fixed when the topic is created. With fsync,
-        /// the record has been synced to disk. With memory, it is only in the memory of one broker, and is lost
-        /// when that broker stops or needs the memory for newer records. As a broker default, only fsync is allowed.
+        /// The durability guaranteed by an acknowledgement. With fsync, the record has been synced to disk. With
+        /// async, it is synced shortly afterwards: a crash of the only replica, or of two replicas together, can lose
+        /// it. With memory, it is only in the memory of one broker, and is lost when that broker stops or needs the
+        /// memory for newer records. A topic can change between fsync and async, but not to or from memory.
         "durability" => durability: Durability = Some("fsync"), scope: Scope::Topic,
             check: Check::OneOf(Durability::WORDS), unsupported: &[UNSUPPORTED_DURABILITY],
             synonyms: &[Synonym::same("durability")];
@@ -243,6 +246,12 @@ impl TopicConfig {
     /// Returns whether the topic is a memory topic (`durability=memory`).
     pub fn is_in_memory(&self) -> bool {
         self.durability == Durability::Memory
+    }
+
+    /// Returns whether the settings allow acknowledgements before the sync (`durability=async`). They do not apply to
+    /// internal topics or queues.
+    pub fn is_async(&self) -> bool {
+        self.durability == Durability::Async && self.flush_messages > 1 && self.flush_ms >= ASYNC_FLUSH_MS_MIN
     }
 
     /// Validates the settings of a memory topic, which has neither files nor followers.
@@ -370,6 +379,11 @@ pub fn is_in_memory(overrides: &Overrides) -> bool {
 /// Returns whether a setting is `durability=memory`.
 pub fn selects_memory(name: &str, value: Option<&str>) -> bool {
     name == DURABILITY && value.map(str::trim) == Some("memory")
+}
+
+/// Returns whether a setting is `durability=async`.
+pub fn selects_async(name: &str, value: &str) -> bool {
+    name == DURABILITY && value.trim() == "async"
 }
 
 /// Returns whether a topic's overrides enable `retention.consumed`.
@@ -540,7 +554,7 @@ mod tests {
             text("retention.ms", "x"),
             "Invalid value x for configuration retention.ms: Not a number of type LONG"
         );
-        assert!(text("durability", "replicated").contains("replicas always sync to disk"));
+        assert!(text("durability", "replicated").contains("use async"));
         check([("cleanup.policy", "delete"), ("retention.ms", "-1")]).unwrap();
     }
 }

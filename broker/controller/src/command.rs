@@ -14,7 +14,7 @@ use broker_config::BrokerConfig;
 use broker_metadata::image::MetadataImage;
 use broker_metadata::records::Record;
 use broker_metadata::session::Session;
-use broker_metadata::version::WITH_SELF_RECOVERY;
+use broker_metadata::version::{ASYNC_DURABILITY, WITH_SELF_RECOVERY};
 use broker_metadata::view::{AccessError, View};
 use wire::kafka::{ErrorCode, Str};
 
@@ -112,6 +112,17 @@ impl<'a> CommandContext<'a> {
         };
         let message = format!("{feature} requires cluster version {version}. {remedy}");
         Err(CommandError::new(ErrorCode::UnsupportedVersion, message))
+    }
+
+    /// Checks that the cluster version supports the durability that `records` select.
+    ///
+    /// # Errors
+    /// As for [`Self::require_version`].
+    pub fn require_durability_version(&self, records: &[Record]) -> Result<(), CommandError> {
+        match self.require_version(ASYNC_DURABILITY, "This durability setting") {
+            Err(error) if records.iter().any(Record::needs_async_durability) => Err(error),
+            _ => Ok(()),
+        }
     }
 
     /// Checks that the cluster version supports the regular expressions in `records`.

@@ -719,12 +719,7 @@ impl GroupRuntime {
             if self.partition.leadership().epoch != self.epoch {
                 return Err(StageError { code: ErrorCode::NotLeaderOrFollower, batches_before });
             }
-            let appender = AppendOptions {
-                client_key: ClientKey::UNKNOWN,
-                weight,
-                acks: Acks::All,
-                purpose: Purpose::Coordination,
-            };
+            let appender = AppendOptions::new(ClientKey::UNKNOWN, weight, Acks::All, Purpose::Coordination);
             let appended = self.partition.append(batch, appender).await;
             last = Some(appended.map_err(|error| StageError { code: error.code(), batches_before })?);
         }

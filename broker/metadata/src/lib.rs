@@ -12,6 +12,7 @@ pub mod apply;
 pub mod client_quotas;
 pub mod describe;
 pub mod disks;
+mod durability;
 pub mod image;
 pub mod internal_topic;
 pub mod limits;

@@ -12,6 +12,7 @@
 //! | 15 | consistent hash exchanges; global parameters; resource reports; TTL history and 256 priorities |
 //! | 16 | MQTT backlogs on the log; MQTT routes, fencing and sessions per user |
 //! | 17 | grants, disabled users and owners of forwards; a DENY covers all protocols; a dynamic `log.level` |
+//! | 18 | `durability=async` for topics and queues; receipts from followers |
 
 use broker_config::broker_ids::{DIRECT_NODE_MAX, IDS_PER_NODE};
 use broker_config::ids::NodeId;
@@ -40,6 +41,8 @@ pub const MQTT_ON_THE_LOG: u8 = 16;
 /// The first version with grants, disabled users, owners of forwards and a DENY that covers all protocols (decision
 /// 0106).
 pub const UNIFIED_ACCESS: u8 = 17;
+/// The first version with `durability=async` (decision 0111).
+pub const ASYNC_DURABILITY: u8 = 18;
 
 impl Record {
     /// Returns whether the record has a regular expression that requires [`WITH_SELF_RECOVERY`]. An older node would
@@ -72,6 +75,7 @@ impl Record {
     /// distinguished.
     pub fn min_cluster_version(&self) -> u8 {
         match self {
+            _ if self.needs_async_durability() => ASYNC_DURABILITY,
             Self::UnprovenElection { .. } | Self::Loss(_) => WITH_SELF_RECOVERY,
             Self::Access(_) => UNIFIED_ACCESS,
             Self::Messaging(record) => match &**record {

@@ -231,6 +231,18 @@ reactor::metrics! {
         mutation_throttle_us: Counter => Connections Summed "corelane_mutation_throttle_seconds_total"
             "time that clients were throttled for exceeding `controller_mutation_rate`"
             "grows unexpectedly: `corelane quota list` shows the configured quotas";
+        async_batches: Counter => Storage Summed "corelane_async_batches_total"
+            "batches of [asynchronous](../guides/async-durability.md) topics and queues that could be acknowledged \
+             before their sync" "";
+        async_waited_batches: Counter => Storage Summed "corelane_async_waited_batches_total"
+            "batches of asynchronous topics and queues that waited for their sync, because too much was unsynced"
+            "grows steadily: the disk limits the producers";
+        async_sequence_gaps: Counter => Storage Summed "corelane_async_sequence_gaps_total"
+            "gaps in the sequence numbers of idempotent producers that asynchronous topics have accepted"
+            "any increase: acknowledged records were lost. The log names the partition";
+        async_unclean_stop: Gauge => Storage Summed "corelane_async_unclean_stop"
+            "data directories that were not closed cleanly before this start, after early acknowledgements"
+            "above 0: [acknowledged records may be lost](../guides/async-durability.md#after-a-crash)";
         key_index_bytes: Gauge => Storage Summed "corelane_key_index_bytes"
             "size of the files of the key indexes of this node's replicas"
             "";

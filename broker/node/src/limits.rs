@@ -80,6 +80,9 @@ const _: () = assert!(INDEX_INTERVAL_BYTES_MIN <= INDEX_INTERVAL_BYTES_MAX);
 /// The minimum time between two requests of a shard for further offsets for its memory partitions.
 pub const OFFSET_RESERVATION_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How long a shard waits before it tries again to create its marker for `durability=async`.
+pub const ASYNC_MARKER_RETRY_DELAY: Duration = Duration::from_secs(10);
+
 #[cfg(test)]
 mod tests {
 

@@ -7,6 +7,7 @@
 //! stops the control thread. The process may also exit at any time without these steps; recovery then replays
 //! the commit log.
 
+mod async_marker;
 mod backups;
 mod bring_up;
 mod check;

@@ -201,6 +201,10 @@ pub const REMOTE_RETRY_DELAY: Duration = Duration::from_secs(1);
 pub const SEND_PART_BYTES: usize = 256;
 /// The number of a request's partitions that are processed between yield checks.
 pub const PARTITIONS_PER_YIELD: u32 = 16;
+/// How long an early acknowledgement waits for receipts alone, before it also waits for the commit or a failure.
+pub const RECEIPT_WAIT: Duration = Duration::from_millis(10);
+/// How long a request waits for acknowledged records to become visible, before it fails with a retriable error.
+pub const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(2);
 /// For this long after a leadership change, a sequence gap gets a retriable error instead of an out-of-order
 /// error.
 pub const SEQUENCE_GAP_GRACE_PERIOD: Duration = Duration::from_secs(5);

@@ -6,6 +6,8 @@
 //! never outlasts the leader epoch in which it began.
 
 mod corruption;
+mod deletion;
+mod early_acks;
 mod filtering;
 mod invisible_ranges;
 mod memory;
@@ -36,7 +38,7 @@ use storage::{
 };
 use wire::kafka::error_code::ErrorCode;
 
-use super::error_codes::{AppendError, storage_error_code};
+use super::error_codes::AppendError;
 use super::leader_status::{AppendMode, IsrHealth, LeaderStatus};
 use super::traffic::TrafficMeter;
 use super::transactions::TxnProducer;
@@ -70,6 +72,7 @@ pub struct Partition {
     /// When a disk error was last logged for this partition.
     error_logged_at: Cell<Option<reactor::Instant>>,
     corruption: corruption::CorruptionState,
+    early_acks: Cell<early_acks::EarlyAcks>,
     invisible: invisible_ranges::InvisibleRanges,
     tier: tiering::TierState,
     memory: memory::MemoryState,
@@ -122,6 +125,17 @@ pub struct AppendOptions {
     pub acks: Acks,
     /// The purpose of the append, which determines whether it is accepted on a full disk.
     pub purpose: Purpose,
+    /// Whether the batch may be acknowledged before it is synced (`durability=async`).
+    pub may_ack_early: bool,
+    /// Whether the batch may skip sequence numbers. See [`Partition::may_follow_lost_batches`].
+    pub allows_sequence_gap: bool,
+}
+
+impl AppendOptions {
+    /// Returns the options for a batch that must be in sequence, and synced before it is acknowledged.
+    pub const fn new(client_key: ClientKey, weight: Weight, acks: Acks, purpose: Purpose) -> Self {
+        Self { client_key, weight, acks, purpose, may_ack_early: false, allows_sequence_gap: false }
+    }
 }
 
 /// A batch that has been assigned offsets and staged, but may not be durable yet.
@@ -134,6 +148,8 @@ pub struct AppendHandle {
     pub append_time_ms: i64,
     /// Whether the batch is a retry of one that is already in the log.
     pub is_duplicate: bool,
+    /// Whether the acknowledgement does not wait for syncs.
+    pub is_early: bool,
     last_offset: Offset,
     ticket: DurabilityTicket,
     acks: Acks,
@@ -144,7 +160,7 @@ pub struct AppendHandle {
 }
 
 impl AppendHandle {
-    /// Returns a copy with `acks=1`, to wait for the local disk only.
+    /// Returns a copy with `acks=1`, to wait for the local replica only.
     #[must_use]
     pub fn with_leader_acks(self) -> Self {
         Self { acks: Acks::Leader, ..self }
@@ -164,6 +180,7 @@ impl Partition {
         Partition {
             id,
             memory: memory::MemoryState::new(&log),
+            early_acks: early_acks::EarlyAcks::starting_at(log.end_offset()),
             log,
             traffic: TrafficMeter::default(),
             store,
@@ -223,6 +240,7 @@ impl Partition {
         );
         self.log.fence(LeaderEpoch(new.epoch.0.saturating_add(i32::from(new.role == Role::Removed))));
         self.leader_status.take();
+        self.early_acks.swap(&early_acks::EarlyAcks::starting_at(self.log.end_offset()));
         self.verifications.take();
         self.invisible.clear();
         self.leadership_changed_at.set(Some(reactor::now()));
@@ -398,7 +416,7 @@ impl Partition {
         if self.is_mirror() && !is_mirror_writer {
             return Err(AppendError::Mirror);
         }
-        let AppendOptions { client_key, weight, acks, purpose } = options;
+        let AppendOptions { client_key, weight, acks, purpose, may_ack_early, allows_sequence_gap } = options;
         if acks == Acks::All || self.status_is(|status| status.is_isolated.get()) {
             self.check_followers(false)?;
         }
@@ -409,8 +427,8 @@ impl Partition {
             purpose,
             client: client_key,
             weight,
-            allows_sequence_gap: false,
-            is_deferrable: false,
+            allows_sequence_gap,
+            is_deferrable: may_ack_early,
         };
         let staged = self
             .while_leading(
@@ -434,11 +452,7 @@ impl Partition {
             // The missing batch may just have been rejected during the leader change, and may be about to be
             // retried. On an out-of-order error, librdkafka assigns new sequence numbers to all failed
             // batches, including any that were in fact stored.
-            if self
-                .leadership_changed_at
-                .get()
-                .is_some_and(|changed_at| changed_at.elapsed() < limits::SEQUENCE_GAP_GRACE_PERIOD)
-            {
+            if self.is_in_gap_grace_period() {
                 return Err(AppendError::NotLeader);
             }
             if self.log.is_replicated() {
@@ -450,16 +464,18 @@ impl Partition {
         // Kafka 4.3 returns the original's maximum timestamp for a duplicate, regardless of the topic's
         // timestamp type.
         let append_time_ms = repeated.map_or(batch.append_time_ms, Timestamp::get);
-        Ok(AppendHandle {
+        let appended = AppendHandle {
             base_offset,
             append_time_ms,
             is_duplicate: repeated.is_some(),
+            is_early: false,
             last_offset,
             ticket,
             acks,
             purpose,
             epoch,
-        })
+        };
+        Ok(if may_ack_early { self.allow_early_ack(appended) } else { appended })
     }
 
     /// Returns whether appends are paused, so that [`Self::append`] would wait for more than buffer space.
@@ -549,8 +565,20 @@ impl Partition {
     }
 
     /// Waits until an append satisfies its `acks` setting: until it is durable locally and, for `acks=all`,
-    /// below the high watermark. A duplicate waits for its original.
+    /// below the high watermark. A duplicate waits for its original. An early acknowledgement only waits until
+    /// those replicas hold the batch in memory.
     pub async fn wait_for_acks(&self, appended: AppendHandle) -> Result<(), AppendError> {
+        if !appended.is_early {
+            self.wait_for_syncs(appended).await
+        } else if self.is_acknowledged_early(appended) {
+            Ok(())
+        } else {
+            // Boxed to keep the future of every connection small.
+            Box::pin(self.wait_for_receipts(appended)).await
+        }
+    }
+
+    async fn wait_for_syncs(&self, appended: AppendHandle) -> Result<(), AppendError> {
         let durable = self
             .while_leading(appended.epoch, appended.purpose, pin!(self.log.wait_durable(appended.ticket)))
             .await?;
@@ -597,6 +625,9 @@ impl Partition {
     /// Returns whether the append has already reached its acknowledgement level, so that
     /// [`Self::wait_for_acks`] would not block.
     pub fn is_acknowledged(&self, appended: AppendHandle) -> bool {
+        if appended.is_early {
+            return self.is_acknowledged_early(appended);
+        }
         let reached =
             if appended.acks == Acks::All { self.log.high_watermark() } else { self.log.flushed_offset() };
         reached > appended.last_offset
@@ -656,48 +687,6 @@ impl Partition {
             self.error_logged_at.set(Some(reactor::now()));
         }
         due
-    }
-
-    /// Advances the log start offset to `offset`, or to the high watermark if `offset` is -1. Returns the new
-    /// log start offset once it is durable.
-    pub async fn delete_records(&self, offset: i64) -> Result<i64, ErrorCode> {
-        self.check_epoch(-1)?;
-        // As in Kafka, reject this on a compact-only topic, where it would delete the latest value of some
-        // keys. A coordinator's topic is only nominally compacted, so it is not affected.
-        let is_compact_only = self.log.config().compaction.is_some() && !self.config().has_delete_policy();
-        if is_compact_only || self.is_mirror() {
-            return Err(ErrorCode::PolicyViolation);
-        }
-        self.advance_log_start(offset).await
-    }
-
-    /// Like [`Self::delete_records`], regardless of the topic's settings.
-    async fn advance_log_start(&self, offset: i64) -> Result<i64, ErrorCode> {
-        let before = self.resolve_deletion(offset).await?;
-        let leadership = self.leadership();
-        match self.log.delete_records(Offset(before)).await {
-            Ok(start) => {
-                // Wait for the followers, or the next leader might expose the deleted records again.
-                self.notify_followers();
-                while self.status_is(|status| status.replicated_log_start.get() < start)
-                    && self.leadership() == leadership
-                {
-                    self.check_followers(false).map_err(|error| error.code())?;
-                    self.state_changed.notified().await;
-                }
-                if self.leadership() == leadership {
-                    Ok(start.0)
-                } else {
-                    Err(ErrorCode::NotLeaderOrFollower)
-                }
-            }
-            Err(error) => {
-                if self.should_log_error() {
-                    tracing::error!(partition = %self.log.name(), %error, "failed to delete records");
-                }
-                Err(storage_error_code(&error))
-            }
-        }
     }
 
     /// Returns the largest leader epoch that is not above `epoch`, and its end offset. Returns `(-1, -1)` if

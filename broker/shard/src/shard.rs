@@ -1,5 +1,6 @@
 //! The state of one shard: its partitions, its resource limits and the current metadata image.
 
+mod early_acks;
 mod log_sizes;
 mod on_demand;
 
@@ -42,6 +43,7 @@ use super::partition::{Leadership, Partition, Role};
 use super::rejected_batches::RejectedBatches;
 use crate::limits;
 use crate::remote::RemoteReader;
+pub use early_acks::EarlyAckGate;
 pub use log_sizes::{LogSelection, LogSize, OTHER_LOGS};
 pub use on_demand::{OpenReplica, can_open_on_demand};
 
@@ -79,6 +81,8 @@ pub struct Shard {
     pub log_limiter: LogRateLimiter,
     /// The rejected batches of idempotent producers, which later batches must not overtake.
     pub rejected_batches: RejectedBatches,
+    /// Whether the shard may acknowledge records before they are synced.
+    pub early_ack_gate: EarlyAckGate,
     /// The extra time that [`Self::disk_timeout`] grants. It is zero unless most nodes of a cluster have slow disks.
     pub disk_allowance: Cell<Duration>,
     image: RefCell<Arc<MetadataImage>>,
@@ -136,6 +140,7 @@ impl Shard {
             fetch_backoff: FetchBackoff::default(),
             log_limiter: LogRateLimiter::default(),
             rejected_batches: RejectedBatches::default(),
+            early_ack_gate: EarlyAckGate::default(),
             disk_allowance: Cell::default(),
             image: RefCell::new(image),
             image_changed: Notify::new(),

@@ -168,9 +168,14 @@ pub(crate) async fn defer_commits(context: &Context) -> Result<Value> {
 
 /// Performs step 2 for some partitions that this shard leads.
 pub(crate) async fn record_offsets(context: &Context, job: &Job, wanted: Value) -> Result<Value> {
+    let wanted = serde_json::from_value::<Vec<Wanted>>(wanted).map_err(failed)?;
+    let ids = wanted.iter().map(|&(topic, index, _)| PartitionId { topic: Uuid(topic), index });
+    if !context.shard.settle_early_acks(ids).await.is_empty() {
+        return Err(failed("Acknowledged records were not synced in time. See `corelane status`."));
+    }
     job.check(context)?;
     let image = context.shard.image();
-    for (topic, index, epoch) in serde_json::from_value::<Vec<Wanted>>(wanted).map_err(failed)? {
+    for (topic, index, epoch) in wanted {
         let id = PartitionId { topic: Uuid(topic), index };
         let Some(topic) = image.topic_by_id(&id.topic) else { continue };
         let cut = context.shard.query_partition(id, |partition| cut_partition(topic, partition, epoch));

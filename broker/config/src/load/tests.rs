@@ -320,7 +320,8 @@ fn invalid_value_error_names_key_value_source_and_allowed_values() {
     let set = |value: &str| text(Sources { set: vec![value.into()], ..Sources::default() });
     assert!(set("durability=memory").contains("memory is not supported yet"));
     assert!(
-        set("durability=memory").ends_with("set it on each topic at its creation; allowed: one of fsync")
+        set("durability=memory")
+            .ends_with("set it on each topic at its creation; allowed: one of fsync, async")
     );
     assert!(set("record.validation=none").ends_with("allowed: one of full, header"));
     assert!(set("cores").starts_with("--set cores: expected key=value"));

@@ -62,12 +62,12 @@ pub(super) fn check_new(topic: &CreateTopic) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Rejects new overrides that would change a topic's durability.
+/// Rejects new overrides that would change a topic to or from `durability=memory`.
 pub(super) fn check_change(topic: &Topic, updated: &Overrides) -> Result<(), CommandError> {
     if topic.config.is_in_memory() == topic_config::is_in_memory(updated) {
         return Ok(());
     }
-    let text = "durability is fixed when a topic is created. Create a new topic to change it.";
+    let text = "A topic cannot change to or from durability=memory. Create a new topic instead.";
     Err(CommandError::new(ErrorCode::InvalidConfig, text))
 }
 

@@ -308,12 +308,8 @@ async fn start_shards(
     all
 }
 
-pub(super) const WRITER: AppendOptions = AppendOptions {
-    client_key: ClientKey::UNKNOWN,
-    weight: Weight::Light,
-    acks: Acks::All,
-    purpose: Purpose::Data,
-};
+pub(super) const WRITER: AppendOptions =
+    AppendOptions::new(ClientKey::UNKNOWN, Weight::Light, Acks::All, Purpose::Data);
 
 pub(super) fn checked(bytes: Bytes) -> PreparedBatch {
     let header = single_batch(&bytes).unwrap().header;

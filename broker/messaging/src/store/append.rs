@@ -34,7 +34,7 @@ pub(crate) async fn append(
     } else {
         Purpose::Data
     };
-    local::append(context, partition, batch, client, purpose).await.map_err(|error| match error {
+    local::append(context, partition, batch, client, purpose, false).await.map_err(|error| match error {
         LocalAppendError::DiskFull => StoreError::DiskFull,
         LocalAppendError::Other(code) => code.into(),
     })

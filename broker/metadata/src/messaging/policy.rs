@@ -10,6 +10,9 @@ use super::arguments::{
 };
 use super::queue::QueueType;
 
+/// The key that lets a queue confirm messages before they are synced, with the value `async`.
+pub(crate) const DURABILITY: &str = "durability";
+
 const TARGETS: [&str; 6] = ["queues", "classic_queues", "quorum_queues", "streams", "exchanges", "all"];
 
 /// The keys of a definition, with their values and the queue types that support them. The keys with [`Rule::Any`]
@@ -21,6 +24,7 @@ const KEYS: &[(&str, Rule, &[QueueType])] = &[
     ("dead-letter-routing-key", Rule::Name, QUEUES),
     ("dead-letter-strategy", DEAD_LETTER_STRATEGY, QUORUM),
     ("delivery-limit", Rule::Integer, QUORUM),
+    (DURABILITY, Rule::OneOf(&["fsync", "async"], "invalid_durability"), ALL),
     ("expires", Rule::Expiry, QUEUES),
     ("max-age", Rule::Age, STREAM),
     ("max-length", Rule::Count, QUEUES),

@@ -97,6 +97,8 @@ pub struct QueueSettings {
     /// Whether a policy whose pattern is no longer supported may apply instead. The settings are then the most lenient
     /// of all that are possible.
     pub is_provisional: bool,
+    /// Whether the policy has `durability=async`. There is no such argument.
+    pub is_async: bool,
     /// `x-message-ttl`.
     pub message_ttl_ms: Option<i64>,
     /// `x-expires`.

@@ -4,7 +4,7 @@ use wire::amqp::{Exception, Table, Value};
 use wire::kafka::Str;
 
 use super::arguments::{self, FILTER, Subject, parse_age_ms};
-use super::policy::Policy;
+use super::policy::{DURABILITY, Policy};
 use super::queue::{Overflow, QueueSettings, QueueType, StreamRetention};
 use super::vhost::Vhost;
 
@@ -51,6 +51,7 @@ impl QueueSettings {
         let (dead_letter_exchange, routing_key) = other_route.or(own_route).unzip();
         Self {
             is_provisional: true,
+            is_async: self.is_async && other.is_async,
             message_ttl_ms: laxer(self.message_ttl_ms, other.message_ttl_ms).filter(|_| has_one_route),
             delivery_limit: laxer(self.delivery_limit, other.delivery_limit).filter(|_| has_one_route),
             expires_ms: laxer(self.expires_ms, other.expires_ms),
@@ -78,6 +79,7 @@ impl QueueSettings {
         let sources = Sources { arguments, policy };
         let common = Self {
             policy: sources.policy.map(|policy| policy.name.clone()),
+            is_async: policy.and_then(|policy| policy.definition.get(DURABILITY)?.as_str()) == Some("async"),
             consumer_timeout_ms: sources.lowest("x-consumer-timeout").filter(|timeout_ms| *timeout_ms > 0),
             filter: arguments.get(FILTER).and_then(Value::as_str).map(str::to_owned),
             ..Self::default()

@@ -12,11 +12,13 @@ use broker_config::BrokerConfig;
 use broker_config::broker_ids::BrokerIds;
 use broker_config::ids::ShardId;
 use broker_config::listener::{Addresses, ListenerId};
+use broker_config::log::Durability;
 use broker_controller::admin::Phase;
 use broker_controller::cluster;
 use broker_controller::{ControlClient, ControlOptions, ControlPlane};
 use broker_kafka::handlers::brokers::Brokers;
 use broker_management::StartupDefinitions;
+use broker_metadata::version::ASYNC_DURABILITY;
 use broker_security::auth::listener_security::ListenerSecurity;
 use broker_server::append::call::ProduceCall;
 use broker_server::client_keys::ClientKeyHasher;
@@ -128,6 +130,9 @@ pub(super) async fn bring_up(
     if let Some(joined) = &joined {
         image = joined.wait_for_registration(&mut setups).await?;
         shard_counts::warn_about_mismatches(&image);
+    }
+    if config.log.durability == Durability::Async && image.cluster_version() < ASYNC_DURABILITY {
+        return Err(StartError::AsyncDurability(image.cluster_version()));
     }
     let catalog = Arc::new(layout::catalog(&image));
     layout::adopt_replacements(&mut disks, &image).await?;

@@ -63,7 +63,7 @@ use storage::{
 use tracing::{error, info, warn};
 
 use super::error::StartError;
-use super::{disk_watchdog, layout, observe, producer_expiry, replicas};
+use super::{async_marker, disk_watchdog, layout, observe, producer_expiry, replicas};
 use crate::limits;
 
 /// Everything that a shard needs to start.
@@ -171,7 +171,7 @@ pub(super) async fn run(setup: ShardSetup) {
     if let Some(replica_manager) = &context.replica_manager {
         replica_manager.hand_over().await;
     }
-    shut_down(&context, &mqtt, &listeners).await;
+    shut_down(&context, &mqtt, &listeners, &setup.disk).await;
     audit::flush_period(reactor::yield_if_needed).await;
 }
 
@@ -225,6 +225,8 @@ async fn accept_clients(
 
 fn spawn_background_tasks(context: &Rc<Context>, disk: &Arc<Disk>) {
     disk_watchdog::spawn(context, disk);
+    let marking = async_marker::create_on_demand(context.shard.clone(), disk.path.clone());
+    reactor::spawn(Priority::Latency, "async-marker", marking).detach();
     reactor::spawn(Priority::Background, "stalls", observe::log_stalls(context.clone())).detach();
     let idle_ms = u64::try_from(context.config.network.connections_max_idle_ms);
     let idle = idle_ms.map_or(Duration::MAX, Duration::from_millis);
@@ -303,6 +305,10 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, ShardRecovery), Sta
     let frame_bytes_max = config.network.socket_request_max_bytes.unsigned_abs().into();
     let shard =
         Rc::new(Shard::new(setup.index, store, Arc::clone(image), frame_bytes_max, config.memory_scale));
+    let is_first_on_disk = setup.index.0 < config.disk_count();
+    if is_first_on_disk && setup.disk.failure().is_none() {
+        async_marker::report_leftovers(&shard, &setup.disk.path).await;
+    }
     let mesh = Mesh::new(&setup.mesh_end);
     if let Some(bucket) = setup.bucket.clone() {
         shard.set_bucket(bucket, config.remote_storage.cache_bytes as usize / mesh.shards() as usize);
@@ -472,7 +478,7 @@ async fn wait_for_other_shards(context: &Rc<Context>, deadline: Instant) {
 }
 
 /// Stops accepting connections, finishes in-flight requests, and then completes writeback and a checkpoint.
-async fn shut_down(context: &Rc<Context>, mqtt: &Mqtt, listeners: &Listeners) {
+async fn shut_down(context: &Rc<Context>, mqtt: &Mqtt, listeners: &Listeners, disk: &Disk) {
     let connections = &context.connections;
     for (_, listener) in listeners {
         listener.close();
@@ -498,5 +504,7 @@ async fn shut_down(context: &Rc<Context>, mqtt: &Mqtt, listeners: &Listeners) {
     }
     if let Err(error) = context.shard.store.close().await {
         error!(shard = %context.shard.index, %error, "failed to close the store cleanly; the next start will recover it");
+    } else {
+        async_marker::remove(&context.shard, &disk.path).await;
     }
 }

@@ -13,8 +13,9 @@ use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::resource::ClientKey;
 use storage::types::{ProducerId, Sequence};
 use storage::{Purpose, StageError, Weight};
+use tracing::warn;
 use wire::kafka::error_code::ErrorCode;
-use wire::kafka::record_batch::BatchHeader;
+use wire::kafka::record_batch::{BatchHeader, SYNC_REQUIRED_EPOCH};
 
 use super::stage;
 use crate::context::Context;
@@ -41,11 +42,13 @@ pub(super) async fn append(
     if ProducerId(batch.header.producer_id).is_internal() {
         return Err(AppendError::UnknownProducer);
     }
+    let is_async = is_async(context, partition);
     let options = AppendOptions {
-        client_key: source.client_key,
-        weight: source.weight,
-        acks: source.acks,
-        purpose: Purpose::Data,
+        may_ack_early: is_async
+            && !batch.header.attributes.is_transactional()
+            && batch.original_header.partition_leader_epoch != SYNC_REQUIRED_EPOCH,
+        allows_sequence_gap: is_async && partition.may_follow_lost_batches(&batch.header),
+        ..AppendOptions::new(source.client_key, source.weight, source.acks, Purpose::Data)
     };
     let Some(sequence) = BatchSequence::from_header(&batch.original_header) else {
         return stage::append(context, partition, batch, options).await;
@@ -56,7 +59,10 @@ pub(super) async fn append(
     // truncated, or may still be pending on another leader. No local rejection records those cases.
     let may_have_gap = source.has_evicted
         || (context.replica_manager.is_some() && !is_injected(InjectedBug::AnyFirstSequenceAccepted));
-    if (may_have_gap || !rejected_batches.is_empty()) && !partition.log.has_producer(sequence.producer) {
+    // After a loss, the log can check the sequence no better than that of an unknown producer.
+    if (may_have_gap || !rejected_batches.is_empty())
+        && (options.allows_sequence_gap || !partition.log.has_producer(sequence.producer))
+    {
         if rejected_batches.blocks(stream_key, &sequence) {
             return Err(predecessor_rejected(context));
         }
@@ -86,6 +92,11 @@ pub(super) async fn append(
     {
         return Err(predecessor_rejected(context));
     }
+    if options.allows_sequence_gap
+        && let Ok(appended) = &appended
+    {
+        report_gap(context, partition, sequence.producer, appended);
+    }
     match &appended {
         Ok(_) if rejected_batches.is_empty() => {}
         Ok(_) => rejected_batches.resolve(stream_key, &sequence),
@@ -93,6 +104,22 @@ pub(super) async fn append(
         Err(error) => rejected_batches.record(stream_key, sequence, (error.code(), source.oversize_policy)),
     }
     appended
+}
+
+fn is_async(context: &Context, partition: &Partition) -> bool {
+    partition.has_async_config() && {
+        let image = context.shard.image();
+        image.topic_by_id(&partition.id.topic).is_some_and(|topic| image.is_async(topic))
+    }
+}
+
+#[cold]
+fn report_gap(context: &Context, partition: &Partition, producer: ProducerId, appended: &AppendHandle) {
+    context.shard.metrics.async_sequence_gaps.add(1);
+    if context.shard.log_limiter.allows() {
+        let (partition, producer, offset) = (partition.log.name(), producer.0, appended.base_offset.0);
+        warn!(%partition, producer, offset, "accepted a sequence gap; records that were acknowledged with durability=async are lost");
+    }
 }
 
 /// Returns the error for a batch that follows a rejected one.
@@ -116,8 +143,10 @@ pub(super) async fn may_append_after_rejection(
 ) -> Option<bool> {
     let (id, header) = (target.id, BatchHeader::peek(records?).ok()?);
     let check = move |owner: Rc<Context>| async move {
-        let log = &owner.shard.partition(id)?.log;
-        let is_known = log.has_producer(ProducerId(header.producer_id));
+        let partition = owner.shard.partition(id)?;
+        let log = &partition.log;
+        let is_known =
+            log.has_producer(ProducerId(header.producer_id)) && !partition.may_follow_lost_batches(&header);
         Some(is_known && !(owner.replica_manager.is_some() && log.is_out_of_order(&header)))
     };
     context.on_shard(target.shard, check).await.ok().flatten()

@@ -39,16 +39,18 @@ pub enum LocalAppendError {
 ///
 /// The topic's settings apply, including delays and deduplication, but not its size limit. If the batch has a
 /// producer ID, a repetition is recognized by its sequence numbers, and succeeds once its original is committed.
+/// With `may_ack_early`, the call can return before the commit, as for a producer with `durability=async`.
 pub async fn append(
     context: &Rc<Context>,
     partition: &Rc<Partition>,
     batch: Bytes,
     client: ClientKey,
     purpose: Purpose,
+    may_ack_early: bool,
 ) -> Result<AppendHandle, LocalAppendError> {
     let attempt = async {
         let batch = prepare(context, partition, batch).await?;
-        let options = AppendOptions { purpose, ..options(batch.bytes.len(), client) };
+        let options = AppendOptions { purpose, may_ack_early, ..options(batch.bytes.len(), client) };
         let staged = match stage::append(context, partition, &batch, options).await {
             Ok(staged) => staged,
             Err(error) => return Err(partition.resolve_error(error, &mut 1).await.into()),
@@ -66,7 +68,7 @@ pub async fn append(
 /// Returns the options for a batch of `batch_bytes` bytes that the broker has built.
 pub(crate) fn options(batch_bytes: usize, client_key: ClientKey) -> AppendOptions {
     let weight = if batch_bytes <= LIGHT_BATCH_BYTES_MAX { Weight::Light } else { Weight::Heavy };
-    AppendOptions { client_key, weight, acks: Acks::All, purpose: Purpose::Data }
+    AppendOptions::new(client_key, weight, Acks::All, Purpose::Data)
 }
 
 /// Validates a batch only if the topic has a setting that depends on its records, or that changes it.

@@ -32,6 +32,8 @@ pub(crate) async fn append(
         report_ignored_delay(context, partition, batch.reserved_headers);
     }
     if needs_inspection(partition, batch) {
+        // Half messages, commands and their like always wait for the sync.
+        let options = AppendOptions { may_ack_early: false, ..options };
         // Boxed to keep the future of every connection small.
         let appended = Box::pin(inspect_and_append(context, partition, batch, options)).await;
         if let Err(AppendError::InvalidHeader(cause)) = &appended {
@@ -43,5 +45,12 @@ pub(crate) async fn append(
         }
         return appended;
     }
-    partition.append(batch, options).await
+    let may_ack_early = options.may_ack_early && context.shard.early_ack_gate.try_pass();
+    let appended = partition.append(batch, AppendOptions { may_ack_early, ..options }).await?;
+    if appended.is_early {
+        context.shard.metrics.async_batches.add(1);
+    } else if may_ack_early && !appended.is_duplicate {
+        context.shard.metrics.async_waited_batches.add(1);
+    }
+    Ok(appended)
 }

@@ -201,12 +201,7 @@ impl MirrorWriter {
     /// Stages a batch if, at that moment, the topic is a mirror that ends at `offset`. This check is what fences a
     /// writer when the topic becomes writable.
     async fn stage(&mut self, offset: i64, bytes: Bytes, header: BatchHeader) -> Result<(), MirrorError> {
-        let options = AppendOptions {
-            client_key: ClientKey::UNKNOWN,
-            weight: Weight::Heavy,
-            acks: Acks::All,
-            purpose: Purpose::Data,
-        };
+        let options = AppendOptions::new(ClientKey::UNKNOWN, Weight::Heavy, Acks::All, Purpose::Data);
         let batch = PreparedBatch::internal(bytes, header);
         let is_next = || self.is_current() && self.end() == offset;
         let staged = self.partition.append_as(true, &batch, options, is_next).await;

@@ -86,6 +86,14 @@ impl Partition {
         isolation: Isolation,
         reader: ClientKey,
     ) -> Result<TimestampAndOffset, ErrorCode> {
+        if matches!(
+            query,
+            OffsetQuery::Boundary(LogBoundary::Latest)
+                | OffsetQuery::MaxTimestamp
+                | OffsetQuery::AtOrAfter(_)
+        ) {
+            self.settle_early_acks(ErrorCode::OffsetNotAvailable).await?;
+        }
         let bound = self.visible_end(isolation);
         let result = match query {
             OffsetQuery::Boundary(boundary) => return self.boundary(boundary, isolation),
@@ -121,6 +129,9 @@ impl Partition {
 
     /// Validates the offset of a `DeleteRecords` request, and replaces -1 by the high watermark.
     pub async fn resolve_deletion(&self, offset: i64) -> Result<i64, ErrorCode> {
+        if !(0..=self.high_watermark()).contains(&offset) {
+            self.settle_early_acks(ErrorCode::RequestTimedOut).await?;
+        }
         // A newer leader may have a higher high watermark.
         if !(0..=self.high_watermark()).contains(&offset)
             && !is_injected(InjectedBug::DeleteWithoutLeadershipCheck)

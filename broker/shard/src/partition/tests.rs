@@ -42,8 +42,7 @@ async fn append(partition: &Partition, acks: Acks) -> Result<AppendHandle, Appen
     batch.push(&NewRecord { value: Some(b"v"), ..NewRecord::default() });
     let bytes = batch.build().unwrap();
     let header = BatchHeader::parse(&bytes).unwrap();
-    let options =
-        AppendOptions { client_key: ClientKey::UNKNOWN, weight: Weight::Light, acks, purpose: Purpose::Data };
+    let options = AppendOptions::new(ClientKey::UNKNOWN, Weight::Light, acks, Purpose::Data);
     let appended = partition.append(&PreparedBatch::internal(bytes, header), options).await?;
     partition.log.wait_durable(appended.ticket).await.unwrap();
     Ok(appended)
@@ -151,7 +150,7 @@ fn repeated_transfer_succeeds_only_once_its_original_is_committed() {
             let header = BatchHeader::parse(&bytes).unwrap();
             let batch = PreparedBatch::internal(bytes, header);
             let (client_key, weight) = (ClientKey::UNKNOWN, Weight::Light);
-            let options = AppendOptions { client_key, weight, acks: Acks::All, purpose: Purpose::Data };
+            let options = AppendOptions::new(client_key, weight, Acks::All, Purpose::Data);
             partition.append_once(&batch, options).await.unwrap().is_some()
         };
         // The original is followed by a rebuilt batch, a shorter one and one of an earlier epoch.

@@ -166,12 +166,7 @@ impl Partition {
     ) -> Result<AppendHandle, AppendError> {
         let parsed = batch.and_then(|bytes| Ok((BatchHeader::parse(&bytes)?, bytes)));
         let (header, bytes) = parsed.map_err(|_| AppendError::Stage(StageError::Invalid))?;
-        let options = AppendOptions {
-            client_key: ClientKey::UNKNOWN,
-            weight: Weight::Light,
-            acks: Acks::All,
-            purpose: Purpose::Coordination,
-        };
+        let options = AppendOptions::new(ClientKey::UNKNOWN, Weight::Light, Acks::All, Purpose::Coordination);
         self.append_if(&PreparedBatch::internal(bytes, header), options, precondition).await
     }
 

@@ -190,8 +190,7 @@ impl ReplicaTimers {
             .await
             .map_err(|_| AppendError::Stage(StageError::Invalid))?;
         let weight = if batch.bytes.len() <= LIGHT_BATCH_BYTES_MAX { Weight::Light } else { Weight::Heavy };
-        let options =
-            AppendOptions { client_key: ClientKey::UNKNOWN, weight, acks: Acks::All, purpose: Purpose::Data };
+        let options = AppendOptions::new(ClientKey::UNKNOWN, weight, Acks::All, Purpose::Data);
         let outcomes = originals.iter().map(|original| (original.offset, Outcome::Delivered)).collect();
         let appended = lock.append(&context.shard, &batch, options, outcomes).await?;
         context.shard.metrics.timers_delivered.add(originals.len() as u64);

@@ -149,7 +149,8 @@ async fn list_boundaries(
             partition.check_epoch(epoch)?;
             partition.boundary(boundary, isolation)
         };
-    let mut found = query_partitions(context, requested, read_boundary).await.into_iter();
+    let reads_end = |(_, boundary, _): &(i32, LogBoundary, Isolation)| *boundary == LogBoundary::Latest;
+    let mut found = query_partitions(context, requested, reads_end, read_boundary).await.into_iter();
     let mut responses = Vec::with_capacity(topics.len());
     for (_, topic) in topics {
         let partitions = topic.partitions.iter().zip(&mut found);

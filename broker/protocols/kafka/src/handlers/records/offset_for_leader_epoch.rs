@@ -48,7 +48,7 @@ pub async fn handle(
         let is_future_epoch = partition.log.is_replicated() && epoch > partition.leadership().epoch.0;
         Ok((!is_future_epoch).then(|| partition.epoch_end(epoch)))
     };
-    let mut ends = query_partitions(context, requested, epoch_end).await.into_iter();
+    let mut ends = query_partitions(context, requested, |_| false, epoch_end).await.into_iter();
     let mut topics = Vec::with_capacity(body.topics.len());
     let (mut checks_left, mut yield_budget) =
         (LEADERSHIP_CHECKS_PER_REQUEST, YieldBudget::every(PARTITIONS_PER_YIELD));

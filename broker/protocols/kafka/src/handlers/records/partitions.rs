@@ -48,9 +48,13 @@ where
 
 /// Runs the non-blocking `query` on many partitions, with one call per owning shard. Returns the results in
 /// the order of `requested`.
+///
+/// If `reads_end` is true for its argument, a query first waits until acknowledged records are visible. It fails with
+/// `OFFSET_NOT_AVAILABLE` if that takes too long.
 pub async fn query_partitions<A, T>(
     context: &Rc<Context>,
     requested: impl Iterator<Item = Result<(ResolvedPartition, A), ErrorCode>>,
+    reads_end: fn(&A) -> bool,
     query: fn(&Partition, A) -> Result<T, ErrorCode>,
 ) -> Vec<Result<T, ErrorCode>>
 where
@@ -73,10 +77,16 @@ where
     }
     let calls = by_owner.into_iter().map(|(shard, requested)| {
         context.on_shard(shard, move |owner| async move {
+            let at_end = requested.iter().filter(|(.., argument)| reads_end(argument)).map(|(_, id, _)| *id);
+            let unsettled = owner.shard.settle_early_acks(at_end).await;
             let mut found = Vec::with_capacity(requested.len());
             let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
             for (index, id, argument) in requested {
-                let result = owner.shard.query_partition(id, |partition| query(partition, argument));
+                let result = if unsettled.contains(&id) {
+                    Some(Err(ErrorCode::OffsetNotAvailable))
+                } else {
+                    owner.shard.query_partition(id, |partition| query(partition, argument))
+                };
                 found.push((index, result.unwrap_or(Err(ErrorCode::NotLeaderOrFollower))));
                 yield_budget.step().await;
             }
