@@ -19,6 +19,7 @@ mod replicas;
 mod resharding;
 mod scrubbing;
 mod shared_sync;
+mod small_commits;
 mod support;
 mod timestamps;
 mod transactions;
