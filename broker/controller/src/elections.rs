@@ -19,6 +19,7 @@ use broker_consensus::isr::leader::DurableState;
 use broker_metadata::image::{MetadataImage, Topic};
 use broker_metadata::partition::{Partition, Replica};
 use broker_metadata::records::Record;
+use broker_metadata::records::loss::LossReport;
 use reactor::Instant;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use storage::types::{LeaderEpoch, LogId, Offset};
@@ -118,7 +119,7 @@ impl Elections {
 
     /// Returns the records of the next batch of elections that can be decided.
     pub(super) fn decide(&mut self, image: &MetadataImage) -> Vec<Record> {
-        let (mut records, mut timed) = (Vec::new(), Vec::new());
+        let (mut records, mut timed, mut losses) = (Vec::new(), Vec::new(), Vec::new());
         while records.len() < PARTITIONS_PER_CHANGE.count()
             && let Some(candidate) = self.candidates.pop_first()
         {
@@ -129,6 +130,9 @@ impl Elections {
             };
             for replica in partition.logs() {
                 self.candidates.remove(&replica);
+            }
+            if is_timed && image.is_async(topic) {
+                losses.extend(self.early_ack_loss(topic, partition, log));
             }
             let (name, topic, index) = (&topic.name, topic.id.0, partition.index);
             if is_timed {
@@ -148,7 +152,24 @@ impl Elections {
         if let Some((topic, partition)) = timed.first() {
             warn!(%topic, partition, partitions = timed.len(), "electing leaders without an in-sync replica that did not return in time");
         }
+        records.extend(image.losses().records_for(losses));
         records
+    }
+
+    /// Describes what a timed election of `winner` may lose with `durability=async`. No truncation may ever report
+    /// it, because the absent replica may have had the records only in memory.
+    fn early_ack_loss(&self, topic: &Topic, partition: &Partition, winner: LogId) -> Option<LossReport> {
+        let (_, _, end) = self.reports.get(&winner)?.report.log_state?;
+        Some(LossReport {
+            topic: topic.name.to_string(),
+            partition: partition.index,
+            node: partition.replicas.iter().find(|replica| replica.log == winner)?.node.0,
+            from: end,
+            to: end,
+            committed: 0,
+            time_ms: reactor::wall_clock_ms(),
+            saved: "none: timed election with durability=async".to_owned(),
+        })
     }
 
     /// Removes candidates from the front until one can be decided.

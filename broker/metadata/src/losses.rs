@@ -1,4 +1,5 @@
-//! Loss reports: truncations of records that were, or may have been, acknowledged (decision 0081).
+//! Loss reports: truncations of records that were, or may have been, acknowledged (decision 0081), and timed
+//! elections that may have lost early acknowledgements (decision 0111).
 //!
 //! They are part of the metadata so that they outlive the process, the node and the topic. They degrade the health
 //! verdict until an operator clears them.
@@ -23,11 +24,14 @@ impl Losses {
         self.reports.len() as u64 + self.omitted
     }
 
-    /// Returns the record that adds `report`, or `None` if it is already listed.
-    pub fn record_for(&self, report: &LossReport) -> Option<Record> {
-        let has_room = self.reports.len() < LOSS_REPORTS_MAX;
-        let record = if has_room { LossRecord::Report(report.clone()) } else { LossRecord::Omit(1) };
-        (!self.reports.contains(report)).then(|| Record::Loss(Box::new(record)))
+    /// Returns the records that add the `reports` that are not listed yet.
+    pub fn records_for(&self, reports: impl IntoIterator<Item = LossReport>) -> Vec<Record> {
+        let mut unlisted = reports.into_iter().filter(|report| !self.reports.contains(report));
+        let room = LOSS_REPORTS_MAX.saturating_sub(self.reports.len());
+        let mut records: Vec<_> = unlisted.by_ref().take(room).map(LossRecord::Report).collect();
+        let omitted = unlisted.count() as u64;
+        records.extend((omitted > 0).then_some(LossRecord::Omit(omitted)));
+        records.into_iter().map(Box::new).map(Record::Loss).collect()
     }
 
     pub(crate) fn apply(&mut self, record: &LossRecord) {
@@ -65,11 +69,12 @@ mod tests {
     fn loss_reports_are_deduplicated_bounded_and_kept_by_snapshots() {
         let empty = MetadataImage::empty(LocalContext { node: NodeId(1), settings: Arc::default() }).unwrap();
         let mut image = empty.apply(&[Record::Version { version: WITH_SELF_RECOVERY }]).unwrap().image;
-        for partition in std::iter::once(0).chain(0..LOSS_REPORTS_MAX as i32 + 5) {
+        let report = |partition| {
             let (topic, saved) = ("t".to_owned(), "file".to_owned());
-            let report =
-                LossReport { topic, partition, node: 1, from: 3, to: 9, committed: 0, time_ms: 1, saved };
-            image = image.apply(image.losses().record_for(&report).as_slice()).unwrap().image;
+            LossReport { topic, partition, node: 1, from: 3, to: 9, committed: 0, time_ms: 1, saved }
+        };
+        for partitions in [0..1, 0..LOSS_REPORTS_MAX as i32 + 3, 1_000..1_002] {
+            image = image.apply(&image.losses().records_for(partitions.map(report))).unwrap().image;
         }
         assert_eq!((image.losses().reports.len(), image.losses().omitted), (LOSS_REPORTS_MAX, 5));
         let snapshot = decode(&encode(&image.snapshot_records()).unwrap()).unwrap();

@@ -9,6 +9,7 @@ use std::rc::Rc;
 
 use broker_controller::cluster::messages::ReplicaReport;
 use reactor::YieldBudget;
+use reactor::injected_bugs::{InjectedBug, is_injected};
 use storage::types::{LeaderEpoch, Offset};
 
 use crate::limits::{
@@ -82,7 +83,7 @@ async fn build_report(manager: &ReplicaManager, replica: &HostedReplica) -> Repl
         return report(false, log.end_offset());
     }
     let _guard = replica.lock.acquire(1).await;
-    let is_healthy = replica.flush().await.is_ok()
+    let is_healthy = (is_injected(InjectedBug::ReportBeforeSync) || replica.flush().await.is_ok())
         && !log.is_offline()
         && !log.is_gone()
         && !manager.shard.store.is_poisoned()

@@ -1,7 +1,7 @@
 //! The follower's end of a replication stream.
 //!
 //! Batches are staged in arrival order. Requests that wait for the disk run concurrently, so the truncations
-//! and markers of many logs share commits. A response reports only durable state.
+//! and markers of many logs share commits. Except for receipts, a response reports only durable state.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -42,7 +42,7 @@ struct FollowerStream {
     frames: RefCell<VecDeque<Vec<PendingResponse>>>,
     /// Responses that are sent outside the order of frames.
     unsolicited: RefCell<Vec<Item<ReplicaResponse>>>,
-    /// Responses to [`ReplicaRequest::ConfirmLeader`], which do not wait for the disk.
+    /// Leadership confirmations and receipts, which do not wait for the disk.
     confirmed: RefCell<Vec<Item<ReplicaResponse>>>,
     has_confirmed: Notify,
     /// Set when more of a long frame has arrived. The leader is notified, because it would otherwise time out on
@@ -146,6 +146,7 @@ impl FollowerSession {
             | ReplicaRequest::ProducerState(..)
             | ReplicaRequest::Cleaned(_)
             | ReplicaRequest::CaughtUp
+            | ReplicaRequest::RequestReceipt(_)
             | ReplicaRequest::Checkpoint => {
                 unreachable!("these requests do not wait for the disk")
             }
@@ -329,10 +330,14 @@ impl FollowerStream {
                 Some(PendingResponse::Ready(session.response(None)))
             }
             ReplicaRequest::ConfirmLeader(check_id) => {
-                self.confirmed
-                    .borrow_mut()
-                    .push(session.response(Some(ReplicaResponse::Confirmed(check_id))));
-                self.has_confirmed.notify_one();
+                self.confirm(&session, ReplicaResponse::Confirmed(check_id));
+                None
+            }
+            // The session would have ended if one of the preceding batches had not been staged.
+            ReplicaRequest::RequestReceipt(end) => {
+                if self.manager.shard.store.is_within_async_window() {
+                    self.confirm(&session, ReplicaResponse::Received(end));
+                }
                 None
             }
             ReplicaRequest::Batches(_) => match session.append(&self.manager.shard, bytes).await {
@@ -364,6 +369,12 @@ impl FollowerStream {
             }
             request => Some(self.spawn_request(session, request)),
         }
+    }
+
+    /// Sends a response ahead of the responses that wait for the disk.
+    fn confirm(&self, session: &FollowerSession, response: ReplicaResponse) {
+        self.confirmed.borrow_mut().push(session.response(Some(response)));
+        self.has_confirmed.notify_one();
     }
 
     /// Spawns a request that waits for the disk, so that it runs concurrently with the others.
@@ -479,8 +490,8 @@ impl FollowerStream {
         }
     }
 
-    /// Waits for a pending response, and sends leadership confirmations in the meantime, because group and
-    /// transaction coordinators wait for those.
+    /// Waits for a pending response, and sends leadership confirmations and receipts in the meantime, because
+    /// coordinators and producers wait for them.
     async fn resolve_while_confirming(&self, pending: PendingResponse) -> io::Result<Item<ReplicaResponse>> {
         let mut reply = pin!(pending.resolve());
         loop {

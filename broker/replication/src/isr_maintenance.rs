@@ -288,7 +288,7 @@ fn activity(manager: &ReplicaManager, leader: &LeaderState, views: &[FollowerVie
     };
     if log.high_watermark() < end
         || leader.handover_since.get().is_some()
-        || leader.paused_for_joiner.get().is_some()
+        || leader.paused_for_isr_change.get().is_some()
         || views.iter().any(needs_scheduling)
     {
         return Activity::Active;
@@ -386,7 +386,7 @@ fn adjust_isr(
     });
     let removals =
         isr.members().iter().copied().filter(is_lost).chain(removals.iter().map(|view| view.follower.log));
-    let mut has_joiner = false;
+    let mut needs_pause = false;
     for change in
         removals.map(IsrChange::Remove).chain(additions.map(|view| IsrChange::Add(view.follower.log)))
     {
@@ -402,20 +402,23 @@ fn adjust_isr(
             Some(lost) => tracker.request_remove_lost(lost),
             None => tracker.request_change(change),
         };
-        has_joiner |= has_start_quorum
-            && request_change(&mut leader.tracker.borrow_mut()) == Err(IsrChangeError::NotCaughtUp)
-            && matches!(change, IsrChange::Add(_));
+        needs_pause |= has_start_quorum
+            && matches!(
+                (request_change(&mut leader.tracker.borrow_mut()), change),
+                (Err(IsrChangeError::NotCaughtUp), IsrChange::Add(_))
+                    | (Err(IsrChangeError::EarlyAcksAtRisk), _)
+            );
     }
     let now = reactor::now();
-    match leader.paused_for_joiner.get() {
+    match leader.paused_for_isr_change.get() {
         Some(since)
-            if !has_joiner || now.since(since) >= manager.shard.disk_timeout(ISR_CHECK_INTERVAL / 2) =>
+            if !needs_pause || now.since(since) >= manager.shard.disk_timeout(ISR_CHECK_INTERVAL / 2) =>
         {
-            leader.paused_for_joiner.set(None);
+            leader.paused_for_isr_change.set(None);
             leader.not_before.set(now + UNREACHABLE_FOLLOWER_TIMEOUT);
             leader.advance();
         }
-        None if has_joiner && now >= leader.not_before.get() => leader.paused_for_joiner.set(Some(now)),
+        None if needs_pause && now >= leader.not_before.get() => leader.paused_for_isr_change.set(Some(now)),
         _ => {}
     }
     if let Some(request) = leader.tracker.borrow().pending_request() {
@@ -522,7 +525,7 @@ fn is_catching_up_returned(
 fn is_unfit_to_lead(manager: &ReplicaManager, leader: &LeaderState, views: &[FollowerView<'_>]) -> bool {
     // A reassignment that makes this the only replica would re-elect it and restart its verification.
     let cannot_write = manager.has_write_fault() && leader.verification.get() == Verification::NotNeeded;
-    let end = leader.partition.log.flushed_offset();
+    let end = leader.acknowledged_end();
     (cannot_write
         && (views.iter().any(|view| view.has_synced(end) && view.writable_for().is_some())
             || is_injected(InjectedBug::FullLeaderResignsEarly)))
@@ -563,7 +566,7 @@ fn hand_over(manager: &ReplicaManager, leader: &LeaderState, views: &[FollowerVi
     }
     let is_alone = is_alone(leader, views);
     if is_alone {
-        leader.last_alone.set(Some((now, log.flushed_offset())));
+        leader.last_alone.set(Some((now, leader.acknowledged_end())));
     }
     let rebuild = replica_to_rebuild(manager, leader, views)
         .map(|log| (log, LeaderRequest::RebuildReplica(epoch, log)));
@@ -703,7 +706,7 @@ fn is_draining(leader: &LeaderState) -> bool {
     let members =
         || leader.followers.iter().filter(|follower| leader.tracker.borrow().isr().contains(follower.log));
     leader.is_current()
-        && members().all(|follower| follower.end.get() < Some(leader.partition.log.flushed_offset()))
+        && members().all(|follower| follower.end.get() < Some(leader.acknowledged_end()))
         && members().any(|follower| follower.state.get().has_cursor())
 }
 

@@ -50,9 +50,9 @@ pub(crate) struct LeaderState {
     pub(crate) initial_log_start: Offset,
     /// An offset that the high watermark has yet to reach, and since when. Used to detect stalls.
     pub(crate) commit_target: Cell<(Offset, Instant)>,
-    /// Since when the high watermark has been paused so that a joining follower can reach it, which it never
-    /// would under steady produce traffic.
-    pub(crate) paused_for_joiner: Cell<Option<Instant>>,
+    /// Since when the high watermark and early acknowledgements have been paused so that the members of the next
+    /// ISR can reach them, which they never would under steady produce traffic.
+    pub(crate) paused_for_isr_change: Cell<Option<Instant>>,
     /// Since when appends have been held for a leadership handover.
     pub(crate) handover_since: Cell<Option<Instant>>,
     pub(crate) started_at: Instant,
@@ -82,6 +82,8 @@ pub(crate) struct FollowerProgress {
     pub(crate) has_marker: Cell<bool>,
     /// The follower's durable end offset. `None` until it has synced the marker.
     pub(crate) end: Cell<Option<Offset>>,
+    /// The offset of the last receipt that was requested in this session.
+    pub(crate) receipt_requested: Cell<Offset>,
     /// Whether the follower has been told in this session that it has caught up.
     pub(crate) sent_caught_up: Cell<bool>,
     pub(crate) start: Cell<Offset>,
@@ -269,6 +271,7 @@ fn start_replication(
         state: Cell::new(SessionState::Closed(now)),
         has_marker: Cell::new(false),
         end: Cell::new(None),
+        receipt_requested: Cell::new(Offset::ZERO),
         sent_caught_up: Cell::new(false),
         start: Cell::new(Offset::ZERO),
         is_start_tentative: Cell::new(false),
@@ -303,7 +306,7 @@ fn start_replication(
         min_isr: Cell::new(min_isr),
         initial_log_start: replica.partition.log.start_offset(),
         commit_target: Cell::new((epoch_start, now)),
-        paused_for_joiner: Cell::new(None),
+        paused_for_isr_change: Cell::new(None),
         handover_since: Cell::new(None),
         started_at: now,
         verification: Cell::new(Verification::NotNeeded),
@@ -408,16 +411,28 @@ impl LeaderState {
         self.advance();
     }
 
-    /// Advances the high watermark, the replicated log start offset and the confirmed leadership check as far
-    /// as the followers' progress allows.
+    /// Returns the offset below which records may have been acknowledged with `acks=1`.
+    pub(crate) fn acknowledged_end(&self) -> Offset {
+        self.partition.log.flushed_offset().max(self.partition.early_acked_end())
+    }
+
+    /// Advances the high watermark, the early acknowledgements, the replicated log start offset and the confirmed
+    /// leadership check as far as the followers' progress allows.
     pub(crate) fn advance(&self) {
         if !self.is_current() {
             return;
         }
         let (log, mut tracker) = (&self.partition.log, self.tracker.borrow_mut());
-        if self.paused_for_joiner.get().is_none() {
-            let marker_epoch = tracker.epoch();
-            tracker.record_durable(log.id(), DurableState { marker_epoch, end: log.flushed_offset() });
+        // Both offsets are paused by withholding the leader's own progress.
+        let (is_paused, marker_epoch) = (self.paused_for_isr_change.get().is_some(), tracker.epoch());
+        let end =
+            if is_paused { log.flushed_offset().min(tracker.early_end()) } else { log.flushed_offset() };
+        tracker.record_durable(log.id(), DurableState { marker_epoch, end });
+        if !is_paused && self.status.receipts_wanted_end.get() > tracker.early_end() {
+            tracker.record_received(log.id(), self.status.receipts_wanted_end.get());
+        }
+        if self.status.early_end.replace(tracker.early_end()) < tracker.early_end() {
+            self.partition.notify_status_changed();
         }
         if let Some(committed) = tracker.high_watermark() {
             self.status.is_established.set(true);

@@ -222,14 +222,15 @@ impl LeaderStream {
         loop {
             let (FollowerFrame { completed_frames, items }, _) =
                 frame::receive(connection, PEER_FRAME_BYTES_MAX).await?;
-            // Confirmations and fault reports are no sign of progress: a follower with a hung disk sends
-            // them too.
+            // Confirmations, receipts and fault reports are no sign of progress: a follower with a hung disk
+            // sends them too.
             let only_confirms = completed_frames == 0
                 && !items.is_empty()
                 && items.iter().all(|item| {
                     matches!(
                         item.body,
                         ReplicaResponse::Confirmed(_)
+                            | ReplicaResponse::Received(_)
                             | ReplicaResponse::Corrupt
                             | ReplicaResponse::WriteFault
                     )
@@ -316,8 +317,8 @@ async fn maintain_stream(manager: Rc<ReplicaManager>, stream: Rc<LeaderStream>, 
     manager.outgoing.borrow_mut().remove(&peer);
 }
 
-/// Schedules newly appended records for the followers once they are sealed, and counts them for the leader
-/// itself once they are durable.
+/// Schedules newly appended records for the followers once they are sealed or wait for receipts, and counts them
+/// for the leader itself once they are durable.
 pub(crate) async fn watch_appends(manager: Rc<ReplicaManager>) {
     let mut pending: IndexSet<LogId> = IndexSet::new();
     loop {

@@ -59,9 +59,12 @@ pub(crate) enum ReplicaRequest {
     Cleaned(i64),
     /// The session has sent the marker and every record that the follower has acknowledged to this leader.
     CaughtUp,
+    /// Asks the follower to confirm, before its sync, that it has staged the records below this offset. Requires
+    /// cluster version 18, as `durability=async` does.
+    RequestReceipt(i64),
 }
 
-/// A response from the follower. It reports only durable state.
+/// A response from the follower. Except for `Received`, it reports only durable state.
 #[derive(Debug, Archive, Serialize, Deserialize)]
 pub(crate) enum ReplicaResponse {
     /// The response to `Open`: the log's bounds, and each epoch with its start offset.
@@ -89,4 +92,10 @@ pub(crate) enum ReplicaResponse {
     /// The follower's shard cannot store records, so none of its replicas should lead. This belongs to no session,
     /// and is repeated while the fault lasts. Requires cluster version 14.
     WriteFault,
+    /// The response to `RequestReceipt`, with its offset. A follower with too much unsynced data sends none.
+    Received(i64),
 }
+
+// Nodes of different releases must agree on these sizes, so a new variant must not be the largest.
+const _: () =
+    assert!(size_of::<ArchivedReplicaRequest>() == 16 && size_of::<ArchivedReplicaResponse>() == 32);

@@ -80,10 +80,20 @@ fn pending_item(leader: &LeaderState, cursor: SendCursor) -> Option<SendItem> {
     cursor.pending(leader.tracker.borrow().epoch_start(), leader.partition.log.sealed_offset())
 }
 
+/// Returns whether a producer waits for a receipt that has not been requested from an ISR member.
+fn needs_receipt(leader: &LeaderState, follower: &FollowerProgress) -> bool {
+    let wanted_end = leader.status.receipts_wanted_end.get();
+    wanted_end > follower.receipt_requested.get()
+        && wanted_end > leader.partition.log.high_watermark()
+        && follower.has_marker.get()
+        && leader.tracker.borrow().isr().contains(follower.log)
+}
+
 /// Returns whether a replicating follower has pending records, urgent offset updates or a leadership check.
 pub(crate) fn has_pending(leader: &LeaderState, follower: &FollowerProgress) -> bool {
     let SessionState::Replicating(cursor) = follower.state.get() else { return false };
     pending_item(leader, cursor).is_some()
+        || needs_receipt(leader, follower)
         || follower.sent_offsets.get().0 < leader.partition.log.start_offset()
         || follower.check_sent.get() < leader.status.checks_requested.get()
         || follower.sent_cleaned.get() != leader.cleaned.get()
@@ -145,6 +155,7 @@ fn replicate_from_memory(
     if follower.sent_offsets.get().0 < log.start_offset() {
         push_offsets(leader, follower, next, frame);
     }
+    let room_bytes = STREAM_FRAME_BYTES.count().saturating_sub(frame.bytes);
     match pending_item(leader, cursor) {
         Some(SendItem::EpochMarker) => {
             frame.push_request(follower, ReplicaRequest::WriteMarker);
@@ -155,18 +166,24 @@ fn replicate_from_memory(
         }
         // Throttled. The leader is not idle, so ISR maintenance schedules this follower again.
         Some(SendItem::Records(_)) if follower.is_adding.get() && !manager.throttle_allows() => {}
-        Some(SendItem::Records(offsets)) => match log.sealed_batches(
-            next,
-            STREAM_FRAME_BYTES.count().saturating_sub(frame.bytes),
-            offsets.end,
-        ) {
+        Some(SendItem::Records(offsets)) => match log.sealed_batches(next, room_bytes, offsets.end) {
             Some((parts, end)) => {
                 frame.push_batches(manager, follower, cursor, parts, end);
                 (backlog, next) = (Backlog::More, end);
             }
             None => backlog = Backlog::Cold,
         },
+        // A small commit is sealed only after the previous sync, which this producer must not wait for.
+        None if needs_receipt(leader, follower) => {
+            if let Some((bytes, end)) = log.open_batches(next, room_bytes) {
+                frame.push_batches(manager, follower, cursor, vec![bytes], end);
+                (backlog, next) = (Backlog::More, end);
+            }
+        }
         None => {}
+    }
+    if needs_receipt(leader, follower) && follower.receipt_requested.replace(next) < next {
+        frame.push_request(follower, ReplicaRequest::RequestReceipt(next.0));
     }
     push_offsets(leader, follower, next, frame);
     if follower.has_marker.get() {
@@ -420,27 +437,7 @@ pub(crate) fn handle_response(
         (_, SessionState::Closed(_)) => return Ok(false),
         (ReplicaResponse::LogState { start, end, epochs }, SessionState::Opening) => {
             check_for_lost_records(manager, leader, follower, Offset(end));
-            // If the marker is the next thing to send, it replaces an empty last epoch without a truncation.
-            let is_marker_next = {
-                let tracker = leader.tracker.borrow();
-                tracker.epoch_start().0 == end
-                    && epochs.last().is_none_or(|(last, _)| *last < tracker.epoch().0)
-            };
-            match plan_truncation(leader, follower, start, end, &epochs)? {
-                Divergence::Truncate(at)
-                    if at.0 == end
-                        && (is_marker_next
-                            || epochs.last().is_none_or(|(_, epoch_start)| *epoch_start < end)
-                            || is_injected(InjectedBug::UnknownEpochStays)) =>
-                {
-                    start_replicating(leader, follower, start, end);
-                }
-                // Logs that were never written to have no epoch in common, but also nothing to discard.
-                Divergence::Reset(Offset::ZERO) if end == 0 && is_marker_next => {
-                    start_replicating(leader, follower, start, end);
-                }
-                divergence => follower.state.set(SessionState::Diverged(divergence)),
-            }
+            handle_log_state(leader, follower, start, end, &epochs)?;
         }
         (ReplicaResponse::Truncated { start, end }, SessionState::Truncating)
             if (0..=end).contains(&start) && end <= leader_end =>
@@ -477,6 +474,11 @@ pub(crate) fn handle_response(
             }
             return Ok(false);
         }
+        (ReplicaResponse::Received(end), _) if end <= follower.receipt_requested.get().0 => {
+            leader.tracker.borrow_mut().record_received(follower.log, Offset(end));
+            leader.advance();
+            return Ok(false);
+        }
         (ReplicaResponse::LogStart(start), _) => {
             follower.start.set(Offset(start));
             leader.advance();
@@ -501,6 +503,37 @@ pub(crate) fn handle_response(
         (reply, state) => return Err(malformed(format!("unexpected response {reply:?} in state {state:?}"))),
     }
     Ok(true)
+}
+
+/// Starts replicating to a follower that has reported its log, unless it must truncate first.
+fn handle_log_state(
+    leader: &LeaderState,
+    follower: &FollowerProgress,
+    start: i64,
+    end: i64,
+    epochs: &[(i32, i64)],
+) -> io::Result<()> {
+    // If the marker is the next thing to send, it replaces an empty last epoch without a truncation.
+    let is_marker_next = {
+        let tracker = leader.tracker.borrow();
+        tracker.epoch_start().0 == end && epochs.last().is_none_or(|(last, _)| *last < tracker.epoch().0)
+    };
+    match plan_truncation(leader, follower, start, end, epochs)? {
+        Divergence::Truncate(at)
+            if at.0 == end
+                && (is_marker_next
+                    || epochs.last().is_none_or(|(_, epoch_start)| *epoch_start < end)
+                    || is_injected(InjectedBug::UnknownEpochStays)) =>
+        {
+            start_replicating(leader, follower, start, end);
+        }
+        // Logs that were never written to have no epoch in common, but also nothing to discard.
+        Divergence::Reset(Offset::ZERO) if end == 0 && is_marker_next => {
+            start_replicating(leader, follower, start, end);
+        }
+        divergence => follower.state.set(SessionState::Diverged(divergence)),
+    }
+    Ok(())
 }
 
 /// Forgets the progress of a follower whose log ends before what it has acknowledged, so that it does not
@@ -539,6 +572,7 @@ fn start_replicating(leader: &LeaderState, follower: &FollowerProgress, start: i
     }
     follower.sent_cleaned.set(None);
     follower.sent_caught_up.set(false);
+    follower.receipt_requested.set(Offset::ZERO);
     follower.is_offline.set(false);
     follower.start.set(Offset(start));
     follower.check_sent.set(follower.check_confirmed.get());

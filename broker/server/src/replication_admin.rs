@@ -139,7 +139,7 @@ fn losses(request: &Request) -> Value {
             "partition": report.partition,
             "node": report.node,
             "first_offset": report.from,
-            "last_offset": report.to - 1,
+            "last_offset": (report.to > report.from).then_some(report.to - 1),
             "known_committed": report.committed,
             "timestamp": report.time_ms,
             "saved": report.saved,

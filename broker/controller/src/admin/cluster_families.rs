@@ -111,7 +111,7 @@ pub(super) const CLUSTER_FAMILIES: &[Family] = &[
         metric: Metric {
             section: Section::Cluster,
             name: "corelane_loss_reports",
-            help: "truncations of records that may have been acknowledged, in the whole cluster, that no operator \
+            help: "possible losses of acknowledged records, in the whole cluster, that no operator \
              has cleared",
             alert_hint: "above 0: run `corelane cluster losses`",
         },

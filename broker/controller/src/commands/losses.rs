@@ -23,7 +23,7 @@ impl Command for ReportLoss {
     const IS_CLIENT_REQUEST: bool = false;
 
     fn decide(&self, context: &mut CommandContext<'_>) -> DecisionResult<()> {
-        Ok(Decision { records: Vec::from_iter(context.image.losses().record_for(&self.0)), response: () })
+        Ok(Decision { records: context.image.losses().records_for([self.0.clone()]), response: () })
     }
 }
 

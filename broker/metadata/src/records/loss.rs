@@ -14,6 +14,9 @@ pub enum LossRecord {
 }
 
 /// One replica's truncation of records that were, or may have been, acknowledged.
+///
+/// A report with `from == to` instead describes a timed election with `durability=async`. The winner's log on `node`
+/// ended at that offset, and an unknown number of later records may have been acknowledged. There is no file.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct LossReport {
     /// The name of the topic, which may have been deleted since.

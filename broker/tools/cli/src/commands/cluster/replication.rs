@@ -100,7 +100,12 @@ pub(crate) fn list_losses() -> Result<(), CliError> {
         note(&format!("{} not listed; see the nodes' logs", pluralize(total - listed.len(), "report")));
     }
     if total > 0 && !output::is_json() {
-        if listed.iter().any(|report| count(&report["known_committed"]) == 0) {
+        if listed.iter().any(|report| report["last_offset"].is_null()) {
+            note(
+                "a report without a last offset is a timed election with durability=async: acknowledged records \
+                 from its first offset on may be lost, but no consumer had read them",
+            );
+        } else if listed.iter().any(|report| count(&report["known_committed"]) == 0) {
             note(
                 "a report without known committed records is normal after a power cut: unless a disk lost \
                  data or an election was unclean, it contains no write that was acknowledged with acks=all",
