@@ -125,7 +125,7 @@ export function overview() {
     summary.show({
       Health: healthLabel(status.health),
       "Brokers running": `${status.brokers.filter((row) => row.state !== "down").length} of ${status.brokers.length}`,
-      Topics: count(status.topics),
+      Topics: [count(status.topics), status.async_topics > 0 && h("small", {}, ` (${count(status.async_topics)} async)`)],
       Partitions: [count(status.partitions), internal],
       Groups: count(status.groups),
       ...forwardTiles(status.forwards),

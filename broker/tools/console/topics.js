@@ -33,6 +33,9 @@ function replication({ leaderless, under_replicated }) {
 /** Marks a view with its source. The filter is in the tooltip. */
 const viewNote = ({ view_of, filter }) => (view_of ? h("small", { title: filter }, ` view of ${view_of}`) : "");
 
+const ASYNC_HINT = "Records are acknowledged before they are synced to disk, so a crash can lose the latest ones.";
+const asyncNote = ({ durability }) => (durability === "async" ? h("small", { title: ASYNC_HINT }, " async") : "");
+
 /** Links to the AMQP queue that stores its messages in a topic. */
 const queueLink = ({ amqp_queue, amqp_vhost }, text) =>
   h("a", { href: route("amqp", "queues", amqp_vhost, amqp_queue), title: amqp_queue }, text);
@@ -53,7 +56,10 @@ export function topics(name, tab, tabState) {
   const loadMore = h("button", { hidden: true, onclick: () => reload(filter, TOPICS_MAX) }, "Load more topics");
   const truncated = h("small", { hidden: true });
   const columns = [
-    { key: "topic", show: (row) => h("span", {}, link("topics", row.topic), viewNote(row), queueNote(row)) },
+    {
+      key: "topic",
+      show: (row) => h("span", {}, link("topics", row.topic), asyncNote(row), viewNote(row), queueNote(row)),
+    },
     "partitions",
     "replicas",
     { key: "under_replicated", title: "State", show: replication },
@@ -160,6 +166,7 @@ function topic(name, requestedTab, tabState) {
           ...(topic.settings.some((row) => row.setting === "durability" && row.value === "memory") && {
             Durability: "Memory only",
           }),
+          ...(topic.durability === "async" && { Durability: h("span", { title: ASYNC_HINT }, "Async") }),
           In: rate("in_byte_rate"),
           Out: rate("out_byte_rate"),
         };

@@ -82,6 +82,8 @@ messages! {
         topic_authorized_operations: i32 [8+] = i32::MIN,
         /// Corelane extension: whether the topic is a view, whose partitions are those of another topic.
         is_view: bool [9+ tag 10000 ignorable],
+        /// Corelane extension: whether the topic or its queue has `durability=async`. It requires `mark_views`.
+        is_async: bool [9+ tag 10001 ignorable],
     }
 
     /// The leader and replicas of one partition.
@@ -95,7 +97,8 @@ messages! {
         isr_nodes: Vec<i32> [0+],
         offline_replicas: Vec<i32> [5+ ignorable],
         /// Corelane extension: the number of partitions that a summary omits because they have the same leader,
-        /// replicas, ISR and `min.insync.replicas`. They also agree in being internal, and in having index 0.
+        /// replicas, ISR and `min.insync.replicas`. They also agree in being internal or asynchronous, and in having
+        /// index 0.
         similar_count: i32 [9+ tag 10000 ignorable],
     }
 }

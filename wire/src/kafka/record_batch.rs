@@ -38,9 +38,6 @@ pub const NO_TIMESTAMP: i64 = -1;
 pub const NO_PRODUCER_ID: i64 = -1;
 /// The base sequence of a batch without sequence numbers.
 pub const NO_SEQUENCE: i32 = -1;
-/// A Corelane extension: the leader epoch with which a producer asks that its batch be synced before the
-/// acknowledgement, also with `durability=async`. Every broker overwrites the field, so other brokers ignore it.
-pub const SYNC_REQUIRED_EPOCH: i32 = -2;
 
 const EPOCH_AT: usize = 12;
 const MAGIC_AT: usize = 16;

@@ -21,9 +21,10 @@ use crate::error::{Result, failed};
 use crate::limits::EXPORT_BYTES_MAX;
 
 /// The inherited topic settings that determine which records a topic accepts and retains.
-const PRESERVED_DEFAULTS: [&str; 8] = [
+const PRESERVED_DEFAULTS: [&str; 9] = [
     "cleanup.policy",
     "delete.retention.ms",
+    "durability",
     "max.compaction.lag.ms",
     "max.message.bytes",
     "message.timestamp.type",

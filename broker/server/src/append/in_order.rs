@@ -15,7 +15,7 @@ use storage::types::{ProducerId, Sequence};
 use storage::{Purpose, StageError, Weight};
 use tracing::warn;
 use wire::kafka::error_code::ErrorCode;
-use wire::kafka::record_batch::{BatchHeader, SYNC_REQUIRED_EPOCH};
+use wire::kafka::record_batch::BatchHeader;
 
 use super::stage;
 use crate::context::Context;
@@ -44,9 +44,7 @@ pub(super) async fn append(
     }
     let is_async = is_async(context, partition);
     let options = AppendOptions {
-        may_ack_early: is_async
-            && !batch.header.attributes.is_transactional()
-            && batch.original_header.partition_leader_epoch != SYNC_REQUIRED_EPOCH,
+        may_ack_early: is_async && !batch.header.attributes.is_transactional(),
         allows_sequence_gap: is_async && partition.may_follow_lost_batches(&batch.header),
         ..AppendOptions::new(source.client_key, source.weight, source.acks, Purpose::Data)
     };

@@ -149,7 +149,7 @@ impl Partition {
 
     /// Like [`Self::wait_acknowledged_visible`], before a request looks at the high watermark. Fails with
     /// `on_timeout` if the syncs are slow. Records that cannot be committed at all do not fail the request.
-    pub(super) async fn settle_early_acks(&self, on_timeout: ErrorCode) -> Result<(), ErrorCode> {
+    pub async fn settle_early_acks(&self, on_timeout: ErrorCode) -> Result<(), ErrorCode> {
         let Some(acks) = self.invisible_acks() else { return Ok(()) };
         let visible = reactor::timeout(limits::VISIBILITY_TIMEOUT, Box::pin(self.wait_visible(acks)));
         visible.await.map_or(Err(on_timeout), |_| self.check_epoch(-1))

@@ -75,6 +75,7 @@ pub async fn search(
 ) -> Result<QueriedPartition, ErrorCode> {
     let (partition, view_filter) =
         context.shard.partition_or_source(id).ok_or(ErrorCode::NotLeaderOrFollower)?;
+    partition.settle_early_acks(ErrorCode::RequestTimedOut).await?;
     check_leader(&partition)?;
     let (log_start_offset, high_watermark) = (partition.log_start_offset(), partition.high_watermark());
     let offsets = offsets.start.max(log_start_offset)..offsets.end.min(high_watermark);

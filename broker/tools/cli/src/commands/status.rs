@@ -16,13 +16,15 @@ use wire::kafka::describe_cluster::NodeStatus;
 use wire::kafka::describe_log_dirs::DescribeLogDirsResult;
 use wire::kafka::list_groups::{ListGroupsRequest, ListedGroup};
 
-use super::cluster::state::{Broker, ClusterState, Node};
+use super::cluster::state::{Broker, ClusterState, Node, PartitionState};
 use super::cluster::survey::{BrokerDetails, BrokerSettings, Survey, partition_of};
 use super::disks;
 use super::partition_figures::{add_rates, rates, replica_rates};
 
 /// The number of busiest topics that are listed.
 const BUSIEST_TOPICS_MAX: usize = 5;
+/// The number of asynchronous topics that are named.
+const ASYNC_TOPICS_MAX: usize = 5;
 const PROTOCOL_COLUMNS: [&str; 7] = [
     "protocol",
     "in_per_second",
@@ -99,11 +101,26 @@ fn summarize_topics(state: &ClusterState, out: &mut impl Write) -> Result<Value,
     Ok(json!({
         "cluster": state.id,
         "topics": topics,
+        "async_topics": summarize_async_topics(state, out)?,
         "partitions": user,
         "internal_partitions": internal,
         "leaderless": tallies.leaderless.count,
         "under_replicated": tallies.under_replicated.count,
     }))
+}
+
+/// Reports the topics that acknowledge records before they are synced, including the topics of such queues. Returns
+/// their number.
+fn summarize_async_topics(state: &ClusterState, out: &mut impl Write) -> Result<usize, CliError> {
+    let is_counted = |partition: &PartitionState| partition.is_async && partition.index == 0;
+    let count = state.count(is_counted);
+    if count > 0 {
+        let listed = state.partitions.iter().filter(|partition| is_counted(partition));
+        let mut names: Vec<_> = listed.take(ASYNC_TOPICS_MAX).map(|first| first.topic.as_str()).collect();
+        names.extend((count > names.len()).then_some("..."));
+        writeln!(out, "{} with durability=async: {}", pluralize(count, "topic"), names.join(", "))?;
+    }
+    Ok(count)
 }
 
 /// Reports the total traffic of all nodes, and the load of each core.

@@ -33,6 +33,7 @@ use crate::args::{CreateTopicArgs, TopicCommand};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const NOT_TRIMMABLE: &str = "the topic's cleanup.policy does not include delete";
+const ASYNC_NOTE: &str = "durability=async: records are acknowledged before they are synced\n";
 pub(crate) const SOURCE_TOPIC: i8 = 1;
 
 /// Runs a `corelane topic` subcommand.
@@ -177,16 +178,30 @@ fn print_rows(
             "leaderless": count(|partition| partition.leader_id < 0),
             "under_replicated": count(|partition| partition.isr_nodes.len() < partition.replica_nodes.len()),
         });
+        mark_async(&mut row, topic);
         add_queue(&mut row, queues.get(&*name_of(topic)));
         add_view(figures.add_usage(row, keys()), topic, &views)
     };
+    let durability_column = topics.iter().any(|topic| topic.is_async).then_some("durability");
     let view_column = topics.iter().any(|topic| topic.is_view).then_some("view_of");
     let queue_column =
         topics.iter().any(|topic| queues.contains_key(&*name_of(topic))).then_some("amqp_queues");
     rows.add(
         topics.iter().map(row).collect(),
-        &COLUMNS.into_iter().chain(view_column).chain(queue_column).collect::<Vec<_>>(),
+        &COLUMNS
+            .into_iter()
+            .chain(durability_column)
+            .chain(view_column)
+            .chain(queue_column)
+            .collect::<Vec<_>>(),
     )
+}
+
+/// Adds the durability to the JSON object of a topic, if it is asynchronous by its settings, a default or a policy.
+fn mark_async(row: &mut Value, topic: &MetadataResponseTopic) {
+    if topic.is_async {
+        row["durability"] = "async".into();
+    }
 }
 
 /// The source and filter of each view, by name.
@@ -330,6 +345,7 @@ fn describe(name: &str, with_usage: bool) -> Result<(), CliError> {
     });
     let views = fetch_views(&mut cluster, std::slice::from_ref(&topic))?;
     let mut description = add_view(description, &topic, &views);
+    mark_async(&mut description, &topic);
     add_queue(&mut description, queues_by_topic(&mut cluster, std::slice::from_ref(&topic), "")?.get(name));
     if with_usage {
         topic_usage::add_to(&mut description, cluster.bootstrap(), name)?;
@@ -354,7 +370,7 @@ fn describe(name: &str, with_usage: bool) -> Result<(), CliError> {
     );
     output::print(&description, |description| {
         output::sections([
-            summary + &explain_queue(description),
+            summary + if topic.is_async { ASYNC_NOTE } else { "" } + &explain_queue(description),
             output::table(&description["partitions"], &columns),
             output::table(&description["settings"], &["setting", "value"]),
             topic_usage::render(description),

@@ -108,7 +108,12 @@ pub async fn handle(
     if body.mark_views {
         yielding::for_each(&mut response.topics, |topic| {
             let found = image.operator_view().find(TopicRef::Id(topic.topic_id), Operation::Describe);
-            topic.is_view = topic.error_code == 0 && found.is_ok_and(|found| found.is_view());
+            if let (0, Ok(found)) = (topic.error_code, found) {
+                topic.is_view = found.is_view();
+                topic.is_async = image
+                    .topic_by_id(&topic.topic_id)
+                    .is_some_and(|stored| !topic.is_view && image.is_async(stored));
+            }
         })
         .await;
     }

@@ -108,6 +108,7 @@ pub(crate) struct PartitionState {
     pub(crate) topic: String,
     pub(crate) index: i32,
     pub(crate) is_internal: bool,
+    pub(crate) is_async: bool,
     /// Whether the topic is known to be a memory topic, whose records are not expected to outlive their node.
     pub(crate) is_in_memory: bool,
     /// The number of other partitions that are in the same state and are not listed.
@@ -345,6 +346,7 @@ impl ClusterState {
                     topic: name.to_owned(),
                     index: partition.partition_index,
                     is_internal: topic.is_internal,
+                    is_async: topic.is_async,
                     is_in_memory: settings.is_some_and(topic_config::is_in_memory),
                     similar: partition.similar_count.max(0) as usize,
                     leader: leader_broker.map_or(-1, |id| self.node(id)),
@@ -693,6 +695,7 @@ mod tests {
             topic: "t".to_owned(),
             index: 0,
             is_internal: false,
+            is_async: false,
             is_in_memory: false,
             similar: 0,
             leader: 4,
