@@ -38,6 +38,8 @@ struct DeferredBlock {
 }
 
 thread_local! {
+    /// The number of allocations and reallocations on this thread.
+    pub(crate) static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };
     /// Whether this thread runs a reactor that releases deferred blocks.
     static IS_DEFERRING: Cell<bool> = const { Cell::new(false) };
     /// The most recently deferred block.
@@ -53,16 +55,19 @@ const _: () =
 // once, with its layout.
 unsafe impl GlobalAlloc for DeferredFreeAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        ALLOCATIONS.set(ALLOCATIONS.get() + 1);
         // SAFETY: The caller upholds the `GlobalAlloc` contract.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        ALLOCATIONS.set(ALLOCATIONS.get() + 1);
         // SAFETY: The caller upholds the `GlobalAlloc` contract.
         unsafe { System.alloc_zeroed(layout) }
     }
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        ALLOCATIONS.set(ALLOCATIONS.get() + 1);
         // SAFETY: The caller upholds the `GlobalAlloc` contract.
         unsafe { System.realloc(block, layout, size) }
     }

@@ -22,6 +22,9 @@ crate::metrics! {
         polls: Counter => Cores ByShard "corelane_reactor_polls_total"
             "task polls"
             "";
+        receives: Counter => Cores ByShard "corelane_reactor_receives_total"
+            "socket reads; fewer reads than requests means that pipelined requests are read together"
+            "";
         /// The number of timers that have fired.
         timers_fired: Counter;
         remote_wakes_sent: Counter => Cores ByShard "corelane_reactor_wakes_sent_total"
@@ -52,6 +55,9 @@ crate::metrics! {
         tasks: usize = reactor.tasks_live() => Cores ByShard "corelane_reactor_tasks"
             "live tasks: two per connection, plus a few system tasks"
             "grows without bound";
+        allocations: u64 = crate::allocator::ALLOCATIONS.get() => Cores ByShard "corelane_reactor_allocations_total"
+            "heap allocations and reallocations on the shard's thread"
+            "";
         /// The number of pending timers.
         timers: usize = reactor.timers().borrow().live();
         /// The number of `io_uring_enter` or `epoll_wait` calls.

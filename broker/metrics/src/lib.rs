@@ -144,6 +144,9 @@ reactor::metrics! {
              groups or counters that they own"
             "stays constant with `listen=direct`, unless connection limits are set ([two ways to \
              listen](../operations/hardware-and-sizing.md#choose-a-listen-mode))";
+        produce_pipelined: Counter => Requests Summed "corelane_produce_pipelined_total"
+            "for each Produce request, the earlier ones of its connection that were unfinished when it was read"
+            "near 0 under load: producers wait for each response, so the sync time limits their throughput";
         metadata_stale: Gauge => Node Summed "corelane_shards_stale"
             "shards that have no controller, stale metadata or a clock that is far ahead; retention \
              and compaction are paused on them"

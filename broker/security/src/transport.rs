@@ -10,7 +10,7 @@ use std::io;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use reactor::{DetachedStream, ReceiveBuffer, SharedFile, TcpStream};
+use reactor::{DetachedStream, PoolBuffer, ReceiveBuffer, SharedFile, TcpStream};
 
 use tls::Tls;
 
@@ -82,6 +82,15 @@ impl Transport {
         let mut buffer = buffer.into_pool_buffer();
         let received = Box::pin(tls.recv_into(&self.socket, &mut buffer, at_least)).await;
         (received, B::from_pool_buffer(buffer))
+    }
+
+    /// Appends the data that has already arrived to `buffer`, without waiting for the peer. See
+    /// [`TcpStream::recv_now`]. This is not cancel safe.
+    pub async fn recv_now(&self, buffer: &mut PoolBuffer) -> io::Result<()> {
+        match &self.tls {
+            None => self.socket.recv_now(buffer).map(drop),
+            Some(tls) => Box::pin(tls.recv_now(&self.socket, buffer)).await,
+        }
     }
 
     /// Waits until data can be received. See [`TcpStream::readable`].

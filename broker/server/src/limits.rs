@@ -37,7 +37,7 @@ pub const PARK_FAILED_READ_TIMEOUT: Duration = Duration::from_millis(100);
 pub const PARK_FAILED_SEND_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long a connection reuses its fetch subscriptions. This frees those of a client that has stopped fetching,
 /// and bounds the delay of changes that mark no watch, such as a new preferred replica.
-pub const SUBSCRIPTION_TTL: Duration = Duration::from_millis(200);
+pub const SUBSCRIPTION_TTL: Duration = Duration::from_secs(2);
 /// The maximum number of partitions in a fetch that uses subscriptions. Their state is copied without yielding.
 pub const SUBSCRIPTION_PARTITIONS_MAX: usize = 512;
 /// The bytes that a subscription retains for its task and channels.

@@ -254,10 +254,16 @@ async fn read_or_wait(
     let liveness = &caller.peer.liveness;
     let mut shard_reads = group_by_shard(items).await;
     let kept = caller.peer.subscriptions.take();
-    let subscriptions =
-        Subscriptions::admit(context, caller.key, kept, shard_reads.len(), items.len(), &fetch_limits)
-            .filter(|_| !liveness.is_expedited() && items.iter().all(|item| item.target.is_ok()));
-    if let Some((shard, specs)) = sole_owner(items, &mut shard_reads) {
+    let may_subscribe = shard_reads.keys().any(|shard| *shard != context.shard.index)
+        && (shard_reads.len() > 1 || reactor::experiment("subscribe_sole", 1) == 1)
+        && !liveness.is_expedited()
+        && items.iter().all(|item| item.target.is_ok());
+    let admit =
+        || Subscriptions::admit(context, caller.key, kept, shard_reads.len(), items.len(), &fetch_limits);
+    let subscriptions = may_subscribe.then(admit).flatten();
+    if subscriptions.is_none()
+        && let Some((shard, specs)) = sole_owner(items, &mut shard_reads)
+    {
         drop(shard_reads);
         let _parked = context.shard.metrics.fetches_parked.enter();
         let (interrupt_tx, interrupt_rx) = oneshot::channel();

@@ -173,8 +173,13 @@ impl Shard {
     pub fn frame_buffer(&self, frame_bytes: usize) -> PoolBuffer {
         let uses_pool = frame_bytes <= limits::FRAME_BUFFER_BYTES
             && !self.unpooled_frames.try_take(frame_bytes as f64, reactor::now());
-        let pooled = if uses_pool { self.frame_buffers.take(limits::FRAME_BUFFER_BYTES) } else { None };
+        let pooled = if uses_pool { self.pooled_frame_buffer() } else { None };
         pooled.unwrap_or_else(|| PoolBuffer::plain(frame_bytes))
+    }
+
+    /// Returns a buffer of [`limits::FRAME_BUFFER_BYTES`] from the bounded pool for frames, if one is free.
+    pub fn pooled_frame_buffer(&self) -> Option<PoolBuffer> {
+        self.frame_buffers.take(limits::FRAME_BUFFER_BYTES)
     }
 
     /// Returns the most recently applied metadata image.

@@ -105,7 +105,7 @@ impl TcpStream {
                     .await;
             match completion.result {
                 result if result >= 0 => {
-                    self.socket.record_transfer(result as usize);
+                    self.record_receive(result as usize);
                     self.drained.set(result > 0 && !io_uring::cqueue::sock_nonempty(completion.flags));
                     return Ok(RecvBuf::from_completion(completion));
                 }
@@ -176,7 +176,7 @@ impl TcpStream {
                 Ok(received) => {
                     // SAFETY: The kernel has initialized `received` bytes of the spare capacity.
                     unsafe { buffer.advance_filled(received) };
-                    self.socket.record_transfer(received);
+                    self.record_receive(received);
                     count += received;
                     if count >= at_least {
                         return (Ok(count), buffer);
@@ -186,6 +186,42 @@ impl TcpStream {
                 Err(error) => return (Err(error), buffer),
             }
         }
+    }
+
+    /// Appends the data that has already arrived to `buffer`, up to its capacity, and returns the number of bytes.
+    ///
+    /// A result of 0 means only that the caller must use [`recv`](Self::recv), which also reports the end of the
+    /// stream. Simulated sockets always return 0.
+    ///
+    /// # Errors
+    /// Fails like [`recv`](Self::recv).
+    pub fn recv_now(&self, buffer: &mut PoolBuffer) -> io::Result<usize> {
+        let _receiving = ReceiverGuard::new(&self.has_receiver)?;
+        #[cfg(feature = "simulator")]
+        if self.socket.simulated.is_some() {
+            return Ok(0);
+        }
+        if self.parked_receive.get().is_some() {
+            return Ok(0);
+        }
+        let spare = buffer.spare();
+        // SAFETY: The spare capacity is valid for writing its length.
+        let result = unsafe {
+            libc::recv(self.socket.raw(), spare.as_mut_ptr().cast(), spare.len(), libc::MSG_DONTWAIT)
+        };
+        let Ok(count) = usize::try_from(result) else {
+            let error = io::Error::last_os_error();
+            return if error.kind() == io::ErrorKind::WouldBlock { Ok(0) } else { Err(error) };
+        };
+        // SAFETY: The kernel has initialized `count` bytes of the spare capacity.
+        unsafe { buffer.advance_filled(count) };
+        self.record_receive(count);
+        Ok(count)
+    }
+
+    fn record_receive(&self, bytes: usize) {
+        self.socket.record_transfer(bytes);
+        executor::with(|reactor| reactor.counters.receives.add(1));
     }
 
     /// Sends all of `parts` in order.

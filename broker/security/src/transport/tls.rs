@@ -196,13 +196,27 @@ impl Tls {
             let chunk = BytesMut::with_capacity(spare_capacity(buffer).min(TLS_CHUNK_BYTES) + OVERHEAD_BYTES);
             let (count, chunk) = socket.recv_into(chunk, 1).await;
             self.session()?.peer_closed = count? == 0;
-            // Yield between slices, because decrypting many tiny records is slow.
-            for slice in chunk.chunks(RECV_BUFFER_BYTES) {
-                self.session()?.decrypt_into(slice, buffer)?;
-                reactor::yield_if_needed().await;
-            }
+            self.decrypt_chunk(&chunk, buffer).await?;
         }
         Ok(buffer.len() - before)
+    }
+
+    pub(super) async fn recv_now(&self, socket: &TcpStream, buffer: &mut PoolBuffer) -> io::Result<()> {
+        self.session()?.drain_plaintext(buffer);
+        let mut chunk = BytesMut::with_capacity(spare_capacity(buffer)).into_pool_buffer();
+        socket.recv_now(&mut chunk)?;
+        self.decrypt_chunk(&chunk, buffer).await?;
+        self.session()?.shrink();
+        Ok(())
+    }
+
+    async fn decrypt_chunk(&self, chunk: &[u8], buffer: &mut PoolBuffer) -> io::Result<()> {
+        // Yield between slices, because decrypting many tiny records is slow.
+        for slice in chunk.chunks(RECV_BUFFER_BYTES) {
+            self.session()?.decrypt_into(slice, buffer)?;
+            reactor::yield_if_needed().await;
+        }
+        Ok(())
     }
 
     pub(super) async fn send(&self, socket: &TcpStream, parts: Vec<Bytes>) -> io::Result<()> {

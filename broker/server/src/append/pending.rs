@@ -115,13 +115,28 @@ impl Pending {
     /// Waits for everything that [`Self::finish`] would wait for. This method is cancel safe and resumes
     /// where it left off.
     pub async fn wait(&mut self) {
+        // Start with the results that arrive last or without a wake-up from another shard.
+        let is_reordered = reactor::experiment("wait_order", 1) == 1;
+        if is_reordered
+            && self.acks != Some(Acks::None)
+            && !self.in_flight.is_stored()
+            && !self.in_flight.permit.has_working_memory()
+        {
+            self.wait_local().await;
+        }
+        for call in self.in_flight.calls.iter_mut().rev().filter(|_| is_reordered) {
+            call.wait().await;
+        }
         for call in &mut self.in_flight.calls {
             call.wait().await;
         }
-        if self.acks == Some(Acks::None) {
-            return;
+        if self.acks != Some(Acks::None) {
+            self.in_flight.permit.release_frame();
+            self.wait_local().await;
         }
-        self.in_flight.permit.release_frame();
+    }
+
+    async fn wait_local(&mut self) {
         let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
         while let Some(topic) = self.topics.get_mut(self.wait_cursor.0) {
             for (_, slot) in &mut topic.slots[self.wait_cursor.1..] {

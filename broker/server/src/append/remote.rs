@@ -16,9 +16,10 @@ use broker_shard::partition::{AppendHandle, Partition};
 use broker_shard::rejected_batches::ProduceStream;
 use broker_shard::validate::PreparedBatch;
 use broker_shard::{Acks, PartitionId};
+use futures_channel::oneshot;
 use futures_util::future::{Either, select};
 use reactor::resource::CpuMeter;
-use reactor::{Priority, YieldBudget};
+use reactor::{Priority, SchedulingGroup, YieldBudget};
 use storage::Weight;
 use wire::kafka::reserved_headers::ReservedHeaders;
 
@@ -59,8 +60,17 @@ impl SlowCalls {
 
     async fn serve(self: Rc<Self>, context: Rc<Context>, connection: u64) {
         let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
-        while let Some(call) = self.next(connection) {
-            stage(&context, call, &mut yield_budget).await;
+        let mut next = self.next(connection);
+        while let Some(call) = next {
+            let staged = stage(&context, call, &mut yield_budget).await;
+            next = self.next(connection);
+            match staged {
+                Some(staged) if next.is_none() && reactor::experiment("inline_results", 1) == 1 => {
+                    staged.respond().await
+                }
+                Some(staged) => staged.respond_later(),
+                None => {}
+            }
         }
     }
 
@@ -99,7 +109,9 @@ pub async fn serve_produce_calls(context: Rc<Context>, calls: Receiver<ProduceCa
             && !(context.shard.store.is_staging_large_batch() && call.appends.iter().any(has_large_append))
             && !(context.replica_manager.is_some() && call.appends.iter().any(is_paused));
         if is_short && !slow_calls.has(call.connection) {
-            stage(&context, call, &mut yield_budget).await;
+            if let Some(staged) = stage(&context, call, &mut yield_budget).await {
+                staged.respond_later();
+            }
         } else {
             slow_calls.push(&context, call);
             yield_budget.step().await;
@@ -107,12 +119,16 @@ pub async fn serve_produce_calls(context: Rc<Context>, calls: Receiver<ProduceCa
     }
 }
 
-/// Stages a call's batches. A separate task sends the results once they are acknowledged.
-async fn stage(context: &Rc<Context>, call: ProduceCall, yield_budget: &mut YieldBudget) {
+/// Stages a call's batches. Returns `None` if the results needed no wait and have been sent.
+async fn stage(
+    context: &Rc<Context>,
+    call: ProduceCall,
+    yield_budget: &mut YieldBudget,
+) -> Option<StagedCall> {
     let _awaited = call.is_awaited.then(reactor::boost_priority);
     CpuMeter::set_current(call.cpu_meter);
     let ProduceCall { source_shard, connection, has_evicted, oversize_policy, client_key, weight, .. } = call;
-    let ProduceCall { appends, acks, mut result_tx, growth, durable_tx, .. } = call;
+    let ProduceCall { appends, acks, result_tx, growth, durable_tx, .. } = call;
     let mut staged = Vec::with_capacity(appends.len());
     for (id, batch) in appends {
         yield_budget.step().await;
@@ -140,31 +156,43 @@ async fn stage(context: &Rc<Context>, call: ProduceCall, yield_budget: &mut Yiel
         };
         // The client may have disconnected.
         let _ = result_tx.send(staged.into_iter().map(outcome).collect());
-        return;
+        return None;
     }
-    reactor::spawn_in_group(
-        scheduling_group_for(client_key),
-        Priority::Latency,
-        "produce-wait",
-        async move {
-            let Some(durable_tx) = durable_tx else {
-                return drop(result_tx.send(wait_for_results(staged).await));
-            };
-            if let Some((partition, Ok(last))) = staged.iter().flatten().rfind(|(_, result)| result.is_ok()) {
-                // Any error is reported below.
-                let _ = partition.wait_for_acks(last.with_leader_acks()).await;
-            }
-            // From here on nothing is charged for this task if the client disconnects, so it must be canceled
-            // with the caller.
-            drop(durable_tx);
-            if let Either::Left((outcomes, _)) =
-                select(pin!(wait_for_results(staged)), result_tx.cancellation()).await
-            {
-                let _ = result_tx.send(outcomes);
-            }
-        },
-    )
-    .detach();
+    Some(StagedCall { staged, group: scheduling_group_for(client_key), result_tx, durable_tx })
+}
+
+/// A call whose batches are staged. The senders are those of [`ProduceCall`].
+struct StagedCall {
+    staged: Vec<StageResult>,
+    group: SchedulingGroup,
+    result_tx: oneshot::Sender<Vec<AppendResult>>,
+    durable_tx: Option<oneshot::Sender<()>>,
+}
+
+impl StagedCall {
+    fn respond_later(self) {
+        reactor::spawn_in_group(self.group, Priority::Latency, "produce-wait", self.respond()).detach();
+    }
+
+    /// Sends the results once the batches are acknowledged.
+    async fn respond(self) {
+        let Self { staged, mut result_tx, durable_tx, .. } = self;
+        let Some(durable_tx) = durable_tx else {
+            return drop(result_tx.send(wait_for_results(staged).await));
+        };
+        if let Some((partition, Ok(last))) = staged.iter().flatten().rfind(|(_, result)| result.is_ok()) {
+            // Any error is reported below.
+            let _ = partition.wait_for_acks(last.with_leader_acks()).await;
+        }
+        // From here on nothing is charged for this task if the client disconnects, so it must be canceled
+        // with the caller.
+        drop(durable_tx);
+        if let Either::Left((outcomes, _)) =
+            select(pin!(wait_for_results(staged)), result_tx.cancellation()).await
+        {
+            let _ = result_tx.send(outcomes);
+        }
+    }
 }
 
 async fn wait_for_results(staged: Vec<StageResult>) -> Vec<AppendResult> {

@@ -26,6 +26,9 @@ use crate::net::pending::PendingBytes;
 use crate::net::protocol::Protocol;
 
 const BUFFER_GROWTH_FACTOR: usize = 16;
+/// The size up to which a frame is always copied out of a pooled buffer. A small append keeps its frame until it
+/// is acknowledged.
+const COPIED_FRAME_BYTES_MAX: usize = 8 << 10;
 
 /// A request frame and its memory charge.
 pub struct Frame {
@@ -74,7 +77,7 @@ pub struct FrameReader<P> {
     stream: Rc<Transport>,
     /// Bytes that were received after the last frame.
     pending: PendingBytes,
-    /// Bytes that were received after a large frame, in that frame's buffer. If set, it is not empty and
+    /// Bytes that were received ahead or after a large frame, in a pooled buffer. If set, it is not empty and
     /// `pending` is.
     block: Option<PoolBuffer>,
     frame_bytes_max: usize,
@@ -106,20 +109,48 @@ impl<P: Protocol> FrameReader<P> {
     /// only once the whole frame has arrived.
     pub async fn read_head(&mut self, progress: impl Fn()) -> Result<FrameHead<P::FrameKind>, FrameError> {
         loop {
-            let buffered = self.block.as_deref().unwrap_or(&self.pending);
-            if !buffered.is_empty() {
-                progress();
-            }
-            if let Some(head) = P::frame_head(buffered, self.frame_bytes_max)?
-                && (head.len > limits::FRAME_SMALL_BYTES || buffered.len() >= head.end())
-            {
+            if let Some(head) = self.buffered_head(&progress)? {
                 return Ok(head);
-            }
-            if let Some(block) = self.block.take() {
-                self.pending.extend_from_slice(&block);
             }
             self.receive_some().await?;
         }
+    }
+
+    /// Returns whether any received bytes have not been returned in a frame yet.
+    pub fn has_buffered(&self) -> bool {
+        self.block.is_some() || !self.pending.is_empty()
+    }
+
+    /// Unless the next head is buffered, waits for data and receives up to [`limits::FRAME_RECEIVE_BYTES`] at once,
+    /// calling `progress` like [`Self::read_head`]. This is not cancel safe.
+    ///
+    /// The data is not charged yet, so it is received only if a pooled buffer is free. None is held while waiting.
+    pub async fn read_ahead(&mut self, progress: impl Fn()) -> Result<(), FrameError> {
+        if self.buffered_head(progress)?.is_some() {
+            return Ok(());
+        }
+        self.stream.readable().await.map_err(FrameError::Io)?;
+        let Some(mut block) = self.context.shard.pooled_frame_buffer() else { return Ok(()) };
+        block.extend_from_slice(&std::mem::take(&mut self.pending));
+        block.set_spare_capacity(limits::FRAME_RECEIVE_BYTES);
+        self.stream.recv_now(&mut block).await.map_err(FrameError::Io)?;
+        block.set_spare_capacity(usize::MAX);
+        self.keep_leftover(block);
+        Ok(())
+    }
+
+    /// Returns the next head if it needs no further receive. Otherwise, releases the pooled buffer.
+    fn buffered_head(&mut self, progress: impl Fn()) -> Result<Option<FrameHead<P::FrameKind>>, FrameError> {
+        let buffered = self.block.as_deref().unwrap_or(&self.pending);
+        if !buffered.is_empty() {
+            progress();
+        }
+        let head = P::frame_head(buffered, self.frame_bytes_max)?
+            .filter(|head| head.len > limits::FRAME_SMALL_BYTES || buffered.len() >= head.end());
+        if let Some(block) = self.block.take_if(|_| head.is_none()) {
+            self.pending.extend_from_slice(&block);
+        }
+        Ok(head)
     }
 
     /// Reads a small frame of up to `bytes_max` bytes without charging it. Used during authentication.
@@ -167,9 +198,15 @@ impl<P: Protocol> FrameReader<P> {
     /// because it can stay in place.
     fn take_buffered(&mut self, head: &FrameHead<P::FrameKind>) -> Option<Bytes> {
         if let Some(mut block) = self.block.take_if(|_| head.len <= limits::FRAME_SMALL_BYTES) {
-            // Copy the frame. The request may wait for a long time and must not pin the pooled buffer.
-            let frame = Bytes::copy_from_slice(&block[head.prefix_len.into()..head.end()]);
-            block.skip(head.end());
+            block.skip(head.prefix_len.into());
+            let frame = if head.may_share_buffer && head.len > COPIED_FRAME_BYTES_MAX {
+                block.split_to(head.len)
+            } else {
+                // The request may wait for a long time and must not pin the pooled buffer.
+                let frame = Bytes::copy_from_slice(&block[..head.len]);
+                block.skip(head.len);
+                frame
+            };
             self.keep_leftover(block);
             return Some(frame);
         }

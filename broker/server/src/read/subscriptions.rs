@@ -87,7 +87,9 @@ impl KeptSubscriptions {
         } else if !was_kept {
             let slot = Rc::new(RefCell::new(Some(subscriptions)));
             self.0.replace(Rc::downgrade(&slot));
-            let expire = reactor::sleep(limits::SUBSCRIPTION_TTL).map(move |()| drop(slot));
+            let expire =
+                reactor::sleep(limits::SUBSCRIPTION_TTL / reactor::experiment("ttl_divisor", 1) as u32)
+                    .map(move |()| drop(slot));
             reactor::spawn(Priority::Latency, "subscription-expiry", expire).detach();
         }
     }
@@ -105,8 +107,7 @@ impl Subscriptions {
         fetch_limits: &FetchLimits,
     ) -> Option<Self> {
         let pool = &context.shard.memory.parked;
-        let is_eligible = shards > 1
-            && partitions <= limits::SUBSCRIPTION_PARTITIONS_MAX
+        let is_eligible = partitions <= limits::SUBSCRIPTION_PARTITIONS_MAX
             && fetch_limits.bytes_min == 1
             && fetch_limits.deadline > reactor::now()
             && pool.used() < pool.limit() / limits::SUBSCRIPTION_MEMORY_DIVISOR

@@ -36,12 +36,14 @@ use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::resource::CpuMeter;
 use reactor::sync::Notify;
 use reactor::{Instant, Priority, SchedulingGroup, YieldBudget};
+use storage::Weight;
 use tracing::{debug, info};
 
 use crate::handlers::{self, Context, KafkaProtocol, Peer, PendingResponse, RequestError, StartedRequest};
 use crate::limits;
 use crate::net::authentication;
 use crate::net::framing::{self, FrameApi};
+use crate::net::pipeline::Pipeline;
 use crate::net::wrong_protocol::WrongProtocol;
 
 /// The state that the reader and writer tasks of a connection share.
@@ -52,6 +54,7 @@ struct ResponseQueue {
     /// The number of produce requests whose responses have not been built.
     produce_count: Cell<usize>,
     changed: Notify,
+    is_paused: Cell<bool>,
     /// Whether at least one frame has been read.
     has_read_frame: Cell<bool>,
     /// Whether the reader has exited. The writer then sends the queued responses and exits too.
@@ -116,9 +119,18 @@ async fn read_requests(task: ReaderTask<'_>) {
         Ok(auth) => auth,
         Err(error) => return task.handle_read_error(&error).await,
     };
+    let mut pipeline = Pipeline::default();
     loop {
         yield_budget.step().await;
+        if pipeline.should_pause(queue.produce_count.get()) && !reader.has_buffered() {
+            queue.pause().await;
+        }
         queue.wait_unmuted_or_hangup(context, stream, &peer.liveness).await;
+        if pipeline.should_read_ahead()
+            && let Err(error) = reader.read_ahead(|| activity.frame_started()).await
+        {
+            return report_frame_error(context, peer, &error);
+        }
         let head = match reader.read_head(|| activity.frame_started()).await {
             Ok(head) => head,
             Err(error) => return task.handle_read_error(&error).await,
@@ -167,6 +179,9 @@ async fn read_requests(task: ReaderTask<'_>) {
         }
         activity.frame_read(head.kind.is_api_versions());
         context.shard.metrics.received_bytes.add(frame.bytes.len() as u64 + 4);
+        context.shard.metrics.produce_pipelined.add(queue.produce_count.get() as u64);
+        let is_heavy_produce = head.kind.is_pipelined() && frame.permit.weight == Weight::Heavy;
+        pipeline.record_request(is_heavy_produce, head.len, queue.produce_count.get());
         match handlers::start_request(context, task.protocol, peer.clone(), frame.bytes, frame.permit).await {
             Ok(StartedRequest { reply, throttle }) => {
                 queue.mute(throttle);
@@ -315,6 +330,7 @@ async fn write_responses(protocol: Rc<KafkaProtocol>, connection: Connection, qu
             queue.produce_count.set(queue.produce_count.get() - usize::from(is_produce));
             queue.changed.notify_all();
             activity.request_completed();
+            queue.hold().await;
             // Batch the following responses into the same send if they are ready.
             match queue.pop_ready() {
                 Some(ready) if open && bytes < limits::SEND_BATCH_BYTES => next = ready,
@@ -343,6 +359,7 @@ impl ResponseQueue {
             serial_count: Cell::new(0),
             produce_count: Cell::new(0),
             changed: Notify::new(),
+            is_paused: Cell::new(false),
             has_read_frame: Cell::new(false),
             reader_done: Cell::new(false),
             writer_done: Cell::new(false),
@@ -387,6 +404,32 @@ impl ResponseQueue {
             }
         }
         ready.await;
+    }
+
+    /// Waits briefly for the unfinished produce requests, so that the following ones are read together.
+    async fn pause(&self) {
+        let micros = |name, default| Duration::from_micros(reactor::experiment(name, default));
+        let left = if reactor::experiment("pause_all", 1) == 1 { 0 } else { self.produce_count.get() - 1 };
+        self.is_paused.set(true);
+        let finished = self.wait_until(|| self.produce_count.get() <= left);
+        let is_finished = reactor::timeout(micros("read_pause_us", 1000), finished).await.is_ok();
+        self.is_paused.set(false);
+        if is_finished {
+            reactor::sleep(micros("linger_us", 0)).await;
+        }
+    }
+
+    async fn hold(&self) {
+        let hold = reactor::experiment("hold_us", 0);
+        if hold > 0
+            && self.is_paused.get()
+            && let Some(mut next) = self.pop()
+        {
+            if let PendingResponse::Produce(next) = &mut next {
+                let _ = Box::pin(reactor::timeout(Duration::from_micros(hold), next.batches.wait())).await;
+            }
+            self.push_front(next);
+        }
     }
 
     async fn wait_until(&self, condition: impl Fn() -> bool) {

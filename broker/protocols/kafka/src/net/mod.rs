@@ -4,5 +4,6 @@
 mod authentication;
 mod connection;
 mod framing;
+mod pipeline;
 pub mod port_probe;
 mod wrong_protocol;
