@@ -59,6 +59,8 @@ pub const VIEW_PARTITIONS_MAX: usize = 1_000_000;
 /// When the shard count changes, partitions keep their slots unless a shard would exceed its even share by
 /// more than that share divided by this number.
 pub const IMBALANCE_TOLERANCE_DIVISOR: usize = 8;
+/// The number of partitions by which a shard may exceed that tolerance to host the queues of its own connections.
+pub const PREFERRED_SHARD_EXCESS_MAX: usize = 4;
 /// The maximum length of a configuration value in bytes, as in Kafka's metadata.
 pub const CONFIG_VALUE_BYTES_MAX: usize = 32_767;
 /// The maximum number of elements in a list setting, which is about as many partition replicas as fit in a

@@ -10,13 +10,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use broker_config::ids::{NodeId, ShardId, ShardSlot};
+use broker_config::ids::{NodeId, ShardAddress, ShardId, ShardSlot};
 use broker_metadata::image::{MetadataImage, Topic};
 use broker_metadata::records::Record;
 use broker_metadata::topic_name::internal_topics;
 use wire::kafka::Uuid;
 
-use crate::limits::IMBALANCE_TOLERANCE_DIVISOR;
+use crate::limits::{IMBALANCE_TOLERANCE_DIVISOR, PREFERRED_SHARD_EXCESS_MAX};
 
 /// Assigns slots to the new partitions of one topic.
 pub struct Placer<'a> {
@@ -66,6 +66,19 @@ impl<'a> Placer<'a> {
         assert!(slot.shard(shards as u32).index() == shard);
         slot
     }
+}
+
+/// Returns whether a shard may get a partition although it is not the least loaded one. Only the loads of the local
+/// node are known.
+pub(crate) fn has_room(image: &MetadataImage, address: ShardAddress) -> bool {
+    let loads = shard_loads(image, None, address.node);
+    let even = loads.iter().map(|load| load.total as usize).sum::<usize>() / loads.len();
+    address.node == image.local_node()
+        && loads.get(address.shard.index()).is_some_and(|load| {
+            image.disks_of(address.node).is_online(load.next)
+                && (load.total as usize)
+                    < even + even / IMBALANCE_TOLERANCE_DIVISOR + PREFERRED_SHARD_EXCESS_MAX
+        })
 }
 
 fn shard_loads(image: &MetadataImage, topic: Option<&Topic>, node: NodeId) -> Vec<ShardLoad> {
@@ -212,6 +225,20 @@ mod tests {
             image = with_placed(&without(&with_placed(&image, 99, 1), 99), number, 1);
         }
         assert_eq!(image.shard_loads(), [10, 10]);
+    }
+
+    #[test]
+    fn preferred_shard_has_room_until_it_is_far_above_its_share() {
+        let room = |slots: &[u64], node, shard| {
+            has_room(
+                &with_topic(&node_with_shards(4), 1, slots),
+                ShardAddress::new(NodeId(node), ShardId(shard)),
+            )
+        };
+        assert!(room(&[0, 4, 8, 12], 1, 0));
+        assert!(!room(&[0, 4, 8, 12, 16], 1, 0));
+        assert!(room(&[0, 4, 8, 12, 16], 1, 1));
+        assert!(!room(&[0], 1, 4) && !room(&[0], 2, 0));
     }
 
     #[test]

@@ -117,6 +117,11 @@ pub async fn declare_queue(
         is_exclusive: request.exclusive,
         is_auto_delete: request.auto_delete,
         arguments: request.arguments,
+        // A connection that creates many queues is setting them up for others, so only its first one is kept local.
+        preferred_shard: (client.connection.is_some()
+            && !client.has_created_queue.get()
+            && reactor::experiment("queue_local", 1) == 1)
+            .then(|| messaging.context.address()),
     };
     let name = &declaration.name;
     for _ in 0..DECLARE_ATTEMPTS_MAX {
@@ -273,6 +278,7 @@ async fn create_queue(
     if !declaration.is_temporary() {
         let change = VhostChange::DeclareQueue(declaration.clone());
         let is_created = commit(messaging, Some(&client.user), vhost, change).await? == Effect::Created;
+        client.has_created_queue.update(|earlier| earlier || is_created);
         let topology = messaging.topology();
         if let Some(topic) = topology.queue(vhost, name).and_then(|queue| topology.unrelated_topic(queue))
             && is_created

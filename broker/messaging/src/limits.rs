@@ -187,6 +187,8 @@ pub(crate) const PEEK_BYTES_MAX: usize = 16 << 20;
 pub(crate) const CATCH_UP_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
 /// How long waiting consumers may take to make room in a full queue, before messages are dropped or rejected.
 pub(crate) const CONSUMER_GRACE_PERIOD: std::time::Duration = std::time::Duration::from_millis(100);
+/// The longest pause in a stored queue's maintenance while consumers are waiting for messages.
+pub(crate) const DRAINED_STORE_MAINTENANCE_PAUSE: Duration = Duration::from_millis(100);
 /// The pause between two rounds of a stored queue's maintenance.
 pub(crate) const STORE_MAINTENANCE_PAUSE: std::time::Duration = std::time::Duration::from_millis(10);
 /// The delay before a stored queue repeats a failed read.

@@ -137,6 +137,30 @@ impl Topology {
         self.image.topic(&name).filter(|topic| topic.id != own)
     }
 
+    /// Returns whether a queue has `durability=async`: by its policy or, with `x-source`, by its topic.
+    pub fn is_async(&self, queue: &QueueDefinition) -> bool {
+        self.async_topic(queue).is_some()
+    }
+
+    /// Returns whether a queue may confirm messages before they are synced. Length limits, a time to live of 0, delays
+    /// and deduplication decide on committed messages.
+    pub(crate) fn confirms_early(&self, queue: &QueueDefinition) -> bool {
+        let settings = &queue.settings;
+        self.async_topic(queue).is_some_and(|topic| !topic.config.hides_records())
+            && settings.length_max.or(settings.bytes_max).is_none()
+            && settings.message_ttl_ms != Some(0)
+    }
+
+    fn async_topic(&self, queue: &QueueDefinition) -> Option<&Topic> {
+        // Most queues need no lookup.
+        let id = queue
+            .topic()
+            .filter(|id| queue.settings.is_async || queue.storage == QueueStorage::Source(*id))?;
+        let topic: &Topic = self.image.topic_by_id(&id)?;
+        (self.image.cluster_version() >= version::ASYNC_DURABILITY && self.image.is_async(topic))
+            .then_some(topic)
+    }
+
     /// Returns the parts of a queue. There are none if the topic of its `x-source` was deleted.
     pub fn parts_of(&self, queue: &QueueDefinition) -> impl ExactSizeIterator<Item = QueuePart> + use<> {
         let partitions =

@@ -399,6 +399,7 @@ fn add_queue(
             is_exclusive: false,
             is_auto_delete,
             arguments,
+            preferred_shard: None,
         };
         return change_vhost(context, &vhost, VhostChange::DeclareQueue(declaration));
     };

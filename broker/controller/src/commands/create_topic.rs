@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::hash::Hash;
 use std::sync::Arc;
 
+use broker_config::ids::ShardAddress;
 use broker_config::topic_config::{self, Overrides};
 use broker_metadata::image::MetadataImage;
 use broker_metadata::records::Record;
@@ -87,6 +88,15 @@ impl Command for CreateTopic {
 
 /// Creates one topic. The caller has already authorized the request.
 pub(super) fn create(context: &mut CommandContext<'_>, topic: &CreateTopic) -> DecisionResult<CreatedTopic> {
+    create_near(context, topic, None)
+}
+
+/// Like [`create`], with a preference for the shard of the first partition.
+pub(super) fn create_near(
+    context: &mut CommandContext<'_>,
+    topic: &CreateTopic,
+    preferred_shard: Option<ShardAddress>,
+) -> DecisionResult<CreatedTopic> {
     let name = topic.name.as_str();
     if name == "__cluster_metadata" {
         let text = format!("Creation of internal topic {name} is prohibited.");
@@ -102,7 +112,10 @@ pub(super) fn create(context: &mut CommandContext<'_>, topic: &CreateTopic) -> D
         return Err(CommandError::new(ErrorCode::InvalidTopicException, text));
     }
     let is_view = views::is_view(topic);
-    let replicas = if is_view { Assignments::new() } else { assign_replicas(context, topic)? };
+    let mut replicas = if is_view { Assignments::new() } else { assign_replicas(context, topic)? };
+    if let Some((first, address)) = replicas.first_mut().zip(preferred_shard) {
+        first.prefer(context.image, address);
+    }
     internal_topic::check_partitions(
         name,
         replicas.len(),

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use broker_config::ids::{NodeId, ShardId, ShardSlot};
+use broker_config::ids::{NodeId, ShardAddress, ShardId, ShardSlot};
 use broker_metadata::image::{MetadataImage, Node, Topic};
 use broker_metadata::records::{PartitionRecord, Record, ReplicaRecord};
 use broker_metadata::topic_name;
@@ -12,7 +12,7 @@ use wire::kafka::{ErrorCode, Uuid};
 use crate::capacity::{PartitionLimit, partition_limit};
 use crate::command::{CommandContext, CommandError};
 use crate::limits::{PARTITIONS_PER_REQUEST_MAX, TOPIC_PARTITIONS_MAX};
-use crate::placement::Placer;
+use crate::placement::{Placer, has_room};
 
 /// The placement of one partition.
 #[derive(Debug, Clone)]
@@ -20,6 +20,15 @@ pub(super) struct PartitionAssignment {
     pub(super) nodes: Vec<NodeId>,
     /// The shard that the client chose, or `None` to let the placer choose.
     shard: Option<ShardId>,
+}
+
+impl PartitionAssignment {
+    /// Chooses a shard, if it belongs to the preferred leader and has room.
+    pub(super) fn prefer(&mut self, image: &MetadataImage, address: ShardAddress) {
+        if self.nodes[0] == address.node && has_room(image, address) {
+            self.shard = Some(address.shard);
+        }
+    }
 }
 
 /// The placement of each partition, in index order.
@@ -152,8 +161,21 @@ pub(super) fn partition_records<'a>(
     let needs_first_disk =
         topic_name::is_internal(name) && assignments.iter().all(|assignment| assignment.nodes.len() == 1);
     let (mut placer, count) = (Placer::new(image, topic, needs_first_disk), assignments.len());
+    let (pack, is_plain) = (reactor::experiment("place_pack", 0) as usize, !topic_name::is_internal(name));
+    let shards = image.shard_loads().len().max(1);
+    let packed = |index: usize| {
+        (pack > 0 && is_plain).then(|| ShardId((index % pack.min(shards)).try_into().unwrap_or(0)))
+    };
+    let mut slots: Vec<_> = assignments
+        .iter()
+        .enumerate()
+        .map(|(index, it)| placer.next(it.nodes[0], it.shard.or(packed(index))))
+        .collect();
+    if is_plain && reactor::experiment("place_blocks", 0) == 1 {
+        slots.sort_by_key(|slot| slot.shard(shards as u32).index());
+    }
     assignments.into_iter().enumerate().map(move |(index, assignment)| {
-        let slot = placer.next(assignment.nodes[0], assignment.shard);
+        let slot = slots[index];
         let logs =
             assignment.nodes.iter().map(|node| node.0).zip((first_log + index as u64..).step_by(count));
         let mut state = PartitionRecord::new(logs, slot.0);

@@ -1,7 +1,7 @@
 //! A user in a virtual host. [`broker_metadata::access`] decides what it may do, and writes the audit log. This module
 //! caches the decisions that each message needs, and reports denials in RabbitMQ's words.
 
-use std::cell::{OnceCell, RefCell, RefMut};
+use std::cell::{Cell, OnceCell, RefCell, RefMut};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -38,6 +38,7 @@ pub struct Client {
     pub connection: Option<u64>,
     /// The client ID of an MQTT connection, which topic permissions can refer to.
     pub mqtt_client_id: OnceCell<String>,
+    pub(crate) has_created_queue: Cell<bool>,
     decisions: RefCell<Decisions>,
 }
 
@@ -85,6 +86,7 @@ impl Client {
             vhost: found.name.clone(),
             connection,
             mqtt_client_id: OnceCell::new(),
+            has_created_queue: Cell::new(false),
             decisions: RefCell::default(),
         }))
     }

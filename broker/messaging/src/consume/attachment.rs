@@ -12,6 +12,7 @@ use std::pin::pin;
 use std::rc::{Rc, Weak};
 
 use broker_metadata::messaging::queue::QueueType;
+use broker_server::queue::coalesced;
 use futures_util::future::select;
 use reactor::sync::Notify;
 use wire::kafka::Uuid;
@@ -206,7 +207,7 @@ impl Attachment {
                     self.wake.notified().await;
                 }
             };
-            let _ = reactor::timeout(SETTLEMENT_COMMIT_INTERVAL, urgent).await;
+            let _ = reactor::timeout(coalesced(SETTLEMENT_COMMIT_INTERVAL), urgent).await;
             self.commit_round(messaging).await?;
         }
         Some(())

@@ -18,6 +18,7 @@ use crate::consume::endpoint;
 use crate::consume::protocol::{Event, Reply, Subscribe, weight};
 use crate::consume::retry::describe;
 use crate::limits::{HOST_RETRY_PAUSE_MAX, TAKE_BYTES_MAX};
+use crate::store::append::wait_confirmed_visible;
 use crate::store::{HolderId, Store, StoreError, StoredMessage, TakeLimits};
 use crate::{Messaging, declare};
 
@@ -130,6 +131,10 @@ impl Dispatcher<'_> {
         }
         let arguments =
             consumer.as_ref().and_then(|it| Table::decode(&it.arguments).ok()).unwrap_or_default();
+        // The start of a stream and a time to live of 0 depend on which messages precede the consumer.
+        if wait_confirmed_visible(self.store).await.is_err() {
+            return;
+        }
         let added = self.store.add_holder(holder, &arguments).await;
         if self.host.is_closed() {
             return;
@@ -185,6 +190,9 @@ impl Dispatcher<'_> {
 
     async fn get(&self, holder: HolderId, responder: Responder) {
         self.host.state.borrow_mut().lifetime.used(reactor::now());
+        if wait_confirmed_visible(self.store).await.is_err() {
+            return;
+        }
         let mut message = None;
         for _ in 0..EMPTY_READS_MAX {
             match self.take(holder, 1, TAKE_BYTES_MAX).await {

@@ -126,7 +126,7 @@ pub(crate) async fn local_status(
     part: QueuePart,
 ) -> Result<QueueStatus, StoreError> {
     let host = registry::host(messaging, part)?;
-    host.loaded().await?;
+    store::append::wait_confirmed_visible(&*host.loaded().await?).await?;
     host.status().ok_or(StoreError::Unavailable)
 }
 
@@ -137,13 +137,15 @@ pub(crate) async fn append(
     part: QueuePart,
     batch: Bytes,
     client: ClientKey,
+    may_ack_early: bool,
 ) -> Result<(), StoreError> {
     let host = registry::host(messaging, part)?;
     if host.store().is_none()
         && let Some(partition) = store::stateless_target(messaging, &host.queue(), part.partition)
     {
         let records = single_batch(&batch).map_err(|_| ErrorCode::CorruptMessage)?.header.record_count;
-        let appended = store::append::append(&messaging.context, &partition, batch, client).await?;
+        let appended =
+            store::append::append(&messaging.context, &partition, batch, client, may_ack_early).await?;
         // A stream counts every message that is committed after it has opened.
         let is_counted = host.store().is_some() && host.queue().kind == QueueType::Stream;
         if !appended.is_duplicate && !is_counted {
@@ -151,7 +153,7 @@ pub(crate) async fn append(
         }
         return Ok(());
     }
-    host.loaded().await?.append(batch, client).await
+    host.loaded().await?.append(batch, client, may_ack_early).await
 }
 
 impl QueueStatus {
@@ -230,6 +232,7 @@ async fn serve_query(
 ) -> Result<Response, StoreError> {
     let host = registry::host(messaging, part)?;
     let store = host.loaded().await?;
+    store::append::wait_confirmed_visible(&*store).await?;
     match query {
         Query::Status { is_use } => {
             if is_use {

@@ -56,6 +56,8 @@ pub(super) struct Records {
     shared: Vec<Rc<SharedMessage>>,
     /// An upper bound on the size of their records.
     shared_bytes: usize,
+    /// Whether any message must be committed before it is confirmed, even with `durability=async`.
+    pub(super) needs_commit: bool,
 }
 
 /// The senders of the messages in a batch, in the order of the records.
@@ -81,7 +83,7 @@ impl PendingBatch {
         let first_bytes =
             HEADER_LEN + COPY_OVERHEAD_BYTES + first.message.bytes() + first.message.properties.len();
         let capacity = if first.shared.is_some() { 0 } else { first_bytes.max(expected_bytes) };
-        let records = Records::new(first.queue, capacity);
+        let records = Records { needs_commit: false, ..Records::new(first.queue, capacity) };
         Self { records, claims: Claims::default(), client: first.client, created: reactor::now() }
     }
 
@@ -92,6 +94,7 @@ impl PendingBatch {
 
     pub(super) fn push(&mut self, entry: &Entry<'_>) {
         let records = &mut self.records;
+        records.needs_commit |= entry.confirms.needs_commit();
         if entry.shared.is_none() && records.shared.is_empty() {
             entry.message.push_to(&mut records.builder, entry.queue, entry.timestamp_ms);
         } else {
@@ -120,7 +123,7 @@ impl Records {
     /// Returns an empty batch for a queue.
     fn new(queue: &Arc<QueueDefinition>, capacity: usize) -> Self {
         let builder = BatchBuilder::new_in(Vec::with_capacity(capacity), Codec::None);
-        Self { queue: Arc::clone(queue), builder, shared: Vec::new(), shared_bytes: 0 }
+        Self { queue: Arc::clone(queue), builder, shared: Vec::new(), shared_bytes: 0, needs_commit: true }
     }
 
     /// Returns the memory that [`Self::build`] needs for shared messages.

@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use broker_ledger::Charge;
+use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::sync::Notify;
 
 use super::fences::Stamp;
@@ -54,6 +55,8 @@ pub(super) struct Confirms {
     pub(super) progress: Notify,
     /// Whether all messages must fail once one has, so that the sender can repeat them in order.
     pub(super) is_ordered: Cell<bool>,
+    /// See [`Publisher::allow_early_confirms`](super::Publisher::allow_early_confirms).
+    pub(super) allows_early_confirms: Cell<bool>,
     /// Whether a copy that a temporary queue does not store is discarded, instead of failing its message.
     pub(super) ignores_temporary_queues: Cell<bool>,
     /// Cancels the later copies of an ordered sender for MQTT subscribers.
@@ -92,6 +95,9 @@ impl Confirms {
             memory: RefCell::new(memory),
             progress: Notify::new(),
             is_ordered: Cell::new(false),
+            allows_early_confirms: Cell::new(
+                origin == Origin::Broker && is_injected(InjectedBug::ForwardAckedEarly),
+            ),
             ignores_temporary_queues: Cell::new(false),
             mqtt_fence: OnceCell::new(),
             mqtt_coordinator: Cell::new(None),
@@ -145,6 +151,12 @@ impl Confirms {
         self.memory.borrow_mut().subtract(bytes);
         self.report();
         self.progress.notify_all();
+    }
+
+    /// Returns whether the next message must be committed before it is confirmed. A shovel, which is ordered, deletes
+    /// the original of each confirmed message.
+    pub(super) fn needs_commit(&self) -> bool {
+        !self.allows_early_confirms.get() || (self.origin == Origin::Client && self.is_ordered.get())
     }
 
     /// Makes [`Self::has_room`] false until this message is reported.

@@ -144,6 +144,12 @@ impl Publisher {
         self.sender.confirms.stamp.set(stamp);
     }
 
+    /// Sets whether queues with `durability=async` may confirm the following messages before they are synced. By default
+    /// they may not, which transactions need, and so does a caller that deletes the original of a confirmed message.
+    pub fn allow_early_confirms(&self, is_allowed: bool) {
+        self.sender.confirms.allows_early_confirms.set(is_allowed);
+    }
+
     /// Authorizes, validates (`user_id`, `expiration`, `CC`, `BCC`) and routes a message, and removes its `BCC`.
     /// Unless it comes from MQTT or from a shovel, it also loses the header `x-mqtt-topic`.
     pub fn route(&self, message: &mut Message) -> Result<Routes, Exception> {

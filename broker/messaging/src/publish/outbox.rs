@@ -146,7 +146,8 @@ impl Outbox {
                 }
                 sender => {
                     let is_shoveled = sender.is_some_and(|sender| sender.origin == Origin::Client);
-                    let senders = Senders { client, stamps: claims.stamps() };
+                    let senders =
+                        Senders { client, stamps: claims.stamps(), needs_commit: records.needs_commit };
                     self.deliver(&messaging, records, &senders, deadline, is_shoveled).await
                 }
             };
@@ -174,6 +175,10 @@ impl Outbox {
             }
             if self.pending_bytes.get() == 0 {
                 break;
+            }
+            let linger_us = reactor::experiment("outbox_linger_us", 0);
+            if linger_us > 0 && self.pending_bytes.get() < 16 << 10 {
+                reactor::sleep(std::time::Duration::from_micros(linger_us)).await;
             }
             reactor::yield_if_needed().await;
         }

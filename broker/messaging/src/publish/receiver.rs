@@ -30,6 +30,16 @@ pub(crate) enum Request {
     CheckDisk,
     /// Needs cluster version 16.
     AppendStamped(Box<StampedAppend>),
+    /// Needs cluster version 18, as does the setting that causes it.
+    AppendAsync(Box<AsyncAppend>),
+}
+
+/// A [`Request::Append`] that may succeed before the batch is synced.
+#[derive(Archive, Serialize, Deserialize, Debug)]
+pub(crate) struct AsyncAppend {
+    part: QueuePart,
+    batch: Bytes,
+    client: u32,
 }
 
 /// A [`Request::Append`] that fails with `FENCED_INSTANCE_ID` if one of its MQTT connections has been replaced.
@@ -46,6 +56,8 @@ pub(super) struct Senders {
     /// The client that is charged for the append.
     pub(super) client: ClientKey,
     pub(super) stamps: Vec<Stamp>,
+    /// Whether any of them needs its message to be committed, even with `durability=async`.
+    pub(super) needs_commit: bool,
 }
 
 /// The response to a [`Request`].
@@ -80,7 +92,11 @@ pub fn blocked_reason_in(messaging: &Messaging, vhost: &str) -> Option<Str> {
 pub(crate) async fn serve(messaging: Rc<Messaging>, request: Request) -> Response {
     Response(match request {
         Request::Append { part, batch, client } => {
-            append(&messaging, part, batch, ClientKey::from_bits(client)).await
+            append(&messaging, part, batch, ClientKey::from_bits(client), false).await
+        }
+        Request::AppendAsync(request) => {
+            let AsyncAppend { part, batch, client } = *request;
+            append(&messaging, part, batch, ClientKey::from_bits(client), true).await
         }
         Request::CheckDisk => check_disk(&messaging),
         Request::AppendStamped(request) => append_stamped(&messaging, *request).await,
@@ -96,7 +112,14 @@ pub(super) async fn append_on_host(
 ) -> Result<(), StoreError> {
     let client = senders.client.to_bits();
     let request = if senders.stamps.is_empty() {
-        Request::Append { part, batch, client }
+        let topology = messaging.topology();
+        if !senders.needs_commit
+            && topology.queue_by_id(&Uuid(part.queue)).is_some_and(|queue| topology.confirms_early(queue))
+        {
+            Request::AppendAsync(Box::new(AsyncAppend { part, batch, client }))
+        } else {
+            Request::Append { part, batch, client }
+        }
     } else {
         Request::AppendStamped(Box::new(StampedAppend {
             part,
@@ -121,7 +144,7 @@ async fn append_stamped(messaging: &Rc<Messaging>, request: StampedAppend) -> Re
     let admission = messaging.publishing.stamped.admit(part, stamps, reactor::wall_clock_ms());
     let admission = admission.ok_or(StoreError::Failed(ErrorCode::FencedInstanceId.code()))?;
     admission.wait_for_predecessors().await;
-    append(messaging, part, batch, ClientKey::from_bits(client)).await
+    append(messaging, part, batch, ClientKey::from_bits(client), false).await
 }
 
 async fn append(
@@ -129,6 +152,7 @@ async fn append(
     part: QueuePart,
     batch: Bytes,
     client: ClientKey,
+    may_ack_early: bool,
 ) -> Result<(), StoreError> {
     let pool = messaging.pool(Budget::AmqpIncoming);
     if !pool.has_room() {
@@ -136,7 +160,7 @@ async fn append(
     }
     // A batch mixes publishers, whose gateway charges each of them until this call returns.
     let _memory = pool.force_charge(&Owner::BROKER, batch.len());
-    let result = host::append(messaging, part, batch, client).await;
+    let result = host::append(messaging, part, batch, client, may_ack_early).await;
     if result == Err(StoreError::DiskFull) && has_full_followers(messaging, part) {
         messaging.publishing.parts_with_full_followers.borrow_mut().insert(part);
     }

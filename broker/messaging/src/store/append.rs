@@ -12,16 +12,18 @@ use wire::kafka::ErrorCode;
 use wire::kafka::record_batch::{HEADER_LEN, single_batch};
 use wire::kafka::record_view::RecordView;
 
-use super::StoreError;
+use super::{Store, StoreError};
 use crate::message::FORWARDED_HEADER;
 
 /// Appends a batch, and waits for a few seconds at most until it is committed. If the batch has a producer ID, a
-/// repetition succeeds without being appended, and has `is_duplicate` set.
+/// repetition succeeds without being appended, and has `is_duplicate` set. With `may_ack_early`, the call can return
+/// before the commit.
 pub(crate) async fn append(
     context: &Rc<Context>,
     partition: &Rc<Partition>,
     batch: Bytes,
     client: ClientKey,
+    may_ack_early: bool,
 ) -> Result<AppendHandle, StoreError> {
     if let Some(replicas) = &context.replica_manager
         && replicas.lacks_writable_followers(partition.log.id())
@@ -34,10 +36,21 @@ pub(crate) async fn append(
     } else {
         Purpose::Data
     };
-    local::append(context, partition, batch, client, purpose, false).await.map_err(|error| match error {
-        LocalAppendError::DiskFull => StoreError::DiskFull,
-        LocalAppendError::Other(code) => code.into(),
-    })
+    local::append(context, partition, batch, client, purpose, may_ack_early).await.map_err(
+        |error| match error {
+            LocalAppendError::DiskFull => StoreError::DiskFull,
+            LocalAppendError::Other(code) => code.into(),
+        },
+    )
+}
+
+/// Waits until a store has the messages that were confirmed before this call. Only `durability=async` causes a wait.
+pub(crate) async fn wait_confirmed_visible(store: &dyn Store) -> Result<(), StoreError> {
+    let Some(partition) = store.partition().filter(|partition| partition.has_invisible_acks()) else {
+        return Ok(());
+    };
+    let visible = reactor::timeout(local::APPEND_TIMEOUT, partition.wait_acknowledged_visible());
+    Box::pin(visible).await.ok().and_then(Result::ok).ok_or(StoreError::Unavailable)
 }
 
 /// Returns whether a batch has forwarded messages. An outbox does not mix them with the messages of clients.

@@ -221,7 +221,7 @@ impl MemoryStore {
 }
 
 impl Store for MemoryStore {
-    fn append(&self, batch: Bytes, _client: ClientKey) -> StoreFuture<'_, ()> {
+    fn append(&self, batch: Bytes, _client: ClientKey, _may_ack_early: bool) -> StoreFuture<'_, ()> {
         Box::pin(async move {
             self.pool().wait_for_room().await;
             let dead = self.forwarding.waiting_ahead_of(&batch, &self.queue.borrow());

@@ -15,6 +15,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage, QueueType};
+use broker_shard::partition::Partition;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use reactor::resource::ClientKey;
@@ -109,14 +110,20 @@ pub(crate) trait Store {
         None
     }
 
+    /// Returns the partition with the messages, unless they are in memory.
+    fn partition(&self) -> Option<&Partition> {
+        None
+    }
+
     /// Starts to expire and drop messages, once the holders of the previous host are restored.
     fn start(self: Rc<Self>, _messaging: Rc<Messaging>) -> LocalBoxFuture<'static, ()> {
         Box::pin(std::future::ready(()))
     }
 
     /// Appends a batch of records that [`Message::push_to`] has built, and waits until it is committed and ready
-    /// for consumers. If the batch has a producer ID, a repetition succeeds without being appended.
-    fn append(&self, batch: Bytes, client: ClientKey) -> StoreFuture<'_, ()>;
+    /// for consumers. If the batch has a producer ID, a repetition succeeds without being appended. With
+    /// `may_ack_early`, the call can return before the commit.
+    fn append(&self, batch: Bytes, client: ClientKey, may_ack_early: bool) -> StoreFuture<'_, ()>;
 
     /// Registers a holder with the arguments of its consumer. A stream starts at its `x-stream-offset`.
     fn add_holder<'a>(

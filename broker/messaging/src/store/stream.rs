@@ -245,10 +245,14 @@ fn set_offset_header(message: &mut Message, offset: i64, headers: &mut Vec<u8>) 
 }
 
 impl Store for StreamStore {
-    fn append(&self, batch: Bytes, client: ClientKey) -> StoreFuture<'_, ()> {
+    fn partition(&self) -> Option<&Partition> {
+        Some(&self.partition)
+    }
+
+    fn append(&self, batch: Bytes, client: ClientKey, may_ack_early: bool) -> StoreFuture<'_, ()> {
         Box::pin(async move {
             self.check_open()?;
-            append::append(&self.context, &self.partition, batch, client).await.map(drop)
+            append::append(&self.context, &self.partition, batch, client, may_ack_early).await.map(drop)
         })
     }
 

@@ -1,5 +1,6 @@
 //! Requests for a queue or an exchange: their validation, and their comparison with an existing one.
 
+use broker_config::ids::ShardAddress;
 use wire::amqp::{Exception, Table, Value};
 use wire::kafka::Str;
 
@@ -27,6 +28,8 @@ pub struct QueueDeclaration {
     pub is_auto_delete: bool,
     /// The arguments.
     pub arguments: Table,
+    /// The shard on which a new stored queue is placed if its node becomes the leader, and the balance allows it.
+    pub preferred_shard: Option<ShardAddress>,
 }
 
 /// The exchange that a client asks for.

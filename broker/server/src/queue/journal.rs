@@ -5,6 +5,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use reactor::Instant;
 use reactor::sync::Notify;
 use wire::kafka::ErrorCode;
 
@@ -85,7 +86,7 @@ impl Journal {
             self.wake_writer.notified().await;
         }
         if !self.is_urgent.get() {
-            let _ = reactor::timeout(LAZY_WRITE_DELAY, self.wake_writer.notified()).await;
+            let _ = reactor::timeout(coalesced(LAZY_WRITE_DELAY), self.wake_writer.notified()).await;
         }
         self.has_changes.set(false);
         self.is_urgent.set(false);
@@ -109,10 +110,9 @@ impl Journal {
     /// Waits until `at_ms`, an earlier time that is scheduled meanwhile, or the closing of the journal.
     pub(super) async fn wait_for_maintenance(&self, at_ms: i64) {
         self.maintenance_at_ms.set(at_ms);
-        while let Ok(left_ms @ 1..) = u64::try_from(self.maintenance_at_ms.get() - now_ms())
-            && !self.is_closed.get()
-        {
-            let _ = reactor::timeout(Duration::from_millis(left_ms), self.wake_maintenance.notified()).await;
+        while self.maintenance_at_ms.get() > now_ms() && !self.is_closed.get() {
+            let due = Instant::from_ns(self.maintenance_at_ms.get() as u64 * 1_000_000);
+            let _ = reactor::timeout(due.since(reactor::now()), self.wake_maintenance.notified()).await;
         }
     }
 
@@ -125,6 +125,19 @@ impl Journal {
     pub(super) fn check_open(&self) -> Result<(), ErrorCode> {
         if self.is_closed.get() { Err(ErrorCode::NotLeaderOrFollower) } else { Ok(()) }
     }
+}
+
+/// Shortens a delay of at least 100 ms, so that it ends on a tick that all shards of the node share. The background
+/// work of many queues then shares its wake-ups and commits.
+pub fn coalesced(delay: Duration) -> Duration {
+    let tick_ns = (reactor::experiment("queue_tick_ms", 100) * 1_000_000).max(1);
+    delay.saturating_sub(Duration::from_nanos((reactor::now() + delay).as_ns() % tick_ns))
+}
+
+/// Returns the last tick within `delay_ms` from now, as a monotonic time in milliseconds. See [`coalesced`].
+pub(super) fn tick_within_ms(delay_ms: i64) -> i64 {
+    let at_ms = now_ms() + delay_ms;
+    at_ms - at_ms % reactor::experiment("queue_tick_ms", 100).max(1) as i64
 }
 
 /// Returns the monotonic time in milliseconds.

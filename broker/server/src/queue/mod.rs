@@ -45,7 +45,7 @@ use wire::kafka::{ErrorCode, Str};
 pub use broker_queue::{Acknowledgement, AcquiredRange, Departure, Outcome};
 pub use delivery::{AcquireLimits, Delivery, Turn};
 pub use handle::{Queue, resolve_config};
-pub use journal::Commit;
+pub use journal::{Commit, coalesced};
 
 use crate::context::Context;
 use owner::Owner;

@@ -24,7 +24,7 @@ use wire::kafka::{ErrorCode, Str};
 
 use super::dead_letters;
 use super::handle::Queue;
-use super::journal::{Journal, now_ms};
+use super::journal::{Journal, now_ms, tick_within_ms};
 use super::reclaim::Reclaim;
 use super::state_log::{StateWriter, WriteKind};
 use crate::context::Context;
@@ -177,7 +177,7 @@ impl Owner {
                 queue.update(broker_queue::Queue::on_write_committed);
             }
             self.journal.finish_write();
-            self.journal.schedule_maintenance(now_ms() + MAINTENANCE_INTERVAL_MS);
+            self.journal.schedule_maintenance(tick_within_ms(MAINTENANCE_INTERVAL_MS));
         }
     }
 
@@ -307,7 +307,7 @@ impl Owner {
             };
             let interval_ms =
                 if self.is_idle() { IDLE_MAINTENANCE_INTERVAL_MS } else { MAINTENANCE_INTERVAL_MS };
-            let next_ms = self.queues.borrow().values().map(due).fold(now_ms() + interval_ms, i64::min);
+            let next_ms = self.queues.borrow().values().map(due).fold(tick_within_ms(interval_ms), i64::min);
             self.journal.wait_for_maintenance(next_ms).await;
         }
     }

@@ -103,7 +103,7 @@ pub(super) fn declare_queue(
     let (mut records, topic) = if let Some(source) = queue.source() {
         (Vec::new(), topics::find_source(context, vhost, &queue.name, source)?)
     } else {
-        let created = topics::create_for_queue(context, vhost, id, &queue.name, kind, settings.retention)?;
+        let created = topics::create_for_queue(context, vhost, id, queue, kind, settings.retention)?;
         (created.records, created.response.id)
     };
     let record = QueueRecord {

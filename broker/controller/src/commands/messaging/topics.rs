@@ -1,8 +1,10 @@
 //! The topics of queues: their names and settings, and the Kafka requests that they reject.
 
+use broker_config::ids::ShardAddress;
 use broker_config::topic_config::Overrides;
 use broker_metadata::image::{MetadataImage, Topic};
 use broker_metadata::messaging::arguments::{SOURCE, Subject};
+use broker_metadata::messaging::declaration::QueueDeclaration;
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage, QueueType, StreamRetention};
 use broker_metadata::messaging::vhost::Vhost;
 use broker_metadata::records::Record;
@@ -13,7 +15,7 @@ use wire::amqp::{Exception, ReplyCode};
 use wire::kafka::{ErrorCode, Str, Uuid};
 
 use crate::command::{CommandContext, CommandError, DecisionResult};
-use crate::commands::create_topic::{CreateTopic, CreatedTopic, create};
+use crate::commands::create_topic::{CreateTopic, CreatedTopic, create_near};
 use crate::limits::{
     EXCHANGE_DELAY_MS_MAX, QUEUE_BATCH_BYTES_MAX, QUEUE_REPLICAS_MIN, QUEUE_SEGMENT_BYTES,
     STREAM_SEGMENT_BYTES,
@@ -89,11 +91,11 @@ pub(super) fn create_for_queue(
     context: &mut CommandContext<'_>,
     vhost: &Vhost,
     id: Uuid,
-    name: &str,
+    queue: &QueueDeclaration,
     kind: QueueType,
     retention: StreamRetention,
 ) -> DecisionResult<CreatedTopic> {
-    let (image, preferred) = (context.image, format!("{}{name}", vhost.prefix));
+    let (image, preferred) = (context.image, format!("{}{}", vhost.prefix, queue.name));
     let is_available = topic_name::check(&preferred).is_ok()
         && !topic_name::normalized(&preferred).starts_with("__")
         && !image.has_topic(&preferred)
@@ -103,7 +105,7 @@ pub(super) fn create_for_queue(
     let name = if is_available { preferred } else { generated_name(vhost, id) };
     let settings =
         if kind == QueueType::Stream { stream_settings(retention).into() } else { queue_settings() };
-    create_topic(context, name, settings)
+    create_topic(context, name, settings, queue.preferred_shard)
 }
 
 /// Creates the topic in which the messages of a delayed exchange wait.
@@ -115,7 +117,7 @@ pub(super) fn create_for_delays(
     let mut settings = queue_settings();
     settings
         .extend([("delay.enable", true.to_string()), ("delay.ms.max", EXCHANGE_DELAY_MS_MAX.to_string())]);
-    create_topic(context, generated_name(vhost, id), settings)
+    create_topic(context, generated_name(vhost, id), settings, None)
 }
 
 /// Returns the ID of the topic that `x-source` names.
@@ -184,6 +186,7 @@ fn create_topic(
     context: &mut CommandContext<'_>,
     name: String,
     mut settings: Vec<Setting>,
+    preferred_shard: Option<ShardAddress>,
 ) -> DecisionResult<CreatedTopic> {
     settings.extend([
         ("cleanup.policy", "delete".to_owned()),
@@ -204,5 +207,5 @@ fn create_topic(
             .collect(),
     };
     context.charge_values(topic.configs.iter().map(|(_, value)| value));
-    create(context, &topic)
+    create_near(context, &topic, preferred_shard)
 }

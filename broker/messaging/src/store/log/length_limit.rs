@@ -25,6 +25,7 @@ impl LogStore {
         &self,
         batch: Bytes,
         client: ClientKey,
+        may_ack_early: bool,
     ) -> Result<(), StoreError> {
         self.check_open()?;
         let batch = single_batch(&batch).map_err(|_| ErrorCode::CorruptMessage)?;
@@ -38,7 +39,8 @@ impl LogStore {
             admission = Some(admitted.unwrap_or(Err(StoreError::Unavailable))?);
         }
         let (records, bytes) = (batch.header.record_count.max(1) as usize, batch.bytes.len());
-        let appended = append::append(&self.context, self.share.partition(), batch.bytes, client).await?;
+        let appended =
+            append::append(&self.context, self.share.partition(), batch.bytes, client, may_ack_early).await?;
         drop(admission);
         if !appended.is_duplicate {
             self.published.set(self.published.get() + records as u64);

@@ -8,13 +8,17 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use broker_queue::{DeadReason, Horizon, Queue, Step};
+use broker_server::queue::coalesced;
 use futures_util::future::select;
 
 use super::chunk::Slot;
 use super::reading::ReadHint;
 use super::{LogStore, forwarding};
 use crate::Messaging;
-use crate::limits::{CATCH_UP_TIMEOUT, EXPIRY_TIMER_MAX, STORE_MAINTENANCE_PAUSE, STORE_RETRY_DELAY};
+use crate::limits::{
+    CATCH_UP_TIMEOUT, DRAINED_STORE_MAINTENANCE_PAUSE, EXPIRY_TIMER_MAX, STORE_MAINTENANCE_PAUSE,
+    STORE_RETRY_DELAY,
+};
 use crate::store::{Store as _, StoreError};
 
 /// Runs the background work of a store until it closes.
@@ -71,7 +75,21 @@ impl LogStore {
             self.wake_dead_letters();
             // A busy queue changes all the time, and its consumers do most of this work anyway.
             let pause = delay.map_or(STORE_MAINTENANCE_PAUSE, |delay| delay.min(STORE_MAINTENANCE_PAUSE));
-            reactor::sleep(pause).await;
+            let resume_at = reactor::now() + pause;
+            // Nothing expires while consumers are waiting, so that pause needs no wake-up of its own.
+            if delay.is_none()
+                && self.has_demand()
+                && !self.has_length_limit()
+                && !self.needs_tally()
+                && reactor::experiment("queue_pause", 1) == 1
+            {
+                let _ = reactor::timeout(
+                    coalesced(DRAINED_STORE_MAINTENANCE_PAUSE),
+                    self.demand_ended.notified(),
+                )
+                .await;
+            }
+            reactor::sleep_until(resume_at).await;
             match delay {
                 Some(delay) => drop(reactor::timeout(delay.saturating_sub(pause), changed).await),
                 None => changed.await,

@@ -72,6 +72,7 @@ struct LogStore {
     /// The offset from which all messages have arrived while a consumer was waiting. These do not expire, because
     /// the time that their commit took is not spent in the queue.
     demand_from: Cell<i64>,
+    demand_ended: Notify,
     /// The oldest ready record when it was last read, so that its expiry is known without a chunk.
     head: Cell<Option<Slot>>,
     /// Like `head`, for the record that is delivered next.
@@ -110,6 +111,7 @@ pub(super) async fn open(
         tally: RefCell::default(),
         deleted: Cell::new(0),
         demand_from: Cell::new(NO_DEMAND),
+        demand_ended: Notify::new(),
         head: Cell::new(None),
         front: Cell::new(None),
         credit: Cell::new(0),
@@ -151,8 +153,12 @@ impl Store for LogStore {
         })
     }
 
-    fn append(&self, batch: Bytes, client: ClientKey) -> StoreFuture<'_, ()> {
-        Box::pin(self.append_within_limits(batch, client))
+    fn partition(&self) -> Option<&Partition> {
+        Some(self.share.partition())
+    }
+
+    fn append(&self, batch: Bytes, client: ClientKey, may_ack_early: bool) -> StoreFuture<'_, ()> {
+        Box::pin(self.append_within_limits(batch, client, may_ack_early))
     }
 
     fn add_holder<'a>(&'a self, holder: HolderId, _: &'a Table) -> LocalBoxFuture<'a, Result<(), Exception>> {
@@ -196,6 +202,7 @@ impl Store for LogStore {
             self.demand_from.set(self.share.horizon().visible_end);
         } else if !has_demand && self.has_demand() {
             self.demand_from.set(NO_DEMAND);
+            self.demand_ended.notify_all();
             // The remaining messages may now expire or overflow.
             if self.ready_messages() > 0 {
                 self.share.changed().notify_all();

@@ -210,6 +210,7 @@ impl OpenChannel {
             self.publisher().count_if_dropped(ClientProtocol::Amqp, routes, &content.message);
         }
         self.outlet.count_publish(&content.message);
+        self.publisher().allow_early_confirms(!self.outlet.info.is_transactional.get());
         self.publisher().send(routes, &content.message);
     }
 }

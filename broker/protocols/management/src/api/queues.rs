@@ -224,6 +224,9 @@ fn describe(
     });
     extend(&mut item, more);
     extend(&mut item, placement(call, queue));
+    if topology.is_async(queue) {
+        item["durability"] = "async".into();
+    }
     if queue.kind == QueueType::Quorum {
         item["delivery_limit"] = queue.settings.delivery_limit.map_or(json!("unlimited"), Value::from);
     }

@@ -25,6 +25,7 @@ impl Session {
             self.ensure_queue(name, frame).await?;
         }
         let routes = self.route(&mut message).await?;
+        self.publisher.allow_early_confirms(true);
         match self.grow_transaction(frame, limits::CONTENT_OVERHEAD_BYTES + message.bytes())? {
             Some(transaction) => transaction.messages.push((message.detached(), receipt.map(Str::detached))),
             None => self.publish(&routes, &message, receipt),

@@ -43,6 +43,7 @@ impl Session {
 
     pub(super) async fn commit(&mut self, frame: &Frame) -> Result {
         let Transaction { messages, settlements, memory: _memory } = self.take_transaction(frame)?;
+        self.publisher.allow_early_confirms(false);
         for (mut message, receipt) in messages {
             // The bindings and permissions may have changed since `SEND`.
             self.publish(&self.route(&mut message).await?, &message, receipt.as_ref());

@@ -90,6 +90,7 @@ pub(super) const QUEUE: Kind = Kind {
         ("dead_lettered", "message_stats.dead_letter"),
         ("dead_letters_waiting", "messages_dlx"),
         ("durable", "durable"),
+        ("durability", "durability"),
         ("auto_delete", "auto_delete"),
         ("exclusive", "exclusive"),
         ARGUMENTS,
