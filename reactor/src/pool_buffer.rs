@@ -16,7 +16,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use crate::driver::fixed::{Chunk, Region};
 use crate::executor;
 use crate::limits::{POOL_GROWTH_BYTES, POOL_REGION_BUFFERS};
-use crate::{Priority, aligned, spawn};
+use crate::{Instant, Priority, aligned, spawn};
 
 /// A buffer that is filled at the back and split off at the front.
 ///
@@ -268,7 +268,9 @@ pub struct BufferPool {
     regions: RefCell<Vec<Arc<Region>>>,
     /// The number of prefaulted buffers in the last region.
     prefaulted: Cell<u32>,
-    was_used: Cell<bool>,
+    /// The buffers whose pages were returned to the kernel. Growth uses them first.
+    released: RefCell<Vec<Chunk>>,
+    last_used: Cell<Option<Instant>>,
     growing: Cell<bool>,
     /// Set if the pool cannot grow, because `mmap` failed or the reactor is simulated.
     growth_failed: Cell<bool>,
@@ -291,7 +293,8 @@ impl BufferPool {
             free_target,
             regions: RefCell::default(),
             prefaulted: Cell::new(0),
-            was_used: Cell::new(false),
+            released: RefCell::default(),
+            last_used: Cell::new(None),
             growing: Cell::new(false),
             growth_failed: Cell::new(false),
         })
@@ -309,7 +312,10 @@ impl BufferPool {
             return None;
         }
         let chunk = self.regions.borrow().iter().find_map(Region::take);
-        if self.was_used.replace(true) && self.should_grow() && !self.growing.replace(true) {
+        if self.last_used.replace(Some(crate::now())).is_some()
+            && self.should_grow()
+            && !self.growing.replace(true)
+        {
             let pool = Rc::clone(self);
             let grow = async move {
                 while pool.should_grow() {
@@ -323,18 +329,65 @@ impl BufferPool {
         Some(PoolBuffer { memory })
     }
 
+    /// Returns the memory of all buffers, free or not.
+    pub fn resident_bytes(&self) -> u64 {
+        (self.buffers() * self.buffer_bytes) as u64
+    }
+
+    /// Returns the memory of the buffers that are not free.
+    pub fn used_bytes(&self) -> u64 {
+        ((self.buffers() - self.free_buffers()) * self.buffer_bytes) as u64
+    }
+
+    /// Returns when a buffer was last requested, or `None` if the pool has been empty since.
+    pub fn last_used(&self) -> Option<Instant> {
+        self.last_used.get()
+    }
+
+    /// Returns the pages of one free buffer to the kernel if the pool has more than `kept_bytes`. Returns whether it
+    /// did.
+    pub fn shrink_step(&self, kept_bytes: u64) -> bool {
+        if self.growing.get() || self.resident_bytes() <= kept_bytes {
+            return false;
+        }
+        let Some(mut chunk) = self.regions.borrow().iter().rev().find_map(Region::take) else { return false };
+        chunk.release_pages();
+        self.released.borrow_mut().push(chunk);
+        if self.buffers() == 0 {
+            // A new mapping gets huge pages again, even if these were split.
+            drop((self.released.take(), self.regions.take()));
+            self.prefaulted.set(0);
+            self.last_used.set(None);
+        }
+        true
+    }
+
     fn should_grow(&self) -> bool {
-        let free: usize = self.regions.borrow().iter().map(|region| region.free_chunks()).sum();
-        free < self.free_target && !self.growth_failed.get() && self.buffers() < self.buffers_max
+        self.free_buffers() < self.free_target
+            && !self.growth_failed.get()
+            && self.buffers() < self.buffers_max
+    }
+
+    fn free_buffers(&self) -> usize {
+        self.regions.borrow().iter().map(|region| region.free_chunks()).sum()
     }
 
     fn buffers(&self) -> usize {
         let full_regions = self.regions.borrow().len().saturating_sub(1);
         full_regions * POOL_REGION_BUFFERS as usize + self.prefaulted.get() as usize
+            - self.released.borrow().len()
     }
 
     /// Adds buffers to the pool, prefaulting their pages on a kernel worker.
     async fn grow(&self) {
+        let released = self.released.borrow_mut().pop();
+        if let Some(chunk) = released {
+            let (region, chunks) = chunk.location();
+            if let Some(prefault) = executor::with(|reactor| reactor.driver().prefault(region, chunks)) {
+                prefault.await;
+            }
+            return;
+        }
         if self.regions.borrow().is_empty() || self.prefaulted.get() == POOL_REGION_BUFFERS {
             match Region::new(self.buffer_bytes, POOL_REGION_BUFFERS) {
                 Ok(region) => self.regions.borrow_mut().push(Arc::new(region)),

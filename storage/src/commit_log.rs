@@ -30,14 +30,16 @@
 pub(crate) mod admission;
 mod body_crc;
 pub(crate) mod bypass;
+mod cache;
+mod cache_policy;
 mod committer;
 pub(crate) mod downgrade_guard;
 pub(crate) mod format;
 mod fragments;
 mod linger;
 pub(crate) mod reference;
+pub(crate) mod reread_cache;
 pub(crate) mod ring;
-mod trickle;
 mod unsynced;
 mod window;
 
@@ -50,14 +52,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use reactor::resource::FairQueue;
 use reactor::sync::Notify;
-use reactor::{BufferPool, Commit, Instant, PoolBuffer, SyncMethod};
+use reactor::{Commit, Instant, PoolBuffer, SyncMethod};
 
 use crate::commit_rate::CommitRate;
 use crate::error::StorageError;
-use crate::limits::{
-    BLOCK, COMMIT_BUFFER_BYTES, COMMIT_BUFFERS_EXTRA_BYTES, COMMIT_BUFFERS_READY, RING_RESERVE_DIVISOR,
-    SECTOR,
-};
+use crate::limits::{BLOCK, RING_RESERVE_DIVISOR, SECTOR};
 use crate::log_state::LogCell;
 use crate::log_state::copies::CopyTracker;
 use crate::log_state::notifier::Notifier;
@@ -67,12 +66,12 @@ use crate::types::{Lsn, Offset};
 use admission::WaitReason;
 use body_crc::BodyCrc;
 use bypass::Bypass;
+use cache::Cache;
 use format::{ENTRY_BYTES, Entry, EntryKind, HEADER_BYTES};
 use fragments::LargeAppends;
 pub(crate) use fragments::{BatchToStage, CommitTarget};
 use linger::Linger;
 use ring::{Ring, RingFile};
-use trickle::TrickleDetector;
 use unsynced::OpenBatches;
 use window::CommitWindow;
 
@@ -99,6 +98,7 @@ pub(crate) struct CommitLimits {
     pub(crate) file_bytes_max: u64,
     pub(crate) dirty_bytes: u64,
     pub(crate) tail_bytes: u64,
+    pub(crate) cache_bytes: u64,
     pub(crate) commit_bytes_max: usize,
     /// The maximum number of commits in flight.
     pub(crate) in_flight_max: usize,
@@ -197,7 +197,6 @@ struct State {
     in_flight: VecDeque<InFlight>,
     in_flight_bytes: usize,
     window: CommitWindow,
-    trickle: TrickleDetector,
     /// The weight of the open commit: light if any of its appends is light.
     weight: Weight,
     /// The sequence of the open commit.
@@ -227,7 +226,7 @@ struct Inner {
     incarnation: u64,
     limits: CommitLimits,
     rate: CommitRate,
-    pool: Rc<BufferPool>,
+    cache: Cache,
     bypass: Bypass,
     /// Data that logs copied out of evicted commit buffers.
     copies: CopyTracker,
@@ -310,7 +309,6 @@ impl CommitLog {
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
             window: CommitWindow::new(reactor::now()),
-            trickle: TrickleDetector::new(reactor::now()),
             weight: Weight::Heavy,
             next_sequence: initial.durable + 1,
             durable: initial.durable,
@@ -328,14 +326,13 @@ impl CommitLog {
             large: LargeAppends::default(),
             stats: CommitStats::default(),
         };
-        let pooled_bytes = limits.tail_bytes + limits.dirty_bytes + COMMIT_BUFFERS_EXTRA_BYTES;
         let inner = Rc::new(Inner {
             state: RefCell::new(state),
             ring_id: initial.ring_id,
             incarnation: initial.incarnation,
             limits,
             rate: initial.rate,
-            pool: BufferPool::new(COMMIT_BUFFER_BYTES, pooled_bytes, COMMIT_BUFFERS_READY),
+            cache: Cache::new(&limits),
             copies: CopyTracker::default(),
             bypass: Bypass::default(),
             dirty: Cell::new(0),
@@ -571,16 +568,6 @@ impl CommitLog {
     /// Returns the bytes of records in memory: retained commit buffers plus copies from evicted ones.
     pub(crate) fn retained_bytes(&self) -> usize {
         self.inner.state.borrow().retained_bytes + self.inner.copies.bytes() as usize
-    }
-
-    /// Returns whether the shard has had enough traffic to justify buffer pools, which stay resident.
-    pub(crate) fn has_seen_load(&self) -> bool {
-        self.inner.state.borrow().trickle.has_seen_load()
-    }
-
-    /// Returns whether a checkpoint should free the memory that a [`trickle`] to `dirty_logs` has accumulated.
-    pub(crate) fn should_checkpoint_trickle(&self, dirty_logs: usize) -> bool {
-        self.inner.state.borrow().trickle.should_checkpoint(dirty_logs)
     }
 
     /// Sets whether appends are rejected for lack of disk space. Appends waiting for admission see the change

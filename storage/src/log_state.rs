@@ -4,6 +4,7 @@
 //!
 //! The [crate documentation](crate#terms) defines staged, flushed, synced, finalized and the other terms.
 
+pub(crate) mod batch_range;
 pub(crate) mod cleaner_state;
 pub(crate) mod copies;
 pub(crate) mod flagged;

@@ -432,7 +432,7 @@ async fn write_blocks(
             Some(length) => read_block_prefix(file, path, from, length).await?,
             None => Bytes::new(),
         };
-        let buffer = if inner.commit.has_seen_load() {
+        let buffer = if inner.commit.is_loaded() {
             reactor::fixed_buffer().await
         } else {
             reactor::FixedBuffer::plain((to - from).next_multiple_of(BLOCK) as usize)

@@ -82,6 +82,8 @@ pub const FRAME_BUFFER_BYTES: usize = 1 << 20;
 pub const FRAME_BUFFERS_BYTES_MAX: u64 = 10 << 20;
 /// The number of free frame buffers that a shard keeps ready once it receives more than a trickle.
 pub const FRAME_BUFFERS_READY: usize = 2;
+/// How long the pooled frame buffers stay resident after their last use.
+pub const FRAME_BUFFERS_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The minimum bytes that a frame without records must deliver per [`FRAME_STALL_TIMEOUT`] while others wait.
 pub const FRAME_CHUNK_BYTES: usize = 64 << 10;
 /// The bytes of a frame that are received at a time, and charged at a time when memory is plentiful.

@@ -136,6 +136,20 @@ impl Chunk {
         self.region.chunk_bytes
     }
 
+    /// Returns the chunk's region, and its place in it.
+    pub(crate) fn location(&self) -> (&Arc<Region>, Range<u32>) {
+        (&self.region, self.index..self.index + 1)
+    }
+
+    /// Returns the chunk's pages to the kernel. The region must not be registered with `io_uring`.
+    pub(crate) fn release_pages(&mut self) {
+        // SAFETY: `sysconf` only returns a value.
+        if self.capacity().is_multiple_of(unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize) {
+            // SAFETY: The range consists of whole pages that only this chunk owns. They read as zeros afterwards.
+            unsafe { libc::madvise(self.as_ptr().cast(), self.capacity(), libc::MADV_DONTNEED) };
+        }
+    }
+
     pub(crate) fn bytes(&self) -> &[u8] {
         // SAFETY: The range is within the zero-initialized mapping, and this chunk is its only owner.
         unsafe { std::slice::from_raw_parts(self.as_ptr(), self.capacity()) }

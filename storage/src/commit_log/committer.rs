@@ -14,10 +14,10 @@ use reactor::{Instant, PoolBuffer};
 use super::body_crc::BodyCrc;
 use super::format::{CommitHeader, ENTRY_BYTES, Entry, HEADER_BYTES};
 use super::unsynced::OpenBatches;
-use super::{CommitLimits, InFlight, Inner, RetainedCommit, SealedCommit, State};
+use super::{InFlight, Inner, RetainedCommit, SealedCommit, State};
 use crate::limits::{
-    BLOCK, BODY_CRC_SAMPLE_INTERVAL, CHECKPOINT_THRESHOLD_DIVISOR, COMMIT_BUFFER_BYTES, COMMIT_BYTES_MAX,
-    COMMIT_COPY_BYTES_MAX, COMMIT_EAGER_BYTES, EVICT_BYTES_PER_STEP, EVICT_LOGS_PER_STEP, TAIL_BYTES_MIN,
+    BLOCK, BODY_CRC_SAMPLE_INTERVAL, CHECKPOINT_THRESHOLD_DIVISOR, COMMIT_BYTES_MAX, COMMIT_COPY_BYTES_MAX,
+    COMMIT_EAGER_BYTES,
 };
 use crate::log_state::tail::Chunk;
 use crate::types::Weight;
@@ -37,8 +37,7 @@ impl Inner {
         }
         if state.buffer.is_empty() {
             if padded(HEADER_BYTES + length(HEADER_BYTES)) > state.buffer.capacity() {
-                let pooled =
-                    if state.trickle.has_seen_load() { self.pool.take(COMMIT_BUFFER_BYTES) } else { None };
+                let pooled = self.cache.take_commit_buffer();
                 state.buffer = pooled.unwrap_or_else(|| PoolBuffer::plain(COMMIT_BYTES_MAX));
             }
             state.buffer.extend_to(HEADER_BYTES);
@@ -215,8 +214,7 @@ impl Inner {
         let bytes = sealed.cached_bytes;
         state.retained_bytes += bytes;
         state.retained_chunks += chunks;
-        let retained_bytes = state.retained_bytes as u64;
-        state.trickle.record_commit(bytes as u64, retained_bytes, now);
+        self.cache.policy.borrow_mut().record_commit(bytes as u64, now);
         state.retained.push_back(RetainedCommit { sequence: sealed.sequence, bytes, chunks, cells });
         while state.waiters.front().is_some_and(|(sequence, _)| *sequence <= sealed.sequence) {
             if let Some((_, notify)) = state.waiters.pop_front() {
@@ -229,42 +227,6 @@ impl Inner {
         if needs_checkpoint || self.dirty.get() > self.limits.dirty_bytes / 2 {
             self.pressure.notify_one();
         }
-    }
-
-    /// Performs one step of evicting the oldest commit buffers, until buffers and copies together fit in the
-    /// tail cache plus the dirty budget. Returns whether more remain to be evicted.
-    pub(super) fn evict(&self) -> bool {
-        let state = &mut *self.state.borrow_mut();
-        let (mut remaining, mut copied) = (EVICT_LOGS_PER_STEP, 0);
-        while self.is_over_budget(state) {
-            let Some(oldest) = state.retained.front_mut() else { return false };
-            state.evicted_sequence = oldest.sequence;
-            while let Some(cell) = oldest.cells.pop() {
-                copied += cell.release(oldest.sequence, &self.copies);
-                remaining -= 1;
-                if remaining == 0 || copied >= EVICT_BYTES_PER_STEP {
-                    return true;
-                }
-            }
-            state.retained_bytes -= oldest.bytes;
-            state.retained_chunks -= oldest.chunks;
-            state.retained.pop_front();
-        }
-        false
-    }
-
-    /// Returns whether a buffer should be evicted. Eviction copies unsynced data, so buffers that hold only
-    /// such data are kept, unless the traffic is only a trickle.
-    fn is_over_budget(&self, state: &State) -> bool {
-        let CommitLimits { tail_bytes, dirty_bytes, .. } = self.limits;
-        let bytes = state.retained_bytes as u64;
-        if state.trickle.should_evict(bytes) {
-            return true;
-        }
-        // Chunk metadata matters for small batches. It counts twice because vectors grow by doubling.
-        let chunks = (state.retained_chunks * 2 * size_of::<Chunk>()) as u64;
-        let floor = tail_bytes.min(TAIL_BYTES_MIN).max(self.dirty.get() + self.unsynced.get());
-        bytes > floor && bytes + chunks + self.copies.bytes() > tail_bytes + dirty_bytes
     }
 
     pub(super) fn poison(&self, cause: &str) {

@@ -71,6 +71,8 @@ impl Chunk {
 #[derive(Debug, Default)]
 pub(crate) struct Tail {
     chunks: VecDeque<Chunk>,
+    /// The end of the cached chunks that were carried forward, and the sequence of the commit that now holds them.
+    carried: Option<Box<(LogPosition, u64)>>,
 }
 
 impl Tail {
@@ -116,9 +118,25 @@ impl Tail {
     pub(crate) fn oldest_sequence_from(&self, at: LogPosition) -> Option<u64> {
         let (first, raw) = (self.index_of(at), self.raw_count());
         let raws = self.chunks.range(first.min(raw)..raw);
-        // After the raw chunks, sequences are ascending.
-        let next = self.chunks.get(first.max(raw));
-        raws.chain(next).map(|chunk| chunk.sequence).min()
+        // After the raw chunks, sequences ascend among the carried chunks and among the rest.
+        let next = first.max(raw);
+        let after_carried = self.carried.as_ref().map(|carried| self.index_of(carried.0).max(next));
+        let others = after_carried.into_iter().chain([next]).filter_map(|index| self.chunks.get(index));
+        raws.chain(others).map(|chunk| self.durable_sequence(chunk)).min()
+    }
+
+    /// Returns the sequence of the commit from which recovery would restore the unsynced bytes of `chunk`.
+    pub(crate) fn durable_sequence(&self, chunk: &Chunk) -> u64 {
+        match self.carried.as_deref() {
+            Some(&(end, sequence)) if chunk.end_position() <= end => chunk.sequence.max(sequence),
+            _ => chunk.sequence,
+        }
+    }
+
+    /// Records that the unsynced bytes before `end`, which is the end of a chunk, were carried forward in the commit
+    /// `sequence`. Unlike [`Self::replace_with_carried`], this keeps all chunks available to readers.
+    pub(crate) fn mark_carried(&mut self, end: LogPosition, sequence: u64) {
+        self.carried = Some(Box::new((end, sequence)));
     }
 
     /// Returns the number of raw chunks, which are all at the front.
@@ -195,14 +213,6 @@ impl Tail {
         self.chunks.extend(rest);
     }
 
-    /// Drops all synced chunks.
-    pub(crate) fn drop_synced(&mut self, synced_end: LogPosition) {
-        while self.chunks.front().is_some_and(|chunk| chunk.end_position() <= synced_end) {
-            self.chunks.pop_front();
-        }
-        self.shrink();
-    }
-
     /// Drops the chunks of all segments below `segment`.
     pub(crate) fn drop_below(&mut self, segment: SegmentId) {
         while self.chunks.front().is_some_and(|chunk| chunk.at.segment < segment) {
@@ -235,7 +245,7 @@ impl Tail {
     }
 
     pub(crate) fn clear(&mut self) {
-        self.chunks = VecDeque::new();
+        *self = Self::default();
     }
 
     pub(crate) fn chunk_count(&self) -> usize {
@@ -245,7 +255,7 @@ impl Tail {
     /// Frees unused capacity once there is much of it.
     pub(crate) fn shrink(&mut self) {
         if self.chunks.is_empty() {
-            self.chunks = VecDeque::new();
+            self.clear();
         } else if self.chunks.len() < self.chunks.capacity() / 4 {
             self.chunks.shrink_to_fit();
         }
@@ -327,8 +337,22 @@ mod tests {
             "the next chunk is in an older commit than the carried block"
         );
         assert_eq!(tail.oldest_sequence_from(at(300)), Some(4));
-        tail.drop_synced(at(300));
+        tail.drop_evicted(0, at(300));
         assert_eq!(ranges(&tail), [(300, 400)]);
+    }
+
+    #[test]
+    fn chunks_marked_as_carried_stay_readable_and_need_only_the_new_commit() {
+        let mut tail = tail(4);
+        tail.mark_carried(at(300), 7);
+        assert_eq!((tail.find_batch(Offset(0)), tail.oldest_sequence_from(at(150))), (Some(0), Some(4)));
+        tail.truncate(at(300));
+        assert_eq!(tail.oldest_sequence_from(at(150)), Some(7));
+        for sequence in 1..=3 {
+            tail.release(sequence, at(150), &CopyTracker::default());
+        }
+        assert_eq!(ranges(&tail), [(150, 200), (200, 300)]);
+        assert_eq!([150, 300].map(|from| tail.oldest_sequence_from(at(from))), [Some(7), None]);
     }
 
     #[test]

@@ -2,8 +2,8 @@
 //!
 //! A checkpoint reclaims the older half of the full ring files. The data in them is written back, except that
 //! a partial block is *carried forward* once: it is restaged as a new commit log entry. If it would be
-//! carried again with nothing added, the partition is idle, and the block is instead written with padding and
-//! dropped from memory. The cost of carrying is therefore proportional to the number of active partitions,
+//! carried again with nothing added, the partition is idle, and the block is instead written with padding.
+//! The cost of carrying is therefore proportional to the number of active partitions,
 //! not to the total.
 
 use std::cell::{Cell, RefCell};
@@ -23,7 +23,7 @@ use crate::limits::{
     BLOCK, COMMIT_BYTES_MAX, IDLE_LOG_WRITES_MAX, LARGE_LOG_DIVISOR, LOGS_PER_ROUND, LOGS_PER_STEP,
     RECARRY_DIVISOR, WRITEBACK_TARGET_DIVISOR,
 };
-use crate::log_state::tail::Chunk;
+use crate::log_state::tail::{Chunk, Edges, LogPosition};
 use crate::log_state::{Health, LogCell, LogCore};
 use crate::shard_state::StoreInner;
 use crate::types::{LeaderEpoch, Offset, Position};
@@ -46,7 +46,7 @@ pub(crate) async fn drain_log(
         DrainStep::Done => {}
         DrainStep::WriteIdle => {
             write_back(inner, cell, WritebackExtent::Everything, SyncPolicy::Immediate).await?;
-            drop_synced(cell);
+            drop_evicted(inner, cell);
         }
         DrainStep::WriteAgain => {
             write_back(inner, cell, goal.extent(), SyncPolicy::Immediate).await?;
@@ -88,7 +88,7 @@ pub(crate) async fn drain_with_shared_sync(
     result = result.and(written);
     for cell in idle {
         yield_budget.step().await;
-        drop_synced(&cell);
+        drop_evicted(inner, &cell);
     }
     let (unfinished, written) = write_all(inner, unfinished, goal.extent()).await;
     for cell in unfinished {
@@ -363,13 +363,6 @@ fn carry_or_write(
     }
 }
 
-/// Drops an idle log's synced data from memory.
-fn drop_synced(cell: &LogCell) {
-    let mut core = cell.core.borrow_mut();
-    let synced_end = core.unsynced_from();
-    core.tail.drop_synced(synced_end);
-}
-
 /// Limits how one checkpoint handles the partial blocks of idle logs.
 ///
 /// When very many logs go idle together, writing each block to its own file and directory would take so long
@@ -436,8 +429,14 @@ fn carry(inner: &Rc<StoreInner>, cell: &Rc<LogCell>, reclaim_to: u64) -> CarryOu
     let flushed = core.segment(from.segment).map_or(0, |segment| core.flushed_bytes(segment));
     // Sequences are not ascending, because a carried block is newer than the chunks after it.
     let is_flushed = |chunk: &&Chunk| chunk.at.segment == from.segment && chunk.end() <= flushed;
-    let old = core.tail.iter_from(first).take_while(is_flushed).filter(|chunk| chunk.sequence <= reclaim_to);
-    let Some(end) = old.last().map(Chunk::end) else { return CarryOutcome::Done };
+    let old = core
+        .tail
+        .iter_from(first)
+        .take_while(is_flushed)
+        .filter(|chunk| core.tail.durable_sequence(chunk) <= reclaim_to);
+    let Some(last) = old.last() else { return CarryOutcome::Done };
+    let (end, is_cached) =
+        (last.end(), last.edges != Edges::Raw && last.sequence > inner.commit.evicted_sequence());
     if end - from.position >= BLOCK {
         return CarryOutcome::TooLarge;
     }
@@ -460,6 +459,11 @@ fn carry(inner: &Rc<StoreInner>, cell: &Rc<LogCell>, reclaim_to: u64) -> CarryOu
     drop(core);
     let sequence = inner.commit.stage_internal(cell, &entry, &bytes);
     inner.counters.carried_blocks.add(1);
-    cell.core.borrow_mut().tail.replace_with_carried(from, end, bytes, sequence);
+    let tail = &mut cell.core.borrow_mut().tail;
+    if is_cached {
+        tail.mark_carried(LogPosition { position: end, ..from }, sequence);
+    } else {
+        tail.replace_with_carried(from, end, bytes, sequence);
+    }
     CarryOutcome::Done
 }

@@ -321,7 +321,7 @@ pub(super) const FAMILIES: &[Family] = &[
             section: Section::Traffic,
             name: "corelane_fetch_reads_total",
             help: "fetch reads by `source`: `memory` (the tail cache) or `file`",
-            alert_hint: "the proportion of `file` grows: consumers are falling behind, or `tail.bytes` is too low",
+            alert_hint: "the proportion of `file` grows: consumers are falling behind, or `cache.bytes` is too low",
         },
         read: Reader::Integer(|scrape| {
             by_source(scrape, |counters| [counters.reads_memory, counters.reads_file])

@@ -65,6 +65,7 @@ use tracing::{error, info, warn};
 use super::error::StartError;
 use super::{async_marker, disk_watchdog, layout, observe, producer_expiry, replicas};
 use crate::limits;
+use crate::machine::host_memory;
 
 /// Everything that a shard needs to start.
 pub(super) struct ShardSetup {
@@ -259,15 +260,24 @@ async fn open_store(setup: &ShardSetup) -> Result<(Store, RecoveryReport), Start
         reactor::use_disk_threads(disk.index as usize);
     }
     if disk.failure().is_none() {
+        let shards = setup.image.shards().max(1);
         let options = StoreOptions {
             commit_activity: Arc::clone(&disk.commit_activity),
             claims: Arc::clone(&disk.claims),
-            memory_logs_bytes: setup.config.memory_topics_bytes() / u64::from(setup.image.shards().max(1)),
+            memory_logs_bytes: setup.config.memory_topics_bytes() / u64::from(shards),
+            cache_bytes: setup.config.cache_bytes() / u64::from(shards),
             dir_listing: Some(setup.dir_listing.clone()),
             ..layout::store_options(&setup.config, &disk.path, setup.index)
         };
         match disk_watchdog::unless_hung(&setup.config, disk, Store::open(options, &catalog)).await {
-            Ok(opened) => return Ok(opened),
+            Ok((store, report)) => {
+                if let Some(memory_bytes) = setup.config.server.memory_bytes {
+                    store.limit_cache_by(move || {
+                        Some(host_memory::spare_bytes(memory_bytes)? / i64::from(shards))
+                    });
+                }
+                return Ok((store, report));
+            }
             Err(error) => disk.fail_at_startup(error)?,
         }
     }

@@ -27,6 +27,7 @@ pub async fn run(context: Rc<Context>, idle_max: Duration) {
             }
         };
         context.connections.close_idle(idle_max, on_closed).await;
+        shard.release_idle_frame_buffers().await;
         trim_memory(&context).await;
     }
 }
