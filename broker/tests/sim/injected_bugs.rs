@@ -121,6 +121,15 @@ fn detects_injected_cluster_bugs() {
     assert_detected(CLUSTER_BUGS, replicated::run);
 }
 
+/// The model checker and the scripted cases detect the other bugs of early acknowledgements.
+#[test]
+fn detects_injected_async_bugs() {
+    assert_detected(
+        [InjectedBug::RestartedReplicaTrusted, InjectedBug::AckBeforeSync],
+        replicated::async_topics::run,
+    );
+}
+
 #[test]
 fn detects_injected_queue_bugs() {
     for (scenario, bugs) in replicated::queues::scenarios::SCENARIOS {

@@ -37,6 +37,8 @@ const QUEUE_SEEDS: [u64; 2] = [1, 4];
 const HIDDEN_RECORD_SEEDS: [u64; 2] = [1, 2];
 /// Seeds of the AMQP workload, for one node and for three.
 const AMQP_SEEDS: [u64; 2] = [1, 2];
+/// Seeds of the workload for asynchronous topics, for one node and for three.
+const ASYNC_SEEDS: [u64; 2] = [1, 2];
 /// Seeds of the MQTT workload, for one node and for three.
 const MQTT_SEEDS: [u64; 2] = [1, 2];
 
@@ -66,6 +68,13 @@ fn hidden_record_seeds_pass() {
 fn amqp_seeds_pass() {
     for seed in AMQP_SEEDS {
         replicated::amqp::run(seed, None);
+    }
+}
+
+#[test]
+fn async_seeds_pass() {
+    for seed in ASYNC_SEEDS {
+        replicated::async_topics::run(seed, None);
     }
 }
 

@@ -1,9 +1,10 @@
 //! A model of one partition on three or four nodes, with zombie leaders, crashes, lost disks, disks that
 //! are restored from a snapshot, ISR changes and [timed elections](timed).
 //!
-//! The controller's state is global, as the quorum guarantees. Followers sync immediately, and their reports
-//! arrive immediately.
+//! The controller's state is global, as the quorum guarantees. Followers sync immediately, except with
+//! [early acknowledgements](early_acks), and their reports arrive immediately.
 
+mod early_acks;
 mod timed;
 
 use broker_consensus::isr::divergence::{Divergence, EpochHistory, find_divergence};
@@ -15,6 +16,7 @@ use reactor::injected_bugs::InjectedBug;
 use storage::types::{LeaderEpoch, LogId, Offset};
 
 use super::model_checker::{Model, Transitions, assert_safe, assert_violated};
+use early_acks::EarlyAcks;
 use timed::Wait;
 
 /// A requirement of the replication rules that storage or the controller violates.
@@ -32,6 +34,7 @@ enum Fault {
     WaitNeverEnds,
     TimedElectionUnmarked,
     LossJudgedByMarker,
+    ReportsBeforeSync,
 }
 
 /// The remaining budget of events, and the model's options.
@@ -50,6 +53,8 @@ struct Bounds {
     separate_sync: bool,
     /// Whether applying an epoch bump and reporting are separate steps, rather than one atomic election.
     stepwise_election: bool,
+    /// Whether the partition has `durability=async`.
+    acks_early: bool,
     wait: Wait,
     fault: Option<Fault>,
 }
@@ -64,6 +69,7 @@ const SMALL: Bounds = Bounds {
     min_isr: 1,
     separate_sync: false,
     stepwise_election: false,
+    acks_early: false,
     wait: Wait::Unlimited,
     fault: None,
 };
@@ -80,8 +86,8 @@ struct Replica {
     fence: LeaderEpoch,
     tracker: Option<IsrTracker>,
     session: Option<(LeaderEpoch, SendCursor)>,
-    /// With an unlimited wait, only a restored replica is unconfirmed. Other restarts would merely rule out
-    /// some elections.
+    /// With an unlimited wait and no early acknowledgements, only a restored replica is unconfirmed. Other
+    /// restarts would merely rule out some elections.
     is_confirmed: bool,
 }
 
@@ -124,9 +130,12 @@ impl Replica {
     }
 
     /// Fences all epochs before `epoch`, which the replica has just learned of.
-    fn fence_before(&mut self, epoch: LeaderEpoch) {
+    fn fence_before(&mut self, epoch: LeaderEpoch, bounds: Bounds) {
         if epoch > self.fence {
-            (self.fence, self.tracker, self.session, self.synced) = (epoch, None, None, self.records.len());
+            (self.fence, self.tracker, self.session) = (epoch, None, None);
+            if !bounds.acks_early {
+                self.synced = self.records.len();
+            }
         }
     }
 
@@ -157,6 +166,7 @@ struct Partition {
     unproven_epoch: LeaderEpoch,
     /// The records that were acknowledged before that epoch, one bit for each value.
     at_risk: u8,
+    early: EarlyAcks,
     /// The index of a replica, and the state in which it would restart from its snapshot.
     snapshot: Option<(usize, Replica)>,
     bounds: Bounds,
@@ -200,6 +210,7 @@ impl Partition {
             committed: Vec::new(),
             unproven_epoch: LeaderEpoch::NONE,
             at_risk: 0,
+            early: EarlyAcks::default(),
             snapshot: None,
             bounds,
         };
@@ -238,8 +249,12 @@ impl Partition {
             for (other, replica) in self.replicas.iter().enumerate() {
                 if other == index || replica.session.is_some_and(|(epoch, _)| epoch == leader.epoch()) {
                     leader.record_durable(replica.id, replica.on_disk());
+                    if self.bounds.acks_early {
+                        leader.record_received(replica.id, replica.end());
+                    }
                 }
             }
+            self.early.record_acks(&leader, &self.replicas[index].records)?;
             let count = leader.high_watermark().map_or(0, |below| below.0 as usize);
             let mut values: Vec<u8> =
                 self.replicas[index].records[..count].iter().map(|(_, value)| *value).collect();
@@ -261,7 +276,7 @@ impl Partition {
     fn lead(&mut self, index: usize) {
         let replica = &mut self.replicas[index];
         replica.begin_epoch(self.epoch);
-        replica.marker_epoch = self.epoch;
+        (replica.marker_epoch, replica.synced) = (self.epoch, replica.records.len());
         replica.is_confirmed = true;
         replica.tracker = Some(IsrTracker::new(
             replica.id,
@@ -279,10 +294,15 @@ impl Partition {
     }
 
     fn report(&mut self, index: usize, is_candidate: bool) {
-        let replica = &self.replicas[index];
+        let syncs = self.bounds.acks_early && !self.has_fault(Fault::ReportsBeforeSync);
+        let replica = &mut self.replicas[index];
+        if syncs && is_candidate {
+            replica.synced = replica.records.len();
+        }
+        let end = if is_candidate { replica.on_disk().end } else { replica.end() };
         let report = ElectionReport {
             image_version: replica.fence.0 as u64,
-            durable: replica.on_disk(),
+            durable: DurableState { end, ..replica.on_disk() },
             start: Offset::ZERO,
             is_confirmed: replica.is_confirmed,
             is_candidate,
@@ -297,7 +317,11 @@ impl Partition {
             self.put_at_risk(committed);
         }
         (self.election, self.elected) = (None, Some((log, false)));
-        let Some(replica) = self.replicas.iter().find(|replica| replica.id == log) else { return Ok(()) };
+        let Some(index) = self.replicas.iter().position(|replica| replica.id == log) else { return Ok(()) };
+        if self.bounds.acks_early {
+            self.check_early_acks(index, is_timed)?;
+        }
+        let replica = &self.replicas[index];
         let values: Vec<u8> = replica.records[..replica.synced].iter().map(|(_, value)| *value).collect();
         if values.starts_with(&self.committed) {
             Ok(())
@@ -320,7 +344,7 @@ impl Partition {
     /// Has the leader open a session with a follower, or send it the next item.
     fn replicate(&mut self, from: &Replica, leader: &IsrTracker, to: usize) -> CheckResult {
         let (epoch, fault, follower) = (leader.epoch(), self.bounds.fault, &mut self.replicas[to]);
-        follower.fence_before(epoch);
+        follower.fence_before(epoch, self.bounds);
         if let Some((_, mut cursor)) = follower.session.filter(|(session_epoch, _)| *session_epoch == epoch) {
             match cursor.pending(leader.epoch_start(), from.end()) {
                 Some(SendItem::EpochMarker) => {
@@ -328,13 +352,14 @@ impl Partition {
                         follower.begin_epoch(epoch);
                     }
                     follower.marker_epoch = follower.marker_epoch.max(epoch);
+                    follower.synced = follower.records.len();
                     cursor.sent(&SendItem::EpochMarker);
                 }
                 Some(SendItem::Records(offsets)) => {
                     let record = from.records[offsets.start.0 as usize];
                     follower.begin_epoch(record.0);
                     follower.records.push(record);
-                    follower.synced += 1;
+                    follower.synced += usize::from(!self.bounds.acks_early);
                     cursor.sent(&SendItem::Records(offsets.start..follower.end()));
                 }
                 None => {}
@@ -419,6 +444,9 @@ impl Partition {
 
     fn crash(&mut self, index: usize) {
         self.bounds.crashes -= 1;
+        if self.bounds.acks_early {
+            self.drop_unsynced(index);
+        }
         let keeps_leading = self.has_fault(Fault::KeepsLeadingAfterRestart)
             && self.elected == Some((self.replicas[index].id, true));
         let forgets = self.has_fault(Fault::ForgetsEpochBump);
@@ -465,12 +493,17 @@ impl Partition {
         self.snapshot = Some((index, copy));
     }
 
-    /// Restarts a replica from its snapshot. Its node registers first, which gives it the current metadata,
-    /// ends its leadership and invalidates its report.
     fn restore_snapshot(&mut self) {
         let (index, copy) = self.snapshot.take().unwrap();
-        self.elected.take_if(|(log, _)| *log == copy.id);
-        self.replicas[index] = Replica { fence: self.epoch, ..copy };
+        self.replicas[index] = copy;
+        self.register_restart(index);
+    }
+
+    /// Registers a restarted node, which gives it the current metadata, ends its leadership and invalidates its
+    /// report.
+    fn register_restart(&mut self, index: usize) {
+        self.elected.take_if(|(log, _)| *log == self.replicas[index].id);
+        self.replicas[index].fence = self.epoch;
         if self.election.is_some() && !self.has_fault(Fault::KeepsReportAfterRestart) {
             self.election = Some(self.new_election());
         }
@@ -498,7 +531,7 @@ impl Partition {
             let mut bumped = self.clone();
             bumped.bump_epoch();
             for index in (0..count).filter(|index| reporters >> index & 1 == 1) {
-                bumped.replicas[index].fence_before(bumped.epoch);
+                bumped.replicas[index].fence_before(bumped.epoch, self.bounds);
                 bumped.report(index, stopping != Some(index));
             }
             for won @ ElectionResult { log, .. } in bumped.winners() {
@@ -538,7 +571,7 @@ impl Model for Partition {
             }
             if self.bounds.stepwise_election && replica.fence < self.epoch {
                 self.push_infallible_step(Step::LearnEpochBump(index), &mut out, |next| {
-                    next.replicas[index].fence_before(self.epoch);
+                    next.replicas[index].fence_before(self.epoch, self.bounds);
                 });
             }
             if self.election.is_some() {

@@ -1,6 +1,7 @@
 //! Scripted regression cases that random runs do not reach, each with three nodes, one partition and one
 //! client.
 
+mod async_durability;
 mod faulty_leader;
 mod healthy_leader;
 mod links;

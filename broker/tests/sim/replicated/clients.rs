@@ -2,6 +2,7 @@
 //! does not respond.
 
 pub(super) mod copiers;
+mod early_acks;
 mod table;
 
 use std::cell::{Cell, RefCell};
@@ -31,7 +32,7 @@ use wire::kafka::record_batch::Batches;
 use wire::kafka::{ErrorCode, Request, Str};
 
 use super::inspect;
-use super::ledger::{Ledger, Stamp};
+use super::ledger::{Ack, Ledger, Stamp};
 use crate::client::Client;
 use crate::workload::consumer::concat_records;
 use crate::workload::{is_retriable, pause};
@@ -120,15 +121,9 @@ pub(super) async fn run(shared: Shared) {
     clients.push(Box::pin(RoutingClient::new(&shared, 0, "beginners").run_new_producers()));
     clients.push(Box::pin(table::write(shared.clone())));
     clients.push(Box::pin(table::elect_uncleanly(shared.clone())));
-    for partition in 0..count {
-        let client = |name: &str| RoutingClient::new(&shared, partition, name);
-        for (writer, kind) in
-            (3 * partition as u32..).zip([WriterKind::Exact, WriterKind::Plain, WriterKind::Once])
-        {
-            clients.push(Box::pin(client(&format!("{kind:?}")).produce(writer, kind)));
-        }
-        clients.push(Box::pin(client("consumer").consume()));
-        clients.push(Box::pin(client("bounds").watch_bounds()));
+    clients.extend((0..count).flat_map(|partition| of_partition(&shared, partition)));
+    if shared.ledger.borrow().is_async {
+        clients.push(Box::pin(super::operator::switch_to_async(shared.clone())));
     }
     shared.ledger.borrow_mut().is_created = true;
     shared.ledger.borrow_mut().clients = 1;
@@ -138,11 +133,34 @@ pub(super) async fn run(shared: Shared) {
     join_all(copiers).await;
 }
 
-/// Reads and verifies every partition.
+/// Returns the producers and consumers of one partition of the main topic.
+pub(super) fn of_partition(shared: &Shared, partition: i32) -> Vec<LocalBoxFuture<'static, ()>> {
+    let client = |name: &str| RoutingClient::new(shared, partition, name);
+    let mut clients: Vec<LocalBoxFuture<'static, ()>> = Vec::new();
+    for (writer, kind) in
+        (3 * partition as u32..).zip([WriterKind::Exact, WriterKind::Plain, WriterKind::Once])
+    {
+        clients.push(Box::pin(client(&format!("{kind:?}")).produce(writer, kind)));
+    }
+    clients.push(Box::pin(client("consumer").consume()));
+    clients.push(Box::pin(client("bounds").watch_bounds()));
+    clients
+        .extend(shared.ledger.borrow().is_async.then(|| early_acks::pipelining_producer(shared, partition)));
+    clients
+}
+
+/// Reads and verifies the main topic and the table.
 pub(super) async fn read_all(shared: Shared) {
+    read_partitions(&shared).await;
+    table::verify(&shared).await;
+    shared.ledger.borrow_mut().clients = 0;
+}
+
+/// Reads and verifies every partition of the main topic.
+pub(super) async fn read_partitions(shared: &Shared) {
     let count = shared.ledger.borrow().partitions.len() as i32;
     for partition in 0..count {
-        let mut reader = RoutingClient::new(&shared, partition, "reader");
+        let mut reader = RoutingClient::new(shared, partition, "reader");
         let (mut start, end) = loop {
             if let (Some(start), Some(end)) =
                 (reader.list_offset(EARLIEST).await, reader.list_offset(LATEST).await)
@@ -158,6 +176,7 @@ pub(super) async fn read_all(shared: Shared) {
             }
             read.extend(records);
         }
+        reader.settle_early_acks(&read);
         let mut ledger = shared.ledger.borrow_mut();
         if ledger.has_retention {
             ledger.partitions[partition as usize].requested_start = end;
@@ -166,8 +185,6 @@ pub(super) async fn read_all(shared: Shared) {
             ledger.partitions[partition as usize].check_contents(&ledger.idempotent_writers, start, &read);
         ledger.record_verdict(partition, verdict);
     }
-    table::verify(&shared).await;
-    shared.ledger.borrow_mut().clients = 0;
 }
 
 /// Returns a record's value, which is its stamp repeated. Most values are short, and a few are larger than
@@ -202,6 +219,17 @@ pub(super) fn commit_request(offset: i64) -> OffsetCommitRequest {
 pub(super) fn offset_fetch_request() -> OffsetFetchRequest {
     let topics = Some(vec![OffsetFetchRequestTopic { name: TOPIC.into(), partition_indexes: vec![0] }]);
     OffsetFetchRequest { group_id: GROUP.into(), topics, ..Default::default() }
+}
+
+fn is_retriable_in_cluster(code: i16) -> bool {
+    let retriable = [
+        ErrorCode::NotEnoughReplicas,
+        ErrorCode::NotEnoughReplicasAfterAppend,
+        ErrorCode::FencedLeaderEpoch,
+        ErrorCode::UnknownLeaderEpoch,
+        ErrorCode::OffsetNotAvailable,
+    ];
+    is_retriable(code) || retriable.iter().any(|known| known.code() == code)
 }
 
 impl RoutingClient {
@@ -285,16 +313,9 @@ impl RoutingClient {
     ) -> Option<R::Response> {
         let (mut client, epoch) = self.route.take()?;
         let response = reactor::timeout(REQUEST_TIMEOUT, client.call(version, request)).await.ok()?.ok()?;
-        let retriable = [
-            ErrorCode::NotEnoughReplicas,
-            ErrorCode::NotEnoughReplicasAfterAppend,
-            ErrorCode::FencedLeaderEpoch,
-            ErrorCode::UnknownLeaderEpoch,
-            ErrorCode::OffsetNotAvailable,
-        ];
         match code(&response) {
             0 => self.route = Some((client, epoch)),
-            code if is_retriable(code) || retriable.iter().any(|known| known.code() == code) => {
+            code if is_retriable_in_cluster(code) => {
                 self.idle_connection = Some(client);
                 return None;
             }
@@ -348,17 +369,7 @@ impl RoutingClient {
     async fn run_new_producers(mut self) {
         // These IDs satisfy `writes_once`, so replicas are allowed to lose their producer state.
         for writer in (1_001..).step_by(3).take(NEW_PRODUCERS_MAX) {
-            let batches = [0, 1].map(|number| {
-                let producer = Producer { id: i64::from(writer), epoch: 0, base_sequence: number as i32 };
-                let (mut batch, value) =
-                    (BatchBuilder::new(Codec::None).producer(producer), value((writer, number)));
-                batch.push(&NewRecord {
-                    timestamp: reactor::wall_clock_ms(),
-                    value: Some(&value),
-                    ..NewRecord::default()
-                });
-                produce_request(TOPIC, self.partition, batch, -1)
-            });
+            let batches = [0, 1].map(|number| self.batch_of_one((writer, number)));
             let mut bases = [self.send(&batches[0]).await, self.send(&batches[1]).await];
             while let Some(missing) = bases.iter().position(Option::is_none) {
                 bases[missing] = self.send(&batches[missing]).await;
@@ -372,8 +383,15 @@ impl RoutingClient {
     }
 
     fn record_ack(&self, base: i64, (writer, first): Stamp, count: u32) {
-        self.record_committed((base..).zip((first..first + count).map(|number| (writer, number))));
-        self.record_bounds(0, base + i64::from(count));
+        let records = (base..).zip((first..first + count).map(|number| (writer, number)));
+        if self.shared.ledger.borrow().is_async {
+            let epoch = inspect::epoch(self.partition);
+            let acks = records.map(|(offset, stamp)| Ack { offset, stamp, epoch });
+            self.shared.ledger.borrow_mut().partitions[self.partition as usize].early_acks.extend(acks);
+        } else {
+            self.record_committed(records);
+            self.record_bounds(0, base + i64::from(count));
+        }
         self.count("acknowledged", count as usize);
     }
 
@@ -474,6 +492,7 @@ impl RoutingClient {
         let current_leader_epoch = self.route().await?;
         let (start, end) =
             self.shared.ledger.borrow().partitions[self.partition as usize].min_bounds(current_leader_epoch);
+        let early_acks = self.shared.ledger.borrow().partitions[self.partition as usize].early_acks.len();
         let partitions = vec![ListOffsetsPartition {
             partition_index: self.partition,
             current_leader_epoch,
@@ -489,6 +508,9 @@ impl RoutingClient {
             self.call(7, &request, |response| response.topics[0].partitions[0].error_code).await?.topics[0]
                 .partitions[0]
                 .offset;
+        if timestamp == LATEST {
+            self.check_acks_visible(early_acks, current_leader_epoch, found);
+        }
         let min_expected = if timestamp == EARLIEST { start } else { end };
         if found < min_expected {
             self.fail(format!(

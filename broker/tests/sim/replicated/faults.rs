@@ -21,6 +21,7 @@ use reactor::sim::{Fault, FaultOp, Link, MachineId, Options, Random, Simulation}
 use wire::kafka::unregister_broker::{REMOVE, REPLACE_AND_LOSE};
 
 use super::clients::{self, Shared};
+use super::crashes::{self, Tail};
 use super::inspect::{self, Inspector};
 use super::ledger::{Ledger, PartitionLedger};
 use super::operator;
@@ -61,6 +62,8 @@ struct Node {
     needs_restart: bool,
     is_paused: bool,
     membership: Membership,
+    /// The tails of its asynchronous replicas at the last check.
+    tails: Vec<Tail>,
 }
 
 /// A machine's membership in the cluster.
@@ -199,6 +202,7 @@ impl World {
                 needs_restart: false,
                 is_paused: false,
                 membership,
+                tails: Vec::new(),
             }
         };
         let nodes: Vec<Node> = (0..=count).map(node).collect();
@@ -209,6 +213,7 @@ impl World {
             partitions,
             has_retention: random.one_in(4),
             table_allows_unclean: random.one_in(3),
+            is_async: super::is_async(seed),
             ..Ledger::default()
         }));
         let shared = Shared {
@@ -299,6 +304,7 @@ impl World {
 
     fn terminate(&mut self, index: usize, how: fn(&Simulation, MachineId)) {
         self.check();
+        self.ledger.borrow().crashes.borrow_mut().record(std::mem::take(&mut self.nodes[index].tails));
         self.inspector.retain_final_state(address(index));
         self.sim.resume(self.nodes[index].machine);
         how(&self.sim, self.nodes[index].machine);
@@ -488,6 +494,10 @@ impl World {
             self.fail_syncs((index + 1) % self.initial_nodes, "/ring-", 0);
             self.run_for(Duration::from_millis(100));
         }
+        for mut tail in crashes::tails(index) {
+            tail.unsynced.start = tail.high_watermark;
+            self.ledger.borrow().crashes.borrow_mut().record([tail]);
+        }
         self.terminate(index, Simulation::power_cut);
         drop(self.sim.take_disk(self.nodes[index].machine));
         // The cluster version may be raised while this node has no disk.
@@ -579,7 +589,23 @@ impl World {
         self.check();
     }
 
+    /// Samples the unsynced records, and records the crashes that [`Self::terminate`] would see too late.
+    fn sample_tails(&mut self) {
+        let ledger = self.ledger.borrow();
+        for (index, node) in self.nodes.iter_mut().enumerate().filter(|_| ledger.is_async) {
+            let mut recorded = ledger.crashes.borrow_mut();
+            if self.sim.has_self_terminated(node.machine) {
+                // The process may have staged more since the last check.
+                node.tails.iter_mut().for_each(|tail| tail.unsynced.end += STEPS_PER_CHECK as i64);
+                recorded.record(node.tails.drain(..));
+            }
+            node.tails = crashes::tails(index);
+            recorded.record(node.tails.iter().filter(|tail| tail.is_poisoned).cloned());
+        }
+    }
+
     fn check(&mut self) {
+        self.sample_tails();
         let verdict = self.inspector.check(&mut self.ledger.borrow_mut().counts);
         let (image, known) = (inspect::newest_image(), self.ledger.borrow().version);
         self.ledger.borrow_mut().version = image.as_ref().map_or(0, |image| image.version()).max(known);

@@ -1,4 +1,4 @@
-//! The scaffolding that the workloads for queues, hidden records, AMQP and MQTT share.
+//! The scaffolding that the workloads for queues, hidden records, AMQP, MQTT and asynchronous topics share.
 //!
 //! Each of them runs its clients on one node or on three, while a script injects faults. It then heals the faults,
 //! waits until the clients have finished, and verifies their history.
@@ -81,6 +81,7 @@ pub(super) fn run<P: RunPlan>(
         tracing::info!(?plan, "starting");
         let addresses = (0..nodes).map(address).collect();
         let shared = Shared { seed, addresses, data_nodes: nodes, ledger: Rc::default() };
+        shared.ledger.borrow_mut().crashes = Rc::clone(&cluster.crashes);
         let workload = Rc::new(Workload { history: RefCell::new(plan.new_history()), plan, shared });
         let mut faults = Faults::new(cluster, &workload.shared, workload.plan.fault_profile());
         body(&workload, &mut faults).await;

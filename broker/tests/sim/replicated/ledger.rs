@@ -1,13 +1,24 @@
 //! Records what the cluster's clients have observed, and checks it for consistency.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use super::clients::Table;
+use super::crashes::Crashes;
 use crate::checkers::Verdict;
 use crate::history::Counts;
 
 /// Identifies a record as `(writer, sequence)`. Sequences start at 0 for each writer.
 pub(super) type Stamp = (u32, u32);
+
+/// An acknowledgement for `acks=all`, and the newest leader epoch when it arrived.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Ack {
+    pub(super) offset: i64,
+    pub(super) stamp: Stamp,
+    pub(super) epoch: i32,
+}
 
 #[derive(Default)]
 #[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
@@ -18,6 +29,9 @@ pub(super) struct Ledger {
     /// The additional topics, and whether each must exist.
     pub(super) topics: BTreeMap<String, bool>,
     pub(super) is_created: bool,
+    /// Whether the main topic has or will get `durability=async`.
+    pub(super) is_async: bool,
+    pub(super) crashes: Rc<RefCell<Crashes>>,
     /// Whether size-based retention is enabled, in which case a partition may start at any offset.
     pub(super) has_retention: bool,
     /// The expected contents of the compacted table.
@@ -42,6 +56,10 @@ pub(super) struct Ledger {
 pub(super) struct PartitionLedger {
     /// Records that were acknowledged with `acks=all` or returned to a consumer, by offset.
     pub(super) committed: BTreeMap<i64, Stamp>,
+    /// The acknowledgements of an asynchronous topic. The final read moves each to `committed` or `lost`.
+    pub(super) early_acks: Vec<Ack>,
+    /// Acknowledged records whose loss crashes explain.
+    pub(super) lost: BTreeSet<Stamp>,
     /// Lower bounds on the log start and end offsets, keyed by the newest leader epoch at the time they were
     /// observed. A leader of an older epoch need not reflect them.
     bounds_by_epoch: BTreeMap<i32, (i64, i64)>,
@@ -105,7 +123,11 @@ impl PartitionLedger {
         for (offset, (writer, number)) in
             read.iter().filter(|(_, (writer, _))| idempotent_writers.contains(writer))
         {
-            if let Some(before) = last.insert(writer, number).filter(|before| **before + 1 != *number) {
+            let follows = |before: u32| {
+                before < *number
+                    && (before + 1..*number).all(|skipped| self.lost.contains(&(*writer, skipped)))
+            };
+            if let Some(before) = last.insert(writer, *number).filter(|before| !follows(*before)) {
                 return Err(format!(
                     "record {number} of writer {writer} at {offset} follows its record {before}"
                 ));

@@ -3,7 +3,7 @@
 //! Any broker may be killed, partitioned, paused or stopped, or may lose power. Meanwhile, clients follow the
 //! leaders and produce, consume, delete records, maintain a compacted table, commit offsets, create topics
 //! and, for even seeds, run transactions. Partitions are reassigned, and nodes join, leave, lose their disks
-//! and are upgraded. At the end all faults are healed.
+//! and are upgraded. In some runs the main topic has `durability=async`. At the end all faults are healed.
 //!
 //! * `CLUSTER_SEEDS=500 cargo test -p broker --test sim clusters_of_many` runs that many seeds, starting at
 //!   `SIM_FROM` or at a seed derived from the clock.
@@ -11,10 +11,12 @@
 //!   brokers' logs.
 
 pub(crate) mod amqp;
+pub(crate) mod async_topics;
 mod cases;
 mod clients;
 mod committed;
 pub(crate) mod corruption;
+mod crashes;
 mod fault_injector;
 mod faults;
 mod harness;
@@ -32,6 +34,7 @@ pub(crate) mod transactions;
 use std::time::Duration;
 
 use reactor::injected_bugs::InjectedBug;
+use reactor::sim::Random;
 
 use crate::history::Counts;
 use crate::{env_number, init_logging, seed_range};
@@ -55,6 +58,11 @@ const REQUIRED_EVENTS: [&str; 9] = [
     "records deleted",
     "topics created",
 ];
+
+/// Returns whether a run of the cluster or AMQP workload uses `durability=async`. `ASYNC=1` selects all seeds.
+fn is_async(seed: u64) -> bool {
+    env_number("ASYNC").map_or_else(|| Random::new(seed, "durability").one_in(4), |value| value > 0)
+}
 
 /// Runs one seed. Returns its trace hash and event counters.
 pub(crate) fn run(seed: u64, injected: Option<InjectedBug>) -> (u64, Counts) {

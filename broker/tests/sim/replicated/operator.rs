@@ -123,6 +123,25 @@ pub(super) async fn alter_settings(shared: Shared) {
     }
 }
 
+/// Sets `durability=async` on the main topic under load, as soon as the cluster version allows it.
+pub(super) async fn switch_to_async(shared: Shared) {
+    let client = RoutingClient::new(&shared, 0, "durability");
+    let config =
+        AlterableConfig { name: "durability".into(), value: Some("async".into()), ..Default::default() };
+    let resource = AlterConfigsResource {
+        resource_type: TOPIC_RESOURCE,
+        resource_name: TOPIC.into(),
+        configs: vec![config],
+    };
+    let request = IncrementalAlterConfigsRequest { resources: vec![resource], ..Default::default() };
+    while !shared.ledger.borrow().is_draining {
+        pause(&client.random, 500_000).await;
+        if client.call_any(1, &request).await.is_some_and(|response| response.responses[0].error_code == 0) {
+            return shared.ledger.borrow_mut().counts.add("switches to async", 1);
+        }
+    }
+}
+
 /// Adds a random node as a voter, or sometimes removes it if the cluster has more than three nodes.
 async fn change_voters(shared: &Shared, random: &Random, image: &MetadataImage) {
     let Some(node) = image.nodes().nth(random.below(image.nodes().len() as u64) as usize) else { return };

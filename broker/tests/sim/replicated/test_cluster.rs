@@ -16,6 +16,7 @@ use reactor::injected_bugs::InjectedBug;
 use reactor::sim::{DetachedDisk, MachineId, Options, Simulation};
 use reactor::{OpenOptions, Priority, blocking, sleep};
 
+use super::crashes::{self, Crashes};
 use super::faults::{DISK_BYTES, NodeOptions, address, config};
 use super::inspect;
 
@@ -33,6 +34,7 @@ pub(super) struct TestCluster {
     pub(super) options: NodeOptions,
     /// The shard count of nodes that are started from now on.
     pub(super) shards: u32,
+    pub(super) crashes: Rc<RefCell<Crashes>>,
     pending_action: Rc<RefCell<Option<Action>>>,
     processes: Rc<RefCell<Vec<Option<Process>>>>,
 }
@@ -72,7 +74,15 @@ impl TestCluster {
         simulated::reset_votes();
         let processes = Rc::new(RefCell::new((0..nodes).map(|_| None).collect()));
         let (cluster, outcome) = (
-            TestCluster { seed, nodes, options, shards: 2, pending_action: Rc::default(), processes },
+            TestCluster {
+                seed,
+                nodes,
+                options,
+                shards: 2,
+                crashes: Rc::default(),
+                pending_action: Rc::default(),
+                processes,
+            },
             Rc::new(RefCell::new(None)),
         );
         let start = |node| {
@@ -178,20 +188,36 @@ impl TestCluster {
     }
 
     pub(super) async fn kill(&self, node: usize) {
-        self.apply(move |sim, machines| sim.kill(machines[node])).await;
-        self.processes.borrow_mut()[node] = None;
+        self.terminate(node, Simulation::kill).await;
     }
 
     pub(super) async fn power_cut(&self, node: usize) {
-        self.apply(move |sim, machines| sim.power_cut(machines[node])).await;
+        self.terminate(node, Simulation::power_cut).await;
+    }
+
+    async fn terminate(&self, node: usize, how: fn(&Simulation, MachineId)) {
+        let recorded = Rc::clone(&self.crashes);
+        self.apply(move |sim, machines| {
+            recorded.borrow_mut().record(crashes::tails(node));
+            how(sim, machines[node]);
+        })
+        .await;
         self.processes.borrow_mut()[node] = None;
     }
 
     /// Stops a node gracefully, and kills it if it has not exited after 30 seconds.
     pub(super) async fn stop(&self, node: usize) {
-        let process = self.processes.borrow_mut()[node].take();
-        if let Some(Process { stop, ended }) = process {
+        self.stop_together(&[node]).await;
+    }
+
+    /// Like [`Self::stop`], for several nodes at the same moment.
+    pub(super) async fn stop_together(&self, nodes: &[usize]) {
+        let signal = |node: &usize| {
+            let Process { stop, ended } = self.processes.borrow_mut()[*node].take()?;
             stop.close();
+            Some((*node, ended))
+        };
+        for (node, ended) in nodes.iter().filter_map(signal).collect::<Vec<_>>() {
             let _ = reactor::timeout(30 * SECOND, ended.recv()).await;
             self.kill(node).await;
         }

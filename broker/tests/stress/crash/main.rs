@@ -11,11 +11,13 @@
 //! A fourth test simulates power loss on a real ext4 file system, whose disk keeps flushed writes and a
 //! random subset of the others ([`volatile_disk`]). `POWER_CUTS` sets the number of power failures (default
 //! 3). This test needs root. If it cannot run, it prints a notice, or fails if `REQUIRE_LOOP` is set.
-//! A fifth does the same with a threshold at which its batches bypass the commit log.
+//! A fifth does the same with a threshold at which its batches bypass the commit log, and
+//! [`async_durability`] with acknowledgements that precede the sync.
 #![forbid(unsafe_code)]
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests should panic on unexpected errors")]
 #![allow(unreachable_pub, reason = "these modules are private to one test binary")]
 
+mod async_durability;
 mod committer;
 mod ledger;
 mod volatile_disk;
@@ -46,6 +48,8 @@ const FULL_CHECK_INTERVAL: u64 = 25;
 const TOPIC_LIFETIME_ROUNDS: usize = 4;
 /// Size of the disk in the power loss test.
 const DISK_BYTES: usize = 1 << 30;
+/// The settings with which a broker fits on that disk.
+const DISK_SETTINGS: [&str; 2] = ["commit.log.bytes=16777216", "free.bytes.min=16777216"];
 /// Number of power failures after which the test starts over with a fresh disk.
 const POWER_CUTS_PER_DISK: u64 = 25;
 /// Time allowed for in-flight responses from a paused broker to reach the clients.
@@ -88,15 +92,8 @@ fn run_power_cuts(extra_settings: &[&str]) -> Option<u64> {
     let cuts = env_or("POWER_CUTS", 3_u64);
     println!("reproduce with CRASH_SEED={seed} POWER_CUTS={cuts}");
     for first in (0..cuts).step_by(POWER_CUTS_PER_DISK as usize) {
-        let disk = match VolatileDisk::new(DISK_BYTES) {
-            Ok(disk) => disk,
-            Err(reason) => {
-                assert!(std::env::var_os("REQUIRE_LOOP").is_none(), "power cuts cannot be tested: {reason}");
-                eprintln!("\nNOT TESTED: power cuts, which need root, FUSE and loop devices: {reason}\n");
-                return None;
-            }
-        };
-        let settings = [&["commit.log.bytes=16777216", "free.bytes.min=16777216"], extra_settings].concat();
+        let disk = new_disk()?;
+        let settings = [&DISK_SETTINGS, extra_settings].concat();
         let cores =
             if (first / POWER_CUTS_PER_DISK).is_multiple_of(2) { Cores::Fixed } else { Cores::Varying };
         let mut test = CrashTest::new(seed ^ first, &settings, cores, Some(disk));
@@ -105,6 +102,15 @@ fn run_power_cuts(extra_settings: &[&str]) -> Option<u64> {
     }
     println!("{bypassed_bytes} bytes bypassed the commit log");
     Some(bypassed_bytes)
+}
+
+/// Returns an empty disk, or `None` if power cuts cannot be tested.
+fn new_disk() -> Option<VolatileDisk> {
+    let report = |reason: &String| {
+        assert!(std::env::var_os("REQUIRE_LOOP").is_none(), "power cuts cannot be tested: {reason}");
+        eprintln!("\nNOT TESTED: power cuts, which need root, FUSE and loop devices: {reason}\n");
+    };
+    VolatileDisk::new(DISK_BYTES).inspect_err(report).ok()
 }
 
 /// Whether the core count changes at each restart.

@@ -264,7 +264,13 @@ impl VolatileDisk {
     /// Simulates a power failure now. Processes may keep using the disk until they are killed, but their
     /// later writes are lost.
     pub fn cut_power(&self, random: &mut Rng) {
+        self.cut_power_after(random, || ());
+    }
+
+    /// Like [`Self::cut_power`], but the disk first hangs while `meanwhile` runs.
+    pub fn cut_power_after(&self, random: &mut Rng, meanwhile: impl FnOnce()) {
         let mut images = self.images.lock().unwrap();
+        meanwhile();
         let surviving = images[&self.mounted].after_power_loss(random);
         images.insert(self.mounted + 1, surviving);
     }

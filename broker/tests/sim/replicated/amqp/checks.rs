@@ -74,9 +74,16 @@ pub(super) fn check_repetition(
     Ok(())
 }
 
-/// Checks the history once the queues are empty.
-pub(super) fn check(history: &History) -> Verdict {
-    if let Some(copy) = history.unfinished().next() {
+/// Checks the history once the queues are empty. `losses_max` returns how many published messages the crashes may have
+/// dropped from an asynchronous queue. They excuse no message that was delivered or forwarded.
+pub(super) fn check(history: &History, losses_max: impl Fn(Queue) -> usize) -> Verdict {
+    let is_excused = |copy: &CopyId| {
+        !history.copies.contains_key(copy)
+            && !matches!(history.messages[copy.number].route, Route::Delayed { .. })
+            && history.logs.get(&copy.queue).is_none_or(|numbers| !numbers.contains(&copy.number))
+            && history.unfinished().filter(|lost| lost.queue == copy.queue).count() <= losses_max(copy.queue)
+    };
+    if let Some(copy) = history.unfinished().find(|copy| !is_excused(copy)) {
         let (message, fate) = (&history.messages[copy.number], history.copies.get(&copy));
         return Err(format!("{copy:?} was confirmed, but is lost: {message:?}, {fate:?}"));
     }

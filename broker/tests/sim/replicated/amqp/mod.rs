@@ -33,6 +33,7 @@ use reactor::sleep;
 use super::fault_injector::{FaultProfile, Faults};
 use super::faults::NodeOptions;
 use super::harness::{self, RunPlan, STEP_TIMEOUT};
+use super::inspect::partition_id;
 use super::operator::reassign_partitions;
 use super::test_cluster::{spawn_all, until};
 use crate::checkers::{Verdict, budgets};
@@ -146,7 +147,10 @@ fn run_plan(
         workload.await_drained().await;
         workload.history.borrow_mut().is_finished = true;
         workload.within("the consumers to leave", readers).await;
-        workload.verify(checks::check(&workload.history.borrow()));
+        let losses_max =
+            |queue: Queue| faults.cluster.crashes.borrow().losses_max(partition_id(queue.name(), 0).unwrap());
+        workload.verify(checks::check(&workload.history.borrow(), losses_max));
+        workload.count("early confirms lost", workload.history.borrow().unfinished().count());
         workload.clean_up().await;
     })
 }

@@ -26,6 +26,8 @@ pub(super) struct Plan {
     /// Whether the only faults are stops and crashes that the history records. Consumers on other nodes then keep their
     /// deliveries and their acknowledgements.
     pub(super) keeps_consumers: bool,
+    /// Whether a policy gives all queues `durability=async`.
+    pub(super) is_async: bool,
 }
 
 impl Plan {
@@ -43,6 +45,7 @@ impl Plan {
             has_reassignments: false,
             has_single_active_consumer: false,
             keeps_consumers: false,
+            is_async: false,
         }
     }
 
@@ -60,6 +63,7 @@ impl Plan {
             has_reassignments: nodes > 1 && random.one_in(4),
             has_single_active_consumer: false,
             keeps_consumers: false,
+            is_async: super::super::is_async(seed),
         }
     }
 }

@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
+use broker_node::start::simulated::shards;
 use reactor::injected_bugs::InjectedBug;
-use reactor::sim::Link;
+use reactor::sim::{Fault, FaultOp, Link};
 use reactor::sleep;
 
+use super::super::async_topics::strike_before_sync;
 use super::super::fault_injector::Faults;
 use super::super::harness::{self, Scenario};
-use super::super::inspect::{is_healthy, leader_of, newest_image};
+use super::super::inspect::{is_healthy, leader_of, newest_image, partition_id};
 use super::super::test_cluster::{SECOND, until};
 use super::plan::Plan;
 use super::topology::Queue;
@@ -16,7 +18,7 @@ use super::{NACK_DELAY, Workload, logs, run_plan, single_active};
 use crate::history::Counts;
 
 /// Every scenario, with the injected bugs that it detects.
-pub(crate) const SCENARIOS: [(Scenario, &[InjectedBug]); 10] = [
+pub(crate) const SCENARIOS: [(Scenario, &[InjectedBug]); 13] = [
     (node_loses_power, &[InjectedBug::PublishConfirmedBeforeCommit, InjectedBug::EarlyTimer]),
     (disk_stalls_until_nacks, &[InjectedBug::RetryWithNewSequence]),
     (dead_letters_wait_for_disk_space, &[InjectedBug::DeadLetterFinishedBeforeStored]),
@@ -27,6 +29,9 @@ pub(crate) const SCENARIOS: [(Scenario, &[InjectedBug]); 10] = [
     (hosts_are_moved, &[]),
     (hosts_crash, &[]),
     (active_consumers_are_isolated, &[]),
+    (async_node_loses_power, &[]),
+    (async_hosts_crash_before_their_syncs, &[]),
+    (async_target_of_forwards_fails_to_write, &[InjectedBug::ForwardAckedEarly]),
 ];
 
 /// A standalone node loses power repeatedly while its disk is slow.
@@ -152,6 +157,64 @@ fn active_consumers_are_isolated(seed: u64, injected: Option<InjectedBug>) -> Co
             sleep(2 * SECOND).await;
         }
     })
+}
+
+/// A standalone node loses messages that it has confirmed early, but no delivered ones.
+fn async_node_loses_power(seed: u64, injected: Option<InjectedBug>) -> Counts {
+    let counts = run_plan(Plan { is_async: true, ..Plan::plain(seed, 1) }, injected, async |_, faults| {
+        for _ in 0..12 {
+            sleep(SECOND).await;
+            faults.delay_disk(0, SECOND).await;
+            sleep(SECOND / 2).await;
+            faults.cluster.power_cut(0).await;
+            faults.heal().await;
+        }
+    });
+    assert!(counts.0["early confirms lost"] > 0, "seed {seed}: no message was confirmed before its sync");
+    counts
+}
+
+/// One of the two nodes that hold the latest messages of an asynchronous queue ends.
+fn async_hosts_crash_before_their_syncs(seed: u64, injected: Option<InjectedBug>) -> Counts {
+    run_plan(Plan { is_async: true, ..Plan::plain(seed, 3) }, injected, async |_, faults| {
+        for _ in 0..3 {
+            sleep(4 * SECOND).await;
+            strike_before_sync(faults).await;
+            faults.heal().await;
+        }
+    })
+}
+
+/// The shard of an asynchronous queue cannot write a forwarded message, while the shard of its source keeps working.
+fn async_target_of_forwards_fails_to_write(seed: u64, injected: Option<InjectedBug>) -> Counts {
+    let plan = Plan { is_async: true, ttl_ms: 100, ..Plan::plain(seed, 1) };
+    run_plan(plan, injected, async |_, faults| {
+        for queue in [Queue::Reminders, Queue::DeadLetters].repeat(2) {
+            sleep(2 * SECOND).await;
+            faults.delay_disk(0, Duration::from_millis(5)).await;
+            let path = loop {
+                match shard_with_unsynced_messages(queue) {
+                    Some(directory) => break format!("/{directory}/ring-"),
+                    None => sleep(Duration::from_millis(1)).await,
+                }
+            };
+            let fault = Fault { on: FaultOp::Write, path, errno: 5, after: 0, times: u64::MAX };
+            faults.cluster.apply(|sim, machines| sim.fail(machines[0], fault)).await;
+            sleep(SECOND).await;
+            faults.cluster.power_cut(0).await;
+            faults.cluster.apply(|sim, machines| sim.heal(machines[0])).await;
+            faults.heal().await;
+        }
+    })
+}
+
+/// Returns the directory of the queue's shard, if the queue has unsynced messages.
+fn shard_with_unsynced_messages(queue: Queue) -> Option<String> {
+    let id = partition_id(queue.name(), 0)?;
+    let shard = shards().into_iter().find(|shard| {
+        shard.partitions().iter().any(|it| it.id == id && it.log.flushed_offset() < it.log.end_offset())
+    })?;
+    Some(format!("shard-{}", shard.index))
 }
 
 /// Returns a plan whose consumers must not notice that another node stops.

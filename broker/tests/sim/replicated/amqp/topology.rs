@@ -5,6 +5,7 @@ use wire::amqp::Table;
 use wire::amqp::method::{
     BasicPublish, ExchangeDeclare, ExchangeDelete, Method, QueueBind, QueueDeclare, QueueDelete,
 };
+use wire::kafka::management::ManagementRequest;
 
 use super::super::clients::TOPIC;
 use super::super::operator::{TOPIC_RESOURCE, alter_configs};
@@ -145,6 +146,13 @@ pub(super) async fn declare(workload: &Workload) {
     call_all(workload, "declarations", Queue::ALL.map(queue).into_iter().chain(routing)).await;
     let configs = vec![("segment.ms", "300".to_owned())];
     alter_configs(&workload.client(0, "setup"), TOPIC_RESOURCE, Queue::Pinned.name(), configs).await;
+    if plan.is_async {
+        let body = r#"{"pattern": ".*", "apply-to": "queues", "definition": {"durability": "async"}}"#.into();
+        let request =
+            ManagementRequest { method: "PUT".into(), path: "/api/policies/%2F/async".into(), body };
+        let response = workload.client(0, "policy").call_any(0, &request).await.unwrap();
+        assert_eq!(response.status, 201, "{response:?}");
+    }
 }
 
 /// Deletes everything that has a topic.
