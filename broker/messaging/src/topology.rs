@@ -137,9 +137,13 @@ impl Topology {
         self.image.topic(&name).filter(|topic| topic.id != own)
     }
 
-    /// Returns whether a queue has `durability=async`: by its policy or, with `x-source`, by its topic.
-    pub fn is_async(&self, queue: &QueueDefinition) -> bool {
-        self.async_topic(queue).is_some()
+    /// Returns `fsync`, `async` or `memory`. A stored queue follows its policy or, with `x-source`, its topic.
+    pub fn durability(&self, queue: &QueueDefinition) -> &'static str {
+        match queue.topic().and_then(|id| self.image.topic_by_id(&id)) {
+            _ if self.async_topic(queue).is_some() => "async",
+            Some(topic) if !topic.config.is_in_memory() => "fsync",
+            _ => "memory",
+        }
     }
 
     /// Returns whether a queue may confirm messages before they are synced. Length limits, a time to live of 0, delays

@@ -6,7 +6,7 @@ import { FILTER_FIELD, POSITION_HINT, command, option, optionPerLine } from "./c
 import { deadLetters } from "./dead-letters.js";
 import { cappedTable, selector } from "./lists.js";
 import { usesAny } from "./menu.js";
-import { PROTOCOL_COLUMN, VHOST_COLUMN, protocolName, queueListRoute, resourceLink } from "./resources.js";
+import { PROTOCOL_COLUMN, VHOST_COLUMN, asyncNote, protocolName, queueListRoute, resourceLink } from "./resources.js";
 import { settingsPanel } from "./settings.js";
 import { count, duration, h, link, optionalColumn, patch, route, statusLabel, sum, table, tiles } from "./view.js";
 
@@ -18,9 +18,10 @@ const isMeasured = (value) => value != null;
 
 export const queues = (group, ...rest) => (group ? queue(group, ...rest) : queueList(...rest));
 
-function queueName({ group, queue: name, vhost, type, state }) {
+function queueName({ group, queue: name, vhost, type, state, durability }) {
   const label = state === "down" ? statusLabel(false, "down") : type === "stream" && type;
-  return [resourceLink({ kind: group ? "share-group" : "queue", vhost, name }), label && h("small", { class: "name" }, label)];
+  const target = resourceLink({ kind: group ? "share-group" : "queue", vhost, name });
+  return [target, asyncNote({ durability }), label && h("small", { class: "name" }, label)];
 }
 
 export function queueList(protocol = "", vhost = "") {

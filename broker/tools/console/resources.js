@@ -4,6 +4,8 @@ import { h, optionalColumn, route } from "./view.js";
 
 export const RECORD_ID = /.-\d+-\d+$/;
 export const DEFAULT_EXCHANGE = "amq.default";
+export const ASYNC_HINT = "Records are acknowledged before they are synced to disk, so a crash can lose the latest ones.";
+export const asyncNote = ({ durability }) => (durability === "async" ? h("small", { title: ASYNC_HINT }, " async") : "");
 
 /** The label of each kind of resource, and the route of its page. */
 const KINDS = {

@@ -4,7 +4,7 @@ import { action } from "./action.js";
 import { POSITION_HINT, command, option, optionPerLine } from "./call.js";
 import { query } from "./query.js";
 import { records } from "./records.js";
-import { flowButton } from "./resources.js";
+import { ASYNC_HINT, asyncNote, flowButton } from "./resources.js";
 import { quantityField, quantityValue, settingsPanel } from "./settings.js";
 import { halfMessages, timers } from "./timers.js";
 import { deleteTopic, usage } from "./topic-usage.js";
@@ -33,8 +33,6 @@ function replication({ leaderless, under_replicated }) {
 /** Marks a view with its source. The filter is in the tooltip. */
 const viewNote = ({ view_of, filter }) => (view_of ? h("small", { title: filter }, ` view of ${view_of}`) : "");
 
-const ASYNC_HINT = "Records are acknowledged before they are synced to disk, so a crash can lose the latest ones.";
-const asyncNote = ({ durability }) => (durability === "async" ? h("small", { title: ASYNC_HINT }, " async") : "");
 
 /** Links to the AMQP queue that stores its messages in a topic. */
 const queueLink = ({ amqp_queue, amqp_vhost }, text) =>

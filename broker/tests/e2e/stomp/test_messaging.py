@@ -158,6 +158,19 @@ class Acknowledgements(StompTest):
         self.assertEqual(client.expect("RECEIPT").headers["receipt-id"], "held")
 
     @corelane_only
+    def test_transaction_waits_for_the_sync_of_an_asynchronous_queue(self):
+        def early_batches():
+            return sum(node.metric("corelane_async_batches_total") for node in self.broker.nodes)
+
+        self.api("PUT", f"policies/%2F/{self.name}", {"pattern": self.name, "definition": {"durability": "async"}})
+        client, before = self.client(), early_batches()
+        self.eventually(lambda: client.send(self.queue, "plain") and early_batches() > before)
+        before = early_batches()
+        client.call("BEGIN", transaction="t").write("SEND", destination=self.queue, transaction="t")
+        client.call("COMMIT", transaction="t")
+        self.assertEqual(early_batches(), before)
+
+    @corelane_only
     def test_receipts_keep_their_order_and_stop_at_a_rejected_message(self):
         arguments = {"x-max-length": 2, "x-overflow": "reject-publish"}
         self.channel().queue_declare(self.name, durable=True, arguments=arguments)

@@ -218,15 +218,13 @@ fn describe(
         "exclusive": matches!(queue.storage, QueueStorage::Temporary { owner: Some(_), .. }),
         "state": if is_running { "running" } else { "down" },
         "policy": queue.settings.policy.as_deref(),
+        "durability": topology.durability(queue),
         "operator_policy": null,
         "internal": false,
         "effective_policy_definition": policy.map_or(json!({}), |policy| tables::to_json(&policy.definition)),
     });
     extend(&mut item, more);
     extend(&mut item, placement(call, queue));
-    if topology.is_async(queue) {
-        item["durability"] = "async".into();
-    }
     if queue.kind == QueueType::Quorum {
         item["delivery_limit"] = queue.settings.delivery_limit.map_or(json!("unlimited"), Value::from);
     }

@@ -76,6 +76,7 @@ fn names(graph: &Graph<'_>, queue: &Arc<QueueDefinition>) -> Value {
 fn row(graph: &Graph<'_>, queue: &Arc<QueueDefinition>, report: Option<&QueueReport>) -> Value {
     let mut row = names(graph, queue);
     row["state"] = if report.is_some() { "running" } else { "down" }.into();
+    row["durability"] = graph.topology.durability(queue).into();
     row["consumers"] = report.map(|it| it.consumers.len()).into();
     row["lag"] = report.map(|it| it.ready.total + it.unacknowledged.total).into();
     row["ready"] = report.map(|it| it.ready.total).into();
