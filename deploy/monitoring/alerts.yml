@@ -146,6 +146,14 @@ groups:
           summary: '{{ $labels.job }} has {{ $value }} loss reports'
           description: 'Replicas have truncated records that may have been acknowledged. List them with `corelane cluster losses`, recover them, and run `corelane cluster clear-losses`. See docs/operations/disaster-recovery.md.'
 
+      - alert: CorelaneAsyncUncleanStop
+        expr: corelane_async_unclean_stop > 0 and on (job, instance) time() - process_start_time_seconds < 3600
+        for: 0s
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $labels.instance }} crashed after it had acknowledged records with durability=async'
+          description: 'Its newest records may be lost if they had one replica or acks=1, or if a second node crashed too. See docs/guides/async-durability.md.'
+
       - alert: CorelaneNodeFenced
         expr: max by (job) (corelane_nodes_fenced) > 0
         for: 5m

@@ -122,10 +122,11 @@ export function overview() {
     });
     const internal =
       status.internal_partitions > 0 && h("small", {}, ` + ${count(status.internal_partitions)} internal`);
+    const asyncTopics = status.async_topics > 0 && h("small", {}, ` (${count(status.async_topics)} async)`);
     summary.show({
       Health: healthLabel(status.health),
       "Brokers running": `${status.brokers.filter((row) => row.state !== "down").length} of ${status.brokers.length}`,
-      Topics: [count(status.topics), status.async_topics > 0 && h("small", {}, ` (${count(status.async_topics)} async)`)],
+      Topics: [count(status.topics), asyncTopics],
       Partitions: [count(status.partitions), internal],
       Groups: count(status.groups),
       ...forwardTiles(status.forwards),

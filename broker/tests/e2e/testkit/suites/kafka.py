@@ -175,9 +175,10 @@ def transactions(*arguments):
     run("python3", "exactly_once.py", *arguments)
 
 
-@suite("kafka/memory-topics")
-def memory_topics(*arguments):
-    """Memory topics with the Java client, librdkafka and pika while nodes are killed."""
+@suite("kafka/durability")
+def durability(*arguments):
+    """Memory topics and asynchronous topics with real clients, while nodes are killed."""
+    run("go", "build", "-C", "../clients/franz-go", "-buildvcs=false", "-o", WORK / "franz-workload", "./workload")
     use_python(*requirements.CLIENTS)
     export(CLASSPATH=packages.javac(packages.kafka_jars("kafka-clients"), "Workload.java"))
     run_unittest(*arguments)
