@@ -1,5 +1,6 @@
 """Describes the host and reads CPU, memory and disk counters from /proc."""
 
+import contextlib
 import os
 import platform
 import re
@@ -32,6 +33,21 @@ def threads_cpu_seconds(pid, name):
         if head.endswith(f"({name}"):
             ticks += sum(map(int, rest.split()[11:13]))
     return ticks / TICKS_PER_SECOND
+
+
+def wakeups(pid):
+    """Returns how often each live thread of a process has slept and woken up, by thread ID."""
+    counts = {}
+    for thread in os.listdir(f"/proc/{pid}/task"):
+        with contextlib.suppress(OSError):
+            status = read(f"/proc/{pid}/task/{thread}/status")
+            counts[thread] = int(re.search(r"\nvoluntary_ctxt_switches:\s+(\d+)", status)[1])
+    return counts
+
+
+def context_switches():
+    """Returns the context switches of the whole machine, which include kernel workers and threads that have exited."""
+    return int(re.search(r"\nctxt (\d+)", read("/proc/stat"))[1])
 
 
 def memory_mb(pid, field="VmRSS"):

@@ -4,6 +4,7 @@ python3 -m unittest discover -s perf-reports/compare/tests
 """
 
 import json
+import os
 import pathlib
 import socket
 import struct
@@ -16,11 +17,11 @@ import unittest
 HERE = pathlib.Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent))
 
-from comparing.peers import layout, measurement, parse, probes, rounds  # noqa: E402
+from comparing.peers import clients, layout, measurement, parse, probes, rounds  # noqa: E402
 from comparing.peers.peer import Load, Peer, PeerConfig, PeerError, process_tree  # noqa: E402
 from comparing.report import SetupMismatch  # noqa: E402
 
-WORKLOADS = [workload for workload in rounds.WORKLOADS if not workload.kafka_only]
+WORKLOADS = [workload for workload in rounds.WORKLOADS if not workload.variants]
 HOST = {"cores": 2, "cpu": "one", "memory_mb": 1000, "kernel": "6", "filesystem": "ext4", "device": "vda", "java": "17"}
 
 
@@ -88,7 +89,7 @@ class StubPeer(Peer):
         if self.command[0] != "sleep":
             raise OSError("connection refused")
 
-    def warm_ups(self):
+    def warm_ups(self, workloads):
         return []
 
     def produce(self, row, size):
@@ -114,20 +115,16 @@ def alive(stat):
         return False
 
 
-class NoDevice:
-    def counters(self):
-        return None
-
-
 class PeerRuns(unittest.TestCase):
     def setUp(self):
         directory = tempfile.TemporaryDirectory()
         self.addCleanup(directory.cleanup)
         self.directory = pathlib.Path(directory.name)
-        self.peer = StubPeer(PeerConfig(self.directory, 26390))
+        self.peer = StubPeer(PeerConfig(self.directory, 26390, scale=0.01))
+        self.addCleanup(self.peer.wipe)
 
-    def run_peer(self):
-        return rounds.PeerRun(self.peer, NoDevice(), lambda _: None).run(WORKLOADS)
+    def run_peer(self, workloads=WORKLOADS):
+        return rounds.PeerRun(self.peer, lambda _: None).run(workloads)
 
     def test_failed_workloads_do_not_stop_the_others(self):
         run = self.run_peer()
@@ -167,12 +164,45 @@ class PeerRuns(unittest.TestCase):
             time.sleep(0.01)
         self.assertFalse(any(alive(state) for state in states))
 
+    def test_warm_peer_is_suspended_between_runs_until_a_workload_fails(self):
+        self.peer.stays_warm = True
+        rows = {workload.name: [workload] for workload in WORKLOADS}
+        self.run_peer(rows["produce-1k"])
+        (pid,) = self.peer.pids()
+        self.assertTrue(os.WIFSTOPPED(os.waitpid(pid, os.WUNTRACED)[1]))
+        self.assertEqual(len(self.run_peer(rows["produce-1k"]).samples), 1)
+        self.assertEqual(self.peer.pids(), [pid])
+        self.run_peer(rows["end-to-end"])
+        self.assertEqual(self.peer.pids(), [])
+
+    def resident_load(self, script):
+        client = clients.ResidentClient(["sh", "-c", f"while read line; do {script}; done"])
+        self.addCleanup(client.stop)
+        self.peer.start()
+        line = json.dumps({"records": 8, "bytes": 8, "requests": 4, "seconds": 1.0})
+        return Load(["name", line], self.peer.parser(1), 1, client=client)
+
     def test_measurement_starts_after_the_warm_up_of_a_load(self):
-        line = json.dumps({"records": 1, "bytes": 1, "seconds": 1.0})
-        command = ["sh", "-c", f"sleep 1; echo warmed up; sleep 1; echo '{line}'"]
-        started = time.monotonic()
-        metrics = measurement.measure(self.peer, Load(command, self.peer.parser(1), 1, warm_up_records=1), NoDevice())
-        self.assertLess(metrics["wall_s"], time.monotonic() - started - 1)
+        load, started = self.resident_load("sleep 0.5; echo warmed up; echo $line"), time.monotonic()
+        self.assertLess(measurement.measure(self.peer, load)["wall_s"], time.monotonic() - started - 0.5)
+
+    def test_counts_are_differences_per_request(self):
+        totals = iter([100, 120])
+        self.peer.counters = lambda: {"allocations": next(totals)}
+        metrics = measurement.measure(self.peer, self.resident_load("echo warmed up; echo $line"))
+        self.assertEqual((metrics["allocations_per_request"], metrics["records_per_request"]), (5, 2))
+
+    def test_resident_client_reports_its_failure_and_restarts(self):
+        load = self.resident_load("echo broken; exit 1")
+        for _ in range(2):
+            with self.assertRaisesRegex(PeerError, "broken"):
+                measurement.execute(load)
+
+    def test_passes_combine_like_one_long_load(self):
+        passes = [{"MB_s": 300, "cpu_s_per_gb": 1, "read_mb": 7}, {"MB_s": 100, "cpu_s_per_gb": 3, "read_mb": 2}]
+        combined = measurement.combine(passes)
+        names = "MB_s", "cpu_s_per_gb", "read_mb", "pass_2_cpu_s_per_gb"
+        self.assertEqual([round(combined[name]) for name in names], [150, 2, 9, 3])
 
     def test_missing_load_generator_raises_os_error(self):
         with self.assertRaises(OSError):
@@ -224,7 +254,8 @@ class Report(unittest.TestCase):
 
             return rounds.run_rounds(report, rounds.WORKLOADS, peers, 2, run_peer), calls
 
-        everything = [("stub", 1, 6), ("stub-durable", 1, 6), ("stub-durable", 2, 6), ("stub", 2, 6)]
+        startup = [("stub", 1, 2), ("stub", 2, 2)]
+        everything = [*startup, ("stub", 1, 4), ("stub-durable", 1, 4), ("stub-durable", 2, 4), ("stub", 2, 4)]
         self.assertEqual(run(("consume", "stub", 2)), (1, everything))
         self.assertEqual(run(None), (0, [("stub", 2, 1)]))
         self.assertEqual(run(None), (0, []))
@@ -240,7 +271,7 @@ class Report(unittest.TestCase):
         peer = StubPeer(PeerConfig(self.directory, 26390))
         peer.binary = pathlib.Path("/some/bin/stub")
         peer.commands = [["/some/bin/stub", "--data", str(self.directory / "stub-run")]]
-        run = rounds.PeerRun(peer, NoDevice(), lambda _: None)
+        run = rounds.PeerRun(peer, lambda _: None)
         run.samples = [{"row": "start", "command": f"load {self.directory}/x"}]
         run.failures = {"consume": f"no {self.directory}"}
         layout.add_run(self.open_report(), run, "a", "abc")

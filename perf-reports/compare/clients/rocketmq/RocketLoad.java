@@ -4,6 +4,7 @@ import java.util.Arrays;
 import java.util.Collections;
 import java.util.List;
 import java.util.Locale;
+import java.util.Scanner;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.Executors;
@@ -35,12 +36,17 @@ import org.apache.rocketmq.common.message.MessageExt;
  * sends ARGUMENT messages per second, and measures from each intended send time until delivery. All three first warm up
  * this JVM and the broker's with WARM_UP messages, and then print a line that says so. schedule sends messages that are
  * due at random times from TIME to ARGUMENT milliseconds later.
+ *
+ * <p>Without arguments, it runs the arguments on each line of standard input, so that this JVM stays warm.
  */
 public class RocketLoad {
     static final String WARMED_UP = "warmed up";
     static final int SENDERS = 8;
     static final int SEND_ATTEMPTS = 20;
     static final int SENDS_IN_FLIGHT = 256;
+
+    /** Shuts down the clients of the current load. */
+    static final List<Runnable> cleanups = new ArrayList<>();
 
     interface BatchHandler {
         void batch(List<MessageExt> messages);
@@ -62,6 +68,7 @@ public class RocketLoad {
                             return ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
                         });
         consumer.start();
+        cleanups.add(consumer::shutdown);
         return consumer;
     }
 
@@ -70,6 +77,7 @@ public class RocketLoad {
         producer.setNamesrvAddr(arguments[0]);
         producer.setSendMsgTimeout(30_000);
         producer.start();
+        cleanups.add(producer::shutdown);
         return producer;
     }
 
@@ -213,8 +221,8 @@ public class RocketLoad {
             sent += 10;
         }
         sent += flood(producer, arguments[2], Integer.parseInt(arguments[6]), size, 1).length;
-        send(producer, arguments[2], records / 2, size, rate, failed);
-        sent += records / 2;
+        send(producer, arguments[2], records / 8, size, rate, failed);
+        sent += records / 8;
         for (int i = 0; i < 3000 && warmUpReceived.get() + failed.get() < sent; i++) {
             Thread.sleep(10);
         }
@@ -274,12 +282,21 @@ public class RocketLoad {
     }
 
     static void print(int records, long bytes, long nanoseconds, String extraFields) {
-        String template = "{\"records\":%d,\"bytes\":%d,\"seconds\":%.6f%s}%n";
-        System.out.print(String.format(Locale.ROOT, template, records, bytes, nanoseconds / 1e9, extraFields));
-        System.out.flush();
+        String template = "{\"records\":%d,\"bytes\":%d,\"seconds\":%.6f%s}";
+        System.out.println(String.format(Locale.ROOT, template, records, bytes, nanoseconds / 1e9, extraFields));
     }
 
-    public static void main(String[] arguments) throws Exception {
+    public static void main(String[] arguments) {
+        if (arguments.length > 0) {
+            run(arguments);
+        } else {
+            new Scanner(System.in).useDelimiter("\n").forEachRemaining(line -> run(line.split(" ")));
+        }
+        // Exit without waiting for the client threads.
+        System.exit(0);
+    }
+
+    static void run(String[] arguments) {
         if (arguments.length != 7) {
             System.err.println("usage: RocketLoad NAME_SERVER MODE TOPIC RECORDS SIZE ARGUMENT WARM_UP|TIME");
             System.exit(2);
@@ -301,7 +318,7 @@ public class RocketLoad {
             System.err.println(error);
             System.exit(1);
         }
-        // Exit without waiting for the client threads.
-        System.exit(0);
+        cleanups.forEach(Runnable::run);
+        cleanups.clear();
     }
 }

@@ -1,12 +1,80 @@
-"""Builds the load generators of the peers."""
+"""Builds and runs the load generators of the peers."""
 
+import atexit
+import functools
+import pathlib
 import shutil
+import subprocess
+import threading
 
 from testkit.packages import create_once, digest, run
+from testkit.servers import Kafka
 
+from ..rkperf import Rkperf
 from ..script import COMPARE_DIR
+from .peer import LOAD_TIMEOUT_SECONDS, PeerError
 
 CLIENTS_DIR = COMPARE_DIR / "clients"
+
+
+def remove_timer_slack():
+    """Makes sleeps end on time, as loadgen's timers do. Linux otherwise delays them by up to 50 µs."""
+    pathlib.Path("/proc/self/timerslack_ns").write_text("1", encoding="ascii")
+
+
+class ResidentClient:
+    """A JVM that runs one load per line of input, and so is warmed up only once.
+
+    It prints "warmed up" when the measurement begins, and a line of JSON when the load has ended.
+    """
+
+    def __init__(self, command):
+        self.command, self.process = list(map(str, command)), None
+        atexit.register(self.stop)
+
+    def run(self, arguments, on_warmed_up):
+        """Runs a load and returns its line of JSON."""
+        if not self.process:
+            pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+            self.process = subprocess.Popen(self.command, text=True, preexec_fn=remove_timer_slack, **pipes)
+        watchdog, line = threading.Timer(LOAD_TIMEOUT_SECONDS, self.process.kill), "no output"
+        watchdog.start()
+        try:
+            print(*arguments, file=self.process.stdin, flush=True)
+            for line in self.process.stdout:
+                if line.startswith("{"):
+                    return line
+                if line == "warmed up\n":
+                    on_warmed_up()
+        except BrokenPipeError:
+            pass
+        finally:
+            watchdog.cancel()
+        self.stop()
+        raise PeerError(f"the load generator failed or timed out: {line.strip()[:300]}")
+
+    def stop(self):
+        if self.process:
+            self.process.kill()
+            self.process.communicate()
+            self.process = None
+
+
+@functools.cache
+def default_java_clients(work, release):
+    """Returns the JVM that runs clients/DefaultClients.java for all brokers, with the library of a Kafka release."""
+    kafka, source = Kafka(work, 0, release), CLIENTS_DIR / "DefaultClients.java"
+    kafka.set_up()
+    compile_ = ["javac", "-proc:none", "-cp", f"{kafka.jars}/*", source, "-d"]
+    classes = create_once(work / f"java-client-{digest(source)}", lambda directory: run([*compile_, directory]))
+    # Sixteen producers buffer 512 MiB. This collector does no work while the JVM is idle.
+    options = ["-Xms1500m", "-Xmx1500m", "-XX:+UseParallelGC", "-Dorg.slf4j.simpleLogger.defaultLogLevel=error"]
+    return ResidentClient(["java", *options, "-cp", f"{classes}:{kafka.jars}/*", "DefaultClients"])
+
+
+def rkperf(work):
+    directory = work / f"rkperf-{digest(COMPARE_DIR / 'rkperf.c')}"
+    return Rkperf(create_once(directory, lambda staging: Rkperf(staging).build())).binary
 
 
 def go_client(work, name, requires=()):

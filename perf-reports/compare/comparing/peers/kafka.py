@@ -1,28 +1,61 @@
-"""Corelane and Apache Kafka, both driven by loadgen."""
+"""Corelane and Apache Kafka, driven by loadgen, librdkafka and the Java client."""
 
 import time
+import urllib.request
 
 from testkit import servers
-from testkit.protocol import ProtocolError
 
-from . import parse
+from . import clients, parse
 from .peer import END_TO_END_RATE, KIB, PARTITIONS, Load, Peer, PeerError
 
 # Gives a single Kafka node the same durability as Corelane. Kafka's documentation recommends replication instead.
 FSYNC_EVERY_APPEND = {"log.flush.interval.messages": 1}
+# Keeps Kafka from fencing its brokers and electing a controller after it was suspended.
+NO_SESSION_TIMEOUTS = dict.fromkeys(["broker.session.timeout.ms", "controller.quorum.fetch.timeout.ms"], 3_600_000)
+# Shortens the wait for a new group, which is not measured.
+QUICK_GROUPS = {"group.initial.rebalance.delay.ms": 200}
+IDEMPOTENT = ["acks=all", "linger.ms=5", "batch.size=16384", "enable.idempotence=true"]
+WARM_UP_REPEATS_MAX = 6
+ADMIN_PORT_OFFSET = 1
+# Maps Corelane's metrics to the names of counts per request.
+COUNTERS = {
+    "corelane_reactor_allocations_total": "allocations",
+    "corelane_commit_size_bytes_count": "commits",
+    "corelane_reactor_wakes_sent_total": "shard_wakes",
+    "corelane_reactor_polls_total": "polls",
+    "corelane_reactor_receives_total": "receives",
+    "corelane_produce_pipelined_total": "pipelined",
+}
+
+
+def until_steady(load):
+    """Yields `load` until two successive runs take the same time within 5%, at most WARM_UP_REPEATS_MAX times."""
+    previous = 0
+    for _ in range(WARM_UP_REPEATS_MAX):
+        started = time.monotonic()
+        yield load
+        seconds = time.monotonic() - started
+        if abs(seconds - previous) < 0.05 * seconds:
+            return
+        previous = seconds
 
 
 class KafkaProtocolPeer(Peer):
     """Adapts a `servers.KafkaProtocolServer` to the Peer interface."""
 
     loadgen = None
-    speaks_kafka = True
+    # The version of Apache Kafka and of the Java client.
+    release = "4.4.0"
+    node_count = 1
 
     def __init__(self, config, durable=False):
         super().__init__(config, durable)
-        self.broker = self.create_broker()
+        # Each node has three ports.
+        self.nodes = [self.create_node(config.port + 3 * index) for index in range(self.node_count)]
+        self.broker, self.topics = self.nodes[0], set()
+        self.java_address, self.java_settings = self.broker.address, []
 
-    def create_broker(self):
+    def create_node(self, port):
         raise NotImplementedError
 
     def set_up(self):
@@ -33,35 +66,64 @@ class KafkaProtocolPeer(Peer):
         return self.broker.version()
 
     def prepare(self):
-        self.broker.work, self.broker.data = self.directory, self.data
-        self.broker.prepare()
+        self.topics.clear()
+        for node in self.nodes:
+            node.work, node.data = self.directory, self.data / str(node.port)
+            node.wait_for_port()
+            node.prepare()
 
     def spawn(self):
-        self.launch(self.broker.command())
+        for node in self.nodes:
+            self.launch(node.command())
 
     def send_first_message(self):
-        try:
-            with self.broker.client() as client:
-                client.create_topic("first", 1, may_exist=True)
-                client.produce("first", b"first")
-        except ProtocolError as error:
-            raise OSError(str(error)) from error
+        with self.broker.client() as client:
+            client.create_topic("first", 1, may_exist=True)
+            client.produce("first", b"first")
 
-    def prepare_workload(self, workload):
-        if workload.startswith("consume"):
+    def create_topic(self, topic, partitions=PARTITIONS, durability=None):
+        """Creates a topic unless it exists. `durability` overrides Corelane's default, and does not apply to Kafka."""
+        if topic in self.topics:
             return
-        try:
-            with self.broker.client() as client:
-                client.create_topic(workload, PARTITIONS)
-                settings = client.topic_configs(workload)
-        except ProtocolError as error:
-            raise OSError(str(error)) from error
-        if self.name == "corelane" and settings.get("durability") != "fsync":
-            raise PeerError(f"the topic has durability={settings.get('durability')}, expected fsync")
+        is_corelane = isinstance(self, Corelane)
+        overrides = [("durability", durability)] if is_corelane and durability else []
+        with self.broker.client() as client:
+            client.create_topic(topic, partitions, overrides, replicas=self.node_count)
+            actual = client.topic_configs(topic).get("durability")
+        self.topics.add(topic)
+        if is_corelane and actual != (durability or "fsync"):
+            raise PeerError(f"the topic has durability={actual}, expected {durability or 'fsync'}")
         # Kafka creates the partition logs after it has responded to CreateTopics.
-        time.sleep(0.5)
+        self.wait_until_idle()
+
+    def discard_messages(self):
+        with self.broker.client() as client:
+            client.delete_topics(sorted(self.topics))
+        self.topics.clear()
+
+    def warm_ups(self, workloads):
+        yield self.produce("warm-up", KIB)
+        uses_java = any(workload.client == "java" for workload in workloads)
+        if uses_java and not clients.default_java_clients(self.config.work, self.release).process:
+            for count in 1, 16, 1:
+                yield self.java("produce", "warm-up-java", count, 200_000, partitions=16)
+                yield self.java("consume", "warm-up-java", count, 200_000)
+
+    def java(self, mode, topic, count, records, **topic_options):
+        """Returns a load in which `count` Java clients with default settings share `records`."""
+        self.create_topic(topic, **topic_options)
+        command = ["DefaultClients", mode, self.java_address, topic, count, self.scaled(records), *self.java_settings]
+        client = clients.default_java_clients(self.config.work, self.release)
+        return Load(command, lambda text: parse.bundled_client(text, KIB), KIB, client=client)
+
+    def idempotent(self, topic, records, durability=None):
+        """Returns a load from an idempotent librdkafka producer with Java's default batch size."""
+        self.create_topic(topic, durability=durability)
+        arguments = ["produce", self.broker.address, topic, self.scaled(records), KIB, 0, *IDEMPOTENT]
+        return Load([clients.rkperf(self.config.work), *arguments], parse.rkperf, KIB)
 
     def load(self, workload, command, *arguments, size):
+        self.create_topic(workload)
         output = self.directory / f"{workload}.json"
         target = ["--bootstrap", f"127.0.0.1:{self.config.port}", "--topic", workload, "--pid", str(self.pids()[0])]
         command_line = [self.loadgen, command, *target, *arguments, "--json", output]
@@ -88,13 +150,24 @@ class Corelane(KafkaProtocolPeer):
     recommended_settings = "default settings: fsync before each acknowledgement"
     records = {
         "warm-up": (500_000, 0),
+        "produce-burst": (1_000_000, 0),
         "produce-1k": (2_000_000, 0),
-        "produce-100b": (8_000_000, 0),
+        "produce-100b": (6_000_000, 0),
     }
     options = ()
 
-    def create_broker(self):
-        return servers.Corelane(self.config.work, self.config.port, self.binary, self.options)
+    def create_node(self, port):
+        settings = QUICK_GROUPS | {"admin.listener": f"127.0.0.1:{port + ADMIN_PORT_OFFSET}"}
+        return servers.Corelane(self.config.work, port, self.binary, self.options, settings)
+
+    def counters(self):
+        counts, opener = {}, urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        for node in self.nodes:
+            with opener.open(f"http://{node.settings['admin.listener']}/metrics", timeout=30) as page:
+                for line in page.read().decode().splitlines():
+                    if name := COUNTERS.get(line.partition(" ")[0].partition("{")[0]):
+                        counts[name] = counts.get(name, 0) + float(line.split()[-1])
+        return counts
 
 
 class Kafka(KafkaProtocolPeer):
@@ -102,31 +175,44 @@ class Kafka(KafkaProtocolPeer):
     recommended_settings = "default settings, 4 GB heap: acknowledges from the page cache"
     durable_settings = "log.flush.interval.messages=1 (not recommended by Kafka): fsync before each acknowledgement"
     records = {
-        "warm-up": (4_000_000, 2_000_000),
+        "warm-up": (2_000_000, 2_000_000),
+        "produce-burst": (1_000_000, 0),
         "warm-up-100b": (3_000_000, 1_000_000),
         "produce-1k": (2_000_000, 500_000),
-        "produce-100b": (8_000_000, 3_000_000),
+        "produce-100b": (6_000_000, 2_000_000),
     }
-    release = "4.4.0"
+    stays_warm = True
 
-    def create_broker(self):
-        settings = FSYNC_EVERY_APPEND if self.durable else {}
-        return servers.Kafka(self.config.work, self.config.port, self.release, settings)
+    def create_node(self, port):
+        settings = QUICK_GROUPS | NO_SESSION_TIMEOUTS | (FSYNC_EVERY_APPEND if self.durable else {})
+        return servers.Kafka(self.config.work, port, self.release, settings)
 
     def version(self):
         return f"Apache Kafka {self.release}"
 
-    def warm_ups(self):
+    def warm_ups(self, workloads):
         """Runs every kind of load, so that the JVM compiles its code before the measurement."""
-        yield from super().warm_ups()
-        yield self.load("warm-up", "consume", size=KIB)
-        self.prepare_workload("warm-up-100b")
-        yield self.produce("warm-up-100b", 100)
-        self.prepare_workload("warm-up-small")
-        rate = 2 * END_TO_END_RATE if self.durable else 4 * END_TO_END_RATE
-        # The second run recompiles what closing the first one's connections has invalidated.
-        for _ in range(2):
-            yield self.fixed_rate("warm-up-small", rate, self.end_to_end_records(rate))
+        yield from super().warm_ups(workloads)
+        used = {workload.client for workload in workloads}
+        if "loadgen" in used:
+            yield self.load("warm-up", "consume", size=KIB)
+            yield self.produce("warm-up-100b", 100)
+            rate = 3 * END_TO_END_RATE if self.durable else 6 * END_TO_END_RATE
+            # The second run recompiles what closing the first one's connections has invalidated.
+            for _ in range(2):
+                yield self.fixed_rate("warm-up-small", rate, self.end_to_end_records(rate))
+        self.discard_messages()
+        if "java" in used:
+            yield from until_steady(self.java("produce", "warm-up-java", 1, 200_000))
+            yield self.java("consume", "warm-up-java", 6, 400_000)
+        if "librdkafka" in used:
+            yield from until_steady(self.idempotent("warm-up-idempotent", 200_000))
+        self.discard_messages()
+
+    def discard_messages(self):
+        super().discard_messages()
+        # The files are deleted after log.segment.delete.delay.ms.
+        time.sleep(1.5)
 
     def set_up(self):
         super().set_up()

@@ -2,8 +2,9 @@
 
 from ..layout import RESOURCE_NOTE
 from ..report import Report, run_file_name
-from .peer import REPORT_ORDER
-from .rounds import WORKLOADS
+from ..targets import Target, max_cpu, min_throughput
+from .peer import REPORT_ORDER, STANDALONE
+from .workloads import WORKLOADS
 
 # (metric, heading, decimal places)
 COLUMNS = [
@@ -13,10 +14,20 @@ COLUMNS = [
     ("MB_s", "MB/s", 1),
     ("cpu_s_per_gb", "broker CPU s/GB", 2),
     ("cpu_s_per_million", "broker CPU s/million records", 2),
+    *((f"pass_{number}_cpu_s_per_gb", f"group {number}, broker CPU s/GB", 2) for number in (1, 2, 3)),
+    ("host_cpu_s_per_gb", "whole machine, CPU s/GB", 2),
     ("p50_ms", "p50 ms", 2),
     ("p99_ms", "p99 ms", 2),
     ("mean_ms", "mean ms", 2),
     ("records_per_request", "records/request", 0),
+    ("cpu_us_per_request", "broker CPU µs/request", 0),
+    ("flushes_per_request", "device flushes/request", 2),
+    ("wakeups_per_request", "broker wake-ups/request", 2),
+    ("switches_per_request", "whole machine, context switches/request", 2),
+    ("allocations_per_request", "allocations/request", 1),
+    ("read_mb", "MB read from the disk", 0),
+    ("device_sync_ms", "device: sync p50 ms", 2),
+    ("device_mb_s", "device: MB/s", 0),
     ("peak_mb", "peak RSS MB", 0),
     ("write_amplification", "disk bytes/payload byte", 2),
     ("device_flushes", "device flushes", 0),
@@ -35,6 +46,17 @@ CHARTED_BY_DEFAULT = ["rec_s", "cpu_s_per_million"]
 # The metrics to leave out of each table. The throughput of end-to-end is an input, not a result.
 HIDDEN = {"start": [], **dict.fromkeys(LATENCY_ROWS, ["s", "rec_s", "MB_s", "cpu_s_per_gb", "mean_ms"])}
 HIDDEN_BY_DEFAULT = ["s"]
+# Left out where all brokers run, because few of their clients count requests. The run files have them.
+DETAILS = [metric for metric, _, _ in COLUMNS if metric.endswith("_per_request")] + ["host_cpu_s_per_gb"]
+TARGETS = {
+    "end-to-end": [Target("p50 <= 1 x kafka", "p50_ms", at_most=1, to="kafka")],
+    "lagging-groups": [max_cpu(0.8), Target("at most 1 MB read from the disk", "read_mb", at_most=1)],
+    **dict.fromkeys(["java-1", "java-16"], [min_throughput(1.2), max_cpu(0.35)]),
+    "idempotent": [min_throughput(1.1), max_cpu(0.5)],
+    **dict.fromkeys(["idempotent-async", "slow-sync-async"], [min_throughput(1.4)]),
+    "replicated-tls": [max_cpu(0.4)],
+    "memory": [Target("<= 50 MB", "start_mb", at_most=50)],
+}
 # The panels of chart.svg: (workload, metric, title, unit)
 PANELS = [
     ("produce-1k", "MB_s", "Produce throughput, 1 KiB", "MB/s, higher is better"),
@@ -50,12 +72,18 @@ LEGEND = [
 ]
 INTRODUCTION = [
     "Each round runs every broker, and every second round reverses their order. A broker runs alone on the machine "
-    "and starts with an empty data directory. RabbitMQ is compared with corelane-amqp, which has the same client. "
+    "and gets new topics. RabbitMQ is compared with corelane-amqp, which has the same client. "
     "Ratios are Corelane's value divided by the other broker's, so a ratio above 1 favors Corelane for throughput, "
     "and a ratio below 1 favors it for CPU, time and memory.",
     f"{RESOURCE_NOTE} Device flushes are counted by the kernel for the whole disk, and show which brokers fsync "
     "before acknowledging. Dirty pages are flushed before each workload and are not counted.",
-    "Kafka and RocketMQ are warmed up in every round with at least 2 GB, with reads and with single records. The JIT "
+    "Wake-ups are the voluntary context switches of the broker's threads. The figures for the whole machine include "
+    "the client, kernel workers and steal time. Only Corelane counts its allocations.",
+    "The slow-sync rows use ext4 on an emulated device, which keeps its data in memory, delays each flush by 1 ms, and "
+    "shares the cores too. In replicated-tls, three nodes with one shard or a 2 GB heap share the machine, clients and "
+    "replication use TLS, min.insync.replicas is 2, and CPU and memory are sums. Kafka does not fsync in these rows.",
+    "Kafka and RocketMQ are started once and suspended between rounds; the other brokers restart in every round. "
+    "The JVMs are warmed up with 2 GB, counting replicas, and with the kinds of load that are measured. The JIT "
     "column shows how much of their CPU time still went into compilation during the measurement. That time is not "
     "counted in their CPU per GB or per record.",
 ]
@@ -63,6 +91,9 @@ INTRODUCTION = [
 CLIENT_NOTES = {
     "corelane": "Corelane and Kafka: loadgen with one thread, 128 KiB batches, 5 ms linger and 5 requests in flight. "
     "Latency counts from the intended send time at a fixed rate, and from the hand-off to the producer otherwise.",
+    "kafka": "Java rows: clients/DefaultClients.java, in one warmed-up JVM with the library of the Kafka release. It sets "
+    "only addresses, serializers, the group, the start position and TLS. Records have 1 KiB and no key. Topics have six "
+    "partitions unless the title says otherwise. Connecting and joining a group are not timed.",
     "redis-streams": "Redis: redis-benchmark with 10 connections and pipelines of 100 commands, one entry per command, "
     "to six streams. The consume and end-to-end workloads use clients/redis.",
     "nats": "NATS: clients/nats, which uses the official Go library, with 1,000 publishes in flight.",
@@ -90,7 +121,8 @@ def open_report(directory, date, setup, go_version):
     }
     for workload in WORKLOADS:
         name = workload.name
-        report.set_row(name, workload.title, CHARTED.get(name, CHARTED_BY_DEFAULT), HIDDEN.get(name, HIDDEN_BY_DEFAULT))
+        hidden = HIDDEN.get(name, HIDDEN_BY_DEFAULT) + ([] if workload.variants else DETAILS)
+        report.set_row(name, workload.title, CHARTED.get(name, CHARTED_BY_DEFAULT), hidden, TARGETS.get(name, []))
     return report
 
 
@@ -117,7 +149,8 @@ def add_run(report, run, round_id, commit):
         return text
 
     commands = [hide_paths(" ".join(command)) for command in peer.commands]
-    add_variant(report, peer.variant, f"{peer.version()}; {peer.settings}", commands, peer.baseline)
+    if peer.deployment == STANDALONE or "about" not in report.entry("sides", peer.variant):
+        add_variant(report, peer.variant, f"{peer.version()}; {peer.settings}", commands, peer.baseline)
     for sample in run.samples:
         command = hide_paths(sample.get("command", ""))
         report.add_sample(sample["row"], peer.variant, round_id, {**sample, "command": command, "commit": commit})

@@ -1,18 +1,17 @@
 """Runs a load against a peer and measures CPU time, memory and disk activity."""
 
 import os
-import pathlib
 import resource
+import statistics
 import subprocess
 import tempfile
 import time
 
 from .. import host
+from .clients import remove_timer_slack
 from .parse import ParseError
-from .peer import PeerError
+from .peer import LOAD_TIMEOUT_SECONDS, PeerError
 
-LOAD_TIMEOUT_SECONDS = 150
-WARMED_UP = b"warmed up"
 JIT_THREADS = ("C1 CompilerThre", "C2 CompilerThre")
 
 
@@ -38,13 +37,10 @@ def memory_mb(pids, field="VmRSS"):
     return sum(host.memory_mb(pid, field) for pid in pids)
 
 
-def remove_timer_slack():
-    """Makes sleeps end on time, as loadgen's timers do. Linux otherwise delays them by up to 50 µs."""
-    pathlib.Path("/proc/self/timerslack_ns").write_text("1", encoding="ascii")
-
-
-def execute(load, on_warmed_up=lambda pid: None):
-    """Runs the load's command and returns its output. `on_warmed_up` gets its process ID when its warm-up ends."""
+def execute(load, on_warmed_up=lambda: None):
+    """Runs the load's command and returns its output. A resident client calls `on_warmed_up` once it is ready."""
+    if load.client:
+        return load.client.run(load.command[1:], on_warmed_up)
     environment = {**os.environ, **load.environment}
     # Output goes to a file because an unread pipe would block a long-running command.
     with tempfile.TemporaryFile() as output:
@@ -57,13 +53,7 @@ def execute(load, on_warmed_up=lambda pid: None):
             preexec_fn=remove_timer_slack,
         )
         try:
-            deadline = time.monotonic() + LOAD_TIMEOUT_SECONDS
-            while load.warm_up_records and process.poll() is None and time.monotonic() < deadline:
-                if WARMED_UP in os.pread(output.fileno(), 1 << 20, 0):
-                    on_warmed_up(process.pid)
-                    break
-                time.sleep(0.01)
-            code = process.wait(deadline - time.monotonic())
+            code = process.wait(LOAD_TIMEOUT_SECONDS)
         except subprocess.TimeoutExpired:
             code = f"none (timed out after {LOAD_TIMEOUT_SECONDS} s)"
         finally:
@@ -81,31 +71,39 @@ def execute(load, on_warmed_up=lambda pid: None):
 class Counters:
     """The cumulative resource usage of a broker, its clients and the host at one instant."""
 
-    def __init__(self, pids, device, running_client=None):
+    def __init__(self, pids, device, resident_client=None):
+        self.wakeups = {thread: count for pid in pids for thread, count in host.wakeups(pid).items()}
+        self.switches, self.read_mb = host.context_switches(), sum(host.disk_bytes(pid)[0] for pid in pids) / 1e6
         self.time, self.steal_timer = time.monotonic(), host.StealTimer()
         self.cpu, self.busy = cpu_seconds(pids), host.busy_seconds()
         self.disk, self.written_mb = device.counters(), written_mb(pids)
         children = resource.getrusage(resource.RUSAGE_CHILDREN)
-        self.client = children.ru_utime + children.ru_stime + (host.cpu_seconds(running_client) if running_client else 0)
+        self.client = children.ru_utime + children.ru_stime
+        if resident_client:
+            self.client += host.cpu_seconds(resident_client.process.pid)
         self.jit = sum(host.threads_cpu_seconds(pid, name) for pid in pids for name in JIT_THREADS)
 
 
-def measure(peer, load, device, settle_seconds=0):
+def measure(peer, load, settle_seconds=0):
     """Runs a load against a running peer and returns its metrics.
 
     The broker's usage includes `settle_seconds` after the load, in which it finishes deferred work such as writeback.
     """
-    pids = peer.pids()
+    pids, device = peer.pids(), host.Device(peer.data)
     for pid in pids:
         host.reset_peak_memory(pid)
     # Flush earlier writes, so that they are not attributed to this workload.
     os.sync()
+    own_before = peer.counters()
     starts = [Counters(pids, device)]
-    text = execute(load, lambda client: starts.append(Counters(pids, device, client)))
+    text = execute(load, lambda: starts.append(Counters(pids, device, load.client)))
     before = starts[-1]
     wall, steal = time.monotonic() - before.time, before.steal_timer.metrics()
     time.sleep(settle_seconds)
-    after = Counters(pids, device)
+    after = Counters(pids, device, load.client)
+    counts = {name: count - own_before[name] for name, count in peer.counters().items()}
+    counts["wakeups"] = sum(count - before.wakeups.get(thread, 0) for thread, count in after.wakeups.items())
+    counts["switches"] = after.switches - before.switches
     cpu, busy, client_cpu = after.cpu - before.cpu, after.busy - before.busy, after.client - before.client
     # The difference is negative if the JVM has ended an idle compiler thread.
     jit = min(cpu, max(0, after.jit - before.jit))
@@ -122,16 +120,34 @@ def measure(peer, load, device, settle_seconds=0):
         cpu_s_per_million=(cpu - jit) / (records / 1e6),
         client_cpu_s=client_cpu,
         other_cpu_s=busy - cpu - client_cpu,
+        host_cpu_s_per_gb=busy / (records * load.record_bytes / 1e9),
+        read_mb=after.read_mb - before.read_mb,
         peak_mb=memory_mb(pids, "VmHWM"),
         written_mb=after.written_mb - before.written_mb,
     )
     if after.jit and cpu:
         metrics["jit_percent"] = 100 * jit / cpu
     if before.disk and after.disk:
-        metrics["device_flushes"] = after.disk["flushes"] - before.disk["flushes"]
+        metrics["device_flushes"] = counts["flushes"] = after.disk["flushes"] - before.disk["flushes"]
         if settle_seconds:
             os.sync()
             # Dirty pages of a load's own warm-up reach the disk later, so this figure covers the warm-up too.
             written = device.counters()["written_bytes"] - starts[0].disk["written_bytes"]
             metrics["write_amplification"] = written / ((records + load.warm_up_records) * load.record_bytes)
+    if requests := metrics.get("requests"):
+        counts.update(records=records, cpu_us=(cpu - jit) * 1e6)
+        metrics.update({f"{name}_per_request": count / requests for name, count in counts.items()})
+    return metrics
+
+
+def combine(passes):
+    """Returns the metrics of consecutive loads of equal size, with the CPU time and disk reads of each."""
+    if len(passes) == 1:
+        return passes[0]
+    totals = "records requests seconds wall_s read_mb written_mb device_flushes stolen_ticks".split()
+    totals += ["broker_cpu_s", "client_cpu_s", "other_cpu_s"]
+    rules = dict.fromkeys(totals, sum) | dict.fromkeys(["rec_s", "MB_s"], statistics.harmonic_mean) | {"peak_mb": max}
+    metrics = {name: rules.get(name, statistics.mean)([each.get(name, 0) for each in passes]) for name in passes[0]}
+    for number, each in enumerate(passes, 1):
+        metrics.update({f"pass_{number}_{name}": each[name] for name in ("cpu_s_per_gb", "read_mb")})
     return metrics

@@ -20,9 +20,9 @@ class Nats(Peer):
     recommended_settings = "JetStream file storage, sync_interval 2m (the default): acknowledges from the page cache"
     durable_settings = "JetStream file storage, sync_interval always: fsync before each acknowledgement"
     records = {
-        "warm-up": (100_000, 2_000),
-        "produce-1k": (400_000, 10_000),
-        "produce-100b": (400_000, 10_000),
+        "warm-up": (50_000, 2_000),
+        "produce-1k": (150_000, 10_000),
+        "produce-100b": (150_000, 10_000),
     }
 
     def __init__(self, config, durable=False):

@@ -1,7 +1,7 @@
 """Parses the output of each load generator into a common set of metrics.
 
-The metrics are records, seconds, rec_s, MB_s (10⁶ bytes of payload per second), p50_ms, p99_ms, p999_ms, max_ms and
-mean_ms. Metrics that a tool does not report are omitted.
+The metrics are records, requests, seconds, rec_s, MB_s (10⁶ bytes of payload per second), p50_ms, p99_ms, p999_ms,
+max_ms and mean_ms. Metrics that a tool does not report are omitted.
 """
 
 import csv
@@ -38,7 +38,7 @@ def loadgen(text, size):
     if due is not None and results["records"] < due:
         raise ParseError(f"{results['records']} of {due} records were acknowledged")
     metrics = throughput(results["records"], results["seconds"], size)
-    metrics["records_per_request"] = results["records"] / results["requests"]
+    metrics["requests"] = results["requests"]
     for latency in run["parts"][0]["latencies"]:
         if latency["name"] in ("latency", "end_to_end"):
             name = latency["name"]
@@ -57,10 +57,20 @@ def bundled_client(text, size, fixed_rate=False):
     if results["bytes"] < results["records"] * size:
         raise ParseError(f"only {results['bytes']} bytes for {results['records']} records of {size} bytes")
     metrics = throughput(results["records"], results["seconds"], size)
+    if "requests" in results:
+        metrics["requests"] = results["requests"]
     latencies = {name: results[name] for name in ("p50_ms", "p99_ms", "p999_ms", "max_ms") if name in results}
     if latencies:
         metrics.update(latencies, latency_from="intended time" if fixed_rate else "sending")
     return metrics
+
+
+def rkperf(text):
+    """Parses the JSON line of `rkperf produce`. Its latency is left out, because it is mostly queueing in the client."""
+    results = json.loads(text.splitlines()[-1])
+    if results["errors"]:
+        raise ParseError(f"{results['errors']} errors")
+    return {**throughput(results["n"], results["s"], results["size"]), "requests": results["requests"]}
 
 
 def redis_benchmark(text, records, size):

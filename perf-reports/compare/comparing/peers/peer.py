@@ -11,11 +11,18 @@ import time
 from typing import Callable
 
 from testkit.ports import wait_until_port_is_free
+from testkit.protocol import ProtocolError
+
+from .. import host
 
 KIB = 1024
 PARTITIONS = 6
 END_TO_END_RATE = 1000
-END_TO_END_SECONDS = 8
+END_TO_END_SECONDS = 5
+LOAD_TIMEOUT_SECONDS = 150
+
+# The deployments that workloads run on.
+STANDALONE, SLOW_DISK, TLS_CLUSTER = "standalone", "slow-disk", "tls-cluster"
 
 REPORT_ORDER = ("corelane", "kafka", "redis-streams", "nats", "rocketmq", "corelane-amqp", "rabbitmq")
 
@@ -43,7 +50,9 @@ class Load:
     # The file to parse, if the command does not print its results.
     output: pathlib.Path | None = None
     environment: dict = dataclasses.field(default_factory=dict)
-    # The records of the command's own warm-up, after which it prints "warmed up" and the measurement begins.
+    # The ResidentClient that runs the command, if it is not a process of its own.
+    client: object = None
+    # The records that such a client sends before the measurement begins.
     warm_up_records: int = 0
 
 
@@ -73,11 +82,15 @@ class Peer:
     binary = None
     # The variant of Corelane that this peer is compared with, or None for Corelane itself.
     baseline = "corelane"
-    speaks_kafka = False
+    deployment = STANDALONE
+    # Measured properties of the deployment, which are added to each sample.
+    conditions = {}
+    # Whether the broker is suspended between rounds instead of restarted, so that a JVM keeps its compiled code.
+    stays_warm = False
 
     def __init__(self, config, durable=False):
         self.config, self.durable = config, durable
-        self.directory = config.work / f"{self.variant}-run"
+        self.directory = config.work / f"{self.variant}-{self.deployment}-{config.port}"
         self.data, self.log = self.directory / "data", self.directory / "log"
         self.processes, self.commands = [], []
 
@@ -118,13 +131,20 @@ class Peer:
         """Sends a 5-byte message and waits for its acknowledgement. Raises OSError until the broker is ready."""
         raise NotImplementedError
 
-    def warm_ups(self):
-        """Yields the loads to run before any measurement."""
+    def warm_ups(self, workloads):
+        """Yields the loads to run after the start, before `workloads` are measured."""
         self.prepare_workload("warm-up")
         yield self.produce("warm-up", KIB)
 
     def prepare_workload(self, workload):
         """Does a workload's unmeasured set-up, such as creating its topic."""
+
+    def discard_messages(self):
+        """Makes the next workloads of a broker that stays warm start without messages."""
+
+    def counters(self):
+        """Returns the broker's own cumulative counters by name. Each is reported per request."""
+        return {}
 
     def produce(self, workload, size):
         """Returns a load that produces records of `size` bytes at maximum throughput."""
@@ -172,7 +192,7 @@ class Peer:
             try:
                 self.send_first_message()
                 return time.monotonic() - started
-            except OSError as error:
+            except (OSError, ProtocolError) as error:
                 has_exited = any(process.poll() is not None for process in self.processes)
                 if has_exited or time.monotonic() - started > 120:
                     raise PeerError(
@@ -188,12 +208,33 @@ class Peer:
         """Returns the processes whose CPU time and memory are measured."""
         return [process.pid for process in self.processes]
 
-    def wipe(self):
-        """Kills the peer's processes and their descendants, and deletes its directory."""
+    def suspend(self):
+        self.wait_until_idle()
+        for process in self.processes:
+            process.send_signal(signal.SIGSTOP)
+
+    def resume(self):
+        for process in self.processes:
+            process.send_signal(signal.SIGCONT)
+        self.wait_until_idle()
+
+    def wait_until_idle(self):
+        """Waits up to 10 s until background work, such as overdue timers, takes less than a fifth of a core."""
+        for _ in range(50):
+            before = sum(map(host.cpu_seconds, self.pids()))
+            time.sleep(0.2)
+            if sum(map(host.cpu_seconds, self.pids())) - before < 0.04:
+                return
+
+    def kill(self):
+        """Kills the peer's processes and their descendants."""
         for pid in reversed(process_tree(process.pid for process in self.processes if process.poll() is None)):
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
         for process in self.processes:
             process.wait(60)
         self.processes = []
+
+    def wipe(self):
+        self.kill()
         shutil.rmtree(self.directory, ignore_errors=True)

@@ -15,8 +15,8 @@ class AmqpPeer(Peer):
 
     records = {
         "warm-up": (20_000, 20_000),
-        "produce-1k": (100_000, 80_000),
-        "produce-100b": (100_000, 80_000),
+        "produce-1k": (40_000, 40_000),
+        "produce-100b": (40_000, 40_000),
     }
     client = None
 
@@ -30,7 +30,7 @@ class AmqpPeer(Peer):
     def send_first_message(self):
         probes.amqp(self.config.port, "first", self.queue_type)
 
-    def warm_ups(self):
+    def warm_ups(self, workloads):
         """Fills and drains the queue of the produce-1k workload."""
         self.prepare_workload("produce-1k")
         yield self.load("produce", "produce-1k", self.record_count("warm-up"), KIB, MAX_UNCONFIRMED)
@@ -71,7 +71,7 @@ class CorelaneAmqp(AmqpPeer):
     recommended_settings = "AMQP listener, persistent messages, confirms: fsync before confirming"
     queue_type = "quorum"
     # The warm-up grows the commit log to its full size, which happens once in the life of a data directory.
-    records = {**AmqpPeer.records, "warm-up": (250_000, 0)}
+    records = {"warm-up": (250_000, 0), "produce-1k": (100_000, 0), "produce-100b": (100_000, 0)}
 
     def __init__(self, config):
         super().__init__(config)

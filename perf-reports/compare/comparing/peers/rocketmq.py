@@ -18,8 +18,15 @@ CLIENT = clients.CLIENTS_DIR / "rocketmq" / "RocketLoad.java"
 REBALANCE_INTERVAL = "rocketmq.client.rebalance.waitInterval"
 NAME_SERVER_PORT, BROKER_PORT = 9876, 10911
 BATCH_BYTES, CONSUME_BATCH = 100_000, 32
-# The messages with which each workload warms up the broker and its own client.
-WARM_UP_RECORDS = {"end-to-end": 50_000, "produce-1k": 2_000_000, "consume": 300_000, "produce-100b": 1_500_000}
+# The messages with which each workload warms up the broker and the client after the start.
+WARM_UP_RECORDS = {"end-to-end": 50_000, "produce-1k": 2_000_000, "consume": 300_000, "produce-100b": 1_000_000}
+# The messages with which later loads establish their connections.
+CONNECT_RECORDS = 1000
+# Keeps the broker registered with the name server while both are suspended.
+NO_IDLE_TIMEOUTS = """serverChannelMaxIdleTimeSeconds=86400
+clientChannelMaxIdleTimeSeconds=86400
+scanNotActiveBrokerInterval=86400000
+"""
 
 CONFIGURATION = """brokerClusterName=compare
 brokerName=broker
@@ -43,13 +50,17 @@ class RocketMq(Peer):
     name = "rocketmq"
     recommended_settings = "flushDiskType=ASYNC_FLUSH (the default), 4 GB heap: acknowledges from the page cache"
     durable_settings = "flushDiskType=SYNC_FLUSH, 4 GB heap: fsync before each acknowledgement"
-    records = {"produce-1k": (400_000, 400_000), "consume": (250_000, 250_000), "produce-100b": (1_500_000, 1_500_000)}
+    records = {"produce-1k": (250_000, 200_000), "consume": (150_000, 150_000), "produce-100b": (700_000, 500_000)}
+    stays_warm = True
 
     def __init__(self, config, durable=False):
         super().__init__(config, durable)
         self.jars = config.work / f"rocketmq-{RELEASE}"
         self.classes = config.work / f"rocketmq-client-{packages.digest(CLIENT)}"
         self.network = f"compare-{config.port}"
+        # Rebalance every 500 ms instead of every 20 s, so that a new consumer is assigned its queues promptly.
+        self.client = clients.ResidentClient(self.java(["-Xmx1g", f"-D{REBALANCE_INTERVAL}=500"], "RocketLoad"))
+        self.topic_suffix, self.warm_workloads = "", set()
 
     def set_up(self):
         if not shutil.which("ip") or os.geteuid():
@@ -76,9 +87,9 @@ class RocketMq(Peer):
     def prepare(self):
         flush = "SYNC_FLUSH" if self.durable else "ASYNC_FLUSH"
         text = CONFIGURATION.format(port=BROKER_PORT, name_server=NAME_SERVER_PORT, data=self.data, flush=flush)
-        (self.directory / "broker.conf").write_text(text, encoding="ascii")
+        (self.directory / "broker.conf").write_text(text + NO_IDLE_TIMEOUTS, encoding="ascii")
         (self.directory / "names.conf").write_text(
-            f"listenPort={NAME_SERVER_PORT}\nbindAddress=127.0.0.1\n", encoding="ascii"
+            f"listenPort={NAME_SERVER_PORT}\nbindAddress=127.0.0.1\n{NO_IDLE_TIMEOUTS}", encoding="ascii"
         )
 
     def spawn(self):
@@ -94,30 +105,29 @@ class RocketMq(Peer):
             probes.rocketmq_create_topic(BROKER_PORT, "first", 1)
             probes.rocketmq_send(BROKER_PORT, "first")
 
-    def warm_ups(self):
-        """Returns nothing, because every load has its own warm-up."""
+    def warm_ups(self, workloads):
+        """Returns nothing, because the first load of each workload has its own warm-up."""
         return []
+
+    def discard_messages(self):
+        """Switches to new topics, because RocketMQ deletes messages only by age."""
+        self.topic_suffix = f"-{int(time.time())}"
 
     def prepare_workload(self, workload):
         if workload != "consume":
             with probes.network_namespace(self.network):
-                probes.rocketmq_create_topic(BROKER_PORT, workload, PARTITIONS)
-            time.sleep(1)
+                probes.rocketmq_create_topic(BROKER_PORT, workload + self.topic_suffix, PARTITIONS)
+            time.sleep(0.5)
 
     def load(self, mode, workload, records, size, argument):
-        topic = "produce-1k" if mode == "consume" else workload
-        # Rebalance every 500 ms instead of every 20 s, so that a new consumer is assigned its queues promptly.
-        options = ["-Xmx1g", f"-D{REBALANCE_INTERVAL}=500"]
-        if mode == "latency":
-            # The client's optimizing compiler would compete with the broker for the CPU during the measurement.
-            options.append("-XX:TieredStopAtLevel=1")
-        warm_up = self.scaled(WARM_UP_RECORDS[workload])
-        arguments = [mode, topic, records, size, argument, warm_up]
+        topic = ("produce-1k" if mode == "consume" else workload) + self.topic_suffix
+        warm_up = CONNECT_RECORDS if workload in self.warm_workloads else self.scaled(WARM_UP_RECORDS[workload])
+        self.warm_workloads.add(workload)
         return Load(
-            self.java(options, "RocketLoad", f"127.0.0.1:{NAME_SERVER_PORT}", *arguments),
+            ["RocketLoad", f"127.0.0.1:{NAME_SERVER_PORT}", mode, topic, records, size, argument, warm_up],
             lambda text: parse.bundled_client(text, size, mode == "latency"),
             size,
-            environment={"ROCKETMQ_HOME": str(self.directory)},
+            client=self.client,
             warm_up_records=warm_up,
         )
 
@@ -131,6 +141,8 @@ class RocketMq(Peer):
         return self.load("latency", "end-to-end", self.end_to_end_records(), KIB, END_TO_END_RATE)
 
     def wipe(self):
+        self.client.stop()
+        self.warm_workloads.clear()
         super().wipe()
         if os.path.exists(f"/run/netns/{self.network}"):
             subprocess.run(["ip", "netns", "delete", self.network], capture_output=True, check=False)

@@ -1,93 +1,62 @@
 """Schedules the runs of `compare --peers`.
 
 Each round runs Corelane, and every peer with its recommended and its durable settings. Every second round reverses the
-order. Each run starts the broker with an empty data directory, warms it up, executes the workloads, and deletes the data.
+order. A run starts the broker with an empty data directory, warms it up, executes the workloads, and deletes the data.
+JVM brokers are started once and suspended between their runs. Startup, and each deployment, has rounds of its own.
 """
 
-import dataclasses
+import itertools
 import time
-from typing import Callable
 
 from testkit import packages
+from testkit.protocol import ProtocolError
 
 from .. import host, script
+from .deployments import CORELANE_DEPLOYMENTS, KAFKA_DEPLOYMENTS
 from .kafka import Corelane, Kafka
-from .measurement import execute, measure, memory_mb
+from .measurement import combine, execute, measure, memory_mb
 from .nats import Nats
-from .peer import END_TO_END_RATE, KIB, Load, Peer, PeerConfig, PeerError
+from .peer import PeerConfig, PeerError
 from .rabbitmq import CorelaneAmqp, RabbitMq
 from .redis import Redis
 from .rocketmq import RocketMq
+from .workloads import SETTLE_SECONDS, WORKLOADS
 
 PEERS = {peer.name: peer for peer in (Kafka, Redis, Nats, RabbitMq, RocketMq)}
 DEFAULT_PEERS = "kafka,nats,rocketmq,rabbitmq"
-SETTLE_SECONDS = 2
 WRITEBACK_SECONDS = 1
-HIGH_RATE, HIGH_RATE_SECONDS = 5000, 4
+ERRORS = (PeerError, packages.PackageError, ProtocolError, OSError)
 LOGGED_METRICS = "s start_mb rec_s MB_s cpu_s_per_million p50_ms p99_ms peak_mb jit_percent stolen_percent".split()
-
-
-@dataclasses.dataclass
-class Workload:
-    name: str
-    title: str
-    # None for workloads that are measured during startup.
-    create_load: Callable[[Peer], Load] | None = None
-    # The workloads that must have run before this one.
-    needs: tuple = ()
-    kafka_only: bool = False
-
-
-WORKLOADS = [
-    Workload("start", "Time from first start to the first acknowledged message"),
-    Workload("memory", f"Resident memory {SETTLE_SECONDS} s after the first message"),
-    # Latency runs before throughput, because a disk that is still writing gigabytes delays every fsync.
-    Workload(
-        "end-to-end", f"End-to-end latency at {END_TO_END_RATE:,} records/s, 1 KiB", lambda peer: peer.end_to_end()
-    ),
-    Workload(
-        "end-to-end-5000",
-        f"End-to-end latency at {HIGH_RATE:,} records/s, 1 KiB",
-        lambda peer: peer.fixed_rate("end-to-end-5000", HIGH_RATE, peer.scaled(HIGH_RATE * HIGH_RATE_SECONDS)),
-        kafka_only=True,
-    ),
-    Workload("produce-1k", "Produce throughput, 1 KiB records", lambda peer: peer.produce("produce-1k", KIB)),
-    Workload(
-        "consume", "Consume the 1 KiB records that were just produced", lambda peer: peer.consume(), ("produce-1k",)
-    ),
-    Workload(
-        "consume-again",
-        "Consume the 1 KiB records a second time",
-        lambda peer: peer.consume(),
-        ("produce-1k", "consume"),
-        kafka_only=True,
-    ),
-    Workload("produce-100b", "Produce throughput, 100 B records", lambda peer: peer.produce("produce-100b", 100)),
-]
 
 
 def missing_workloads(report, workloads, peer, round_number):
     """Returns the workloads that apply to a peer and have no sample for this round yet."""
-    applicable = (workload for workload in workloads if peer.speaks_kafka or not workload.kafka_only)
+    applicable = (workload for workload in workloads if workload.applies_to(peer))
     return [each for each in applicable if not report.sample_path(each.name, peer.variant, round_number).exists()]
 
 
 def run_rounds(report, workloads, peers, round_count, run_peer):
     """Calls `run_peer(peer, workloads, round number)` for what the report lacks. Returns how many samples still do."""
     missing_count = 0
-    for round_number in range(1, round_count + 1):
-        for peer in script.alternating(peers, round_number - 1):
-            if missing := missing_workloads(report, workloads, peer, round_number):
-                run_peer(peer, missing, round_number)
-                missing_count += len(missing_workloads(report, workloads, peer, round_number))
+    for _, stage in itertools.groupby(workloads, lambda each: (each.deployment, not each.create_load)):
+        stage = list(stage)
+        try:
+            for round_number in range(1, round_count + 1):
+                for peer in script.alternating(peers, round_number - 1):
+                    if missing := missing_workloads(report, stage, peer, round_number):
+                        run_peer(peer, missing, round_number)
+                        missing_count += len(missing_workloads(report, stage, peer, round_number))
+        finally:
+            for peer in peers:
+                peer.wipe()
     return missing_count
 
 
 class PeerRun:
     """One run of one peer. Afterwards, every requested workload is in either `samples` or `failures`."""
 
-    def __init__(self, peer, device, log):
-        self.peer, self.device, self.log = peer, device, log
+    def __init__(self, peer, log):
+        self.peer, self.log = peer, log
         self.samples = []
         # Error messages by workload name.
         self.failures = {}
@@ -106,39 +75,52 @@ class PeerRun:
 
     def run(self, workloads):
         requested = {workload.name for workload in workloads}
+        needed = requested.union(*(workload.needs for workload in workloads))
+        with_load = [workload for workload in WORKLOADS if workload.create_load and workload.name in needed]
+        is_suspended = False
         try:
-            steal_timer = host.StealTimer()
-            seconds = self.peer.start()
-            if "start" in requested:
-                self.record_sample("start", {"s": seconds, **steal_timer.metrics()})
-            if "memory" in requested:
-                time.sleep(SETTLE_SECONDS)
-                self.record_sample("memory", {"start_mb": memory_mb(self.peer.pids())})
-            needed = requested.union(*(workload.needs for workload in workloads))
-            with_load = [workload for workload in WORKLOADS if workload.create_load and workload.name in needed]
-            if with_load:
-                for load in self.peer.warm_ups():
-                    execute(load)
+            if self.peer.processes:
+                self.peer.resume()
+            else:
+                self.start(requested, with_load)
             for workload in with_load:
                 self.run_workload(workload, record=workload.name in requested)
-        except (PeerError, packages.PackageError, OSError) as error:
+            if self.peer.stays_warm and with_load and not self.failures:
+                self.peer.discard_messages()
+                self.peer.suspend()
+                is_suspended = True
+        except ERRORS as error:
             finished = {sample["row"] for sample in self.samples} | set(self.failures)
             for workload in workloads:
                 if workload.name not in finished:
                     self.record_failure(workload.name, error)
         finally:
-            self.peer.wipe()
+            if not is_suspended:
+                self.peer.wipe()
         return self
+
+    def start(self, requested, with_load):
+        steal_timer = host.StealTimer()
+        seconds = self.peer.start()
+        if "start" in requested:
+            self.record_sample("start", {"s": seconds, **steal_timer.metrics()})
+        if "memory" in requested:
+            time.sleep(SETTLE_SECONDS)
+            self.record_sample("memory", {"start_mb": memory_mb(self.peer.pids())})
+        if with_load:
+            for load in self.peer.warm_ups(with_load):
+                execute(load)
 
     def run_workload(self, workload, record):
         try:
             self.peer.prepare_workload(workload.name)
-            load = workload.create_load(self.peer)
-            settle_seconds = WRITEBACK_SECONDS if workload.name.startswith("produce") else 0
-            metrics = measure(self.peer, load, self.device, settle_seconds)
+            created = workload.create_load(self.peer)
+            loads = created if isinstance(created, list) else [created]
+            settle_seconds = WRITEBACK_SECONDS * min(1, self.peer.config.scale) if workload.writes else 0
+            metrics = combine([measure(self.peer, load, settle_seconds) for load in loads])
             if record:
-                self.record_sample(workload.name, metrics, load)
-        except (PeerError, packages.PackageError, OSError) as error:
+                self.record_sample(workload.name, metrics | self.peer.conditions, loads[0])
+        except ERRORS as error:
             if record:
                 self.record_failure(workload.name, error)
 
@@ -149,10 +131,10 @@ class Comparison:
     def __init__(self, args, log):
         work = args.work.resolve()
         work.mkdir(parents=True, exist_ok=True)
-        self.log, self.device = log, host.Device(work)
+        self.log = log
         Corelane.binary, Corelane.options = args.corelane, args.option
         Corelane.loadgen = Kafka.loadgen = script.loadgen_binary(args)
-        Kafka.release = args.kafka
+        Corelane.release = Kafka.release = args.kafka
 
         def config(index):
             return PeerConfig(work, args.port + 10 * index, args.scale)
@@ -165,6 +147,10 @@ class Comparison:
         }
         if RabbitMq.name in self.peers:
             self.peers[RabbitMq.name].insert(0, CorelaneAmqp(config(1)))
+        if Kafka.name in self.peers:
+            # These run after the standalone brokers have stopped, and reuse their ports.
+            self.peers[Kafka.name] += [peer(config(1)) for peer in CORELANE_DEPLOYMENTS]
+            self.peers[Kafka.name] += [peer(config(0)) for peer in KAFKA_DEPLOYMENTS]
         # The reason why a peer could not be set up, by its name.
         self.unavailable = {}
 

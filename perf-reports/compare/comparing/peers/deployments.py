@@ -1,0 +1,103 @@
+"""Corelane and Kafka on a device with slow syncs, and as three-node clusters with TLS."""
+
+import secrets
+import shutil
+
+from testkit import certificates
+
+from . import slow_disk
+from .kafka import Corelane, Kafka
+from .peer import SLOW_DISK, TLS_CLUSTER
+
+TLS_PORT_OFFSET = 2
+
+
+class OnSlowDisk:
+    """Mounts a slow device on the data directory."""
+
+    deployment = SLOW_DISK
+    disk = None
+
+    def prepare(self):
+        self.disk = slow_disk.SlowDisk()
+        self.disk.mount(self.data, self.directory / "image")
+        self.conditions = slow_disk.calibrate(self.data, self.directory)
+        super().prepare()
+
+    def kill(self):
+        super().kill()
+        if self.disk:
+            self.disk.close()
+
+
+class TlsCluster:
+    """Three nodes that replicate and serve the Java client over TLS. A plaintext listener serves the set-up."""
+
+    deployment = TLS_CLUSTER
+    node_count = 3
+
+    def create_node(self, port):
+        node = super().create_node(port)
+        node.add_listener("SSL", port + TLS_PORT_OFFSET)
+        node.settings |= {"inter.broker.listener.name": "SSL", "min.insync.replicas": 2}
+        return node
+
+    def tls_addresses(self):
+        return ",".join(f"{node.host}:{node.port + TLS_PORT_OFFSET}" for node in self.nodes)
+
+    def prepare(self):
+        keystore = shutil.copy(certificates.trusted_certificate("broker"), self.directory)
+        authority = shutil.copy(certificates.authority(), self.directory)
+        trust = {"ssl.truststore.location": authority, "ssl.truststore.type": "PEM"}
+        for node in self.nodes:
+            node.settings |= trust | {"ssl.keystore.location": keystore, "ssl.keystore.type": "PEM"}
+        self.java_address = self.tls_addresses()
+        self.java_settings = ["security.protocol=SSL", *(f"{name}={value}" for name, value in trust.items())]
+        super().prepare()
+
+    def send_first_message(self):
+        """Only waits for all nodes, because a cluster's startup is not measured."""
+        for node in self.nodes:
+            with node.client() as client:
+                client.create_topic("first", 1, may_exist=True, replicas=self.node_count)
+
+    def warm_ups(self, workloads):
+        yield from super().warm_ups(workloads)
+        # The client's JVM has not used TLS before.
+        yield self.java("produce", "warm-up-tls", 1, 100_000)
+
+
+class CorelaneOnSlowDisk(OnSlowDisk, Corelane):
+    pass
+
+
+class KafkaOnSlowDisk(OnSlowDisk, Kafka):
+    pass
+
+
+class CorelaneCluster(TlsCluster, Corelane):
+    records = {"warm-up": (250_000, 0)}
+
+    def prepare(self):
+        secret = self.directory / "secret"
+        secret.touch(0o600)
+        secret.write_text(secrets.token_hex(32), encoding="ascii")
+        for node in self.nodes:
+            node.settings |= {"cluster": self.tls_addresses(), "cluster.secret.file": secret}
+            node.settings |= {"cores": 1, "cores.pin": "false"}
+        super().prepare()
+
+
+class KafkaCluster(TlsCluster, Kafka):
+    records = {"warm-up": (250_000, 0)}
+
+    def prepare(self):
+        voters = ",".join(f"{number}@{node.host}:{node.port + 1}" for number, node in enumerate(self.nodes, 1))
+        for number, node in enumerate(self.nodes, 1):
+            node.settings |= {"node.id": number, "controller.quorum.voters": voters}
+            node.heap = "2g"
+        super().prepare()
+
+
+CORELANE_DEPLOYMENTS = (CorelaneOnSlowDisk, CorelaneCluster)
+KAFKA_DEPLOYMENTS = (KafkaOnSlowDisk, KafkaCluster)

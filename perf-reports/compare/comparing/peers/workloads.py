@@ -1,0 +1,127 @@
+"""The rows of the published report, in the order in which they run. `versions --published` runs them too."""
+
+import dataclasses
+import time
+from typing import Callable
+
+from .peer import END_TO_END_RATE, KIB, SLOW_DISK, STANDALONE, TLS_CLUSTER, Load, Peer
+
+SETTLE_SECONDS = 2
+LAG_SECONDS = 5
+HIGH_RATE, HIGH_RATE_SECONDS = 5000, 3
+BOTH = ("corelane", "kafka")
+ALL_KAFKA = (*BOTH, "kafka-durable")
+
+
+@dataclasses.dataclass
+class Workload:
+    name: str
+    title: str
+    # Returns a load, or several that count as one sample. None for workloads that are measured during startup.
+    create_load: Callable[[Peer], Load | list[Load]] | None = None
+    # The workloads that must have run before this one.
+    needs: tuple = ()
+    # The variants that run it, or None for all.
+    variants: tuple | None = None
+    # The client of Corelane and Kafka, which determines their warm-up.
+    client: str = "loadgen"
+    deployment: str = STANDALONE
+    # Whether the measurement includes the writeback after the load.
+    writes: bool = False
+
+    def applies_to(self, peer):
+        if peer.deployment != self.deployment or (peer.durable and not self.create_load):
+            return False
+        return not self.variants or peer.variant in self.variants
+
+
+def bulk(name, title, size, variants=None):
+    return Workload(name, title, lambda peer: peer.produce(name, size), variants=variants, writes=True)
+
+
+def java_producers(name, title, count, records, variants=BOTH, deployment=STANDALONE, **topic_options):
+    def create_load(peer):
+        return peer.java("produce", name, count, records, **topic_options)
+
+    return Workload(name, title, create_load, (), variants, "java", deployment, writes=True)
+
+
+def java_consumers(topic, title, count, records):
+    def create_load(peer):
+        return peer.java("consume", topic, count, records)
+
+    return Workload(f"{topic}-consume", title, create_load, (topic,), BOTH, "java")
+
+
+def idempotent(name, condition, durability=None, deployment=STANDALONE):
+    def create_load(peer):
+        return peer.idempotent(name, 150_000, durability)
+
+    title = f"Idempotent librdkafka producer, 16 KiB batches{condition}"
+    return Workload(name, title, create_load, (), BOTH, "librdkafka", deployment, writes=True)
+
+
+def lagging_groups(peer):
+    time.sleep(LAG_SECONDS * min(1, peer.config.scale))
+    return [peer.java("consume", "produce-burst", 1, peer.records["produce-burst"][0])] * 3
+
+
+WORKLOADS = [
+    Workload("start", "Time from first start to the first acknowledged message"),
+    Workload("memory", f"Resident memory {SETTLE_SECONDS} s after the first message"),
+    # Latency runs before throughput, because a disk that is still writing gigabytes delays every fsync.
+    Workload(
+        "end-to-end", f"End-to-end latency at {END_TO_END_RATE:,} records/s, 1 KiB", lambda peer: peer.end_to_end()
+    ),
+    Workload(
+        "end-to-end-5000",
+        f"End-to-end latency at {HIGH_RATE:,} records/s, 1 KiB",
+        lambda peer: peer.fixed_rate("end-to-end-5000", HIGH_RATE, peer.scaled(HIGH_RATE * HIGH_RATE_SECONDS)),
+        variants=ALL_KAFKA,
+    ),
+    # Corelane's cache grows during this workload, which costs page faults.
+    bulk("produce-burst", "Produce the first GB after a quiet period, 1 KiB records", KIB, BOTH),
+    Workload(
+        "lagging-groups",
+        f"Three Java consumer groups read that GB in turn, starting {LAG_SECONDS} s later",
+        lagging_groups,
+        ("produce-burst",),
+        BOTH,
+        "java",
+    ),
+    bulk("produce-1k", "Produce throughput, 1 KiB records", KIB),
+    Workload(
+        "consume", "Consume the 1 KiB records that were just produced", lambda peer: peer.consume(), ("produce-1k",)
+    ),
+    Workload(
+        "consume-again",
+        "Consume the 1 KiB records a second time",
+        lambda peer: peer.consume(),
+        ("produce-1k", "consume"),
+        variants=ALL_KAFKA,
+    ),
+    bulk("produce-100b", "Produce throughput, 100 B records", 100),
+    java_producers("java-1", "One Java producer with default settings", 1, 300_000),
+    java_consumers("java-1", "One Java consumer with default settings", 1, 300_000),
+    java_producers(
+        "java-1-memory",
+        "One Java producer and a memory topic, which shows the limit without a disk",
+        1,
+        300_000,
+        variants=("corelane",),
+        durability="memory",
+    ),
+    java_producers("java-16", "Sixteen Java producers with default settings, 16 partitions", 16, 600_000, partitions=16),
+    java_consumers("java-16", "A group of sixteen Java consumers with default settings", 16, 600_000),
+    idempotent("idempotent", ""),
+    idempotent("idempotent-async", ", durability=async", "async"),
+    idempotent("slow-sync", ", 1 ms syncs", deployment=SLOW_DISK),
+    idempotent("slow-sync-async", ", 1 ms syncs, durability=async", "async", SLOW_DISK),
+    java_producers(
+        "replicated-tls",
+        "One Java producer with default settings, three replicas, TLS",
+        1,
+        100_000,
+        deployment=TLS_CLUSTER,
+    ),
+]

@@ -1,0 +1,90 @@
+// Mounts a FUSE file on the existing file PATH. Its contents are in memory, and each fsync takes SYNC_US.
+// A loop device turns it into a disk with slow flushes, also on kernels without dm-delay. Needs root.
+//
+//   cc -O2 -o slow_file slow_file.c && ./slow_file PATH BYTES SYNC_US
+#define _GNU_SOURCE
+#include <errno.h>
+#include <fcntl.h>
+#include <linux/fuse.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <sys/mount.h>
+#include <sys/prctl.h>
+#include <sys/resource.h>
+#include <sys/stat.h>
+#include <sys/uio.h>
+#include <unistd.h>
+
+enum { WRITE_BYTES_MAX = 1 << 20, REQUEST_BYTES_MAX = WRITE_BYTES_MAX + 4096 };
+
+static int channel, sync_us;
+static char *contents;
+static size_t file_bytes;
+
+static void respond(const struct fuse_in_header *request, int error, void *body, size_t length) {
+  struct fuse_out_header header = {.len = sizeof header + length, .error = -error, .unique = request->unique};
+  struct iovec parts[] = {{&header, sizeof header}, {body, length}};
+  // ENOENT means that the request was interrupted.
+  if (writev(channel, parts, 2) < 0 && errno != ENOENT) exit(1);
+}
+
+static size_t within_file(size_t offset, size_t length) {
+  return offset >= file_bytes ? 0 : length < file_bytes - offset ? length : file_bytes - offset;
+}
+
+static void handle(const struct fuse_in_header *request) {
+  const void *body = request + 1;
+  if (request->opcode == FUSE_INIT) {
+    struct fuse_init_out out = {.major = FUSE_KERNEL_VERSION, .minor = FUSE_KERNEL_MINOR_VERSION,
+                                .flags = FUSE_BIG_WRITES | FUSE_MAX_PAGES, .max_write = WRITE_BYTES_MAX,
+                                .max_pages = WRITE_BYTES_MAX / 4096};
+    respond(request, 0, &out, sizeof out);
+  } else if (request->opcode == FUSE_GETATTR) {
+    struct fuse_attr_out out = {.attr_valid = 86400, .attr = {.size = file_bytes, .mode = S_IFREG | 0600, .nlink = 1}};
+    respond(request, 0, &out, sizeof out);
+  } else if (request->opcode == FUSE_OPEN) {
+    struct fuse_open_out out = {.open_flags = FOPEN_DIRECT_IO};
+    respond(request, 0, &out, sizeof out);
+  } else if (request->opcode == FUSE_READ) {
+    const struct fuse_read_in *in = body;
+    respond(request, 0, contents + in->offset, within_file(in->offset, in->size));
+  } else if (request->opcode == FUSE_WRITE) {
+    const struct fuse_write_in *in = body;
+    struct fuse_write_out out = {.size = within_file(in->offset, in->size)};
+    memcpy(contents + in->offset, in + 1, out.size);
+    respond(request, 0, &out, sizeof out);
+  } else if (request->opcode == FUSE_FSYNC) {
+    usleep(sync_us);
+    respond(request, 0, NULL, 0);
+  } else if (request->opcode != FUSE_FORGET && request->opcode != FUSE_INTERRUPT) {
+    respond(request, ENOSYS, NULL, 0);
+  }
+}
+
+int main(int argc, char **argv) {
+  if (argc != 4) {
+    fprintf(stderr, "usage: slow_file PATH BYTES SYNC_US\n");
+    return 2;
+  }
+  file_bytes = atoll(argv[2]);
+  sync_us = atoi(argv[3]);
+  contents = mmap(NULL, file_bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
+  channel = open("/dev/fuse", O_RDWR);
+  char options[80];
+  snprintf(options, sizeof options, "fd=%d,rootmode=%o,user_id=0,group_id=0", channel, S_IFREG);
+  if (contents == MAP_FAILED || channel < 0 || mount("slow_file", argv[1], "fuse", 0, options)) {
+    perror(argv[1]);
+    return 1;
+  }
+  madvise(contents, file_bytes, MADV_HUGEPAGE);
+  // A real device neither oversleeps nor waits for a core.
+  prctl(PR_SET_TIMERSLACK, 1);
+  setpriority(PRIO_PROCESS, 0, -20);
+  puts("mounted");
+  fflush(stdout);
+  // Requests are served one at a time, so a flush also delays writes, as it does on a SATA disk.
+  struct fuse_in_header *request = malloc(REQUEST_BYTES_MAX);
+  while (read(channel, request, REQUEST_BYTES_MAX) > 0) handle(request);
+}
