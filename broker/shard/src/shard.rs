@@ -171,25 +171,14 @@ impl Shard {
 
     /// Allocates a buffer for a frame. A pooled buffer also has space for the data that follows the frame.
     pub fn frame_buffer(&self, frame_bytes: usize) -> PoolBuffer {
+        self.pooled_frame_buffer(frame_bytes).unwrap_or_else(|| PoolBuffer::plain(frame_bytes))
+    }
+
+    /// Like [`Self::frame_buffer`], but returns `None` instead of allocating outside the bounded pool.
+    pub fn pooled_frame_buffer(&self, frame_bytes: usize) -> Option<PoolBuffer> {
         let uses_pool = frame_bytes <= limits::FRAME_BUFFER_BYTES
             && !self.unpooled_frames.try_take(frame_bytes as f64, reactor::now());
-        let pooled = if uses_pool { self.pooled_frame_buffer() } else { None };
-        pooled.unwrap_or_else(|| PoolBuffer::plain(frame_bytes))
-    }
-
-    /// Returns a buffer of [`limits::FRAME_BUFFER_BYTES`] from the bounded pool for frames, if one is free.
-    pub fn pooled_frame_buffer(&self) -> Option<PoolBuffer> {
-        self.frame_buffers.take(limits::FRAME_BUFFER_BYTES)
-    }
-
-    /// Returns the pooled frame buffers to the kernel if they have not been needed for a while.
-    pub async fn release_idle_frame_buffers(&self) {
-        let pool = &self.frame_buffers;
-        while pool.last_used().is_some_and(|at| at.elapsed() >= limits::FRAME_BUFFERS_IDLE_TIMEOUT)
-            && pool.shrink_step(0)
-        {
-            reactor::yield_if_needed().await;
-        }
+        if uses_pool { self.frame_buffers.take(limits::FRAME_BUFFER_BYTES) } else { None }
     }
 
     /// Returns the most recently applied metadata image.

@@ -66,7 +66,7 @@ impl SlowCalls {
             next = self.next(connection);
             match staged {
                 Some(staged) if next.is_none() && reactor::experiment("inline_results", 1) == 1 => {
-                    staged.respond().await
+                    staged.respond().await;
                 }
                 Some(staged) => staged.respond_later(),
                 None => {}

@@ -130,7 +130,9 @@ impl<P: Protocol> FrameReader<P> {
             return Ok(());
         }
         self.stream.readable().await.map_err(FrameError::Io)?;
-        let Some(mut block) = self.context.shard.pooled_frame_buffer() else { return Ok(()) };
+        let Some(mut block) = self.context.shard.pooled_frame_buffer(limits::FRAME_SMALL_BYTES) else {
+            return Ok(());
+        };
         block.extend_from_slice(&std::mem::take(&mut self.pending));
         block.set_spare_capacity(limits::FRAME_RECEIVE_BYTES);
         self.stream.recv_now(&mut block).await.map_err(FrameError::Io)?;

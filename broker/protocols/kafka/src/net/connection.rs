@@ -122,16 +122,7 @@ async fn read_requests(task: ReaderTask<'_>) {
     let mut pipeline = Pipeline::default();
     loop {
         yield_budget.step().await;
-        if pipeline.should_pause(queue.produce_count.get()) && !reader.has_buffered() {
-            queue.pause().await;
-        }
-        queue.wait_unmuted_or_hangup(context, stream, &peer.liveness).await;
-        if pipeline.should_read_ahead()
-            && let Err(error) = reader.read_ahead(|| activity.frame_started()).await
-        {
-            return report_frame_error(context, peer, &error);
-        }
-        let head = match reader.read_head(|| activity.frame_started()).await {
+        let head = match task.next_head(&mut reader, &pipeline).await {
             Ok(head) => head,
             Err(error) => return task.handle_read_error(&error).await,
         };
@@ -201,6 +192,23 @@ async fn read_requests(task: ReaderTask<'_>) {
 }
 
 impl<'a> ReaderTask<'a> {
+    /// Reads the head of the next request.
+    async fn next_head(
+        self,
+        reader: &mut FrameReader<KafkaProtocol>,
+        pipeline: &Pipeline,
+    ) -> Result<FrameHead<FrameApi>, FrameError> {
+        let (queue, Connection { context, stream, activity, .. }) = (self.queue, self.connection);
+        if pipeline.should_pause(queue.produce_count.get()) && !reader.has_buffered() {
+            queue.pause().await;
+        }
+        queue.wait_unmuted_or_hangup(context, stream, &activity.peer().liveness).await;
+        if pipeline.should_read_ahead() {
+            reader.read_ahead(|| activity.frame_started()).await?;
+        }
+        reader.read_head(|| activity.frame_started()).await
+    }
+
     /// Authenticates a new connection. Returns `None` if the listener does not use SASL.
     async fn initial_auth(
         self,
