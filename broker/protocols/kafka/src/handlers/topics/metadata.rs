@@ -106,16 +106,7 @@ pub async fn handle(
         .await;
     }
     if body.mark_views {
-        yielding::for_each(&mut response.topics, |topic| {
-            let found = image.operator_view().find(TopicRef::Id(topic.topic_id), Operation::Describe);
-            if let (0, Ok(found)) = (topic.error_code, found) {
-                topic.is_view = found.is_view();
-                topic.is_async = image
-                    .topic_by_id(&topic.topic_id)
-                    .is_some_and(|stored| !topic.is_view && image.is_async(stored));
-            }
-        })
-        .await;
+        yielding::for_each(&mut response.topics, |topic| add_marks(&image, topic)).await;
     }
     if body.include_cluster_authorized_operations {
         response.cluster_authorized_operations = image.view_for(&request.session).cluster_operations();
@@ -273,6 +264,15 @@ fn missing_topic(
         name,
         topic_id: requested.topic_id,
         ..Default::default()
+    }
+}
+
+/// Sets the extensions that tell Corelane's own clients whether a topic is a view, or asynchronous.
+fn add_marks(image: &MetadataImage, entry: &mut MetadataResponseTopic) {
+    let found = image.operator_view().find(TopicRef::Id(entry.topic_id), Operation::Describe);
+    if let (0, Ok(topic)) = (entry.error_code, found) {
+        entry.is_view = topic.is_view();
+        entry.is_async = !entry.is_view && image.is_async(topic);
     }
 }
 
