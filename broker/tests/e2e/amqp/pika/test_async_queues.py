@@ -93,7 +93,7 @@ class AsyncQueues(AsyncQueueTest):
 
 @slow
 class AsyncBrokerDefault(AsyncQueueTest):
-    settings = {"log.durability": "async"}
+    settings = {"durability": "async"}
 
     def test_default_applies_only_through_a_source_topic(self):
         channel = self.channel(confirm=True)
