@@ -181,6 +181,16 @@ impl Shard {
         if uses_pool { self.frame_buffers.take(limits::FRAME_BUFFER_BYTES) } else { None }
     }
 
+    /// Returns the pooled frame buffers to the kernel if they have not been needed for a while.
+    pub async fn release_idle_frame_buffers(&self) {
+        let pool = &self.frame_buffers;
+        while pool.last_used().is_some_and(|at| at.elapsed() >= limits::FRAME_BUFFERS_IDLE_TIMEOUT)
+            && pool.shrink_step(0)
+        {
+            reactor::yield_if_needed().await;
+        }
+    }
+
     /// Returns the most recently applied metadata image.
     pub fn image(&self) -> Arc<MetadataImage> {
         self.image.borrow().clone()
