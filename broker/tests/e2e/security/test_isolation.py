@@ -250,6 +250,26 @@ class Isolation(BrokerTestCase):
         )
         self.assertLess(timeit(lambda: bob.exchange(commit("g", topic_offsets("t", 3000, 1))), number=3), 15)
 
+    def test_pipelined_requests_need_few_receives_and_never_wait_for_a_partial_one(self):
+        small, large = batch_of(9000), batch_of(15_000)
+        sent = b"".join(produce(item) for item in ([large], [small, large], [batch()], [small], [large, batch()]))
+        for backend in ("auto", "epoll"):
+            node, offsets = self.start_with_topic({"io.backend": backend}, 2), itertools.count()
+            for protocol in ("PLAINTEXT", "SSL"):
+                conn, position, receives = RawClient(node, protocol), 0, []
+                # Each write ends inside the next request. The first rounds start the buffer pool.
+                for cut in (0, 1, 5, 100, 15_000) * 20:
+                    conn.socket.sendall(sent[position:] + sent[:cut])
+                    for _ in range(5):
+                        self.assertEqual(struct.unpack_from(">hq", conn.exchange(), 19), (0, next(offsets)))
+                    if not (position := cut):
+                        receives.append(node.metric("corelane_reactor_receives_total"))
+                # Over TLS, the count depends on timing, because the client writes each record separately.
+                fewest = min(after - before for before, after in itertools.pairwise(receives))
+                self.assertTrue(protocol == "SSL" or fewest < 12, receives)
+                conn.socket.shutdown(socket.SHUT_WR)
+                conn.reader.read()
+
     def test_rejected_batches_need_few_cross_shard_calls(self):
         node, cross_shard_calls = self.start_with_topic({}, 2), "corelane_mesh_calls_total"
         conn, sequenced = RawClient(node, "PLAINTEXT"), [batch(producer=(7, 0, item // 2)) for item in range(1000)]

@@ -79,7 +79,7 @@ fn tailing_consumer_does_not_call_idle_shards() {
         tail.receive(id);
     }
     // A produce takes up to one call. Without subscriptions, a fetch takes between two and four.
-    let renewals = 2.0 * started.elapsed().div_duration_f64(Duration::from_millis(200));
+    let renewals = 2.0 * started.elapsed().div_duration_f64(Duration::from_secs(2));
     let calls = tail.metric(CALLS) - before;
     assert!(calls < f64::from(2 * ROUNDS) + renewals, "{calls} calls");
     eventually("the subscriptions of an idle connection are freed", || {
@@ -87,6 +87,25 @@ fn tailing_consumer_does_not_call_idle_shards() {
         let parked: Vec<_> = pools.iter().filter(|(labels, _)| labels.contains("parked")).collect();
         !parked.is_empty() && parked.iter().all(|(_, bytes)| *bytes == 0.0)
     });
+}
+
+#[test]
+fn tailing_consumer_of_one_partition_does_not_call_its_owner() {
+    const ROUNDS: u32 = 20;
+    let mut tail = Tail::new();
+    let before = tail.metric("corelane_mesh_calls_total");
+    for index in 0..PARTITIONS {
+        for _ in 0..ROUNDS {
+            let mut request = fetch_request(TOPIC, tail.positions[index], 60_000);
+            request.topics[0].partitions[0].partition = index as i32;
+            let id = tail.consumer.send(12, &request);
+            tail.produce(index);
+            tail.receive(id);
+        }
+    }
+    let calls = tail.metric("corelane_mesh_calls_total") - before;
+    // Four partitions are remote for each client. Without subscriptions, both call in every round.
+    assert!(calls < f64::from(7 * ROUNDS), "{calls} calls");
 }
 
 #[test]
