@@ -431,6 +431,31 @@ mod tests {
     }
 
     #[test]
+    fn pool_releases_only_free_buffers_and_grows_again() {
+        const BYTES: usize = 2 << 20;
+        let test = || async {
+            let pool = BufferPool::new(BYTES, 2 * BYTES as u64, 1);
+            let filled = async || loop {
+                if let Some(mut buffer) = pool.take(BYTES) {
+                    buffer.extend_from_slice(&[7; 100]);
+                    break buffer.split_to(100);
+                }
+                crate::sleep(std::time::Duration::from_millis(1)).await;
+            };
+            for _ in 0..2 {
+                let (held, freed) = (filled().await, filled().await.as_ptr().addr());
+                assert!(!pool.shrink_step(2 * BYTES as u64) && pool.shrink_step(0) && !pool.shrink_step(0));
+                assert_eq!((crate::resident::count(&[freed]), &held[..]), (0, &[7; 100][..]));
+                assert_eq!(filled().await.as_ptr().addr(), freed);
+                drop(held);
+                while pool.shrink_step(0) {}
+                assert_eq!(pool.resident_bytes(), 0);
+            }
+        };
+        crate::Builder::new("test").run(test).unwrap();
+    }
+
+    #[test]
     fn set_spare_capacity_limits_capacity() {
         let mut buffer = PoolBuffer::plain(4096);
         buffer.extend_from_slice(&[1; 10]);

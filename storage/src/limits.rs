@@ -400,7 +400,7 @@ pub const CACHE_TRIM_BYTES: std::ops::Range<u64> = 2 << 20..1 << 30;
 pub const REREAD_BYTES_MIN: Knob = Knob::new("REREAD_BYTES_MIN", 16 << 10, 1..512);
 /// The period over which a shard's commits are compared with [`TRICKLE_BYTES_MAX`].
 pub const TRICKLE_PERIOD: Duration = Duration::from_secs(8);
-/// Commits below this size per period are a trickle: 256 KiB, or 64 small commits, per second.
+/// Commits below this size per period are a trickle: 256 KiB per second.
 pub const TRICKLE_BYTES_MAX: u64 = 2 << 20;
 /// Size to which a trickle may grow the tail cache.
 pub const TRICKLE_TAIL_BYTES: u64 = 512 << 10;

@@ -27,6 +27,7 @@ const SETTINGS: [&str; 6] = [
     "cores=1",
     "dirty.bytes=1048576",
     "tail.bytes=1048576",
+    "cache.bytes=0",
     "commit.log.bytes=8388608",
     "log.segment.bytes=1048576",
     "offsets.topic.num.partitions=1",

@@ -5,6 +5,7 @@
 
 mod back_pressure;
 mod bypass;
+mod cache;
 mod compaction;
 mod corruption;
 mod data_path;

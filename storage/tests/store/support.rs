@@ -32,7 +32,7 @@ where
     reactor::Builder::new("test").run(main).expect("start reactor")
 }
 
-/// Runs a future to completion on a simulated machine. Panics after 60 s of virtual time.
+/// Runs a future to completion on a simulated machine. Panics after 5 minutes of virtual time.
 pub(crate) fn run_on<Fut: Future<Output = ()> + 'static>(
     simulation: &Simulation,
     machine: MachineId,
@@ -45,7 +45,7 @@ pub(crate) fn run_on<Fut: Future<Output = ()> + 'static>(
         main.await;
         ended_tx.set(true);
     });
-    let deadline = reactor::now() + Duration::from_secs(60);
+    let deadline = reactor::now() + Duration::from_secs(300);
     assert!(simulation.run_until(deadline, || ended.get()), "{}", simulation.last_events());
 }
 

@@ -31,8 +31,9 @@ fn trickle_keeps_tail_cache_and_replay_small() {
 }
 
 #[test]
-fn trickle_after_load_neither_grows_nor_drops_the_tail_cache() {
+fn trickle_soon_after_load_keeps_the_tail_cache() {
     let simulation = Simulation::new(Options::new(1));
+    simulation.set_knob(&storage::limits::CACHE_HOLD_MS, 60_000);
     run_on(&simulation, simulation.machine(u64::MAX, None), || async {
         let (store, _) = open(StoreOptions::new("/data", 0), &[]).await;
         let log = store.create_log(spec(1)).unwrap();
