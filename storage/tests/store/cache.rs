@@ -132,7 +132,7 @@ fn third_read_needs_no_disk_and_follows_a_truncation() {
             matches!(&rest.parts[..], [ReadPart::Memory(bytes)] if bytes[..] == expected[50].1[100..40_100])
         );
 
-        log.truncate_to(Offset(30), LeaderEpoch(1)).await.unwrap();
+        log.truncate(Offset(30), LeaderEpoch(1)).await.unwrap();
         produce(store, log, 100..101).await;
         let batches = read_all(log, READ_BYTES).await;
         assert!(batches[..30] == expected[..30] && contains(&batches[30].1, &value(100, 100)));
