@@ -86,7 +86,9 @@ pub(super) async fn append(
         appended,
         Err(AppendError::UnconfirmedGap { .. } | AppendError::Stage(StageError::OutOfOrderSequence { .. }))
     ) && context.replica_manager.is_some()
-        && rejected_batches.blocks(stream_key, &sequence)
+        // The grace period may have ended while the batch waited, so that its retry can skip the gap.
+        && (rejected_batches.blocks(stream_key, &sequence)
+            || (is_async && partition.may_follow_lost_batches(&batch.header)))
     {
         return Err(predecessor_rejected(context));
     }
