@@ -46,6 +46,14 @@ class Testbed:
         if variant == "kafka-sync" and configs.get("flush.messages") != "1":
             raise RuntimeError(f"the topic has flush.messages={configs.get('flush.messages')}, expected 1")
 
+    def drop_caches(self, variant):
+        """Drops the page cache, and restarts Corelane to empty its own cache."""
+        broker = self.broker(variant)
+        if broker.name == "corelane":
+            broker.stop()
+            broker.start()
+        host.drop_caches()
+
     def fill(self, broker, topic, records):
         """Produces 1 KiB records to a topic, creating it if necessary."""
         with broker.client() as client:
@@ -137,7 +145,7 @@ class EndToEnd(FreshTopicWorkload):
 
 
 class Consume(Workload):
-    """Rereads a topic that was filled and read once during set-up. `cold` drops the page cache before each sample."""
+    """Rereads a topic that was filled and read once during set-up. `cold` drops the caches before each sample."""
 
     def __init__(self, name, title, records, cold):
         super().__init__(name, title)
@@ -157,7 +165,7 @@ class Consume(Workload):
 
     def sample(self, testbed, variant, round_index):
         if self.cold:
-            host.drop_caches()
+            testbed.drop_caches(variant)
             time.sleep(0.5)
         return self.read(testbed, variant)
 
@@ -190,7 +198,7 @@ class CatchUpRead(Workload):
     def sample(self, testbed, variant, round_index):
         broker = testbed.broker(variant)
         topic, cold_topic = self.topic(variant, round_index), f"{self.name}-{broker.name}-cold"
-        host.drop_caches()
+        testbed.drop_caches(variant)
         with broker.client() as client:
             client.create_topic(topic, PARTITIONS)
             reader = None

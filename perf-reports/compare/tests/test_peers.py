@@ -17,7 +17,7 @@ import unittest
 HERE = pathlib.Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent))
 
-from comparing.peers import clients, layout, measurement, parse, probes, rounds  # noqa: E402
+from comparing.peers import clients, layout, measurement, parse, probes, readme, rounds  # noqa: E402
 from comparing.peers.peer import Load, Peer, PeerConfig, PeerError, process_tree  # noqa: E402
 from comparing.report import SetupMismatch  # noqa: E402
 
@@ -259,6 +259,16 @@ class Report(unittest.TestCase):
         self.assertEqual(run(("consume", "stub", 2)), (1, everything))
         self.assertEqual(run(None), (0, [("stub", 2, 1)]))
         self.assertEqual(run(None), (0, []))
+
+    def test_readme_sorts_rows_into_wins_and_losses(self):
+        report = self.open_report()
+        for variant, rate, cpu in ("corelane", 60, 7), ("kafka", 50, 5):
+            report.add_sample("java-1", variant, 1, {"MB_s": rate, "cpu_s_per_gb": cpu})
+        text = readme.with_tables((HERE.parents[2] / "README.md").read_text(encoding="utf-8"), report)
+        wins, losses = text.split("| Where Corelane loses")
+        self.assertIn("MB/s | 60 | Kafka: 50 |", wins)
+        self.assertIn("s/GB | 7.0 | Kafka: 5.0 |", losses)
+        self.assertEqual(readme.with_tables(text, report), text)
 
     def test_discarding_a_row_keeps_rows_with_the_same_prefix(self):
         report = self.open_report()

@@ -6,6 +6,7 @@ import urllib.request
 from testkit import servers
 
 from . import clients, parse
+from .measurement import execute
 from .peer import END_TO_END_RATE, KIB, PARTITIONS, Load, Peer, PeerError
 
 # Gives a single Kafka node the same durability as Corelane. Kafka's documentation recommends replication instead.
@@ -141,6 +142,9 @@ class KafkaProtocolPeer(Peer):
         return self.load(topic, "latency", "--partitions", PARTITIONS, "--acks", "all", *arrivals, size=KIB)
 
     def end_to_end(self):
+        # A JVM may have to recompile this path after the previous round's other workloads.
+        execute(self.fixed_rate("warm-up-small", 3 * END_TO_END_RATE, self.scaled(5 * END_TO_END_RATE)))
+        self.wait_until_idle()
         return self.fixed_rate("end-to-end", END_TO_END_RATE, self.end_to_end_records())
 
 

@@ -20,8 +20,8 @@ NAME_SERVER_PORT, BROKER_PORT = 9876, 10911
 BATCH_BYTES, CONSUME_BATCH = 100_000, 32
 # The messages with which each workload warms up the broker and the client after the start.
 WARM_UP_RECORDS = {"end-to-end": 50_000, "produce-1k": 2_000_000, "consume": 300_000, "produce-100b": 1_000_000}
-# The messages with which later loads establish their connections.
-CONNECT_RECORDS = 1000
+# The messages with which later loads establish their connections and topics.
+CONNECT_RECORDS = 3000
 # Keeps the broker registered with the name server while both are suspended.
 NO_IDLE_TIMEOUTS = """serverChannelMaxIdleTimeSeconds=86400
 clientChannelMaxIdleTimeSeconds=86400
@@ -59,7 +59,10 @@ class RocketMq(Peer):
         self.classes = config.work / f"rocketmq-client-{packages.digest(CLIENT)}"
         self.network = f"compare-{config.port}"
         # Rebalance every 500 ms instead of every 20 s, so that a new consumer is assigned its queues promptly.
-        self.client = clients.ResidentClient(self.java(["-Xmx1g", f"-D{REBALANCE_INTERVAL}=500"], "RocketLoad"))
+        options = ["-Xmx1g", f"-D{REBALANCE_INTERVAL}=500"]
+        self.client = clients.ResidentClient(self.java(options, "RocketLoad"))
+        # The client's optimizing compiler would compete with the broker for the CPU during the measurement.
+        self.latency_client = clients.ResidentClient(self.java([*options, "-XX:TieredStopAtLevel=1"], "RocketLoad"))
         self.topic_suffix, self.warm_workloads = "", set()
 
     def set_up(self):
@@ -127,7 +130,7 @@ class RocketMq(Peer):
             ["RocketLoad", f"127.0.0.1:{NAME_SERVER_PORT}", mode, topic, records, size, argument, warm_up],
             lambda text: parse.bundled_client(text, size, mode == "latency"),
             size,
-            client=self.client,
+            client=self.latency_client if mode == "latency" else self.client,
             warm_up_records=warm_up,
         )
 
@@ -142,6 +145,7 @@ class RocketMq(Peer):
 
     def wipe(self):
         self.client.stop()
+        self.latency_client.stop()
         self.warm_workloads.clear()
         super().wipe()
         if os.path.exists(f"/run/netns/{self.network}"):
