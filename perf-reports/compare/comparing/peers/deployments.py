@@ -2,6 +2,7 @@
 
 import secrets
 import shutil
+import time
 
 from testkit import certificates
 
@@ -60,6 +61,11 @@ class TlsCluster:
         for node in self.nodes:
             with node.client() as client:
                 client.create_topic("first", 1, may_exist=True, replicas=self.node_count)
+
+    def create_topic(self, *arguments, **options):
+        super().create_topic(*arguments, **options)
+        # Kafka's followers back off for a second if they learn of a partition before its leader does.
+        time.sleep(1.5)
 
     def warm_ups(self, workloads):
         yield from super().warm_ups(workloads)
