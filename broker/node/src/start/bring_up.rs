@@ -12,7 +12,7 @@ use broker_config::BrokerConfig;
 use broker_config::broker_ids::BrokerIds;
 use broker_config::ids::ShardId;
 use broker_config::listener::{Addresses, ListenerId};
-use broker_config::log::Durability;
+use broker_config::topic_config::{DURABILITY, selects_async};
 use broker_controller::admin::Phase;
 use broker_controller::cluster;
 use broker_controller::{ControlClient, ControlOptions, ControlPlane};
@@ -131,7 +131,9 @@ pub(super) async fn bring_up(
         image = joined.wait_for_registration(&mut setups).await?;
         shard_counts::warn_about_mismatches(&image);
     }
-    if config.log.durability == Durability::Async && image.cluster_version() < ASYNC_DURABILITY {
+    // The controller checks the dynamic setting, but never sees the startup value.
+    let starts_async = config.settings.text(DURABILITY).is_some_and(|value| selects_async(DURABILITY, value));
+    if starts_async && image.cluster_version() < ASYNC_DURABILITY {
         return Err(StartError::AsyncDurability(image.cluster_version()));
     }
     let catalog = Arc::new(layout::catalog(&image));

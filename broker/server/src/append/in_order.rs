@@ -3,6 +3,7 @@
 
 use std::rc::Rc;
 
+use broker_metadata::view::{Operation, TopicRef};
 use broker_shard::Acks;
 use broker_shard::error_codes::AppendError;
 use broker_shard::partition::{AppendHandle, AppendOptions, Partition};
@@ -109,7 +110,9 @@ pub(super) async fn append(
 fn is_async(context: &Context, partition: &Partition) -> bool {
     partition.has_async_config() && {
         let image = context.shard.image();
-        image.topic_by_id(&partition.id.topic).is_some_and(|topic| image.is_async(topic))
+        // The connection has authorized the write.
+        let topic = image.operator_view().find(TopicRef::Id(partition.id.topic), Operation::Describe);
+        topic.is_ok_and(|topic| image.is_async(topic))
     }
 }
 

@@ -7,7 +7,8 @@ from testkit.certificates import authority
 from testkit.environment import TIMEOUT, WORK
 from testkit.polling import eventually
 
-JAVA, PYTHON = ["java", "-XX:TieredStopAtLevel=1", "Workload"], [sys.executable, "workload.py"]
+JAVA = ["java", "-XX:TieredStopAtLevel=1", "-Dorg.slf4j.simpleLogger.defaultLogLevel=error", "Workload"]
+PYTHON = [sys.executable, "workload.py"]
 PARTITIONS = range(3)
 # With `latest`, a consumer whose offset was reset would skip the first records after a restart.
 SETTINGS = {"enable.idempotence": "true", "auto.offset.reset": "latest", "reconnect.backoff.max.ms": 500}

@@ -10,7 +10,7 @@ from drivers import JAVA, PARTITIONS, PYTHON, Workload, java_config
 
 from testkit.cases import Broker
 from testkit.disks import small_disk
-from testkit.environment import NODES, TIMEOUT, WORK, unique
+from testkit.environment import NODES, TIMEOUT, unique
 from testkit.polling import eventually
 
 # A frozen file system can block a whole io_uring reactor, which would then acknowledge nothing.
@@ -29,7 +29,7 @@ class AsyncDurability(unittest.TestCase):
         for name, command, settings in [
             ("java", JAVA, java_config(self.broker)),
             ("librdkafka", PYTHON, self.broker.kafka_config()),
-            ("franz-go", [WORK / "franz-workload"], self.broker.kafka_config()),
+            ("franz-go", [os.environ["FRANZ_WORKLOAD"]], self.broker.kafka_config()),
         ]:
             self.broker.cli("topic", "create", topic := unique(name), "-p", len(PARTITIONS), "--replicas", NODES)
             self.workloads.append(Workload(command, topic, settings))

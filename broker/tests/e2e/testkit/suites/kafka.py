@@ -179,6 +179,7 @@ def transactions(*arguments):
 def durability(*arguments):
     """Memory topics and asynchronous topics with real clients, while nodes are killed."""
     run("go", "build", "-C", "../clients/franz-go", "-buildvcs=false", "-o", WORK / "franz-workload", "./workload")
+    export(FRANZ_WORKLOAD=WORK / "franz-workload")
     use_python(*requirements.CLIENTS)
     export(CLASSPATH=packages.javac(packages.kafka_jars("kafka-clients"), "Workload.java"))
     run_unittest(*arguments)
