@@ -25,7 +25,7 @@ fn with_log<Fut: Future<Output = ()> + 'static>(
     run_on(&simulation, machine, || async {
         let (store, _) = open(StoreOptions::new("/data", 0), &[]).await;
         let log = store.create_log(spec(1)).unwrap();
-        test(store, log).await;
+        test(store.clone(), log).await;
     });
 }
 
