@@ -203,7 +203,11 @@ fn corrupt_log_is_skipped_until_corrupt_batch_is_deleted() {
             let [bad, good] = [1, 2].map(|id| store.create_log(compacted_spec(id, EAGER)).unwrap());
             fill(&store, &bad, 5).await;
             fill(&store, &good, 3).await;
-            store.checkpoint().await.unwrap();
+            // Restart, so that compaction cannot read the batches from the cache.
+            store.close().await.unwrap();
+            let specs = [1, 2].map(|id| compacted_spec(id, EAGER));
+            let (store, _) = open(sim_options(), &specs).await;
+            let [bad, good] = specs.map(|spec| store.create_log(spec).unwrap());
             let path = bad.dir().join(format!("{:020}.log", 0));
             let file = File::open(&path, &OpenOptions::new().write(true)).await.unwrap();
             file.write_at(Bytes::from_static(b"!"), 16).await.unwrap();
