@@ -46,7 +46,7 @@ fn loss_is_reported_and_only_its_sequence_gap_is_accepted() {
     warm_up(&broker);
     assert_eq!(["t", "durable"].map(|topic| produce(&mut client, topic, 0)), [ErrorCode::None; 2]);
     assert_eq!(produce(&mut client, "t", 2), ErrorCode::OutOfOrderSequenceNumber);
-    faults.set(&["write */ring-0.log EIO"]);
+    faults.set(&["write */ring-* EIO"]);
     assert_eq!(produce(&mut client, "t", 1), ErrorCode::None);
     assert_eq!(produce(&mut client, "durable", 1), ErrorCode::KafkaStorageError);
     assert_eq!(produce(&mut client, "t", 2), ErrorCode::KafkaStorageError);
