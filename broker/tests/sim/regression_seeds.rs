@@ -38,7 +38,7 @@ const HIDDEN_RECORD_SEEDS: [u64; 2] = [1, 2];
 /// Seeds of the AMQP workload, for one node and for three.
 const AMQP_SEEDS: [u64; 2] = [1, 2];
 /// Seeds of the workload for asynchronous topics, for one node and for three.
-const ASYNC_SEEDS: [u64; 2] = [1, 2];
+const ASYNC_SEEDS: [u64; 2] = [7, 16];
 /// Seeds of the MQTT workload, for one node and for three.
 const MQTT_SEEDS: [u64; 2] = [1, 2];
 

@@ -5,6 +5,7 @@
 
 use std::cell::Cell;
 use std::pin::pin;
+use std::time::Duration;
 
 use futures_util::future::select;
 use storage::types::{LeaderEpoch, Offset, ProducerId};
@@ -141,17 +142,28 @@ impl Partition {
         })
     }
 
-    pub(crate) async fn wait_visible(&self, acks: InvisibleAcks) -> Result<(), AppendError> {
+    async fn wait_visible(&self, acks: InvisibleAcks) -> Result<(), AppendError> {
         let durable = pin!(self.log.wait_durable(acks.ticket));
         self.while_leading(acks.epoch, Purpose::Data, durable).await?.map_err(AppendError::Storage)?;
         self.wait_for_commit_as(Purpose::Data, acks.end, acks.epoch).await
     }
 
+    /// Returns whether `acks` become visible within `timeout`, or are beyond this leader's reach: it was replaced, or
+    /// the only replica has failed. Records that lack followers will be committed later, so they are not settled.
+    pub(crate) async fn settles_within(&self, acks: InvisibleAcks, timeout: Duration) -> bool {
+        reactor::timeout(timeout, Box::pin(self.wait_visible(acks))).await.is_ok_and(|visible| {
+            visible.is_ok() || !self.log.is_replicated() || self.leadership().epoch != acks.epoch
+        })
+    }
+
     /// Like [`Self::wait_acknowledged_visible`], before a request looks at the high watermark. Fails with
-    /// `on_timeout` if the syncs are slow. Records that cannot be committed at all do not fail the request.
+    /// `on_timeout` if the syncs are slow, or if too few followers are left to commit the records.
     pub async fn settle_early_acks(&self, on_timeout: ErrorCode) -> Result<(), ErrorCode> {
         let Some(acks) = self.invisible_acks() else { return Ok(()) };
-        let visible = reactor::timeout(limits::VISIBILITY_TIMEOUT, Box::pin(self.wait_visible(acks)));
-        visible.await.map_or(Err(on_timeout), |_| self.check_epoch(-1))
+        if self.settles_within(acks, limits::VISIBILITY_TIMEOUT).await {
+            self.check_epoch(-1)
+        } else {
+            Err(on_timeout)
+        }
     }
 }

@@ -42,8 +42,8 @@ impl EarlyAckGate {
 }
 
 impl Shard {
-    /// Waits until the records that these partitions or views have acknowledged are visible, or cannot be committed.
-    /// Returns the partitions for which that takes longer than [`limits::VISIBILITY_TIMEOUT`].
+    /// Waits until the records that these partitions or views have acknowledged are visible.
+    /// Returns the partitions for which that does not happen within [`limits::VISIBILITY_TIMEOUT`].
     pub async fn settle_early_acks(&self, ids: impl Iterator<Item = PartitionId>) -> HashSet<PartitionId> {
         let (mut pending, mut timed_out) = (Vec::new(), HashSet::new());
         if !self.early_ack_gate.is_open() {
@@ -58,8 +58,7 @@ impl Shard {
         }
         let deadline = reactor::now() + self.disk_timeout(limits::VISIBILITY_TIMEOUT);
         for (id, partition, acks) in pending {
-            let visible = Box::pin(partition.wait_visible(acks));
-            if reactor::timeout(deadline.since(reactor::now()), visible).await.is_err() {
+            if !partition.settles_within(acks, deadline.since(reactor::now())).await {
                 timed_out.insert(id);
             }
             reactor::yield_if_needed().await;

@@ -121,7 +121,7 @@ pub(super) async fn strike_before_sync(faults: &Faults) {
     let (leader, step) = (leader_of(TOPIC, 0).unwrap_or(0), random.range(1..3) as usize);
     let [holder, behind] = [step, 3 - step].map(|step| (leader + step) % cluster.nodes);
     for node in [leader, holder] {
-        faults.delay_disk(node, Duration::from_millis(*random.pick(&[5, 20, 40, 200]))).await;
+        faults.delay_disk(node, Duration::from_millis(*random.pick(&[0, 5, 20, 200]))).await;
     }
     if behind != leader {
         cluster
@@ -131,6 +131,8 @@ pub(super) async fn strike_before_sync(faults: &Faults) {
     pause(random, *random.pick(&[100_000, 400_000, 3_000_000])).await;
     let ((victim, other), how) =
         (*random.pick(&[(leader, holder), (leader, holder), (holder, leader)]), random.below(5));
+    faults.delay_disk(victim, SECOND / 4).await;
+    pause(random, 150_000).await;
     tracing::info!(node = victim + 1, how, at = ?reactor::now(), "striking before a sync");
     faults.delay_disk(victim, Duration::ZERO).await;
     cluster.apply(move |sim, machines| sim.resume(machines[victim])).await;

@@ -33,13 +33,21 @@ fn run<T: 'static>(
     injected: Option<InjectedBug>,
     case: impl AsyncFnOnce(&TestCluster, [usize; 3]) -> T + 'static,
 ) -> T {
+    run_with(injected, &[("durability", "async"), ("min.insync.replicas", "1")], case)
+}
+
+fn run_with<T: 'static>(
+    injected: Option<InjectedBug>,
+    configs: &'static [(&str, &str)],
+    case: impl AsyncFnOnce(&TestCluster, [usize; 3]) -> T + 'static,
+) -> T {
     let prepare = |sim: &Simulation, options: &mut NodeOptions| {
         injected.inspect(|bug| sim.inject_bug(*bug));
         options.settings = &[("leader.election.wait.ms", "10000")];
         sim.set_knob(&STREAM_WINDOW_BYTES, 1 << 20);
     };
     TestCluster::run_prepared(SEED, 3, prepare, 120 * SECOND, async move |cluster| {
-        create_topic(&[("durability", "async"), ("min.insync.replicas", "1")]).await;
+        create_topic(configs).await;
         produce_all(0..OLD).await;
         case(&cluster, [0, 1, 2].map(|step| (leader() + step) % 3)).await
     })
@@ -76,6 +84,15 @@ async fn crash_while_unsynced(cluster: &TestCluster, node: usize, behind: usize,
     cluster.apply(move |sim, machines| sim.set_all_links(machines[node], Link::Healthy)).await;
 }
 
+async fn latest_offset(node: usize) -> Result<i32, i16> {
+    let partitions = vec![ListOffsetsPartition { timestamp: -1, ..Default::default() }];
+    let topics = vec![ListOffsetsTopic { name: TOPIC.into(), partitions }];
+    let request = ListOffsetsRequest { replica_id: -1, topics, ..Default::default() };
+    let response = client_for(node).call(7, &request).await.unwrap();
+    let found = &response.topics[0].partitions[0];
+    if found.error_code == 0 { Ok(found.offset as i32) } else { Err(found.error_code) }
+}
+
 fn isr_size() -> usize {
     partition().isr().unwrap().members().len()
 }
@@ -108,12 +125,23 @@ fn unsynced_records_are_acknowledged_and_invisible_but_count_toward_the_latest_o
     run(None, async |cluster, [leader, ..]| {
         produce_unsynced(cluster, -1, STALL).await;
         assert_eq!(high_watermarks(), [OLD; 3]);
-        let partitions = vec![ListOffsetsPartition { timestamp: -1, ..Default::default() }];
-        let topics = vec![ListOffsetsTopic { name: TOPIC.into(), partitions }];
-        let request = ListOffsetsRequest { replica_id: -1, topics, ..Default::default() };
-        let response = client_for(leader).call(7, &request).await.unwrap();
-        assert_eq!(response.topics[0].partitions[0].offset, i64::from(ALL));
+        assert_eq!(latest_offset(leader).await, Ok(ALL));
     });
+}
+
+#[test]
+fn latest_offset_is_unavailable_while_early_acks_lack_followers() {
+    run_with(
+        None,
+        &[("durability", "async"), ("min.insync.replicas", "3")],
+        async |cluster, [leader, follower, _]| {
+            produce_unsynced(cluster, -1, STALL).await;
+            cluster.power_cut(follower).await;
+            sleep(RECOVERY).await;
+            assert_eq!(latest_offset(leader).await, Err(ErrorCode::OffsetNotAvailable.code()));
+            assert_eq!(recover(cluster).await, ALL);
+        },
+    );
 }
 
 #[test]
