@@ -48,9 +48,6 @@ pub(crate) struct LeaderStream {
     cold_read: RefCell<Option<(FollowerEntry, ColdRead)>>,
     read_wakeup: Notify,
     send_wakeup: Notify,
-    pace_wakeup: Notify,
-    /// The moving average of the time until a frame is acknowledged.
-    pub(crate) frame_latency: Cell<Duration>,
     /// The size and send time of each unacknowledged frame.
     in_flight: RefCell<VecDeque<(usize, Instant)>>,
     in_flight_bytes: Cell<usize>,
@@ -123,20 +120,6 @@ impl LeaderStream {
     pub(crate) fn schedule(&self, log: LogId) {
         self.ready.borrow_mut().push(log);
         self.send_wakeup.notify_one();
-    }
-
-    /// Schedules a follower that no commit needs, so that its batches share frames and syncs.
-    pub(crate) fn schedule_paced(&self, log: LogId) {
-        self.ready.borrow_mut().push(log);
-        self.pace_wakeup.notify_one();
-    }
-
-    async fn pace_loop(&self) {
-        loop {
-            self.pace_wakeup.notified().await;
-            self.send_wakeup.notify_one();
-            reactor::sleep(Duration::from_millis(reactor::experiment("spare_ms", 0))).await;
-        }
     }
 
     /// Calls `visit` for every follower on this stream, yielding periodically.
@@ -275,7 +258,6 @@ impl LeaderStream {
                     frame::malformed("the follower acknowledged more frames than were sent")
                 })?;
                 self.in_flight_bytes.set(self.in_flight_bytes.get() - bytes);
-                self.frame_latency.set((7 * self.frame_latency.get() + sent.elapsed()) / 8);
                 manager.shard.metrics.frames_acknowledged.add(1);
                 manager.shard.metrics.frames_waited_us.add(sent.elapsed().as_micros() as u64);
             }
@@ -315,11 +297,7 @@ async fn maintain_stream(manager: Rc<ReplicaManager>, stream: Rc<LeaderStream>, 
             );
             let (reading, disconnected) =
                 (pin!(stream.cold_read_loop(&manager)), pin!(stream.disconnect.notified()));
-            select(
-                select(receiving, sending),
-                select(select(reading, pin!(stream.pace_loop())), disconnected),
-            )
-            .await;
+            select(select(receiving, sending), select(reading, disconnected)).await;
         }
         stream.is_reachable.set(stream.open_since.get().is_some());
         if stream.open_since.take().is_some() {

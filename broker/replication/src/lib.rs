@@ -537,28 +537,8 @@ impl ReplicaManager {
     /// Schedules each follower that has something pending on its stream.
     fn schedule_followers(&self, leader: &LeaderState) {
         for follower in leader.followers.iter().filter(|follower| session::has_pending(leader, follower)) {
-            match self.stream(follower.peer) {
-                Some(stream) if self.is_spare(leader, follower) => stream.schedule_paced(follower.log),
-                Some(stream) => stream.schedule(follower.log),
-                None => {}
-            }
+            self.stream(follower.peer).inspect(|stream| stream.schedule(follower.log));
         }
-    }
-
-    /// Returns whether faster followers form a commit quorum without this one.
-    fn is_spare(&self, leader: &LeaderState, follower: &leader_state::FollowerProgress) -> bool {
-        let tracker = leader.tracker.borrow();
-        let rank = |it: &leader_state::FollowerProgress| {
-            let counts = tracker.isr().contains(it.log) && it.has_marker.get() && it.state.get().has_cursor();
-            self.stream(it.peer).filter(|_| counts).map(|stream| (stream.frame_latency.get(), it.peer))
-        };
-        reactor::experiment("spare_ms", 0) > 0
-            && leader.next_to_remove.get().is_none()
-            && !leader.status.has_follower_readers.get()
-            && rank(follower).is_some_and(|own| {
-                let faster = leader.followers.iter().filter_map(|it| rank(it)).filter(|it| *it < own);
-                1 + faster.count() >= tracker.isr().commit_quorum(leader.min_isr.get())
-            })
     }
 
     /// Adds a leader to those that ISR maintenance checks periodically.
