@@ -78,7 +78,8 @@ INTRODUCTION = [
     f"{RESOURCE_NOTE} Device flushes are counted by the kernel for the whole disk, and show which brokers fsync "
     "before acknowledging. Dirty pages are flushed before each workload and are not counted.",
     "Wake-ups are the voluntary context switches of the broker's threads. The figures for the whole machine include "
-    "the client, kernel workers and steal time. Only Corelane counts its allocations.",
+    "the client, kernel workers and steal time. Only Corelane counts its allocations. Its RSS includes its cache, "
+    "and growing that cache costs CPU time: produce-burst includes this cost, and later rows mostly reuse the memory.",
     "The slow-sync rows use ext4 on an emulated device, which keeps its data in memory, delays each flush by 1 ms, and "
     "shares the cores too. In replicated-tls, three nodes with one shard or a 2 GB heap share the machine, clients and "
     "replication use TLS, min.insync.replicas is 2, and CPU and memory are sums. Kafka does not fsync in these rows.",
@@ -91,9 +92,9 @@ INTRODUCTION = [
 CLIENT_NOTES = {
     "corelane": "Corelane and Kafka: loadgen with one thread, 128 KiB batches, 5 ms linger and 5 requests in flight. "
     "Latency counts from the intended send time at a fixed rate, and from the hand-off to the producer otherwise.",
-    "kafka": "Java rows: clients/DefaultClients.java, in one warmed-up JVM with the library of the Kafka release. It sets "
-    "only addresses, serializers, the group, the start position and TLS. Records have 1 KiB and no key. Topics have six "
-    "partitions unless the title says otherwise. Connecting and joining a group are not timed.",
+    "kafka": "Java rows: clients/DefaultClients.java, in one warmed-up JVM with the library of the Kafka release. It "
+    "sets only addresses, serializers, the group, the start position and TLS. Records have 1 KiB and no key. Topics "
+    "have six partitions unless the title says otherwise. Connecting and joining a group are not timed.",
     "redis-streams": "Redis: redis-benchmark with 10 connections and pipelines of 100 commands, one entry per command, "
     "to six streams. The consume and end-to-end workloads use clients/redis.",
     "nats": "NATS: clients/nats, which uses the official Go library, with 1,000 publishes in flight.",

@@ -89,17 +89,6 @@ WORKLOADS = [
         BOTH,
         "java",
     ),
-    bulk("produce-1k", "Produce throughput, 1 KiB records", KIB),
-    Workload(
-        "consume", "Consume the 1 KiB records that were just produced", lambda peer: peer.consume(), ("produce-1k",)
-    ),
-    Workload(
-        "consume-again",
-        "Consume the 1 KiB records a second time",
-        lambda peer: peer.consume(),
-        ("produce-1k", "consume"),
-        variants=ALL_KAFKA,
-    ),
     bulk("produce-100b", "Produce throughput, 100 B records", 100),
     java_producers("java-1", "One Java producer with default settings", 1, 300_000),
     java_consumers("java-1", "One Java consumer with default settings", 1, 300_000),
@@ -115,6 +104,18 @@ WORKLOADS = [
     java_consumers("java-16", "A group of sixteen Java consumers with default settings", 16, 600_000),
     idempotent("idempotent", ""),
     idempotent("idempotent-async", ", durability=async", "async"),
+    # These run last, because their reads miss Corelane's cache, which then grows during any workload that follows.
+    bulk("produce-1k", "Produce throughput, 1 KiB records", KIB),
+    Workload(
+        "consume", "Consume the 1 KiB records that were just produced", lambda peer: peer.consume(), ("produce-1k",)
+    ),
+    Workload(
+        "consume-again",
+        "Consume the 1 KiB records a second time",
+        lambda peer: peer.consume(),
+        ("produce-1k", "consume"),
+        variants=ALL_KAFKA,
+    ),
     idempotent("slow-sync", ", 1 ms syncs", deployment=SLOW_DISK),
     idempotent("slow-sync-async", ", 1 ms syncs, durability=async", "async", SLOW_DISK),
     java_producers(
