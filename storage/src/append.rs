@@ -271,9 +271,7 @@ impl Log {
             core.dirty_bytes += incoming.bytes;
             (slot, released)
         };
-        let is_deferrable = append.is_deferrable
-            && (reactor::experiment("defer_watched", 0) == 1
-                || self.cell.with_watchers(|watchers| watchers.count() == 0));
+        let is_deferrable = append.is_deferrable && self.cell.with_watchers(|watchers| watchers.count() == 0);
         let target = self.store.commit.append(
             &self.cell,
             &slot,

@@ -36,7 +36,6 @@ mod committer;
 pub(crate) mod downgrade_guard;
 pub(crate) mod format;
 mod fragments;
-mod linger;
 pub(crate) mod reference;
 pub(crate) mod reread_cache;
 pub(crate) mod ring;
@@ -70,7 +69,6 @@ use cache::Cache;
 use format::{ENTRY_BYTES, Entry, EntryKind, HEADER_BYTES};
 use fragments::LargeAppends;
 pub(crate) use fragments::{BatchToStage, CommitTarget};
-use linger::Linger;
 use ring::{Ring, RingFile};
 use unsynced::OpenBatches;
 use window::CommitWindow;
@@ -190,7 +188,6 @@ struct State {
     opened_at: Instant,
     /// Whether the open commit has only deferrable appends, and no task waits for it.
     is_deferred: bool,
-    linger: Linger,
     /// When the committer has to look at the open commit again, if it is being held back.
     seal_at: Option<Instant>,
     sealed: VecDeque<SealedCommit>,
@@ -303,7 +300,6 @@ impl CommitLog {
             open_batches: OpenBatches::default(),
             opened_at: reactor::now(),
             is_deferred: false,
-            linger: Linger::default(),
             seal_at: None,
             sealed: VecDeque::new(),
             in_flight: VecDeque::new(),

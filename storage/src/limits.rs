@@ -27,6 +27,8 @@ pub const ALIGNED_PAYLOAD_BYTES_MIN: usize = 16 << 10;
 pub const COMMITS_IN_FLIGHT_MAX: usize = 4;
 /// Staged bytes at which a commit starts even though another one is in flight.
 pub const COMMIT_EAGER_BYTES: Knob = Knob::new("COMMIT_EAGER_BYTES", 256 << 10, 4096..60_000);
+/// Maximum time for which a commit that no task waits for stays open to gather more appends.
+pub const COMMIT_DEFERRAL_MAX: Duration = Duration::from_millis(2);
 /// Maximum size of a commit whose batches are cached as a copy, so that its padding takes no memory.
 pub const COMMIT_COPY_BYTES_MAX: usize = 3 << 10;
 /// Maximum size of a shard's commits that are not durable yet, for an append to be acknowledged early.

@@ -102,9 +102,7 @@ impl Log {
     /// registering.
     pub fn watch(&self, watch: &Watch, token: u32) {
         self.cell.watch(watch.watcher(token));
-        if reactor::experiment("defer_watched", 0) == 0 {
-            self.expedite_commit();
-        }
+        self.expedite_commit();
         crate::shard_state::watch_sweep::on_watcher_added(&self.store);
     }
 

@@ -285,15 +285,7 @@ async fn write_back_largest(inner: &Rc<StoreInner>) -> Result<(), StorageError> 
 /// Returns whether the ring should grow: enough of it is in use, or an append is waiting or was rejected for
 /// lack of space. An idle shard keeps its small ring.
 fn needs_growth(inner: &StoreInner) -> bool {
-    let used = |ring: &ring::Ring| {
-        ring.total() - ring.free()
-            >= ring.total()
-                / if ring.len() > 1 {
-                    reactor::experiment("grow_div", GROW_THRESHOLD_DIVISOR)
-                } else {
-                    GROW_THRESHOLD_DIVISOR
-                }
-    };
+    let used = |ring: &ring::Ring| ring.total() - ring.free() >= ring.total() / GROW_THRESHOLD_DIVISOR;
     inner.commit.needs_capacity() || inner.commit.is_growth_blocked() || inner.commit.with_ring(used)
 }
 

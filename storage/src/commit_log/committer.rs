@@ -5,7 +5,6 @@ use std::future::poll_fn;
 use std::ops::Range;
 use std::pin::{Pin, pin};
 use std::task::Poll;
-use std::time::Duration;
 
 use bytes::Bytes;
 use reactor::injected_bugs::{InjectedBug, is_injected};
@@ -17,7 +16,7 @@ use super::unsynced::OpenBatches;
 use super::{InFlight, Inner, RetainedCommit, SealedCommit, State};
 use crate::limits::{
     BLOCK, BODY_CRC_SAMPLE_INTERVAL, CHECKPOINT_THRESHOLD_DIVISOR, COMMIT_BYTES_MAX, COMMIT_COPY_BYTES_MAX,
-    COMMIT_EAGER_BYTES,
+    COMMIT_DEFERRAL_MAX, COMMIT_EAGER_BYTES,
 };
 use crate::log_state::tail::Chunk;
 use crate::types::Weight;
@@ -86,7 +85,6 @@ impl Inner {
         let (bytes, cached) = take_commit(&mut state.buffer);
         assert!(reactor::is_aligned(&bytes));
         state.open_batches = OpenBatches::default();
-        state.linger.record_seal(state.entries.len());
         let mut entries = std::mem::take(&mut state.entries);
         for entry in &mut entries {
             let Some(chunk) = entry.chunk.take() else { continue };
@@ -135,7 +133,7 @@ impl Inner {
                 if !state.should_seal(light_active) {
                     return started;
                 }
-                state.seal_at = state.hold_until().filter(|_| !self.closing.get());
+                state.seal_at = state.deferred_until().filter(|_| !self.closing.get());
                 if state.seal_at.is_some() {
                     return started;
                 }
@@ -186,8 +184,6 @@ impl Inner {
         self.rate.record_commit(now, sealed.weight);
         let latency = now.since(started);
         state.window.record_commit(sealed.ring_bytes(), latency, now);
-        let entries = sealed.entries.len() + state.entries.len();
-        state.linger.record_commit(entries, latency, now);
         let us = latency.as_micros() as u64;
         let stats = &mut state.stats;
         stats.commits += 1;
@@ -251,7 +247,7 @@ impl Inner {
 /// A small commit is mostly padding, so both are copies, and the next commit reuses its place in the buffer.
 fn take_commit(buffer: &mut PoolBuffer) -> (Bytes, Bytes) {
     let padded = buffer.len().next_multiple_of(BLOCK as usize);
-    if buffer.len() > COMMIT_COPY_BYTES_MAX || reactor::experiment("unpadded", 1) == 0 {
+    if buffer.len() > COMMIT_COPY_BYTES_MAX {
         buffer.extend_to(padded);
         let bytes = buffer.split_to(padded);
         return (bytes.clone(), bytes);
@@ -266,17 +262,10 @@ fn take_commit(buffer: &mut PoolBuffer) -> (Bytes, Bytes) {
 
 impl State {
     /// Returns until when the open commit should gather more entries, or `None` if it should start now.
-    fn hold_until(&mut self) -> Option<Instant> {
-        let now = reactor::now();
-        if self.is_deferred {
-            let due = self.opened_at + Duration::from_micros(reactor::experiment("defer_us", 2000));
-            let bytes_max = reactor::experiment("defer_bytes", COMMIT_EAGER_BYTES.get());
-            return (now < due && (self.buffer.len() as u64) < bytes_max).then_some(due);
-        }
-        if self.buffer.len() >= COMMIT_EAGER_BYTES.count() || !self.in_flight.is_empty() {
-            return None;
-        }
-        self.linger.deadline(self.entries.len(), now)
+    fn deferred_until(&self) -> Option<Instant> {
+        let due = self.opened_at + COMMIT_DEFERRAL_MAX;
+        (self.is_deferred && self.buffer.len() < COMMIT_EAGER_BYTES.count() && reactor::now() < due)
+            .then_some(due)
     }
 
     fn writes_in_flight(&self) -> usize {
