@@ -37,10 +37,9 @@ impl Cache {
     pub(super) fn new(limits: &CommitLimits) -> Self {
         let base_bytes = limits.base_bytes();
         let pooled_bytes = (base_bytes + COMMIT_BUFFERS_EXTRA_BYTES).saturating_add(limits.cache_bytes);
-        let ready = reactor::experiment("cache_ready", COMMIT_BUFFERS_READY as u64) as usize;
         Self {
             policy: RefCell::new(CachePolicy::new(base_bytes, limits.cache_bytes, reactor::now())),
-            pool: BufferPool::new(COMMIT_BUFFER_BYTES, pooled_bytes, ready),
+            pool: BufferPool::new(COMMIT_BUFFER_BYTES, pooled_bytes, COMMIT_BUFFERS_READY),
             reread: RefCell::default(),
             spare_bytes: OnceCell::new(),
             peak_bytes: Cell::new(0),

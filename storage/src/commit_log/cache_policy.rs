@@ -35,6 +35,8 @@ pub(super) struct CachePolicy {
     base_bytes: u64,
     /// The most that the cache may add to the base size.
     growth_bytes_max: u64,
+    /// The growth that [`Demand::Misses`] asks for. Each miss raises the limit by its own size.
+    miss_growth_bytes: u64,
     limit_bytes: u64,
     /// The most that the free memory allowed at the last check.
     ceiling_bytes: u64,
@@ -64,6 +66,7 @@ impl CachePolicy {
         Self {
             base_bytes,
             growth_bytes_max,
+            miss_growth_bytes: 0,
             limit_bytes: base_bytes,
             ceiling_bytes: u64::MAX,
             demanded_until: [now; 3],
@@ -110,6 +113,8 @@ impl CachePolicy {
     pub(super) fn record_miss(&mut self, bytes: u64, now: Instant) {
         self.since_tick.misses += bytes;
         if self.growth_bytes_max > 0 && self.since_tick.misses > self.base_bytes / CACHE_READ_RATE_DIVISOR {
+            self.miss_growth_bytes =
+                self.limit_bytes.saturating_sub(self.base_bytes).max(CACHE_BACKLOG_BYTES_MAX) + bytes;
             self.demand(Demand::Misses, now);
         }
     }
@@ -181,17 +186,33 @@ impl CachePolicy {
     }
 
     fn bytes_for(&self, demand: Demand) -> u64 {
-        self.base_bytes.saturating_add(match demand {
+        let growth_bytes = match demand {
             Demand::Load => 0,
-            Demand::Backlog => {
-                self.growth_bytes_max.min(reactor::experiment("cache_backlog", CACHE_BACKLOG_BYTES_MAX))
-            }
-            Demand::Misses => self.growth_bytes_max,
-        })
+            Demand::Backlog => CACHE_BACKLOG_BYTES_MAX,
+            Demand::Misses => self.miss_growth_bytes,
+        };
+        self.base_bytes + growth_bytes.min(self.growth_bytes_max)
     }
 }
 
 /// Returns how long the cache keeps memory that is no longer used.
 pub(super) fn hold() -> Duration {
-    Duration::from_millis(reactor::experiment("cache_hold_ms", CACHE_HOLD_MS.get()))
+    Duration::from_millis(CACHE_HOLD_MS.get())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn misses_raise_the_limit_by_their_size_up_to_the_maximum() {
+        let now = reactor::now();
+        let mut policy = CachePolicy::new(60 << 20, 2_000 << 20, now);
+        let limits_mib = [100, 200, 5_000].map(|mib| {
+            policy.record_miss(mib << 20, now);
+            policy.tick(0, now);
+            policy.limit_bytes() >> 20
+        });
+        assert_eq!(limits_mib, [928, 1_128, 2_060]);
+    }
 }

@@ -207,9 +207,7 @@ impl<'a> SegmentReader<'a> {
     /// because it was read before and the cache has room.
     pub(crate) fn record_miss(&self, range: Range<u64>) -> Option<SegmentTag> {
         let (store, length) = (&self.log.store, range.end - range.start);
-        let is_reread = length >= REREAD_BYTES_MIN.get()
-            && self.was_read(range.start)
-            && reactor::experiment("cache_reread", 1) == 1;
+        let is_reread = length >= REREAD_BYTES_MIN.get() && self.was_read(range.start);
         if is_reread || self.is_recent(range.start) {
             store.commit.record_cache_miss(length);
         }
