@@ -31,7 +31,7 @@ pub const COMMIT_EAGER_BYTES: Knob = Knob::new("COMMIT_EAGER_BYTES", 256 << 10, 
 pub const COMMIT_DEFERRAL_MAX: Duration = Duration::from_millis(2);
 /// Maximum size of a commit whose batches are cached as a copy, so that its padding takes no memory.
 pub const COMMIT_COPY_BYTES_MAX: usize = 3 << 10;
-/// Maximum size of a shard's commits that are not durable yet, for an append to be acknowledged early.
+/// Maximum size of a shard's data that is not durable yet, for an append to be acknowledged early.
 pub const ASYNC_WINDOW_BYTES_MAX: usize = 4 << 20;
 /// Maximum age of a shard's oldest commit that is not durable yet, for an append to be acknowledged early.
 pub const ASYNC_WINDOW_AGE_MAX: Duration = Duration::from_millis(100);

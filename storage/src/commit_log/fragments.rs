@@ -320,9 +320,14 @@ impl Inner {
 impl State {
     /// Returns the ring space that accepted but unsubmitted data will need.
     pub(super) fn claimed_bytes(&self, limits: &CommitLimits) -> usize {
-        let rest = self.large.current.as_ref().map_or(0, |large| large.bytes.len() - large.staged_bytes);
+        let rest = self.unstaged_bytes();
         let rest = if rest > 0 { limits.ring_bytes(rest) + limits.wasted_bytes(rest) as usize } else { 0 };
         self.staged_bytes() + rest
+    }
+
+    /// Returns the bytes of the current large append that are not in a commit yet.
+    pub(super) fn unstaged_bytes(&self) -> usize {
+        self.large.current.as_ref().map_or(0, |large| large.bytes.len() - large.staged_bytes)
     }
 
     /// Returns whether a large append is in progress.

@@ -43,7 +43,7 @@ impl CommitLog {
         let oldest = sealed().next().map(|commit| commit.opened_at).or(open);
         state.poisoned.is_none()
             && !self.inner.closing.get()
-            && bytes <= ASYNC_WINDOW_BYTES_MAX
+            && bytes + state.unstaged_bytes() <= ASYNC_WINDOW_BYTES_MAX
             && oldest.is_none_or(|opened_at| opened_at.elapsed() <= ASYNC_WINDOW_AGE_MAX)
     }
 

@@ -7,7 +7,7 @@ use reactor::sim::{Options, Simulation};
 use reactor::{Priority, sleep, spawn};
 use storage::limits::{ASYNC_WINDOW_AGE_MAX, ASYNC_WINDOW_BYTES_MAX};
 use storage::types::{Offset, ProducerId};
-use storage::{Append, Log, StageError, StagedAppend, Store, StoreOptions, Watch};
+use storage::{Append, Log, StageError, StagedAppend, Store, StoreOptions, Watch, Weight};
 use wire::kafka::record_batch::{BatchHeader, Batches};
 
 use crate::support::{
@@ -72,14 +72,18 @@ fn async_window_closes_by_age_by_size_and_at_shutdown() {
     });
     with_log(Duration::ZERO, |store, log| async move {
         let large = batch(&value(0, ASYNC_WINDOW_BYTES_MAX));
-        let staged = crate::support::stage_admitted(&store, &log, &large).await;
-        assert!(!store.is_within_async_window());
-        log.wait_durable(staged.ticket).await.unwrap();
-        assert!(store.is_within_async_window());
+        let header = BatchHeader::parse(&large).unwrap();
+        // A heavy batch of this size reaches the commits one fragment at a time.
+        for weight in [Weight::Light, Weight::Heavy] {
+            let staged = log.append(Append { weight, ..Append::new(&large, &header) }, LEADER).await.unwrap();
+            assert!(!store.is_within_async_window(), "{weight:?}");
+            log.wait_durable(staged.ticket).await.unwrap();
+            assert!(store.is_within_async_window());
+        }
         stage_deferrable(&log);
         store.close().await.unwrap();
         assert!(!log.is_within_async_window());
-        assert_eq!(log.flushed_offset(), Offset(2));
+        assert_eq!(log.flushed_offset(), Offset(3));
     });
 }
 
