@@ -62,7 +62,7 @@ pub const COMMIT_LOG_DISK_DIVISOR: u64 = 16;
 /// The space that the commit logs of a disk may take together, however small the disk is.
 pub const COMMIT_LOGS_BYTES_MIN: u64 = 2 << 30;
 /// The fraction (1/N) of `memory.bytes` that the cache leaves free, because other budgets can fill faster than it
-/// shrinks. It leaves half as much free on the host.
+/// shrinks. It leaves half as much free on the host and in its cgroups.
 pub const CACHE_HEADROOM_DIVISOR: u64 = 4;
 /// The least memory that the cache leaves free.
 pub const CACHE_HEADROOM_BYTES_MIN: u64 = 512 << 20;

@@ -65,7 +65,7 @@ use tracing::{error, info, warn};
 use super::error::StartError;
 use super::{async_marker, disk_watchdog, layout, observe, producer_expiry, replicas};
 use crate::limits;
-use crate::machine::host_memory;
+use crate::machine::host_memory::MemoryProbe;
 
 /// Everything that a shard needs to start.
 pub(super) struct ShardSetup {
@@ -271,10 +271,8 @@ async fn open_store(setup: &ShardSetup) -> Result<(Store, RecoveryReport), Start
         };
         match disk_watchdog::unless_hung(&setup.config, disk, Store::open(options, &catalog)).await {
             Ok((store, report)) => {
-                if let Some(memory_bytes) = setup.config.server.memory_bytes {
-                    store.limit_cache_by(move || {
-                        Some(host_memory::spare_bytes(memory_bytes)? / i64::from(shards))
-                    });
+                if let Some(probe) = setup.config.server.memory_bytes.map(MemoryProbe::new) {
+                    store.limit_cache_by(move || Some(probe.spare_bytes()? / i64::from(shards)));
                 }
                 return Ok((store, report));
             }
