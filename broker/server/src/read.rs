@@ -2,9 +2,9 @@
 //!
 //! Each owning shard reads its partitions in request order, within the remaining byte limit. If there is too
 //! little data, the owners wait until there is enough or the timeout has passed, and reread only the
-//! partitions that changed. This takes one mesh call if a single shard owns all partitions. Otherwise, a
-//! fetch that waits for any record uses [`subscriptions`], and calls only the shards on which it has fallen
-//! behind. The remaining fetches take two calls per shard.
+//! partitions that changed. A fetch that waits for any record on other shards uses [`subscriptions`], and calls
+//! only the shards on which it has fallen behind. The remaining fetches take one mesh call if a single shard owns
+//! all partitions, and otherwise two calls per shard.
 //!
 //! A client that has closed its side still gets a response, because it may be reading. It gets only what can
 //! be read quickly, because most such clients are gone.
@@ -243,8 +243,8 @@ async fn reauthorize(context: &Context, session: &Session, items: &[ReadItem], o
     .await;
 }
 
-/// Reads until the fetch is satisfied. If one shard owns all partitions, a single call reads and waits there.
-/// Otherwise every owner reads first, and then each waits and streams the results of partitions that change.
+/// Reads until the fetch is satisfied. Without subscriptions, a sole owner reads and waits in a single call.
+/// Several owners read first, and then each waits and streams the results of partitions that change.
 async fn read_or_wait(
     context: &Rc<Context>,
     caller: &Caller<'_>,
@@ -255,7 +255,6 @@ async fn read_or_wait(
     let mut shard_reads = group_by_shard(items).await;
     let kept = caller.peer.subscriptions.take();
     let may_subscribe = shard_reads.keys().any(|shard| *shard != context.shard.index)
-        && (shard_reads.len() > 1 || reactor::experiment("subscribe_sole", 1) == 1)
         && !liveness.is_expedited()
         && items.iter().all(|item| item.target.is_ok());
     let admit =

@@ -56,8 +56,6 @@ pub(crate) struct Driver {
     /// of unsubmitted linked pairs.
     pushed: Cell<u64>,
     pairs: RefCell<VecDeque<(u64, OpId)>>,
-    /// The sends of this loop iteration; see [`Driver::start_last`].
-    last_entries: RefCell<Vec<(OpId, squeue::Entry)>>,
     notifications: Notifications,
     /// The destination of the pending eventfd read.
     event_count: Box<Cell<u64>>,
@@ -89,7 +87,6 @@ impl Driver {
             completions: RefCell::new(Vec::with_capacity(256)),
             pushed: Cell::new(0),
             pairs: RefCell::new(VecDeque::new()),
-            last_entries: RefCell::default(),
             notifications: Notifications::new(shared),
             event_count: Box::default(),
             event_armed: Cell::new(false),
@@ -148,33 +145,6 @@ impl Driver {
             self.ops.borrow_mut().fail(id, &error);
         }
         Op::new(id)
-    }
-
-    /// Like [`Driver::start`], but queues the operation behind the disk writes and wake-ups of this loop iteration,
-    /// because the kernel runs it inline. The operation must never wait, since a cancellation may overtake it.
-    ///
-    /// # Safety
-    /// The same requirements as for [`Driver::start`] apply.
-    unsafe fn start_last(&self, entry: squeue::Entry, resources: OpResources) -> Op {
-        if crate::experiment("sends_last", 1) == 0 {
-            // SAFETY: The caller's guarantee applies.
-            return unsafe { self.start(entry, resources) };
-        }
-        let id = self.ops.borrow_mut().insert(resources);
-        self.last_entries.borrow_mut().push((id, entry.user_data(id.user_data())));
-        Op::new(id)
-    }
-
-    fn push_last_entries(&self) {
-        let mut entries = self.last_entries.take();
-        for (id, entry) in entries.drain(..) {
-            // SAFETY: The guarantee given to `start_last` applies, because the slot still holds the resources.
-            if let Err(error) = unsafe { self.push(&[entry]) } {
-                self.complete(id, -error.raw_os_error().unwrap_or(libc::EIO), 0);
-            }
-        }
-        entries.append(&mut self.last_entries.borrow_mut());
-        self.last_entries.replace(entries);
     }
 
     /// Queues two linked operations for a single submission. The second runs only if the first transfers all
@@ -243,7 +213,6 @@ impl Driver {
 
     /// Submits queued operations, sleeps as `wait` specifies, and handles completions.
     pub(crate) fn submit_and_reap(&self, wait: Wait) -> io::Result<()> {
-        self.push_last_entries();
         {
             let mut ring = self.ring.borrow_mut();
             let backlog = !self.completions.borrow().is_empty();

@@ -87,7 +87,7 @@ impl Driver {
             .flags(libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT)
             .build();
         // SAFETY: Moving `data` into the slot does not move its memory.
-        unsafe { self.start_last(entry, OpResources::Send(socket.clone(), data)) }
+        unsafe { self.start(entry, OpResources::Send(socket.clone(), data)) }
     }
 
     /// Like [`send_parts`](Self::send_parts), but sends only what the socket accepts without waiting.
@@ -97,7 +97,7 @@ impl Driver {
             .flags((libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT) as u32)
             .build();
         // SAFETY: The header, the iovecs and the buffers are on the heap and do not move.
-        unsafe { self.start_last(entry, OpResources::SendParts(socket.clone(), parts)) }
+        unsafe { self.start(entry, OpResources::SendParts(socket.clone(), parts)) }
     }
 
     /// Waits until the peer closes its sending side or the connection fails, even if unread data remains.

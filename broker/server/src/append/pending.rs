@@ -115,19 +115,15 @@ impl Pending {
     /// Waits for everything that [`Self::finish`] would wait for. This method is cancel safe and resumes
     /// where it left off.
     pub async fn wait(&mut self) {
-        // Start with the results that arrive last or without a wake-up from another shard.
-        let is_reordered = reactor::experiment("wait_order", 1) == 1;
-        if is_reordered
-            && self.acks != Some(Acks::None)
+        // Results from other shards wake this one only while they are awaited, so wait for the local batches first,
+        // and then for the newest call. A request with many partitions must release its frame promptly instead.
+        if self.acks != Some(Acks::None)
             && !self.in_flight.is_stored()
             && !self.in_flight.permit.has_working_memory()
         {
             self.wait_local().await;
         }
-        for call in self.in_flight.calls.iter_mut().rev().filter(|_| is_reordered) {
-            call.wait().await;
-        }
-        for call in &mut self.in_flight.calls {
+        for call in self.in_flight.calls.iter_mut().rev() {
             call.wait().await;
         }
         if self.acks != Some(Acks::None) {

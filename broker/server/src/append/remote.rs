@@ -65,9 +65,7 @@ impl SlowCalls {
             let staged = stage(&context, call, &mut yield_budget).await;
             next = self.next(connection);
             match staged {
-                Some(staged) if next.is_none() && reactor::experiment("inline_results", 1) == 1 => {
-                    staged.respond().await;
-                }
+                Some(staged) if next.is_none() => staged.respond().await,
                 Some(staged) => staged.respond_later(),
                 None => {}
             }

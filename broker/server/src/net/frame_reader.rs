@@ -7,7 +7,7 @@
 //!
 //! The remainder of a larger frame is received directly into a pooled buffer, from which its records are
 //! later staged. Data that follows the frame lands in the same buffer, so consecutive large frames are
-//! received without a copy.
+//! received without a copy. [`FrameReader::read_ahead`] does the same for a run of smaller frames.
 
 use std::marker::PhantomData;
 use std::rc::Rc;

@@ -1,4 +1,4 @@
-//! Subscriptions, which let a tailing consumer fetch from several shards without calling them (decision 0063).
+//! Subscriptions, which let a tailing consumer fetch from other shards without calling them (decision 0063).
 //!
 //! A subscription is a task on an owning shard. It reads its partitions once, sends the results as a *snapshot*,
 //! and then watches the partitions. When some change, it reads them for the fetch that is waiting. If there is
@@ -87,9 +87,7 @@ impl KeptSubscriptions {
         } else if !was_kept {
             let slot = Rc::new(RefCell::new(Some(subscriptions)));
             self.0.replace(Rc::downgrade(&slot));
-            let expire =
-                reactor::sleep(limits::SUBSCRIPTION_TTL / reactor::experiment("ttl_divisor", 1) as u32)
-                    .map(move |()| drop(slot));
+            let expire = reactor::sleep(limits::SUBSCRIPTION_TTL).map(move |()| drop(slot));
             reactor::spawn(Priority::Latency, "subscription-expiry", expire).detach();
         }
     }

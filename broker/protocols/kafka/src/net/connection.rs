@@ -43,7 +43,6 @@ use crate::handlers::{self, Context, KafkaProtocol, Peer, PendingResponse, Reque
 use crate::limits;
 use crate::net::authentication;
 use crate::net::framing::{self, FrameApi};
-use crate::net::pipeline::Pipeline;
 use crate::net::wrong_protocol::WrongProtocol;
 
 /// The state that the reader and writer tasks of a connection share.
@@ -54,7 +53,6 @@ struct ResponseQueue {
     /// The number of produce requests whose responses have not been built.
     produce_count: Cell<usize>,
     changed: Notify,
-    is_paused: Cell<bool>,
     /// Whether at least one frame has been read.
     has_read_frame: Cell<bool>,
     /// Whether the reader has exited. The writer then sends the queued responses and exits too.
@@ -119,10 +117,10 @@ async fn read_requests(task: ReaderTask<'_>) {
         Ok(auth) => auth,
         Err(error) => return task.handle_read_error(&error).await,
     };
-    let mut pipeline = Pipeline::default();
+    let mut reads_ahead = false;
     loop {
         yield_budget.step().await;
-        let head = match task.next_head(&mut reader, &pipeline).await {
+        let head = match task.next_head(&mut reader, reads_ahead).await {
             Ok(head) => head,
             Err(error) => return task.handle_read_error(&error).await,
         };
@@ -172,7 +170,7 @@ async fn read_requests(task: ReaderTask<'_>) {
         context.shard.metrics.received_bytes.add(frame.bytes.len() as u64 + 4);
         context.shard.metrics.produce_pipelined.add(queue.produce_count.get() as u64);
         let is_heavy_produce = head.kind.is_pipelined() && frame.permit.weight == Weight::Heavy;
-        pipeline.record_request(is_heavy_produce, head.len, queue.produce_count.get());
+        reads_ahead = is_heavy_produce && limits::READ_AHEAD_FRAME_BYTES.contains(&head.len);
         match handlers::start_request(context, task.protocol, peer.clone(), frame.bytes, frame.permit).await {
             Ok(StartedRequest { reply, throttle }) => {
                 queue.mute(throttle);
@@ -192,18 +190,16 @@ async fn read_requests(task: ReaderTask<'_>) {
 }
 
 impl<'a> ReaderTask<'a> {
-    /// Reads the head of the next request.
+    /// Reads the head of the next request. With `reads_ahead`, the requests that have already arrived are received
+    /// together, so that they share wake-ups and commits.
     async fn next_head(
         self,
         reader: &mut FrameReader<KafkaProtocol>,
-        pipeline: &Pipeline,
+        reads_ahead: bool,
     ) -> Result<FrameHead<FrameApi>, FrameError> {
         let (queue, Connection { context, stream, activity, .. }) = (self.queue, self.connection);
-        if pipeline.should_pause(queue.produce_count.get()) && !reader.has_buffered() {
-            queue.pause().await;
-        }
         queue.wait_unmuted_or_hangup(context, stream, &activity.peer().liveness).await;
-        if pipeline.should_read_ahead() {
+        if reads_ahead {
             reader.read_ahead(|| activity.frame_started()).await?;
         }
         reader.read_head(|| activity.frame_started()).await
@@ -338,7 +334,6 @@ async fn write_responses(protocol: Rc<KafkaProtocol>, connection: Connection, qu
             queue.produce_count.set(queue.produce_count.get() - usize::from(is_produce));
             queue.changed.notify_all();
             activity.request_completed();
-            queue.hold().await;
             // Batch the following responses into the same send if they are ready.
             match queue.pop_ready() {
                 Some(ready) if open && bytes < limits::SEND_BATCH_BYTES => next = ready,
@@ -367,7 +362,6 @@ impl ResponseQueue {
             serial_count: Cell::new(0),
             produce_count: Cell::new(0),
             changed: Notify::new(),
-            is_paused: Cell::new(false),
             has_read_frame: Cell::new(false),
             reader_done: Cell::new(false),
             writer_done: Cell::new(false),
@@ -412,32 +406,6 @@ impl ResponseQueue {
             }
         }
         ready.await;
-    }
-
-    /// Waits briefly for the unfinished produce requests, so that the following ones are read together.
-    async fn pause(&self) {
-        let micros = |name, default| Duration::from_micros(reactor::experiment(name, default));
-        let left = if reactor::experiment("pause_all", 1) == 1 { 0 } else { self.produce_count.get() - 1 };
-        self.is_paused.set(true);
-        let finished = self.wait_until(|| self.produce_count.get() <= left);
-        let is_finished = reactor::timeout(micros("read_pause_us", 1000), finished).await.is_ok();
-        self.is_paused.set(false);
-        if is_finished {
-            reactor::sleep(micros("linger_us", 0)).await;
-        }
-    }
-
-    async fn hold(&self) {
-        let hold = reactor::experiment("hold_us", 0);
-        if hold > 0
-            && self.is_paused.get()
-            && let Some(mut next) = self.pop()
-        {
-            if let PendingResponse::Produce(next) = &mut next {
-                let _ = Box::pin(reactor::timeout(Duration::from_micros(hold), next.batches.wait())).await;
-            }
-            self.push_front(next);
-        }
     }
 
     async fn wait_until(&self, condition: impl Fn() -> bool) {

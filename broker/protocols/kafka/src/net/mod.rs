@@ -4,6 +4,5 @@
 mod authentication;
 mod connection;
 mod framing;
-mod pipeline;
 pub mod port_probe;
 mod wrong_protocol;
