@@ -118,9 +118,7 @@ pub async fn declare_queue(
         is_auto_delete: request.auto_delete,
         arguments: request.arguments,
         // A connection that creates many queues is setting them up for others, so only its first one is kept local.
-        preferred_shard: (client.connection.is_some()
-            && !client.has_created_queue.get()
-            && reactor::experiment("queue_local", 1) == 1)
+        preferred_shard: (client.connection.is_some() && !client.has_created_queue.get())
             .then(|| messaging.context.address()),
     };
     let name = &declaration.name;

@@ -161,21 +161,8 @@ pub(super) fn partition_records<'a>(
     let needs_first_disk =
         topic_name::is_internal(name) && assignments.iter().all(|assignment| assignment.nodes.len() == 1);
     let (mut placer, count) = (Placer::new(image, topic, needs_first_disk), assignments.len());
-    let (pack, is_plain) = (reactor::experiment("place_pack", 0) as usize, !topic_name::is_internal(name));
-    let shards = image.shard_loads().len().max(1);
-    let packed = |index: usize| {
-        (pack > 0 && is_plain).then(|| ShardId((index % pack.min(shards)).try_into().unwrap_or(0)))
-    };
-    let mut slots: Vec<_> = assignments
-        .iter()
-        .enumerate()
-        .map(|(index, it)| placer.next(it.nodes[0], it.shard.or(packed(index))))
-        .collect();
-    if is_plain && reactor::experiment("place_blocks", 0) == 1 {
-        slots.sort_by_key(|slot| slot.shard(shards as u32).index());
-    }
     assignments.into_iter().enumerate().map(move |(index, assignment)| {
-        let slot = slots[index];
+        let slot = placer.next(assignment.nodes[0], assignment.shard);
         let logs =
             assignment.nodes.iter().map(|node| node.0).zip((first_log + index as u64..).step_by(count));
         let mut state = PartitionRecord::new(logs, slot.0);

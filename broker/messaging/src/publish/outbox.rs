@@ -176,10 +176,6 @@ impl Outbox {
             if self.pending_bytes.get() == 0 {
                 break;
             }
-            let linger_us = reactor::experiment("outbox_linger_us", 0);
-            if linger_us > 0 && self.pending_bytes.get() < 16 << 10 {
-                reactor::sleep(std::time::Duration::from_micros(linger_us)).await;
-            }
             reactor::yield_if_needed().await;
         }
         let unsent = self.waiting.take();

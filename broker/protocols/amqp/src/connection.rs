@@ -139,17 +139,8 @@ enum Stop {
 impl<P: Protocol> Reader<'_, P> {
     async fn run(mut self, mut run: Bytes) {
         let stop = loop {
-            let is_small = run.len() < 4096;
             if let Err(stop) = self.handle_run(run).await {
                 break stop;
-            }
-            let pause = std::time::Duration::from_micros(reactor::experiment("amqp_pause_us", 0));
-            if self.session.is_streaming.take() && is_small && !pause.is_zero() {
-                if reactor::experiment("amqp_pause_fixed", 0) == 1 {
-                    reactor::sleep(pause).await;
-                } else {
-                    let _ = reactor::timeout(pause, self.session.stored.notified()).await;
-                }
             }
             match self.read_run().await {
                 Ok(next) => run = next,

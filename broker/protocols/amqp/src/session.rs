@@ -37,8 +37,6 @@ pub(crate) struct Session {
     pub(crate) is_reading_paused: Cell<bool>,
     /// The memory for messages that are incomplete or part of a transaction.
     pub(crate) content_pool: Pool,
-    pub(crate) is_streaming: Cell<bool>,
-    pub(crate) stored: reactor::sync::Notify,
     ending: OnceCell<Ending>,
 }
 
@@ -58,8 +56,6 @@ impl Session {
             backlog_bytes: Cell::new(0),
             is_reading_paused: Cell::new(false),
             content_pool,
-            is_streaming: Cell::new(false),
-            stored: reactor::sync::Notify::new(),
             ending: OnceCell::new(),
         }
     }

@@ -11,6 +11,8 @@ use wire::kafka::ErrorCode;
 
 /// How long a change that nobody waits for, such as an acquisition, may stay unwritten.
 const LAZY_WRITE_DELAY: Duration = Duration::from_millis(100);
+/// The interval of the ticks for background work. A longer one causes bursts that delay messages (decision 0113).
+const TICK_MS: i64 = 25;
 
 /// The progress of an owner's writes, which are numbered from 1. One write is in flight at a time, and it
 /// contains all changes up to its start.
@@ -127,17 +129,17 @@ impl Journal {
     }
 }
 
-/// Shortens a delay of at least 100 ms, so that it ends on a tick that all shards of the node share. The background
+/// Shortens a delay by up to 25 ms, so that it ends on a tick that all shards of the node share. The background
 /// work of many queues then shares its wake-ups and commits.
 pub fn coalesced(delay: Duration) -> Duration {
-    let tick_ns = (reactor::experiment("queue_tick_ms", 100) * 1_000_000).max(1);
+    let tick_ns = TICK_MS as u64 * 1_000_000;
     delay.saturating_sub(Duration::from_nanos((reactor::now() + delay).as_ns() % tick_ns))
 }
 
 /// Returns the last tick within `delay_ms` from now, as a monotonic time in milliseconds. See [`coalesced`].
 pub(super) fn tick_within_ms(delay_ms: i64) -> i64 {
     let at_ms = now_ms() + delay_ms;
-    at_ms - at_ms % reactor::experiment("queue_tick_ms", 100).max(1) as i64
+    at_ms - at_ms % TICK_MS
 }
 
 /// Returns the monotonic time in milliseconds.

@@ -77,12 +77,7 @@ impl LogStore {
             let pause = delay.map_or(STORE_MAINTENANCE_PAUSE, |delay| delay.min(STORE_MAINTENANCE_PAUSE));
             let resume_at = reactor::now() + pause;
             // Nothing expires while consumers are waiting, so that pause needs no wake-up of its own.
-            if delay.is_none()
-                && self.has_demand()
-                && !self.has_length_limit()
-                && !self.needs_tally()
-                && reactor::experiment("queue_pause", 1) == 1
-            {
+            if delay.is_none() && self.has_demand() && !self.has_length_limit() && !self.needs_tally() {
                 let _ = reactor::timeout(
                     coalesced(DRAINED_STORE_MAINTENANCE_PAUSE),
                     self.demand_ended.notified(),

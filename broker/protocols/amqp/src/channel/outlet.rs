@@ -87,7 +87,6 @@ impl Outlet {
         self.session.messaging.traffic(ClientProtocol::Amqp).count_published(1, message.bytes());
         self.published.update(|count| count + 1);
         self.info.unconfirmed.set(self.published.get() - self.completed.get());
-        self.session.is_streaming.set(!self.info.has_confirms.get() && self.info.unconfirmed.get() > 1);
         self.record(Event::Publish, 1);
     }
 
@@ -262,9 +261,6 @@ impl ConfirmSink for Outlet {
     fn confirm(&self, last: u64, is_stored: bool) {
         let previous = self.completed.replace(last);
         self.info.unconfirmed.set(self.published.get() - last);
-        if self.info.unconfirmed.get() == 0 {
-            self.session.stored.notify_all();
-        }
         if !is_stored {
             self.has_failed_publish.set(true);
             self.record(Event::PublishFailed, last - previous);

@@ -152,9 +152,7 @@ impl State {
             self.step.work += 1;
             let Session { metadata, queue, .. } = &*self.sessions[&id];
             if options.qos == Qos::AtMostOnce {
-                if let Presence::Online { gateway, connection, .. } = metadata.presence
-                    && metadata.key.vhost == publication.origin.vhost
-                {
+                if let Presence::Online { gateway, connection, .. } = metadata.presence {
                     let recipient =
                         Recipient { connection, sequence: Sequence::default(), is_duplicate: false, options };
                     if !self.gateways.entry(gateway).or_default().stream.deliver(publication, recipient) {
@@ -191,17 +189,14 @@ impl State {
     }
 
     /// Returns the subscriptions that match a publication and are not shared, sorted by session.
-    ///
-    /// The index knows only a hash of the virtual host. For a plain delivery at QoS 0, [`Self::deliver_as`] compares the
-    /// name, which saves a second lookup of each session.
     fn matching(&self, publication: &Publication) -> Vec<(SessionId, SubscriptionOptions)> {
         let mut matching = Vec::new();
         self.filters.for_each_match(&publication.origin.vhost, &publication.topic, |id, subscribed| {
-            let metadata = || &self.sessions[id].metadata;
+            let metadata = &self.sessions[id].metadata;
             let is_queued = subscribed.qos.min(publication.qos) > Qos::AtMostOnce;
-            if (!(is_queued || publication.retain) || metadata().key.vhost == publication.origin.vhost)
+            if metadata.key.vhost == publication.origin.vhost
                 && (!subscribed.no_local || !self.is_publisher(*id, publication))
-                && (!is_queued || self.access.may_read(metadata(), &publication.topic))
+                && (!is_queued || self.access.may_read(metadata, &publication.topic))
             {
                 matching.push((*id, *subscribed));
             }
