@@ -392,7 +392,7 @@ pub const CACHE_BACKLOG_RATE_DIVISOR: u64 = 16;
 pub const CACHE_BACKLOG_BYTES_MAX: u64 = 768 << 20;
 /// The fraction (1/N) of the base size that lagging readers must read per second to grow or keep the cache.
 pub const CACHE_READ_RATE_DIVISOR: u64 = 256;
-/// The number of chunks at which the cache stops growing. A log resizes or drops all of its chunks without yielding.
+/// The number of chunks at which the cache stops growing. A log resizes its list of chunks without yielding.
 pub const CACHE_CHUNKS_MAX: usize = 256 << 10;
 /// The number of newest segments of a log in which a first read can count as a cache miss.
 pub const CACHE_MISS_SEGMENTS_MAX: usize = 256;

@@ -13,6 +13,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::copies::CopyTracker;
+use crate::limits::CHUNKS_DROPPED_PER_STEP;
 use crate::types::{Offset, SegmentId};
 
 /// A byte position in a log: a segment and a position within it. Positions sort in log order.
@@ -215,8 +216,13 @@ impl Tail {
 
     /// Drops the chunks of all segments below `segment`.
     pub(crate) fn drop_below(&mut self, segment: SegmentId) {
-        while self.chunks.front().is_some_and(|chunk| chunk.at.segment < segment) {
-            self.chunks.pop_front();
+        let count = self.chunks.partition_point(|chunk| chunk.at.segment < segment);
+        // Moving many chunks would take as long as dropping them.
+        if count > CHUNKS_DROPPED_PER_STEP && self.chunks.len() - count <= CHUNKS_DROPPED_PER_STEP {
+            let rest = self.chunks.split_off(count);
+            discard(std::mem::replace(&mut self.chunks, rest));
+        } else {
+            self.chunks.drain(..count);
         }
     }
 
@@ -245,7 +251,7 @@ impl Tail {
     }
 
     pub(crate) fn clear(&mut self) {
-        *self = Self::default();
+        discard(std::mem::take(self).chunks);
     }
 
     pub(crate) fn chunk_count(&self) -> usize {
@@ -259,6 +265,19 @@ impl Tail {
         } else if self.chunks.len() < self.chunks.capacity() / 4 {
             self.chunks.shrink_to_fit();
         }
+    }
+}
+
+/// Drops `chunks`, in the background if they are so many that this would stall the shard.
+fn discard(mut chunks: VecDeque<Chunk>) {
+    if chunks.len() > CHUNKS_DROPPED_PER_STEP {
+        let dropping = async move {
+            while !chunks.is_empty() {
+                chunks.truncate(chunks.len().saturating_sub(CHUNKS_DROPPED_PER_STEP));
+                reactor::yield_if_needed().await;
+            }
+        };
+        reactor::spawn(reactor::Priority::Background, "cache-discard", dropping).detach();
     }
 }
 
@@ -353,6 +372,27 @@ mod tests {
         }
         assert_eq!(ranges(&tail), [(150, 200), (200, 300)]);
         assert_eq!([150, 300].map(|from| tail.oldest_sequence_from(at(from))), [Some(7), None]);
+    }
+
+    #[test]
+    fn many_deleted_chunks_vanish_at_once_and_are_freed_later() {
+        let test = || async {
+            for kept in [0, 1] {
+                let (mut tail, copies, next) = (tail(5_000), CopyTracker::default(), SegmentId::new(1, 0));
+                tail.chunks[0].bytes = copies.track([0; 100]);
+                tail.chunks[4_999].at.segment = next;
+                if kept == 0 {
+                    tail.clear();
+                } else {
+                    tail.drop_below(next);
+                }
+                assert_eq!((tail.chunk_count(), copies.bytes()), (kept, 100));
+                while copies.bytes() > 0 {
+                    reactor::sleep(std::time::Duration::from_millis(1)).await;
+                }
+            }
+        };
+        reactor::Builder::new("test").run(test).unwrap();
     }
 
     #[test]
