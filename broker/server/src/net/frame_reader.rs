@@ -116,11 +116,6 @@ impl<P: Protocol> FrameReader<P> {
         }
     }
 
-    /// Returns whether any received bytes have not been returned in a frame yet.
-    pub fn has_buffered(&self) -> bool {
-        self.block.is_some() || !self.pending.is_empty()
-    }
-
     /// Unless the next head is buffered, waits for data and receives up to [`limits::FRAME_RECEIVE_BYTES`] at once,
     /// calling `progress` like [`Self::read_head`]. This is not cancel safe.
     ///
