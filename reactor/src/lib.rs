@@ -201,14 +201,3 @@ impl YieldBudget {
 pub fn random_u64() -> u64 {
     executor::with(executor::Reactor::random)
 }
-
-/// Temporary switch for paired measurements: the value of the environment variable `X_<name>`, or `default`.
-#[must_use]
-pub fn experiment(name: &'static str, default: u64) -> u64 {
-    static VALUES: std::sync::LazyLock<Vec<(String, u64)>> = std::sync::LazyLock::new(|| {
-        std::env::vars()
-            .filter_map(|(key, value)| Some((key.strip_prefix("X_")?.to_owned(), value.parse().ok()?)))
-            .collect()
-    });
-    VALUES.iter().find(|(key, _)| key == name).map_or(default, |(_, value)| *value)
-}
