@@ -75,7 +75,8 @@ fn async_window_closes_by_age_by_size_and_at_shutdown() {
         let header = BatchHeader::parse(&large).unwrap();
         // A heavy batch of this size reaches the commits one fragment at a time.
         for weight in [Weight::Light, Weight::Heavy] {
-            let staged = log.append(Append { weight, ..Append::new(&large, &header) }, LEADER).await.unwrap();
+            store.admit(large.len(), weight).await.unwrap();
+            let staged = log.try_append(Append { weight, ..Append::new(&large, &header) }, LEADER).unwrap();
             assert!(!store.is_within_async_window(), "{weight:?}");
             log.wait_durable(staged.ticket).await.unwrap();
             assert!(store.is_within_async_window());
