@@ -90,7 +90,7 @@ class KafkaProtocolPeer(Peer):
         overrides = [("durability", durability)] if is_corelane and durability else []
         with self.broker.client() as client:
             client.create_topic(topic, partitions, overrides, replicas=self.node_count)
-            actual = client.topic_configs(topic).get("durability")
+            actual = client.topic_configs(topic).get("durability") if is_corelane else None
         self.topics.add(topic)
         if is_corelane and actual != (durability or "fsync"):
             raise PeerError(f"the topic has durability={actual}, expected {durability or 'fsync'}")
@@ -98,6 +98,8 @@ class KafkaProtocolPeer(Peer):
         self.wait_until_idle()
 
     def discard_messages(self):
+        if not self.topics:
+            return
         with self.broker.client() as client:
             client.delete_topics(sorted(self.topics))
         self.topics.clear()

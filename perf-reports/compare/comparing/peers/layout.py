@@ -101,7 +101,8 @@ CLIENT_NOTES = {
     "rabbitmq": "RabbitMQ and corelane-amqp: clients/amqp, which uses RabbitMQ's Go library, with one queue, one "
     "publisher with up to 1,000 unconfirmed messages, and one consumer that acknowledges 100 messages at a time.",
     "rocketmq": "RocketMQ: clients/rocketmq, which uses its Java library, with eight threads and 100 KB batches, and a "
-    "consumer that acknowledges every batch. RocketMQ maps its files, so its RSS includes page cache.",
+    "consumer that acknowledges every batch. RocketMQ maps its files, so its RSS includes page cache, also "
+    "that of earlier rounds.",
 }
 
 

@@ -66,7 +66,7 @@ def bundled_client(text, size, fixed_rate=False):
 
 
 def rkperf(text):
-    """Parses the JSON line of `rkperf produce`. Its latency is left out, because it is mostly queueing in the client."""
+    """Parses the JSON line of `rkperf produce`. Its latency is omitted, because it is mostly queueing in the client."""
     results = json.loads(text.splitlines()[-1])
     if results["errors"]:
         raise ParseError(f"{results['errors']} errors")

@@ -15,7 +15,7 @@ class AmqpPeer(Peer):
 
     records = {
         "warm-up": (20_000, 20_000),
-        "produce-1k": (40_000, 40_000),
+        "produce-1k": (100_000, 100_000),
         "produce-100b": (40_000, 40_000),
     }
     client = None

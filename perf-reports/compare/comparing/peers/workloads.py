@@ -100,7 +100,9 @@ WORKLOADS = [
         variants=("corelane",),
         durability="memory",
     ),
-    java_producers("java-16", "Sixteen Java producers with default settings, 16 partitions", 16, 600_000, partitions=16),
+    java_producers(
+        "java-16", "Sixteen Java producers with default settings, 16 partitions", 16, 600_000, partitions=16
+    ),
     java_consumers("java-16", "A group of sixteen Java consumers with default settings", 16, 600_000),
     idempotent("idempotent", ""),
     idempotent("idempotent-async", ", durability=async", "async"),
