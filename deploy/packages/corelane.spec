@@ -13,7 +13,7 @@ Requires(pre): /usr/sbin/useradd
 Provides: user(corelane) group(corelane)
 
 %description
-Corelane syncs every record to disk before acknowledging it.
+By default, Corelane syncs every record to disk before acknowledging it.
 It requires Linux 6.1 or later.
 
 %install
