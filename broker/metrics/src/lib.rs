@@ -235,7 +235,7 @@ reactor::metrics! {
             "time that clients were throttled for exceeding `controller_mutation_rate`"
             "grows unexpectedly: `corelane quota list` shows the configured quotas";
         async_batches: Counter => Storage Summed "corelane_async_batches_total"
-            "batches of [asynchronous](../guides/async-durability.md) topics and queues that could be acknowledged \
+            "batches of asynchronous topics and queues that could be acknowledged \
              before their sync" "";
         async_waited_batches: Counter => Storage Summed "corelane_async_waited_batches_total"
             "batches of asynchronous topics and queues that waited for their sync, because too much was unsynced"

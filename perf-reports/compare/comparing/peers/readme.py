@@ -22,6 +22,7 @@ ROWS = [
     ("Large batches, CPU s/GB", "produce-1k", "cpu_s_per_gb", ["kafka"]),
     ("Three replicas, TLS, CPU s/GB", "replicated-tls", "cpu_s_per_gb", ["kafka"]),
     ("Lagging consumers, CPU s/GB", "lagging-groups", "cpu_s_per_gb", ["kafka"]),
+    ("Rereading 2 GB, MB/s", "consume-again", "MB_s", ["kafka"]),
     ("Median latency at 1,000/s, ms", "end-to-end", "p50_ms", ["kafka", "nats"]),
     ("Confirmed AMQP publishes/s", "produce-1k", "rec_s", ["rabbitmq-durable"]),
     ("AMQP write amplification", "produce-1k", "write_amplification", ["rabbitmq-durable"]),

@@ -258,9 +258,9 @@ fn colliding_hashes_deliver_nothing_to_another_virtual_host() {
     let mut harness = Harness::new();
     let key = Arc::new(SessionKey { vhost: "other".to_owned(), client_id: "a".to_owned() });
     harness.connect(Connect { key, ..client("a") });
-    let stranger = *harness.state.sessions.keys().next().unwrap();
+    let other_session = *harness.state.sessions.keys().next().unwrap();
     let options = crate::state::SubscriptionOptions::of(&subscription("t"));
-    harness.state.filters.insert("/", "t".into(), stranger, options);
+    harness.state.filters.insert("/", "t".into(), other_session, options);
     let own = harness.subscriber("b", "t");
     for (qos, retain) in [(Qos::AtMostOnce, false), (Qos::AtMostOnce, true), (Qos::AtLeastOnce, false)] {
         harness.publish(Publication { qos, retain, ..message("t") });
