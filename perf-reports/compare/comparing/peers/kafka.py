@@ -111,6 +111,10 @@ class KafkaProtocolPeer(Peer):
             for count in 1, 16, 1:
                 yield self.java("produce", "warm-up-java", count, 200_000, partitions=16)
                 yield self.java("consume", "warm-up-java", count, 200_000)
+            # Otherwise the client still compiles during the first sample, which is always Corelane's.
+            for _ in range(4):
+                yield self.java("produce", "warm-up-java-1", 1, 300_000)
+                yield self.java("consume", "warm-up-java-1", 1, 300_000)
 
     def java(self, mode, topic, count, records, **topic_options):
         """Returns a load in which `count` Java clients with default settings share `records`."""
