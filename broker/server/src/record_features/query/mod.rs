@@ -60,6 +60,33 @@ struct Search<'a> {
     view_filter: Option<Filter>,
 }
 
+/// Returns a partition that this shard leads, once every acknowledged record can be read. For a view, returns the
+/// partition of its source, with the filter that the caller must apply.
+///
+/// # Errors
+/// Fails like a fetch.
+pub async fn open(context: &Context, id: PartitionId) -> Result<(Rc<Partition>, Option<Filter>), ErrorCode> {
+    let (partition, view_filter) =
+        context.shard.partition_or_source(id).ok_or(ErrorCode::NotLeaderOrFollower)?;
+    partition.settle_early_acks(ErrorCode::RequestTimedOut).await?;
+    check_leader(&partition)?;
+    Ok((partition, view_filter))
+}
+
+/// Returns the state of a record of `partition`.
+///
+/// This may wait for the partition's timers to be loaded, so the caller should limit the wait.
+///
+/// # Errors
+/// Fails like a fetch.
+pub async fn state_of(
+    context: &Context,
+    partition: &Partition,
+    record: &StoredRecord,
+) -> Result<RecordState, ErrorCode> {
+    StateReader::new(context, partition).state(record).await
+}
+
 /// Searches `offsets` of a partition, which may belong to a view. A query with a key, a message ID or an origin offset
 /// finds the newest records first, and any other the oldest.
 ///
@@ -73,10 +100,7 @@ pub async fn search(
     query: &Query,
     offsets: Range<i64>,
 ) -> Result<QueriedPartition, ErrorCode> {
-    let (partition, view_filter) =
-        context.shard.partition_or_source(id).ok_or(ErrorCode::NotLeaderOrFollower)?;
-    partition.settle_early_acks(ErrorCode::RequestTimedOut).await?;
-    check_leader(&partition)?;
+    let (partition, view_filter) = open(context, id).await?;
     let (log_start_offset, high_watermark) = (partition.log_start_offset(), partition.high_watermark());
     let offsets = offsets.start.max(log_start_offset)..offsets.end.min(high_watermark);
     let mut states = StateReader::new(context, &partition);

@@ -111,7 +111,7 @@ impl<'a> StateReader<'a> {
         })
     }
 
-    async fn state(&mut self, stored: &StoredRecord) -> Result<RecordState, ErrorCode> {
+    pub(super) async fn state(&mut self, stored: &StoredRecord) -> Result<RecordState, ErrorCode> {
         Ok(match stored.mark() {
             None if stored.header.attributes.is_control() => RecordState::Marker,
             None => self.transaction_state(stored).await?,
