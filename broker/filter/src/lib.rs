@@ -12,6 +12,7 @@
 //! | `tags` | the parser of tag expressions |
 //! | `lexer`, `parser` | the parser of SQL92 selectors |
 //! | `erlang_term`, `jms` | the parser of JMS selectors, which `rabbitmq-jms` sends as Erlang terms |
+//! | `rocketmq` | the dialect of SQL92 that RocketMQ clients send |
 //!
 //! Evaluation does not allocate per record and cannot fail. It depends only on the record, so every replica
 //! selects the same records.
@@ -25,6 +26,7 @@ mod lexer;
 mod parser;
 mod pattern;
 pub mod regex;
+mod rocketmq;
 mod tags;
 mod value;
 
@@ -37,8 +39,10 @@ use wire::kafka::record_view::RecordView;
 
 use crate::expression::Condition;
 pub use crate::jms::JmsSelector;
+use crate::parser::Dialect;
 use crate::regex::LinearRegex;
 use crate::regex::budget::Budget;
+pub use crate::rocketmq::RocketMqSelector;
 
 /// The length of the longest filter.
 pub const SOURCE_BYTES_MAX: usize = 4096;
@@ -95,16 +99,13 @@ impl Filter {
     }
 
     fn parse_within(source: &str, budget: Budget) -> Result<Self, ParseError> {
-        if source.len() > SOURCE_BYTES_MAX {
-            let reason = format!("a filter can have at most {SOURCE_BYTES_MAX} bytes");
-            return Err(ParseError::new(source, SOURCE_BYTES_MAX, reason));
-        }
+        check_length(source)?;
         if source.trim().is_empty() {
             return Err(ParseError::new(source, 0, "the filter is empty; use * to select all records"));
         }
         let (condition, regexes) = match tags::parse(source) {
             Some(tags) => (tags?, Vec::new()),
-            None => parser::parse(source, budget)?,
+            None => parser::parse(source, Dialect::Filter, budget)?,
         };
         let fingerprint = SipHasher13::new().hash(source.as_bytes());
         Ok(Self(Arc::new(Parsed { source: source.into(), fingerprint, condition, regexes })))
@@ -170,4 +171,12 @@ impl ParseError {
         let preceding = source.char_indices().take_while(|(index, _)| *index < start).count();
         Self { position: preceding + 1, reason: reason.into() }
     }
+}
+
+fn check_length(source: &str) -> Result<(), ParseError> {
+    if source.len() > SOURCE_BYTES_MAX {
+        let reason = format!("a filter can have at most {SOURCE_BYTES_MAX} bytes");
+        return Err(ParseError::new(source, SOURCE_BYTES_MAX, reason));
+    }
+    Ok(())
 }

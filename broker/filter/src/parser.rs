@@ -47,10 +47,18 @@ const FIELDS: [(&str, Operand); 5] = [
 
 type Result<T> = std::result::Result<T, ParseError>;
 
+/// The variant of SQL92 in which a selector is written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Dialect {
+    Filter,
+    RocketMq,
+}
+
 /// Parses a whole selector. Also returns the text of its regular expressions.
-pub(crate) fn parse(source: &str, budget: Budget) -> Result<(Condition, Vec<String>)> {
+pub(crate) fn parse(source: &str, dialect: Dialect, budget: Budget) -> Result<(Condition, Vec<String>)> {
     let mut parser = Parser {
         source,
+        dialect,
         tokens: tokenize(source)?,
         next: 0,
         terms: 0,
@@ -68,6 +76,7 @@ pub(crate) fn parse(source: &str, budget: Budget) -> Result<(Condition, Vec<Stri
 
 struct Parser<'a> {
     source: &'a str,
+    dialect: Dialect,
     tokens: Vec<Token<'a>>,
     /// The index of the next token. It never passes the last one.
     next: usize,
@@ -167,14 +176,15 @@ impl<'a> Parser<'a> {
     fn comparison(&mut self, left: Located, operator: Comparison) -> Result<Condition> {
         let first = self.peek();
         let right = self.operand(Self::sum)?;
-        if matches!(left.operand, Operand::Text(_)) && type_of(&right.operand).is_some() {
+        let rejects_mistakes = self.dialect == Dialect::Filter;
+        if rejects_mistakes && matches!(left.operand, Operand::Text(_)) && type_of(&right.operand).is_some() {
             return Err(self.string_instead_of_name(left.start));
         }
         let common = if operator.is_equality() { type_of(&left.operand) } else { Some(Type::Number) };
         if let Some(common) = common {
             return Ok(Condition::Compare(self.typed(left, common)?, operator, self.typed(right, common)?));
         }
-        if matches!(right.operand, Operand::Header(_)) && !first.is("(") {
+        if rejects_mistakes && matches!(right.operand, Operand::Header(_)) && !first.is("(") {
             let text = if first.kind == Kind::QuotedName { first.unquoted() } else { first.text.to_owned() };
             let reason = format!(
                 "write '{text}' in single quotes if it is a string, or ({}) to compare with that header",
@@ -295,12 +305,18 @@ impl<'a> Parser<'a> {
 
     fn atom(&mut self) -> Result<Operand> {
         let token @ Token { kind, text, start } = self.peek();
+        let is_rocketmq = self.dialect == Dialect::RocketMq;
         let operand = match kind {
             Kind::Text => Operand::Text(token.unquoted()),
             Kind::QuotedName => Operand::Header(token.unquoted()),
-            Kind::Number => Operand::Number(
-                Number::parse(text).ok_or_else(|| self.error(start, format!("{text} is not a number")))?,
-            ),
+            Kind::Number => {
+                let number =
+                    Number::parse(text.strip_suffix(['l', 'L']).filter(|_| is_rocketmq).unwrap_or(text));
+                Operand::Number(number.ok_or_else(|| self.error(start, format!("{text} is not a number")))?)
+            }
+            Kind::Word if is_rocketmq && (!is_reserved(text) || token.is("LIKE") || token.is("ESCAPE")) => {
+                Operand::Header(text.to_owned())
+            }
             Kind::Word if token.is("TRUE") || token.is("FALSE") => Operand::Boolean(token.is("TRUE")),
             Kind::Word if token.is("NULL") => {
                 return Err(self.error(start, "use IS NULL or IS NOT NULL to test for a missing value"));
@@ -335,7 +351,7 @@ impl<'a> Parser<'a> {
         match node {
             Node::Condition(condition) => Ok(condition),
             Node::Operand(Operand::Boolean(value)) => Ok(Condition::Constant(value)),
-            Node::Operand(Operand::Header(_)) => {
+            Node::Operand(Operand::Header(_)) if self.dialect == Dialect::Filter => {
                 let mut error = self.expected("a comparison such as = 'text', = TRUE or IS NOT NULL");
                 error.reason.push_str("; to select tags, write TagA||TagB or tag = 'TagA'");
                 Err(error)

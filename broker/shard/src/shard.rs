@@ -72,7 +72,7 @@ pub struct Shard {
     /// Lets one request at a time build a large response.
     pub(crate) large_responses: Rc<FairSemaphore>,
     /// Limits how many reads filter records at the same time.
-    pub(crate) filtered_reads: Rc<FairSemaphore>,
+    pub filtered_reads: Rc<FairSemaphore>,
     /// Bounds the in-memory record bytes that are pinned by responses being sent.
     pub pinned_records: Semaphore,
     /// Computes the backoff of parked fetches that were woken but still have too few records.

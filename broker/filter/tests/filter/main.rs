@@ -5,6 +5,7 @@ mod evaluation;
 mod jms;
 mod random;
 mod regexes;
+mod rocketmq;
 
 use broker_filter::Filter;
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord};

@@ -29,7 +29,7 @@ impl Partition {
     }
 
     /// Returns whether this is a memory partition that was restarted or moved after it had reached `offset`.
-    pub(crate) fn was_recreated_after(&self, offset: i64) -> bool {
+    pub fn was_recreated_after(&self, offset: i64) -> bool {
         (0..self.memory.first_offset).contains(&offset)
     }
 
