@@ -22,6 +22,8 @@ from .environment import IS_REFERENCE, NODES, QUICK, SECURE, TIMEOUT, WORK, uniq
 from .polling import eventually
 from .ports import free_port
 from .rabbitmq import RabbitMq, listener_settings
+from .remoting import CLUSTER, Client
+from .rocketmq import RocketMq
 from .servers import Mosquitto
 
 corelane_only = unittest.skipIf(IS_REFERENCE, "tests a feature or a choice of Corelane")
@@ -107,11 +109,28 @@ class ReferenceMosquitto(Mosquitto, Endpoints):
         super().__init__(WORK, self.mqtt_port, lines)
 
 
+class ReferenceRocketMq(Endpoints):
+    """The Apache RocketMQ whose name server has the local `address`, or a new one for "1". It is its own only node."""
+
+    is_serving = True
+
+    def __init__(self, address):
+        if address == "1":
+            atexit.register((server := RocketMq(WORK, free_port(4))).kill)
+            address = server.start().address
+        self.nodes, self.name_server_port = [self], int(address.split(":")[1])
+        with contextlib.closing(Client(self.name_server_port)) as client:
+            [broker] = eventually(lambda: client.call(CLUSTER).json()["brokerAddrTable"], "a broker").values()
+        self.rocketmq_port = int(broker["brokerAddrs"]["0"].split(":")[1])
+
+
 @functools.cache
 def shared_broker(protocols=AMQP_PROTOCOLS):
     """Starts the broker that the variables select, once for all tests."""
     if os.environ.get("MOSQUITTO"):
         atexit.register((broker := ReferenceMosquitto()).kill)
+    elif address := os.environ.get("ROCKETMQ"):
+        return ReferenceRocketMq(address)
     elif IS_REFERENCE:
         return ReferenceRabbitMq()
     else:

@@ -10,7 +10,7 @@ import tempfile
 from .certificates import authority, trusted_certificate
 from .environment import BINARY, NODES, SECURE, TIMEOUT, WORK, unique
 from .ports import free_port
-from .servers import Corelane, form_cluster, start_all
+from .servers import Corelane, form_cluster, properties_text, start_all
 
 AMQP_PROTOCOLS = ("AMQP", "MANAGEMENT")
 # These let several nodes share one busy machine.
@@ -30,9 +30,10 @@ class Node(Corelane):
 
     def __init__(self, secure, protocols=AMQP_PROTOCOLS):
         super().__init__(tempfile.mkdtemp(dir=WORK), free_port(), settings=MACHINE_SETTINGS, probe=False)
-        ports = {name: free_port() for name in ("AMQP", "MANAGEMENT", "MQTT", "STOMP")}
-        self.amqp_port, self.management_port, self.mqtt_port, self.stomp_port = ports.values()
+        ports = {name: free_port() for name in ("AMQP", "MANAGEMENT", "MQTT", "STOMP", "ROCKETMQ")}
+        self.amqp_port, self.management_port, self.mqtt_port, self.stomp_port, self.rocketmq_port = ports.values()
         self.admin_port, self.mqtt_websocket_port = free_port(), self.mqtt_port
+        self.name_server_port = self.rocketmq_port
         suffix = "s" if secure else ""
         self.amqp_url = f"amqp{suffix}://127.0.0.1:{self.amqp_port}"
         self.management_url = f"http{suffix}://127.0.0.1:{self.management_port}"
@@ -57,6 +58,12 @@ class Cluster:
             self.password_file.write_text(self.password)
             shared = secure_settings(self.password_file)
             shared["cluster.secret.file"] = self.password_file if nodes > 1 else None
+        if secure and "ROCKETMQ" in protocols:
+            # Spare keys save tests from waiting for a reload of the file. Every secret is `password`.
+            self.spare_access_keys = [unique("user") for _ in range(200)]
+            shared["rocketmq.credentials.file"] = self.credentials_file = self.nodes[0].work / "credentials"
+            secrets = dict.fromkeys([self.user, *self.spare_access_keys], self.password)
+            self.credentials_file.write_text(properties_text(secrets))
         for number, node in enumerate(self.nodes, 1):
             node.settings |= {"node.id": number} | shared | (settings or {})
 

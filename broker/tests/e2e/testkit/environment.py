@@ -24,8 +24,8 @@ BINARY = os.path.abspath(os.environ.pop("CORELANE_BIN", TARGET / "release/corela
 NODES = int(os.environ.get("NODES", "1"))
 SECURE = bool(os.environ.get("SECURE"))
 QUICK = bool(os.environ.get("QUICK"))
-# Whether the AMQP, STOMP or MQTT tests check their own expectations against RabbitMQ or mosquitto.
-IS_REFERENCE = bool(os.environ.get("AMQP_URL") or os.environ.get("MOSQUITTO"))
+# Whether the tests check their own expectations against RabbitMQ, mosquitto or Apache RocketMQ.
+IS_REFERENCE = any(map(os.environ.get, ("AMQP_URL", "MOSQUITTO", "ROCKETMQ")))
 # How long anything may take before a test fails, in seconds. It is generous because machines can be busy.
 TIMEOUT = 30
 
