@@ -13,6 +13,7 @@
 //! [relocated](crate::group::misplaced).
 
 mod consumer_jobs;
+mod leadership;
 mod queues;
 mod transactions;
 mod trimming;
@@ -131,6 +132,8 @@ pub struct GroupRuntime {
     trim_disabled: Cell<bool>,
     /// When the last successful leadership check was started.
     leadership_confirmed_at: Cell<Option<Instant>>,
+    /// When the latest load finished.
+    loaded_at: Cell<Instant>,
     txn_writers: transactions::TxnWriters,
 }
 
@@ -177,6 +180,7 @@ impl GroupRuntime {
             load_generation: Cell::new(0),
             trim_disabled: Cell::new(false),
             leadership_confirmed_at: Cell::new(None),
+            loaded_at: Cell::new(reactor::now()),
             txn_writers: transactions::TxnWriters::default(),
         });
         reactor::spawn(Priority::Latency, "group-load", runtime.clone().run()).detach();
@@ -264,34 +268,6 @@ impl GroupRuntime {
         F: FnOnce(&mut GroupCoordinator<Token>, Token, Now) -> Outputs<Token>,
     {
         self.submit(step)?.await.map_err(|_| ErrorCode::NotCoordinator)
-    }
-
-    /// Like [`Self::call`], but confirms leadership first.
-    ///
-    /// Use it for operations that may respond without writing, which would be wrong on a deposed leader.
-    pub async fn call_as_leader<F>(self: &Rc<Self>, step: F) -> Result<Reply, ErrorCode>
-    where
-        F: FnOnce(&mut GroupCoordinator<Token>, Token, Now) -> Outputs<Token>,
-    {
-        self.confirm_leadership(reactor::now()).await?;
-        self.call(step).await
-    }
-
-    /// Confirms that this runtime was still the coordinator at some point after `arrived`.
-    ///
-    /// The result is cached, so a request for many groups checks with the followers only once.
-    pub async fn confirm_leadership(&self, arrived: Instant) -> Result<(), ErrorCode> {
-        self.check_serving()?;
-        if self.leadership_confirmed_at.get().is_none_or(|confirmed_at| confirmed_at <= arrived) {
-            let started_at = reactor::now();
-            let timeout = crate::limits::OFFSET_COMMIT_TIMEOUT.saturating_sub(arrived.elapsed());
-            if !self.partition.confirm_leadership_within(self.epoch, timeout).await {
-                // The followers may just be slow, and librdkafka does not retry after `NOT_COORDINATOR` here.
-                return self.check_serving().and(Err(ErrorCode::CoordinatorLoadInProgress));
-            }
-            self.leadership_confirmed_at.set(self.leadership_confirmed_at.get().max(Some(started_at)));
-        }
-        Ok(())
     }
 
     /// Returns whether the runtime is serving state that is not committed, which would violate an invariant.
@@ -485,6 +461,7 @@ impl GroupRuntime {
         }
         self.trim_disabled.set(misplaced > 0 || contents.had_io_errors);
         let outputs = self.coordinator.borrow_mut().finish_load(self.now());
+        self.loaded_at.set(reactor::now());
         let before = self.unavailable.replace(None);
         assert!(before.is_some(), "requests were served during the load");
         self.process_outputs(outputs);

@@ -15,6 +15,9 @@ const CLASSIC_GROUP_TYPE: &str = "classic";
 impl<T> GroupCoordinator<T> {
     /// Describes one group for `DescribeGroups`. The caller fills in the authorized operations.
     pub fn describe(&self, api_version: i16, group_id: &Str) -> DescribedGroup {
+        if let Some(group) = self.external.get(group_id) {
+            return group.clone();
+        }
         let is_classic = !self.consumer_groups.contains(group_id);
         match self.groups.get(group_id) {
             Some(group) if is_classic && group.state() != GroupState::Dead => group.describe(),
@@ -50,15 +53,22 @@ impl<T> GroupCoordinator<T> {
             filter.is_empty() || filter.iter().any(|wanted| wanted.trim().eq_ignore_ascii_case(name))
         };
         let groups = self.groups.values().filter(|group| group.state() != GroupState::Dead);
-        let listed = groups.map(|group| match self.consumer_groups.get(group.id()) {
-            Some(consumer_group) => consumer_group.to_listed_group(),
-            None => ListedGroup {
-                group_id: group.id().clone(),
-                protocol_type: group.protocol_type().cloned().unwrap_or_default(),
-                group_state: Str::from_static(group.state().name()),
-                group_type: Str::from_static(CLASSIC_GROUP_TYPE),
-            },
-        });
+        let listed =
+            groups.map(|group| match (self.external.get(group.id()), self.consumer_groups.get(group.id())) {
+                (Some(external), _) => ListedGroup {
+                    group_id: external.group_id.clone(),
+                    protocol_type: external.protocol_type.clone(),
+                    group_state: external.group_state.clone(),
+                    group_type: Str::from_static(CLASSIC_GROUP_TYPE),
+                },
+                (None, Some(consumer_group)) => consumer_group.to_listed_group(),
+                (None, None) => ListedGroup {
+                    group_id: group.id().clone(),
+                    protocol_type: group.protocol_type().cloned().unwrap_or_default(),
+                    group_state: Str::from_static(group.state().name()),
+                    group_type: Str::from_static(CLASSIC_GROUP_TYPE),
+                },
+            });
         listed
             .filter(|group| matches_filter(&request.types_filter, &group.group_type))
             .filter(|group| matches_filter(&request.states_filter, &group.group_state))

@@ -57,7 +57,8 @@ impl<T> GroupCoordinator<T> {
     }
 
     fn check_deletable(&self, caller: &Caller, group_id: &str) -> Result<(), ErrorCode> {
-        if self.txn_offsets.keys_for_group(group_id).next().is_some() {
+        if self.external.contains_key(group_id) || self.txn_offsets.keys_for_group(group_id).next().is_some()
+        {
             return Err(ErrorCode::NonEmptyGroup);
         }
         self.check_append_capacity(caller.client_key, 0)?;

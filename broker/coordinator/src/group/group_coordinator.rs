@@ -1,9 +1,11 @@
 //! The coordinator of one `__consumer_offsets` partition: routes requests, timers and append results to
 //! groups.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use reactor::resource::ClientKey;
+use wire::kafka::describe_groups::DescribedGroup;
 use wire::kafka::heartbeat::{HeartbeatRequest, HeartbeatResponse};
 use wire::kafka::join_group::JoinGroupRequest;
 use wire::kafka::leave_group::{LeaveGroupRequest, LeaveGroupResponse, MemberIdentity, MemberResponse};
@@ -40,6 +42,8 @@ pub struct GroupCoordinator<T> {
     pub(super) groups: Groups<T>,
     /// The consumer groups. Each also has an empty classic group in `groups`.
     pub(crate) consumer_groups: ConsumerGroups<T>,
+    /// The groups that have [external](super::external) members. Each also has an empty classic group in `groups`.
+    pub(super) external: BTreeMap<Str, DescribedGroup>,
     pub(super) offsets: Offsets,
     pub(super) sweep: Sweep,
     pub(super) txn_offsets: PendingTxnOffsets,
@@ -66,6 +70,7 @@ impl<T> GroupCoordinator<T> {
             topics: None,
             groups: Groups::new(memory),
             consumer_groups: ConsumerGroups::new(),
+            external: BTreeMap::new(),
             offsets: Offsets::new(memory),
             sweep: Sweep::default(),
             txn_offsets: PendingTxnOffsets::new(memory),
@@ -165,6 +170,7 @@ impl<T> GroupCoordinator<T> {
         }
         let outputs = self.fx.take_outputs();
         self.groups.clear();
+        self.external.clear();
         self.offsets = Offsets::new(self.fx.member_memory.memory());
         self.sweep = Sweep::default();
         self.txn_offsets = PendingTxnOffsets::new(self.fx.member_memory.memory());
@@ -220,6 +226,7 @@ impl<T> GroupCoordinator<T> {
         }
         let mut names = request.protocols.iter().map(|protocol| &protocol.name);
         if !self.accepts_classic_members(&request.group_id)
+            || self.external.contains_key(&request.group_id)
             || request.protocols.len() > limits::PROTOCOLS_PER_MEMBER_MAX
             || request.protocol_type.len() > limits::PROTOCOL_NAME_BYTES_MAX
             || names.any(|name| name.len() > limits::PROTOCOL_NAME_BYTES_MAX)
@@ -344,7 +351,7 @@ impl<T> GroupCoordinator<T> {
     pub(super) fn drop_if_unused(&mut self, id: &str) {
         let is_unused =
             self.groups.get(id).is_some_and(ClassicGroup::is_unused) && !self.consumer_groups.contains(id);
-        if is_unused && self.offsets.group(id).is_none() {
+        if is_unused && !self.external.contains_key(id) && self.offsets.group(id).is_none() {
             self.groups.remove(id);
         }
     }

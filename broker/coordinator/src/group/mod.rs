@@ -10,6 +10,7 @@ pub mod consumer;
 pub(super) mod cursor;
 pub(super) mod deletion;
 pub(super) mod effects;
+pub(super) mod external;
 pub(super) mod group_coordinator;
 pub(super) mod groups;
 pub(super) mod member_ids;

@@ -46,7 +46,7 @@ impl<T> GroupCoordinator<T> {
             .ok_or(ErrorCode::GroupIdNotFound)?;
         let has_members = group.state() != GroupState::Empty;
         // The subscriptions of members with another protocol type are unknown.
-        if has_members && !group.uses_consumer_protocol() {
+        if (has_members && !group.uses_consumer_protocol()) || self.external.contains_key(id) {
             return Err(ErrorCode::NonEmptyGroup);
         }
         let mut records = Vec::new();

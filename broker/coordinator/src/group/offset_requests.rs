@@ -43,12 +43,36 @@ impl<T> GroupCoordinator<T> {
         now: Now,
     ) -> Outputs<T> {
         self.fx.now = now;
-        if let Err(error) = self.check_commit(caller, request) {
+        let checked = self.check_commit(caller, request);
+        self.commit_if(checked, caller, request, token)
+    }
+
+    /// Like [`Self::commit`], on behalf of the group's [external members](Self::set_external_members).
+    pub fn commit_external(
+        &mut self,
+        caller: &Caller,
+        request: &OffsetCommitRequest,
+        token: T,
+        now: Now,
+    ) -> Outputs<T> {
+        self.fx.now = now;
+        let checked = self.check_committer(caller, request);
+        self.commit_if(checked, caller, request, token)
+    }
+
+    fn commit_if(
+        &mut self,
+        checked: Result<(), ErrorCode>,
+        caller: &Caller,
+        request: &OffsetCommitRequest,
+        token: T,
+    ) -> Outputs<T> {
+        if let Err(error) = checked {
             self.fx.reply(token, Reply::OffsetCommit(commit_error(request, error)));
             return self.fx.take_outputs();
         }
         let group_id = request.group_id.detached();
-        let group = self.groups.get_or_create(&group_id, caller.client_key, now.wall_ms);
+        let group = self.groups.get_or_create(&group_id, caller.client_key, self.fx.now.wall_ms);
         group.on_commit(&request.member_id, &mut self.fx);
         let (response, records) = self.prepare_offsets(caller.client_key, &group_id, request);
         if records.is_empty() {
@@ -77,6 +101,13 @@ impl<T> GroupCoordinator<T> {
         caller: &Caller,
         request: &OffsetCommitRequest,
     ) -> Result<(), ErrorCode> {
+        if self.external.contains_key(&request.group_id) {
+            return Err(ErrorCode::UnknownMemberId);
+        }
+        self.check_committer(caller, request)
+    }
+
+    fn check_committer(&mut self, caller: &Caller, request: &OffsetCommitRequest) -> Result<(), ErrorCode> {
         self.check_append_capacity(caller.client_key, pending_bytes(request))?;
         match self.groups.get(&request.group_id) {
             Some(group) => {

@@ -173,8 +173,10 @@ impl<T> GroupCoordinator<T> {
     ) -> Option<(Str, i32)> {
         let group = self.groups.get(id).filter(|group| group.state() != GroupState::Dead)?;
         let now_ms = self.sweep.started_ms;
+        let is_external = self.external.contains_key(id);
         let is_permanent = id.starts_with(REDRIVE_GROUP_PREFIX) || id.ends_with(FUNCTION_GROUP_SUFFIX);
-        let retention_ms = if is_permanent { i64::MAX } else { self.fx.policy.offsets_retention_ms };
+        let retention_ms =
+            if is_permanent || is_external { i64::MAX } else { self.fx.policy.offsets_retention_ms };
         let (topics, consumer_group) = (self.topics.as_deref(), self.consumer_groups.get(id));
         let should_delete = |topic: &Str, value: &OffsetCommitValue| {
             is_topic_deleted(topics, topic, value)
@@ -198,7 +200,7 @@ impl<T> GroupCoordinator<T> {
         // Offsets deleted by earlier steps are no longer counted.
         let nothing_left = offsets.map_or(0, GroupOffsets::count) == step.records.len() - records_before;
         let is_empty = group.state() == GroupState::Empty && !self.consumer_groups.is_in_use(id);
-        if nothing_left && is_empty && !group.has_pending_members() {
+        if nothing_left && is_empty && !is_external && !group.has_pending_members() {
             if let Some(group) = self.groups.get_mut(id) {
                 group.transition_to(GroupState::Dead, self.fx.now.wall_ms);
             }

@@ -1,5 +1,6 @@
 //! Tests of `DescribeGroups`, `ListGroups`, `DeleteGroups` and `OffsetDelete`.
 
+use wire::kafka::describe_groups::DescribedGroupMember;
 use wire::kafka::list_groups::ListGroupsRequest;
 use wire::kafka::{ErrorCode, Str};
 
@@ -22,6 +23,44 @@ fn delete_results(world: &mut World, token: u64) -> Vec<ErrorCode> {
         }
         other => panic!("expected a DeleteGroups response, got {other:?}"),
     }
+}
+
+fn set_external_members(world: &mut World, count: usize) -> Result<(), ErrorCode> {
+    let members = vec![DescribedGroupMember::default(); count];
+    world.coordinator.set_external_members(&Caller::default(), &"g".into(), "rocketmq", members, world.now)
+}
+
+#[test]
+fn external_members_protect_their_group() {
+    let mut world = World::new();
+    set_external_members(&mut world, 2).unwrap();
+    let listed = &world.coordinator.list(&ListGroupsRequest::default())[0];
+    assert_eq!((&*listed.group_state, &*listed.protocol_type), ("Stable", "rocketmq"));
+    assert_eq!(world.coordinator.describe(6, &"g".into()).members.len(), 2);
+
+    let (token, request) = (world.token(), World::commit_request(-1, "", 7));
+    let outputs = world.coordinator.commit_external(&Caller::default(), &request, token, world.now);
+    world.process_outputs(outputs);
+    assert_eq!(world.commit(-1, "", 9), ErrorCode::UnknownMemberId);
+    assert_eq!(world.join_now(&Join::new("")).error_code, ErrorCode::InconsistentGroupProtocol.code());
+    let token = delete(&mut world, &["g"]);
+    assert_eq!(delete_results(&mut world, token), [ErrorCode::NonEmptyGroup]);
+    world.advance_time(8 * 24 * 3_600_000);
+    assert_eq!(world.offset(), 7);
+
+    set_external_members(&mut world, 0).unwrap();
+    assert_eq!(world.state(), "Empty");
+    assert_eq!(world.commit(-1, "", 9), ErrorCode::None);
+}
+
+#[test]
+fn external_members_need_a_group_without_kafka_members() {
+    let mut world = World::new();
+    set_external_members(&mut world, 1).unwrap();
+    set_external_members(&mut world, 0).unwrap();
+    assert_eq!(world.coordinator.group_count(), 0);
+    world.stable_group(1);
+    assert_eq!(set_external_members(&mut world, 1), Err(ErrorCode::InconsistentGroupProtocol));
 }
 
 #[test]

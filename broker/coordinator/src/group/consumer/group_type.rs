@@ -42,6 +42,7 @@ impl<T> GroupCoordinator<T> {
 
     /// Checks that the group exists and has this type. Fails with `GROUP_ID_NOT_FOUND`, as Kafka does.
     pub(super) fn check_group_type(&self, id: &str, expected: GroupType) -> Result<(), GroupError> {
+        self.check_no_external_members(id)?;
         if self.group_type(id) == Some(expected) {
             return Ok(());
         }

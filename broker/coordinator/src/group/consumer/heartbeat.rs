@@ -206,6 +206,7 @@ impl<T> GroupCoordinator<T> {
             return Err(GroupError::new(ErrorCode::UnsupportedAssignor, reason));
         }
         let group = &request.group_id;
+        self.check_no_external_members(group)?;
         if self.groups.get(group).is_some_and(|group| group.state() == GroupState::Dead) {
             return Err(ErrorCode::CoordinatorNotAvailable.into());
         }

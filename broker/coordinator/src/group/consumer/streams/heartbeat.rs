@@ -159,6 +159,7 @@ impl<T> GroupCoordinator<T> {
         topology: Option<&Arc<Topology>>,
     ) -> Result<(), GroupError> {
         let (id, classic) = (&request.group_id, self.groups.get(&request.group_id));
+        self.check_no_external_members(id)?;
         if classic.is_some_and(|classic| classic.state() == GroupState::Dead) {
             return Err(ErrorCode::CoordinatorNotAvailable.into());
         }

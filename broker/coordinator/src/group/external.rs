@@ -1,0 +1,61 @@
+//! Groups whose members use another protocol, such as RocketMQ's (decision 0115).
+//!
+//! The protocol's front end tracks those members and accounts for their memory. The coordinator lists them, and
+//! protects the group as if it had Kafka members. They are not persisted: the front end reports them again after a load.
+
+use wire::kafka::describe_groups::{DescribedGroup, DescribedGroupMember};
+use wire::kafka::{ErrorCode, Str};
+
+use super::classic::GroupState;
+use super::consumer::{GroupError, GroupType};
+use super::effects::{Caller, Now};
+use super::group_coordinator::GroupCoordinator;
+
+impl<T> GroupCoordinator<T> {
+    /// Replaces the external members of a group, and creates the group if necessary.
+    ///
+    /// # Errors
+    /// Fails with `INCONSISTENT_GROUP_PROTOCOL` if the group has Kafka members or is a share group, and with
+    /// `GROUP_MAX_SIZE_REACHED` if there is no memory for a new group. An empty list is always accepted.
+    pub fn set_external_members(
+        &mut self,
+        caller: &Caller,
+        id: &Str,
+        protocol_type: &'static str,
+        members: Vec<DescribedGroupMember>,
+        now: Now,
+    ) -> Result<(), ErrorCode> {
+        self.fx.now = now;
+        if members.is_empty() {
+            if self.external.remove(id).is_some() {
+                self.drop_if_unused(id);
+            }
+            return Ok(());
+        }
+        let is_taken = self.consumer_groups.is_in_use(id) || self.group_type(id) == Some(GroupType::Share);
+        match self.groups.get(id).map(|group| (group.state(), group.has_pending_members())) {
+            None => self.check_new_group(caller, id, ErrorCode::GroupMaxSizeReached)?,
+            Some((GroupState::Dead, _)) => return Err(ErrorCode::CoordinatorNotAvailable),
+            Some((GroupState::Empty, false)) if !is_taken => {}
+            Some(_) => return Err(ErrorCode::InconsistentGroupProtocol),
+        }
+        let id = id.detached();
+        self.groups.get_or_create(&id, caller.client_key, now.wall_ms);
+        let described = DescribedGroup {
+            group_id: id.clone(),
+            group_state: Str::from_static(GroupState::Stable.name()),
+            protocol_type: Str::from_static(protocol_type),
+            members,
+            ..DescribedGroup::default()
+        };
+        self.external.insert(id, described);
+        Ok(())
+    }
+
+    /// Fails with `GROUP_ID_NOT_FOUND`, Kafka's error for a group of another type, if the group has external members.
+    pub(super) fn check_no_external_members(&self, id: &str) -> Result<(), GroupError> {
+        let Some(group) = self.external.get(id) else { return Ok(()) };
+        let message = format!("Group {id} is in use by {} consumers.", group.protocol_type);
+        Err(GroupError::new(ErrorCode::GroupIdNotFound, message))
+    }
+}
