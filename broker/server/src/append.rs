@@ -15,6 +15,7 @@ pub mod local;
 mod pending;
 mod remote;
 mod result;
+pub mod sequencer;
 pub(crate) mod stage;
 
 use std::rc::Rc;
@@ -52,6 +53,7 @@ use call::ProduceCall;
 pub use errors::PartitionError;
 use in_flight::{InFlight, RemoteCall};
 use in_order::BatchSource;
+pub use in_order::is_async;
 pub use pending::{Backlog, Pending};
 pub use remote::serve_produce_calls;
 pub use result::AppendSuccess;
@@ -87,7 +89,8 @@ pub struct AppendRequest {
 /// The value of [`AppendRequest::version`] that allows every feature of record batches.
 pub const LATEST_PRODUCE_VERSION: i16 = 13;
 
-const NAMESPACE_FULL: AccessError = AccessError {
+/// The error for an append to a namespace that exceeds its storage quota.
+pub const NAMESPACE_FULL: AccessError = AccessError {
     code: ErrorCode::PolicyViolation,
     message: "The topic's namespace exceeds its storage quota. Delete records, or raise the quota.",
 };

@@ -224,7 +224,7 @@ impl Context {
 
     /// Starts `work` as a task on shard `target`, without waiting for its result. It is dropped if that shard has
     /// stopped.
-    pub(crate) async fn spawn_on_shard<F, Fut>(self: &Rc<Self>, target: ShardId, work: F)
+    pub async fn spawn_on_shard<F, Fut>(self: &Rc<Self>, target: ShardId, work: F)
     where
         F: FnOnce(Rc<Context>) -> Fut + Send + 'static,
         Fut: Future<Output = ()> + 'static,

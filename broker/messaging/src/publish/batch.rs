@@ -5,13 +5,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use broker_metadata::messaging::queue::QueueDefinition;
-use bytes::Bytes;
 use reactor::Instant;
 use reactor::resource::ClientKey;
 use smallvec::SmallVec;
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord, Producer};
 use wire::kafka::compression::Codec;
-use wire::kafka::record_batch::{self, Batch, BatchHeader, HEADER_LEN};
+use wire::kafka::record_batch::{self, Batch, HEADER_LEN};
 use wire::kafka::record_view::{RecordView, RecordViews};
 
 use super::confirms::{Confirms, Outcome};
@@ -214,27 +213,6 @@ impl Claims {
 /// Returns the records of a batch that [`Records::build`] has built.
 pub(super) fn records_of(batch: &Batch) -> impl Iterator<Item = RecordView<'_>> {
     RecordViews::new(&batch.header, &batch.bytes[HEADER_LEN..]).flatten()
-}
-
-/// Returns a batch with the first `count` records of `batch`, and other producer fields.
-pub(super) fn prefix_of(batch: &Batch, count: u32, producer: Producer) -> Batch {
-    let mut header = BatchHeader {
-        size: HEADER_LEN,
-        record_count: count as i32,
-        last_offset_delta: count as i32 - 1,
-        max_timestamp: batch.header.base_timestamp,
-        producer_id: producer.id,
-        producer_epoch: producer.epoch,
-        base_sequence: producer.base_sequence,
-        ..batch.header
-    };
-    for record in records_of(batch).take(count as usize) {
-        header.size += record.encoded.len();
-        header.max_timestamp = header.max_timestamp.max(record.timestamp);
-    }
-    let mut bytes = [&header.to_bytes(), &batch.bytes[HEADER_LEN..header.size]].concat();
-    record_batch::set_crc(&mut bytes);
-    Batch { header, bytes: Bytes::from(bytes) }
 }
 
 /// Returns the size of a batch that has only this message, if that exceeds `bytes_max`.

@@ -3,23 +3,20 @@
 //! The first message starts a task, which runs as soon as its sender yields, and ends when the outbox is empty. While a
 //! batch is in flight, the next one gathers.
 //!
-//! Each outbox is an idempotent producer. A batch is repeated unchanged until it has a result, so its host stores it
-//! once, even across failovers. Every failure starts a new epoch: no sequence number is reused for other records, and
-//! a late copy of the failed batch cannot follow its successor.
+//! Each outbox is an idempotent producer with a [`Sequencer`], so its host stores a repeated batch once.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_coordinator::producer_ids;
 use broker_ledger::Budget;
 use broker_metadata::messaging::queue::{Overflow, QueueDefinition, QueueStorage};
 use broker_metrics::discards::{Reason, Resource};
+use broker_server::append::sequencer::{Sequencer, is_producer_error, prefix_of};
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::{Instant, Priority};
 use tracing::warn;
-use wire::kafka::batch_builder::Producer;
 use wire::kafka::record_batch::Batch;
 use wire::kafka::{ErrorCode, Uuid};
 
@@ -69,8 +66,7 @@ pub(super) struct Outbox {
     pending_bytes: Cell<usize>,
     /// The size of the batch in flight, which predicts the size of the next.
     in_flight_bytes: Cell<usize>,
-    /// The producer fields for the next batch. `None` if it needs a new producer ID.
-    producer: Cell<Option<Producer>>,
+    sequencer: Sequencer,
     /// When the target last stored or rejected a batch.
     last_response: Cell<Instant>,
 }
@@ -103,7 +99,7 @@ impl Outbox {
                 waiting: RefCell::default(),
                 pending_bytes: Cell::new(0),
                 in_flight_bytes: Cell::new(0),
-                producer: Cell::new(None),
+                sequencer: Sequencer::default(),
                 last_response: Cell::new(reactor::now()),
             })
         }))
@@ -226,7 +222,7 @@ impl Outbox {
                 Some(memory)
             }
         };
-        let producer = || self.producer(messaging).ok_or(failed(Outcome::Failed));
+        let producer = || self.sequencer.producer(&messaging.context.shard).ok_or(failed(Outcome::Failed));
         let stamped_queue = (!senders.stamps.is_empty()).then(|| Arc::clone(&records.queue));
         let whole = records.build(producer()?).ok_or(failed(Outcome::Failed))?;
         self.in_flight_bytes.set(whole.bytes.len());
@@ -254,7 +250,7 @@ impl Outbox {
                 error => return Err(failed(self.give_up(messaging, error))),
             };
             if count > 0 {
-                batch = batch::prefix_of(&whole, count, producer()?);
+                batch = prefix_of(&whole, count, producer()?);
             }
         }
         if count == whole.header.record_count as u32 {
@@ -293,22 +289,20 @@ impl Outbox {
                 }
             }
             if is_injected(InjectedBug::RetryWithNewSequence) {
-                self.producer.set(None);
+                self.sequencer.reset();
+                let producer =
+                    self.sequencer.producer(&messaging.context.shard).ok_or(StoreError::Unavailable)?;
                 let count = batch.header.record_count as u32;
-                batch =
-                    batch::prefix_of(&batch, count, self.producer(messaging).ok_or(StoreError::Unavailable)?);
+                batch = prefix_of(&batch, count, producer);
             }
             let _ = reactor::timeout(backoff, messaging.topology_changed()).await;
             backoff = PUBLISH_BACKOFF_MAX.min(2 * backoff);
         }
-        self.producer.set(self.producer.get().and_then(|producer| match result {
-            Ok(()) => Some(Producer {
-                base_sequence: batch.header.last_sequence().wrapping_add(1).max(0),
-                ..producer
-            }),
-            Err(StoreError::Failed(code)) if code == ErrorCode::InvalidProducerEpoch.code() => None,
-            Err(_) => Some(Producer { epoch: producer.epoch.checked_add(1)?, base_sequence: 0, ..producer }),
-        }));
+        match result {
+            Ok(()) => self.sequencer.advance(&batch.header),
+            Err(StoreError::Failed(code)) => self.sequencer.fail(Some(code)),
+            Err(_) => self.sequencer.fail(None),
+        }
         result
     }
 
@@ -331,14 +325,6 @@ impl Outbox {
             Err(StoreError::Deleted) => Err(StoreError::Unavailable),
             result => result,
         }
-    }
-
-    fn producer(&self, messaging: &Messaging) -> Option<Producer> {
-        if self.producer.get().is_none() {
-            let id = producer_ids::generate(&messaging.context.shard).ok()?;
-            self.producer.set(Some(Producer { id, epoch: 0, base_sequence: 0 }));
-        }
-        self.producer.get()
     }
 
     /// Handles the messages that did not fit into a full queue: all but the first `stored` of the batch.
@@ -382,16 +368,4 @@ impl Target {
         };
         Some(QueuePart { queue: queue.id.0, partition })
     }
-}
-
-/// Returns whether the target has lost track of the producer, and has therefore not stored the batch.
-fn is_producer_error(code: i16) -> bool {
-    matches!(
-        ErrorCode::from_code(code),
-        Some(
-            ErrorCode::OutOfOrderSequenceNumber
-                | ErrorCode::UnknownProducerId
-                | ErrorCode::InvalidProducerEpoch
-        )
-    )
 }

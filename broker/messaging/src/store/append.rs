@@ -2,7 +2,8 @@
 
 use std::rc::Rc;
 
-use broker_server::append::local::{self, LocalAppendError};
+use broker_server::append::local::{self, LocalAppendError, LocalOptions};
+use broker_server::append::sequencer::is_transient;
 use broker_server::context::Context;
 use broker_shard::partition::{AppendHandle, Partition};
 use bytes::Bytes;
@@ -36,12 +37,11 @@ pub(crate) async fn append(
     } else {
         Purpose::Data
     };
-    local::append(context, partition, batch, client, purpose, may_ack_early).await.map_err(
-        |error| match error {
-            LocalAppendError::DiskFull => StoreError::DiskFull,
-            LocalAppendError::Other(code) => code.into(),
-        },
-    )
+    let options = LocalOptions { client, purpose, may_ack_early, needs_timers: false };
+    local::append(context, partition, batch, options, || ()).await.map_err(|error| match error {
+        LocalAppendError::DiskFull => StoreError::DiskFull,
+        LocalAppendError::Other(code) => code.into(),
+    })
 }
 
 /// Waits until a store has the messages that were confirmed before this call. Only `durability=async` causes a wait.
@@ -63,16 +63,6 @@ fn is_forwarded(batch: &Bytes) -> bool {
 
 impl From<ErrorCode> for StoreError {
     fn from(code: ErrorCode) -> Self {
-        match code {
-            ErrorCode::NotLeaderOrFollower
-            | ErrorCode::LeaderNotAvailable
-            | ErrorCode::OffsetNotAvailable
-            | ErrorCode::NotEnoughReplicas
-            | ErrorCode::NotEnoughReplicasAfterAppend
-            | ErrorCode::RequestTimedOut
-            | ErrorCode::KafkaStorageError
-            | ErrorCode::CoordinatorNotAvailable => Self::Unavailable,
-            code => Self::Failed(code.into()),
-        }
+        if is_transient(code) { Self::Unavailable } else { Self::Failed(code.into()) }
     }
 }

@@ -107,7 +107,8 @@ pub(super) async fn append(
     appended
 }
 
-fn is_async(context: &Context, partition: &Partition) -> bool {
+/// Returns whether `durability=async` applies to the producers of a partition.
+pub fn is_async(context: &Context, partition: &Partition) -> bool {
     partition.has_async_config() && {
         let image = context.shard.image();
         // The connection has authorized the write.

@@ -35,26 +35,43 @@ pub enum LocalAppendError {
     Other(ErrorCode),
 }
 
+/// The parameters of an [`append`].
+#[derive(Debug, Clone, Copy)]
+pub struct LocalOptions {
+    /// The client to which scheduling and memory are charged.
+    pub client: ClientKey,
+    /// The purpose of the append, which determines whether it is accepted on a full disk.
+    pub purpose: Purpose,
+    /// Whether the call can return before the commit, as for a producer with `durability=async`.
+    pub may_ack_early: bool,
+    /// Whether to fail with `INVALID_RECORD` on a topic without `delay.enable`, which would ignore delays.
+    pub needs_timers: bool,
+}
+
 /// Appends an uncompressed batch, and waits until it is committed or [`APPEND_TIMEOUT`] has passed.
 ///
 /// The topic's settings apply, including delays and deduplication, but not its size limit. If the batch has a
 /// producer ID, a repetition is recognized by its sequence numbers, and succeeds once its original is committed.
-/// With `may_ack_early`, the call can return before the commit, as for a producer with `durability=async`.
+/// `on_staged` is called once the batch has its offsets, so that no later batch can overtake it.
 pub async fn append(
     context: &Rc<Context>,
     partition: &Rc<Partition>,
     batch: Bytes,
-    client: ClientKey,
-    purpose: Purpose,
-    may_ack_early: bool,
+    LocalOptions { client, purpose, may_ack_early, needs_timers }: LocalOptions,
+    on_staged: impl FnOnce(),
 ) -> Result<AppendHandle, LocalAppendError> {
     let attempt = async {
         let batch = prepare(context, partition, batch).await?;
+        // Staging reads the setting before it first waits, so it sees the same value.
+        if needs_timers && !partition.config().delay_enable {
+            return Err(LocalAppendError::Other(ErrorCode::InvalidRecord));
+        }
         let options = AppendOptions { purpose, may_ack_early, ..options(batch.bytes.len(), client) };
         let staged = match stage::append(context, partition, &batch, options).await {
             Ok(staged) => staged,
             Err(error) => return Err(partition.resolve_error(error, &mut 1).await.into()),
         };
+        on_staged();
         record_append_metrics(context, partition, &batch, staged);
         if !is_injected(InjectedBug::PublishConfirmedBeforeCommit) {
             partition.wait_for_acks(staged).await?;

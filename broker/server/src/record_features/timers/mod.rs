@@ -47,6 +47,7 @@ use crate::context::Context;
 use crate::limits;
 use crate::record_features::log_cache::ReplayPosition;
 use leader::Term;
+pub use requests::check_header;
 use state::Timer;
 pub use state::{Status, TimerState};
 

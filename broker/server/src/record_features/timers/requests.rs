@@ -3,6 +3,7 @@
 
 use std::fmt;
 
+use broker_config::topic_config::TopicConfig;
 use wire::kafka::hidden::Decision;
 use wire::kafka::record_view::HeaderView;
 use wire::kafka::reserved_headers::{
@@ -133,6 +134,22 @@ pub(super) fn parse<'a>(
         }
     }
     Ok(found.map(|(request, _)| request))
+}
+
+/// Checks a delay or `x-half` header as the leader will. A gateway that batches the messages of several clients does
+/// this first, because one invalid header fails the whole batch.
+///
+/// # Errors
+/// Returns the reason why the header is invalid, for the client.
+pub fn check_header(name: &str, value: &[u8], config: &TopicConfig, now_ms: i64) -> Result<(), String> {
+    let rules = Rules {
+        now_ms,
+        delay_ms_max: config.delay_enable.then_some(config.delay_ms_max),
+        accepts_commands: false,
+        is_transactional: false,
+        accepts_transactional_halves: false,
+    };
+    parse_header((name.as_bytes(), Some(value)), &rules).map(drop)
 }
 
 fn parse_header((name, value): HeaderView<'_>, rules: &Rules) -> Result<Option<Request>, String> {
