@@ -14,6 +14,7 @@ import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.atomic.AtomicLong;
+import java.util.concurrent.atomic.AtomicReference;
 import java.util.concurrent.locks.LockSupport;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
@@ -30,18 +31,21 @@ import org.apache.rocketmq.common.message.MessageExt;
 /**
  * A load generator for RocketMQ. It prints its results as one line of JSON.
  *
- * <p>Usage: RocketLoad NAME_SERVER produce|consume|latency|schedule TOPIC RECORDS SIZE ARGUMENT WARM_UP|TIME
+ * <p>Usage: RocketLoad NAME_SERVER MODE TOPIC RECORDS SIZE ARGUMENT WARM_UP|TIME
  *
  * <p>produce sends batches of ARGUMENT messages from several threads, and consume reads batches of ARGUMENT. latency
  * sends ARGUMENT messages per second, and measures from each intended send time until delivery. All three first warm up
  * this JVM and the broker's with WARM_UP messages, and then print a line that says so. schedule sends messages that are
  * due at random times from TIME to ARGUMENT milliseconds later.
  *
+ * <p>sync, callbacks and batches keep ARGUMENT sends in flight for TIME milliseconds, or until RECORDS messages are sent.
+ *
  * <p>Without arguments, it runs the arguments on each line of standard input, so that this JVM stays warm.
  */
 public class RocketLoad {
     static final String WARMED_UP = "warmed up";
     static final int SENDERS = 8;
+    static final int TIMED_BATCH = 32;
     static final int SEND_ATTEMPTS = 20;
     static final int SENDS_IN_FLIGHT = 256;
 
@@ -130,6 +134,80 @@ public class RocketLoad {
         long[] latencies = flood(producer, arguments[2], records, size, batch);
         int sent = latencies.length * batch;
         print(sent, (long) sent * size, System.nanoTime() - started, percentiles(latencies));
+    }
+
+    /** Runs the mode sync, callbacks or batches. */
+    static void timed(String[] arguments, int recordsMax, int size, int inFlight) throws Exception {
+        DefaultMQProducer producer = producer(arguments);
+        boolean hasCallbacks = arguments[1].equals("callbacks");
+        int batch = arguments[1].equals("batches") ? TIMED_BATCH : 1;
+        // Half of the body is random, so that compression halves it.
+        byte[] random = new byte[size / 2];
+        ThreadLocalRandom.current().nextBytes(random);
+        byte[] body = Arrays.copyOf(random, size);
+        long[] latencies = new long[recordsMax / batch];
+        AtomicInteger next = new AtomicInteger();
+        AtomicReference<Throwable> failure = new AtomicReference<>();
+        Semaphore window = new Semaphore(inFlight);
+        sendBatch(producer, List.of(new Message(arguments[2], body)));
+        System.out.println(WARMED_UP);
+        long started = System.nanoTime();
+        long duration = TimeUnit.MILLISECONDS.toNanos(Long.parseLong(arguments[6]));
+        Callable<Void> sender = () -> {
+            while (System.nanoTime() - started < duration) {
+                int index = next.getAndIncrement();
+                if (index >= latencies.length) {
+                    break;
+                }
+                List<Message> messages = new ArrayList<>(batch);
+                for (int i = 0; i < batch; i++) {
+                    messages.add(new Message(arguments[2], "created", "order-" + (index * batch + i), body));
+                }
+                window.acquire();
+                long sent = System.nanoTime();
+                Runnable complete = () -> {
+                    latencies[index] = System.nanoTime() - sent;
+                    window.release();
+                };
+                if (hasCallbacks) {
+                    producer.send(messages.get(0), callback(complete, failure));
+                } else {
+                    sendBatch(producer, messages);
+                    complete.run();
+                }
+            }
+            return null;
+        };
+        var threads = Executors.newCachedThreadPool();
+        cleanups.add(threads::shutdown);
+        for (Future<Void> result : threads.invokeAll(Collections.nCopies(hasCallbacks ? 1 : inFlight, sender))) {
+            result.get();
+        }
+        window.acquire(inFlight);
+        long elapsed = System.nanoTime() - started;
+        if (failure.get() != null) {
+            throw new IllegalStateException(failure.get());
+        }
+        int sends = Math.min(next.get(), latencies.length);
+        print(sends * batch, (long) sends * batch * size, elapsed, percentiles(Arrays.copyOf(latencies, sends)));
+    }
+
+    static SendCallback callback(Runnable complete, AtomicReference<Throwable> failure) {
+        return new SendCallback() {
+            @Override
+            public void onSuccess(SendResult result) {
+                if (result.getSendStatus() != SendStatus.SEND_OK) {
+                    failure.set(new IllegalStateException("the broker responded with " + result.getSendStatus()));
+                }
+                complete.run();
+            }
+
+            @Override
+            public void onException(Throwable error) {
+                failure.set(error);
+                complete.run();
+            }
+        };
     }
 
     static void consume(String[] arguments, int records, int batch) throws Exception {
@@ -311,6 +389,8 @@ public class RocketLoad {
                 consume(arguments, records, argument);
             } else if (arguments[1].equals("schedule")) {
                 schedule(arguments, records, size, argument);
+            } else if (List.of("sync", "callbacks", "batches").contains(arguments[1])) {
+                timed(arguments, records, size, argument);
             } else {
                 latency(arguments, records, size, argument);
             }
