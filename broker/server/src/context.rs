@@ -75,6 +75,8 @@ pub struct Context {
     pub tiering: crate::tiering::Tiering,
     /// The state of the messaging layer, which serves AMQP queues.
     pub messaging: ServiceSlot<ShardResponse>,
+    /// The state of the RocketMQ front end.
+    pub rocketmq: ServiceSlot<ShardResponse>,
     /// The handlers of the administrative operations for which Kafka has no API.
     pub operations: Operations,
     /// The forwards that have paused for a message on this shard.

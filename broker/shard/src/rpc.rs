@@ -22,6 +22,8 @@ pub enum ShardRequest {
     /// An encoded request to the messaging layer.
     Messaging(Box<Bytes>),
     Operation(Box<OperationRequest>),
+    /// An encoded request to the RocketMQ front end. Needs cluster version 19.
+    RocketMq(Box<Bytes>),
 }
 
 /// The response to a [`ShardRequest`].
@@ -41,6 +43,7 @@ pub enum ShardResponse {
     Queue(Box<QueueResponse>),
     Messaging(Box<Bytes>),
     Operation(Box<Bytes>),
+    RocketMq(Box<Bytes>),
 }
 
 /// Requests consumer lag for metrics. Each entry is a topic ID, a partition index and a group's committed offset.
@@ -64,7 +67,7 @@ impl ShardRequest {
                 QueueRequest::Append(_, batch) => batch.len(),
                 _ => 0,
             },
-            Self::Messaging(request) => request.len(),
+            Self::Messaging(request) | Self::RocketMq(request) => request.len(),
             Self::Operation(request) => request.0.len(),
             _ => 0,
         }
@@ -90,6 +93,7 @@ mod tests {
         assert_archive(ShardRequest::Lag(lag), &[0, 0, 0, 0, 7, 0, 9, 0], &[2, -36, 1]);
         assert_archive(ShardRequest::NodeReport(NodeReportRequest), &[], &[3]);
         assert_archive(ShardRequest::Messaging(Box::new(body.clone())), &[8, -4, 1, 0], &[5, -16]);
+        assert_archive(ShardRequest::RocketMq(Box::new(body.clone())), &[8, -4, 1, 0], &[7, -16]);
         assert_archive(ShardRequest::Operation(Box::new(OperationRequest(body))), &[8, -4, 1, 0], &[6, -16]);
         assert_eq!(size_of::<ArchivedShardResponse>(), 24);
     }

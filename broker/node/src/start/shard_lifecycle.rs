@@ -338,6 +338,7 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, ShardRecovery), Sta
         key_indexes: KeyIndexes::default(),
         tiering: broker_server::tiering::Tiering::default(),
         messaging: ServiceSlot::default(),
+        rocketmq: ServiceSlot::default(),
         paused_forwards: broker_server::forwards::LocalPauses::default(),
         operations: broker_server::operations::Operations::default(),
         namespace_storage: broker_server::namespaces::StorageUsage::default(),

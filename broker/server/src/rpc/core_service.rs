@@ -76,6 +76,9 @@ impl Service for CoreService {
             ShardRequest::Operation(request) => Box::pin(async move {
                 Some(ShardResponse::Operation(Box::new(operations::serve_peer(context, *request).await?)))
             }),
+            ShardRequest::RocketMq(request) => context
+                .rocketmq
+                .dispatch(&context, &request, |response| ShardResponse::RocketMq(Box::new(response)))?,
         })
     }
 

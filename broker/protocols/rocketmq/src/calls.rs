@@ -1,0 +1,346 @@
+//! The calls between gateways, partition leaders and group coordinators. `service` pairs each with its response.
+//!
+//! Calls carry stored names, and are safe to repeat. The layout of these types is part of the peer format.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::net::SocketAddrV4;
+use std::rc::Rc;
+
+use broker_config::ids::{NodeId, ShardAddress};
+use broker_coordinator::partition_for;
+use broker_metadata::topic_name::OFFSETS_TOPIC;
+use broker_server::context::Context;
+use broker_server::route::Leader;
+use broker_server::rpc::{self, HasLeader};
+use broker_shard::PartitionId;
+use bytes::Bytes;
+use reactor::Instant;
+use reactor::resource::{ClientKey, FairSemaphore};
+use rkyv::{Archive, Deserialize, Serialize};
+use wire::kafka::Uuid;
+use wire_rocketmq::{Placement, response_code};
+
+use crate::limits::{
+    CALL_ATTEMPT_TIMEOUT, CALL_BACKOFF_MAX, CALL_BACKOFF_MIN, CALLS_PER_NODE_MAX, RETRY_TIMEOUT,
+};
+use crate::outcome::{Failure, Outcome};
+
+/// A message queue: a topic ID and a partition index. The topic may be a view.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Queue {
+    pub(crate) topic: [u8; 16],
+    pub(crate) index: i32,
+}
+
+/// The filter of a subscription.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Selector {
+    All,
+    /// Literal tags, separated by `||`.
+    Tags(String),
+    /// An SQL92 expression.
+    Sql(String),
+}
+
+/// The topic name and `storeHost` with which a leader encodes messages for one client.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) struct Rendering {
+    pub(crate) wire_topic: String,
+    pub(crate) ip: [u8; 4],
+    pub(crate) port: u16,
+}
+
+/// Appends a record batch. The response is its base offset, or a Kafka error code.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) struct Append {
+    pub(crate) queue: Queue,
+    pub(crate) batch: Bytes,
+    /// Whether the batch has a delayed or half message.
+    pub(crate) needs_timers: bool,
+    /// Whether `durability=async` applies.
+    pub(crate) may_ack_early: bool,
+}
+
+/// Reads the matching messages from `offset` on, without waiting for new ones.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) struct Pull {
+    pub(crate) queue: Queue,
+    pub(crate) offset: i64,
+    pub(crate) count_max: u32,
+    pub(crate) bytes_max: u32,
+    pub(crate) selector: Selector,
+    pub(crate) rendering: Rendering,
+    /// The gateway that gets a [`Wake`] if the pull has reached the end and the queue grows.
+    pub(crate) wake: Option<ShardAddress>,
+}
+
+/// The response to a [`Pull`].
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) struct Pulled {
+    /// The response code for the client.
+    pub(crate) code: i32,
+    /// The offset of the next pull.
+    pub(crate) next: i64,
+    pub(crate) min: i64,
+    pub(crate) max: i64,
+    /// The number of encoded messages in `body`.
+    pub(crate) count: u32,
+    pub(crate) body: Bytes,
+}
+
+/// Notifies a gateway that queues have grown.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) struct Wake(pub(crate) Vec<Queue>);
+
+/// The record that an [`Inspect`] looks for.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy)]
+pub(crate) enum Seek {
+    Start,
+    /// The first record at or after this time, in Unix milliseconds.
+    Time(i64),
+    /// The first record at or after this offset that consumers can see.
+    VisibleFrom(i64),
+    Last,
+}
+
+/// Requests a [`Position`].
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) struct Inspect {
+    pub(crate) queue: Queue,
+    pub(crate) seek: Seek,
+}
+
+/// The offset range and size of a queue, and the record that a [`Seek`] has found.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy)]
+pub(crate) struct Position {
+    pub(crate) min: i64,
+    pub(crate) max: i64,
+    pub(crate) bytes: u64,
+    pub(crate) offset: i64,
+    pub(crate) timestamp_ms: i64,
+}
+
+/// The criterion of a [`Find`].
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) enum By {
+    /// The low 32 bits of an offset, from a locator.
+    LowOffset(u32),
+    /// The offset of a half message that is still undecided.
+    Undecided(i64),
+    Key(String),
+    Id(String),
+}
+
+/// Looks up messages in one queue.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) struct Find {
+    pub(crate) queue: Queue,
+    pub(crate) by: By,
+    /// The earliest and the latest timestamp.
+    pub(crate) times_ms: (i64, i64),
+    pub(crate) count_max: u32,
+    pub(crate) includes_hidden: bool,
+    pub(crate) rendering: Rendering,
+}
+
+/// A message that matches a [`Find`].
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) struct Found {
+    pub(crate) offset: i64,
+    pub(crate) timestamp_ms: i64,
+    /// The user who sent a half message.
+    pub(crate) sender: Option<String>,
+    pub(crate) encoded: Bytes,
+}
+
+/// A half message, with its producer group and the user who sent it.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) struct Half {
+    pub(crate) queue: Queue,
+    pub(crate) offset: i64,
+    pub(crate) group: String,
+    pub(crate) sender: Option<String>,
+}
+
+/// Commits or rolls back a half message, if its group and ID match.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) struct Decide {
+    pub(crate) half: Half,
+    pub(crate) message_id: String,
+    pub(crate) is_commit: bool,
+}
+
+/// Asks a gateway whether it has an eligible producer for each half message.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) struct FindProducers(pub(crate) Vec<Half>);
+
+/// Asks a gateway to send check-backs to its producers.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) struct Check(pub(crate) Vec<Half>);
+
+/// A member of a consumer group, as its heartbeat describes it.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Member {
+    pub(crate) client_id: String,
+    pub(crate) address: String,
+    pub(crate) language: u8,
+    pub(crate) version: i32,
+    pub(crate) is_broadcast: bool,
+    pub(crate) is_push: bool,
+    /// The topics and their filters.
+    pub(crate) subscriptions: Vec<(String, Selector)>,
+}
+
+/// Replaces the members that one gateway has in a group. The response is the group's generation.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) struct SyncMembers {
+    pub(crate) group: String,
+    pub(crate) from: ShardAddress,
+    pub(crate) members: Vec<Member>,
+}
+
+/// Notifies a gateway that the members of a group must rebalance.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) struct Changed(pub(crate) String);
+
+/// Stores a group's offsets.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) struct Commit {
+    pub(crate) group: String,
+    /// Each offset comes with the ID of the committing client, if that is known.
+    pub(crate) offsets: Vec<(Queue, i64, Option<String>)>,
+}
+
+/// Acquires, renews or releases the locks of an orderly consumer. The response lists the queues that it holds.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) struct Lock {
+    pub(crate) group: String,
+    pub(crate) client_id: String,
+    pub(crate) queues: Vec<Queue>,
+    pub(crate) is_release: bool,
+}
+
+/// Requests a group's committed offsets, for one queue or for all.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) struct Offsets {
+    pub(crate) group: String,
+    pub(crate) queue: Option<Queue>,
+}
+
+/// Requests the members of a group, and whether any of its queues is locked.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) struct Members(pub(crate) String);
+
+/// Deletes the offsets of an empty group.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) struct DeleteGroup(pub(crate) String);
+
+/// Requests the groups on a shard that consume the topic with this ID.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) struct GroupsOf(pub(crate) [u8; 16]);
+
+/// The stored name of a consumer group. Calls to it reach its coordinator.
+#[derive(Debug, Clone)]
+pub(crate) struct GroupName(pub(crate) String);
+
+/// Admits and retries a gateway's calls. Partitions and groups have one each, so that neither waits for the other.
+pub(crate) struct Calls {
+    context: Rc<Context>,
+    /// The slots for calls to each other node. A node that does not respond exhausts only its own.
+    slots: RefCell<BTreeMap<NodeId, Rc<FairSemaphore>>>,
+}
+
+impl Queue {
+    pub(crate) fn id(self) -> PartitionId {
+        PartitionId { topic: Uuid(self.topic), index: self.index }
+    }
+}
+
+impl From<PartitionId> for Queue {
+    fn from(id: PartitionId) -> Self {
+        Self { topic: id.topic.0, index: id.index }
+    }
+}
+
+impl HasLeader for Queue {
+    fn leader(&self, context: &Context) -> Option<Leader> {
+        let image = context.shard.image();
+        Leader::of(&image, image.source_of(image.topic_by_id(&Uuid(self.topic))?).partition(self.index)?)
+    }
+}
+
+impl HasLeader for GroupName {
+    fn leader(&self, context: &Context) -> Option<Leader> {
+        let count = context.shard.image().topic(OFFSETS_TOPIC)?.partitions.len();
+        (OFFSETS_TOPIC, partition_for(&self.0, count as u32) as i32).leader(context)
+    }
+}
+
+impl Rendering {
+    pub(crate) fn new(wire_topic: &str, store_host: SocketAddrV4) -> Self {
+        Self { wire_topic: wire_topic.to_owned(), ip: store_host.ip().octets(), port: store_host.port() }
+    }
+
+    pub(crate) fn placement(&self, queue: Queue) -> Placement<'_> {
+        let store_host = SocketAddrV4::new(self.ip.into(), self.port);
+        Placement { topic: &self.wire_topic, topic_id: Uuid(queue.topic), queue: queue.index, store_host }
+    }
+}
+
+/// Returns the usual deadline for the calls of a request that starts now.
+pub(crate) fn deadline() -> Instant {
+    reactor::now() + RETRY_TIMEOUT
+}
+
+impl Calls {
+    pub(crate) fn new(context: &Rc<Context>) -> Rc<Self> {
+        Rc::new(Self { context: Rc::clone(context), slots: RefCell::default() })
+    }
+
+    /// Calls the leader of `to`, and repeats the call while it gets no response or a `SYSTEM_ERROR`.
+    ///
+    /// No repetition starts after `deadline`, but a running attempt may finish later.
+    pub(crate) async fn leader<T, R: rpc::Request<Response = Outcome<T>> + Clone>(
+        &self,
+        to: impl HasLeader + Clone,
+        key: ClientKey,
+        request: R,
+        deadline: Instant,
+    ) -> Outcome<T> {
+        let mut backoff = CALL_BACKOFF_MIN;
+        loop {
+            // Boxed to keep the future of a waiting pull small.
+            match Box::pin(self.attempt(to.clone(), key, request.clone(), deadline)).await {
+                Err(Failure { code: response_code::SYSTEM_ERROR, .. })
+                    if reactor::now() + backoff < deadline => {}
+                outcome => return outcome,
+            }
+            reactor::sleep(backoff).await;
+            backoff = CALL_BACKOFF_MAX.min(2 * backoff);
+        }
+    }
+
+    async fn attempt<T, R: rpc::Request<Response = Outcome<T>>>(
+        &self,
+        to: impl HasLeader,
+        key: ClientKey,
+        request: R,
+        deadline: Instant,
+    ) -> Outcome<T> {
+        let context = &self.context;
+        let leader = to.leader(context).ok_or_else(|| Failure::system("the queue or group has no leader"))?;
+        let node = leader.address.node;
+        let _slot = if node == context.address().node {
+            None
+        } else {
+            let create = || FairSemaphore::new(CALLS_PER_NODE_MAX);
+            let slots = Rc::clone(self.slots.borrow_mut().entry(node).or_insert_with(create));
+            let slot = reactor::timeout(deadline.since(reactor::now()), slots.acquire_many(key, 1)).await;
+            Some(slot.map_err(|_| Failure::system(format!("too many requests are waiting for node {node}")))?)
+        };
+        let timeout = context.shard.disk_timeout(CALL_ATTEMPT_TIMEOUT);
+        let response = reactor::timeout(timeout, rpc::call_leader(context, to, request)).await.ok().flatten();
+        response.unwrap_or_else(|| Err(Failure::system(format!("the leader on node {node} did not respond"))))
+    }
+}

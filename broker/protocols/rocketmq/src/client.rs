@@ -1,0 +1,146 @@
+//! A connection, as the request handlers see it.
+
+use std::cell::{Cell, OnceCell};
+use std::net::SocketAddrV4;
+use std::rc::Rc;
+use std::time::Duration;
+
+use broker_ledger::Owner;
+use broker_metadata::client_quotas::Quota;
+use broker_metadata::session::Session;
+use broker_server::context::Context;
+use broker_server::net::connection::Connection;
+use broker_server::peer::{Caller, Peer};
+use broker_server::throttle;
+use bytes::Bytes;
+use reactor::resource::ClientKey;
+use reactor::sync::Notify;
+use wire_rocketmq::{Command, Encoding, FLAG_ONEWAY, Fields};
+
+use crate::endpoint::Endpoint;
+use crate::metrics::Metrics;
+use crate::outcome::{Failure, Outcome};
+use crate::output::{Output, OutputPermit};
+
+/// One connection. All producers and consumers of a client process share it.
+pub(crate) struct Client {
+    pub(crate) connection: Connection,
+    pub(crate) metrics: Rc<Metrics>,
+    pub(crate) output: Output,
+    /// The encoding of the latest request, which pushed requests use too.
+    pub(crate) encoding: Cell<Encoding>,
+    endpoint: Rc<Endpoint>,
+    key: ClientKey,
+    owner: OnceCell<Owner>,
+    unfinished_requests: Cell<usize>,
+    idle: Notify,
+}
+
+impl Client {
+    pub(crate) fn new(connection: Connection, endpoint: Rc<Endpoint>, metrics: Rc<Metrics>) -> Rc<Self> {
+        // Requests carry no client ID. The port stands in for it, so that clients behind a proxy get separate shares.
+        let address = connection.peer().address();
+        Rc::new(Self {
+            key: connection.context.client_keys.key_for(address, &address.port().to_string()),
+            connection,
+            metrics,
+            output: Output::new(),
+            encoding: Cell::new(Encoding::Json),
+            endpoint,
+            owner: OnceCell::new(),
+            unfinished_requests: Cell::new(0),
+            idle: Notify::new(),
+        })
+    }
+
+    /// Returns the state of the gateway.
+    pub(crate) fn context(&self) -> &Rc<Context> {
+        &self.connection.context
+    }
+
+    /// Returns the identity of the client. `liveness` is closed once the connection reads no more requests.
+    pub(crate) fn peer(&self) -> &Rc<Peer> {
+        self.connection.peer()
+    }
+
+    /// Returns the connection's ID within the shard.
+    pub(crate) fn id(&self) -> u64 {
+        self.peer().connection
+    }
+
+    /// Returns a copy of the session against which requests are authorized.
+    pub(crate) fn session(&self) -> Session {
+        self.peer().session.borrow().clone()
+    }
+
+    /// Returns the key by which the client gets its share of memory, CPU time and calls.
+    pub(crate) fn key(&self) -> ClientKey {
+        self.key
+    }
+
+    /// Returns the party that is charged for the client's memory. The client must have authenticated.
+    pub(crate) fn owner(&self) -> &Owner {
+        self.owner.get_or_init(|| {
+            let session = self.session();
+            self.context().shard.ledger.owner("", session.principal.user().unwrap_or_default(), self.key)
+        })
+    }
+
+    /// Describes the client to the services that all protocols share.
+    pub(crate) fn caller<'a>(&'a self, session: &'a Session) -> Caller<'a> {
+        let peer = self.peer();
+        Caller { peer, session, client_id: peer.client_id.get().map_or("", |id| id), key: self.key }
+    }
+
+    /// Charges `bytes` to a quota of the client, and returns the throttle time.
+    pub(crate) async fn charge_quota(&self, quota: Quota, bytes: usize) -> Duration {
+        throttle::charge(self.context(), quota, &self.caller(&self.session()), bytes).await
+    }
+
+    /// Returns the broker's address for routes, as `host:port`.
+    pub(crate) fn advertised_address(&self) -> &str {
+        &self.endpoint.address
+    }
+
+    /// Returns the broker's address for messages and offset message IDs.
+    pub(crate) fn store_host(&self) -> SocketAddrV4 {
+        self.endpoint.store_host
+    }
+
+    /// Sends a one-way request to the client. Returns `false` if the connection is closing.
+    ///
+    /// A caller with a large body must hold an [`OutputPermit`].
+    pub(crate) fn push(&self, code: i32, fields: Fields, body: Bytes) -> bool {
+        let command = Command { flag: FLAG_ONEWAY, fields, body, ..Command::new(code, self.encoding.get()) };
+        !self.peer().liveness.is_closed() && self.output.write(command)
+    }
+
+    /// Waits until a response of about `bytes` may be built. Hold the permit while reading, but not during a long poll.
+    ///
+    /// # Errors
+    /// Fails if the connection starts to close during the wait.
+    pub(crate) async fn reserve_output(&self, bytes: usize) -> Outcome<OutputPermit> {
+        let reserving = self.output.reserve(self.connection.unread.pool(), self.owner(), bytes);
+        let permit = self.peer().liveness.timeout_after_close(Duration::ZERO, reserving).await;
+        permit.ok_or_else(|| Failure::system("the connection is closing"))
+    }
+
+    pub(crate) fn request_started(&self) {
+        self.unfinished_requests.update(|count| count + 1);
+    }
+
+    pub(crate) fn request_finished(&self) {
+        self.connection.activity.request_completed();
+        self.unfinished_requests.update(|count| count - 1);
+        if self.unfinished_requests.get() == 0 {
+            self.idle.notify_all();
+        }
+    }
+
+    /// Waits until every request has finished.
+    pub(crate) async fn wait_until_idle(&self) {
+        while self.unfinished_requests.get() > 0 {
+            self.idle.notified().await;
+        }
+    }
+}

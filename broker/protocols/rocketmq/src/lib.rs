@@ -1,0 +1,17 @@
+//! The front end for RocketMQ's remoting protocol (decision 0114).
+//!
+//! One port is both name server and broker. A queue is a partition, and a consumer group keeps its offsets in
+//! `__consumer_offsets`, so this crate has no store of its own.
+//!
+//! The shard that holds a connection is its *gateway*. It authenticates, authorizes and charges quotas. It then calls
+//! the leader of a partition or the coordinator of a group, on any node, and those trust it.
+#![forbid(unsafe_code)]
+
+mod calls;
+mod client;
+mod endpoint;
+mod limits;
+mod metrics;
+mod outcome;
+mod output;
+mod request;

@@ -1,0 +1,49 @@
+//! The limits of the RocketMQ front end. `wire_rocketmq::limits` has those of the wire format.
+
+use std::time::Duration;
+
+// Connections.
+
+/// The number of frames, or other small steps, between two checks of whether a task must yield.
+pub(crate) const STEPS_PER_YIELD: u32 = 16;
+/// Reading pauses while a connection has this many requests in progress, apart from sends and pulls.
+pub(crate) const CONNECTION_REQUESTS_MAX: u64 = 512;
+/// The memory of a request's task, in addition to its frame.
+pub(crate) const REQUEST_OVERHEAD_BYTES: usize = 4 << 10;
+/// Requests pause while a connection has this many unsent bytes. Running reads may reserve as much again.
+pub(crate) const OUTPUT_BYTES_MAX: usize = 4 << 20;
+/// A body of up to this size is copied into the output buffer, and a larger one is sent in place.
+pub(crate) const COPIED_BODY_BYTES_MAX: usize = 4 << 10;
+/// The length at which a remark is cut off, because it can quote the request.
+pub(crate) const REMARK_BYTES_MAX: usize = 1 << 10;
+/// The delay of an error that its client would misread. It exceeds the timeout of every known client.
+pub(crate) const LATE_ERROR_DELAY: Duration = Duration::from_secs(30);
+/// How long a client has to read the last responses and close its side.
+pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a shutdown waits for the connections of the node.
+pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(4);
+
+// Calls between shards.
+
+/// How long a request retries its calls. Clients wait for 3 seconds by default.
+pub(crate) const RETRY_TIMEOUT: Duration = Duration::from_millis(2_500);
+/// The delay before a call is first repeated. It doubles with each attempt.
+pub(crate) const CALL_BACKOFF_MIN: Duration = Duration::from_millis(10);
+/// The longest delay between two attempts.
+pub(crate) const CALL_BACKOFF_MAX: Duration = Duration::from_millis(200);
+/// How long one attempt may take on a healthy disk.
+pub(crate) const CALL_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The number of concurrent calls from a gateway to one other node, for partitions and for groups each.
+pub(crate) const CALLS_PER_NODE_MAX: usize = 128;
+/// The number of calls from other nodes that a shard serves at once. Other protocols keep the remaining RPC slots.
+pub(crate) const SERVED_CALLS_MAX: u64 = 1_024;
+
+// Sends.
+
+// Pulls.
+
+// Groups.
+
+// Transactions, queries and administration.
+
+// Authentication.

@@ -1,0 +1,32 @@
+//! The RocketMQ metrics of a shard. Messages and bytes are counted with the traffic of the other protocols.
+
+use reactor::metrics::{Counter, Gauge};
+
+reactor::metrics! {
+    /// The RocketMQ metrics of one shard.
+    #[derive(Debug, Default)]
+    pub(crate) struct Metrics {
+        connections: Gauge => Connections Summed "corelane_rocketmq_connections"
+            "open RocketMQ connections" "";
+        requests: Counter => Requests Summed "corelane_rocketmq_requests_total"
+            "completed RocketMQ requests" "";
+        failed_requests: Counter => Requests Summed "corelane_rocketmq_failed_requests_total"
+            "RocketMQ requests that failed, except lookups that found nothing"
+            "keeps increasing: search the log for `RocketMQ request failed`";
+        failed_oneway_requests: Counter => Requests Summed "corelane_rocketmq_failed_oneway_requests_total"
+            "failed RocketMQ requests whose clients expect no response"
+            "increases: one-way sends, offset commits or transaction decisions are failing unnoticed";
+        unsupported_requests: Counter => Requests Summed "corelane_rocketmq_unsupported_requests_total"
+            "failed RocketMQ requests that need an unsupported feature"
+            "increases: the log names the client and the request";
+        waiting_pulls: Gauge => Requests Summed "corelane_rocketmq_waiting_pulls"
+            "RocketMQ pulls that are reading or waiting for messages" "";
+        undelivered_checks: Counter => Timers Summed "corelane_rocketmq_undelivered_checks_total"
+            "transaction check-backs that reached no RocketMQ producer"
+            "keeps increasing: start a producer of the group before its half messages are parked";
+    }
+    also {}
+    /// A point-in-time copy of the RocketMQ metrics of one shard.
+    #[derive(Debug, Default)]
+    pub struct RocketMqSnapshot of (metrics: &Metrics) counted in *metrics, {}
+}
