@@ -125,6 +125,8 @@ impl Administrators {
             Some("a listener requests client certificates")
         } else if listeners.iter().any(accepts_tokens) {
             Some("a listener accepts JWTs")
+        } else if settings.text("rocketmq.credentials.file").is_some() {
+            Some("RocketMQ clients must sign their requests")
         } else if authorizer.class.is_some() {
             Some("an authorizer is configured")
         } else {
@@ -135,17 +137,18 @@ impl Administrators {
     }
 }
 
-/// Returns a warning if Kafka clients on other machines can bypass the permissions of AMQP users.
+/// Returns a warning if Kafka or RocketMQ clients on other machines can bypass the permissions of AMQP users.
 pub(crate) fn warning(settings: &Settings, listeners: &[Listener]) -> Option<String> {
-    let is_kafka = |listener: &Listener| listener.protocol.service() == Service::Kafka;
-    if listeners.iter().all(is_kafka) || settings.text("authorizer.class.name").is_some() {
+    let uses_topics = |listener: &Listener| !listener.protocol.service().has_vhosts();
+    if listeners.iter().all(uses_topics) || settings.text("authorizer.class.name").is_some() {
         return None;
     }
     let exposed = listeners.iter().find(|listener| {
-        is_kafka(listener) && !listener.is_peer_only && !listener.address.ip().is_loopback()
+        uses_topics(listener) && !listener.is_peer_only && !listener.address.ip().is_loopback()
     })?;
+    let protocol = if exposed.protocol.service() == Service::Kafka { "Kafka" } else { "RocketMQ" };
     Some(format!(
-        "Kafka clients of listener {} can read and write the topic of every AMQP queue, regardless of virtual \
+        "{protocol} clients of listener {} can read and write the topic of every AMQP queue, regardless of virtual \
          host permissions; set authorizer.class.name to restrict them",
         exposed.name
     ))

@@ -116,7 +116,7 @@ const NO_POLICIES: &str = "Java policy classes are not supported, and ignoring t
 const NO_DELEGATION_TOKENS: &str = "delegation tokens are not implemented";
 
 /// Parts of a name that mark an unknown key as a misspelled security setting.
-const SECURITY_WORDS: [&str; 7] = [
+const SECURITY_WORDS: [&str; 9] = [
     "amqp.default.user",
     "amqp.loopback",
     "client.auth",
@@ -124,6 +124,8 @@ const SECURITY_WORDS: [&str; 7] = [
     "security.",
     "cluster.secret",
     "bootstrap.user",
+    "rocketmq.acl",
+    "rocketmq.cred",
 ];
 /// Parts of a name that mark an unknown key as a misspelled replication setting.
 const REPLICATION_WORDS: [&str; 4] = ["insync", "in.sync", "min.isr", "replication.factor"];

@@ -44,6 +44,7 @@ pub mod queue;
 mod rabbitmq;
 pub mod remote_storage;
 pub mod resource;
+pub mod rocketmq;
 pub mod running;
 pub mod security;
 pub mod security_transition;
@@ -83,7 +84,7 @@ pub use load::{LoadedConfig, Sources};
 pub use properties::files_at;
 
 /// Returns the broker setting tables with their titles, in documentation order.
-pub fn sections() -> [(&'static str, &'static [Definition]); 16] {
+pub fn sections() -> [(&'static str, &'static [Definition]); 17] {
     [
         ("Node", server::SERVER),
         ("Connections, requests and fetches", network::NETWORK),
@@ -95,6 +96,7 @@ pub fn sections() -> [(&'static str, &'static [Definition]); 16] {
         ("AMQP", amqp::AMQP),
         ("MQTT", mqtt::MQTT),
         ("WebSocket", websocket::WEBSOCKET),
+        ("RocketMQ", rocketmq::ROCKETMQ),
         ("Transactions", transaction::TRANSACTION),
         ("Tiered storage", tiering::TIERING),
         ("Storage", store::STORE),
@@ -308,6 +310,8 @@ pub struct BrokerConfig {
     pub mqtt: mqtt::MqttSettings,
     /// WebSocket settings.
     pub websocket: websocket::WebSocketSettings,
+    /// RocketMQ settings.
+    pub rocketmq: rocketmq::RocketMqSettings,
     /// Transaction settings.
     pub transaction: TransactionSettings,
     /// Tiered storage settings.
@@ -367,21 +371,7 @@ impl BrokerConfig {
         })?;
         check_data_dirs(&settings, &server, &store)?;
         check_commit_bypass(&settings, &store)?;
-        if group.min_session_timeout_ms > group.max_session_timeout_ms {
-            let value = group.min_session_timeout_ms.to_string();
-            let reason = "must not exceed group.max.session.timeout.ms";
-            return Err(invalid_setting(&settings, "group.min.session.timeout.ms", &value, reason));
-        }
-        if let Err((name, reason)) =
-            group.check_consumer_protocol().and_then(|()| queue.check_bounds(|_| None))
-        {
-            let name = find(&format!("group.{name}")).map_or(name, |definition| definition.name);
-            return Err(invalid_setting(&settings, name, settings.text(name).unwrap_or_default(), &reason));
-        }
-        if !group.has_protocol(group::CLASSIC) {
-            let reason = "the classic protocol must be enabled";
-            return Err(invalid_setting(&settings, "group.coordinator.rebalance.protocols", "", reason));
-        }
+        check_groups(&settings, &group, &queue)?;
         let overrides = &network.max_connections_per_ip_overrides;
         let connections_max_by_address =
             network::resolve_connection_overrides(overrides).map_err(|(value, reason)| {
@@ -402,9 +392,13 @@ impl BrokerConfig {
         let setting_error = |(name, reason): security::SettingError| {
             invalid_setting(&settings, name, settings.text(name).unwrap_or(""), &reason)
         };
-        authorizer::Authorizer::from_settings(&settings).map_err(setting_error)?;
+        let authorizer = authorizer::Authorizer::from_settings(&settings).map_err(setting_error)?;
         let websocket = websocket::WebSocketSettings::read(lookup).map_err(to_error)?;
         websocket.check().map_err(setting_error)?;
+        let rocketmq = rocketmq::RocketMqSettings::read(lookup).map_err(to_error)?;
+        rocketmq
+            .check(&listeners, authorizer.is_some(), |it| settings.authenticates(it))
+            .map_err(setting_error)?;
         let bootstrap_user = BootstrapUser::from_settings(&settings).map_err(setting_error)?;
         let cluster = cluster::ClusterConfig::from_settings(&server, &listeners).map_err(setting_error)?;
         Ok(Self {
@@ -424,6 +418,7 @@ impl BrokerConfig {
             queue,
             mqtt: mqtt::MqttSettings::read(lookup).map_err(to_error)?,
             websocket,
+            rocketmq,
             transaction,
             tiering,
             store,
@@ -526,6 +521,27 @@ fn check_commit_bypass(settings: &Settings, store: &StoreSettings) -> Result<(),
     {
         let reason = "must be 0 with storage.o_direct=false";
         return Err(invalid_setting(settings, "commit.bypass.min.bytes", &bytes.to_string(), reason));
+    }
+    Ok(())
+}
+
+fn check_groups(
+    settings: &Settings,
+    group: &GroupSettings,
+    queue: &QueueSettings,
+) -> Result<(), ConfigError> {
+    if group.min_session_timeout_ms > group.max_session_timeout_ms {
+        let value = group.min_session_timeout_ms.to_string();
+        let reason = "must not exceed group.max.session.timeout.ms";
+        return Err(invalid_setting(settings, "group.min.session.timeout.ms", &value, reason));
+    }
+    if let Err((name, reason)) = group.check_consumer_protocol().and_then(|()| queue.check_bounds(|_| None)) {
+        let name = find(&format!("group.{name}")).map_or(name, |definition| definition.name);
+        return Err(invalid_setting(settings, name, settings.text(name).unwrap_or_default(), &reason));
+    }
+    if !group.has_protocol(group::CLASSIC) {
+        let reason = "the classic protocol must be enabled";
+        return Err(invalid_setting(settings, "group.coordinator.rebalance.protocols", "", reason));
     }
     Ok(())
 }

@@ -38,6 +38,10 @@ choice! {
         Stomp = "STOMP",
         /// STOMP over TLS, directly or over WebSocket.
         Stomps = "STOMPS",
+        /// RocketMQ's remoting protocol without encryption.
+        RocketMq = "ROCKETMQ",
+        /// RocketMQ's remoting protocol over TLS.
+        RocketMqs = "ROCKETMQS",
     }
 }
 
@@ -54,14 +58,17 @@ pub enum Service {
     Mqtt,
     /// STOMP clients.
     Stomp,
+    /// RocketMQ clients, for which the listener is both name server and broker.
+    RocketMq,
 }
 
 /// The listeners that `enable` adds: the word that selects each, and its protocol and port without and with TLS.
-const OPTIONAL_LISTENERS: [(&str, [(Protocol, u16); 2]); 4] = [
+const OPTIONAL_LISTENERS: [(&str, [(Protocol, u16); 2]); 5] = [
     ("amqp", [(Protocol::Amqp, 5672), (Protocol::Amqps, 5671)]),
     ("amqp", [(Protocol::Management, 15672), (Protocol::Managements, 15671)]),
     ("mqtt", [(Protocol::Mqtt, 1883), (Protocol::Mqtts, 8883)]),
     ("stomp", [(Protocol::Stomp, 61613), (Protocol::Stomps, 61614)]),
+    ("rocketmq", [(Protocol::RocketMq, 9876), (Protocol::RocketMqs, 9877)]),
 ];
 
 impl Listener {
@@ -87,7 +94,14 @@ impl Service {
             Self::Management => "management",
             Self::Mqtt => "mqtt",
             Self::Stomp => "stomp",
+            Self::RocketMq => "rocketmq",
         }
+    }
+
+    /// Returns whether clients work in virtual hosts, and always log in. The others use topics and groups directly, and
+    /// learn the listener's advertised address from the broker.
+    pub fn has_vhosts(self) -> bool {
+        !matches!(self, Self::Kafka | Self::RocketMq)
     }
 }
 
@@ -96,7 +110,13 @@ impl Protocol {
     pub fn has_tls(self) -> bool {
         matches!(
             self,
-            Self::Ssl | Self::SaslSsl | Self::Amqps | Self::Managements | Self::Mqtts | Self::Stomps
+            Self::Ssl
+                | Self::SaslSsl
+                | Self::Amqps
+                | Self::Managements
+                | Self::Mqtts
+                | Self::Stomps
+                | Self::RocketMqs
         )
     }
 
@@ -108,6 +128,7 @@ impl Protocol {
             Self::Management | Self::Managements => Service::Management,
             Self::Mqtt | Self::Mqtts => Service::Mqtt,
             Self::Stomp | Self::Stomps => Service::Stomp,
+            Self::RocketMq | Self::RocketMqs => Service::RocketMq,
         }
     }
 
@@ -245,16 +266,10 @@ pub fn listeners(settings: &ServerSettings) -> Result<Vec<Listener>, ListenerErr
         }
         let protocol = security_protocol(&endpoint, &settings.protocol_map)?;
         let matching = advertised.iter().find(|candidate| candidate.name == endpoint.name);
-        let source = matching.unwrap_or(&endpoint);
-        let (advertised_host, advertised_port) = (default_host(&source.host), source.port);
-        if protocol.service() == Service::Kafka && matches!(advertised_host.as_str(), "0.0.0.0" | "::") {
-            let setting = if matching.is_some() { "advertised.listeners" } else { "listeners" };
-            let reason = format!(
-                "clients cannot connect to {advertised_host}; set advertised.listeners to a host that \
-                 they can reach"
-            );
-            return Err(listener_error(setting, &source.text, &reason));
-        }
+        let (advertised_host, advertised_port) = match matching {
+            Some(entry) => advertised_address("advertised.listeners", entry, protocol)?,
+            None => advertised_address("listeners", &endpoint, protocol)?,
+        };
         let address = resolve(&endpoint)?;
         let name = endpoint.name;
         listeners.push(Listener {
@@ -265,15 +280,6 @@ pub fn listeners(settings: &ServerSettings) -> Result<Vec<Listener>, ListenerErr
             advertised_port,
             is_peer_only: false,
         });
-    }
-    if let Some(unmatched) =
-        advertised.iter().find(|endpoint| listeners.iter().all(|known| known.name != endpoint.name))
-    {
-        return Err(listener_error(
-            "advertised.listeners",
-            &unmatched.text,
-            "no listener with this name is defined in listeners",
-        ));
     }
     let (mut listeners, others): (Vec<_>, Vec<_>) =
         listeners.into_iter().partition(|listener| listener.protocol.service() == Service::Kafka);
@@ -294,13 +300,42 @@ pub fn listeners(settings: &ServerSettings) -> Result<Vec<Listener>, ListenerErr
         ));
     }
     listeners.extend(others);
-    add_enabled_listeners(&mut listeners, &settings.enable)?;
+    add_enabled_listeners(&mut listeners, &settings.enable, &advertised)?;
+    if let Some(unmatched) =
+        advertised.iter().find(|endpoint| listeners.iter().all(|known| known.name != endpoint.name))
+    {
+        return Err(listener_error(
+            "advertised.listeners",
+            &unmatched.text,
+            "no listener with this name is defined in listeners",
+        ));
+    }
     Ok(listeners)
+}
+
+/// Returns the host and port that an entry of `setting` advertises.
+fn advertised_address(
+    setting: &'static str,
+    entry: &Endpoint,
+    protocol: Protocol,
+) -> Result<(String, u16), ListenerError> {
+    let host = default_host(&entry.host);
+    if !protocol.service().has_vhosts() && matches!(host.as_str(), "0.0.0.0" | "::") {
+        let reason = format!(
+            "clients cannot connect to {host}; set advertised.listeners to a host that they can reach"
+        );
+        return Err(listener_error(setting, &entry.text, &reason));
+    }
+    Ok((host, entry.port))
 }
 
 /// Adds a listener for each enabled service that has none. It has the host of the first Kafka listener, and uses
 /// TLS if that listener does.
-fn add_enabled_listeners(listeners: &mut Vec<Listener>, enabled: &[String]) -> Result<(), ListenerError> {
+fn add_enabled_listeners(
+    listeners: &mut Vec<Listener>,
+    enabled: &[String],
+    advertised: &[Endpoint],
+) -> Result<(), ListenerError> {
     for (word, variants) in OPTIONAL_LISTENERS {
         let first = &listeners[ListenerId::FIRST.0];
         let (protocol, port) = variants[usize::from(first.protocol.has_tls())];
@@ -315,6 +350,10 @@ fn add_enabled_listeners(listeners: &mut Vec<Listener>, enabled: &[String]) -> R
         }
         let mut added = Listener { name, protocol, advertised_port: port, ..first.clone() };
         added.address.set_port(port);
+        if let Some(entry) = advertised.iter().find(|entry| entry.name == added.name) {
+            (added.advertised_host, added.advertised_port) =
+                advertised_address("advertised.listeners", entry, protocol)?;
+        }
         listeners.push(added);
     }
     Ok(())

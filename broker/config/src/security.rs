@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::definition::{Check, Definition, Kind, Setting, choice, settings};
+use crate::listener::Listener;
 use crate::{ConfigError, Settings, Source};
 
 choice! {
@@ -250,6 +251,14 @@ pub(crate) fn parse_listener_override(key: &str) -> Option<(String, &'static Def
 }
 
 impl Settings {
+    /// Returns whether a listener requires SASL or a client certificate.
+    pub(crate) fn authenticates(&self, listener: &Listener) -> bool {
+        let security = self.for_listener(&listener.name, None).read();
+        listener.protocol.has_sasl()
+            || (listener.protocol.has_tls()
+                && security.is_ok_and(|tls| tls.client_auth == ClientAuth::Required))
+    }
+
     /// Returns the security settings in effect for a listener and, optionally, one of its SASL mechanisms.
     pub fn for_listener<'a>(&'a self, name: &'a str, mechanism: Option<&str>) -> ListenerSettings<'a> {
         let mechanism_prefix = mechanism.map(|mechanism| normalize(&format!("{name}.{mechanism}")));

@@ -111,20 +111,21 @@ settings! {
         /// A comma-separated list of listeners, as name://host:port. An empty host binds to all IPv4 and IPv6
         /// interfaces. The name selects the protocol through listener.security.protocol.map: PLAINTEXT, SSL,
         /// SASL_PLAINTEXT or SASL_SSL for Kafka clients, AMQP or AMQPS for AMQP 0-9-1 clients, MQTT or MQTTS
-        /// for MQTT clients, STOMP or STOMPS for STOMP clients, and MANAGEMENT
+        /// for MQTT clients, STOMP or STOMPS for STOMP clients, ROCKETMQ or ROCKETMQS for RocketMQ clients, and MANAGEMENT
         /// or MANAGEMENTS for RabbitMQ's management API. At least one listener must serve Kafka clients. If
         /// not set, it may be derived from advertised.listeners.
         "listeners" => listeners: Vec<String> = Some("PLAINTEXT://127.0.0.1:9092"), check: Check::NotEmpty;
         /// The protocols to serve in addition to Kafka's. amqp adds an AMQP listener on port 5672 and a
-        /// MANAGEMENT listener on port 15672, mqtt adds an MQTT listener on port 1883, and stomp adds a STOMP
-        /// listener on port 61613, unless listeners has such an entry. They use the host of the first Kafka
-        /// listener. If that listener uses TLS, so do they, on ports 5671, 15671, 8883 and 61614.
-        "enable" => enable: Vec<String> = None, check: Check::EachOf(&["amqp", "mqtt", "stomp"]);
+        /// MANAGEMENT listener on port 15672, mqtt adds an MQTT listener on port 1883, stomp adds a STOMP
+        /// listener on port 61613, and rocketmq adds a ROCKETMQ listener on port 9876, unless listeners has such an
+        /// entry. They use the host of the first Kafka listener. If that listener uses TLS, so do they, on ports
+        /// 5671, 15671, 8883, 61614 and 9877.
+        "enable" => enable: Vec<String> = None, check: Check::EachOf(&["amqp", "mqtt", "stomp", "rocketmq"]);
         /// The addresses advertised to clients, if they differ from listeners. Each listener advertises the
         /// entry with the same name. An empty host means the machine's host name.
         "advertised.listeners" => advertised_listeners: Vec<String> = None;
         /// Maps listener names to security protocols, as a comma-separated list of name:protocol. The names
-        /// AMQP, AMQPS, MQTT, MQTTS, STOMP, STOMPS, MANAGEMENT and MANAGEMENTS need no entry.
+        /// AMQP, AMQPS, MQTT, MQTTS, STOMP, STOMPS, ROCKETMQ, ROCKETMQS, MANAGEMENT and MANAGEMENTS need no entry.
         "listener.security.protocol.map" => protocol_map: Vec<String> =
             Some("PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT,SASL_SSL:SASL_SSL");
         /// The name of the listener used for traffic between cluster nodes. Defaults to the first Kafka

@@ -33,6 +33,9 @@ pub type Overrides = BTreeMap<String, String>;
 /// The setting that makes a topic a read-only mirror.
 pub const MIRROR_SOURCE: &str = "mirror.source";
 
+/// The setting that marks the retry and dead-letter topics of a RocketMQ consumer group.
+pub const ROCKETMQ_GROUP: &str = "rocketmq.group";
+
 /// The setting that selects what an acknowledgement guarantees.
 pub const DURABILITY: &str = "durability";
 
@@ -212,6 +215,10 @@ settings! {
         /// The link and the source topic that this topic copies. While it is set, the topic is a read-only mirror,
         /// and its own retention limits do not apply. Only the broker can set or remove it.
         "mirror.source" => mirror_source: Option<String> = None, scope: Scope::Topic, check: Check::NotEmpty;
+        /// Marks the topic GROUP.RETRY or GROUP.DLQ as belonging to this RocketMQ consumer group, so that a user who
+        /// may read the group may also read and write the topic. The broker sets it when it creates these topics. It
+        /// is ignored on a topic with any other name.
+        "rocketmq.group" => rocketmq_group: Option<String> = None, scope: Scope::Topic, check: Check::NotEmpty;
         /// The durability guaranteed by an acknowledgement. With fsync, the record has been synced to disk. With
         /// async, it is synced shortly afterwards: a crash of the only replica, or of two replicas together, can lose
         /// it. With memory, it is only in the memory of one broker, and is lost when that broker stops or needs the

@@ -14,7 +14,7 @@ use broker_config::BrokerConfig;
 use broker_metadata::image::MetadataImage;
 use broker_metadata::records::Record;
 use broker_metadata::session::Session;
-use broker_metadata::version::{ASYNC_DURABILITY, WITH_SELF_RECOVERY};
+use broker_metadata::version::{ASYNC_DURABILITY, ROCKETMQ, WITH_SELF_RECOVERY};
 use broker_metadata::view::{AccessError, View};
 use wire::kafka::{ErrorCode, Str};
 
@@ -114,15 +114,19 @@ impl<'a> CommandContext<'a> {
         Err(CommandError::new(ErrorCode::UnsupportedVersion, message))
     }
 
-    /// Checks that the cluster version supports the durability that `records` select.
+    /// Checks that the cluster version supports the settings in `records`.
     ///
     /// # Errors
     /// As for [`Self::require_version`].
-    pub fn require_durability_version(&self, records: &[Record]) -> Result<(), CommandError> {
-        match self.require_version(ASYNC_DURABILITY, "This durability setting") {
-            Err(error) if records.iter().any(Record::needs_async_durability) => Err(error),
+    pub fn require_settings_version(&self, records: &[Record]) -> Result<(), CommandError> {
+        let check = |version: u8, feature: &str, needs: fn(&Record) -> bool| match self
+            .require_version(version, feature)
+        {
+            Err(error) if records.iter().any(needs) => Err(error),
             _ => Ok(()),
-        }
+        };
+        check(ASYNC_DURABILITY, "This durability setting", Record::needs_async_durability)?;
+        check(ROCKETMQ, "The setting rocketmq.group", Record::needs_rocketmq)
     }
 
     /// Checks that the cluster version supports the regular expressions in `records`.

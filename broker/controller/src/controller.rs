@@ -85,9 +85,9 @@ impl Proposal {
                 partitions_left: request.partitions_left,
                 ..CommandContext::new(&round.image, &round.config, &request.session, mode)
             };
-            let decision = command.decide(&mut context).and_then(|decision| {
-                context.require_durability_version(&decision.records).map(|()| decision)
-            });
+            let decision = command
+                .decide(&mut context)
+                .and_then(|decision| context.require_settings_version(&decision.records).map(|()| decision));
             request.partitions_left = context.partitions_left;
             round.work += context.work;
             let (Decision { records, response }, mutated) = (decision?, context.mutated_partitions);

@@ -209,8 +209,8 @@ budgets! {
         holds: "Objects being uploaded",
         full: "Uploads wait";
 
-    // AMQP, and what MQTT and STOMP share with it. Where a message is only passing through, one may exceed the budget.
-    // Where it can stay, the minimum has room for the largest.
+    // AMQP, and what MQTT, STOMP and RocketMQ share with it. Where a message is only passing through, one may exceed
+    // the budget. Where it can stay, the minimum has room for the largest.
 
     AmqpContent "amqp_content" = pool(for_messages(3, bounds(8, 256, 256))).counts(OnGateway),
         holds: "Partly received messages and open transactions",
@@ -231,7 +231,7 @@ budgets! {
         holds: "Records that queues have read ahead",
         full: "The oldest are evicted";
     AmqpConsumers "amqp_consumers" = pool(scaled(2, 128, 1024)).counts(OnGateway),
-        holds: "Consumers",
+        holds: "Consumers, and RocketMQ's subscriptions and queue locks",
         full: "New consumers are rejected";
     AmqpOvershoot "amqp_overshoot" = pool(scaled(1, 16, 16)).counts(OnGateway),
         holds: "Deliveries to paused connections",

@@ -87,7 +87,7 @@ pub(crate) enum Counts {
     AboveDefault,
     WithBucket,
     WithTiering,
-    /// With an AMQP, MQTT, STOMP or management listener.
+    /// With an AMQP, MQTT, STOMP, RocketMQ or management listener.
     OnGateway,
     /// On a gateway. Queues are placed regardless of listeners, so above the standard scale it also counts on every
     /// cluster node that holds data.

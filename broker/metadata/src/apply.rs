@@ -354,6 +354,9 @@ impl<'a> ImageBuilder<'a> {
         value: Option<&str>,
     ) -> Result<(), InconsistentMetadata> {
         self.image.remote.on_topic_config(id.0, name, value);
+        if name == topic_config::ROCKETMQ_GROUP && self.image.has_topic_id(&id) {
+            self.image.renew_access();
+        }
         let topic = self.touch(id)?;
         let overrides = Arc::make_mut(&mut topic.overrides);
         set_override(overrides, topic_config::find(name), name, value);

@@ -302,7 +302,7 @@ mod tests {
         assert!(all.iter().all(|config| config.value.is_some()));
         let mut omitted: Vec<_> = TOPIC.iter().map(|definition| definition.name).collect();
         omitted.retain(|name| all.iter().all(|config| config.name != *name));
-        assert_eq!(omitted, ["view.source", "view.filter", "mirror.source"]);
+        assert_eq!(omitted, ["view.source", "view.filter", "mirror.source", "rocketmq.group"]);
     }
 
     #[test]

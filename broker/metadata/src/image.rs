@@ -448,6 +448,12 @@ impl MetadataImage {
         self.topics.by_id(id)
     }
 
+    /// Returns the id and partition count of each topic in the order of the ids' bytes, starting at `first`
+    /// (inclusive). A view has the partitions of its source.
+    pub fn topic_ids_from(&self, first: Uuid) -> impl Iterator<Item = (Uuid, usize)> {
+        self.topics.in_id_order(first).map(|topic| (topic.id, self.source_of(topic).partitions.len()))
+    }
+
     /// Returns whether a topic with this name exists, regardless of ACLs.
     pub fn has_topic(&self, name: &str) -> bool {
         self.topic(name).is_some()

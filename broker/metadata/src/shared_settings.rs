@@ -69,6 +69,12 @@ pub fn shared_settings(config: &BrokerConfig, image: &MetadataImage) -> Vec<(Str
     for name in config.cluster.iter().flat_map(|cluster| cluster.transition.active_settings()) {
         add(name, "set".to_owned());
     }
+    if config.listeners.iter().any(|listener| listener.protocol.service() == Service::RocketMq) {
+        let rocketmq = &config.rocketmq;
+        add("rocketmq.cluster.name", rocketmq.cluster_name.clone());
+        add("rocketmq.broker.name", rocketmq.broker_name.clone());
+        add("rocketmq.credentials.file", rocketmq.credentials_file.as_ref().map_or("", |_| "set").to_owned());
+    }
     for listener in &config.listeners {
         let prefix = format!("listener.name.{}", listener.name.to_ascii_lowercase());
         let mut add = |name: &str, value: String| add(&format!("{prefix}.{name}"), value);

@@ -63,6 +63,11 @@ impl TopicTable {
         self.ordered.iter_from(name).filter_map(|(_, position)| self.at(*position))
     }
 
+    /// Returns the topics in the order of their ids, starting at `first` (inclusive).
+    pub(crate) fn in_id_order(&self, first: Uuid) -> impl Iterator<Item = &Arc<Topic>> {
+        self.by_id.iter_from(&id_key(&first)).filter_map(|(_, position)| self.at(*position))
+    }
+
     /// Returns the topics in storage order, which is faster than name order but differs between nodes.
     pub(crate) fn unordered(&self) -> impl Iterator<Item = &Arc<Topic>> {
         self.topics.iter().flatten()
@@ -130,8 +135,8 @@ impl TopicTable {
     }
 }
 
-/// Converts an id to a key that compares faster than its bytes, and needs less padding than a `u128`.
+/// Converts an id to a key that sorts like its bytes but compares faster, and needs less padding than a `u128`.
 fn id_key(id: &Uuid) -> (u64, u64) {
-    let id = u128::from_le_bytes(id.0);
-    (id as u64, (id >> 64) as u64)
+    let id = u128::from_be_bytes(id.0);
+    ((id >> 64) as u64, id as u64)
 }

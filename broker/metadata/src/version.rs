@@ -13,10 +13,12 @@
 //! | 16 | MQTT backlogs on the log; MQTT routes, fencing and sessions per user |
 //! | 17 | grants, disabled users and owners of forwards; a DENY covers all protocols; a dynamic `log.level` |
 //! | 18 | `durability=async` for topics and queues; receipts from followers |
+//! | 19 | the calls of the RocketMQ front end; the topic setting `rocketmq.group` |
 
 use broker_config::broker_ids::{DIRECT_NODE_MAX, IDS_PER_NODE};
 use broker_config::ids::NodeId;
 pub use broker_config::node_roles::{NEWEST, NodeRoles, OLDEST};
+use broker_config::topic_config::ROCKETMQ_GROUP;
 use broker_filter::Filter;
 use broker_filter::regex::NameRegex;
 use wire::amqp::{Table, Value};
@@ -24,6 +26,7 @@ use wire::amqp::{Table, Value};
 use crate::image::{MetadataImage, Node};
 use crate::messaging::arguments::FILTER;
 use crate::messaging::exchange::ExchangeKind;
+use crate::namespaces::DEFAULT_PREFIX;
 use crate::records::Record;
 use crate::records::link::LinkChange;
 use crate::records::messaging::MessagingRecord;
@@ -43,6 +46,8 @@ pub const MQTT_ON_THE_LOG: u8 = 16;
 pub const UNIFIED_ACCESS: u8 = 17;
 /// The first version with `durability=async` (decision 0111).
 pub const ASYNC_DURABILITY: u8 = 18;
+/// The first version that serves RocketMQ clients (decision 0114).
+pub const ROCKETMQ: u8 = 19;
 
 impl Record {
     /// Returns whether the record has a regular expression that requires [`WITH_SELF_RECOVERY`]. An older node would
@@ -71,10 +76,23 @@ impl Record {
         }
     }
 
+    /// Returns whether the record requires [`ROCKETMQ`].
+    pub fn needs_rocketmq(&self) -> bool {
+        match self {
+            Self::TopicConfig { name, .. } => name == ROCKETMQ_GROUP,
+            Self::Messaging(record) => {
+                let MessagingRecord::Namespace { settings, .. } = &**record else { return false };
+                settings.iter().any(|(name, _)| name.strip_prefix(DEFAULT_PREFIX) == Some(ROCKETMQ_GROUP))
+            }
+            _ => false,
+        }
+    }
+
     /// Returns the cluster version below which this record is invalid. Versions up to [`OLDEST`] are not
     /// distinguished.
     pub fn min_cluster_version(&self) -> u8 {
         match self {
+            _ if self.needs_rocketmq() => ROCKETMQ,
             _ if self.needs_async_durability() => ASYNC_DURABILITY,
             Self::UnprovenElection { .. } | Self::Loss(_) => WITH_SELF_RECOVERY,
             Self::Access(_) => UNIFIED_ACCESS,

@@ -328,7 +328,10 @@ mod tests {
         discards.count(Reason::Expired, Resource::mqtt("/"), 4);
         discards.count(Reason::Expired, Resource::queue("/", "stomp-subscription-1"), 8);
         discards.count_for(ClientProtocol::Stomp, Reason::Unroutable, Resource::exchange("/", "x"), 16);
-        assert_eq!(ClientProtocol::ALL.map(|protocol| discards.total_of_protocol(protocol)), [1, 2, 4, 24]);
+        assert_eq!(
+            ClientProtocol::ALL.map(|protocol| discards.total_of_protocol(protocol)),
+            [1, 2, 4, 24, 0]
+        );
         assert_eq!(discards.total(Reason::Expired), 15);
     }
 

@@ -16,6 +16,8 @@ pub enum ClientProtocol {
     Mqtt,
     /// STOMP.
     Stomp,
+    /// RocketMQ's remoting protocol.
+    RocketMq,
 }
 
 /// One value for each [`ClientProtocol`], indexed by its discriminant.
@@ -36,7 +38,7 @@ pub struct ProtocolTraffic<T> {
 
 impl ClientProtocol {
     /// All protocols, in the order of their discriminants.
-    pub const ALL: [Self; 4] = [Self::Kafka, Self::Amqp, Self::Mqtt, Self::Stomp];
+    pub const ALL: [Self; 5] = [Self::Kafka, Self::Amqp, Self::Mqtt, Self::Stomp, Self::RocketMq];
 
     /// Returns the metric label.
     pub fn name(self) -> &'static str {
@@ -45,6 +47,7 @@ impl ClientProtocol {
             Self::Amqp => "amqp",
             Self::Mqtt => "mqtt",
             Self::Stomp => "stomp",
+            Self::RocketMq => "rocketmq",
         }
     }
 

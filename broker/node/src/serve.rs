@@ -153,7 +153,7 @@ pub fn check(sources: &Sources, open_bucket: OpenBucket) -> ExitCode {
     for warning in warnings {
         print_stderr(&warning);
     }
-    for listener in config.kafka_listeners() {
+    for listener in config.listeners.iter().filter(|it| !it.protocol.service().has_vhosts()) {
         let (host, port) = (listener.advertised_host.as_str(), listener.advertised_port);
         if (host, port).to_socket_addrs().is_err() {
             print_stderr(&format!(
@@ -170,6 +170,9 @@ pub fn check(sources: &Sources, open_bucket: OpenBucket) -> ExitCode {
                 (listener.address, &listener.advertised_host, listener.advertised_port);
             if listener.protocol.service() == Service::Kafka {
                 format!("the broker would listen on {address}, advertised as {host}:{port}")
+            } else if listener.protocol.service() == Service::RocketMq {
+                let protocol = listener.protocol.word();
+                format!("the broker would listen on {address} for {protocol}, advertised as {host}:{port}")
             } else {
                 format!("the broker would listen on {address} for {}", listener.protocol.word())
             }

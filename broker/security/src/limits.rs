@@ -24,3 +24,5 @@ pub const JWKS_FETCH_INTERVAL_MIN: Duration = Duration::from_secs(10);
 pub const JWKS_FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of keys that are tried for a token without a key ID.
 pub const KEYS_TRIED_MAX: usize = 8;
+/// The bytes of a signed request that are hashed between two chances to yield.
+pub const SIGNED_BYTES_PER_STEP: usize = 32 << 10;

@@ -16,6 +16,7 @@ use broker_coordinator::transaction::runtimes::TransactionRuntimes;
 use broker_metadata::partition::Partition;
 use broker_metadata::quota_buckets::QuotaBuckets;
 use broker_replication::ReplicaManager;
+use broker_security::auth::access_keys::AccessKeys;
 use broker_security::auth::crypto_pool::CryptoPool;
 use broker_security::auth::listener_security::ListenerSecurity;
 use broker_shard::budgets::connection_counts::ConnectionCounts;
@@ -175,6 +176,11 @@ impl Context {
     /// Returns the security settings of the listener that `peer` connected to.
     pub fn security_for(&self, peer: &Peer) -> &ListenerSecurity {
         &self.listener_security[peer.session.borrow().listener.0]
+    }
+
+    /// Returns the access keys of each RocketMQ listener that requires signatures.
+    pub fn access_keys(&self) -> impl Iterator<Item = &AccessKeys> {
+        self.listener_security.iter().filter_map(|security| security.access_keys.as_ref())
     }
 
     /// Returns whether other nodes may have newer metadata that this node is not receiving.

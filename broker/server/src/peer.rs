@@ -137,6 +137,8 @@ impl ClientLiveness {
 pub enum Login {
     /// A password in the metadata.
     StoredPassword,
+    /// An entry of `rocketmq.credentials.file`.
+    AccessKey,
     /// A certificate, a token, a password in the configuration, or no authentication.
     External,
 }

@@ -97,7 +97,7 @@ pub(crate) fn command(mut definition: Definition, origin: Origin) -> Decide<Outc
             if !records.is_empty() {
                 records.extend(owner.clone().map(Record::from));
                 context.require_regex_version(&records)?;
-context.require_durability_version(&records)?;
+context.require_settings_version(&records)?;
                 context.image.apply(&records).map_err(|inconsistency| failed(inconsistency.0))?;
             }
             Ok(records)

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use super::deployment::Deployment;
-use crate::listener::{self, Listener, Protocol, Service};
+use crate::listener::{self, Listener, Protocol};
 use crate::server::ServerSettings;
 use crate::{ConfigError, Entry, Settings, Source, invalid_setting};
 
@@ -51,7 +51,7 @@ pub(super) fn translate(deployment: &mut Deployment, settings: &mut Settings) ->
     // Variables alone may come from a file that several services share, so they expose no port.
     let own = own_listeners(settings, !deployment.has_files)?;
     if !deployment.has_files && settings.explicit("listeners").is_some() {
-        return Ok(own.iter().any(|listener| listener.protocol.service() != Service::Kafka));
+        return Ok(own.iter().any(|listener| listener.protocol.service().has_vhosts()));
     }
     rename_legacy_management_keys(deployment)?;
     let (shared_tls, login_rules) = (take_tls(deployment, "ssl_options.")?, take_login_rules(deployment)?);

@@ -244,7 +244,7 @@ impl User {
 /// Logs once for the node whether `guest` can log in, if any listener would accept it.
 pub(crate) fn start(messaging: &Messaging) {
     let (config, shard) = (&messaging.context.config, &messaging.context.shard);
-    if shard.index.index() != 0 || config.kafka_listeners().len() == config.listeners.len() {
+    if shard.index.index() != 0 || !config.listeners.iter().any(|it| it.protocol.service().has_vhosts()) {
         return;
     }
     if let Some(reason) = guest_disabled_reason(messaging) {

@@ -347,6 +347,8 @@ fn protocol_name(listener: &Listener) -> &'static str {
         (Service::Mqtt, true) => "mqtt/ssl",
         (Service::Stomp, false) => "stomp",
         (Service::Stomp, true) => "stomp/ssl",
+        (Service::RocketMq, false) => "rocketmq",
+        (Service::RocketMq, true) => "rocketmq/ssl",
         (Service::Management, false) => "http",
         (Service::Management, true) => "https",
     }

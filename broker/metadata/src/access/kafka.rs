@@ -112,11 +112,29 @@ impl<'a> Evaluator<'a> {
         match (grant, allow) {
             (Some(grant), _) => Ok(Allowed::Grant(grant)),
             (None, Some(acl)) => Ok(Allowed::Acl(acl)),
-            _ if authorizer.allow_if_no_acl_found && !acls.has_matching_acl(resource, name) => {
-                Ok(Allowed::NoAclFound)
+            (None, None) => {
+                let is_open = authorizer.allow_if_no_acl_found && !acls.has_matching_acl(resource, name);
+                match self.by_rocketmq_group(access, resource, name) {
+                    None | Some(Ok(Allowed::NoAclFound)) if is_open => Ok(Allowed::NoAclFound),
+                    None | Some(Ok(Allowed::NoAclFound) | Err(_)) => Err(Refused::NoAcl(access, name)),
+                    Some(allowed) => allowed,
+                }
             }
-            _ => Err(Refused::NoAcl(access, name)),
         }
+    }
+
+    /// If `name` is the retry or dead-letter topic of a RocketMQ consumer group, decides the corresponding operation on
+    /// the group. The topic must be marked, or else the group `orders` would open an unrelated topic `orders.DLQ`.
+    fn by_rocketmq_group(&self, access: Access, resource: Resource, name: &'a str) -> Option<Verdict<'a>> {
+        let on_group = match (resource, access) {
+            (Resource::Topic, Access::Read | Access::Write) => Access::Read,
+            (Resource::Topic, Access::Describe | Access::DescribeConfigs) => Access::Describe,
+            (Resource::Topic, Access::Delete) => Access::Delete,
+            _ => return None,
+        };
+        let group = name.strip_suffix(".RETRY").or_else(|| name.strip_suffix(".DLQ"))?;
+        let is_marked = self.image.topic(name)?.config.rocketmq_group.as_deref() == Some(group);
+        is_marked.then(|| self.by_name(on_group, Resource::Group, group))
     }
 
     /// If `name` is a view, applies the actor's DENY on its source, and checks that its owner may still read there.

@@ -348,3 +348,32 @@ fn tags_give_the_same_roles_as_in_rabbitmq() {
     assert_eq!(given("administrator"), [true, true, true, true, false]);
     assert_eq!(given("impersonator"), [false, false, false, false, true]);
 }
+
+#[test]
+fn group_covers_its_dead_letter_topic_only_while_that_is_marked() {
+    let mark = |id: u8, group: Option<&str>| Record::TopicConfig {
+        topic: [id; 16],
+        name: "rocketmq.group".into(),
+        value: group.map(str::to_owned),
+    };
+    let session = authority("ann").session();
+    let may = |image: &MetadataImage, name, operation| {
+        image.view_for(&session).find(TopicRef::Name(name), operation).is_ok()
+    };
+    let unmarked = image_with(&[
+        Record::Topic { topic: [9; 16], name: "billing.DLQ".into() },
+        grant("ann", "group", "billing", Rights::READ),
+    ]);
+    assert!(!may(&unmarked, "billing.DLQ", Operation::Fetch));
+    assert!(unmarked.apply(&[mark(9, Some("billing"))]).is_err());
+
+    let upgrade = Record::Version { version: crate::version::ROCKETMQ };
+    let marked = apply(&unmarked, &[upgrade, mark(9, Some("billing")), mark(1, Some("billing"))]);
+    let operations = [Operation::Fetch, Operation::Write, Operation::Delete, Operation::AlterConfigs];
+    assert_eq!(operations.map(|it| may(&marked, "billing.DLQ", it)), [true, true, false, false]);
+    assert!(!may(&marked, "orders", Operation::Fetch));
+    for change in [mark(9, None), mark(9, Some("other")), add(acl(Deny, Access::Read, "billing.DLQ"))] {
+        assert!(may(&marked, "billing.DLQ", Operation::Fetch), "this caches the decision");
+        assert!(!may(&apply(&marked, &[change]), "billing.DLQ", Operation::Fetch));
+    }
+}

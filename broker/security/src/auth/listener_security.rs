@@ -6,12 +6,14 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use broker_config::listener::{Listener, ListenerId, Service};
+use broker_config::rocketmq::CREDENTIALS_FILE;
 use broker_config::security::{self, ADMIN_PORT, ClientAuth, ClientIdPolicy, SecuritySettings, SettingError};
 use broker_config::{BrokerConfig, ConfigError};
 use tracing::{info, warn};
 use wire::scram::Hash;
 use wire_properties::jaas::{JaasEntry, LoginModule};
 
+use super::access_keys::AccessKeys;
 use super::certificates::Certificates;
 use super::jwks::KeySource;
 use super::oauth::TokenValidator;
@@ -28,6 +30,8 @@ pub struct ListenerSecurity {
     pub mechanisms: Vec<EnabledMechanism>,
     /// The login rules of an MQTT listener.
     pub mqtt: MqttLogins,
+    /// The access keys of a RocketMQ listener, or `None` if requests need no signature.
+    pub access_keys: Option<AccessKeys>,
     /// How long the response to a failed authentication is delayed.
     pub failure_delay: Duration,
     /// Whether the listener accepts unauthenticated connections from other machines.
@@ -98,6 +102,7 @@ impl ListenerSecurity {
             certificates: Some(certificates),
             mechanisms: Vec::new(),
             mqtt: MqttLogins::default(),
+            access_keys: None,
             failure_delay: Duration::ZERO,
             is_open: false,
             warnings,
@@ -136,13 +141,14 @@ impl ListenerSecurity {
             return Err(scoped.config_error(("principal.builder.class", JAVA_CLASS_UNSUPPORTED.to_owned())));
         }
         let is_exposed = !address.ip().is_loopback() && !is_peer_only;
-        // The other services always require authentication.
-        let is_kafka = protocol.service() == Service::Kafka;
-        if is_exposed && !is_kafka && !protocol.has_tls() {
+        let has_vhosts = protocol.service().has_vhosts();
+        let access_keys = open_access_keys(config, &config.listeners[id.0], &mut warnings)?;
+        if is_exposed && has_vhosts && !protocol.has_tls() {
             warnings.push(format!("passwords are sent to {address} unencrypted; use {}S", protocol.word()));
         }
         let is_open = is_exposed
-            && is_kafka
+            && !has_vhosts
+            && access_keys.is_none()
             && !protocol.has_sasl()
             && !(protocol.has_tls() && settings.client_auth == ClientAuth::Required);
         if is_open {
@@ -169,13 +175,22 @@ impl ListenerSecurity {
         let open = || open_certificates(&format!("listener {name}"), settings, is_inter_node, &mut warnings);
         let certificates =
             protocol.has_tls().then(open).transpose().map_err(|fault| scoped.config_error(fault))?;
-        Ok(Self { listener: name.clone(), certificates, mechanisms, mqtt, failure_delay, is_open, warnings })
+        Ok(Self {
+            listener: name.clone(),
+            certificates,
+            mechanisms,
+            mqtt,
+            access_keys,
+            failure_delay,
+            is_open,
+            warnings,
+        })
     }
 
-    /// Starts a thread that reloads the listener's certificates and signing keys, if it has any. The thread
+    /// Starts a thread that reloads the listener's certificates and keys, if it has any. The thread
     /// exits after this value is dropped.
     pub fn spawn_reloader(self: &Arc<Self>) -> io::Result<()> {
-        if self.certificates.is_none() && self.key_sources().next().is_none() {
+        if self.certificates.is_none() && self.access_keys.is_none() && self.key_sources().next().is_none() {
             return Ok(());
         }
         let security = Arc::downgrade(self);
@@ -287,6 +302,23 @@ impl EnabledMechanism {
     }
 }
 
+fn open_access_keys(
+    config: &BrokerConfig,
+    listener: &Listener,
+    warnings: &mut Vec<String>,
+) -> Result<Option<AccessKeys>, ConfigError> {
+    let Listener { protocol, address, .. } = listener;
+    let (Service::RocketMq, Some(path)) = (protocol.service(), &config.rocketmq.credentials_file) else {
+        return Ok(None);
+    };
+    if !address.ip().is_loopback() && !protocol.has_tls() {
+        warnings.push(format!(
+            "signed requests are sent to {address} unencrypted, and can be replayed; use ROCKETMQS"
+        ));
+    }
+    AccessKeys::open(path).map(Some).map_err(|reason| config.reject(CREDENTIALS_FILE, &reason))
+}
+
 fn open_certificates(
     owner: &str,
     settings: SecuritySettings,
@@ -332,7 +364,7 @@ fn jwks_tls_settings(jaas: Option<JaasEntry>) -> Result<SecuritySettings, String
 }
 
 fn reload_loop(security: &Weak<ListenerSecurity>) {
-    let mut last_error = None;
+    let (mut last_error, mut last_keys_error) = (None, None);
     while let Some(security) = security.upgrade() {
         security.key_sources().for_each(KeySource::refresh);
         let (listener, reloaded) =
@@ -345,6 +377,15 @@ fn reload_loop(security: &Weak<ListenerSecurity>) {
             _ => {}
         }
         last_error = reloaded.err();
+        let reloaded = security.access_keys.as_ref().map_or(Ok(false), AccessKeys::reload);
+        match &reloaded {
+            Ok(true) => info!(listener, "reloaded access keys"),
+            Err(reason) if last_keys_error.as_ref() != Some(reason) => {
+                warn!(listener, reason, "failed to reload access keys; keeping the previous ones");
+            }
+            _ => {}
+        }
+        last_keys_error = reloaded.err();
         drop(security);
         std::thread::sleep(CERTIFICATE_RELOAD_INTERVAL);
     }

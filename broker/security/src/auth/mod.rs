@@ -3,6 +3,7 @@
 //! Each listener's requirements are described by a [`listener_security::ListenerSecurity`]. Work that takes
 //! more than microseconds runs on the [`crypto_pool`]. Error messages in this module never contain secrets.
 
+pub mod access_keys;
 pub mod certificates;
 pub mod crypto_pool;
 mod distinguished_name;

@@ -1,0 +1,132 @@
+//! Settings for RocketMQ clients.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use crate::definition::settings;
+use crate::limits::USER_BYTES_MAX;
+use crate::listener::{Listener, Service};
+use crate::properties;
+
+/// The setting that names the file with the access keys.
+pub const CREDENTIALS_FILE: &str = "rocketmq.credentials.file";
+
+settings! {
+    /// Settings for RocketMQ clients.
+    pub struct RocketMqSettings in ROCKETMQ {
+        /// The cluster name that RocketMQ clients and mqadmin see. Use the same value on every node.
+        "rocketmq.cluster.name" => cluster_name: String = Some("DefaultCluster");
+        /// The name of the one broker as which the whole cluster appears to RocketMQ clients. It is part of each
+        /// queue's identity, so use the same value on every node, and do not change it while consumers exist.
+        "rocketmq.broker.name" => broker_name: String = Some("broker-a");
+        /// A properties file with one line ACCESS_KEY=SECRET_KEY for each user. If set, every RocketMQ request must
+        /// be signed, and its access key is the user name. The file is reloaded when it changes. It is required if
+        /// Kafka clients authenticate or an authorizer is configured, unless the RocketMQ listeners require client
+        /// certificates.
+        "rocketmq.credentials.file" => credentials_file: Option<String> = None;
+    }
+}
+
+impl RocketMqSettings {
+    /// Rejects names that clients cannot parse, and a listener that would admit anonymous clients to a secured node.
+    /// The error has the name of the setting and the reason.
+    pub(crate) fn check(
+        &self,
+        listeners: &[Listener],
+        has_authorizer: bool,
+        authenticates: impl Fn(&Listener) -> bool,
+    ) -> Result<(), (&'static str, String)> {
+        for (setting, name) in
+            [("rocketmq.cluster.name", &self.cluster_name), ("rocketmq.broker.name", &self.broker_name)]
+        {
+            let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+            if !((1..=127).contains(&name.len()) && name.bytes().all(is_valid)) {
+                return Err((
+                    setting,
+                    "expected 1 to 127 letters, digits, dots, underscores or hyphens".to_owned(),
+                ));
+            }
+        }
+        let open =
+            listeners.iter().find(|it| it.protocol.service() == Service::RocketMq && !authenticates(it));
+        let Some(open) = open.filter(|_| self.credentials_file.is_none()) else { return Ok(()) };
+        let cause = match listeners.iter().find(|it| !it.is_peer_only && authenticates(it)) {
+            Some(secured) => format!("listener {} requires authentication", secured.name),
+            None if has_authorizer => "an authorizer is configured".to_owned(),
+            None => return Ok(()),
+        };
+        let reason = format!(
+            "{cause}, so listener {} must not accept anonymous clients; name a file with one line \
+             ACCESS_KEY=SECRET_KEY for each user",
+            open.name
+        );
+        Err((CREDENTIALS_FILE, reason))
+    }
+}
+
+/// Reads a [credentials file](CREDENTIALS_FILE), and returns the secret key of each access key.
+///
+/// # Errors
+/// Fails if the file is unreadable or has an invalid or repeated entry. The reason quotes nothing from the file.
+pub fn read_credentials(path: &Path) -> Result<BTreeMap<String, String>, String> {
+    let mut secrets = BTreeMap::new();
+    for entry in properties::read(path)? {
+        let (line, secret) = (entry.line, entry.value.trim());
+        if !(1..=USER_BYTES_MAX).contains(&entry.key.len()) || secret.is_empty() {
+            return Err(format!("line {line}: expected ACCESS_KEY=SECRET_KEY"));
+        }
+        if secrets.insert(entry.key, secret.to_owned()).is_some() {
+            return Err(format!("line {line}: an earlier line has the same access key"));
+        }
+    }
+    Ok(secrets)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{BrokerConfig, ConfigError, Settings};
+
+    fn config(text: &str) -> Result<BrokerConfig, ConfigError> {
+        let mut settings = Settings::default();
+        for pair in text.split(' ').chain(["enable=rocketmq"]) {
+            let (name, value) = pair.split_once('=').unwrap();
+            settings.set(name, value, None).unwrap();
+        }
+        BrokerConfig::new(settings)
+    }
+
+    #[test]
+    fn enabled_listener_follows_the_first_kafka_listener() {
+        let added = |text| {
+            let listener = config(text).unwrap().listeners.pop().unwrap();
+            format!(
+                "{} {} {}:{}",
+                listener.name, listener.address, listener.advertised_host, listener.advertised_port
+            )
+        };
+        assert_eq!(added("listeners=SSL://127.0.0.2:1"), "ROCKETMQS 127.0.0.2:9877 127.0.0.2:9877");
+        assert_eq!(added("advertised.listeners=PLAINTEXT://node:1"), "ROCKETMQ 127.0.0.1:9876 node:9876");
+        assert_eq!(added("advertised.listeners=ROCKETMQ://proxy:2"), "ROCKETMQ 127.0.0.1:9876 proxy:2");
+    }
+
+    #[test]
+    fn routes_that_clients_cannot_use_are_rejected() {
+        assert!(config("listeners=PLAINTEXT://127.0.0.1:1,ROCKETMQ://0.0.0.0:2").is_err());
+        assert!(config("advertised.listeners=ROCKETMQ://0.0.0.0:2").is_err());
+        assert!(config("rocketmq.broker.name=a\"b").is_err());
+    }
+
+    #[test]
+    fn secured_node_has_no_anonymous_listener() {
+        for secured in [
+            "authorizer.class.name=StandardAuthorizer",
+            "listeners=SASL_PLAINTEXT://127.0.0.1:1",
+            "listeners=SSL://127.0.0.1:1 listener.name.ssl.ssl.client.auth=required",
+        ] {
+            assert!(config(secured).is_err_and(|error| error.0.starts_with(CREDENTIALS_FILE)), "{secured}");
+            assert!(config(&format!("{secured} {CREDENTIALS_FILE}=keys")).is_ok(), "{secured}");
+        }
+        assert!(config("listeners=SSL://127.0.0.1:1 ssl.client.auth=required").is_ok());
+    }
+}
