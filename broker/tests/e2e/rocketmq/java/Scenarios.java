@@ -1,0 +1,135 @@
+import java.lang.reflect.Method;
+import java.lang.reflect.Modifier;
+import java.util.ArrayList;
+import java.util.Collection;
+import java.util.List;
+import java.util.Objects;
+import java.util.concurrent.BlockingQueue;
+import java.util.concurrent.Callable;
+import java.util.concurrent.Executors;
+import java.util.concurrent.Future;
+import java.util.concurrent.TimeUnit;
+import java.util.stream.IntStream;
+
+/** The base class of scenarios, which are its subclasses' public methods. They mostly wait, so they run concurrently. */
+abstract class Scenarios {
+    /** Clients refresh their routes every 30 s, and rebalance every 20 s. */
+    static final int TIMEOUT_MS = 90_000;
+    /** The start of all topic and group names of this run. */
+    static final String PREFIX = System.getProperty("suite.prefix");
+    static final boolean IS_REFERENCE = Boolean.getBoolean("suite.reference");
+    /** Apache RocketMQ rounds timers down to a second. */
+    static final int TIMER_TOLERANCE_MS = IS_REFERENCE ? 1000 : 0;
+
+    /** Runs each scenario that matches the variable SCENARIOS on a new instance, and exits. */
+    static void runAll(Class<?>... classes) throws Exception {
+        var threads = Executors.newCachedThreadPool();
+        var results = new ArrayList<Future<Boolean>>();
+        for (var type : classes) {
+            for (var method : type.getDeclaredMethods()) {
+                boolean isSelected = method.getName().matches(System.getenv().getOrDefault("SCENARIOS", ".*"));
+                if (method.getModifiers() == Modifier.PUBLIC && isSelected) {
+                    results.add(threads.submit(() -> run(method)));
+                    // Starting all clients at once would exceed their fixed timeouts on a small machine.
+                    Thread.sleep(300);
+                }
+            }
+        }
+        int failed = 0;
+        for (var result : results) {
+            failed += result.get() ? 0 : 1;
+        }
+        System.out.printf("%d passed, %d failed%n", results.size() - failed, failed);
+        System.exit(failed > 0 || results.isEmpty() ? 1 : 0);
+    }
+
+    private static boolean run(Method method) {
+        long start = now();
+        try {
+            method.invoke(method.getDeclaringClass().getDeclaredConstructor().newInstance());
+            System.out.println("ok   " + method.getName() + " (" + (now() - start) + " ms)");
+            return true;
+        } catch (ReflectiveOperationException failure) {
+            synchronized (System.out) {
+                System.out.println("FAIL " + method.getName());
+                Objects.requireNonNullElse(failure.getCause(), failure).printStackTrace(System.out);
+            }
+            return false;
+        }
+    }
+
+    static long now() {
+        return System.currentTimeMillis();
+    }
+
+    /** Returns the numbers from {@code start} to before {@code end}, as strings that sort in the same order. */
+    static List<String> numbers(int start, int end) {
+        return IntStream.range(start, end).mapToObj("%04d"::formatted).toList();
+    }
+
+    static <T> List<T> sorted(Collection<T> values) {
+        return values.stream().sorted().toList();
+    }
+
+    static <T> List<T> take(BlockingQueue<T> queue, int count) throws InterruptedException {
+        var taken = new ArrayList<T>();
+        while (taken.size() < count) {
+            T next = queue.poll(TIMEOUT_MS, TimeUnit.MILLISECONDS);
+            assertTrue(next != null, "received only " + taken.size() + " of " + count);
+            taken.add(next);
+        }
+        return taken;
+    }
+
+    /** Like {@link #take}, and fails if more arrives within a second. */
+    static <T> List<T> takeExactly(BlockingQueue<T> queue, int count) throws InterruptedException {
+        var taken = take(queue, count);
+        assertEquals(null, queue.poll(1, TimeUnit.SECONDS));
+        return taken;
+    }
+
+    /** Repeats {@code attempt} until it neither throws an exception nor returns null or false. */
+    static <T> T eventually(String what, Callable<T> attempt) throws InterruptedException {
+        Exception last = null;
+        for (long deadline = now() + TIMEOUT_MS; now() < deadline; Thread.sleep(250)) {
+            try {
+                T result = attempt.call();
+                if (result != null && !result.equals(false)) {
+                    return result;
+                }
+            } catch (Exception failure) {
+                last = failure;
+            }
+        }
+        throw new AssertionError("timed out waiting for " + what, last);
+    }
+
+    static void assertTrue(boolean condition, String message) {
+        if (!condition) {
+            throw new AssertionError(message);
+        }
+    }
+
+    static void assertEquals(Object expected, Object actual) {
+        assertTrue(Objects.equals(expected, actual), "expected " + expected + ", got " + actual);
+    }
+
+    static void assertNotBefore(long dueMs) {
+        long earlyMs = dueMs - now();
+        assertTrue(earlyMs <= TIMER_TOLERANCE_MS, "delivered " + earlyMs + " ms early");
+    }
+
+    /** Asserts that {@code call} fails because of a response with this code. */
+    static void assertRejected(int code, Callable<?> call) {
+        try {
+            throw new AssertionError("expected code " + code + ", got " + call.call());
+        } catch (Exception failure) {
+            for (Throwable cause = failure; cause != null; cause = cause.getCause()) {
+                if (cause.toString().contains("CODE: " + code + " ")) {
+                    return;
+                }
+            }
+            throw new AssertionError("expected code " + code, failure);
+        }
+    }
+}
