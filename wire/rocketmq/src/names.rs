@@ -1,0 +1,77 @@
+//! Translates between the *wire names* of topics and groups, which RocketMQ clients use, and their *stored names*.
+//!
+//! RocketMQ allows `%` and `|` but not `.`, and Kafka the reverse. `%` becomes `.`, which also maps RocketMQ's
+//! namespaces to Corelane's, and `|` becomes `.-.`.
+
+use std::borrow::Cow;
+
+use crate::error::DecodeError;
+use crate::limits::{GROUP_BYTES_MAX, TOPIC_BYTES_MAX};
+
+/// The prefix that turns a group's wire name into that of its retry topic.
+pub const RETRY_PREFIX: &str = "%RETRY%";
+/// The prefix that turns a group's wire name into that of its dead-letter topic.
+pub const DLQ_PREFIX: &str = "%DLQ%";
+
+/// The wire prefixes and stored suffixes of a group's topics. A suffix keeps the topic in the group's namespace.
+const GROUP_TOPICS: [(&str, &str); 2] = [(RETRY_PREFIX, ".RETRY"), (DLQ_PREFIX, ".DLQ")];
+
+/// Returns the stored name of a topic, and fails if the wire name is invalid. It can be that of an internal topic.
+pub fn stored_topic(name: &str) -> Result<Cow<'_, str>, DecodeError> {
+    if name.len() > TOPIC_BYTES_MAX {
+        return Err(DecodeError::invalid("topic", name, "expected at most 127 characters"));
+    }
+    for (prefix, suffix) in GROUP_TOPICS {
+        if let Some(group) = name.strip_prefix(prefix) {
+            return Ok(stored_group(group)? + suffix);
+        }
+    }
+    translate("topic", name)
+}
+
+/// Returns the stored name of a group, and fails if the wire name is invalid.
+pub fn stored_group(name: &str) -> Result<Cow<'_, str>, DecodeError> {
+    if name.len() > GROUP_BYTES_MAX {
+        return Err(DecodeError::invalid("group", name, "expected at most 255 characters"));
+    }
+    translate("group", name)
+}
+
+/// Returns the wire name of a topic, which can be longer than clients accept.
+pub fn wire_topic(stored: &str) -> String {
+    let of_group = GROUP_TOPICS.into_iter().find_map(|(prefix, suffix)| {
+        Some(prefix.to_owned() + &wire_group(stored.strip_suffix(suffix).filter(|group| !group.is_empty())?))
+    });
+    of_group.unwrap_or_else(|| wire_group(stored))
+}
+
+/// Returns the wire name of a group.
+pub fn wire_group(stored: &str) -> String {
+    stored.replace(".-.", "|").replace('.', "%")
+}
+
+/// Returns the group whose retry topic is `topic`. Both are wire names.
+pub fn retry_group(topic: &str) -> Option<&str> {
+    topic.strip_prefix(RETRY_PREFIX)
+}
+
+/// Returns the group whose dead-letter topic is `topic`. Both are wire names.
+pub fn dead_letter_group(topic: &str) -> Option<&str> {
+    topic.strip_prefix(DLQ_PREFIX)
+}
+
+fn translate<'a>(kind: &'static str, name: &'a str) -> Result<Cow<'a, str>, DecodeError> {
+    let is_kept = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
+    if name.is_empty() {
+        Err(DecodeError::Missing(kind))
+    } else if name.bytes().all(is_kept) {
+        Ok(Cow::Borrowed(name))
+    } else if !name.bytes().all(|byte| is_kept(byte) || matches!(byte, b'%' | b'|')) {
+        Err(DecodeError::invalid(kind, name, "expected only letters, digits and the characters -_%|"))
+    } else if name.contains("%-%") || name.contains("%-|") {
+        // The stored name would also be that of another wire name.
+        Err(DecodeError::invalid(kind, name, "the sequences %-% and %-| are reserved"))
+    } else {
+        Ok(Cow::Owned(name.replace('%', ".").replace('|', ".-.")))
+    }
+}
