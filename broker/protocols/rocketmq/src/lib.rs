@@ -7,6 +7,8 @@
 //! the leader of a partition or the coordinator of a group, on any node, and those trust it.
 #![forbid(unsafe_code)]
 
+mod access;
+mod auth;
 mod calls;
 mod client;
 mod endpoint;

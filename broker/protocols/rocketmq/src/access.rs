@@ -1,0 +1,175 @@
+//! Resolves the names and locators in requests, and authorizes them with the decision that all protocols share.
+//!
+//! Internal topics are never found. A view is found under its own ID unless the operation changes logs, so every read
+//! of a [`Queue`] must apply the view's filter.
+
+use std::sync::Arc;
+
+use broker_controller::limits::TOPIC_PARTITIONS_MAX;
+use broker_metadata::image::{MetadataImage, Topic};
+use broker_metadata::view::{Access, AccessError, Operation, TopicRef, View};
+use wire::kafka::{ErrorCode, Uuid};
+use wire_rocketmq::{Locator, names, response_code};
+
+use crate::calls::Queue;
+use crate::client::Client;
+use crate::outcome::{Failure, Outcome};
+
+/// The largest [tag](Locator::tag), after which tags wrap around.
+const TAG_MAX: u32 = u32::MAX >> 1;
+
+/// Looks up a topic by its wire name, and authorizes `operation` on it.
+///
+/// # Errors
+/// Fails with `NO_PERMISSION`, or with `TOPIC_NOT_EXIST` if the client may know that.
+pub(crate) fn topic(client: &Client, name: &str, operation: Operation) -> Outcome<Arc<Topic>> {
+    with_view(client, |image, view| find(image, view, name, operation).cloned())
+}
+
+/// Like [`topic`], for one of its queues.
+pub(crate) fn queue(client: &Client, name: &str, index: i32, operation: Operation) -> Outcome<Queue> {
+    with_view(client, |image, view| {
+        let topic = find(image, view, name, operation)?;
+        let count = view.partitions_of(topic).len();
+        if usize::try_from(index).is_ok_and(|index| index < count) {
+            Ok(Queue { topic: topic.id.0, index })
+        } else {
+            Err(Failure::system(format!("topic {name} has no queue {index}; its queue count is {count}")))
+        }
+    })
+}
+
+/// Authorizes `operation` on a queue that was resolved earlier, and returns its topic.
+pub(crate) fn recheck(client: &Client, queue: Queue, operation: Operation) -> Outcome<Arc<Topic>> {
+    with_view(client, |_, view| {
+        let found = view.find(TopicRef::Id(Uuid(queue.topic)), operation);
+        found.cloned().map_err(|error| failure(error, "the topic"))
+    })
+}
+
+/// Authorizes `access` to the consumer group with this wire name, and returns its stored name.
+pub(crate) fn group(client: &Client, name: &str, access: Access) -> Outcome<String> {
+    let stored = names::stored_group(name)?;
+    with_view(client, |_, view| view.authorize_group(&stored, access))
+        .map_err(|error| failure(error, &format!("group {stored}")))?;
+    Ok(stored.into_owned())
+}
+
+/// Authorizes `access` to the cluster.
+pub(crate) fn cluster(client: &Client, access: Access) -> Outcome<()> {
+    with_view(client, |_, view| view.authorize_cluster(access)).map_err(|error| failure(error, "the cluster"))
+}
+
+/// Returns the queues to which a locator may refer, among the topics on which `operation` is allowed.
+///
+/// # Errors
+/// Fails with `NO_PERMISSION` if only other topics match, and with `SYSTEM_ERROR` if none does.
+pub(crate) fn locate(client: &Client, locator: Locator, operation: Operation) -> Outcome<Vec<Queue>> {
+    with_view(client, |image, view| {
+        let mut queues = if locator.0 < 0 { Vec::new() } else { queues_with_tag(image, locator.tag()) };
+        let first = queues.first().copied();
+        queues.retain(|queue| {
+            view.unaudited()
+                .find(TopicRef::Id(Uuid(queue.topic)), operation)
+                .is_ok_and(|topic| !topic.internal)
+        });
+        if !queues.is_empty() {
+            return Ok(queues);
+        }
+        // Only now is a denial audited: sharing a tag with another user's topic is no attempt to reach that topic.
+        let denial = first.and_then(|queue| recheck(client, queue, operation).err());
+        Err(denial.unwrap_or_else(|| Failure::system(format!("no message has the offset {}", locator.0))))
+    })
+}
+
+fn with_view<T>(client: &Client, read: impl FnOnce(&MetadataImage, View<'_>) -> T) -> T {
+    let session = client.peer().session.borrow();
+    client.context().shard.with_image(|image| read(image, image.view_for(&session)))
+}
+
+fn find<'a>(
+    image: &MetadataImage,
+    view: View<'a>,
+    name: &str,
+    operation: Operation,
+) -> Outcome<&'a Arc<Topic>> {
+    let stored = names::stored_topic(name)?;
+    // Consumers ask for their retry topic before it exists, when the permissions on the group do not cover it yet.
+    if let Some(group) = names::retry_group(name).or_else(|| names::dead_letter_group(name))
+        && !image.has_topic(&stored)
+        && view.unaudited().authorize_group(&names::stored_group(group)?, Access::Describe).is_ok()
+    {
+        return Err(Failure::new(response_code::TOPIC_NOT_EXIST, format!("topic {stored} does not exist")));
+    }
+    match view.find(TopicRef::Name(&stored), operation) {
+        Ok(topic) if !topic.internal => Ok(topic),
+        Ok(_) => Err(Failure::new(response_code::NO_PERMISSION, format!("topic {stored} is internal"))),
+        Err(error) => Err(failure(error, &format!("topic {stored}"))),
+    }
+}
+
+/// Converts an error about `object`, which has the stored name because grants use that.
+fn failure(error: AccessError, object: &str) -> Failure {
+    let (code, remark) = match error.code {
+        ErrorCode::UnknownTopicOrPartition | ErrorCode::UnknownTopicId => {
+            (response_code::TOPIC_NOT_EXIST, format!("{object} does not exist"))
+        }
+        ErrorCode::InvalidTopicException => {
+            (response_code::NO_PERMISSION, format!("{object}: {}", error.message))
+        }
+        _ => (response_code::NO_PERMISSION, format!("access to {object} is denied; see `corelane user can`")),
+    };
+    Failure::new(code, remark)
+}
+
+/// Returns the queues whose locators have this tag. The tags of a topic are consecutive, and start with the leading bits
+/// of its ID, so only the IDs just below the tag are visited.
+fn queues_with_tag(image: &MetadataImage, tag: u32) -> Vec<Queue> {
+    let first_tag = |id: Uuid| Locator::new(id, 0, 0).tag();
+    let between = |low: u32, high: u32| {
+        let topics = image
+            .topic_ids_from(Uuid((u128::from(low) << (u128::BITS - TAG_MAX.count_ones())).to_be_bytes()));
+        topics.take_while(move |(id, _)| first_tag(*id) <= high)
+    };
+    let lowest = tag.wrapping_sub(TOPIC_PARTITIONS_MAX as u32) & TAG_MAX;
+    let wrapped = (lowest > tag).then(|| between(lowest, TAG_MAX)).into_iter().flatten();
+    let topics = wrapped.chain(between(if lowest > tag { 0 } else { lowest }, tag));
+    let queue_of = |(id, count): (Uuid, usize)| {
+        let index = tag.wrapping_sub(first_tag(id)) & TAG_MAX;
+        ((index as usize) < count).then_some(Queue { topic: id.0, index: index as i32 })
+    };
+    topics.filter_map(queue_of).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use broker_config::ids::NodeId;
+    use broker_metadata::image::LocalContext;
+    use broker_metadata::records::{PartitionRecord, Record};
+
+    use super::*;
+
+    #[test]
+    fn tag_finds_exactly_its_queues_despite_collisions_and_wraparound() {
+        let (mut records, mut queues) = (Vec::new(), Vec::new());
+        for leading in [0, 2, 3, 0x0100_0000, 0x0100_0004, u32::MAX - 2, u32::MAX] {
+            let topic = ((u128::from(leading) << 96) + 7).to_be_bytes();
+            records.push(Record::Topic { topic, name: format!("t{leading}") });
+            for index in 0..4 {
+                queues.push(Queue { topic, index });
+                let state = Box::new(PartitionRecord::new([(2, queues.len() as u64)], 0));
+                records.push(Record::Partition { topic, index, state });
+            }
+        }
+        let empty = MetadataImage::empty(LocalContext { node: NodeId(1), settings: Arc::default() }).unwrap();
+        let image = empty.apply(&records).unwrap().image;
+        let tag_of = |queue: &Queue| Locator::new(Uuid(queue.topic), queue.index, 9).tag();
+        for tag in queues.iter().map(tag_of).chain([5, 0x007f_ffff, TAG_MAX - 2]) {
+            let expected: Vec<_> = queues.iter().copied().filter(|queue| tag_of(queue) == tag).collect();
+            let mut found = queues_with_tag(&image, tag);
+            found.sort_unstable();
+            assert_eq!(found, expected, "tag {tag}");
+        }
+        assert_eq!(queues_with_tag(&image, 1).len(), 5);
+    }
+}

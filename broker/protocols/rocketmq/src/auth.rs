@@ -1,0 +1,124 @@
+//! Authenticates the requests of a connection.
+//!
+//! The protocol has no login. With `rocketmq.credentials.file`, every request has the fields `AccessKey` and
+//! `Signature`, and the first valid one fixes the connection's user. Without the file, those fields are ignored, and the
+//! client is anonymous unless it has a TLS certificate.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
+use broker_metadata::access::audit::{self, Subject};
+use broker_metadata::session::Principal;
+use broker_metrics::CloseReason;
+use broker_security::auth::access_keys::{AccessKeys, SecretKey};
+use broker_server::net::connection::Connection;
+use broker_server::net::handshake::report_rejection;
+use broker_server::net::revocation;
+use broker_server::peer::Login;
+use wire_rocketmq::{Command, request_code, response_code};
+
+use crate::outcome::{Failure, Outcome};
+
+const ACCESS_KEY: &str = "AccessKey";
+const SIGNATURE: &str = "Signature";
+/// A field of queries that Java clients up to 4.9.3 do not sign.
+const UNIQUE_KEY_QUERY: &str = "_UNIQUE_KEY_QUERY";
+
+/// The authentication state of one connection.
+#[derive(Default)]
+pub(crate) struct Credentials {
+    is_logged_in: Cell<bool>,
+    /// The secret of the latest valid request. As with a password, changing it does not affect open connections.
+    secret: RefCell<Option<Rc<SecretKey>>>,
+}
+
+impl Credentials {
+    /// Returns whether a request has been accepted, so that the connection's principal is final.
+    pub(crate) fn is_logged_in(&self) -> bool {
+        self.is_logged_in.get()
+    }
+
+    /// Authenticates a request. Calls must not overlap.
+    ///
+    /// # Errors
+    /// Fails with `NO_PERMISSION`, after `connection.failed.authentication.delay.ms`.
+    pub(crate) async fn verify(&self, connection: &Connection, command: &Command) -> Outcome<()> {
+        let (context, peer) = (&connection.context, connection.peer());
+        let security = context.security_for(peer);
+        let verified = match &security.access_keys {
+            Some(keys) => self.verify_signed(keys, connection, command).await,
+            None if self.is_logged_in() => Ok(()),
+            None => self.log_in(connection, Login::External),
+        };
+        let Err(reason) = verified else { return Ok(()) };
+        report_rejection(context, peer, CloseReason::Authentication, reason);
+        reactor::sleep(security.failure_delay).await;
+        Err(Failure::new(response_code::NO_PERMISSION, format!("authentication failed: {reason}")))
+    }
+
+    async fn verify_signed(
+        &self,
+        keys: &AccessKeys,
+        connection: &Connection,
+        command: &Command,
+    ) -> Result<(), &'static str> {
+        let session = &connection.peer().session;
+        let refuse = |user: &str, reason: &'static str| {
+            // An unknown access key may be a secret in the wrong field.
+            let name = if keys.contains(user) { user } else { "" };
+            audit::refused(&session.borrow(), Subject::Connection, name, "a valid RocketMQ signature");
+            reason
+        };
+        let Some(user) = command.fields.text(ACCESS_KEY).filter(|user| !user.is_empty()) else {
+            return Err(refuse(
+                "",
+                "the request is not signed; give the client an access key and a secret key",
+            ));
+        };
+        if self.is_logged_in() && session.borrow().principal.user() != Some(user) {
+            return Err(refuse(
+                user,
+                "the connection belongs to another access key; use one instance name for each",
+            ));
+        }
+        let latest = self.secret.borrow().clone();
+        if let Some(secret) = latest
+            && is_signed(command, &secret).await
+        {
+            return Ok(());
+        }
+        let secret = Rc::new(keys.secret_of(user));
+        if !is_signed(command, &secret).await {
+            return Err(refuse(user, "unknown access key or wrong signature"));
+        }
+        if !self.is_logged_in() {
+            let before = std::mem::replace(&mut session.borrow_mut().principal, Principal::User(user.into()));
+            self.log_in(connection, Login::AccessKey)
+                .inspect_err(|_| session.borrow_mut().principal = before)?;
+            connection.context.shard.metrics.logins.add(1);
+        }
+        *self.secret.borrow_mut() = Some(secret);
+        Ok(())
+    }
+
+    fn log_in(&self, connection: &Connection, login: Login) -> Result<(), &'static str> {
+        revocation::admit(&connection.context, connection.peer(), login)?;
+        connection.mark_authenticated();
+        self.is_logged_in.set(true);
+        Ok(())
+    }
+}
+
+async fn is_signed(command: &Command, secret: &SecretKey) -> bool {
+    let signature = command.fields.text(SIGNATURE).unwrap_or_default();
+    secret.verifies(&signed_parts(command, &[SIGNATURE]), signature).await
+        || (command.code == request_code::QUERY_MESSAGE
+            && secret.verifies(&signed_parts(command, &[SIGNATURE, UNIQUE_KEY_QUERY]), signature).await)
+}
+
+/// Returns the values of the fields in the order of their names, and then the body.
+fn signed_parts<'a>(command: &'a Command, unsigned: &[&str]) -> Vec<&'a [u8]> {
+    let mut fields: Vec<_> = command.fields.iter().filter(|(name, _)| !unsigned.contains(name)).collect();
+    fields.sort_unstable();
+    fields.into_iter().map(|(_, value)| value.as_bytes()).chain([&command.body[..]]).collect()
+}
