@@ -1,6 +1,7 @@
 //! The startup sequence, shared by real threads and the simulator.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use broker_bucket::OpenBucket;
 use broker_config::BrokerConfig;
 use broker_config::broker_ids::BrokerIds;
 use broker_config::ids::ShardId;
-use broker_config::listener::{Addresses, ListenerId};
+use broker_config::listener::{Addresses, ListenerId, Service};
 use broker_config::topic_config::{DURABILITY, selects_async};
 use broker_controller::admin::Phase;
 use broker_controller::cluster;
@@ -19,6 +20,7 @@ use broker_controller::{ControlClient, ControlOptions, ControlPlane};
 use broker_kafka::handlers::brokers::Brokers;
 use broker_management::StartupDefinitions;
 use broker_metadata::version::ASYNC_DURABILITY;
+use broker_rocketmq::Endpoint;
 use broker_security::auth::listener_security::ListenerSecurity;
 use broker_server::append::call::ProduceCall;
 use broker_server::client_keys::ClientKeyHasher;
@@ -196,6 +198,11 @@ fn shard_setups(
     let listeners = config.kafka_listeners().iter().zip(addresses);
     let brokers: Vec<Brokers> =
         listeners.map(|(listener, bound)| Brokers::new(ids, listener, bound)).collect();
+    let listeners = config.listeners.iter().zip(addresses).enumerate();
+    let endpoints: BTreeMap<_, _> = listeners
+        .filter(|(_, (listener, _))| listener.protocol.service() == Service::RocketMq)
+        .map(|(index, (listener, bound))| (index, Endpoint::resolve(listener, bound.shared.port())))
+        .collect();
     let dir_listings: Vec<_> = disks.all().iter().map(|_| SharedDirListing::default()).collect();
     let bucket = super::object_storage::open(config, count, open_bucket)?;
     let client_key_hasher = ClientKeyHasher::new(reactor::random_u64());
@@ -223,6 +230,7 @@ fn shard_setups(
             mesh_end,
             addresses: addresses_of(addresses, ShardId(index)),
             brokers: brokers.clone(),
+            endpoints: endpoints.clone(),
             security: security.to_vec(),
             dir_listing: dir_listings[disk].clone(),
             catalog: Cell::new(None),

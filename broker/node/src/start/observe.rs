@@ -17,6 +17,7 @@ use broker_metrics::{
     BudgetSnapshot, ConsumerLags, MemoryUse, Metrics, Sample, ShardSnapshot, SnapshotRequest,
 };
 use broker_mqtt_sessions::{Mqtt, MqttSnapshot};
+use broker_rocketmq::{RocketMq, RocketMqSnapshot};
 use broker_server::context::Context;
 use broker_server::queue;
 use broker_server::record_features::timers;
@@ -71,6 +72,7 @@ fn feature_samples(messaging: &Messaging, links: &LinkMetrics) -> Vec<Sample> {
         Sample::read_all(StompSnapshot::METRICS, &messaging.stats.stomp_metrics()),
         Sample::read_all(ForwardSnapshot::METRICS, &forwards::metrics(messaging)),
         Sample::read_all(MqttSnapshot::METRICS, &mqtt),
+        Sample::read_all(RocketMqSnapshot::METRICS, &RocketMq::snapshot(&messaging.context)),
         Sample::read_all(LinkSnapshot::METRICS, &links.snapshot()),
     ]
     .concat()

@@ -34,6 +34,7 @@ use broker_metrics::discards::Reason;
 use broker_mqtt::MqttProtocol;
 use broker_mqtt_sessions::Mqtt;
 use broker_replication::ReplicaManager;
+use broker_rocketmq::{Endpoint, RocketMq};
 use broker_security::auth::crypto_pool::CryptoPool;
 use broker_security::auth::listener_security::ListenerSecurity;
 use broker_server::append::call::ProduceCall;
@@ -84,6 +85,8 @@ pub(super) struct ShardSetup {
     pub(super) addresses: Vec<(ListenerId, SocketAddr)>,
     /// The brokers to advertise on each Kafka listener.
     pub(super) brokers: Vec<Brokers>,
+    /// The address to advertise on each RocketMQ listener, by the index of the listener.
+    pub(super) endpoints: BTreeMap<usize, Endpoint>,
     pub(super) security: Vec<Arc<ListenerSecurity>>,
     pub(super) dir_listing: SharedDirListing,
     /// The logs of `image`, shared by all shards. Recovery takes it, so that it is freed afterwards.
@@ -130,6 +133,7 @@ pub(super) async fn run(setup: ShardSetup) {
     reactor::spawn(Priority::Latency, "image", applying).detach();
     let messaging = Messaging::start(&context);
     let mqtt = Mqtt::start(&messaging);
+    let rocketmq = RocketMq::start(&context);
     context::spawn_mesh_servers(&context);
     reactor::spawn(Priority::Latency, "group-relocation", relocate_misplaced_groups(context.clone()))
         .detach();
@@ -161,13 +165,18 @@ pub(super) async fn run(setup: ShardSetup) {
     broker_server::tiering::start(&context);
     broker_link::start(&context, link_metrics);
     broker_backup::start(&context);
-    let Some(started_gateway) = accept_clients(&setup, &messaging, &mqtt, &listeners).await else { return };
+    let Some(started_gateway) = accept_clients(&setup, &messaging, &mqtt, &rocketmq, &listeners).await else {
+        return;
+    };
     let _ = stop.recv().await;
-    // These connections close first, because their confirms and acknowledgements need running queues.
-    if let Some(gateway) = started_gateway.get() {
-        gateway.shut_down().await;
-        mqtt.flush().await;
-    }
+    // These connections close first, because their last requests need running queues and coordinators.
+    let close_gateway = async {
+        if let Some(gateway) = started_gateway.get() {
+            gateway.shut_down().await;
+            mqtt.flush().await;
+        }
+    };
+    futures_util::future::join(close_gateway, rocketmq.shut_down()).await;
     broker_messaging::host::leave(&messaging).await;
     if let Some(replica_manager) = &context.replica_manager {
         replica_manager.hand_over().await;
@@ -183,6 +192,7 @@ async fn accept_clients(
     setup: &ShardSetup,
     messaging: &Rc<Messaging>,
     mqtt: &Rc<Mqtt>,
+    rocketmq: &Rc<RocketMq>,
     listeners: &Listeners,
 ) -> Option<OnceCell<Rc<Gateway>>> {
     let context = &messaging.context;
@@ -204,6 +214,10 @@ async fn accept_clients(
             }
             Service::Stomp => {
                 gateway().spawn_acceptor(id, listener, rate_limiter, StompProtocol::new(gateway()));
+            }
+            Service::RocketMq => {
+                let endpoint = setup.endpoints[&id.0].clone();
+                rocketmq.spawn_acceptor(id, listener, rate_limiter, endpoint, Rc::clone(&messaging.unread));
             }
             Service::Management => management.spawn_acceptor(id, listener, rate_limiter),
         }

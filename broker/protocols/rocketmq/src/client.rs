@@ -15,9 +15,10 @@ use broker_server::throttle;
 use bytes::Bytes;
 use reactor::resource::ClientKey;
 use reactor::sync::Notify;
-use wire_rocketmq::{Command, Encoding, FLAG_ONEWAY, Fields};
+use wire_rocketmq::{Command, Encoding, FLAG_ONEWAY, Fields, request_code};
 
 use crate::endpoint::Endpoint;
+use crate::limits::{CONNECTION_REQUESTS_MAX, CONNECTION_SENDS_MAX};
 use crate::metrics::Metrics;
 use crate::outcome::{Failure, Outcome};
 use crate::output::{Output, OutputPermit};
@@ -32,8 +33,30 @@ pub(crate) struct Client {
     endpoint: Rc<Endpoint>,
     key: ClientKey,
     owner: OnceCell<Owner>,
-    unfinished_requests: Cell<usize>,
-    idle: Notify,
+    /// The number of requests in progress, by [`Kind`].
+    unfinished: [Cell<usize>; 3],
+    finished: Notify,
+}
+
+/// The kinds of request that have separate limits.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Send,
+    /// Only memory limits pulls. Pausing the connection for them would delay the sends that they wait for.
+    Pull,
+    Other,
+}
+
+impl Kind {
+    pub(crate) fn of(code: i32) -> Self {
+        match code {
+            request_code::SEND_MESSAGE | request_code::SEND_MESSAGE_V2 | request_code::SEND_BATCH_MESSAGE => {
+                Self::Send
+            }
+            request_code::PULL_MESSAGE | request_code::LITE_PULL_MESSAGE => Self::Pull,
+            _ => Self::Other,
+        }
+    }
 }
 
 impl Client {
@@ -48,8 +71,8 @@ impl Client {
             encoding: Cell::new(Encoding::Json),
             endpoint,
             owner: OnceCell::new(),
-            unfinished_requests: Cell::new(0),
-            idle: Notify::new(),
+            unfinished: Default::default(),
+            finished: Notify::new(),
         })
     }
 
@@ -125,22 +148,29 @@ impl Client {
         permit.ok_or_else(|| Failure::system("the connection is closing"))
     }
 
-    pub(crate) fn request_started(&self) {
-        self.unfinished_requests.update(|count| count + 1);
+    pub(crate) fn request_started(&self, kind: Kind) {
+        self.unfinished[kind as usize].update(|count| count + 1);
     }
 
-    pub(crate) fn request_finished(&self) {
+    pub(crate) fn request_finished(&self, kind: Kind) {
         self.connection.activity.request_completed();
-        self.unfinished_requests.update(|count| count - 1);
-        if self.unfinished_requests.get() == 0 {
-            self.idle.notify_all();
+        self.unfinished[kind as usize].update(|count| count - 1);
+        self.finished.notify_all();
+    }
+
+    /// Waits until another request may be read.
+    pub(crate) async fn wait_for_room(&self) {
+        let count = |kind: Kind| self.unfinished[kind as usize].get();
+        while count(Kind::Send) >= CONNECTION_SENDS_MAX || count(Kind::Other) >= CONNECTION_REQUESTS_MAX {
+            self.finished.notified().await;
         }
+        self.output.wait_for_room().await;
     }
 
     /// Waits until every request has finished.
     pub(crate) async fn wait_until_idle(&self) {
-        while self.unfinished_requests.get() > 0 {
-            self.idle.notified().await;
+        while self.unfinished.iter().any(|count| count.get() > 0) {
+            self.finished.notified().await;
         }
     }
 }

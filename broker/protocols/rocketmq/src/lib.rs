@@ -11,9 +11,16 @@ mod access;
 mod auth;
 mod calls;
 mod client;
+mod connection;
+mod dispatch;
 mod endpoint;
 mod limits;
 mod metrics;
 mod outcome;
 mod output;
 mod request;
+mod service;
+
+pub use endpoint::Endpoint;
+pub use metrics::RocketMqSnapshot;
+pub use service::RocketMq;

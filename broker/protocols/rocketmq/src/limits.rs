@@ -6,8 +6,10 @@ use std::time::Duration;
 
 /// The number of frames, or other small steps, between two checks of whether a task must yield.
 pub(crate) const STEPS_PER_YIELD: u32 = 16;
+/// Reading pauses while a connection has this many sends in progress.
+pub(crate) const CONNECTION_SENDS_MAX: usize = 4_096;
 /// Reading pauses while a connection has this many requests in progress, apart from sends and pulls.
-pub(crate) const CONNECTION_REQUESTS_MAX: u64 = 512;
+pub(crate) const CONNECTION_REQUESTS_MAX: usize = 512;
 /// The memory of a request's task, in addition to its frame.
 pub(crate) const REQUEST_OVERHEAD_BYTES: usize = 4 << 10;
 /// Requests pause while a connection has this many unsent bytes. Running reads may reserve as much again.

@@ -2,7 +2,7 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 use wire::kafka::ErrorCode;
-use wire_rocketmq::{DecodeError, response_code};
+use wire_rocketmq::{DecodeError, request_code, response_code};
 
 /// The result of a request or a call.
 pub(crate) type Outcome<T> = Result<T, Failure>;
@@ -24,6 +24,13 @@ impl Failure {
     /// Returns a `SYSTEM_ERROR`, which both clients and gateways retry.
     pub(crate) fn system(remark: impl Into<String>) -> Self {
         Self::new(response_code::SYSTEM_ERROR, remark)
+    }
+
+    /// Returns the response to a request code that has no handler.
+    pub(crate) fn unsupported(code: i32) -> Self {
+        let name = request_code::name(code).unwrap_or("unknown");
+        let remark = format!("request code {code} ({name}) is not supported by Corelane");
+        Self::new(response_code::REQUEST_CODE_NOT_SUPPORTED, remark)
     }
 }
 

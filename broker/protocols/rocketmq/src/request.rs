@@ -9,7 +9,7 @@ use reactor::Priority;
 use tracing::info;
 use wire_rocketmq::{Command, Encoding, FLAG_RESPONSE, Fields, LANGUAGE_JAVA, request_code, response_code};
 
-use crate::client::Client;
+use crate::client::{Client, Kind};
 use crate::limits::{LATE_ERROR_DELAY, REMARK_BYTES_MAX, REQUEST_OVERHEAD_BYTES};
 pub(crate) use crate::outcome::{Failure, Outcome};
 
@@ -46,7 +46,7 @@ pub(crate) struct Responder {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mode {
     Immediate,
-    /// An error is sent only after the client has timed out, because the client would react to it by skipping messages.
+    /// An error is sent only after the client has timed out, because the client would misread it.
     LateErrors,
     OneWay,
 }
@@ -60,8 +60,10 @@ impl Mode {
             request_code::QUERY_CONSUMER_OFFSET if !is_java || command.version < VERSION_5_0 => {
                 Self::LateErrors
             }
-            // The Go client takes any response for success, and commits past the message.
-            request_code::CONSUMER_SEND_MSG_BACK if !is_java => Self::LateErrors,
+            // The Go client takes any response for success, and commits past the message or drops all of its queues.
+            request_code::CONSUMER_SEND_MSG_BACK | request_code::GET_CONSUMER_LIST_BY_GROUP if !is_java => {
+                Self::LateErrors
+            }
             _ => Self::Immediate,
         }
     }
@@ -71,7 +73,7 @@ impl Request {
     /// Returns the responder. Call this exactly once for each request.
     pub(crate) fn responder(&self) -> Responder {
         let Command { code, opaque, encoding, .. } = self.command;
-        self.client.request_started();
+        self.client.request_started(Kind::of(code));
         let (client, mode) = (Rc::clone(&self.client), Mode::of(&self.command));
         Responder { client, code, opaque, encoding, mode, is_done: false }
     }
@@ -145,7 +147,7 @@ impl Drop for Responder {
             self.fail(Failure::system("the request was interrupted; retry it"));
         }
         self.client.metrics.requests.add(1);
-        self.client.request_finished();
+        self.client.request_finished(Kind::of(self.code));
     }
 }
 

@@ -18,6 +18,7 @@ fn all_metrics() -> Vec<Metric> {
         declared(StompSnapshot::METRICS),
         declared(ForwardSnapshot::METRICS),
         declared(MqttSnapshot::METRICS),
+        declared(RocketMqSnapshot::METRICS),
         declared(LinkSnapshot::METRICS),
         broker_controller::admin::core_metrics(),
     ]

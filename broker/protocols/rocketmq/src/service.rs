@@ -1,0 +1,162 @@
+//! The state of the front end on one shard, and the calls that it serves.
+//!
+//! Every shard serves calls, even on a node without a RocketMQ listener. The layout of both enums is part of the peer
+//! format.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use broker_server::context::Context;
+use broker_server::rpc::{Message as _, Service, Serving};
+use broker_shard::rpc::{ShardRequest, ShardResponse};
+use reactor::TcpListener;
+use reactor::sync::Semaphore;
+use rkyv::{Archive, Deserialize, Serialize};
+
+use crate::admin::Admin;
+use crate::calls::{self, Calls, Found, Member, Position, Pulled, Queue};
+use crate::checks::Checks;
+use crate::client::Client;
+use crate::groups::{GroupTable, Groups};
+use crate::limits::SERVED_CALLS_MAX;
+use crate::metrics::{Metrics, RocketMqSnapshot};
+use crate::outcome::Outcome;
+use crate::pull::Pulls;
+use crate::read::Reads;
+use crate::send::Sends;
+use crate::{append, find, inspect, transactions};
+
+/// The RocketMQ front end of one shard.
+pub struct RocketMq {
+    pub(crate) context: Rc<Context>,
+    pub(crate) metrics: Rc<Metrics>,
+    /// The open listeners. A shutdown removes them.
+    pub(crate) listeners: RefCell<Vec<Rc<TcpListener>>>,
+    /// The open connections, by their ID on this shard.
+    pub(crate) clients: RefCell<BTreeMap<u64, Rc<Client>>>,
+    pub(crate) data_calls: Rc<Calls>,
+    pub(crate) sends: Rc<Sends>,
+    pub(crate) pulls: Rc<Pulls>,
+    pub(crate) groups: Rc<Groups>,
+    pub(crate) admin: Rc<Admin>,
+    checks: Rc<Checks>,
+    reads: Rc<Reads>,
+    group_table: Rc<GroupTable>,
+    peer_calls: Semaphore,
+}
+
+impl RocketMq {
+    /// Creates the front end of a shard. It serves calls from other shards until it is dropped.
+    pub fn start(context: &Rc<Context>) -> Rc<Self> {
+        let (data_calls, group_calls) = (Calls::new(context), Calls::new(context));
+        let metrics = Rc::<Metrics>::default();
+        let groups = Groups::new(context, &group_calls);
+        let front_end = Rc::new(Self {
+            context: Rc::clone(context),
+            listeners: RefCell::default(),
+            clients: RefCell::default(),
+            sends: Sends::new(context, &data_calls, &group_calls, &groups),
+
+            pulls: Pulls::new(context, &data_calls, &groups),
+            reads: Reads::new(context, &data_calls),
+
+            admin: Admin::new(context, &data_calls, &group_calls),
+            checks: Checks::new(context, &data_calls, &groups, &metrics),
+
+            group_table: GroupTable::new(context),
+            peer_calls: Semaphore::new(SERVED_CALLS_MAX),
+            data_calls,
+            groups,
+            metrics,
+        });
+        context.rocketmq.register::<RocketMqService<true>>(&front_end);
+        front_end
+    }
+
+    /// Returns the metrics of a shard's front end.
+    pub fn snapshot(context: &Context) -> RocketMqSnapshot {
+        context.rocketmq.get::<Self>().map(|it| RocketMqSnapshot::of(&it.metrics)).unwrap_or_default()
+    }
+}
+
+/// Declares each call once: its type in [`calls`], the value of its response, and its handler.
+macro_rules! serve_calls {
+    (|$shard:ident, $call:ident| $($name:ident -> $response:ty = $handler:expr;)+) => {
+        #[derive(Archive, Serialize, Deserialize)]
+        pub(crate) enum Call {
+            $($name(Box<calls::$name>),)+
+        }
+
+        #[derive(Archive, Serialize, Deserialize)]
+        pub(crate) enum Reply {
+            $($name(Outcome<$response>),)+
+        }
+
+        broker_server::rpc_requests! { RocketMqService<false>:
+            $(Call::$name(calls::$name) => Reply::$name(Outcome<$response>),)+
+        }
+
+        fn serve($shard: Rc<RocketMq>, call: Call) -> Serving<Reply> {
+            match call {
+                $(Call::$name(call) => Box::pin(async move {
+                    let $call = *call;
+                    Some(Reply::$name($handler))
+                }),)+
+            }
+        }
+    };
+}
+
+serve_calls! { |shard, call|
+    Append -> Result<i64, i16> = Ok(append::serve(&shard.context, call, || ()).await);
+
+    Pull -> Pulled = shard.reads.pull(call).await;
+    Wake -> () = { shard.pulls.wake(&call); Ok(()) };
+    Inspect -> Position = inspect::serve(&shard.context, call).await;
+
+    Find -> Vec<Found> = find::serve(&shard.context, call).await;
+    Decide -> () = transactions::decide(&shard.context, call).await;
+    FindProducers -> Vec<bool> = Ok(shard.checks.find_producers(&call));
+    Check -> () = { shard.checks.check(call); Ok(()) };
+
+    SyncMembers -> u64 = shard.group_table.sync_members(call).await;
+    Changed -> () = { shard.groups.changed(&call); Ok(()) };
+    Commit -> () = shard.group_table.commit(call).await;
+    Lock -> Vec<Queue> = shard.group_table.lock(call).await;
+    Offsets -> Vec<(Queue, i64)> = shard.group_table.offsets(call).await;
+    Members -> (Vec<Member>, bool) = shard.group_table.members(call).await;
+    DeleteGroup -> () = shard.group_table.delete(call).await;
+    GroupsOf -> Vec<String> = shard.group_table.groups_of(call).await;
+}
+
+/// Serves calls from this node, or with `IS_FOR_PEERS`, a limited number of calls from other nodes.
+pub(crate) struct RocketMqService<const IS_FOR_PEERS: bool>;
+
+impl<const IS_FOR_PEERS: bool> Service for RocketMqService<IS_FOR_PEERS> {
+    type Request = Call;
+    type Response = Reply;
+
+    #[inline(never)]
+    fn dispatch(context: Rc<Context>, call: Call) -> Option<Serving<Reply>> {
+        let shard = context.rocketmq.get::<RocketMq>()?;
+        if !IS_FOR_PEERS {
+            return Some(serve(shard, call));
+        }
+        let slot = shard.peer_calls.try_acquire(1)?;
+        Some(Box::pin(async move {
+            let reply = serve(shard, call).await;
+            drop(slot);
+            reply
+        }))
+    }
+
+    fn encode(call: Call) -> Option<ShardRequest> {
+        Some(ShardRequest::RocketMq(Box::new(call.to_archive()?)))
+    }
+
+    fn decode(response: ShardResponse) -> Option<Reply> {
+        let ShardResponse::RocketMq(archive) = response else { return None };
+        Reply::from_archive(&archive)
+    }
+}
