@@ -159,7 +159,9 @@ impl<'a> Parser<'a> {
             let is_negated = self.accept("NOT");
             self.expect("NULL")?;
             negate_if(is_negated, Condition::IsNull(left.operand))
-        } else if let Some(is_negated) = self.accept_any(&[("~", false), ("!~", true)]) {
+        } else if self.dialect == Dialect::Filter
+            && let Some(is_negated) = self.accept_any(&[("~", false), ("!~", true)])
+        {
             let start = self.peek().start;
             let regex = self.string()?;
             let pattern =

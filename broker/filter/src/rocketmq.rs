@@ -1,7 +1,8 @@
 //! The SQL92 selectors of RocketMQ clients, evaluated on the properties of a message.
 //!
 //! Existing applications must keep their meaning. Unlike in a [`Filter`](crate::Filter), every word is therefore the
-//! name of a property, `a = b` compares two properties, and an integer can end with `L`.
+//! name of a property, `a = b` compares two properties, and an integer can end with `L`. There are no regular
+//! expressions, so a selector is cheap enough to parse for each pull.
 
 use wire::kafka::record_view::RecordView;
 

@@ -28,7 +28,7 @@ fn every_word_names_a_property() {
 #[test]
 fn tag_expressions_and_long_selectors_are_rejected() {
     let long = format!("a = '{}'", "x".repeat(SOURCE_BYTES_MAX));
-    for source in ["", "*", "paid", "paid||sent", "a >", "a = NULL", "and = 1", long.as_str()] {
+    for source in ["", "*", "paid", "paid||sent", "a >", "a ~ 'x'", "a = NULL", "and = 1", long.as_str()] {
         assert!(RocketMqSelector::parse(source).is_err(), "{source}");
     }
 }

@@ -68,7 +68,10 @@ pub(crate) struct Pull {
     pub(crate) queue: Queue,
     pub(crate) offset: i64,
     pub(crate) count_max: u32,
+    /// The size limit for all messages but the first.
     pub(crate) bytes_max: u32,
+    /// The memory that the gateway has reserved, which limits the body of the first message.
+    pub(crate) reserved_bytes: u32,
     pub(crate) selector: Selector,
     pub(crate) rendering: Rendering,
     /// The gateway that gets a [`Wake`] if the pull has reached the end and the queue grows.
@@ -86,6 +89,8 @@ pub(crate) struct Pulled {
     pub(crate) max: i64,
     /// The number of encoded messages in `body`.
     pub(crate) count: u32,
+    /// The body size of the message at `next` if it exceeds `reserved_bytes` and would be the first. Otherwise 0.
+    pub(crate) required_bytes: u32,
     pub(crate) body: Bytes,
 }
 
@@ -96,11 +101,13 @@ pub(crate) struct Wake(pub(crate) Vec<Queue>);
 /// The record that an [`Inspect`] looks for.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy)]
 pub(crate) enum Seek {
+    /// The log start, without a timestamp.
     Start,
-    /// The first record at or after this time, in Unix milliseconds.
+    /// The first record at or after this time, in Unix milliseconds. If there is none, the end with timestamp -1.
     Time(i64),
-    /// The first record at or after this offset that consumers can see.
+    /// The first visible record at or after this offset, with the timestamp of the record before this offset.
     VisibleFrom(i64),
+    /// The end, with the timestamp of the last record.
     Last,
 }
 

@@ -14,12 +14,18 @@ mod client;
 mod connection;
 mod dispatch;
 mod endpoint;
+mod inspect;
 mod limits;
 mod metrics;
 mod outcome;
 mod output;
+mod pull;
+mod read;
+mod remainders;
 mod request;
+mod selector;
 mod service;
+mod wake;
 
 pub use endpoint::Endpoint;
 pub use metrics::RocketMqSnapshot;

@@ -44,6 +44,29 @@ pub(crate) const SERVED_CALLS_MAX: u64 = 1_024;
 
 // Pulls.
 
+/// The maximum number of messages in one pull.
+pub(crate) const PULL_MESSAGES_MAX: i64 = 1_024;
+/// The maximum size of one pull, unless its only message is larger. The last message's properties may exceed it.
+pub(crate) const PULL_BYTES_MAX: usize = 256 << 10;
+/// The record size by which a pull estimates its first read from the log.
+pub(crate) const TYPICAL_RECORD_BYTES: usize = 2 << 10;
+/// The maximum number of reads from the log for one pull.
+pub(crate) const PULL_READS_MAX: usize = 4;
+/// A pull starts no further batch once it has examined this many uncompressed bytes.
+pub(crate) const PULL_SCAN_BYTES_MAX: usize = 1 << 20;
+/// The longest that a pull waits for a message, and the lifetime of a leader's watch.
+pub(crate) const PULL_WAIT_MAX: Duration = Duration::from_secs(30);
+/// How often a waiting pull reads again without a wake.
+pub(crate) const PULL_POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// The delay between attempts while a queue has no leader or its tiered records are downloaded.
+pub(crate) const PULL_RETRY_BACKOFF: Duration = Duration::from_millis(100);
+/// The memory of a leader's watch for one queue and gateway.
+pub(crate) const WATCH_BYTES: usize = 768;
+/// How long the unread part of a batch is kept at least.
+pub(crate) const REMAINDER_SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a progress request scans one queue for its next visible record.
+pub(crate) const VISIBLE_SCAN_TIMEOUT: Duration = Duration::from_millis(100);
+
 // Groups.
 
 // Transactions, queries and administration.

@@ -1,0 +1,59 @@
+//! Evaluates the filters of subscriptions.
+
+use broker_filter::RocketMqSelector;
+use wire::kafka::record_view::RecordView;
+use wire::kafka::reserved_headers::TAG;
+use wire_rocketmq::{property, response_code};
+
+use crate::calls::Selector;
+use crate::request::{Failure, Outcome};
+
+/// A parsed [`Selector`].
+pub(crate) enum Matcher<'a> {
+    All,
+    /// The tags in ascending order.
+    Tags(Vec<&'a [u8]>),
+    Sql(RocketMqSelector),
+}
+
+impl Selector {
+    /// Converts the expression of a subscription, without validating it.
+    pub(crate) fn new(expression: &str, is_sql: bool) -> Self {
+        match expression.trim() {
+            "" | "*" => Self::All,
+            _ if is_sql => Self::Sql(expression.to_owned()),
+            _ => Self::Tags(expression.to_owned()),
+        }
+    }
+
+    /// Parses the expression, or fails with `SUBSCRIPTION_PARSE_FAILED`.
+    pub(crate) fn parse(&self) -> Outcome<Matcher<'_>> {
+        match self {
+            Self::All => Ok(Matcher::All),
+            Self::Tags(list) => {
+                let tags = list.split("||").map(|tag| tag.trim_ascii().as_bytes());
+                let mut tags: Vec<_> = tags.filter(|tag| !tag.is_empty()).collect();
+                tags.sort_unstable();
+                Ok(Matcher::Tags(tags))
+            }
+            Self::Sql(source) => RocketMqSelector::parse(source).map(Matcher::Sql).map_err(|error| {
+                Failure::new(
+                    response_code::SUBSCRIPTION_PARSE_FAILED,
+                    format!("invalid SQL92 filter {error}"),
+                )
+            }),
+        }
+    }
+}
+
+impl Matcher<'_> {
+    pub(crate) fn matches(&self, record: &RecordView<'_>) -> bool {
+        match self {
+            Self::All => true,
+            Self::Tags(tags) => {
+                record.header(TAG).is_some_and(|tag| tags.binary_search_by(|each| (**each).cmp(tag)).is_ok())
+            }
+            Self::Sql(selector) => selector.matches(&|name| property::value(record, name)),
+        }
+    }
+}
