@@ -1,10 +1,12 @@
-//! Seeded fuzzing of every Kafka message in every version, and of AMQP frames, with truncated, mutated and random input.
+//! Seeded fuzzing of every Kafka message in every version, and of AMQP and RocketMQ frames, with truncated, mutated
+//! and random input.
 //!
 //! Decoding must not panic or allocate out of proportion to its input, and every decoded message must survive
 //! a round trip. This is a single test because the allocator counts for the whole process.
 
 mod amqp_frames;
 mod apis;
+mod rocketmq_fuzz;
 
 use std::alloc::System;
 use std::fmt::Debug;
@@ -221,6 +223,9 @@ fn decoding_never_panics_or_over_allocates() {
 
     repeat.doing = "fuzzing AMQP frames".to_owned();
     fuzz_amqp(repeat.seed);
+
+    repeat.doing = "fuzzing RocketMQ frames".to_owned();
+    rocketmq_fuzz::run(repeat.seed).unwrap();
 
     repeat.doing = "fuzzing request headers".to_owned();
     let mut rng = SampleRng::new(repeat.seed);

@@ -24,6 +24,8 @@ pub mod request_code;
 pub mod response_code;
 mod send;
 mod stored;
+#[cfg(test)]
+mod tests;
 
 pub use command::{Command, Encoding, FLAG_ONEWAY, FLAG_RESPONSE, LANGUAGE_JAVA, VERSION, language_name};
 pub use compression::Compression;
