@@ -85,7 +85,7 @@ export function connections(protocol = "", vhost = "", text = "") {
   const byTraffic = (a, b) => b.traffic_bytes - a.traffic_bytes;
   async function refresh(read) {
     const rows = await list.load(read, "connection list", option("--protocol", protocol), option("--vhost", vhost));
-    protocols.show(protocol ? ["amqp", "kafka", "mqtt", "stomp"] : rows.map((row) => row.protocol));
+    protocols.show(protocol ? ["amqp", "kafka", "mqtt", "rocketmq", "stomp"] : rows.map((row) => row.protocol));
     vhosts.show(rows.map((row) => row.vhost));
     const proxyRows = httpProxyRows(rows);
     proxies.hidden = !proxyRows.length;

@@ -49,7 +49,8 @@ export const labeledLink = (ref) => [resourceLink(ref), h("small", { class: "nam
 export const flowButton = (kind, vhost, name) =>
   h("a", { class: "button", href: route("flow", kind, vhost, name) }, "Show flow");
 
-export const protocolName = (name) => (["amqp", "mqtt", "stomp"].includes(name) ? name.toUpperCase() : sentenceCase(name));
+const PROTOCOL_NAMES = new Map(["AMQP", "MQTT", "STOMP", "RocketMQ"].map((name) => [name.toLowerCase(), name]));
+export const protocolName = (name) => PROTOCOL_NAMES.get(name) ?? sentenceCase(name);
 const protocolBadge = ({ protocol }) =>
   protocol ? h("span", { class: "badge", "data-protocol": protocol }, protocolName(protocol)) : "–";
 

@@ -103,7 +103,7 @@ function userPage(user) {
       { name: "right", label: "Rights", checkboxes: RIGHTS },
       { name: "kind", label: "Kind", choices: KINDS },
       { name: "name", label: "Name", required: true },
-      { name: "group", label: "Consumer group", placeholder: "A Kafka consumer needs one to read a topic" },
+      { name: "group", label: "Consumer group", placeholder: "Kafka and RocketMQ consumers need one" },
       VHOST_FIELD,
     ],
     args: (form) =>
@@ -184,6 +184,7 @@ function userPage(user) {
       State: state(row),
       Administrator: row.administrator ? "Yes" : "No",
       Password: row.has_password ? "Yes" : "No",
+      ...(row.has_access_key && { "RocketMQ access key": "Yes" }),
       Tags: row.tags.join(", ") || "None",
     });
     [disableButton.hidden, enableButton.hidden] = [row.disabled, !row.disabled];

@@ -54,7 +54,7 @@ Examples:
 The web console is at http://127.0.0.1:9644. Any Kafka client can connect to the broker.
 For all settings, see docs/reference/configuration.md or run `corelane config-docs`.";
 
-/// A message broker for Kafka, AMQP, MQTT, STOMP and HTTP clients.
+/// A message broker for Kafka, AMQP, MQTT, STOMP, RocketMQ and HTTP clients.
 #[derive(Debug, Parser)]
 #[command(name = "corelane", version, long_version = VERSION.as_str(), after_help = EXAMPLES, args_conflicts_with_subcommands = true)]
 pub struct Args {
@@ -284,8 +284,8 @@ pub struct ServeArgs {
     #[arg(long, value_name = "HOST:PORT")]
     #[allow(clippy::doc_markdown, reason = "the doc comment is help text")]
     pub listen: Option<String>,
-    /// Also serve these protocols: amqp (port 5672, and 15672 for the management API), mqtt (1883) or stomp
-    /// (61613); for HTTP, run `corelane http` (repeatable)
+    /// Also serve these protocols: amqp (port 5672, and 15672 for the management API), mqtt (1883), stomp
+    /// (61613) or rocketmq (9876); for HTTP, run `corelane http` (repeatable)
     #[arg(long, value_name = "PROTOCOL,...")]
     pub enable: Vec<String>,
     /// All nodes of the cluster, including this one; use the same list on every node

@@ -1,4 +1,4 @@
-//! Describes the members and committed offsets of classic, consumer and streams groups.
+//! Describes the members and committed offsets of classic, consumer, streams and RocketMQ groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,6 +20,8 @@ use crate::retry::with_retries;
 
 /// The last `OffsetCommit` and `OffsetFetch` version that identifies topics by name.
 pub const VERSION_WITH_NAMES: i16 = 9;
+/// The [protocol](Group::protocol) of a group while it has RocketMQ members.
+pub const ROCKETMQ: &str = "rocketmq";
 /// The first `OffsetFetch` version that accepts multiple groups (KIP-709).
 const VERSION_WITH_GROUPS: i16 = 8;
 
@@ -41,11 +43,14 @@ pub struct Group {
 
 impl Group {
     fn classic(described: DescribedGroup) -> Self {
+        let is_rocketmq = *described.protocol_type == *ROCKETMQ;
         let members = described.members.into_iter().map(|member| {
             // The group leader writes these bytes, so they cannot be trusted.
             let assignment = assignment::decode_assignment(member.member_assignment).ok();
-            let mut topics =
-                assignment.filter(|_| *described.protocol_type == *"consumer").unwrap_or_default().topics;
+            let mut topics = assignment
+                .filter(|_| is_rocketmq || *described.protocol_type == *"consumer")
+                .unwrap_or_default()
+                .topics;
             topics.retain(|entry| topic_name::check(&entry.topic).is_ok());
             Member {
                 id: member.member_id,
@@ -61,7 +66,7 @@ impl Group {
         });
         Self {
             id: described.group_id,
-            protocol: "classic",
+            protocol: if is_rocketmq { ROCKETMQ } else { "classic" },
             state: described.group_state,
             members: members.collect(),
             committed: Offsets::new(),

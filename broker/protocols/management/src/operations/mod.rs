@@ -50,6 +50,12 @@ struct Call {
 }
 
 impl Call {
+    /// Returns the user names in this node's `rocketmq.credentials.file`.
+    fn access_keys(&self) -> Vec<String> {
+        let Some(keys) = self.request.context.access_keys().next() else { return Vec::new() };
+        keys.users()
+    }
+
     /// Requires a permission on the cluster. A denial is audited.
     fn require(&self, access: Access) -> Result<(), CommandError> {
         let Request { context, session, .. } = &self.request;

@@ -30,7 +30,7 @@ pub struct ConnectionListArgs {
     /// List only the connections whose address, user or client ID contains this text
     pub text: Option<String>,
     /// List only the connections of this protocol
-    #[arg(long, value_parser = ["kafka", "amqp", "mqtt", "stomp", "management"])]
+    #[arg(long, value_parser = ["kafka", "amqp", "mqtt", "stomp", "rocketmq", "management"])]
     pub protocol: Option<String>,
     /// List only the connections to this virtual host
     #[arg(long, value_name = "NAME")]

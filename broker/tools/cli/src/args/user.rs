@@ -78,7 +78,7 @@ pub struct ObjectArgs {
     /// Topic or view; a consumer also needs --group
     #[arg(long, short, value_name = "NAME")]
     pub topic: Vec<String>,
-    /// Consumer group or share group
+    /// Consumer group or share group; for RocketMQ, this includes its retry and dead-letter topics
     #[arg(long, short, value_name = "NAME")]
     pub group: Vec<String>,
     /// AMQP or STOMP queue, or stream
@@ -122,7 +122,7 @@ pub struct CanArgs {
     #[arg(long, value_name = "ID")]
     pub client_id: Option<String>,
     /// Show only this protocol
-    #[arg(long, value_parser = ["kafka", "amqp", "mqtt", "stomp", "management"])]
+    #[arg(long, value_parser = ["kafka", "amqp", "mqtt", "stomp", "rocketmq", "management"])]
     pub protocol: Option<String>,
 }
 

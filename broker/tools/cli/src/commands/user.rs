@@ -25,10 +25,12 @@ use crate::operation;
 pub(crate) fn run(command: &UserCommand) -> Result<(), CliError> {
     let connection = &mut Connection::open(client_settings::server())?;
     match command {
-        UserCommand::List => output::list(
-            list(connection, None)?,
-            &["user", "mechanisms", "tags", "administrator", "disabled"],
-        ),
+        UserCommand::List => {
+            let rows = list(connection, None)?;
+            let mut columns = vec!["user", "mechanisms", "tags", "administrator", "disabled"];
+            columns.extend(rows.iter().any(|row| row["has_access_key"] == true).then_some("has_access_key"));
+            output::list(rows, &columns)
+        }
         UserCommand::Create(args @ PasswordArgs { name, .. }) => {
             let current = list(connection, Some(name))?.pop().unwrap_or_default();
             if !current["mechanisms"][0].is_null() {

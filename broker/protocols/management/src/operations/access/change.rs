@@ -6,6 +6,8 @@ use broker_metadata::access::{AccessRecord, Authority, Object, Rights};
 use broker_metadata::image::MetadataImage;
 use broker_server::operations::{Reply, invalid};
 use serde_json::{Value, json};
+use wire::kafka::ErrorCode;
+use wire_rocketmq::names;
 
 use super::decisions::{Examined, parse_object};
 use super::describe::{forward_rows, open_kafka_note};
@@ -33,10 +35,16 @@ pub(super) async fn serve(call: &Call) -> Reply {
         AccessChange::Grant(..) | AccessChange::Enable(_) => None,
         _ => forwards::temporary_note(call, name).await,
     };
-    let impact =
-        request.propose(ChangeAccess { change: change.clone(), transfer_to, force, dry_run }).await?;
-
+    let proposed =
+        request.propose(ChangeAccess { change: change.clone(), transfer_to, force, dry_run }).await;
     let mut user = Examined::new(call, name);
+    let leaves_key = user.has_access_key && matches!(change, AccessChange::Delete(_));
+    let impact = match proposed {
+        Err(error) if leaves_key && error.code == ErrorCode::ResourceNotFound => {
+            return Err(invalid(access_key_note(name)));
+        }
+        other => other?,
+    };
     let (mut notes, mut still_allowed_by) = (Vec::new(), Vec::new());
     match &change {
         AccessChange::Grant(_, grants) if !dry_run => notes = grant_notes(call, &user, grants).await,
@@ -53,6 +61,7 @@ pub(super) async fn serve(call: &Call) -> Reply {
         AccessChange::Delete(_) => notes = deletion_notes(&user),
         _ => {}
     }
+    notes.extend(leaves_key.then(|| access_key_note(name)));
     notes.extend(temporary_note);
     let (paused, transferred) =
         (forward_rows(call, &impact.paused).await, forward_rows(call, &impact.transferred).await);
@@ -88,6 +97,13 @@ async fn grant_notes(call: &Call, user: &Examined<'_>, grants: &[(Object, Rights
     let (topology, image, mut notes) = (&user.topology, &user.topology.image, Vec::new());
     for (object, rights) in grants {
         notes.extend(user.ineffective(object, *rights));
+        if let Object::Group(name) = object
+            && let Ok(stored) = names::stored_group(name)
+            && user.has_access_key
+            && stored != name.as_str()
+        {
+            notes.push(format!("the RocketMQ group {name} is stored as {stored}; grant that name instead"));
+        }
         let exists = match object {
             Object::Topic(name) => image.has_topic(name),
             Object::Queue { vhost, name } => topology.queue(vhost, name).is_some(),
@@ -139,6 +155,13 @@ fn remaining_rules(user: &Examined<'_>, object: &Object, rights: Rights) -> Vec<
     }
     rules.dedup();
     rules
+}
+
+fn access_key_note(name: &str) -> String {
+    format!(
+        "the RocketMQ access key {name} remains until you remove it from rocketmq.credentials.file on every node; \
+         `corelane user disable {name}` blocks it"
+    )
 }
 
 fn deletion_notes(user: &Examined<'_>) -> Vec<String> {

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use broker_config::ids::ShardId;
+use broker_config::listener::Service;
 use broker_controller::command::CommandError;
 use broker_messaging::Topology;
 use broker_messaging::auth::{GUEST, is_guest_enabled};
@@ -24,6 +25,7 @@ use crate::limits::{ACCESS_QUEUES_MAX, ACCESS_RULES_MAX};
 use crate::operations::Call;
 
 pub(super) const KAFKA: &[&str] = &["kafka"];
+const KAFKA_AND_ROCKETMQ: &[&str] = &["kafka", "rocketmq"];
 pub(super) const MANAGEMENT: &[&str] = &["management"];
 pub(super) const QUEUE_PROTOCOLS: &[&str] = &["amqp", "stomp"];
 pub(super) const VHOST_PROTOCOLS: &[&str] = &["amqp", "mqtt", "stomp"];
@@ -36,6 +38,10 @@ pub(super) struct Examined<'a> {
     pub(super) topology: Rc<Topology>,
     pub(super) session: Session,
     pub(super) is_superuser: bool,
+    /// Whether this node's `rocketmq.credentials.file` has the name.
+    pub(super) has_access_key: bool,
+    /// The protocols of this node that use topics and groups directly.
+    pub(super) topic_protocols: &'static [&'static str],
     client_id: Option<&'a str>,
 }
 
@@ -118,7 +124,10 @@ pub(super) fn kebab_case(variant: impl std::fmt::Debug) -> String {
 impl<'a> Examined<'a> {
     /// Returns the user `name` as if it connected from the caller's address.
     pub(super) fn new(call: &Call, name: &'a str) -> Self {
-        let is_superuser = call.request.context.config.administrators.names.contains(name)
+        let context = &call.request.context;
+        let has_rocketmq =
+            context.config.listeners.iter().any(|it| it.protocol.service() == Service::RocketMq);
+        let is_superuser = context.config.administrators.names.contains(name)
             || (name == GUEST && is_guest_enabled(&call.messaging));
         let session = Session { principal: Principal::User(name.into()), ..call.request.session.clone() };
         Self {
@@ -126,6 +135,8 @@ impl<'a> Examined<'a> {
             topology: call.messaging.topology(),
             session,
             is_superuser,
+            has_access_key: context.access_keys().any(|keys| keys.contains(name)),
+            topic_protocols: if has_rocketmq { KAFKA_AND_ROCKETMQ } else { KAFKA },
             client_id: Some(CLIENT_ID_VARIABLE),
         }
     }
@@ -196,9 +207,13 @@ impl<'a> Examined<'a> {
             Object::Topic(name)
                 if self.allows(Action::Kafka(Access::Read, Resource::Topic, name)) && !self.has_group() =>
             {
+                let effect = if self.has_access_key {
+                    "a RocketMQ consumer receives nothing"
+                } else {
+                    "a Kafka consumer with a group.id gets GROUP_AUTHORIZATION_FAILED"
+                };
                 Some(format!(
-                    "{0} may use no consumer group, so a Kafka consumer with a group.id gets GROUP_AUTHORIZATION_FAILED; \
-                     run `corelane user grant {0} read --group GROUP_ID`",
+                    "{0} may use no consumer group, so {effect}; run `corelane user grant {0} read --group GROUP_ID`",
                     self.name
                 ))
             }
@@ -214,6 +229,7 @@ impl<'a> Examined<'a> {
     /// Returns whether the name is known to belong to a client.
     pub(super) fn is_known(&self, call: &Call) -> bool {
         self.is_superuser
+            || self.has_access_key
             || self.topology.image.has_password(self.name)
             || [call.request.session.principal.user(), Principal::Anonymous.user()].contains(&Some(self.name))
     }
@@ -227,6 +243,15 @@ impl<'a> Examined<'a> {
                 self.name
             )
         })
+    }
+
+    /// Returns the protocols in which an ACL on this kind of resource allows anything.
+    pub(super) fn protocols_of(&self, resource: Resource) -> &'static [&'static str] {
+        if matches!(resource, Resource::Topic | Resource::Group | Resource::Cluster) {
+            self.topic_protocols
+        } else {
+            KAFKA
+        }
     }
 
     fn has_group(&self) -> bool {
@@ -320,7 +345,14 @@ impl<'a> Examined<'a> {
     fn on_kafka(&self, resource: Resource, name: &str, operation: &str) -> Vec<Verdict> {
         let named = Access::EACH.iter().filter(|access| kebab_case(access) == operation);
         named
-            .map(|access| self.decide(KAFKA, operation, &[], Action::Kafka(*access, resource, name)))
+            .map(|access| {
+                self.decide(
+                    self.protocols_of(resource),
+                    operation,
+                    &[],
+                    Action::Kafka(*access, resource, name),
+                )
+            })
             .collect()
     }
 
@@ -337,7 +369,7 @@ impl<'a> Examined<'a> {
 
     fn login(&self, vhost: &str) -> Vec<Verdict> {
         vec![
-            self.decide(KAFKA, "login", &[], Action::Login),
+            self.decide(self.topic_protocols, "login", &[], Action::Login),
             self.decide(VHOST_PROTOCOLS, "login", &[], Action::InVhost(vhost, VhostAction::Open)),
             self.decide(MANAGEMENT, "login", &[], Action::Manage(Role::Management)),
         ]

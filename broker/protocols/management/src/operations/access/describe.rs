@@ -18,17 +18,18 @@ use crate::limits::{ACCESS_RULES_MAX, OPERATION_ITEMS_MAX};
 use crate::operations::{Call, forwards, not_found, page, reference};
 
 const ALL: &[&str] = &["all"];
-const TOPIC_PROTOCOLS: &[&str] = &["kafka", "amqp", "stomp"];
 pub(super) const EVERY_USER: &str = "User:*";
 
-/// Returns a page of the names that are stored, disabled or have a grant, or only the one in the argument `user`.
-/// The argument `disabled` selects the disabled names.
+/// Returns a page of the names that are stored, disabled, or have a grant or an access key, or only the one in the
+/// argument `user`. The argument `disabled` selects the disabled names.
 pub(super) async fn list(call: &Call) -> Reply {
     call.require(Access::Describe)?;
     let (image, limit, after) = (call.request.context.shard.image(), call.limit(), call.after());
     let stored = image.users().names().chain(image.messaging().users().map(|(name, _)| name));
+    let access_keys = call.access_keys();
     let all = stored
         .map(|name| &**name)
+        .chain(access_keys.iter().map(String::as_str))
         .chain(image.disabled_users())
         .chain(image.grants(None).map(|(user, ..)| user));
     let (only, mut names) = (call.request.body["user"].as_str(), BTreeSet::new());
@@ -57,11 +58,12 @@ pub(super) async fn user(call: &Call) -> Reply {
     if image.is_disabled(user.name) {
         notes.push("the user is disabled, so none of its rights apply".to_owned());
     }
-    let mut readable = None;
+    let (mut readable, queue_topic_protocols) = (None, [user.topic_protocols, QUEUE_PROTOCOLS].concat());
     for (_, object, granted) in image.grants(Some(user.name)) {
         let protocols = match object {
-            Object::Topic(name) if belongs_to_queue(image, name) => TOPIC_PROTOCOLS,
-            Object::Topic(_) | Object::Group(_) | Object::TransactionalId(_) => KAFKA,
+            Object::Topic(name) if belongs_to_queue(image, name) => queue_topic_protocols.as_slice(),
+            Object::Topic(_) | Object::Group(_) => user.topic_protocols,
+            Object::TransactionalId(_) => KAFKA,
             Object::Queue { .. } | Object::Exchange { .. } => QUEUE_PROTOCOLS,
             Object::MqttTopic { .. } => VHOST_PROTOCOLS,
         };
@@ -144,6 +146,7 @@ fn summary(user: &Examined<'_>) -> Value {
         "user": name,
         "mechanisms": mechanisms,
         "has_password": image.has_password(name),
+        "has_access_key": user.has_access_key,
         "tags": tags(user),
         "administrator": is_administrator,
         "disabled": image.is_disabled(name),
@@ -167,9 +170,14 @@ fn general_rights(user: &Examined<'_>) -> Vec<Value> {
     if user.is_superuser {
         rights.push(right(&everything, ALL, "superuser", ALL));
     } else if !image.acls().are_enforced() {
-        rights.push(right(&everything, ALL, "no authorizer", KAFKA));
+        rights.push(right(&everything, ALL, "no authorizer", user.topic_protocols));
     } else if image.settings().text(OPEN_BY_DEFAULT).is_some_and(|value| value.eq_ignore_ascii_case("true")) {
-        rights.push(right(&reference("any", None, "without an ACL"), ALL, OPEN_BY_DEFAULT, KAFKA));
+        rights.push(right(
+            &reference("any", None, "without an ACL"),
+            ALL,
+            OPEN_BY_DEFAULT,
+            user.topic_protocols,
+        ));
     }
     let tags = tags(user);
     rights.extend(
@@ -208,7 +216,7 @@ async fn add_acls(user: &Examined<'_>, sees_all: bool, rights: &mut Vec<Value>) 
             &reference(&kebab_case(acl.resource), None, &name),
             &[],
             &source,
-            if is_wide { ALL } else { KAFKA },
+            if is_wide { ALL } else { user.protocols_of(acl.resource) },
         );
         row["operations"] = operations.into();
         row["effect"] = kebab_case(acl.permission).into();

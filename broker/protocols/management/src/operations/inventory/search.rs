@@ -28,8 +28,10 @@ pub(super) async fn find(graph: &Graph<'_>) -> Reply {
         )
     });
     let is_operator = graph.call.has(Access::Describe);
+    let access_keys = graph.call.access_keys();
     let users = (image.users().names().chain(image.messaging().users().map(|(name, _)| name)))
         .map(|name| &**name)
+        .chain(access_keys.iter().map(String::as_str))
         .chain(image.grants(None).map(|(name, ..)| name))
         .take_while(|_| is_operator)
         .map(|name| ("user", None, name));
@@ -70,6 +72,7 @@ pub(super) async fn features(graph: &Graph<'_>) -> Value {
         ("amqp", serves(Service::Amqp) || has_queues),
         ("mqtt", serves(Service::Mqtt) || image.has_topic(MQTT_SESSIONS_TOPIC)),
         ("stomp", serves(Service::Stomp)),
+        ("rocketmq", serves(Service::RocketMq)),
         ("queues", has_queues || image.share_state_topic().is_some()),
         ("transactions", image.transactions_topic().is_some()),
         ("acls", image.acls().are_enforced()),

@@ -31,7 +31,8 @@ pub(super) fn status(api: &mut Api<'_>) -> Result {
     let serves =
         |it: &Value, protocol: &str| it["protocol"].as_str().is_some_and(|name| name.starts_with(protocol));
     let listeners = items(&overview["listeners"]);
-    status["listeners"] = listeners.iter().filter(|it| !serves(it, "kafka")).map(listener).collect();
+    status["listeners"] =
+        listeners.iter().filter(|it| !serves(it, "kafka") && !serves(it, "rocketmq")).map(listener).collect();
     // The API hides the listeners from other users, so an empty list would not show that there are none.
     let tags = api.get(&Target::new(&["whoami"], "the user's tags"))?["tags"].take();
     let sees_listeners = items(&tags).iter().any(|tag| tag == "administrator" || tag == "monitoring");

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use broker_client::cluster::Cluster;
 use broker_client::connection::Connection;
-use broker_client::consumer_group::{Group, describe_groups};
+use broker_client::consumer_group::{Group, ROCKETMQ, describe_groups};
 use broker_client::error::CliError;
 use broker_client::offsets::Offsets;
 use broker_client::output::pluralize;
@@ -51,10 +51,12 @@ pub(super) fn usage() -> (Vec<GroupUsage>, bool) {
         };
         let (groups, shared) =
             (describe_groups(coordinator, &ids(false))?, ShareGroup::fetch(coordinator, &ids(true))?);
-        let groups = groups.iter().map(|group| GroupUsage {
-            writes: outputs(group),
-            positions: group.committed.clone(),
-            ..GroupUsage::new(reference(&group.id, false), group.members.len(), group.topics())
+        let groups = groups.iter().map(|group| {
+            let mut usage = GroupUsage::new(reference(&group.id, false), group.members.len(), group.topics());
+            if group.protocol == ROCKETMQ {
+                usage.row["protocol"] = ROCKETMQ.into();
+            }
+            GroupUsage { writes: outputs(group), positions: group.committed.clone(), ..usage }
         });
         let shared = shared.iter().map(|it| GroupUsage {
             positions: it.start_offsets().unwrap_or_default(),

@@ -101,8 +101,10 @@ pub(super) fn describe(connection: &mut Connection, user: &str, external: bool) 
     )?;
     output::print(&description, |description| {
         let columns = ["effect", "operations", "kind", "vhost", "name", "protocols", "source"];
+        let mut fields = vec!["user", "disabled", "administrator", "mechanisms", "tags"];
+        fields.extend((description["has_access_key"] == true).then_some("has_access_key"));
         output::sections([
-            output::fields(description, &["user", "disabled", "administrator", "mechanisms", "tags"]),
+            output::fields(description, &fields),
             object_table(&description["rights"], &columns),
             forwards_text(description, "forwards", "owns"),
             lines("note", &description["notes"]),
