@@ -15,6 +15,7 @@ use wire_rocketmq::{request_code as code, response_code};
 
 use crate::client::Kind;
 use crate::limits::REQUEST_OVERHEAD_BYTES;
+use crate::pull::check_filter;
 use crate::request::{Failure, Outcome, Request, Response};
 use crate::service::RocketMq;
 use crate::transactions;
@@ -82,13 +83,12 @@ impl RocketMq {
     /// Each handler is boxed, so that a waiting pull does not take the memory of the largest one.
     fn handle<'a>(&'a self, request: &'a mut Request) -> LocalBoxFuture<'a, Outcome<Response>> {
         match request.command.code {
-            code::PULL_MESSAGE
-            | code::LITE_PULL_MESSAGE
-            | code::CHECK_CLIENT_CONFIG
-            | code::SEARCH_OFFSET_BY_TIMESTAMP
+            code::PULL_MESSAGE | code::LITE_PULL_MESSAGE => Box::pin(self.pulls.pull(request)),
+            code::CHECK_CLIENT_CONFIG => Box::pin(std::future::ready(check_filter(request))),
+            code::SEARCH_OFFSET_BY_TIMESTAMP
             | code::GET_MAX_OFFSET
             | code::GET_MIN_OFFSET
-            | code::GET_EARLIEST_MSG_STORETIME => Box::pin(self.pulls.handle(request)),
+            | code::GET_EARLIEST_MSG_STORETIME => Box::pin(self.pulls.look_up_offset(request)),
             code::QUERY_CONSUMER_OFFSET
             | code::UPDATE_CONSUMER_OFFSET
             | code::HEART_BEAT

@@ -7,9 +7,8 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker_metadata::acls::Access;
 use broker_metadata::client_quotas::Quota;
-use broker_metadata::view::{Operation, TopicRef};
+use broker_metadata::view::{Access, Operation, TopicRef};
 use broker_metrics::protocols::ClientProtocol;
 use broker_server::namespaces::{self, Charges, Subject};
 use broker_server::rpc::HasLeader;

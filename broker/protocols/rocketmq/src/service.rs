@@ -37,11 +37,11 @@ pub struct RocketMq {
     pub(crate) clients: RefCell<BTreeMap<u64, Rc<Client>>>,
     pub(crate) data_calls: Rc<Calls>,
     pub(crate) sends: Rc<Sends>,
-    pub(crate) pulls: Rc<Pulls>,
+    pub(crate) pulls: Pulls,
     pub(crate) groups: Rc<Groups>,
     pub(crate) admin: Rc<Admin>,
     checks: Rc<Checks>,
-    reads: Rc<Reads>,
+    reads: Reads,
     group_table: Rc<GroupTable>,
     peer_calls: Semaphore,
 }
@@ -58,8 +58,8 @@ impl RocketMq {
             clients: RefCell::default(),
             sends: Sends::new(context, &data_calls, &group_calls, &groups),
 
-            pulls: Pulls::new(context, &data_calls, &groups),
-            reads: Reads::new(context, &data_calls),
+            pulls: Pulls::new(&data_calls, &group_calls, &groups),
+            reads: Reads::new(context),
 
             admin: Admin::new(context, &data_calls, &group_calls),
             checks: Checks::new(context, &data_calls, &groups, &metrics),
