@@ -65,9 +65,9 @@ ENV CORELANE_DEFAULT_LISTENERS=PLAINTEXT://:9092 \
     CORELANE_LOG_FORMAT=json
 # Kafka and the admin port.
 EXPOSE 9092 9644
-# With CORELANE_ENABLE=amqp,mqtt,stomp: AMQP, the management API, MQTT and STOMP, without TLS and with it.
-EXPOSE 5672 15672 1883 61613
-EXPOSE 5671 15671 8883 61614
+# With CORELANE_ENABLE=amqp,mqtt,stomp,rocketmq: AMQP, the management API, MQTT, STOMP and RocketMQ, without and with TLS.
+EXPOSE 5672 15672 1883 61613 9876
+EXPOSE 5671 15671 8883 61614 9877
 # The HTTP proxy, which runs in a container of its own with the command `http`.
 EXPOSE 8082
 HEALTHCHECK --interval=10s --timeout=5s --start-period=60s CMD ["corelane", "health"]

@@ -1,4 +1,4 @@
-# Adds AMQP, the management API, MQTT, STOMP and HTTP to the development broker:
+# Adds AMQP, the management API, MQTT, STOMP, RocketMQ and HTTP to the development broker:
 #   docker compose -f compose.yaml -f protocols.yaml up --wait
 # Clients on the host connect to localhost, and other containers to corelane, or to http for HTTP. AMQP, MQTT, STOMP
 # and management clients log in as guest with the password guest.
@@ -6,11 +6,21 @@ services:
   corelane:
     environment:
       CORELANE_ENABLE: amqp,mqtt,stomp
+      # Like Kafka clients, RocketMQ clients follow an advertised address, so other containers need their own listener.
+      CORELANE_LISTENERS: HOST://:9092,INSIDE://:19092,RMQ_HOST://:9876,RMQ_INSIDE://:19876
+      CORELANE_ADVERTISED_LISTENERS:
+        HOST://localhost:9092,INSIDE://corelane:19092,RMQ_HOST://localhost:9876,RMQ_INSIDE://corelane:19876
+      CORELANE_LISTENER_SECURITY_PROTOCOL_MAP: HOST:PLAINTEXT,INSIDE:PLAINTEXT,RMQ_HOST:ROCKETMQ,RMQ_INSIDE:ROCKETMQ
       # The built-in guest exists only on loopback listeners, so this creates a real user at the first start.
       # Use tls.yaml before you publish the ports on any other address.
       CORELANE_BOOTSTRAP_USER_NAME: guest
       CORELANE_BOOTSTRAP_USER_PASSWORD: guest
-    ports: ["127.0.0.1:5672:5672", "127.0.0.1:15672:15672", "127.0.0.1:1883:1883", "127.0.0.1:61613:61613"]
+    ports:
+      - 127.0.0.1:5672:5672
+      - 127.0.0.1:15672:15672
+      - 127.0.0.1:1883:1883
+      - 127.0.0.1:61613:61613
+      - 127.0.0.1:9876:9876
 
   http:
     image: corelane

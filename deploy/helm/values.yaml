@@ -57,8 +57,8 @@ nodeTls:
   #   require  nodes use only port 9192
   mode: require
 
-# Further protocols for the pods and the client service. Without tls.secret or an authorizer in `settings`, Kafka and
-# HTTP clients can read and write every queue. Set a port only to match listeners that you define in `settings`.
+# Further protocols for the pods and the client service. Without tls.secret or an authorizer in `settings`, Kafka,
+# RocketMQ and HTTP clients can read and write every queue. Set a port only to match listeners in `settings`.
 amqp:
   # AMQP 0-9-1 on port 5672 and RabbitMQ's management API on 15672, or on 5671 and 15671 with TLS.
   enabled: false
@@ -72,6 +72,15 @@ stomp:
   # STOMP, also over WebSocket, on port 61613, or on 61614 with TLS.
   enabled: false
   port: null
+rocketmq:
+  # RocketMQ's name server and broker on port 9876, or on 9877 with TLS.
+  enabled: false
+  port: null
+  # Name of a Secret whose "credentials" key has one line ACCESS_KEY=SECRET_KEY for each user. If set, clients must
+  # sign their requests. tls.secret requires it.
+  secret: ""
+  # The host to which routes send all clients. The default is the service RELEASE.
+  advertisedHost: ""
 
 http:
   # If true, a Deployment runs `corelane http` behind the service RELEASE-http, on port 8082.
@@ -87,7 +96,8 @@ service:
   # LoadBalancer or NodePort adds the service RELEASE-external.
   type: ClusterIP
   # The protocols of that service, as far as they are enabled. You can add "management". Without tls.secret,
-  # passwords cross the network unencrypted.
+  # passwords cross the network unencrypted. "rocketmq" requires rocketmq.secret, the type LoadBalancer, and a
+  # rocketmq.advertisedHost that resolves to this service.
   protocols: [amqp, mqtt, stomp]
   # If set, Kafka is exposed too, on port 9094. This requires tls.secret and the type LoadBalancer. Each pod gets a
   # service POD-external and advertises the name POD.DOMAIN, which must resolve to that service.

@@ -9,7 +9,18 @@ create_secrets() {
         -keyout "$1/tls.key" -out "$1/tls.crt"
     cp "$1/tls.crt" "$1/ca.crt"
     openssl rand -hex 16 >"$1/password"
+    echo "admin=$(cat "$1/password")" >"$1/credentials"
     chmod 644 "$1"/*
+}
+
+# Prints a signed RocketMQ send, and then an empty frame, which ends the connection.
+# Usage: rocketmq_send USER SECRET TOPIC BODY
+rocketmq_send() {
+    local signature fields='"a":"test","b":"'$3'","e":"0","f":"0","g":"0","h":"0"'
+    signature=$(printf %s "$1" test "$3" 0000 "$4" | openssl sha1 -hmac "$2" -binary | base64)
+    # The header is padded to 256 bytes.
+    printf '\0\0\1%b\0\0\1\0%-256s%s\0\0\0\0' "\\0$(printf %o $((4 + ${#4})))" \
+        '{"code":310,"opaque":1,"extFields":{"AccessKey":"'"$1"'","Signature":"'"$signature"'",'"$fields}}" "$4"
 }
 
 # Publishes one message with each protocol, and reads them all with a Kafka client. With a CA file, it uses TLS.
@@ -18,10 +29,11 @@ serves_every_protocol() {
     local host=$1 user=$3 password=$4 ca=${5-} api=http://$1:15672/api records=http${5:+s}://$2:8082/topics/everything
     local curl=(curl --noproxy '*' --silent --show-error --fail-with-body --max-time 60)
     local kcat=(kcat -b "$host:9092" -t everything) mqtt=(-p 1883)
-    local stomp=("${curl[@]}" "telnet://$host:61613")
+    local stomp=("${curl[@]}" "telnet://$host:61613") rocketmq=("${curl[@]}" "telnet://$host:9876")
     if [ -n "$ca" ]; then
         api=https://$host:15671/api mqtt=(-p 8883 --cafile "$ca")
         stomp=(timeout 60 openssl s_client -quiet -verify_return_error -CAfile "$ca" "$host:61614")
+        rocketmq=(timeout 60 openssl s_client -quiet -verify_return_error -CAfile "$ca" "$host:9877")
         curl+=(--cacert "$ca")
         kcat+=(-X security.protocol=SASL_SSL -X "ssl.ca.location=$ca" -X sasl.mechanism=SCRAM-SHA-256)
         kcat+=(-X "sasl.username=$user" -X "sasl.password=$password")
@@ -38,5 +50,6 @@ serves_every_protocol() {
     timeout 60 mosquitto_pub -h "$host" "${mqtt[@]}" -u "$user" -P "$password" -q 1 -t test -m mqtt
     printf 'CONNECT\nlogin:%s\npasscode:%s\n\n\0SEND\ndestination:/topic/test\n\nstomp\0DISCONNECT\nreceipt:1\n\n\0' \
         "$user" "$password" | "${stomp[@]}"
-    timeout 60 "${kcat[@]}" -C -q -c 5 | sort | diff - <(printf '%s\n' amqp http kafka mqtt stomp)
+    rocketmq_send "$user" "$password" everything rocketmq | "${rocketmq[@]}" | tr -cd '[:print:]'
+    timeout 60 "${kcat[@]}" -C -q -c 6 | sort | diff - <(printf '%s\n' amqp http kafka mqtt rocketmq stomp)
 }

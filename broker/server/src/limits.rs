@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 pub(crate) use broker_controller::limits::LISTEN_BACKLOG;
-pub(crate) use broker_replication::limits::SHUTDOWN_POLL_INTERVAL;
+pub use broker_replication::limits::SHUTDOWN_POLL_INTERVAL;
 pub(crate) use broker_security::limits::SEND_CHUNK_BYTES;
 pub(crate) use broker_shard::limits::{
     BULK_BYTES, BULK_RECEIVES_IN_FLIGHT_MAX, BULK_STARTS_PER_ITERATION, FETCH_PARTS_UNCHARGED,

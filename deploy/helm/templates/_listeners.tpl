@@ -1,4 +1,4 @@
-{{- /* The broker settings that define the Kafka listeners, as a YAML map. */}}
+{{- /* The broker settings that define the Kafka listeners and all advertised addresses, as a YAML map. */}}
 {{- define "corelane.listenerSettings" -}}
 {{- $host := printf "$(POD).%s-nodes.%s.svc" .Release.Name .Release.Namespace }}
 {{- $client := empty .Values.tls.secret | ternary "PLAINTEXT" "SASL_SSL" }}
@@ -25,6 +25,11 @@ inter.broker.alternate.listener.name: {{ eq $mode "accept" | ternary "NODES" $cl
   {{- end }}
 {{- else if eq $mode "prefer" }}
   {{- fail "nodeTls.mode=prefer requires nodeTls.secret" }}
+{{- end }}
+{{- with (include "corelane.ports" . | fromYaml).rocketmq }}
+  {{- $listener := empty $.Values.tls.secret | ternary "ROCKETMQ" "ROCKETMQS" }}
+  {{- $service := $.Values.rocketmq.advertisedHost | default (printf "%s.%s.svc" $.Release.Name $.Release.Namespace) }}
+  {{- $advertised = append $advertised (printf "%s://%s:%d" $listener $service (int .)) }}
 {{- end }}
 advertised.listeners: {{ join "," $advertised }}
 {{- if or $protocols .Values.tls.secret }}

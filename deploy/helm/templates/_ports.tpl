@@ -12,4 +12,7 @@ mqtt: {{ .Values.mqtt.port | default (ternary 1883 8883 $isPlain) }}
 {{- if .Values.stomp.enabled }}
 stomp: {{ .Values.stomp.port | default (ternary 61613 61614 $isPlain) }}
 {{- end }}
+{{- if (.Values.rocketmq).enabled }}
+rocketmq: {{ .Values.rocketmq.port | default (ternary 9876 9877 $isPlain) }}
+{{- end }}
 {{- end }}

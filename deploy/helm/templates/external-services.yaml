@@ -8,6 +8,11 @@
 {{- range $protocol, $port := include "corelane.ports" . | fromYaml }}
   {{- if has $protocol $service.protocols }}{{ $ports = append $ports (dict "name" $protocol "port" (int $port)) }}{{ end }}
 {{- end }}
+{{- if and (.Values.rocketmq).enabled (has "rocketmq" $service.protocols) }}
+  {{- if not (and .Values.rocketmq.secret .Values.rocketmq.advertisedHost (eq $service.type "LoadBalancer")) }}
+    {{- fail "rocketmq in service.protocols requires rocketmq.secret, rocketmq.advertisedHost and service.type=LoadBalancer" }}
+  {{- end }}
+{{- end }}
 {{- $targets := list }}
 {{- if $service.kafkaDomain }}
   {{- if not .Values.tls.secret }}{{ fail "service.kafkaDomain requires tls.secret, or anyone could read and write every topic" }}{{ end }}

@@ -23,11 +23,21 @@
 {{- range list "amqp" "mqtt" "stomp" }}
   {{- if (index $.Values .).enabled }}{{ $protocols = append $protocols . }}{{ end }}
 {{- end }}
-{{- if $protocols }}{{ $_ := set $settings "enable" (join "," $protocols) }}{{ end }}
 {{- $adminSecret := .Values.admin.secret }}
 {{- if and $protocols .Values.admin.required (not $adminSecret) }}
   {{- fail (printf "%s clients need a user: set admin.secret, or admin.required=false if you create users yourself" (first $protocols)) }}
 {{- end }}
+{{- $rocketmqSecret := "" }}
+{{- if (.Values.rocketmq).enabled }}
+  {{- $protocols = append $protocols "rocketmq" }}
+  {{- $rocketmqSecret = .Values.rocketmq.secret }}
+  {{- if $rocketmqSecret }}
+    {{- $_ := set $settings "rocketmq.credentials.file" "/etc/corelane-rocketmq/credentials" }}
+  {{- else if .Values.tls.secret }}
+    {{- fail "tls.secret requires rocketmq.secret, because RocketMQ clients must then sign their requests" }}
+  {{- end }}
+{{- end }}
+{{- if $protocols }}{{ $_ := set $settings "enable" (join "," $protocols) }}{{ end }}
 {{- if .Values.tls.secret }}
   {{- if not $adminSecret }}{{ fail "tls.secret requires admin.secret, because every client must then log in" }}{{ end }}
   {{- $_ := set $settings "ssl.keystore.location" "/etc/corelane-tls/tls.crt" }}
@@ -59,6 +69,7 @@
 {{- $secrets := dict "admin" $adminSecret "tls" .Values.tls.secret "node-tls" .Values.nodeTls.secret }}
 {{- $_ := set $secrets "cluster" (.Values.clusterSecret | default (print $name "-cluster")) }}
 {{- $_ := set $secrets "alternate" .Values.alternateClusterSecret }}
+{{- $_ := set $secrets "rocketmq" $rocketmqSecret }}
 {{- range $key, $secret := $secrets }}{{ if not $secret }}{{ $_ := unset $secrets $key }}{{ end }}{{ end }}
 apiVersion: apps/v1
 kind: StatefulSet

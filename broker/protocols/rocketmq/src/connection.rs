@@ -29,7 +29,7 @@ use wire_rocketmq::limits::FRAME_BYTES_MAX;
 use crate::auth::Credentials;
 use crate::client::Client;
 use crate::endpoint::Endpoint;
-use crate::limits::{CLOSE_TIMEOUT, SHUTDOWN_TIMEOUT, STEPS_PER_YIELD};
+use crate::limits::{CLOSE_TIMEOUT, ISOLATION_TIMEOUT, SHUTDOWN_TIMEOUT, STEPS_PER_YIELD};
 use crate::request::Request;
 use crate::service::RocketMq;
 
@@ -89,10 +89,18 @@ impl RocketMq {
     /// Clients keep a name server for as long as its connection stays open, whatever errors it returns.
     async fn close_when_isolated(self: Rc<Self>) {
         let Some(replica_manager) = &self.context.replica_manager else { return };
+        let becomes = async |is_isolated: bool| {
+            while replica_manager.is_isolated() != is_isolated {
+                replica_manager.isolation_changed().await;
+            }
+        };
         loop {
-            replica_manager.isolation_changed().await;
-            if replica_manager.is_isolated() {
+            becomes(true).await;
+            if reactor::timeout(ISOLATION_TIMEOUT, becomes(false)).await.is_err() {
+                self.is_isolated.set(true);
                 self.close_all();
+                becomes(false).await;
+                self.is_isolated.set(false);
             }
         }
     }
@@ -148,7 +156,7 @@ impl Protocol for Acceptor {
 
     async fn serve(self: &Rc<Self>, connection: &Connection) {
         let shard = &self.shard;
-        if shard.listeners.borrow().is_empty() || shard.context.is_isolated() {
+        if shard.listeners.borrow().is_empty() || shard.is_isolated.get() {
             return;
         }
         let _open = shard.metrics.connections.enter();
@@ -241,5 +249,5 @@ async fn write_frames(client: Rc<Client>) {
     let stream = &client.connection.stream;
     stream.send_close_notify().await;
     let _ = stream.socket().shutdown(Shutdown::Write);
-    let _ = stream.socket().peer_closed().await;
+    stream.socket().peer_closed().await;
 }

@@ -22,6 +22,8 @@ pub(crate) const REMARK_BYTES_MAX: usize = 1 << 10;
 pub(crate) const LATE_ERROR_DELAY: Duration = Duration::from_secs(30);
 /// How long a client has to read the last responses and close its side.
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a node stays isolated before it closes its connections. It can also appear isolated during an election.
+pub(crate) const ISOLATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a shutdown waits for the connections of the node.
 pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(4);
 

@@ -3,7 +3,7 @@
 //! Every shard serves calls, even on a node without a RocketMQ listener. The layout of both enums is part of the peer
 //! format.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
@@ -33,6 +33,8 @@ pub struct RocketMq {
     pub(crate) metrics: Rc<Metrics>,
     /// The open listeners. A shutdown removes them.
     pub(crate) listeners: RefCell<Vec<Rc<TcpListener>>>,
+    /// Whether connections are rejected because the node has lost contact with the cluster.
+    pub(crate) is_isolated: Cell<bool>,
     /// The open connections, by their ID on this shard.
     pub(crate) clients: RefCell<BTreeMap<u64, Rc<Client>>>,
     pub(crate) data_calls: Rc<Calls>,
@@ -55,6 +57,7 @@ impl RocketMq {
         let front_end = Rc::new(Self {
             context: Rc::clone(context),
             listeners: RefCell::default(),
+            is_isolated: Cell::new(false),
             clients: RefCell::default(),
             sends: Sends::new(context, &data_calls, &group_calls, &groups),
 
