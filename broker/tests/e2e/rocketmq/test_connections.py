@@ -104,7 +104,7 @@ class Limits(ConnectionTest):
     nodes, secure, settings = 1, False, {"cores": 1, "memory.bytes": "512MiB"}
 
     def unread_bytes(self):
-        return self.broker.nodes[0].metric('corelane_memory_used_bytes{kind="amqp_unread"')
+        return self.broker.nodes[0].metric('corelane_memory_used_bytes{shard="0",kind="amqp_unread"')
 
     def test_half_closed_client_gets_its_responses(self):
         client, topic = self.client(), self.create_topic(queues=2)

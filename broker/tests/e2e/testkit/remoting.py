@@ -30,7 +30,7 @@ RESPONSE, ONE_WAY = 1, 2
 COMPRESSED, PREPARED, COMMIT, ROLLBACK = 1, 4, 8, 12
 
 LANGUAGES = "JAVA CPP DOTNET PYTHON DELPHI ERLANG RUBY OTHER HTTP GO PHP OMS RUST".split()
-VERSION_4_9_8, BROKER_NAME = 409, "broker-a"
+VERSION_4_9_8, VERSION_5_0, BROKER_NAME = 409, 413, "broker-a"
 # SEND_V2 and SEND_BATCH name these fields a, b, c and so on.
 SEND_FIELDS = (
     "producerGroup topic defaultTopic defaultTopicQueueNums queueId sysFlag bornTimestamp flag properties "
@@ -195,6 +195,8 @@ class Connection:
     `name_server` is a second connection for NAME_SERVER_CODES, which only Apache RocketMQ needs.
     """
 
+    version = VERSION_4_9_8
+
     def __init__(self, port, secure=False, user=None, secret=None, binary=False, language="JAVA", host="127.0.0.1"):
         self.socket = socket.create_connection((host, port), TIMEOUT)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -220,7 +222,7 @@ class Connection:
         if self.user:
             fields.setdefault("AccessKey", self.user)
             fields.setdefault("Signature", signature(self.secret, fields, body))
-        self.socket.sendall(encode(code, fields, body, opaque, ONE_WAY * one_way, self.binary, self.language))
+        self.socket.sendall(encode(code, fields, body, opaque, ONE_WAY * one_way, self.binary, self.language, self.version))
         return self.response(opaque) if wait and not one_way else opaque
 
     def response(self, opaque, timeout=TIMEOUT):
