@@ -131,49 +131,73 @@ pub(crate) struct Position {
 /// The criterion of a [`Find`].
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
 pub(crate) enum By {
-    /// The low 32 bits of an offset, from a locator.
-    LowOffset(u32),
-    /// The offset of a half message that is still undecided.
-    Undecided(i64),
-    Key(String),
-    Id(String),
+    Offset(i64),
+    /// The low 32 bits of an offset, from a locator. Undelivered messages match only with `includes_hidden`.
+    LowOffset {
+        bits: u32,
+        includes_hidden: bool,
+    },
+    /// A half message that is still undecided, and the number of its check-back.
+    Undecided {
+        offset: i64,
+        attempt: u32,
+    },
 }
 
-/// Looks up messages in one queue.
+/// Reads single messages of one queue.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
 pub(crate) struct Find {
     pub(crate) queue: Queue,
     pub(crate) by: By,
-    /// The earliest and the latest timestamp.
-    pub(crate) times_ms: (i64, i64),
-    pub(crate) count_max: u32,
-    pub(crate) includes_hidden: bool,
     pub(crate) rendering: Rendering,
 }
 
 /// A message that matches a [`Find`].
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
 pub(crate) struct Found {
-    pub(crate) offset: i64,
-    pub(crate) timestamp_ms: i64,
     /// The user who sent a half message.
     pub(crate) sender: Option<String>,
     pub(crate) encoded: Bytes,
 }
 
-/// A half message, with its producer group and the user who sent it.
+/// Requests the positions of the newest messages of one queue that have a key or message ID.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) struct Search {
+    pub(crate) queue: Queue,
+    pub(crate) key: String,
+    pub(crate) is_message_id: bool,
+    /// The earliest and the latest timestamp.
+    pub(crate) times_ms: (i64, i64),
+    pub(crate) count_max: u32,
+}
+
+/// The position and size of a record that matches a [`Search`].
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) struct Match {
+    pub(crate) offset: i64,
+    pub(crate) timestamp_ms: i64,
+    pub(crate) bytes: u32,
+}
+
+/// A half message that is due for a check-back.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
 pub(crate) struct Half {
     pub(crate) queue: Queue,
     pub(crate) offset: i64,
+    /// The number of the check-back, counted from 1.
+    pub(crate) attempt: u32,
+    /// The wire name of the producer group.
     pub(crate) group: String,
+    /// The user who sent the message.
     pub(crate) sender: Option<String>,
 }
 
-/// Commits or rolls back a half message, if its group and ID match.
+/// Commits or rolls back a half message. The response is whether its producer group and ID have matched.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
 pub(crate) struct Decide {
-    pub(crate) half: Half,
+    pub(crate) queue: Queue,
+    pub(crate) offset: i64,
+    pub(crate) group: String,
     pub(crate) message_id: String,
     pub(crate) is_commit: bool,
 }

@@ -8,12 +8,15 @@
 #![forbid(unsafe_code)]
 
 mod access;
+mod admin;
 mod auth;
 mod calls;
+mod checks;
 mod client;
 mod connection;
 mod dispatch;
 mod endpoint;
+mod find;
 mod inspect;
 mod limits;
 mod metrics;
@@ -25,6 +28,7 @@ mod remainders;
 mod request;
 mod selector;
 mod service;
+mod transactions;
 mod wake;
 
 pub use endpoint::Endpoint;

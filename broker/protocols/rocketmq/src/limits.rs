@@ -73,4 +73,29 @@ pub(crate) const VISIBLE_SCAN_TIMEOUT: Duration = Duration::from_millis(100);
 
 // Transactions, queries and administration.
 
+/// The number of check-backs in one call to a gateway.
+pub(crate) const CHECKS_PER_CALL: usize = 128;
+/// How long the reader of check-backs waits for a gateway.
+pub(crate) const CHECK_CALL_TIMEOUT: Duration = Duration::from_secs(1);
+/// The age of the oldest check-back that a new leader passes on. It equals the default `half.check.interval.ms`.
+pub(crate) const CHECK_REPLAY_MS: i64 = 30_000;
+/// The pause after a failure to read check-backs.
+pub(crate) const CHECK_RETRY_DELAY: Duration = Duration::from_millis(200);
+/// The number of check-backs that may wait for one connection. Further ones are left to their next repetition.
+pub(crate) const CONNECTION_CHECKS_MAX: usize = 32 << 10;
+/// Like [`CONNECTION_CHECKS_MAX`], for all connections of a gateway. Each takes about 64 bytes.
+pub(crate) const SHARD_CHECKS_MAX: usize = 128 << 10;
+/// The number of offsets of one queue, 2^32 apart, among which a locator is resolved.
+pub(crate) const LOCATOR_CANDIDATES_MAX: i64 = 8;
+/// The output memory that a lookup reserves before it knows the size of its result.
+pub(crate) const LOOKUP_OUTPUT_BYTES: usize = 256 << 10;
+/// The number of messages that a query returns, as in RocketMQ.
+pub(crate) const QUERY_MESSAGES_MAX: u32 = 64;
+/// How long a query may search.
+pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+/// The number of queues that an administrative request calls at once.
+pub(crate) const ADMIN_CALLS_MAX: usize = 8;
+/// The size of the body of an administrative request.
+pub(crate) const ADMIN_BODY_BYTES_MAX: usize = 128 << 10;
+
 // Authentication.

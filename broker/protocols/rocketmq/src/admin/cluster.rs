@@ -1,0 +1,113 @@
+//! Presents the cluster as a single RocketMQ broker.
+//!
+//! The broker's name is part of a queue's identity, so routes must not follow the leaders of partitions. Every node
+//! reports the same name with its own advertised address, and forwards the requests that it receives.
+
+use std::rc::Rc;
+
+use broker_metadata::image::Topic;
+use broker_metadata::view::{Access, Operation};
+use broker_server::context::Context;
+use broker_server::monitor::MONITOR_SHARD;
+use serde_json::{Value, json};
+use wire_rocketmq::{request_code, response_code};
+
+use super::json::respond;
+use crate::access;
+use crate::client::Client;
+use crate::limits::AUTO_CREATED_QUEUES_MAX;
+use crate::request::{Failure, Outcome, Request, Response};
+
+/// The topic whose route a producer uses for a topic that does not exist yet.
+const TEMPLATE_TOPIC: &str = "TBW102";
+// The values of `perm`, from RocketMQ's `PermName`.
+const READ_ONLY: i64 = 4;
+pub(super) const READ_WRITE: i64 = 6;
+const READ_WRITE_INHERIT: i64 = 7;
+
+/// Handles `GET_ROUTEINFO_BY_TOPIC`.
+pub(super) fn route(request: &Request) -> Outcome<Response> {
+    let (client, name) = (&request.client, request.command.fields.required_text("topic")?);
+    let config = &client.context().config;
+    let (queues, permission) = if name != TEMPLATE_TOPIC {
+        let topic = access::topic(client, name, Operation::Describe)?;
+        (queue_count(client, &topic), permission(&topic))
+    } else if config.log.auto_create_topics {
+        (AUTO_CREATED_QUEUES_MAX, READ_WRITE_INHERIT)
+    } else {
+        let reason = "topics are not created automatically, because auto.create.topics.enable is false";
+        return Err(Failure::new(response_code::TOPIC_NOT_EXIST, reason));
+    };
+    let queues = json!({
+        "brokerName": config.rocketmq.broker_name,
+        "perm": permission,
+        "readQueueNums": queues,
+        "writeQueueNums": queues,
+        "topicSysFlag": 0,
+    });
+    Ok(respond(&json!({"brokerDatas": [broker(client)], "filterServerTable": {}, "queueDatas": [queues]})))
+}
+
+/// Handles `GET_BROKER_CLUSTER_INFO`.
+pub(super) fn describe(client: &Client) -> Response {
+    let config = &client.context().config.rocketmq;
+    let (cluster, name) = (config.cluster_name.as_str(), config.broker_name.as_str());
+    respond(&json!({"brokerAddrTable": {name: broker(client)}, "clusterAddrTable": {cluster: [name]}}))
+}
+
+/// Handles `GET_BROKER_RUNTIME_INFO`. The rates cover the whole cluster, in the latest sampling interval.
+pub(super) async fn runtime_info(client: &Client) -> Outcome<Response> {
+    access::cluster(client, Access::Describe)?;
+    let sample =
+        |owner: Rc<Context>| async move { owner.monitor.cluster_report()?.history.back()?.message_rates };
+    let rates = client.context().on_shard(MONITOR_SHARD, sample).await.ok().flatten().unwrap_or_default();
+    let total = |direction: usize| rates.iter().map(|rates| rates[direction]).sum::<f32>().to_string();
+    let mut table = json!({
+        "brokerActive": "true",
+        "brokerVersion": wire_rocketmq::VERSION.to_string(),
+        "brokerVersionDesc": concat!("Corelane-", env!("CARGO_PKG_VERSION")),
+        "putTps": total(0),
+        // RocketMQ 5 has corrected the spelling.
+        "getTransferedTps": total(1),
+        "getTransferredTps": total(1),
+        "pageCacheLockTimeMills": "0",
+    });
+    for pool in ["send", "pull", "ack"] {
+        for figure in ["Size", "HeadWaitTimeMills"] {
+            table[format!("{pool}ThreadPoolQueue{figure}")] = "0".into();
+        }
+    }
+    Ok(respond(&json!({"table": table})))
+}
+
+/// Handles the requests for the name server's key-value store, with which `updateTopic -o true` pins a topic's queues
+/// to their brokers. That holds for every topic here, so nothing needs to be stored.
+pub(super) fn order_config(request: &Request) -> Outcome<Response> {
+    if request.command.fields.text("namespace") != Some("ORDER_TOPIC_CONFIG") {
+        let reason = "the name server's key-value store is not supported";
+        return Err(Failure::new(response_code::REQUEST_CODE_NOT_SUPPORTED, reason));
+    }
+    if request.command.code == request_code::GET_KV_CONFIG {
+        return Err(Failure::new(
+            response_code::QUERY_NOT_FOUND,
+            "every topic is ordered, without configuration",
+        ));
+    }
+    Ok(Response::default())
+}
+
+/// Returns the number of queues of a topic, which may be a view.
+pub(super) fn queue_count(client: &Client, topic: &Topic) -> i32 {
+    client.context().shard.image().source_of(topic).partitions.len() as i32
+}
+
+/// Returns the `perm` of a topic.
+pub(super) fn permission(topic: &Topic) -> i64 {
+    if topic.is_view() || topic.config.is_mirror() { READ_ONLY } else { READ_WRITE }
+}
+
+fn broker(client: &Client) -> Value {
+    let config = &client.context().config.rocketmq;
+    let addresses = json!({"0": client.advertised_address()});
+    json!({"brokerAddrs": addresses, "brokerName": config.broker_name, "cluster": config.cluster_name})
+}
