@@ -593,3 +593,36 @@ groups:
         annotations:
           summary: 'The sources of {{ $value }} promoted topics have received records'
           description: 'A producer still uses the old cluster, and its records are not copied. Run corelane link status.'
+
+  - name: corelane-rocketmq
+    rules:
+      - alert: CorelaneRocketMqRequestsFail
+        expr: >-
+          sum by (job) (rate(corelane_rocketmq_failed_requests_total[5m]))
+          / sum by (job) (rate(corelane_rocketmq_requests_total[5m])) > 0.05
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $value | humanizePercentage }} of the RocketMQ requests to {{ $labels.job }} fail'
+          description: 'The log line "RocketMQ request failed" names the client and the reason.'
+
+      - alert: CorelaneRocketMqOneWayRequestsFail
+        expr: sum by (job) (increase(corelane_rocketmq_failed_oneway_requests_total[5m])) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: 'One-way RocketMQ requests to {{ $labels.job }} keep failing'
+          description: 'Clients do not notice these failed sends, offset commits or transaction decisions. Search the log for "RocketMQ request failed".'
+
+      # The first dead letter creates its topic, and therefore a series that does not start at 0.
+      - alert: CorelaneRocketMqDeadLetters
+        expr: >-
+          count by (job, topic) (
+            increase(corelane_topic_appended_records_total{topic=~".+[.]DLQ"}[15m]) > 0
+            or (corelane_topic_appended_records_total{topic=~".+[.]DLQ"} > 0 unless corelane_topic_appended_records_total offset 15m)
+          )
+          and on (job) sum by (job) (corelane_rocketmq_requests_total) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: 'Topic {{ $labels.topic }} has new dead letters'
+          description: 'Its consumer group gave up on these messages. See "A RocketMQ message does not arrive" in docs/operations/troubleshooting.md.'

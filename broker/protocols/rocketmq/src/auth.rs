@@ -25,7 +25,6 @@ const SIGNATURE: &str = "Signature";
 const UNIQUE_KEY_QUERY: &str = "_UNIQUE_KEY_QUERY";
 
 /// The authentication state of one connection.
-#[derive(Default)]
 pub(crate) struct Credentials {
     is_logged_in: Cell<bool>,
     /// The secret of the latest valid request. As with a password, changing it does not affect open connections.
@@ -33,7 +32,17 @@ pub(crate) struct Credentials {
 }
 
 impl Credentials {
-    /// Returns whether a request has been accepted, so that the connection's principal is final.
+    /// Logs the client in at once unless it must sign, because the Java client keeps silent connections open.
+    pub(crate) fn new(connection: &Connection) -> Self {
+        let credentials = Self { is_logged_in: Cell::new(false), secret: RefCell::new(None) };
+        if connection.context.security_for(connection.peer()).access_keys.is_none() {
+            // After a failure, each request tries again, and its response has the reason.
+            let _ = credentials.log_in(connection, Login::External);
+        }
+        credentials
+    }
+
+    /// Returns whether the client has authenticated, so that its principal is final.
     pub(crate) fn is_logged_in(&self) -> bool {
         self.is_logged_in.get()
     }
@@ -41,18 +50,16 @@ impl Credentials {
     /// Authenticates a request. Calls must not overlap.
     ///
     /// # Errors
-    /// Fails with `NO_PERMISSION`, after `connection.failed.authentication.delay.ms`.
+    /// Fails with `NO_PERMISSION`. The caller must delay the response by `connection.failed.authentication.delay.ms`.
     pub(crate) async fn verify(&self, connection: &Connection, command: &Command) -> Outcome<()> {
         let (context, peer) = (&connection.context, connection.peer());
-        let security = context.security_for(peer);
-        let verified = match &security.access_keys {
+        let verified = match &context.security_for(peer).access_keys {
             Some(keys) => self.verify_signed(keys, connection, command).await,
             None if self.is_logged_in() => Ok(()),
             None => self.log_in(connection, Login::External),
         };
         let Err(reason) = verified else { return Ok(()) };
         report_rejection(context, peer, CloseReason::Authentication, reason);
-        reactor::sleep(security.failure_delay).await;
         Err(Failure::new(response_code::NO_PERMISSION, format!("authentication failed: {reason}")))
     }
 

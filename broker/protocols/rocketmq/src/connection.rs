@@ -114,13 +114,16 @@ impl RocketMq {
     /// Starts requests until the connection is to be closed.
     async fn read_requests(self: &Rc<Self>, client: &Rc<Client>) {
         let (context, connection) = (&self.context, &client.connection);
-        let (mut reader, credentials) = (FrameReader::new(connection), Credentials::default());
+        let (mut reader, credentials) = (FrameReader::new(connection), Credentials::new(connection));
         let mut yield_budget = YieldBudget::every(STEPS_PER_YIELD);
         while let Some(request) = next_request(client, &mut reader, credentials.is_logged_in()).await {
             if request.command.is_response() {
                 connection.activity.request_completed();
             } else if let Err(failure) = credentials.verify(connection, &request.command).await {
-                request.responder().send(Err(failure));
+                let responder = request.responder();
+                drop(request);
+                reactor::sleep(context.security_for(client.peer()).failure_delay).await;
+                responder.send(Err(failure));
             } else {
                 let session = client.session();
                 throttle::update_cpu_meter(context, &client.caller(&session));
@@ -181,7 +184,7 @@ async fn next_request(
     reader: &mut FrameReader<Acceptor>,
     is_logged_in: bool,
 ) -> Option<Request> {
-    let (Connection { context, stream, activity, .. }, peer) = (&client.connection, client.peer());
+    let (Connection { context, activity, .. }, peer) = (&client.connection, client.peer());
     let reading = pin!(async {
         client.wait_for_room().await;
         let head = reader.read_head(|| activity.frame_started()).await?;
@@ -191,16 +194,9 @@ async fn next_request(
     let reading = unless_closing(client, reading);
     let frame = if is_logged_in {
         reading.await
-    } else if let Some(remaining) = AUTH_TIMEOUT.checked_sub(peer.opened.elapsed())
-        && let Ok(frame) = reactor::timeout(remaining, reading).await
-    {
-        frame
     } else {
-        // The Java client probes its other name servers with connections on which it sends nothing.
-        if stream.socket().transferred_bytes() > 0 {
-            handshake::report_rejection(context, peer, CloseReason::Authentication, handshake::TIMED_OUT);
-        }
-        None
+        // A timeout is not reported, because the Java client probes its other name servers with silent connections.
+        reactor::timeout(AUTH_TIMEOUT.checked_sub(peer.opened.elapsed())?, reading).await.ok()?
     };
     let reason = match frame? {
         Ok(Frame { bytes, permit }) => {

@@ -15,7 +15,9 @@ import urllib.request
 
 import pika
 
+from testkit import remoting
 from testkit.certificates import openssl
+from testkit.cluster import Cluster
 from testkit.disks import small_disk
 from testkit.environment import ROOT, WORK
 from testkit.ports import free_port
@@ -227,7 +229,7 @@ class Monitoring(BrokerTestCase):
             time.sleep(1.5)
         run("fallocate", "-l", str(shutil.disk_usage(disk).free - (20 << 20)), disk / "filler")
         (WORK / "second-disk").rename(WORK / "detached-disk")
-        self.await_alerts(*re.findall(r"alert: Corelane(?!Backup|Link|Mirror|Tier|Amqp|Mqtt|Forward|Traffic)(\w+)", RULES))
+        self.await_alerts(*re.findall(r"alert: Corelane(?!Backup|Link|Mirror|Tier|Amqp|Mqtt|Rocket|Forward|Traffic)(\w+)", RULES))
         timer_alerts = self.query('max_over_time(ALERTS{alertname=~"Corelane(Timers.*|Half.*Undecided)"}[1h])')
         self.assertEqual(
             {(item["metric"]["alertname"].removeprefix("Corelane"), item["metric"]["topic"]) for item in timer_alerts},
@@ -251,6 +253,21 @@ class Monitoring(BrokerTestCase):
         test = {"interval": "1m", "input_series": series, "promql_expr_test": [check]}
         document = {"rule_files": [str(MONITORING_DIR / "alerts.yml")], "evaluation_interval": "5m", "tests": [test]}
         run("promtool", "test", "rules", write_file("traffic.yml", json.dumps(document)))
+
+    def test_every_rocketmq_alert_fires(self):
+        cluster = Cluster(1, secure=False, protocols=("ROCKETMQ",))
+        self.addCleanup(cluster.destroy)
+        (node,) = cluster.start().nodes
+        node.admin_address = node.settings["admin.listener"]
+        self.start_prometheus([node])
+        with contextlib.closing(remoting.Client(node.rocketmq_port)) as client:
+            client.send("orders").ok()
+            (message,) = client.receive("billing", "orders")
+            eventually(lambda: self.query("sum(corelane_rocketmq_requests_total) > 1"))
+            self.assertEqual([name for name in self.fired() if "RocketMq" in name], [])
+            client.send_back("billing", message, level=-1).ok()
+            client.send("orders", queue=99, one_way=True)
+            self.await_alerts(*re.findall(r"alert: Corelane(RocketMq\w+)", RULES))
 
     def test_every_link_alert_fires(self):
         source, target = (self.start_node({"cores": 1, "link.sync.interval.ms": 200}) for _ in range(2))

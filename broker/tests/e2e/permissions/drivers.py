@@ -9,6 +9,7 @@ import paho.mqtt.client as paho
 import pika
 import stomp
 
+from testkit import remoting
 from testkit.cases import close_quietly
 from testkit.environment import TIMEOUT
 from testkit.polling import eventually
@@ -95,6 +96,47 @@ class Kafka(Client):
 
     def alter_brokers(self):
         self.send(44, 0, ONE + struct.pack(">bhib", 4, 0, 0, 0), 8)
+
+
+class RocketMq(remoting.Client):
+    @classmethod
+    def session(cls, broker, user):
+        return contextlib.closing(cls(broker.nodes[0].rocketmq_port, user=user, secret=PASSWORD))
+
+    def call(self, *arguments, **fields):
+        if (response := super().call(*arguments, **fields)).code == remoting.NO_PERMISSION:
+            raise Refused(response.remark)
+        assert response.code in (remoting.SUCCESS, remoting.PULL_NOT_FOUND, remoting.QUERY_NOT_FOUND), response
+        return response
+
+    def new_locator(self, topic):
+        """Sends a message as the administrator, and returns its commitLogOffset."""
+        with contextlib.closing(RocketMq(self.socket.getpeername()[1], user="admin", secret=PASSWORD)) as admin:
+            return admin.send(topic).locator
+
+    def publish(self, _exchange, topic):
+        self.send(topic)
+
+    def end_offset(self, topic):
+        self.call(remoting.MAX_OFFSET, topic=topic, queueId=0)
+
+    def add_partition(self, topic):
+        self.create_topic(topic, 2)
+
+    def delete_topics(self, topics):
+        self.call(215, topic=topics[0])
+
+    def commit(self, group, topic):
+        super().commit(group, topic, 0)
+
+    def delete_group(self, group):
+        self.call(207, groupName=group, cleanOffset=True)
+
+    def reject(self, group, topic):
+        self.call(remoting.SEND_BACK, group=group, offset=self.new_locator(topic), delayLevel=0).ok()
+
+    def view(self, topic):
+        self.call(remoting.VIEW, offset=self.new_locator(topic)).ok()
 
 
 class Amqp:
@@ -247,7 +289,7 @@ class Management:
         self.call("PUT", f"policies/%2F/{name}", pattern=name, definition={"max-length": 1})
 
 
-DRIVERS = {"Kafka": Kafka, "AMQP": Amqp, "STOMP": Stomp, "MQTT": Mqtt, "Management": Management}
+DRIVERS = {"Kafka": Kafka, "RocketMQ": RocketMq, "AMQP": Amqp, "STOMP": Stomp, "MQTT": Mqtt, "Management": Management}
 
 # For each operation: a function of a driver and of the names, and the questions for `corelane user can`, all of which
 # must be allowed exactly if the operation is. An operation has none if the result also depends on a route or a tag.
@@ -266,6 +308,13 @@ OPERATIONS = {
     "Commit offsets of topic T in group G": (lambda d, n: d.commit(n.G, n.T), "read group G", "read topic T"),
     "Delete group G": (lambda d, n: d.delete_group(n.G), "delete group G"),
     "Use transactional ID I": (lambda d, n: d.init_transactions(n.I), "write transactional-id I"),
+    "Look up the route of topic T": (lambda d, n: d.route(n.T), "describe topic T"),
+    "Join group G": (lambda d, n: d.heartbeat(n.G), "read group G"),
+    "Pull from topic T in group G": (lambda d, n: d.pull(n.G, n.T), "read group G", "read topic T"),
+    "Send back a message of topic T in group G": (lambda d, n: d.reject(n.G, n.T), "read group G", "read topic T"),
+    "Query topic T by key": (lambda d, n: d.query(n.T, "key"), "read topic T"),
+    "View a message of topic T by its ID": (lambda d, n: d.view(n.T), "read topic T"),
+    "Show the progress of group G": (lambda d, n: d.call(208, consumerGroup=n.G), "describe group G"),
     "Publish to queue Q": (lambda d, n: d.publish("", n.Q), "write queue Q"),
     "Consume queue Q": (lambda d, n: d.consume(n.Q), "read queue Q"),
     "Consume stream S": (lambda d, n: d.consume(n.S), "read queue S"),

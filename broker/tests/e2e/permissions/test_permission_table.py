@@ -21,7 +21,8 @@ from drivers import DRIVERS, OPERATIONS, PASSWORD, Kafka, Management, Refused
 
 PAGE = pathlib.Path(__file__).resolve().parents[4] / "docs/reference/permissions.md"
 # The audit log has room for 50 users in each period.
-USERS = itertools.cycle(f"user{number}" for number in range(40))
+USER_NAMES = [f"user{number}" for number in range(40)]
+USERS = itertools.cycle(USER_NAMES)
 # The rights of which none implies another, by system and kind of object.
 RIGHTS = collections.defaultdict(
     lambda: ("read", "write", "manage"),
@@ -72,7 +73,7 @@ class Rule(collections.namedtuple("Rule", "system right kind name", defaults=(""
 class PermissionTable(BrokerTest):
     """The CLI is an anonymous superuser, which saves a login for each change."""
 
-    nodes, secure, protocols = 1, False, (*AMQP_PROTOCOLS, "MQTT", "STOMP")
+    nodes, secure, protocols = 1, False, (*AMQP_PROTOCOLS, "MQTT", "STOMP", "ROCKETMQ")
     settings = {
         "authorizer.class.name": "StandardAuthorizer",
         "super.users": "User:ANONYMOUS;User:admin",
@@ -86,6 +87,8 @@ class PermissionTable(BrokerTest):
     def configure(cls, nodes):
         cls.broker.user, cls.broker.password, nodes[0].sasl_port = "admin", PASSWORD, free_port()
         nodes[0].add_listener("SASL_PLAINTEXT", nodes[0].sasl_port)
+        nodes[0].settings["rocketmq.credentials.file"] = keys = nodes[0].work / "keys"
+        keys.write_text("".join(f"{name}={PASSWORD}\n" for name in ["admin", *USER_NAMES]))
 
     def setUp(self):
         super().setUp()
@@ -174,7 +177,7 @@ class PermissionTable(BrokerTest):
         if protocol == "Management" and not any(rule.system == "tag" for rule in needed):
             complete.add(Rule("tag", "management"))
         # This opens the virtual host, so that it is the operation that is refused and not the login.
-        member = set() if protocol == "Kafka" else {Rule("grant", "write", "queue", "unrelated")}
+        member = set() if protocol in ("Kafka", "RocketMQ") else {Rule("grant", "write", "queue", "unrelated")}
         for missing in needed:
             rules = complete - {missing.with_right(right)} | missing.near_misses() | member
             self.assertTrue(self.attempt(operation, protocol, names, rules), f"allowed without {missing}")
