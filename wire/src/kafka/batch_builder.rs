@@ -6,14 +6,16 @@ use bytes::Bytes;
 use super::compression::{Codec, compress};
 use super::message::Pacer;
 use super::record_batch::{
-    Attributes, BatchError, BatchHeader, HEADER_LEN, NO_PRODUCER_ID, NO_SEQUENCE, NO_TIMESTAMP,
+    Attributes, BatchError, BatchHeader, HEADER_LEN, NO_PRODUCER_ID, NO_SEQUENCE, NO_TIMESTAMP, RecordFault,
     TimestampType, set_crc,
 };
-use super::record_source::{put_varint, put_varlong, varint_len};
+use super::record_source::{SliceSource, put_varint, put_varlong, varint_len};
 use super::writer::Encoded;
 
 /// The bytes of a large value that are copied per step.
 const VALUE_STEP_BYTES: usize = 64 << 10;
+/// The bytes by which a record can grow in another batch, through its length, timestamp delta and offset delta.
+const MERGE_GROWTH_BYTES_MAX: usize = 1 + 9 + 4;
 
 /// A record to append to a batch. Its contents are borrowed and copied only into the batch.
 #[derive(Debug, Clone, Copy, Default)]
@@ -135,6 +137,37 @@ impl BatchBuilder {
         self.write_record_suffix(record);
     }
 
+    /// Makes room for `bytes` more bytes of records.
+    pub fn reserve(&mut self, bytes: usize) {
+        self.bytes.reserve_exact(bytes);
+    }
+
+    /// Returns an upper bound on the bytes by which another batch grows when it [merges](Self::merge) this one.
+    #[must_use]
+    pub fn merged_size_max(&self) -> usize {
+        self.bytes.len() - HEADER_LEN + self.count as usize * MERGE_GROWTH_BYTES_MAX
+    }
+
+    /// Appends copies of the records of `other`, with their timestamps and the next offset deltas.
+    pub fn merge(&mut self, other: &Self) {
+        if self.count == 0 {
+            self.base_timestamp = other.base_timestamp;
+        }
+        self.max_timestamp = self.max_timestamp.max(other.max_timestamp);
+        let shift = other.base_timestamp.wrapping_sub(self.base_timestamp);
+        let mut records = SliceSource::new(&other.bytes[HEADER_LEN..]);
+        // A builder's records are well-formed, so only their end causes an error.
+        while let Ok((delta, contents)) = split_record(&mut records) {
+            let (delta, out) = (delta.wrapping_add(shift), &mut self.bytes);
+            put_varint(out, (1 + varint_len(delta) + varint_len(self.count.into()) + contents.len()) as i32);
+            out.push(0);
+            put_varlong(out, delta);
+            put_varint(out, self.count);
+            out.extend_from_slice(contents);
+            self.count += 1;
+        }
+    }
+
     /// Writes the fields that precede a record's value.
     fn write_record_prefix(&mut self, record: &NewRecord<'_>, value_len: Option<usize>) {
         if self.count == 0 {
@@ -194,6 +227,17 @@ impl BatchBuilder {
     }
 }
 
+/// Reads a record, and returns its timestamp delta and its encoded key, value and headers.
+fn split_record<'a>(records: &mut SliceSource<'a>) -> Result<(i64, &'a [u8]), RecordFault> {
+    let size = records.varint()?;
+    let body = records.take(size as usize)?;
+    let mut fields = SliceSource::new(body);
+    fields.byte()?;
+    let timestamp_delta = fields.varlong()?;
+    fields.varint()?;
+    Ok((timestamp_delta, &body[fields.position()..]))
+}
+
 fn body_len(
     record: &NewRecord<'_>,
     value_len: Option<usize>,
@@ -223,6 +267,35 @@ fn put_nullable(out: &mut Vec<u8>, field: Option<&[u8]>) {
         Some(field) => {
             put_varint(out, field.len() as i32);
             out.extend_from_slice(field);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn merging_equals_pushing_each_record() {
+        let build = |numbers: std::ops::Range<usize>| {
+            let mut batch = BatchBuilder::new(Codec::None);
+            for number in numbers {
+                let (timestamp, value) = (1 << ((number * 7 + 20) % 62), vec![7; number]);
+                batch.push(&NewRecord {
+                    timestamp,
+                    key: None,
+                    value: Some(&value),
+                    headers: &[("name", None)],
+                });
+            }
+            batch
+        };
+        for split in 0..=100 {
+            let (mut merged, rest) = (build(0..split), build(split..100));
+            let size_max = merged.size() + rest.merged_size_max();
+            merged.merge(&rest);
+            assert!(merged.size() <= size_max);
+            assert_eq!(merged.build(), build(0..100).build(), "split at {split}");
         }
     }
 }

@@ -56,6 +56,8 @@ pub(crate) struct Rendering {
 pub(crate) struct Append {
     pub(crate) queue: Queue,
     pub(crate) batch: Bytes,
+    /// The bits of the [`ClientKey`] to which the append is charged.
+    pub(crate) client: u32,
     /// Whether the batch has a delayed or half message.
     pub(crate) needs_timers: bool,
     /// Whether `durability=async` applies.

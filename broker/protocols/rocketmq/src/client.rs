@@ -14,10 +14,11 @@ use broker_server::peer::{Caller, Peer};
 use broker_server::throttle;
 use bytes::Bytes;
 use reactor::resource::ClientKey;
-use reactor::sync::Notify;
+use reactor::sync::{Notify, Semaphore};
 use wire_rocketmq::{Command, Encoding, FLAG_ONEWAY, Fields, request_code};
 
 use crate::endpoint::Endpoint;
+use crate::limits::SEND_WINDOW_BYTES;
 use crate::limits::{CONNECTION_REQUESTS_MAX, CONNECTION_SENDS_MAX};
 use crate::metrics::Metrics;
 use crate::outcome::{Failure, Outcome};
@@ -30,6 +31,8 @@ pub(crate) struct Client {
     pub(crate) output: Output,
     /// The encoding of the latest request, which pushed requests use too.
     pub(crate) encoding: Cell<Encoding>,
+    /// Bounds the memory of the unfinished sends.
+    pub(crate) send_window: Semaphore,
     endpoint: Rc<Endpoint>,
     key: ClientKey,
     owner: OnceCell<Owner>,
@@ -69,6 +72,7 @@ impl Client {
             metrics,
             output: Output::new(),
             encoding: Cell::new(Encoding::Json),
+            send_window: Semaphore::new(SEND_WINDOW_BYTES as u64),
             endpoint,
             owner: OnceCell::new(),
             unfinished: Default::default(),

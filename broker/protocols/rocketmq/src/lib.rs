@@ -9,25 +9,31 @@
 
 mod access;
 mod admin;
+mod append;
 mod auth;
 mod calls;
 mod checks;
 mod client;
 mod connection;
 mod dispatch;
+mod draft;
 mod endpoint;
 mod find;
 mod inspect;
 mod limits;
 mod metrics;
+mod outbox;
 mod outcome;
 mod output;
 mod pull;
 mod read;
 mod remainders;
 mod request;
+mod retry;
 mod selector;
+mod send;
 mod service;
+mod topics;
 mod transactions;
 mod wake;
 

@@ -44,6 +44,21 @@ pub(crate) const SERVED_CALLS_MAX: u64 = 1_024;
 
 // Sends.
 
+/// Reading pauses while the unfinished sends of a connection hold this much memory.
+pub(crate) const SEND_WINDOW_BYTES: usize = 8 << 20;
+/// The memory of an unfinished send and its response, in addition to its records.
+pub(crate) const SEND_OVERHEAD_BYTES: usize = 1 << 10;
+/// The size for which memory is first reserved when a small body is decompressed.
+pub(crate) const USUAL_BODY_BYTES_MAX: usize = 64 << 10;
+/// The size up to which an outbox combines requests into one batch.
+pub(crate) const BATCH_BYTES_MAX: usize = 256 << 10;
+/// The batches of one outbox that can await their commit. A log recognizes repetitions of a producer's last five.
+pub(crate) const BATCHES_IN_FLIGHT_MAX: usize = 5;
+/// The number of queues up to which a send can create a topic, as in RocketMQ.
+pub(crate) const AUTO_CREATED_QUEUES_MAX: i32 = 8;
+/// The `max.message.bytes` of a new topic: RocketMQ's 4 MiB for the body, and room for its properties.
+pub(crate) const NEW_TOPIC_MESSAGE_BYTES_MAX: usize = (4 << 20) + (128 << 10);
+
 // Pulls.
 
 /// The maximum number of messages in one pull.

@@ -1,0 +1,195 @@
+//! Serves the sends of producers: single messages, batches, delayed messages and half messages.
+
+use std::fmt::{self, Display};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use std::rc::Rc;
+use std::time::Duration;
+
+use broker_ledger::Charge;
+use broker_metadata::client_quotas::Quota;
+use broker_metadata::image::Topic;
+use broker_metadata::view::TopicRef;
+use broker_server::context::Context;
+use broker_server::namespaces::{Charges, Subject};
+use broker_shard::codec_yield::CodecYield;
+use bytes::Bytes;
+use reactor::YieldBudget;
+use wire::kafka::Str;
+use wire_rocketmq::property::{PGROUP, TRAN_MSG, UNIQ_KEY};
+use wire_rocketmq::{Compression, DecodeError, Fields, Locator, Message, Schedule, SendHeader, names};
+
+use crate::calls::{Calls, Queue};
+use crate::client::Client;
+use crate::draft::{self, Draft, illegal};
+use crate::groups::Groups;
+use crate::limits::{SEND_OVERHEAD_BYTES, STEPS_PER_YIELD, USUAL_BODY_BYTES_MAX};
+use crate::outbox::Outboxes;
+use crate::request::{Outcome, Request, Response};
+use crate::{retry, topics};
+
+/// The send path of one gateway.
+pub(crate) struct Sends {
+    outboxes: Outboxes,
+    data_calls: Rc<Calls>,
+    group_calls: Rc<Calls>,
+    groups: Rc<Groups>,
+}
+
+impl Sends {
+    pub(crate) fn new(
+        context: &Rc<Context>,
+        data_calls: &Rc<Calls>,
+        group_calls: &Rc<Calls>,
+        groups: &Rc<Groups>,
+    ) -> Rc<Self> {
+        Rc::new(Self {
+            outboxes: Outboxes::new(context, data_calls),
+            data_calls: Rc::clone(data_calls),
+            group_calls: Rc::clone(group_calls),
+            groups: Rc::clone(groups),
+        })
+    }
+
+    /// Serves `SEND_MESSAGE`, `SEND_MESSAGE_V2` and `SEND_BATCH_MESSAGE`.
+    ///
+    /// Returns the client's throttle time once the order of the messages is fixed, so that the connection can read its
+    /// next request. The response follows when they are stored.
+    pub(crate) async fn stage(&self, request: Request) -> Duration {
+        let (responder, client) = (request.responder(), Rc::clone(&request.client));
+        let (draft, fields) = match self.prepare(request).await {
+            Ok(prepared) => prepared,
+            Err(failure) => {
+                responder.send(Err(failure));
+                return Duration::ZERO;
+            }
+        };
+        let (context, bytes) = (client.context(), draft.records.size());
+        let subject = Subject::Topic(TopicRef::Name(&draft.topic.name));
+        let charges = Charges::of(context, Quota::ProducerByteRate, subject, bytes);
+        let (queue, count, store_host) = (draft.queue, draft.records.record_count(), client.store_host());
+        let respond = move |result: Outcome<i64>| {
+            responder.send(result.map(|offset| {
+                let fields = fields.with("msgId", message_ids(queue, offset, count, store_host));
+                Response::with_fields(fields.with("queueId", queue.index).with("queueOffset", offset))
+            }));
+        };
+        draft.submit(&client, &self.outboxes, respond).await;
+        client.charge_quota(Quota::ProducerByteRate, bytes).await.max(charges.apply(context).await)
+    }
+
+    /// Serves `CONSUMER_SEND_MSG_BACK`.
+    pub(crate) async fn send_back(&self, request: &Request) -> Outcome<Response> {
+        retry::send_back(&self.data_calls, &self.outboxes, request).await
+    }
+
+    /// Authorizes and converts a send. Also returns the fields of the response that do not depend on its offset.
+    async fn prepare(&self, Request { client, command, permit }: Request) -> Outcome<(Draft, Fields)> {
+        let header = SendHeader::parse(&command)?;
+        // The frame and its records exist side by side until this function returns.
+        let bytes = 2 * (command.body.len() + command.fields.heap_bytes()) + SEND_OVERHEAD_BYTES;
+        let memory = draft::reserve(&client, bytes).await?;
+        drop(permit);
+
+        let mut topic = topics::ensure_topic(&client, header.topic, header.default_queue_count).await?;
+        let retry_group = names::retry_group(header.topic);
+        let mut is_dead_letter = false;
+        // The rare paths are boxed to keep the future of every connection small.
+        if let Some(group) = retry_group
+            && let Some(dead_letters) =
+                Box::pin(retry::divert(&self.group_calls, &client, group, &header)).await?
+        {
+            (topic, is_dead_letter) = (dead_letters, true);
+        }
+        let (body, _body_memory) = match header.compression().map_err(illegal)? {
+            Some(compression) => {
+                let (body, memory) =
+                    Box::pin(decompress(&client, &topic, compression, &command.body)).await?;
+                (body, Some(memory))
+            }
+            None => (command.body.clone(), None),
+        };
+
+        // A client that has no route for a retry topic yet assumes the default number of queues.
+        let index = if retry_group.is_some() { 0 } else { header.queue };
+        let mut draft = Draft::new(
+            &client,
+            topic,
+            index,
+            body.len() + body.len() / 16 + SEND_OVERHEAD_BYTES / 2,
+            memory,
+        )?;
+        // The consumer commits past a retried message, so its copy must be durable.
+        draft.may_ack_early = retry_group.is_none();
+        let (mut fields, mut budget) = (Fields::new(), YieldBudget::every(STEPS_PER_YIELD));
+        for message in header.messages(body, born_host(&client)) {
+            let mut message = message.map_err(illegal)?;
+            if is_dead_letter {
+                message.clear_schedule();
+            } else if retry_group.is_some() {
+                message.properties.remove(TRAN_MSG);
+            }
+            if !message.properties.iter().any(|(name, _)| name == UNIQ_KEY) {
+                let (high, low) = (reactor::random_u64(), reactor::random_u64());
+                message.properties.set(UNIQ_KEY, format_args!("{high:016X}{low:016X}"));
+            }
+            let schedule = message.schedule().map_err(illegal)?;
+            if !header.is_batch {
+                fields = fields.with("transactionId", message.properties.get(UNIQ_KEY).unwrap_or_default());
+            } else if schedule != Schedule::Now {
+                return Err(illegal("a batch cannot have delayed or transactional messages"));
+            }
+            if schedule == Schedule::Half {
+                self.register_sender(&client, &mut message)?;
+            }
+            draft.push(&message, schedule)?;
+            budget.step().await;
+        }
+        Ok((draft, fields))
+    }
+
+    /// Makes the sender of a half message eligible for its check-backs, even before its first heartbeat.
+    fn register_sender(&self, client: &Rc<Client>, message: &mut Message) -> Outcome<()> {
+        message.sender = client.session().principal.user().map(Str::from);
+        self.groups.add_producer(client, message.properties.get(PGROUP).unwrap_or_default())
+    }
+}
+
+/// Decompresses a body, and returns it with the memory for it and for its records.
+async fn decompress(
+    client: &Client,
+    topic: &Topic,
+    compression: Compression,
+    body: &[u8],
+) -> Outcome<(Bytes, Charge)> {
+    // The size is unknown, and most bodies are far below the topic's limit.
+    let bytes_max = draft::bytes_max(topic);
+    let mut limit = USUAL_BODY_BYTES_MAX.max(8 * body.len()).min(bytes_max);
+    loop {
+        let memory = draft::reserve(client, 2 * limit).await?;
+        match compression.decompress(body, limit, &mut CodecYield::default()).await {
+            Ok(body) => return Ok((body, memory)),
+            Err(DecodeError::TooLarge { .. }) if limit < bytes_max => limit = bytes_max,
+            Err(DecodeError::TooLarge { .. }) => return Err(draft::too_large(topic)),
+            Err(error) => return Err(illegal(error)),
+        }
+    }
+}
+
+/// Returns the client's address. Messages are delivered with IPv4 hosts, so any other becomes `0.0.0.0`.
+fn born_host(client: &Client) -> SocketAddrV4 {
+    let address = client.peer().address();
+    match address.ip().to_canonical() {
+        IpAddr::V4(ip) => SocketAddrV4::new(ip, address.port()),
+        IpAddr::V6(_) => SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, address.port()),
+    }
+}
+
+/// Returns the offset message IDs of `count` consecutive records, separated by commas.
+fn message_ids(queue: Queue, first: i64, count: i32, store_host: SocketAddrV4) -> impl Display {
+    fmt::from_fn(move |formatter| {
+        (first..first + i64::from(count)).try_for_each(|offset| {
+            let id = Locator::new(queue.id().topic, queue.index, offset).message_id(store_host);
+            write!(formatter, "{}{id}", if offset == first { "" } else { "," })
+        })
+    })
+}
