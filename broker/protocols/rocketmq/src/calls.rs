@@ -225,12 +225,21 @@ pub(crate) struct Member {
     pub(crate) subscriptions: Vec<(String, Selector)>,
 }
 
-/// Replaces the members that one gateway has in a group. The response is the group's generation.
+/// Replaces the members that one gateway has in a group. The response is a [`Membership`].
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
 pub(crate) struct SyncMembers {
     pub(crate) group: String,
     pub(crate) from: ShardAddress,
     pub(crate) members: Vec<Member>,
+}
+
+/// The members of a group on all gateways.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Default)]
+pub(crate) struct Membership {
+    /// Changes whenever the members must rebalance, including after a change of coordinator.
+    pub(crate) generation: u64,
+    /// The sorted IDs. Empty while a new coordinator is still collecting them.
+    pub(crate) client_ids: Vec<String>,
 }
 
 /// Notifies a gateway that the members of a group must rebalance.
@@ -241,8 +250,7 @@ pub(crate) struct Changed(pub(crate) String);
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
 pub(crate) struct Commit {
     pub(crate) group: String,
-    /// Each offset comes with the ID of the committing client, if that is known.
-    pub(crate) offsets: Vec<(Queue, i64, Option<String>)>,
+    pub(crate) offsets: Vec<(Queue, i64)>,
 }
 
 /// Acquires, renews or releases the locks of an orderly consumer. The response lists the queues that it holds.

@@ -20,6 +20,7 @@ mod draft;
 mod endpoint;
 mod find;
 mod inspect;
+mod groups;
 mod limits;
 mod metrics;
 mod outbox;

@@ -86,6 +86,35 @@ pub(crate) const VISIBLE_SCAN_TIMEOUT: Duration = Duration::from_millis(100);
 
 // Groups.
 
+/// How often a group flushes the commits of pulls and checks its timeouts.
+pub(crate) const GROUP_TICK: Duration = Duration::from_secs(1);
+/// How often a gateway reports unchanged members to their coordinator.
+pub(crate) const MEMBER_REPORT_INTERVAL: Duration = Duration::from_secs(3);
+/// How long a new coordinator waits for the gateways' reports before it lists the members of a group.
+pub(crate) const MEMBER_RECOVERY_TIME: Duration = Duration::from_secs(3);
+/// How long a coordinator keeps the members of a gateway that has stopped reporting.
+pub(crate) const GATEWAY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a connection stays a member without a heartbeat, as in RocketMQ.
+pub(crate) const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long a queue stays locked after a renewal, as in RocketMQ. Clients rely on a lock for 30 seconds.
+pub(crate) const LOCK_LEASE: Duration = Duration::from_secs(60);
+/// How long commits and unlocks are retried. Clients send them one-way, so this must outlast a failover.
+pub(crate) const COMMIT_RETRY_TIMEOUT: Duration = Duration::from_secs(15);
+/// The age at which an unchanged offset is written again.
+pub(crate) const OFFSET_REFRESH_MS: i64 = 600_000;
+/// A new group reads a smaller queue from offset 0. RocketMQ does so while the first message is in memory.
+pub(crate) const YOUNG_QUEUE_BYTES_MAX: u64 = 1 << 30;
+/// The length of a client ID.
+pub(crate) const CLIENT_ID_BYTES_MAX: usize = 1 << 10;
+/// The number of producer and consumer groups in one heartbeat.
+pub(crate) const HEARTBEAT_GROUPS_MAX: usize = 1_024;
+/// The number of queues in one lock request.
+pub(crate) const LOCK_QUEUES_MAX: usize = 10_000;
+/// The memory of a group's state and task, on a gateway or on its coordinator.
+pub(crate) const GROUP_BYTES: usize = 4 << 10;
+/// The memory of a subscription, a lease or a buffered commit, apart from its strings.
+pub(crate) const GROUP_ENTRY_BYTES: usize = 128;
+
 // Transactions, queries and administration.
 
 /// The number of check-backs in one call to a gateway.

@@ -1,0 +1,22 @@
+//! Consumer groups, their offsets and queue locks, and producer groups (decision 0115).
+//!
+//! Clients assign queues themselves, so a group is only a list of client IDs. Each gateway reports its members to the
+//! group's coordinator, which returns the members of all gateways.
+//!
+//! | module | runs on | purpose |
+//! |---|---|---|
+//! | `gateway` | gateway | handles the requests |
+//! | `local_group` | gateway | holds one group's connections and buffered commits, and reports them |
+//! | `table` | coordinator | serves the calls |
+//! | `members`, `locks` | coordinator | decide who is a member and who holds a queue |
+//! | `offsets` | coordinator | reads and writes `__consumer_offsets` |
+
+mod gateway;
+mod local_group;
+mod locks;
+mod members;
+mod offsets;
+mod table;
+
+pub(crate) use gateway::Groups;
+pub(crate) use table::GroupTable;

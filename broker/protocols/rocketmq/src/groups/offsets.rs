@@ -1,0 +1,140 @@
+//! A group's committed offsets and lock owners in `__consumer_offsets`.
+//!
+//! The owner is in the offset's metadata, so it is replicated and fenced like the offset. A queue that is locked before
+//! its first commit has the offset -1, which means "none" to Kafka clients too.
+
+use std::rc::Rc;
+
+use broker_coordinator::limits::OFFSETS_PER_YIELD;
+use broker_coordinator::runtime::GroupRuntime;
+use broker_coordinator::{Caller, MIRRORED_LEADER_EPOCH, Reply, partition_for};
+use broker_server::context::Context;
+use reactor::resource::ClientKey;
+use wire::kafka::offset_commit::{OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic};
+use wire::kafka::{ErrorCode, Str, Uuid};
+use wire_rocketmq::response_code;
+
+use crate::calls::Queue;
+use crate::limits::OFFSET_REFRESH_MS;
+use crate::request::{Failure, Outcome};
+
+const OWNER_PREFIX: &str = "rocketmq-lock:";
+
+/// The stored state of one queue.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct Stored {
+    pub(super) queue: Queue,
+    /// The committed offset, or -1.
+    pub(super) offset: i64,
+    /// The ID of the client that locked the queue. The lease may have expired.
+    pub(super) owner: Option<String>,
+    /// Whether a commit must be written even if it changes nothing, so that retention counts from now.
+    pub(super) is_stale: bool,
+}
+
+/// Access to one group in the coordinator that this shard runs.
+pub(super) struct Store {
+    pub(super) context: Rc<Context>,
+    pub(super) runtime: Rc<GroupRuntime>,
+    pub(super) group: Str,
+}
+
+impl Store {
+    /// Fails if this shard is not the group's coordinator.
+    pub(super) fn open(context: &Rc<Context>, group: &str) -> Outcome<Self> {
+        let count = context.shard.image().offsets_topic().map_or(0, |topic| topic.partitions.len());
+        let runtime = context.groups.get(partition_for(group, count as u32) as i32).ok_or(ErrorCode::NotCoordinator)?;
+        Ok(Self { context: Rc::clone(context), runtime, group: group.into() })
+    }
+
+    /// Returns the queues that have a stored state.
+    pub(super) fn queues(&self) -> Outcome<Vec<Queue>> {
+        let (image, mut queues) = (self.context.shard.image(), Vec::new());
+        for stored in self.runtime.with_coordinator(|groups, _| groups.committed_partitions(&self.group))? {
+            if let Some(topic) = image.topic(&stored.name) {
+                queues.extend(stored.partition_indexes.iter().map(|&index| Queue { topic: topic.id.0, index }));
+            }
+        }
+        Ok(queues)
+    }
+
+    /// Returns the durable state of each queue, in order.
+    pub(super) async fn read(&self, queues: &[Queue]) -> Outcome<Vec<Stored>> {
+        let (image, mut states) = (self.context.shard.image(), Vec::with_capacity(queues.len()));
+        let stale_before_ms = reactor::wall_clock_ms() - OFFSET_REFRESH_MS;
+        for &queue in queues {
+            let value = self.runtime.with_coordinator(|groups, _| {
+                let topic = image.topic_by_id(&Uuid(queue.topic))?;
+                let value = groups.committed_offset(&self.group, &topic.name, queue.index)?;
+                (value.topic_id.is_zero() || value.topic_id == topic.id).then_some(value)
+            })?;
+            states.push(value.map_or(Stored { queue, offset: -1, owner: None, is_stale: true }, |value| Stored {
+                queue,
+                offset: value.offset,
+                owner: value.metadata.strip_prefix(OWNER_PREFIX).map(str::to_owned),
+                is_stale: value.commit_timestamp < stale_before_ms || value.leader_epoch == MIRRORED_LEADER_EPOCH,
+            }));
+            reactor::yield_if_needed().await;
+        }
+        Ok(states)
+    }
+
+    /// Stores `states`, except for deleted topics, and waits until they are durable. A failure may leave some stored.
+    pub(super) async fn write(&self, states: &[Stored], key: ClientKey) -> Outcome<()> {
+        for chunk in states.chunks(OFFSETS_PER_YIELD) {
+            let topics = chunk.iter().filter_map(|state| self.encode(state)).collect();
+            let request = OffsetCommitRequest { group_id: self.group.clone(), topics, ..Default::default() };
+            let committing = self.runtime.call(|groups, token, now| groups.commit_external(&caller(key), &request, token, now));
+            let Reply::OffsetCommit(response) = committing.await? else {
+                return Err(ErrorCode::UnknownServerError.into());
+            };
+            let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+            if let Some(failed) = partitions.find(|partition| partition.error_code != 0) {
+                return Err(self.failure(ErrorCode::from_code(failed.error_code).unwrap_or(ErrorCode::UnknownServerError)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes the group, unless it has members. Succeeds if it does not exist.
+    pub(super) async fn delete(&self) -> Outcome<()> {
+        let (caller, ids) = (Caller::default(), [self.group.clone()]);
+        let reply = self.runtime.call_as_leader(|groups, token, now| groups.delete_groups(&caller, &ids, token, now)).await?;
+        let Reply::DeleteGroups(results) = reply else { return Err(ErrorCode::UnknownServerError.into()) };
+        match results.first().and_then(|result| ErrorCode::from_code(result.error_code)) {
+            Some(ErrorCode::None | ErrorCode::GroupIdNotFound) => Ok(()),
+            error => Err(self.failure(error.unwrap_or(ErrorCode::UnknownServerError))),
+        }
+    }
+
+    /// Converts an error of the group coordinator. Only transient errors become `SYSTEM_ERROR`, which is retried.
+    pub(super) fn failure(&self, error: ErrorCode) -> Failure {
+        let (code, reason) = match error {
+            ErrorCode::UnknownMemberId | ErrorCode::InconsistentGroupProtocol | ErrorCode::GroupIdNotFound => {
+                (response_code::NO_PERMISSION, "is in use by Kafka consumers; stop them or use another group")
+            }
+            ErrorCode::NonEmptyGroup => (response_code::NO_PERMISSION, "has members; stop its consumers first"),
+            ErrorCode::GroupMaxSizeReached | ErrorCode::InvalidCommitOffsetSize => {
+                (response_code::SERVICE_NOT_AVAILABLE, "does not fit in its coordinator's memory; delete unused groups")
+            }
+            _ => return error.into(),
+        };
+        Failure::new(code, format!("group {} {reason}", self.group))
+    }
+
+    fn encode(&self, state: &Stored) -> Option<OffsetCommitRequestTopic> {
+        let topic_id = Uuid(state.queue.topic);
+        let name = self.context.shard.image().topic_by_id(&topic_id)?.name.clone();
+        let partition = OffsetCommitRequestPartition {
+            partition_index: state.queue.index,
+            committed_offset: state.offset,
+            committed_leader_epoch: -1,
+            committed_metadata: state.owner.as_ref().map(|owner| format!("{OWNER_PREFIX}{owner}").into()),
+        };
+        Some(OffsetCommitRequestTopic { name, topic_id, partitions: vec![partition] })
+    }
+}
+
+pub(super) fn caller(client_key: ClientKey) -> Caller {
+    Caller { client_key, ..Caller::default() }
+}

@@ -1,0 +1,282 @@
+//! Serves the calls for the groups that this shard coordinates.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use broker_coordinator::limits::OFFSETS_PER_YIELD;
+use broker_ledger::{Budget, Charge};
+use broker_server::context::Context;
+use broker_server::rpc;
+use reactor::resource::ClientKey;
+use reactor::sync::{Permit, Semaphore};
+use reactor::{Instant, Priority};
+use wire::kafka::{ErrorCode, Uuid};
+use wire_rocketmq::names;
+
+use super::locks::{Claim, Leases};
+use super::members::{self, Reports};
+use super::offsets::{self, Store, Stored};
+use crate::calls::{Changed, Commit, DeleteGroup, GroupsOf, Lock, Member, Members, Membership, Offsets, Queue, SyncMembers};
+use crate::limits::{GROUP_BYTES, GROUP_ENTRY_BYTES, GROUP_TICK, MEMBER_RECOVERY_TIME};
+use crate::request::{Failure, Outcome};
+
+/// The protocol type that Kafka's `ListGroups` and `DescribeGroups` report.
+const PROTOCOL_TYPE: &str = "rocketmq";
+
+/// The active groups of this shard's coordinators, by stored name.
+pub(crate) struct GroupTable {
+    context: Rc<Context>,
+    groups: RefCell<BTreeMap<String, Rc<Group>>>,
+}
+
+/// The volatile state of a group. It is valid for one load of its coordinator.
+struct Group {
+    store: Store,
+    serving_since: Instant,
+    /// Whether the group may have had members under a previous coordinator.
+    is_inherited: bool,
+    reports: RefCell<Reports>,
+    membership: RefCell<Membership>,
+    is_announcing: Cell<bool>,
+    leases: RefCell<Leases>,
+    /// Held from reading stored states until their replacements are durable.
+    update: Semaphore,
+    charge: RefCell<Charge>,
+}
+
+impl GroupTable {
+    pub(crate) fn new(context: &Rc<Context>) -> Rc<Self> {
+        Rc::new(Self { context: Rc::clone(context), groups: RefCell::default() })
+    }
+
+    pub(crate) async fn sync_members(self: &Rc<Self>, request: SyncMembers) -> Outcome<Membership> {
+        let (group, now) = (self.group(&request.group)?, reactor::now());
+        let previous = group.reports.borrow().of(request.from).to_vec();
+        let has_changed = previous != request.members;
+        group.reserve(members::memory_bytes(&request.members).saturating_sub(members::memory_bytes(&previous)))?;
+        group.reports.borrow_mut().replace(request.from, request.members, now);
+        if has_changed && let Err(failure) = group.publish_members() {
+            group.reports.borrow_mut().replace(request.from, previous, now);
+            return Err(failure);
+        }
+        // With an incomplete list, consumers would take the queues of the missing members.
+        let is_incomplete = group.is_inherited && now < group.serving_since + MEMBER_RECOVERY_TIME;
+        Ok(if is_incomplete { Membership::default() } else { group.membership.borrow().clone() })
+    }
+
+    pub(crate) async fn commit(self: &Rc<Self>, request: Commit) -> Outcome<()> {
+        let group = self.group(&request.group)?;
+        let (queues, offsets): (Vec<_>, Vec<_>) = request.offsets.into_iter().unzip();
+        let (permit, states) = group.begin_update(&queues).await?;
+        let (now, mut changes) = (reactor::now(), Vec::new());
+        for (state, offset) in states.into_iter().zip(offsets) {
+            let owner = state.owner.clone().filter(|_| group.leases.borrow().is_valid(state.queue, now));
+            let next = Stored { queue: state.queue, offset, owner, is_stale: false };
+            if next != state {
+                changes.push(next);
+            }
+        }
+        group.finish_update(permit, changes).await
+    }
+
+    pub(crate) async fn lock(self: &Rc<Self>, request: Lock) -> Outcome<Vec<Queue>> {
+        let group = self.group(&request.group)?;
+        let (permit, states) = group.begin_update(&request.queues).await?;
+        let (now, mut held, mut changes) = (reactor::now(), Vec::new(), Vec::new());
+        for state in states {
+            let claim = group.leases.borrow().claim(state.queue, state.owner.as_deref(), &request.client_id, now);
+            match (claim, request.is_release) {
+                (Claim::Renew, true) => changes.push(Stored { owner: None, ..state }),
+                (Claim::Deny, _) | (Claim::Acquire, true) => {}
+                (Claim::Renew, false) => held.push(state.queue),
+                (Claim::Acquire, false) => {
+                    group.reserve(GROUP_ENTRY_BYTES)?;
+                    held.push(state.queue);
+                    changes.push(Stored { owner: Some(request.client_id.clone()), ..state });
+                }
+            }
+        }
+        for &queue in &held {
+            group.leases.borrow_mut().renew(queue, now);
+        }
+        let has_released = request.is_release && !changes.is_empty();
+        group.finish_update(permit, changes).await?;
+        if has_released {
+            // The next owner would otherwise retry only at its periodic rebalance.
+            group.announce();
+        }
+        Ok(held)
+    }
+
+    /// Returns the committed offsets. Queues without one are left out.
+    pub(crate) async fn offsets(&self, request: Offsets) -> Outcome<Vec<(Queue, i64)>> {
+        let store = Store::open(&self.context, &request.group)?;
+        store.runtime.confirm_leadership(reactor::now()).await?;
+        let queues = request.queue.map_or_else(|| store.queues(), |queue| Ok(vec![queue]))?;
+        let states = store.read(&queues).await?;
+        Ok(states.iter().filter(|state| state.offset >= 0).map(|state| (state.queue, state.offset)).collect())
+    }
+
+    pub(crate) async fn members(self: &Rc<Self>, request: Members) -> Outcome<(Vec<Member>, bool)> {
+        let group = self.group(&request.0)?;
+        let states = group.store.read(&group.store.queues()?).await?;
+        let (leases, now) = (group.leases.borrow(), reactor::now());
+        let has_lock = states.iter().any(|state| state.owner.is_some() && leases.is_valid(state.queue, now));
+        Ok((group.reports.borrow().members().into_iter().cloned().collect(), has_lock))
+    }
+
+    pub(crate) async fn delete_group(&self, request: DeleteGroup) -> Outcome<()> {
+        Store::open(&self.context, &request.0)?.delete().await
+    }
+
+    /// Returns the stored names of the groups that subscribe to a topic or have offsets in it.
+    pub(crate) async fn groups_of(&self, request: GroupsOf) -> Outcome<Vec<String>> {
+        let image = self.context.shard.image();
+        let topic = &image.topic_by_id(&Uuid(request.0)).ok_or(ErrorCode::UnknownTopicId)?.name;
+        let is_topic = |name: &str| names::stored_topic(name).is_ok_and(|name| name == topic.as_str());
+        let subscribes = |member: &Member| member.subscriptions.iter().any(|(name, _)| is_topic(name));
+        let active: Vec<_> = self.groups.borrow().values().cloned().collect();
+        let mut found = BTreeSet::new();
+        for group in active {
+            if group.reports.borrow().members().into_iter().any(subscribes) {
+                found.insert(group.store.group.to_string());
+            }
+            reactor::yield_if_needed().await;
+        }
+        for runtime in self.context.groups.all() {
+            let mut cursor = None;
+            loop {
+                let page = runtime.with_coordinator(|groups, _| groups.offsets_after(cursor.as_ref(), OFFSETS_PER_YIELD))?;
+                let Some((last, _)) = page.last() else { break };
+                cursor = Some(last.clone());
+                found.extend(page.iter().filter(|(key, _)| key.topic == *topic).map(|(key, _)| key.group.to_string()));
+                reactor::yield_if_needed().await;
+            }
+        }
+        Ok(found.into_iter().collect())
+    }
+
+    /// Returns the state of a group, and creates it if necessary.
+    fn group(self: &Rc<Self>, name: &str) -> Outcome<Rc<Group>> {
+        if let Some(group) = self.groups.borrow().get(name).filter(|group| group.is_current()) {
+            return Ok(Rc::clone(group));
+        }
+        let (store, ledger) = (Store::open(&self.context, name)?, &self.context.shard.ledger);
+        let serving_since = store.runtime.serving_since()?;
+        let group = Rc::new(Group {
+            is_inherited: !store.queues()?.is_empty(),
+            store,
+            serving_since,
+            reports: RefCell::default(),
+            membership: RefCell::new(Membership { generation: reactor::random_u64(), client_ids: Vec::new() }),
+            is_announcing: Cell::new(false),
+            leases: RefCell::new(Leases::new(serving_since)),
+            update: Semaphore::new(1),
+            charge: RefCell::new(ledger.pool(Budget::AmqpConsumers).empty_charge(&ledger.namespace_owner(""))),
+        });
+        group.reserve(GROUP_BYTES)?;
+        self.groups.borrow_mut().insert(name.to_owned(), Rc::clone(&group));
+        reactor::spawn(Priority::Latency, "rocketmq-group", Rc::clone(self).maintain(Rc::clone(&group))).detach();
+        Ok(group)
+    }
+
+    /// Expires a group's members and leases, and drops the group when it is idle or its coordinator has moved.
+    async fn maintain(self: Rc<Self>, group: Rc<Group>) {
+        reactor::sleep(MEMBER_RECOVERY_TIME).await;
+        while group.is_current() {
+            if group.reports.borrow_mut().expire(reactor::now()) {
+                // The coordinator always accepts fewer members.
+                let _ = group.publish_members();
+            }
+            let lease_bytes = group.leases.borrow_mut().prune(reactor::now()) * GROUP_ENTRY_BYTES;
+            let bytes = lease_bytes + group.reports.borrow().memory_bytes();
+            group.charge.borrow_mut().resize(GROUP_BYTES + bytes);
+            // Any reference besides the table's and this task's belongs to a running call.
+            if bytes == 0 && Rc::strong_count(&group) == 2 {
+                break;
+            }
+            reactor::sleep(GROUP_TICK).await;
+        }
+        let (mut groups, name) = (self.groups.borrow_mut(), group.store.group.as_str());
+        if groups.get(name).is_some_and(|current| Rc::ptr_eq(current, &group)) {
+            groups.remove(name);
+        }
+    }
+}
+
+impl Group {
+    fn is_current(&self) -> bool {
+        self.store.runtime.serving_since() == Ok(self.serving_since)
+    }
+
+    /// Charges `bytes` until the next recount. The gateways enforce the share of each client.
+    fn reserve(&self, bytes: usize) -> Outcome<()> {
+        let mut charge = self.charge.borrow_mut();
+        if bytes > charge.pool().free() {
+            return Err(Failure::system("the group's coordinator has no memory for more consumers"));
+        }
+        charge.add(bytes);
+        Ok(())
+    }
+
+    /// Passes the reported members to the group coordinator, and starts a rebalance if their IDs have changed.
+    fn publish_members(self: &Rc<Self>) -> Outcome<()> {
+        let (reports, store) = (self.reports.borrow(), &self.store);
+        let (client_ids, described): (Vec<_>, Vec<_>) =
+            reports.members().into_iter().map(|member| (member.client_id.clone(), members::describe(member))).unzip();
+        let caller = offsets::caller(ClientKey::current());
+        let outcome = store.runtime.with_coordinator(|groups, now| {
+            groups.set_external_members(&caller, &store.group, PROTOCOL_TYPE, described, now)
+        })?;
+        outcome.map_err(|error| store.failure(error))?;
+        if self.membership.borrow().client_ids != client_ids {
+            self.membership.borrow_mut().client_ids = client_ids;
+            self.announce();
+        }
+        Ok(())
+    }
+
+    /// Starts a new generation and notifies the gateways. A gateway that misses this learns it from its next report.
+    fn announce(self: &Rc<Self>) {
+        let generation = self.membership.borrow().generation;
+        self.membership.borrow_mut().generation = generation.wrapping_add(1);
+        if self.is_announcing.replace(true) {
+            return;
+        }
+        let group = Rc::clone(self);
+        let notify = async move {
+            let (mut announced, changed) = (generation, Changed(group.store.group.to_string()));
+            while announced != group.membership.borrow().generation {
+                announced = group.membership.borrow().generation;
+                let calls = group.reports.borrow().gateways().map(|to| (to, changed.clone())).collect();
+                rpc::gather(&group.store.context, calls, GROUP_TICK).await;
+            }
+            group.is_announcing.set(false);
+        };
+        reactor::spawn(Priority::Latency, "rocketmq-announce", notify).detach();
+    }
+
+    /// Waits for earlier updates, and returns the stored state of each queue.
+    async fn begin_update(&self, queues: &[Queue]) -> Outcome<(Permit, Vec<Stored>)> {
+        // An update may write nothing, and a deposed coordinator must not renew a lock.
+        self.store.runtime.confirm_leadership(reactor::now()).await?;
+        let permit = self.update.acquire(1).await;
+        let states = self.store.read(queues).await?;
+        if self.is_current() { Ok((permit, states)) } else { Err(ErrorCode::NotCoordinator.into()) }
+    }
+
+    /// Stores `changes`. The write keeps `permit` if this call is canceled, so that the next update sees its result.
+    async fn finish_update(self: &Rc<Self>, permit: Permit, changes: Vec<Stored>) -> Outcome<()> {
+        if changes.is_empty() {
+            return Ok(());
+        }
+        let (group, key, (sender, written)) = (Rc::clone(self), ClientKey::current(), reactor::sync::oneshot());
+        let write = async move {
+            let _ = sender.send(group.store.write(&changes, key).await);
+            drop(permit);
+        };
+        reactor::spawn(Priority::Latency, "rocketmq-commit", write).detach();
+        written.await.map_err(|_| ErrorCode::NotCoordinator)?
+    }
+}
