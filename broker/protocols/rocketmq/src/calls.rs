@@ -231,6 +231,8 @@ pub(crate) struct SyncMembers {
     pub(crate) group: String,
     pub(crate) from: ShardAddress,
     pub(crate) members: Vec<Member>,
+    /// The bits of the [`ClientKey`] that is charged for the coordinator's memory.
+    pub(crate) key: u32,
 }
 
 /// The members of a group on all gateways.
@@ -251,6 +253,8 @@ pub(crate) struct Changed(pub(crate) String);
 pub(crate) struct Commit {
     pub(crate) group: String,
     pub(crate) offsets: Vec<(Queue, i64)>,
+    /// The bits of the [`ClientKey`] that is charged for the coordinator's memory.
+    pub(crate) key: u32,
 }
 
 /// Acquires, renews or releases the locks of an orderly consumer. The response lists the queues that it holds.
@@ -260,6 +264,8 @@ pub(crate) struct Lock {
     pub(crate) client_id: String,
     pub(crate) queues: Vec<Queue>,
     pub(crate) is_release: bool,
+    /// The bits of the [`ClientKey`] that is charged for the coordinator's memory.
+    pub(crate) key: u32,
 }
 
 /// Requests a group's committed offsets, for one queue or for all.

@@ -53,7 +53,7 @@ impl RocketMq {
     pub fn start(context: &Rc<Context>) -> Rc<Self> {
         let (data_calls, group_calls) = (Calls::new(context), Calls::new(context));
         let metrics = Rc::<Metrics>::default();
-        let groups = Groups::new(context, &group_calls);
+        let groups = Groups::new(&group_calls);
         let front_end = Rc::new(Self {
             context: Rc::clone(context),
             listeners: RefCell::default(),
@@ -123,13 +123,13 @@ serve_calls! { |shard, call|
     FindProducers -> Vec<bool> = Ok(shard.checks.find_producers(&call));
     Check -> () = { shard.checks.check(call); Ok(()) };
 
-    SyncMembers -> u64 = shard.group_table.sync_members(call).await;
+    SyncMembers -> calls::Membership = shard.group_table.sync_members(call).await;
     Changed -> () = { shard.groups.changed(&call); Ok(()) };
     Commit -> () = shard.group_table.commit(call).await;
     Lock -> Vec<Queue> = shard.group_table.lock(call).await;
     Offsets -> Vec<(Queue, i64)> = shard.group_table.offsets(call).await;
     Members -> (Vec<Member>, bool) = shard.group_table.members(call).await;
-    DeleteGroup -> () = shard.group_table.delete(call).await;
+    DeleteGroup -> () = shard.group_table.delete_group(call).await;
     GroupsOf -> Vec<String> = shard.group_table.groups_of(call).await;
 }
 

@@ -109,7 +109,7 @@ pub(super) async fn reset(data: &Calls, groups: &Calls, request: &Request) -> Ou
         let reason = format!("stop the consumers of group {group_name} before resetting its offsets");
         return Err(Failure::new(response_code::REQUEST_CODE_NOT_SUPPORTED, reason));
     }
-    groups.leader(to, client.key(), Commit { group, offsets }, deadline).await?;
+    groups.leader(to, client.key(), Commit { group, offsets, key: client.key().to_bits() }, deadline).await?;
     Ok(table.finish())
 }
 

@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use broker_ledger::Charge;
-use broker_metadata::access::Access;
-use broker_metadata::view::Operation;
+use broker_metadata::view::{Access, Operation};
 use broker_server::join::join_all;
 use reactor::Priority;
 use wire_rocketmq::body::{self, Heartbeat, LockRequest};
@@ -15,7 +14,9 @@ use wire_rocketmq::{Fields, names, request_code, response_code};
 use super::local_group::{self, LocalGroup, Registration};
 use crate::calls::{self, Calls, Changed, Inspect, Lock, Member, Offsets, Queue, Seek, Selector};
 use crate::client::Client;
-use crate::limits::{CLIENT_ID_BYTES_MAX, GROUP_ENTRY_BYTES, HEARTBEAT_GROUPS_MAX, LOCK_QUEUES_MAX, YOUNG_QUEUE_BYTES_MAX};
+use crate::limits::{
+    CLIENT_ID_BYTES_MAX, GROUP_ENTRY_BYTES, HEARTBEAT_GROUPS_MAX, LOCK_QUEUES_MAX, YOUNG_QUEUE_BYTES_MAX,
+};
 use crate::request::{Failure, Outcome, Request, Response};
 use crate::{access, topics};
 
@@ -35,7 +36,11 @@ pub(crate) struct Groups {
 
 impl Groups {
     pub(crate) fn new(calls: &Rc<Calls>) -> Rc<Self> {
-        Rc::new(Self { calls: Rc::clone(calls), consumers: RefCell::default(), producers: RefCell::default() })
+        Rc::new(Self {
+            calls: Rc::clone(calls),
+            consumers: RefCell::default(),
+            producers: RefCell::default(),
+        })
     }
 
     /// Handles the request codes 14, 15, 34, 35, 38, 41 and 42. A 15 must have passed [`Self::note_commit`].
@@ -51,7 +56,9 @@ impl Groups {
             code => {
                 let group = self.open(client, fields.required_text("consumerGroup")?)?;
                 let outcome = match code {
-                    request_code::UPDATE_CONSUMER_OFFSET => return group.flush().await.map(|()| Response::default()),
+                    request_code::UPDATE_CONSUMER_OFFSET => {
+                        return group.flush().await.map(|()| Response::default());
+                    }
                     request_code::QUERY_CONSUMER_OFFSET => self.query_offset(&group, client, fields).await,
                     _ => list_members(&group).await,
                 };
@@ -116,7 +123,8 @@ impl Groups {
     pub(crate) async fn disconnect(&self, client: &Client) {
         self.remove_producer(client, |_| true);
         let is_stopping = client.context().stopping.has_begun();
-        let is_affected = |group: &&Rc<LocalGroup>| group.has_consumer(client) || (is_stopping && group.has_commits());
+        let is_affected =
+            |group: &&Rc<LocalGroup>| group.has_consumer(client) || (is_stopping && group.has_commits());
         let groups: Vec<_> = self.consumers.borrow().values().filter(is_affected).cloned().collect();
         join_all(groups.iter().map(|group| group.leave(client))).await;
     }
@@ -129,14 +137,21 @@ impl Groups {
         check_limit("the number of groups", group_count, HEARTBEAT_GROUPS_MAX)?;
         client.peer().set_client_id(&heartbeat.client_id);
         let added = heartbeat.producer_groups.iter().try_for_each(|group| self.add_producer(client, group));
-        let joining = heartbeat.consumers.iter().map(|consumer| self.join(request, &heartbeat.client_id, consumer));
+        let joining =
+            heartbeat.consumers.iter().map(|consumer| self.join(request, &heartbeat.client_id, consumer));
         join_all(joining).await.into_iter().collect::<Outcome<()>>().and(added).map(|()| Response::default())
     }
 
-    async fn join(self: &Rc<Self>, request: &Request, client_id: &str, consumer: &body::Consumer) -> Outcome<()> {
+    async fn join(
+        self: &Rc<Self>,
+        request: &Request,
+        client_id: &str,
+        consumer: &body::Consumer,
+    ) -> Outcome<()> {
         let (client, subscriptions) = (&request.client, &consumer.subscriptions);
         let group = self.open(client, &consumer.group)?;
-        let filter = |each: &body::Subscription| (each.topic.clone(), Selector::new(&each.expression, each.is_sql));
+        let filter =
+            |each: &body::Subscription| (each.topic.clone(), Selector::new(&each.expression, each.is_sql));
         let member = Member {
             client_id: client_id.to_owned(),
             address: client.peer().address().to_string(),
@@ -147,7 +162,10 @@ impl Groups {
             subscriptions: subscriptions.iter().map(filter).collect(),
         };
         let versions = subscriptions.iter().map(|each| each.version).collect();
-        group.register(client, Registration { member, versions, starts_from_time: consumer.starts_from_time })?;
+        group.register(
+            client,
+            Registration { member, versions, starts_from_time: consumer.starts_from_time },
+        )?;
         if !consumer.is_broadcast {
             // The consumer works without the topic until it sends a message back, which reports the failure.
             let retry_topic = format!("{}{}", names::RETRY_PREFIX, consumer.group);
@@ -174,18 +192,23 @@ impl Groups {
         let queue = queue_of(client, fields)?;
         // After a failure, the consumer starts at an earlier commit.
         let _ = group.flush().await;
-        let stored = group.call(Offsets { group: group.name.clone(), queue: Some(queue) }, calls::deadline()).await?;
+        let stored =
+            group.call(Offsets { group: group.name.clone(), queue: Some(queue) }, calls::deadline()).await?;
         let is_retry = names::retry_group(fields.required_text("topic")?).is_some();
         let offset = if let Some(&(_, offset)) = stored.first() {
             Some(offset)
-        } else if fields.text("setZeroIfNotFound") == Some("false") || (!is_retry && group.starts_from_time(client)) {
+        } else if fields.text("setZeroIfNotFound") == Some("false")
+            || (!is_retry && group.starts_from_time(client))
+        {
             None
         } else {
             let inspect = Inspect { queue, seek: Seek::Start };
             let position = self.calls.leader(queue, client.key(), inspect, calls::deadline()).await?;
-            (is_retry || (position.min == 0 && position.bytes < YOUNG_QUEUE_BYTES_MAX)).then_some(position.min)
+            (is_retry || (position.min == 0 && position.bytes < YOUNG_QUEUE_BYTES_MAX))
+                .then_some(position.min)
         };
-        let not_found = || Failure::new(response_code::QUERY_NOT_FOUND, "the group has no offset in this queue");
+        let not_found =
+            || Failure::new(response_code::QUERY_NOT_FOUND, "the group has no offset in this queue");
         Ok(Response::with_fields(Fields::default().with("offset", offset.ok_or_else(not_found)?)))
     }
 
@@ -206,7 +229,13 @@ impl Groups {
             return Err(failure);
         }
         let is_release = request.command.code == request_code::UNLOCK_BATCH_MQ;
-        let lock = Lock { group: group.name.clone(), client_id: wanted.client_id, queues: queues.keys().copied().collect(), is_release };
+        let lock = Lock {
+            group: group.name.clone(),
+            client_id: wanted.client_id,
+            queues: queues.keys().copied().collect(),
+            is_release,
+            key: client.key().to_bits(),
+        };
         let held = group.lock(lock).await.inspect_err(|_| group.retry_rebalance(client))?;
         let held: Vec<_> = held.iter().filter_map(|queue| queues.remove(queue)).collect();
         Ok(if is_release { Response::default() } else { Response::with_body(body::encode_locked(&held)) })
@@ -258,5 +287,9 @@ fn queue_of(client: &Client, fields: &Fields) -> Outcome<Queue> {
 }
 
 fn check_limit(what: &str, value: usize, limit: usize) -> Outcome<()> {
-    if value <= limit { Ok(()) } else { Err(Failure::system(format!("{what} is {value}, above the limit of {limit}"))) }
+    if value <= limit {
+        Ok(())
+    } else {
+        Err(Failure::system(format!("{what} is {value}, above the limit of {limit}")))
+    }
 }

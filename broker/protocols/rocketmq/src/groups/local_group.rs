@@ -21,7 +21,10 @@ use wire_rocketmq::{Fields, request_code};
 use super::members;
 use crate::calls::{self, Calls, Commit, GroupName, Lock, Member, Queue, Selector, SyncMembers};
 use crate::client::Client;
-use crate::limits::{COMMIT_RETRY_TIMEOUT, GROUP_BYTES, GROUP_ENTRY_BYTES, GROUP_TICK, HEARTBEAT_TIMEOUT, MEMBER_REPORT_INTERVAL};
+use crate::limits::{
+    COMMIT_RETRY_TIMEOUT, GROUP_BYTES, GROUP_ENTRY_BYTES, GROUP_TICK, HEARTBEAT_TIMEOUT,
+    MEMBER_REPORT_INTERVAL,
+};
 use crate::request::{Failure, Outcome};
 
 /// The state of one group on one gateway.
@@ -73,7 +76,13 @@ struct Coalesced<T> {
 
 /// Charges `bytes` of group state to a client.
 pub(super) fn charge(client: &Client, bytes: usize) -> Outcome<Charge> {
-    client.context().shard.ledger.pool(Budget::AmqpConsumers).try_charge(client.owner(), bytes).ok_or_else(no_memory)
+    client
+        .context()
+        .shard
+        .ledger
+        .pool(Budget::AmqpConsumers)
+        .try_charge(client.owner(), bytes)
+        .ok_or_else(no_memory)
 }
 
 impl LocalGroup {
@@ -133,7 +142,8 @@ impl LocalGroup {
     pub(super) fn register(&self, client: &Rc<Client>, registration: Registration) -> Outcome<()> {
         self.watch(client)?;
         if let Some(consumer) = self.consumers.borrow_mut().get_mut(&client.id()) {
-            if !consumer.charge.try_grow_to(members::memory_bytes(std::slice::from_ref(&registration.member))) {
+            if !consumer.charge.try_grow_to(members::memory_bytes(std::slice::from_ref(&registration.member)))
+            {
                 return Err(no_memory());
             }
             (consumer.registration, consumer.registered_at) = (Some(registration), reactor::now());
@@ -143,7 +153,8 @@ impl LocalGroup {
 
     /// Removes a consumer after its commits are stored, so that the next owners of its queues find them.
     pub(super) async fn leave(&self, client: &Client) {
-        let registered_at = || self.consumers.borrow().get(&client.id()).map(|consumer| consumer.registered_at);
+        let registered_at =
+            || self.consumers.borrow().get(&client.id()).map(|consumer| consumer.registered_at);
         let before = registered_at();
         let _ = self.flush().await;
         // A restarted consumer may have sent a heartbeat in the meantime.
@@ -152,7 +163,9 @@ impl LocalGroup {
         }
         let removed = self.consumers.borrow_mut().remove(&client.id());
         // The members of a stopping node stay listed for a while, so that they can reconnect without a rebalance.
-        if removed.is_some_and(|consumer| consumer.registration.is_some()) && !self.context.stopping.has_begun() {
+        if removed.is_some_and(|consumer| consumer.registration.is_some())
+            && !self.context.stopping.has_begun()
+        {
             // After a failure, a later report or the expiry of this gateway removes the member.
             let _ = self.report().await;
         }
@@ -187,7 +200,12 @@ impl LocalGroup {
     /// Returns the client IDs of all members, or none while a new coordinator is still collecting them.
     pub(super) async fn report(&self) -> Outcome<Vec<String>> {
         let report = async {
-            let request = SyncMembers { group: self.name.clone(), from: self.context.address(), members: self.members() };
+            let request = SyncMembers {
+                group: self.name.clone(),
+                from: self.context.address(),
+                members: self.members(),
+                key: self.key.to_bits(),
+            };
             let membership = self.call(request, calls::deadline()).await?;
             if !membership.client_ids.is_empty() {
                 self.notify(membership.generation);
@@ -225,14 +243,16 @@ impl LocalGroup {
                 return self.flushing.latest.borrow().clone();
             }
             let offsets = commits.iter().map(|(queue, (offset, _))| (*queue, *offset)).collect();
-            self.call(Commit { group: self.name.clone(), offsets }, reactor::now() + COMMIT_RETRY_TIMEOUT).await
+            let request = Commit { group: self.name.clone(), offsets, key: self.key.to_bits() };
+            self.call(request, reactor::now() + COMMIT_RETRY_TIMEOUT).await
         };
         self.flushing.run(flush).await
     }
 
     /// Passes on a lock request. A release follows the buffered commits, and is retried for as long as they are.
     pub(super) async fn lock(&self, request: Lock) -> Outcome<Vec<Queue>> {
-        let deadline = if request.is_release { reactor::now() + COMMIT_RETRY_TIMEOUT } else { calls::deadline() };
+        let deadline =
+            if request.is_release { reactor::now() + COMMIT_RETRY_TIMEOUT } else { calls::deadline() };
         let _turn = self.lock_order.acquire(1).await;
         if reactor::now() > deadline {
             return Err(Failure::system("the group's coordinator is not responding"));
@@ -244,10 +264,16 @@ impl LocalGroup {
     }
 
     /// Calls the group's coordinator. The first call in a cluster creates `__consumer_offsets`.
-    pub(super) async fn call<T, R: rpc::Request<Response = Outcome<T>> + Clone>(&self, request: R, deadline: Instant) -> Outcome<T> {
+    pub(super) async fn call<T, R: rpc::Request<Response = Outcome<T>> + Clone>(
+        &self,
+        request: R,
+        deadline: Instant,
+    ) -> Outcome<T> {
         if self.context.shard.image().offsets_topic().is_none() {
             // If this fails, the call reports that the group has no leader.
-            let _ = Box::pin(self.context.control.propose(vec![EnsureTopic(OFFSETS_TOPIC.into())], Mode::Apply)).await;
+            let _ =
+                Box::pin(self.context.control.propose(vec![EnsureTopic(OFFSETS_TOPIC.into())], Mode::Apply))
+                    .await;
         }
         self.calls.leader(GroupName(self.name.clone()), self.key, request, deadline).await
     }
@@ -256,10 +282,15 @@ impl LocalGroup {
         let (target, mut reported_to, mut next_at) = (GroupName(self.name.clone()), None, reactor::now());
         loop {
             let is_due = reactor::timeout(GROUP_TICK, self.report_due.notified()).await.is_ok();
-            self.consumers.borrow_mut().retain(|_, consumer| consumer.registered_at.elapsed() < HEARTBEAT_TIMEOUT);
+            self.consumers
+                .borrow_mut()
+                .retain(|_, consumer| consumer.registered_at.elapsed() < HEARTBEAT_TIMEOUT);
             let coordinator = target.leader(&self.context);
             let is_due = is_due || coordinator != reported_to || reactor::now() >= next_at;
-            if is_due && !self.consumers.borrow().is_empty() && self.report().await.is_ok_and(|ids| !ids.is_empty()) {
+            if is_due
+                && !self.consumers.borrow().is_empty()
+                && self.report().await.is_ok_and(|ids| !ids.is_empty())
+            {
                 (reported_to, next_at) = (coordinator, reactor::now() + MEMBER_REPORT_INTERVAL);
             }
         }
@@ -267,7 +298,10 @@ impl LocalGroup {
 
     fn members(&self) -> Vec<Member> {
         let consumers = self.consumers.borrow();
-        consumers.values().filter_map(|consumer| Some(consumer.registration.as_ref()?.member.clone())).collect()
+        consumers
+            .values()
+            .filter_map(|consumer| Some(consumer.registration.as_ref()?.member.clone()))
+            .collect()
     }
 
     fn notify(&self, generation: u64) {

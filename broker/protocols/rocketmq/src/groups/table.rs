@@ -17,7 +17,9 @@ use wire_rocketmq::names;
 use super::locks::{Claim, Leases};
 use super::members::{self, Reports};
 use super::offsets::{self, Store, Stored};
-use crate::calls::{Changed, Commit, DeleteGroup, GroupsOf, Lock, Member, Members, Membership, Offsets, Queue, SyncMembers};
+use crate::calls::{
+    Changed, Commit, DeleteGroup, GroupsOf, Lock, Member, Members, Membership, Offsets, Queue, SyncMembers,
+};
 use crate::limits::{GROUP_BYTES, GROUP_ENTRY_BYTES, GROUP_TICK, MEMBER_RECOVERY_TIME};
 use crate::request::{Failure, Outcome};
 
@@ -54,9 +56,11 @@ impl GroupTable {
         let (group, now) = (self.group(&request.group)?, reactor::now());
         let previous = group.reports.borrow().of(request.from).to_vec();
         let has_changed = previous != request.members;
-        group.reserve(members::memory_bytes(&request.members).saturating_sub(members::memory_bytes(&previous)))?;
+        group.reserve(
+            members::memory_bytes(&request.members).saturating_sub(members::memory_bytes(&previous)),
+        )?;
         group.reports.borrow_mut().replace(request.from, request.members, now);
-        if has_changed && let Err(failure) = group.publish_members() {
+        if has_changed && let Err(failure) = group.publish_members(ClientKey::from_bits(request.key)) {
             group.reports.borrow_mut().replace(request.from, previous, now);
             return Err(failure);
         }
@@ -77,7 +81,7 @@ impl GroupTable {
                 changes.push(next);
             }
         }
-        group.finish_update(permit, changes).await
+        group.finish_update(permit, changes, ClientKey::from_bits(request.key)).await
     }
 
     pub(crate) async fn lock(self: &Rc<Self>, request: Lock) -> Outcome<Vec<Queue>> {
@@ -85,7 +89,8 @@ impl GroupTable {
         let (permit, states) = group.begin_update(&request.queues).await?;
         let (now, mut held, mut changes) = (reactor::now(), Vec::new(), Vec::new());
         for state in states {
-            let claim = group.leases.borrow().claim(state.queue, state.owner.as_deref(), &request.client_id, now);
+            let claim =
+                group.leases.borrow().claim(state.queue, state.owner.as_deref(), &request.client_id, now);
             match (claim, request.is_release) {
                 (Claim::Renew, true) => changes.push(Stored { owner: None, ..state }),
                 (Claim::Deny, _) | (Claim::Acquire, true) => {}
@@ -101,7 +106,7 @@ impl GroupTable {
             group.leases.borrow_mut().renew(queue, now);
         }
         let has_released = request.is_release && !changes.is_empty();
-        group.finish_update(permit, changes).await?;
+        group.finish_update(permit, changes, ClientKey::from_bits(request.key)).await?;
         if has_released {
             // The next owner would otherwise retry only at its periodic rebalance.
             group.announce();
@@ -147,10 +152,13 @@ impl GroupTable {
         for runtime in self.context.groups.all() {
             let mut cursor = None;
             loop {
-                let page = runtime.with_coordinator(|groups, _| groups.offsets_after(cursor.as_ref(), OFFSETS_PER_YIELD))?;
+                let page = runtime
+                    .with_coordinator(|groups, _| groups.offsets_after(cursor.as_ref(), OFFSETS_PER_YIELD))?;
                 let Some((last, _)) = page.last() else { break };
                 cursor = Some(last.clone());
-                found.extend(page.iter().filter(|(key, _)| key.topic == *topic).map(|(key, _)| key.group.to_string()));
+                found.extend(
+                    page.iter().filter(|(key, _)| key.topic == *topic).map(|(key, _)| key.group.to_string()),
+                );
                 reactor::yield_if_needed().await;
             }
         }
@@ -169,15 +177,21 @@ impl GroupTable {
             store,
             serving_since,
             reports: RefCell::default(),
-            membership: RefCell::new(Membership { generation: reactor::random_u64(), client_ids: Vec::new() }),
+            membership: RefCell::new(Membership {
+                generation: reactor::random_u64(),
+                client_ids: Vec::new(),
+            }),
             is_announcing: Cell::new(false),
             leases: RefCell::new(Leases::new(serving_since)),
             update: Semaphore::new(1),
-            charge: RefCell::new(ledger.pool(Budget::AmqpConsumers).empty_charge(&ledger.namespace_owner(""))),
+            charge: RefCell::new(
+                ledger.pool(Budget::AmqpConsumers).empty_charge(&ledger.namespace_owner("")),
+            ),
         });
         group.reserve(GROUP_BYTES)?;
         self.groups.borrow_mut().insert(name.to_owned(), Rc::clone(&group));
-        reactor::spawn(Priority::Latency, "rocketmq-group", Rc::clone(self).maintain(Rc::clone(&group))).detach();
+        reactor::spawn(Priority::Latency, "rocketmq-group", Rc::clone(self).maintain(Rc::clone(&group)))
+            .detach();
         Ok(group)
     }
 
@@ -187,7 +201,7 @@ impl GroupTable {
         while group.is_current() {
             if group.reports.borrow_mut().expire(reactor::now()) {
                 // The coordinator always accepts fewer members.
-                let _ = group.publish_members();
+                let _ = group.publish_members(ClientKey::UNKNOWN);
             }
             let lease_bytes = group.leases.borrow_mut().prune(reactor::now()) * GROUP_ENTRY_BYTES;
             let bytes = lease_bytes + group.reports.borrow().memory_bytes();
@@ -221,11 +235,14 @@ impl Group {
     }
 
     /// Passes the reported members to the group coordinator, and starts a rebalance if their IDs have changed.
-    fn publish_members(self: &Rc<Self>) -> Outcome<()> {
+    fn publish_members(self: &Rc<Self>, key: ClientKey) -> Outcome<()> {
         let (reports, store) = (self.reports.borrow(), &self.store);
-        let (client_ids, described): (Vec<_>, Vec<_>) =
-            reports.members().into_iter().map(|member| (member.client_id.clone(), members::describe(member))).unzip();
-        let caller = offsets::caller(ClientKey::current());
+        let (client_ids, described): (Vec<_>, Vec<_>) = reports
+            .members()
+            .into_iter()
+            .map(|member| (member.client_id.clone(), members::describe(member)))
+            .unzip();
+        let caller = offsets::caller(key);
         let outcome = store.runtime.with_coordinator(|groups, now| {
             groups.set_external_members(&caller, &store.group, PROTOCOL_TYPE, described, now)
         })?;
@@ -267,11 +284,16 @@ impl Group {
     }
 
     /// Stores `changes`. The write keeps `permit` if this call is canceled, so that the next update sees its result.
-    async fn finish_update(self: &Rc<Self>, permit: Permit, changes: Vec<Stored>) -> Outcome<()> {
+    async fn finish_update(
+        self: &Rc<Self>,
+        permit: Permit,
+        changes: Vec<Stored>,
+        key: ClientKey,
+    ) -> Outcome<()> {
         if changes.is_empty() {
             return Ok(());
         }
-        let (group, key, (sender, written)) = (Rc::clone(self), ClientKey::current(), reactor::sync::oneshot());
+        let (group, (sender, written)) = (Rc::clone(self), reactor::sync::oneshot());
         let write = async move {
             let _ = sender.send(group.store.write(&changes, key).await);
             drop(permit);
