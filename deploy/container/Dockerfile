@@ -68,8 +68,6 @@ EXPOSE 9092 9644
 # With CORELANE_ENABLE=amqp,mqtt,stomp,rocketmq: AMQP, the management API, MQTT, STOMP and RocketMQ, without and with TLS.
 EXPOSE 5672 15672 1883 61613 9876
 EXPOSE 5671 15671 8883 61614 9877
-# With CORELANE_ENABLE=rocketmq, without TLS and with it.
-EXPOSE 9876 9877
 # The HTTP proxy, which runs in a container of its own with the command `http`.
 EXPOSE 8082
 HEALTHCHECK --interval=10s --timeout=5s --start-period=60s CMD ["corelane", "health"]

@@ -81,12 +81,6 @@ rocketmq:
   secret: ""
   # The host to which routes send all clients. The default is the service RELEASE.
   advertisedHost: ""
-rocketmq:
-  # RocketMQ's name server and broker on port 9876, or on 9877 with TLS, for clients inside Kubernetes.
-  enabled: false
-  # Name of a Secret whose "credentials" key has lines of the form ACCESS_KEY=SECRET_KEY. If set, clients must sign
-  # their requests. It is required with tls.secret.
-  secret: ""
 
 http:
   # If true, a Deployment runs `corelane http` behind the service RELEASE-http, on port 8082.

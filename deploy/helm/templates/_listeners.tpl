@@ -1,4 +1,4 @@
-{{- /* The broker settings that define the Kafka and RocketMQ listeners and all advertised addresses, as a YAML map. */}}
+{{- /* The broker settings that define the Kafka listeners and all advertised addresses, as a YAML map. */}}
 {{- define "corelane.listenerSettings" -}}
 {{- $host := printf "$(POD).%s-nodes.%s.svc" .Release.Name .Release.Namespace }}
 {{- $client := empty .Values.tls.secret | ternary "PLAINTEXT" "SASL_SSL" }}
@@ -9,13 +9,6 @@
   {{- $listeners = append $listeners "EXTERNAL://:9094" }}
   {{- $advertised = append $advertised (printf "EXTERNAL://$(POD).%s:9094" .) }}
   {{- $protocols = append $protocols "EXTERNAL:SASL_SSL" }}
-{{- end }}
-{{- with (include "corelane.ports" . | fromYaml).rocketmq }}
-  {{- /* Routes lead to the client service, so that clients outlive the pod to which they were connected. */}}
-  {{- $name := empty $.Values.tls.secret | ternary "ROCKETMQ" "ROCKETMQS" }}
-  {{- $listeners = append $listeners (printf "%s://:%v" $name .) }}
-  {{- $advertised = append $advertised (printf "%s://%s.%s.svc:%v" $name $.Release.Name $.Release.Namespace .) }}
-  {{- $protocols = append $protocols (print $name ":" $name) }}
 {{- end }}
 {{- $mode := .Values.nodeTls.mode }}
 {{- if .Values.nodeTls.secret }}

@@ -13,9 +13,6 @@ mqtt: {{ .Values.mqtt.port | default (ternary 1883 8883 $isPlain) }}
 stomp: {{ .Values.stomp.port | default (ternary 61613 61614 $isPlain) }}
 {{- end }}
 {{- if (.Values.rocketmq).enabled }}
-rocketmq: {{ ternary 9876 9877 $isPlain }}
-{{- end }}
-{{- if (.Values.rocketmq).enabled }}
 rocketmq: {{ .Values.rocketmq.port | default (ternary 9876 9877 $isPlain) }}
 {{- end }}
 {{- end }}

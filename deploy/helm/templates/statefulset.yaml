@@ -58,11 +58,6 @@
   {{- $_ := set $settings "bootstrap.user.name" .Values.admin.user }}
   {{- $_ := set $settings "bootstrap.user.password.file" "/etc/corelane-admin/password" }}
 {{- end }}
-{{- if (.Values.rocketmq).secret }}
-  {{- $_ := set $settings "rocketmq.credentials.file" "/etc/corelane-rocketmq/credentials" }}
-{{- else if and (.Values.rocketmq).enabled .Values.tls.secret }}
-  {{- fail "rocketmq.enabled with tls.secret requires rocketmq.secret, because every client must then log in" }}
-{{- end }}
 {{- range $key, $value := .Values.settings }}
   {{- if kindIs "map" $value }}{{ fail (printf "settings.%s: when using --set, escape each dot in a setting name as \\." $key) }}{{ end }}
   {{- $_ := set $settings $key (kindIs "slice" $value | ternary (join "," $value) $value) }}
@@ -73,7 +68,6 @@
 {{- /* Each of these Secrets that is set is mounted at /etc/corelane-KEY. */}}
 {{- $secrets := dict "admin" $adminSecret "tls" .Values.tls.secret "node-tls" .Values.nodeTls.secret }}
 {{- $_ := set $secrets "cluster" (.Values.clusterSecret | default (print $name "-cluster")) }}
-{{- $_ := set $secrets "rocketmq" ((.Values.rocketmq).secret | default "") }}
 {{- $_ := set $secrets "alternate" .Values.alternateClusterSecret }}
 {{- $_ := set $secrets "rocketmq" $rocketmqSecret }}
 {{- range $key, $secret := $secrets }}{{ if not $secret }}{{ $_ := unset $secrets $key }}{{ end }}{{ end }}
