@@ -16,7 +16,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::admin::Admin;
 use crate::calls::{self, Calls, Found, Member, Position, Pulled, Queue};
-use crate::checks::Checks;
+use crate::checks::{self, Checks};
 use crate::client::Client;
 use crate::groups::{GroupTable, Groups};
 use crate::limits::SERVED_CALLS_MAX;
@@ -41,7 +41,7 @@ pub struct RocketMq {
     pub(crate) sends: Rc<Sends>,
     pub(crate) pulls: Pulls,
     pub(crate) groups: Rc<Groups>,
-    pub(crate) admin: Rc<Admin>,
+    pub(crate) admin: Admin,
     checks: Rc<Checks>,
     reads: Reads,
     group_table: Rc<GroupTable>,
@@ -64,8 +64,8 @@ impl RocketMq {
             pulls: Pulls::new(&data_calls, &group_calls, &groups),
             reads: Reads::new(context),
 
-            admin: Admin::new(context, &data_calls, &group_calls),
-            checks: Checks::new(context, &data_calls, &groups, &metrics),
+            admin: Admin::new(&data_calls, &group_calls),
+            checks: Checks::new(&data_calls, &groups, &metrics),
 
             group_table: GroupTable::new(context),
             peer_calls: Semaphore::new(SERVED_CALLS_MAX),
@@ -74,6 +74,8 @@ impl RocketMq {
             metrics,
         });
         context.rocketmq.register::<RocketMqService<true>>(&front_end);
+        let reading = checks::reader::run(Rc::clone(context), Rc::clone(&front_end.metrics));
+        reactor::spawn(reactor::Priority::Latency, "rocketmq-check-reader", reading).detach();
         front_end
     }
 
@@ -119,9 +121,10 @@ serve_calls! { |shard, call|
     Inspect -> Position = inspect::serve(&shard.context, call).await;
 
     Find -> Vec<Found> = find::serve(&shard.context, call).await;
-    Decide -> () = transactions::decide(&shard.context, call).await;
-    FindProducers -> Vec<bool> = Ok(shard.checks.find_producers(&call));
-    Check -> () = { shard.checks.check(call); Ok(()) };
+    Search -> Vec<calls::Match> = find::search(&shard.context, call).await;
+    Decide -> bool = transactions::decide(&shard.context, call).await;
+    FindProducers -> Vec<bool> = Ok(shard.checks.find_producers(call).await);
+    Check -> () = { shard.checks.check(call).await; Ok(()) };
 
     SyncMembers -> calls::Membership = shard.group_table.sync_members(call).await;
     Changed -> () = { shard.groups.changed(&call); Ok(()) };

@@ -78,7 +78,7 @@ pub(crate) async fn decide(context: &Rc<Context>, decide: Decide) -> Outcome<boo
     let batch = batch.build().map_err(|_| ErrorCode::CorruptMessage)?;
     drop(stored);
     let options = LocalOptions {
-        client: ClientKey::UNKNOWN,
+        client: ClientKey::current(),
         purpose: Purpose::Data,
         may_ack_early: false,
         needs_timers: false,

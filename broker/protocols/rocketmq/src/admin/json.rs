@@ -3,13 +3,12 @@
 use std::fmt::{Display, Write as _};
 
 use broker_metadata::image::Topic;
-use broker_metadata::topic_name;
 use reactor::YieldBudget;
 use serde_json::Value;
 use wire_rocketmq::limits::BODY_BYTES_MAX;
 use wire_rocketmq::names;
 
-use crate::limits::STEPS_PER_YIELD;
+use crate::limits::{ADMIN_BODY_BYTES_MAX, OUTPUT_BYTES_MAX, STEPS_PER_YIELD};
 use crate::request::{Failure, Outcome, Request, Response};
 
 /// A body with one long array or table. It is built as text, because RocketMQ's tables can have objects as keys.
@@ -52,7 +51,7 @@ impl Listing {
         entry: &dyn Fn(&str, &Topic) -> Option<String>,
     ) -> Outcome<Response> {
         let client = &request.client;
-        let _permit = client.reserve_output(BODY_BYTES_MAX).await?;
+        let _permit = client.reserve_output(OUTPUT_BYTES_MAX).await?;
         request.permit.grow_for_large_response(&client.context().shard, client.key()).await;
         let (image, session) = (client.context().shard.image(), client.session());
         let mut budget = YieldBudget::every(STEPS_PER_YIELD);
@@ -69,7 +68,7 @@ impl Listing {
 /// Returns the name by which RocketMQ clients can use a topic, if there is one.
 pub(super) fn wire_name(topic: &Topic) -> Option<String> {
     let name = names::wire_topic(&topic.name);
-    (!topic_name::is_internal(&topic.name) && names::stored_topic(&name).is_ok()).then_some(name)
+    (!topic.internal && names::stored_topic(&name).is_ok()).then_some(name)
 }
 
 /// Returns a response with a compact body, because some clients split routes by hand.
@@ -79,9 +78,10 @@ pub(super) fn respond(body: &Value) -> Response {
 
 /// Parses the body of a request.
 pub(super) fn parse(body: &[u8]) -> Outcome<Value> {
-    let bytes_max = crate::limits::ADMIN_BODY_BYTES_MAX;
-    if body.len() > bytes_max {
-        return Err(Failure::system(format!("the body exceeds {bytes_max} bytes; split the request")));
+    if body.len() > ADMIN_BODY_BYTES_MAX {
+        return Err(Failure::system(format!(
+            "the body exceeds {ADMIN_BODY_BYTES_MAX} bytes; split the request"
+        )));
     }
     serde_json::from_slice(body).map_err(|error| Failure::system(format!("invalid JSON body: {error}")))
 }

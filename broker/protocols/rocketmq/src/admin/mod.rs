@@ -12,7 +12,7 @@ use std::rc::Rc;
 use wire_rocketmq::request_code as code;
 
 use crate::calls::Calls;
-use crate::request::{Outcome, Request, Response};
+use crate::request::{Failure, Outcome, Request, Response};
 
 /// The administrative request handlers of one gateway.
 pub(crate) struct Admin {
@@ -25,10 +25,10 @@ impl Admin {
         Self { data_calls: Rc::clone(data_calls), group_calls: Rc::clone(group_calls) }
     }
 
-    /// Handles a request. Returns `None` if its code is not an administrative one.
-    pub(crate) async fn handle(&self, request: &mut Request) -> Option<Outcome<Response>> {
+    /// Handles a request. Any code that is not listed here is unsupported.
+    pub(crate) async fn handle(&self, request: &mut Request) -> Outcome<Response> {
         let (data, groups) = (&*self.data_calls, &*self.group_calls);
-        Some(match request.command.code {
+        match request.command.code {
             code::GET_ROUTEINFO_BY_TOPIC => cluster::route(request),
             code::GET_BROKER_CLUSTER_INFO => Ok(cluster::describe(&request.client)),
             code::GET_BROKER_RUNTIME_INFO => cluster::runtime_info(&request.client).await,
@@ -56,7 +56,7 @@ impl Admin {
             code::INVOKE_BROKER_TO_RESET_OFFSET => offsets::reset(data, groups, request).await,
             code::QUERY_MESSAGE => queries::by_key(data, request).await,
             code::VIEW_MESSAGE_BY_ID => queries::by_locator(data, request).await,
-            _ => return None,
-        })
+            other => Err(Failure::unsupported(other)),
+        }
     }
 }
