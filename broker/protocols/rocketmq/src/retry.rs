@@ -13,6 +13,7 @@ use crate::calls::{self, Calls, GroupName, Members};
 use crate::client::Client;
 use crate::draft::{self, Draft};
 use crate::find::{self, Hints};
+use crate::limits::LOOKUP_OUTPUT_BYTES;
 use crate::outbox::Outboxes;
 use crate::request::{Failure, Outcome, Request, Response};
 use crate::{access, topics};
@@ -31,9 +32,11 @@ pub(crate) async fn send_back(calls: &Calls, outboxes: &Outboxes, request: &Requ
     access::group(client, group, Access::Read)?;
 
     let hints = Hints { topic: fields.text("originTopic"), message_id: fields.text("originMsgId") };
+    let lookup = client.reserve_output(LOOKUP_OUTPUT_BYTES).await?;
     let (source, found) = find::by_locator(calls, client, locator, hints, false).await?;
     let mut message = decode_stored(found.encoded)?;
     let memory = draft::reserve(client, 2 * message.record_bytes_max()).await?;
+    drop(lookup);
     if message.properties.get(RETRY_TOPIC).is_none() {
         let source = access::recheck(client, source, Operation::Read)?;
         message.properties.set(RETRY_TOPIC, names::wire_topic(&source.name));

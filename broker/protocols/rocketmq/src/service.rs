@@ -114,7 +114,7 @@ macro_rules! serve_calls {
 }
 
 serve_calls! { |shard, call|
-    Append -> Result<i64, i16> = Ok(append::serve(&shard.context, call, || ()).await);
+    Append -> append::Appended = append::serve(&shard.context, call, || ()).await;
 
     Pull -> Pulled = shard.reads.pull(call).await;
     Wake -> () = { shard.pulls.wake(&call); Ok(()) };

@@ -17,9 +17,8 @@ use crate::access;
 use crate::client::Client;
 use crate::limits::AUTO_CREATED_QUEUES_MAX;
 use crate::request::{Failure, Outcome, Request, Response};
+use crate::topics::AUTO_CREATE_TOPIC;
 
-/// The topic whose route a producer uses for a topic that does not exist yet.
-const TEMPLATE_TOPIC: &str = "TBW102";
 // The values of `perm`, from RocketMQ's `PermName`.
 const READ_ONLY: i64 = 4;
 pub(super) const READ_WRITE: i64 = 6;
@@ -29,7 +28,7 @@ const READ_WRITE_INHERIT: i64 = 7;
 pub(super) fn route(request: &Request) -> Outcome<Response> {
     let (client, name) = (&request.client, request.command.fields.required_text("topic")?);
     let config = &client.context().config;
-    let (queues, permission) = if name != TEMPLATE_TOPIC {
+    let (queues, permission) = if name != AUTO_CREATE_TOPIC {
         let topic = access::topic(client, name, Operation::Describe)?;
         (queue_count(client, &topic), permission(&topic))
     } else if config.log.auto_create_topics {
