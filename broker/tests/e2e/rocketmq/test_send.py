@@ -184,7 +184,7 @@ class Settings(RocketMqTest):
         self.assertEqual(early_acks(), before)
 
     def test_quotas_of_a_namespace_apply(self):
-        self.broker.cli("namespace", "create", "acme", "--max-storage", "1000", "--producer-rate", "1000")
+        self.broker.cli("namespace", "create", "acme", "--storage", "1KiB", "--produce", "1KiB/s")
         client, topic = self.client(), self.create_topic("acme%orders")
         client.send(topic, bytes(100_000)).ok()
         self.assertGreater(self.broker.nodes[0].metric("corelane_client_throttle"), 0)
