@@ -1,0 +1,207 @@
+"""Signatures, TLS and the ways to take access away. The suite `permissions` checks the rights of each operation."""
+
+import contextlib
+import ssl
+
+from testkit import remoting
+from testkit.cases import slow
+from testkit.certificates import authority, trusted_certificate
+from testkit.cluster import Cluster
+from testkit.remoting import CLUSTER, NO_PERMISSION, NO_TOPIC, QUERY, SUCCESS, VIEW, signature
+
+from rocketmq_harness import RocketMqTest
+
+
+class SecureTest(RocketMqTest):
+    secure, settings = True, {"connection.failed.authentication.delay.ms": 0}
+
+    def setUp(self):
+        super().setUp()
+        # The CLI also uses the first node, where its changes have therefore taken effect when it returns.
+        self.user, self.node = self.new_user(), self.broker.nodes[0]
+
+    def client(self, node=None, **options):
+        return super().client(node or self.node, **options)
+
+    def grant(self, rights, *objects):
+        return self.broker.cli("user", "grant", self.user, rights, *objects)
+
+    def assert_logged(self, text):
+        self.eventually(lambda: text in self.node.log_text(), text)
+
+
+class AccessKeys(SecureTest):
+    def logs_in(self, node=None, **options):
+        with contextlib.closing(self.client(node, **{"user": self.user} | options)) as client:
+            return client.call(CLUSTER).code == SUCCESS
+
+    def write_keys(self, text):
+        (new := self.broker.credentials_file.with_suffix(".new")).write_text(text)
+        new.replace(self.broker.credentials_file)
+
+    def test_request_without_a_valid_signature_is_refused_and_audited(self):
+        topic, password = self.create_topic(), self.broker.password
+        for user, secret, remark in [
+            (None, None, "not signed"),
+            ("admin", "wrong", "unknown access key or wrong signature"),
+            ("stranger", "", "unknown access key or wrong signature"),
+            (password, "admin", "unknown access key or wrong signature"),
+        ]:
+            client = self.client(user=user, secret=secret)
+            client.send(topic, one_way=True)
+            for response in (client.route(topic), client.send(topic), client.call(9999)):
+                self.assert_code(response, NO_PERMISSION, remark)
+        self.assertEqual(self.client().send(topic).ok()["queueOffset"], 0)
+        self.assert_logged('name="admin" times=1 missing="a valid RocketMQ signature"')
+        self.assertNotIn(password, self.node.log_text())
+
+    def test_signature_covers_the_fields_and_body_of_every_request(self):
+        fields, body = {"AccessKey": "admin", "note": "é", "Zone": "1"}, bytes(200_000)
+        fields["Signature"] = signature(self.broker.password, fields, body)
+        for binary in (False, True):
+            client = self.client(user=None, binary=binary)
+            client.call(CLUSTER, body, **fields).ok()
+            self.assert_code(client.call(CLUSTER, body[:-1] + b"x", **fields), NO_PERMISSION)
+            for change in ({"note": "e"}, {"Zone": None}, {"_UNIQUE_KEY_QUERY": True}, {"Signature": None}):
+                self.assert_code(client.call(CLUSTER, body, **fields | change), NO_PERMISSION)
+            self.assert_code(client.call(CLUSTER), NO_PERMISSION)
+            client.call(CLUSTER, body, **fields).ok()
+
+    def test_numbers_of_cpp_and_the_unsigned_flag_of_old_java_are_accepted(self):
+        (client := self.client()).send(self.topic, b"found", {"UNIQ_KEY": "ID1"}).ok()
+        fields = dict(AccessKey="admin", topic=self.topic, key="ID1", maxNum=32, beginTimestamp=0, endTimestamp=2**63 - 1)
+        fields |= {"Signature": signature(self.broker.password, fields, b""), "_UNIQUE_KEY_QUERY": "true"}
+        client.socket.sendall(remoting.encode(QUERY, fields, opaque=99))
+        self.assertEqual(client.response(99).ok().bodies, [b"found"])
+
+    def test_connection_keeps_its_first_user(self):
+        client = self.client(secret="wrong")
+        self.assert_code(client.call(CLUSTER), NO_PERMISSION)
+        client.user, client.secret = self.user, self.broker.password
+        self.assert_code(client.send(self.topic), NO_PERMISSION, "denied")
+        client.user = "admin"
+        self.assert_code(client.send(self.topic), NO_PERMISSION, "another access key")
+
+    def test_group_grant_covers_its_retry_and_dead_letter_topics(self):
+        self.client().send(self.topic).ok()
+        self.grant("read", "--topic", self.topic, "--group", self.group)
+        client, stranger = self.client(user=self.user), self.client(user=self.new_user())
+        self.assert_code(client.route(self.retry_topic), NO_TOPIC)
+        self.assert_code(stranger.send(self.retry_topic), NO_PERMISSION)
+        client.heartbeat(self.group, {self.topic: "*"}).ok()
+        client.route(self.retry_topic).ok()
+        client.send_back(self.group, *client.receive(self.group, self.topic), level=-1).ok()
+        (dead,) = client.receive(self.group, self.dead_letter_topic)
+        self.assertNotIn(f'refused user="{self.user}"', self.node.log_text())
+        self.assert_code(stranger.call(VIEW, offset=dead.locator), NO_PERMISSION)
+        self.broker.cli("user", "revoke", self.user, "read", "--group", self.group)
+        self.assert_code(client.call(VIEW, offset=dead.locator), NO_PERMISSION)
+
+    def test_group_grant_does_not_open_an_unmarked_topic(self):
+        self.broker.cli("topic", "create", f"{self.group}.DLQ")
+        self.grant("read", "--group", self.group)
+        client = self.client(user=self.user)
+        self.assert_code(client.pull(self.group, self.dead_letter_topic), NO_PERMISSION, f"{self.group}.DLQ")
+        self.assert_code(client.send(self.dead_letter_topic), NO_PERMISSION)
+        client.create_topic(self.dead_letter_topic)
+        self.assert_code(client.route(self.dead_letter_topic), NO_PERMISSION)
+
+    def test_internal_topics_are_refused_even_to_a_superuser(self):
+        (client := self.client()).commit(self.group, self.create_topic(), 0).ok()
+        self.assert_code(client.pull(self.group, "__consumer_offsets"), NO_PERMISSION, "internal")
+        self.assert_code(client.send("__consumer_offsets"), NO_PERMISSION)
+
+    def test_disabled_user_loses_its_connections_on_every_node(self):
+        clients, bystander = [self.client(node, user=self.user) for node in self.broker.nodes], self.client()
+        for client in (*clients, bystander):
+            client.call(CLUSTER).ok()
+        self.assertNotIn("note", self.broker.cli("user", "disable", self.user))
+        for node, client in zip(self.broker.nodes, clients):
+            client.wait_until_closed()
+            self.assert_code(self.client(node, user=self.user).call(CLUSTER), NO_PERMISSION, "disabled")
+        bystander.call(CLUSTER).ok()
+        self.broker.cli("user", "enable", self.user)
+        self.eventually(self.logs_in)
+
+    @slow
+    def test_disabled_consumer_leaves_its_group(self):
+        self.grant("read", "--topic", self.create_topic(), "--group", self.group)
+        client, other = self.client(user=self.user), self.client()
+        for member in (client, other):
+            member.heartbeat(self.group, {self.topic: "*"}).ok()
+        client.pull(self.group, self.topic, wait_ms=30_000, wait=False)
+        self.eventually(lambda: other.members(self.group) == sorted([client.id, other.id]))
+        self.broker.cli("user", "disable", self.user)
+        self.eventually(lambda: other.members(self.group) == [other.id], timeout=10)
+
+    @slow
+    def test_user_commands_know_access_keys(self):
+        rows = {row["user"]: row for row in self.broker.json("user", "list")}
+        self.assertEqual((rows[self.user]["has_access_key"], rows[self.user]["has_password"]), (True, False))
+        self.assertIn(self.user, self.broker.cli("find", self.user))
+        self.assertIn("a RocketMQ consumer receives nothing", self.grant("read", "--topic", self.create_topic()))
+        self.assertIn("is stored as shop.billing", self.grant("read", "--group", "shop%billing"))
+        description = self.broker.json("user", "describe", self.user)
+        self.assertEqual([right["protocols"] for right in description["rights"]], [["kafka", "rocketmq"]] * 2)
+        self.assertEqual(description["notes"], [])
+        self.assertIn("rocketmq: allowed", self.broker.cli("user", "can", self.user, "login"))
+        # The second attempt finds nothing to delete.
+        for _ in range(2):
+            self.assertIn("rocketmq.credentials.file", self.broker.cli("user", "delete", self.user, check=False))
+        self.assert_code(self.client(user=self.user).route(self.topic), NO_PERMISSION, "denied")
+
+    @slow
+    def test_changes_to_the_file_apply_without_a_restart(self):
+        original, self.user = self.broker.credentials_file.read_text(), "added"
+        self.addCleanup(self.write_keys, original)
+        self.write_keys(f"{original}\nadded=first\n")
+        self.eventually(lambda: self.logs_in(secret="first"))
+        (client := self.client(user="added", secret="first")).call(CLUSTER).ok()
+
+        self.write_keys(f"{original}\nadded=second\n")
+        self.eventually(lambda: self.logs_in(secret="second"))
+        self.assertFalse(self.logs_in(secret="first"))
+        for client.secret in ("first", "second"):
+            client.call(CLUSTER).ok()
+
+        self.write_keys("misplaced-secret\n")
+        self.assert_logged("failed to reload access keys")
+        self.assertNotIn("misplaced-secret", self.node.log_text())
+        self.assertTrue(self.logs_in(secret="second"))
+
+        self.write_keys(original)
+        client.wait_until_closed()
+        self.assertFalse(self.logs_in(secret="second"))
+
+    @slow
+    def test_only_connections_that_have_logged_in_outlast_the_timeout(self):
+        client, silent = self.client(), self.client()
+        client.call(CLUSTER).ok()
+        silent.wait_until_closed()
+        client.call(CLUSTER).ok()
+
+    @slow
+    def test_secured_node_does_not_start_without_usable_keys(self):
+        for file, reason in [(None, "must not accept anonymous clients"), ("missing", "No such file")]:
+            cluster = Cluster(1, {"rocketmq.credentials.file": file}, True, self.protocols)
+            self.addCleanup(cluster.destroy)
+            self.assertRaisesRegex(Exception, f"rocketmq.credentials.file.*{reason}", cluster.start)
+
+
+@slow
+class ClientCertificates(SecureTest):
+    nodes, settings = 1, {"rocketmq.credentials.file": None, "listener.name.rocketmqs.ssl.client.auth": "required"}
+
+    def test_certificate_names_the_user_whatever_the_access_key_claims(self):
+        self.assertRaises(OSError, lambda: self.client().call(CLUSTER))
+        self.user, tls = "CN=till", ssl.create_default_context(cafile=authority())
+        tls.load_cert_chain(trusted_certificate("till"))
+        client = remoting.Client(self.node.rocketmq_port, user="admin", secret="any")
+        client.socket = tls.wrap_socket(client.socket, server_hostname="127.0.0.1")
+        self.addCleanup(client.close)
+        self.assert_code(client.send(self.topic), NO_PERMISSION, "denied")
+        self.grant("write,manage", "--topic", self.topic)
+        client.send(self.topic).ok()
+        self.assert_logged('audit: changed user="CN=till"')
+        self.broker.cli("user", "disable", self.user)
+        client.wait_until_closed()
