@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use broker_config::ids::ShardAddress;
 use reactor::Instant;
+use wire::kafka::consumer_protocol::{self, Assignment, NamedPartitions};
 use wire::kafka::describe_groups::DescribedGroupMember;
+use wire_rocketmq::names;
 
 use crate::calls::{Member, Selector};
 use crate::limits::{GATEWAY_TIMEOUT, GROUP_ENTRY_BYTES};
@@ -59,10 +61,15 @@ pub(super) fn memory_bytes(members: &[Member]) -> usize {
     members.iter().map(member_bytes).sum()
 }
 
-/// Describes a member for Kafka's `DescribeGroups`. Only the clients know the assignment.
+/// Describes a member for Kafka's `DescribeGroups`. Only the clients know their queues, so the assignment has just the
+/// subscribed topics.
 pub(super) fn describe(member: &Member) -> DescribedGroupMember {
     let host = member.address.rsplit_once(':').map_or("", |(host, _)| host);
+    let topics = member.subscriptions.iter().filter_map(|(topic, _)| names::stored_topic(topic).ok());
+    let topics =
+        topics.map(|topic| NamedPartitions { topic: (&*topic).into(), partitions: Vec::new() }).collect();
     DescribedGroupMember {
+        member_assignment: consumer_protocol::encode(&Assignment { topics, user_data: None }, 0),
         member_id: member.client_id.as_str().into(),
         client_id: member.client_id.as_str().into(),
         client_host: format!("/{host}").into(),
