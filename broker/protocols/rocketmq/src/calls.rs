@@ -8,6 +8,8 @@ use std::net::SocketAddrV4;
 use std::rc::Rc;
 
 use broker_config::ids::{NodeId, ShardAddress};
+use broker_controller::command::Mode;
+use broker_controller::commands::ensure_topic::EnsureTopic;
 use broker_coordinator::partition_for;
 use broker_metadata::topic_name::OFFSETS_TOPIC;
 use broker_server::context::Context;
@@ -366,6 +368,23 @@ impl Calls {
             reactor::sleep(backoff).await;
             backoff = CALL_BACKOFF_MAX.min(2 * backoff);
         }
+    }
+
+    /// Like [`Self::leader`], for the coordinator of the group with this stored name. Creates `__consumer_offsets`.
+    pub(crate) async fn coordinator<T, R: rpc::Request<Response = Outcome<T>> + Clone>(
+        &self,
+        group: &str,
+        key: ClientKey,
+        request: R,
+        deadline: Instant,
+    ) -> Outcome<T> {
+        if self.context.shard.image().offsets_topic().is_none() {
+            // If this fails, the call reports that the group has no leader.
+            let _ =
+                Box::pin(self.context.control.propose(vec![EnsureTopic(OFFSETS_TOPIC.into())], Mode::Apply))
+                    .await;
+        }
+        self.leader(GroupName(group.to_owned()), key, request, deadline).await
     }
 
     async fn attempt<T, R: rpc::Request<Response = Outcome<T>>>(

@@ -1,5 +1,6 @@
 //! The result of a request or a call, and the mapping of internal errors to RocketMQ's response codes.
 
+use broker_controller::command::CommandError;
 use rkyv::{Archive, Deserialize, Serialize};
 use wire::kafka::ErrorCode;
 use wire_rocketmq::{DecodeError, request_code, response_code};
@@ -49,6 +50,12 @@ impl From<ErrorCode> for Failure {
             _ => response_code::SYSTEM_ERROR,
         };
         Self::new(code, error.text())
+    }
+}
+
+impl From<CommandError> for Failure {
+    fn from(error: CommandError) -> Self {
+        Self::new(Self::from(error.code).code, error.message)
     }
 }
 

@@ -249,7 +249,7 @@ fn allowed_bytes(client: &Client, queue: Queue) -> usize {
 }
 
 /// Charges the client and the namespaces of the topic, and returns the time until their debts are repaid.
-async fn charge_quotas(client: &Client, queue: Queue, bytes: usize) -> Duration {
+pub(crate) async fn charge_quotas(client: &Client, queue: Queue, bytes: usize) -> Duration {
     let (context, quota) = (client.context(), Quota::ConsumerByteRate);
     let throttle = client.charge_quota(quota, bytes).await;
     throttle.max(Charges::of(context, quota, subject(queue), bytes).apply(context).await)

@@ -12,7 +12,7 @@ use wire_rocketmq::names::{self, RETRY_PREFIX};
 use wire_rocketmq::{language_name, response_code};
 
 use super::json::{Listing, parse, respond};
-use crate::calls::{self, Calls, DeleteGroup, GroupName, GroupsOf, Members, Selector};
+use crate::calls::{self, Calls, DeleteGroup, GroupsOf, Members, Selector};
 use crate::limits::{LOOKUP_OUTPUT_BYTES, RETRY_TIMEOUT};
 use crate::request::{Failure, Outcome, Request, Response};
 use crate::{access, topics};
@@ -47,11 +47,9 @@ pub(super) async fn delete_group(calls: &Calls, request: &Request) -> Outcome<Re
     let group = access::group(client, fields.required_text("groupName")?, Access::Delete)?;
     // RocketMQ 5 has renamed the field.
     if fields.is_true("cleanOffset") || fields.is_true("removeOffset") {
-        calls
-            .leader(GroupName(group.clone()), client.key(), DeleteGroup(group.clone()), calls::deadline())
-            .await?;
+        calls.coordinator(&group, client.key(), DeleteGroup(group.clone()), calls::deadline()).await?;
         let (image, session) = (client.context().shard.image(), client.session());
-        image.view_for(&session).audit_deletion("deleted a group", Resource::Group, &group);
+        image.view_for(&session).audit_deletion("deleted", Resource::Group, &group);
     }
     Ok(Response::default())
 }
@@ -77,7 +75,7 @@ pub(super) async fn connections(calls: &Calls, request: &Request) -> Outcome<Res
     let group = access::group(client, name, Access::Describe)?;
     let _permit = client.reserve_output(LOOKUP_OUTPUT_BYTES).await?;
     let (members, _) =
-        calls.leader(GroupName(group.clone()), client.key(), Members(group), calls::deadline()).await?;
+        calls.coordinator(&group, client.key(), Members(group.clone()), calls::deadline()).await?;
     let Some(first) = members.first() else {
         return Err(Failure::new(
             response_code::CONSUMER_NOT_ONLINE,

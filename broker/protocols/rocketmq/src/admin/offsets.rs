@@ -13,7 +13,7 @@ use wire_rocketmq::response_code;
 use super::cluster::queue_count;
 use super::json::{Listing, wire_name};
 use crate::access;
-use crate::calls::{self, Calls, Commit, GroupName, Inspect, Members, Offsets, Position, Queue, Seek};
+use crate::calls::{self, Calls, Commit, Inspect, Members, Offsets, Position, Queue, Seek};
 use crate::client::Client;
 use crate::limits::{ADMIN_CALLS_MAX, LOOKUP_OUTPUT_BYTES};
 use crate::request::{Failure, Outcome, Request, Response};
@@ -104,12 +104,19 @@ pub(super) async fn reset(data: &Calls, groups: &Calls, request: &Request) -> Ou
         offsets.push((queue, offset));
         reactor::yield_if_needed().await;
     }
-    let (to, deadline) = (GroupName(group.clone()), calls::deadline());
-    if !groups.leader(to.clone(), client.key(), Members(group.clone()), deadline).await?.0.is_empty() {
+    let deadline = calls::deadline();
+    if !groups.coordinator(&group, client.key(), Members(group.clone()), deadline).await?.0.is_empty() {
         let reason = format!("stop the consumers of group {group_name} before resetting its offsets");
         return Err(Failure::new(response_code::REQUEST_CODE_NOT_SUPPORTED, reason));
     }
-    groups.leader(to, client.key(), Commit { group, offsets, key: client.key().to_bits() }, deadline).await?;
+    groups
+        .coordinator(
+            &group,
+            client.key(),
+            Commit { group: group.clone(), offsets, key: client.key().to_bits() },
+            deadline,
+        )
+        .await?;
     Ok(table.finish())
 }
 
@@ -120,7 +127,7 @@ pub(super) fn queues(client: &Client, topic: &Topic) -> Vec<Queue> {
 
 async fn committed_offsets(calls: &Calls, client: &Client, group: &str) -> Outcome<BTreeMap<Queue, i64>> {
     let request = Offsets { group: group.to_owned(), queue: None };
-    let offsets = calls.leader(GroupName(group.to_owned()), client.key(), request, calls::deadline()).await?;
+    let offsets = calls.coordinator(group, client.key(), request, calls::deadline()).await?;
     Ok(offsets.into_iter().collect())
 }
 

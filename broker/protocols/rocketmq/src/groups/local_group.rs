@@ -5,10 +5,7 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 use std::rc::Rc;
 
-use broker_controller::command::Mode;
-use broker_controller::commands::ensure_topic::EnsureTopic;
 use broker_ledger::{Budget, Charge};
-use broker_metadata::topic_name::OFFSETS_TOPIC;
 use broker_server::context::Context;
 use broker_server::rpc::{self, HasLeader};
 use bytes::Bytes;
@@ -269,13 +266,7 @@ impl LocalGroup {
         request: R,
         deadline: Instant,
     ) -> Outcome<T> {
-        if self.context.shard.image().offsets_topic().is_none() {
-            // If this fails, the call reports that the group has no leader.
-            let _ =
-                Box::pin(self.context.control.propose(vec![EnsureTopic(OFFSETS_TOPIC.into())], Mode::Apply))
-                    .await;
-        }
-        self.calls.leader(GroupName(self.name.clone()), self.key, request, deadline).await
+        self.calls.coordinator(&self.name, self.key, request, deadline).await
     }
 
     async fn report_periodically(&self) {

@@ -16,3 +16,10 @@ def java(*arguments):
     """Applications on rocketmq-client 4.9 and 5.x, and on the Spring starter."""
     use_python(*requirements.CLIENTS)
     run_unittest(*arguments, "java_clients")
+
+
+@suite("rocketmq/mqadmin", "rocketmq")
+def mqadmin(*arguments):
+    """The topic, progress and query commands of mqadmin 4.9 and 5.x."""
+    use_python(*requirements.CLIENTS)
+    run_unittest(*arguments, "mqadmin")
