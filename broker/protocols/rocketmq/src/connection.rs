@@ -171,7 +171,8 @@ impl Protocol for Acceptor {
         shard.read_requests(&client).await;
         client.peer().liveness.mark_closed();
         client.wait_until_idle().await;
-        Box::pin(shard.groups.disconnect(&client)).await;
+        let is_stopping = shard.listeners.borrow().is_empty();
+        Box::pin(shard.groups.disconnect(&client, is_stopping)).await;
         client.output.finish();
         let _ = reactor::timeout(CLOSE_TIMEOUT, writer).await;
         shard.clients.borrow_mut().remove(&client.id());

@@ -120,13 +120,14 @@ impl Groups {
     }
 
     /// Removes a closed connection from its groups. The client keeps its locks, because it may still be consuming.
-    pub(crate) async fn disconnect(&self, client: &Client) {
+    ///
+    /// The members of a stopping node stay listed for a while, so that they can reconnect without a rebalance.
+    pub(crate) async fn disconnect(&self, client: &Client, is_stopping: bool) {
         self.remove_producer(client, |_| true);
-        let is_stopping = client.context().stopping.has_begun();
         let is_affected =
             |group: &&Rc<LocalGroup>| group.has_consumer(client) || (is_stopping && group.has_commits());
         let groups: Vec<_> = self.consumers.borrow().values().filter(is_affected).cloned().collect();
-        join_all(groups.iter().map(|group| group.leave(client))).await;
+        join_all(groups.iter().map(|group| group.leave(client, !is_stopping))).await;
     }
 
     /// Registers all groups of a client. A group that fails does not affect the others.
@@ -183,7 +184,7 @@ impl Groups {
             self.remove_producer(client, |name| name == group);
         }
         if let Some(group) = fields.text("consumerGroup").and_then(|name| self.find(name)) {
-            group.leave(client).await;
+            group.leave(client, true).await;
         }
     }
 
@@ -220,7 +221,7 @@ impl Groups {
         // A deleted or forbidden topic must not cost the consumer its other locks.
         let (mut queues, mut failure) = (BTreeMap::new(), None);
         for named in wanted.queues {
-            match access::queue(client, &named.topic, named.queue_id, Operation::Read) {
+            match access::queue(client, &named.topic, named.queue_id, Operation::Fetch) {
                 Ok(queue) => drop(queues.insert(queue, named)),
                 Err(error) => failure = Some(error),
             }
@@ -283,7 +284,7 @@ async fn list_members(group: &LocalGroup) -> Outcome<Response> {
 }
 
 fn queue_of(client: &Client, fields: &Fields) -> Outcome<Queue> {
-    access::queue(client, fields.required_text("topic")?, fields.required("queueId")?, Operation::Read)
+    access::queue(client, fields.required_text("topic")?, fields.required("queueId")?, Operation::Fetch)
 }
 
 fn check_limit(what: &str, value: usize, limit: usize) -> Outcome<()> {

@@ -149,7 +149,7 @@ impl LocalGroup {
     }
 
     /// Removes a consumer after its commits are stored, so that the next owners of its queues find them.
-    pub(super) async fn leave(&self, client: &Client) {
+    pub(super) async fn leave(&self, client: &Client, should_report: bool) {
         let registered_at =
             || self.consumers.borrow().get(&client.id()).map(|consumer| consumer.registered_at);
         let before = registered_at();
@@ -159,10 +159,7 @@ impl LocalGroup {
             return;
         }
         let removed = self.consumers.borrow_mut().remove(&client.id());
-        // The members of a stopping node stay listed for a while, so that they can reconnect without a rebalance.
-        if removed.is_some_and(|consumer| consumer.registration.is_some())
-            && !self.context.stopping.has_begun()
-        {
+        if removed.is_some_and(|consumer| consumer.registration.is_some()) && should_report {
             // After a failure, a later report or the expiry of this gateway removes the member.
             let _ = self.report().await;
         }
