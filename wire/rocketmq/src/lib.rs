@@ -34,6 +34,6 @@ pub use fields::Fields;
 pub use locator::Locator;
 pub use message::{Message, Schedule};
 pub use property::{ENVELOPE_HEADER, Properties};
-pub use record::sender;
+pub use record::{property_value, sender};
 pub use send::SendHeader;
 pub use stored::{Placement, decode_stored, encode_stored};

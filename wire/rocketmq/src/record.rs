@@ -58,6 +58,18 @@ pub fn sender<'a>(record: &RecordView<'a>) -> Option<&'a str> {
     Envelope::parse(record.header(ENVELOPE_HEADER)?)?.sender
 }
 
+/// Returns the value of the property `name` in a record of any protocol, for filters.
+pub fn property_value<'a>(record: &RecordView<'a>, name: &str) -> Option<&'a [u8]> {
+    let stored = record.header(&header_name(name));
+    match name {
+        KEYS if record.header(ENVELOPE_HEADER).is_none() => {
+            stored.or(record.key).or_else(|| record.header(name))
+        }
+        TAGS | UNIQ_KEY => stored.or_else(|| record.header(name)),
+        _ => stored,
+    }
+}
+
 impl Message {
     /// Copies a record of any protocol. Headers that the format of properties cannot carry are omitted.
     pub fn from_record(record: &RecordView<'_>) -> Self {

@@ -128,12 +128,13 @@ fn names_translate_in_both_directions() {
 }
 
 #[test]
-fn locator_wraps_and_stays_positive() {
+fn locator_wraps_within_the_integers_of_javascript() {
     let topic = Uuid([0xff; 16]);
-    assert_eq!(Locator::new(topic, 0, i64::MAX), Locator(i64::MAX));
-    let wrapped = Locator::new(topic, 3, (1 << 32) + 10);
+    assert_eq!(Locator::new(topic, 0, i64::MAX), Locator((1 << 53) - 1));
+    assert!([-1, 1 << 53, 1 << 61].into_iter().all(|forged| Locator(forged).tag() >= 1 << Locator::TAG_BITS));
+    let wrapped = Locator::new(topic, 3, Locator::OFFSET_PERIOD + 10);
     assert_eq!((wrapped.tag(), wrapped.low_offset()), (2, 10));
-    assert_eq!(wrapped.message_id(HOST).to_string(), "0A00000100002694000000020000000A");
+    assert_eq!(wrapped.message_id(HOST).to_string(), "0A00000100002694000000004000000A");
 }
 
 #[test]

@@ -16,7 +16,7 @@ use crate::client::Client;
 use crate::outcome::{Failure, Outcome};
 
 /// The largest [tag](Locator::tag), after which tags wrap around.
-const TAG_MAX: u32 = u32::MAX >> 1;
+const TAG_MAX: u32 = (1 << Locator::TAG_BITS) - 1;
 
 /// Looks up a topic by its wire name, and authorizes `operation` on it.
 ///
@@ -66,7 +66,8 @@ pub(crate) fn cluster(client: &Client, access: Access) -> Outcome<()> {
 /// Fails with `NO_PERMISSION` if only other topics match, and with `SYSTEM_ERROR` if none does.
 pub(crate) fn locate(client: &Client, locator: Locator, operation: Operation) -> Outcome<Vec<Queue>> {
     with_view(client, |image, view| {
-        let mut queues = if locator.0 < 0 { Vec::new() } else { queues_with_tag(image, locator.tag()) };
+        let mut queues =
+            if locator.tag() > TAG_MAX { Vec::new() } else { queues_with_tag(image, locator.tag()) };
         let first = queues.first().copied();
         queues.retain(|queue| {
             view.unaudited()
@@ -127,8 +128,8 @@ fn failure(error: AccessError, object: &str) -> Failure {
 fn queues_with_tag(image: &MetadataImage, tag: u32) -> Vec<Queue> {
     let first_tag = |id: Uuid| Locator::new(id, 0, 0).tag();
     let between = |low: u32, high: u32| {
-        let topics = image
-            .topic_ids_from(Uuid((u128::from(low) << (u128::BITS - TAG_MAX.count_ones())).to_be_bytes()));
+        let topics =
+            image.topic_ids_from(Uuid((u128::from(low) << (u128::BITS - Locator::TAG_BITS)).to_be_bytes()));
         topics.take_while(move |(id, _)| first_tag(*id) <= high)
     };
     let lowest = tag.wrapping_sub(TOPIC_PARTITIONS_MAX as u32) & TAG_MAX;
@@ -152,7 +153,7 @@ mod tests {
     #[test]
     fn tag_finds_exactly_its_queues_despite_collisions_and_wraparound() {
         let (mut records, mut queues) = (Vec::new(), Vec::new());
-        for leading in [0, 2, 3, 0x0100_0000, 0x0100_0004, u32::MAX - 2, u32::MAX] {
+        for leading in [0, 0x100, 0x180, 0x8000_0000, 0x8000_0200, u32::MAX - 0x100, u32::MAX] {
             let topic = ((u128::from(leading) << 96) + 7).to_be_bytes();
             records.push(Record::Topic { topic, name: format!("t{leading}") });
             for index in 0..4 {

@@ -136,7 +136,7 @@ pub(crate) struct Position {
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
 pub(crate) enum By {
     Offset(i64),
-    /// The low 32 bits of an offset, from a locator. Undelivered messages match only with `includes_hidden`.
+    /// The low bits of an offset, from a locator. Undelivered messages match only with `includes_hidden`.
     LowOffset {
         bits: u32,
         includes_hidden: bool,

@@ -63,7 +63,10 @@ pub(crate) async fn by_locator(
         let by = By::LowOffset { bits: locator.low_offset(), includes_hidden };
         let find = Find { queue, by, rendering: Rendering::new(&topic, client.store_host()) };
         let found = calls.leader(queue, client.key(), find, deadline).await?;
-        candidates.extend(found.into_iter().map(|found| (hints.score(&topic, &found), queue, found)));
+        // The C++ client sends no hints, but it retries only messages that it has pulled.
+        let was_pulled = client.peer().read_topics.contains(queue.id().topic);
+        candidates
+            .extend(found.into_iter().map(|found| ((hints.score(&topic, &found), was_pulled), queue, found)));
     }
     candidates.sort_by_key(|(score, ..)| *score);
     let not_found = |subject: &str| {
@@ -219,11 +222,11 @@ async fn with_timeout<T>(work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
     result.map_err(|_| Failure::system("the lookup timed out; check that the topic has index.keys=true"))?
 }
 
-/// Returns the last of `offsets` whose low 32 bits are `bits`, in descending order.
+/// Returns the last of `offsets` whose low bits are `bits`, in descending order.
 fn offsets_ending_in(bits: u32, offsets: Range<i64>) -> impl Iterator<Item = i64> {
     let last = offsets.end - 1;
-    let newest = last - i64::from((last as u32).wrapping_sub(bits));
-    let candidates = (0..LOCATOR_CANDIDATES_MAX).map(move |wraps| newest - (wraps << 32));
+    let newest = last - (last - i64::from(bits)).rem_euclid(Locator::OFFSET_PERIOD);
+    let candidates = (0..LOCATOR_CANDIDATES_MAX).map(move |wraps| newest - wraps * Locator::OFFSET_PERIOD);
     candidates.take_while(move |offset| *offset >= offsets.start)
 }
 
@@ -253,14 +256,14 @@ mod tests {
 
     #[test]
     fn locator_matches_every_retained_offset_with_its_low_bits() {
-        const WRAP: i64 = 1 << 32;
+        const WRAP: i64 = Locator::OFFSET_PERIOD;
         let cases = [
             (0, 0..0, vec![]),
-            (u32::MAX, 0..0, vec![]),
+            (WRAP as u32 - 1, 0..0, vec![]),
             (5, 0..5, vec![]),
             (5, 5..6, vec![5]),
             (5, 6..WRAP + 5, vec![]),
-            (u32::MAX, WRAP - 9..WRAP + 9, vec![WRAP - 1]),
+            (WRAP as u32 - 1, WRAP - 9..WRAP + 9, vec![WRAP - 1]),
             (5, 6..2 * WRAP + 6, vec![2 * WRAP + 5, WRAP + 5]),
         ];
         for (bits, offsets, expected) in cases {

@@ -129,7 +129,7 @@ pub(crate) const CHECK_RETRY_DELAY: Duration = Duration::from_millis(200);
 pub(crate) const CONNECTION_CHECKS_MAX: usize = 32 << 10;
 /// Like [`CONNECTION_CHECKS_MAX`], for all connections of a gateway. Each takes about 64 bytes.
 pub(crate) const SHARD_CHECKS_MAX: usize = 128 << 10;
-/// The number of offsets of one queue, 2^32 apart, among which a locator is resolved.
+/// The number of offsets of one queue, 2^29 apart, among which a locator is resolved.
 pub(crate) const LOCATOR_CANDIDATES_MAX: i64 = 8;
 /// The output memory that a lookup reserves before it knows the size of its result.
 pub(crate) const LOOKUP_OUTPUT_BYTES: usize = 256 << 10;

@@ -2,8 +2,7 @@
 
 use broker_filter::RocketMqSelector;
 use wire::kafka::record_view::RecordView;
-use wire::kafka::reserved_headers::TAG;
-use wire_rocketmq::{property, response_code};
+use wire_rocketmq::{property, property_value, response_code};
 
 use crate::calls::Selector;
 use crate::request::{Failure, Outcome};
@@ -50,10 +49,9 @@ impl Matcher<'_> {
     pub(crate) fn matches(&self, record: &RecordView<'_>) -> bool {
         match self {
             Self::All => true,
-            Self::Tags(tags) => {
-                record.header(TAG).is_some_and(|tag| tags.binary_search_by(|each| (**each).cmp(tag)).is_ok())
-            }
-            Self::Sql(selector) => selector.matches(&|name| property::value(record, name)),
+            Self::Tags(tags) => property_value(record, property::TAGS)
+                .is_some_and(|tag| tags.binary_search_by(|each| (**each).cmp(tag)).is_ok()),
+            Self::Sql(selector) => selector.matches(&|name| property_value(record, name)),
         }
     }
 }

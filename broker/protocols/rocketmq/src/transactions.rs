@@ -39,7 +39,7 @@ pub(crate) async fn end(calls: &Calls, request: &Request) -> Outcome<Response> {
     let locator = Locator(fields.required("commitLogOffset")?);
     let offset: i64 = fields.required("tranStateTableOffset")?;
     let (group, message_id) = (fields.required_text("producerGroup")?, fields.required_text("msgId")?);
-    if offset as u32 == locator.low_offset() {
+    if offset % Locator::OFFSET_PERIOD == i64::from(locator.low_offset()) {
         for queue in access::locate(client, locator, Operation::Write)? {
             let (group, message_id) = (group.to_owned(), message_id.to_owned());
             let decide = Decide { queue, offset, group, message_id, is_commit };

@@ -104,7 +104,7 @@ class Queries(RocketMqTest):
         locator = client.send(topic).ok().locator
         client.call(VIEW, offset=locator, topic=topic).ok()
         self.assert_code(client.call(VIEW, offset=locator, topic="other"), QUERY_NOT_FOUND)
-        for forged in locator + 1, locator + 0xFFFF_FFFF, locator + (1 << 32), -1:
+        for forged in locator + 1, locator + 0x1FFF_FFFF, locator + (1 << 29), locator + (1 << 53), -1:
             self.assertNotEqual(client.call(VIEW, offset=forged).code, SUCCESS)
 
     def test_view_hides_the_records_that_its_filter_rejects(self):

@@ -23,3 +23,10 @@ def mqadmin(*arguments):
     """The topic, progress and query commands of mqadmin 4.9 and 5.x."""
     use_python(*requirements.CLIENTS)
     run_unittest(*arguments, "mqadmin")
+
+
+@suite("rocketmq/other-clients", "rocketmq")
+def other_clients(*arguments):
+    """Applications in Go, in Python on the C++ client, and in JavaScript."""
+    use_python(*requirements.CLIENTS)
+    run_unittest(*arguments, "other_clients")
