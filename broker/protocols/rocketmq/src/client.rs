@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, OnceCell};
 use std::net::SocketAddrV4;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -13,13 +14,14 @@ use broker_server::net::connection::Connection;
 use broker_server::peer::{Caller, Peer};
 use broker_server::throttle;
 use bytes::Bytes;
+use futures_util::future::{Either, select};
 use reactor::resource::ClientKey;
 use reactor::sync::{Notify, Semaphore};
 use wire_rocketmq::{Command, Encoding, FLAG_ONEWAY, Fields, request_code};
 
 use crate::endpoint::Endpoint;
 use crate::limits::SEND_WINDOW_BYTES;
-use crate::limits::{CONNECTION_REQUESTS_MAX, CONNECTION_SENDS_MAX};
+use crate::limits::{CONNECTION_REQUESTS_MAX, CONNECTION_SENDS_MAX, OUTPUT_TIMEOUT};
 use crate::metrics::Metrics;
 use crate::outcome::{Failure, Outcome};
 use crate::output::{Output, OutputPermit};
@@ -145,11 +147,15 @@ impl Client {
     /// Waits until a response of about `bytes` may be built. Hold the permit while reading, but not during a long poll.
     ///
     /// # Errors
-    /// Fails if the connection starts to close during the wait.
+    /// Fails if the connection starts to close, or after [`OUTPUT_TIMEOUT`], so that a stalled one becomes idle.
     pub(crate) async fn reserve_output(&self, bytes: usize) -> Outcome<OutputPermit> {
         let reserving = self.output.reserve(self.connection.unread.pool(), self.owner(), bytes);
-        let permit = self.peer().liveness.timeout_after_close(Duration::ZERO, reserving).await;
-        permit.ok_or_else(|| Failure::system("the connection is closing"))
+        let (reserving, closed) = (pin!(reserving), pin!(self.peer().liveness.closed()));
+        match reactor::timeout(OUTPUT_TIMEOUT, select(reserving, closed)).await {
+            Ok(Either::Left((permit, _))) => Ok(permit),
+            Ok(Either::Right(_)) => Err(Failure::system("the connection is closing")),
+            Err(_) => Err(Failure::system("too many responses are waiting to be read")),
+        }
     }
 
     pub(crate) fn request_started(&self, kind: Kind) {

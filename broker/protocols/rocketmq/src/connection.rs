@@ -174,6 +174,7 @@ impl Protocol for Acceptor {
         let is_stopping = shard.listeners.borrow().is_empty();
         Box::pin(shard.groups.disconnect(&client, is_stopping)).await;
         client.output.finish();
+        // After a timeout, the closing of the socket ends the writer.
         let _ = reactor::timeout(CLOSE_TIMEOUT, writer).await;
         shard.clients.borrow_mut().remove(&client.id());
     }

@@ -32,7 +32,7 @@ pub(crate) struct Response {
     pub(crate) body: Bytes,
 }
 
-/// Completes a request. Dropping it fails the request, and a closing connection waits for either.
+/// Completes a request. Dropping it unused closes the connection, so that the client is not left waiting.
 pub(crate) struct Responder {
     client: Rc<Client>,
     code: i32,
@@ -142,9 +142,8 @@ impl Responder {
 
 impl Drop for Responder {
     fn drop(&mut self) {
-        // A stopping reactor drops its tasks, and cannot start the one for a late error.
-        if !self.is_done && !self.client.context().stopping.has_begun() {
-            self.fail(Failure::system("the request was interrupted; retry it"));
+        if !self.is_done {
+            self.client.peer().liveness.mark_closed();
         }
         self.client.metrics.requests.add(1);
         self.client.request_finished(Kind::of(self.code));

@@ -60,13 +60,10 @@ impl RocketMq {
             is_isolated: Cell::new(false),
             clients: RefCell::default(),
             sends: Sends::new(context, &data_calls, &group_calls, &groups),
-
             pulls: Pulls::new(&data_calls, &group_calls, &groups),
             reads: Reads::new(context),
-
             admin: Admin::new(&data_calls, &group_calls),
             checks: Checks::new(&data_calls, &groups, &metrics),
-
             group_table: GroupTable::new(context),
             peer_calls: Semaphore::new(SERVED_CALLS_MAX),
             data_calls,
