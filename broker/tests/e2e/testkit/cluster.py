@@ -99,11 +99,14 @@ class Cluster:
             security | {"ssl.ca.location": authority()} if self.secure else {}
         )
 
+    def login_options(self):
+        if not self.secure:
+            return []
+        return ["--tls-ca", authority(), "--sasl-user", self.user, "--sasl-password-file", self.password_file]
+
     def cli(self, *args, stdin="", check=True):
         """Runs `corelane ARGS` as the administrator, and returns its stdout, followed by its stderr if it fails."""
-        command = [BINARY, *args, "-s", self.address]
-        if self.secure:
-            command += ["--tls-ca", authority(), "--sasl-user", self.user, "--sasl-password-file", self.password_file]
+        command = [BINARY, *args, "-s", self.address, *self.login_options()]
         result = subprocess.run(map(str, command), input=stdin, capture_output=True, text=True, timeout=3 * TIMEOUT)
         assert not check or result.returncode == 0, result.stdout + result.stderr
         return result.stdout + (result.stderr if result.returncode else "")
@@ -111,6 +114,18 @@ class Cluster:
     def json(self, *args):
         """Runs `corelane ARGS --json` and returns the value that it prints."""
         return json.loads(self.cli(*args, "--json"))
+
+
+def leader_of(cluster, topic, partition=0):
+    """Returns the node that leads a partition, whose index is taken modulo the number of partitions."""
+    partitions = cluster.json("topic", "describe", topic)["partitions"]
+    return cluster.nodes[partitions[partition % len(partitions)]["leader"] - 1]
+
+
+def coordinator_of(cluster, group):
+    """Returns the node that coordinates a group. Like Kafka, it uses Java's String.hashCode."""
+    total = sum(ord(letter) * 31**power for power, letter in enumerate(reversed(group)))
+    return leader_of(cluster, "__consumer_offsets", abs((total + 2**31) % 2**32 - 2**31))
 
 
 def secure_settings(password_file, host="127.0.0.1"):

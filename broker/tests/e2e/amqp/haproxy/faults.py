@@ -8,21 +8,18 @@ LOG_DIR  a directory that receives the logs of the nodes and of HAProxy
 
 import collections
 import itertools
-import os
-import pathlib
 import random
 import re
-import shutil
 import sys
 import time
 
 import pika
 
-from testkit.environment import WORK, unique
+from testkit.environment import unique
+from testkit.haproxy import Deployment, choose_faults
 from testkit.polling import eventually
 
 from clients import Consumer, Publisher
-from deployment import Deployment
 from history import ACKNOWLEDGEMENT_SECONDS, QUEUES, SHARED_QUEUE, Fault, History
 
 # How long clients may take to make progress again. It is far below their heartbeat timeout of two minutes, so they
@@ -110,11 +107,7 @@ class Run:
         network, (kind, _, target) = self.deployment.network, name.partition("-")
         seconds = self.random.uniform(0, 5)
         if name == "kill-all":
-            # Pausing them first makes the crashes simultaneous.
-            for node in self.deployment.nodes:
-                node.pause()
-            for node in self.deployment.nodes:
-                node.kill()
+            self.deployment.kill_all()
         elif kind == "cut":
             # Both nodes can remain ready, so they must reach each other through the third.
             network.cut(leader, others[0])
@@ -128,13 +121,7 @@ class Run:
             # Long enough for HAProxy to find that no node is ready.
             seconds += 10
         else:
-            victim = leader if target == "leader" else others[0]
-            if kind == "isolate":
-                for node in self.deployment.nodes:
-                    if node is not victim:
-                        network.cut(victim, node)
-            else:
-                victim.kill() if kind == "kill" else victim.pause()
+            self.deployment.fail(leader if target == "leader" else others[0], kind)
             self.await_progress(f"{name}, with two nodes")
         time.sleep(seconds)
 
@@ -190,29 +177,16 @@ class Run:
         return not violations
 
 
-def save_logs(deployment, directory):
-    directory.mkdir(parents=True, exist_ok=True)
-    shutil.copy(WORK / "haproxy.log", directory)
-    for node in deployment.nodes:
-        shutil.copy(node.log, directory / f"node{node.id}.log")
-
-
 def main():
-    kinds = os.environ.get("FAULTS", ",".join(FAULTS)).split(",")
-    assert set(kinds) <= set(FAULTS), f"invalid FAULTS: expected some of {FAULTS}"
-    rounds, seed = int(os.environ.get("ROUNDS", len(kinds))), int(os.environ.get("SEED", random.randrange(1 << 32)))
-    print(f"SEED={seed}")
-    random.Random(seed).shuffle(kinds)
+    seed, faults = choose_faults(FAULTS)
     deployment = Deployment()
     try:
         deployment.start()
         run = Run(deployment, seed)
-        run.run([kinds[number % len(kinds)] for number in range(rounds)])
+        run.run(faults)
         return 0 if run.stop_and_report() else 1
     finally:
         deployment.stop()
-        if "LOG_DIR" in os.environ:
-            save_logs(deployment, pathlib.Path(os.environ["LOG_DIR"]))
 
 
 if __name__ == "__main__":

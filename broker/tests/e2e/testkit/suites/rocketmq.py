@@ -1,6 +1,9 @@
 """The suites of RocketMQ's clients and tools. They share one directory, whose test_*.py files need only Python."""
 
-from ..runner import run_unittest, suite, use_python
+import os
+
+from ..environment import IS_REFERENCE, NODES, SECURE
+from ..runner import need, run, run_unittest, skip, suite, use_python
 from . import requirements
 
 
@@ -30,3 +33,14 @@ def other_clients(*arguments):
     """Applications in Go, in Python on the C++ client, and in JavaScript."""
     use_python(*requirements.CLIENTS)
     run_unittest(*arguments, "other_clients")
+
+
+@suite("rocketmq/haproxy", seconds=2400 + 240 * int(os.environ.get("ROUNDS", "0")))
+def haproxy():
+    """Both Java clients on deploy/haproxy, under crashes, pauses, network partitions and restarts."""
+    if IS_REFERENCE or NODES > 1 or SECURE:
+        skip("it starts its own cluster from the files of the example")
+    need("haproxy")
+    use_python(*requirements.CLIENTS)
+    run_unittest("test_history")
+    run("python3", "faults.py")

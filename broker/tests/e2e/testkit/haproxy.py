@@ -3,34 +3,50 @@
 import collections
 import csv
 import os
+import pathlib
+import random
 import re
+import shutil
 import subprocess
 
 import requests
 
-from testkit.cluster import MACHINE_SETTINGS, Node
-from testkit.environment import BINARY, ROOT, TIMEOUT, WORK, unique
-from testkit.polling import eventually
-from testkit.ports import free_port
-from testkit.servers import start_all
-
-from network import Network
+from .cluster import MACHINE_SETTINGS, Cluster
+from .environment import BINARY, ROOT, TIMEOUT, WORK, unique
+from .network import Network
+from .polling import eventually
+from .ports import free_port
+from .servers import start_all
 
 FILES = ROOT / "deploy/haproxy"
 ADDRESS = re.compile(r"(10\.0\.0\.1\d|127\.0\.0\.1):(\d+)")
 
 
-class Deployment:
+def choose_faults(known):
+    """Returns the seed and the sequence of faults that the variables SEED, FAULTS and ROUNDS select."""
+    kinds = os.environ.get("FAULTS", ",".join(known)).split(",")
+    assert set(kinds) <= set(known), f"invalid FAULTS: expected some of {known}"
+    rounds, seed = int(os.environ.get("ROUNDS", len(kinds))), int(os.environ.get("SEED", random.randrange(1 << 32)))
+    print(f"SEED={seed}")
+    random.Random(seed).shuffle(kinds)
+    return seed, [kinds[number % len(kinds)] for number in range(rounds)]
+
+
+class Deployment(Cluster):
     def __init__(self):
-        self.nodes = [Node(secure=False) for _ in range(3)]
+        super().__init__(3, secure=False)
         self.network, self.haproxy = Network(self.nodes), None
         self.password, self.password_file = unique("password"), WORK / "password"
         self.password_file.write_text(self.password)
+        (WORK / "rocketmq-keys").write_text(f"admin={self.password}\napp={self.password}\n")
         # The local port for each address in the files.
         self.ports = collections.defaultdict(free_port)
         for number, node in enumerate(self.nodes, 1):
             self.configure_node(number, node)
-        self.amqp_port = self.ports["10.0.0.10:5672"]
+        self.amqp_port, self.rocketmq_port = self.ports["10.0.0.10:5672"], self.ports["10.0.0.10:9876"]
+
+    def login_options(self):
+        return ["--sasl-user", "admin", "--sasl-password-file", self.password_file]
 
     def localize(self, text):
         return ADDRESS.sub(lambda address: f"127.0.0.1:{self.ports[address[0]]}", text)
@@ -44,6 +60,7 @@ class Deployment:
         self.network.add_proxy(node, proxy_port)
         settings["listeners"] = settings["listeners"].replace(f":{proxy_port}", f":{node.port}")
         settings |= dict.fromkeys(("cluster.secret.file", "bootstrap.user.password.file"), self.password_file)
+        settings["rocketmq.credentials.file"] = WORK / "rocketmq-keys"
         node.settings = settings | MACHINE_SETTINGS | {"log.dirs": node.data}
 
     def start(self):
@@ -61,6 +78,22 @@ class Deployment:
             self.haproxy = subprocess.Popen(command, stdout=log, stderr=log)
         self.heal()
 
+    def fail(self, victim, kind):
+        """Starts the fault "kill", "pause" or "isolate" on one node."""
+        if kind == "isolate":
+            for node in self.nodes:
+                if node is not victim:
+                    self.network.cut(victim, node)
+        else:
+            victim.kill() if kind == "kill" else victim.pause()
+
+    def kill_all(self):
+        # Pausing them first makes the crashes simultaneous.
+        for node in self.nodes:
+            node.pause()
+        for node in self.nodes:
+            node.kill()
+
     def heal(self):
         """Ends all faults, and waits until all replicas are in sync and HAProxy uses every node."""
         self.network.heal()
@@ -69,18 +102,16 @@ class Deployment:
 
     def is_healthy(self):
         self.check_alive()
-        servers = ",".join(node.address for node in self.nodes)
-        command = [BINARY, "cluster", "wait", "--timeout", "10", "-s", servers]
-        command += ["--sasl-user", "admin", "--sasl-password-file", self.password_file]
+        command = [BINARY, "cluster", "wait", "--timeout", "10", "-s", self.address, *self.login_options()]
         if subprocess.run(command, capture_output=True, check=False).returncode != 0:
             return False
         return [server["status"] for server in self.servers()] == ["UP"] * 3
 
-    def servers(self):
-        """Returns HAProxy's statistics for the AMQP port of each node."""
+    def servers(self, backend="amqp"):
+        """Returns HAProxy's statistics for each node of a backend."""
         page = requests.get(f"http://127.0.0.1:{self.ports['127.0.0.1:8404']}/;csv", timeout=TIMEOUT).text
         rows = csv.DictReader(page.removeprefix("# ").splitlines())
-        return [row for row in rows if row["pxname"] == "amqp" and row["svname"].startswith("node")]
+        return [row for row in rows if row["pxname"] == backend and row["svname"].startswith("node")]
 
     def api(self, method, path, body=None):
         """Sends a management request through HAProxy as the administrator, and returns its JSON body."""
@@ -91,12 +122,17 @@ class Deployment:
 
     def check_alive(self):
         assert self.haproxy.poll() is None, (WORK / "haproxy.log").read_text()[-3000:]
-        for node in self.nodes:
-            node.check_alive()
+        super().check_alive()
 
     def stop(self):
+        """Ends all processes, and copies their logs to LOG_DIR if that is set."""
         for node in self.nodes:
             node.kill()
         if self.haproxy:
             self.haproxy.kill()
             self.haproxy.wait()
+        if "LOG_DIR" in os.environ:
+            (directory := pathlib.Path(os.environ["LOG_DIR"])).mkdir(parents=True, exist_ok=True)
+            shutil.copy(WORK / "haproxy.log", directory)
+            for node in self.nodes:
+                shutil.copy(node.log, directory / f"node{node.id}.log")

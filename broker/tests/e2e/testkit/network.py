@@ -6,7 +6,7 @@ import pathlib
 import socket
 import threading
 
-from testkit.relay import in_background
+from .relay import in_background
 
 
 class Network:
