@@ -127,6 +127,7 @@ pub(crate) struct Inspect {
 pub(crate) struct Position {
     pub(crate) min: i64,
     pub(crate) max: i64,
+    /// The size of the log, or `u64::MAX` if it starts in object storage.
     pub(crate) bytes: u64,
     pub(crate) offset: i64,
     pub(crate) timestamp_ms: i64,

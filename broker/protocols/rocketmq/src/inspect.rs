@@ -31,7 +31,8 @@ pub(crate) async fn serve(context: &Context, Inspect { queue, seek }: Inspect) -
         }
         Seek::Last => (max, timestamp_before(context, &partition, max).await),
     };
-    Ok(Position { min, max, bytes: partition.log.size_bytes(), offset, timestamp_ms })
+    let bytes = if partition.is_remote(min) { u64::MAX } else { partition.log.size_bytes() };
+    Ok(Position { min, max, bytes, offset, timestamp_ms })
 }
 
 /// Returns the timestamp of the batch that contains `offset - 1`, or 0 if it cannot be read from the local disk.
