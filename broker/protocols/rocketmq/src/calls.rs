@@ -80,6 +80,8 @@ pub(crate) struct Pull {
     pub(crate) rendering: Rendering,
     /// The gateway that gets a [`Wake`] if the pull has reached the end and the queue grows.
     pub(crate) wake: Option<ShardAddress>,
+    /// The bits of the [`ClientKey`] that is charged for the leader's reads and memory.
+    pub(crate) key: u32,
 }
 
 /// The response to a [`Pull`].

@@ -78,6 +78,7 @@ impl Pulls {
             selector,
             rendering: Rendering::new(topic, client.store_host()),
             wake: (wait_ms > 0).then(|| client.context().address()),
+            key: client.key().to_bits(),
         };
         let Pulled { code, next, min, max, count, body, .. } =
             self.long_poll(client, &mut pull, deadline).await?;

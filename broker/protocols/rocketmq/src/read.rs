@@ -83,7 +83,7 @@ impl Reads {
         };
         partition.traffic.add(Traffic { bytes_out: body.len() as u64, ..Traffic::default() });
         if let Some(gateway) = pull.wake.filter(|_| count == 0 && next >= max) {
-            self.watches.add(pull.queue, partition, gateway);
+            self.watches.add(pull.queue, partition, gateway, ClientKey::from_bits(pull.key));
         }
         Ok(Pulled { code, next, min, max, count, required_bytes, body: body.into_boxed_slice().into() })
     }
@@ -95,7 +95,7 @@ impl Reads {
         partition: &Partition,
         view: Option<Filter>,
     ) -> Result<(), ErrorCode> {
-        let (shard, key, queue) = (&self.context.shard, ClientKey::current(), page.pull.queue);
+        let (shard, key, queue) = (&self.context.shard, ClientKey::from_bits(page.pull.key), page.pull.queue);
         let origin = (partition.leadership(), view.clone());
         if let Some(mut remainder) = self.remainders.take(queue, page.next)
             && remainder.origin == origin

@@ -51,10 +51,16 @@ impl Watches {
     }
 
     /// Wakes `gateway` when the last stable offset or the leadership of `partition` changes, or the watch expires.
-    /// Does nothing if memory is short.
-    pub(crate) fn add(self: &Rc<Self>, queue: Queue, partition: Rc<Partition>, gateway: ShardAddress) {
+    /// Does nothing if the client with `key` is short of memory.
+    pub(crate) fn add(
+        self: &Rc<Self>,
+        queue: Queue,
+        partition: Rc<Partition>,
+        gateway: ShardAddress,
+        key: ClientKey,
+    ) {
         let parked = &self.context.shard.memory.parked;
-        let Some(memory) = parked.try_reserve(ClientKey::current(), WATCH_BYTES) else { return };
+        let Some(memory) = parked.try_reserve(key, WATCH_BYTES) else { return };
         if !self.watched.borrow_mut().insert((queue, gateway)) {
             return;
         }
