@@ -26,6 +26,8 @@ const LANGUAGES: [&str; 13] = [
     "RUST",
 ];
 const LANGUAGE_OTHER: u8 = 7;
+/// Room for the response to a send or a pull, so that an empty buffer grows only once.
+const USUAL_HEAD_BYTES: usize = 256;
 
 /// The encoding of a header.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -118,6 +120,7 @@ impl Command {
     /// Appends the whole frame except for the body, which must follow it on the connection.
     pub fn encode_head(&self, out: &mut Vec<u8>) {
         let start = out.len();
+        out.reserve(USUAL_HEAD_BYTES);
         out.extend_from_slice(&[0, 0, 0, 0, self.encoding as u8]);
         put_prefixed::<3>(out, |out| match self.encoding {
             Encoding::Json => self.encode_json(out),

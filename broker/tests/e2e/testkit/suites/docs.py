@@ -64,7 +64,7 @@ def coming_from_pulsar():
 
 @page("delayed-messages")
 def delayed_messages():
-    """The guides to delayed records, deduplication and RocketMQ's concepts."""
+    """The guides to delayed records and deduplication."""
     use_python(*requirements.KAFKA_CLIENTS)
     run_with_broker("delayed-messages")
 
