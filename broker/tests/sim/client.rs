@@ -58,10 +58,14 @@ impl Client {
         let id = self.next_correlation_id;
         self.next_correlation_id += 1;
         tracing::debug!(client = self.name.as_str(), id, api = ?R::API_KEY, "sending request");
-        let bytes = frame::request(version, id, Some(&self.name), body).into_contiguous();
-        let sent = self.stream().await?.send(vec![bytes]).await;
-        self.disconnect_on_error(sent)?;
+        self.write_frame(frame::request(version, id, Some(&self.name), body).into_contiguous()).await?;
         Ok(id)
+    }
+
+    /// Sends a frame that starts with its length, connecting first if necessary.
+    pub(crate) async fn write_frame(&mut self, bytes: Bytes) -> Result<(), Disconnected> {
+        let sent = self.stream().await?.send(vec![bytes]).await;
+        self.disconnect_on_error(sent).map(drop)
     }
 
     /// Receives the next response, which must have correlation ID `id`.
@@ -88,7 +92,8 @@ impl Client {
         self.receive::<R>(version, id).await
     }
 
-    async fn read_frame(&mut self) -> Result<Bytes, Disconnected> {
+    /// Receives a frame without its length.
+    pub(crate) async fn read_frame(&mut self) -> Result<Bytes, Disconnected> {
         let prefix = self.read_exact(frame::LENGTH_BYTES).await?;
         let prefix = *prefix.first_chunk().expect("the prefix has four bytes");
         let length = frame::body_len(prefix, FRAME_BYTES_MAX).expect("invalid frame length");

@@ -93,6 +93,10 @@ pub(super) fn mqtt_address(node: usize) -> SocketAddr {
     (address(node).ip(), 1883).into()
 }
 
+pub(super) fn rocketmq_address(node: usize) -> SocketAddr {
+    (address(node).ip(), 9876).into()
+}
+
 /// Node options that are not derived from the seed.
 #[derive(Clone, Copy, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
@@ -104,6 +108,7 @@ pub(super) struct NodeOptions {
     pub(super) has_amqp: bool,
     /// Whether the node has an MQTT listener, on which `guest` can log in.
     pub(super) has_mqtt: bool,
+    pub(super) has_rocketmq: bool,
     extra_lag_ms: u64,
     /// Settings that override the generated ones.
     pub(super) settings: &'static [(&'static str, &'static str)],
@@ -122,8 +127,10 @@ pub(super) fn config(seed: u64, node: usize, count: usize, options: NodeOptions)
     let list: Vec<String> = (0..count).map(|other| address((node + other) % count).to_string()).collect();
     let amqp = if options.has_amqp { format!(",AMQP://{}", amqp_address(node)) } else { String::new() };
     let mqtt = if options.has_mqtt { format!(",MQTT://{}", mqtt_address(node)) } else { String::new() };
+    let rocketmq =
+        if options.has_rocketmq { format!(",ROCKETMQ://{}", rocketmq_address(node)) } else { String::new() };
     for (name, value) in [
-        ("listeners", format!("PLAINTEXT://{}{amqp}{mqtt}", address(node))),
+        ("listeners", format!("PLAINTEXT://{}{amqp}{mqtt}{rocketmq}", address(node))),
         ("cluster", list.join(",")),
         ("cluster.version.max", if options.is_old { OLDEST } else { NEWEST }.to_string()),
         ("listen", if options.is_direct { "direct" } else { "shared" }.to_owned()),
@@ -182,6 +189,7 @@ impl World {
             let options = NodeOptions {
                 has_amqp: false,
                 has_mqtt: false,
+                has_rocketmq: false,
                 extra_lag_ms: 0,
                 settings: if has_short_election_wait(seed) {
                     &[("leader.election.wait.ms", "300")]

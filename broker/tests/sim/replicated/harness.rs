@@ -1,4 +1,4 @@
-//! The scaffolding that the workloads for queues, hidden records, AMQP, MQTT and asynchronous topics share.
+//! The scaffolding that the workloads for queues, hidden records, AMQP, MQTT, RocketMQ and asynchronous topics share.
 //!
 //! Each of them runs its clients on one node or on three, while a script injects faults. It then heals the faults,
 //! waits until the clients have finished, and verifies their history.

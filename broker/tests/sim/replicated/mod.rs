@@ -26,6 +26,7 @@ mod ledger;
 pub(crate) mod mqtt;
 mod operator;
 pub(crate) mod queues;
+mod rocketmq;
 mod stale;
 mod test_cluster;
 mod transactional_producer;

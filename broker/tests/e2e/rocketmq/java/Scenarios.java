@@ -11,7 +11,7 @@ import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
 import java.util.stream.IntStream;
 
-/** The base class of scenarios, which are its subclasses' public methods. They mostly wait, so they run concurrently. */
+/** The base class of scenarios, which are its subclasses' public methods. They run concurrently. */
 abstract class Scenarios {
     /** Clients refresh their routes every 30 s, and rebalance every 20 s. */
     static final int TIMEOUT_MS = 90_000;

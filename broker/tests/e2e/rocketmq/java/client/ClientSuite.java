@@ -37,7 +37,8 @@ public class ClientSuite extends Scenarios {
         ADMIN.start();
         eventually("the name server", ADMIN::examineBrokerClusterInfo);
         start(PRODUCER);
-        runAll(Retries.class, Transactions.class, PushConsumers.class, PullConsumers.class, Producers.class, Operations.class);
+        runAll(Retries.class, Transactions.class, PushConsumers.class, PullConsumers.class,
+                Producers.class, Operations.class);
     }
 
     static RPCHook signer(String secret) {
@@ -87,7 +88,8 @@ public class ClientSuite extends Scenarios {
     }
 
     /** Returns a push consumer that adds messages to {@code received} once it is started. */
-    static DefaultMQPushConsumer consumer(String group, String topic, BlockingQueue<MessageExt> received) throws Exception {
+    static DefaultMQPushConsumer consumer(String group, String topic, BlockingQueue<MessageExt> received)
+            throws Exception {
         var consumer = new DefaultMQPushConsumer(group, SIGNER, new AllocateMessageQueueAveragely());
         consumer.setMqClientApiTimeout(TIMEOUT_MS);
         consumer.setConsumeThreadMin(4);
@@ -118,7 +120,8 @@ public class ClientSuite extends Scenarios {
 
     void awaitAssignment(DefaultMQPushConsumer consumer, int count) throws Exception {
         var queues = consumer.getDefaultMQPushConsumerImpl().getRebalanceImpl().getProcessQueueTable().keySet();
-        eventually(count + " queues", () -> queues.stream().filter(queue -> queue.getTopic().equals(topic)).count() == count);
+        eventually(count + " queues",
+                () -> queues.stream().filter(queue -> queue.getTopic().equals(topic)).count() == count);
     }
 
     void awaitCommitted(long total) throws Exception {

@@ -22,7 +22,8 @@ class Operations extends ClientSuite {
         assertEquals("wanted", body(PRODUCER.viewMessage(topic, sent.getOffsetMsgId())));
         // Given a unique key, viewMessage would first connect to the address that its bytes happen to spell.
         var queries = PRODUCER.getDefaultMQProducerImpl();
-        assertEquals("wanted", body(eventually("the index", () -> queries.queryMessageByUniqKey(topic, sent.getMsgId()))));
+        var found = eventually("the index", () -> queries.queryMessageByUniqKey(topic, sent.getMsgId()));
+        assertEquals("wanted", body(found));
     }
 
     public void traceIsStored() throws Exception {

@@ -52,7 +52,8 @@ class Producers extends ClientSuite {
             });
         }
         var reported = sorted(take(results, 200));
-        assertEquals(reported, readAll(topic, 200).stream().map(each -> body(each) + "@" + each.getQueueOffset()).sorted().toList());
+        var stored = readAll(topic, 200).stream().map(each -> body(each) + "@" + each.getQueueOffset());
+        assertEquals(reported, stored.sorted().toList());
     }
 
     public void oneWaySendsArrive() throws Exception {
@@ -77,7 +78,7 @@ class Producers extends ClientSuite {
     public void selectorChoosesQueue() throws Exception {
         createTopic(3);
         for (var body : numbers(0, 9)) {
-            PRODUCER.send(message(body), (queues, message, index) -> queues.get((int) index), Integer.parseInt(body) / 3);
+            PRODUCER.send(message(body), (queues, message, at) -> queues.get((int) at), Integer.parseInt(body) / 3);
         }
         var received = readAll(topic, 9);
         assertEquals(numbers(0, 9), bodies(received));
@@ -125,7 +126,8 @@ class Producers extends ClientSuite {
         var sent = send("delayed", property, value.applyAsLong(due), "TAGS", "late");
         var received = take(inbox, 1).get(0);
         assertNotBefore(due);
-        assertEquals(List.of("delayed", "late", sent.getMsgId()), List.of(body(received), received.getTags(), received.getMsgId()));
+        assertEquals(List.of("delayed", "late", sent.getMsgId()),
+                List.of(body(received), received.getTags(), received.getMsgId()));
         assertReceives(List.of());
     }
 }

@@ -16,7 +16,8 @@ class PullConsumers extends ClientSuite {
         assertEquals(0L, consumer.minOffset(queue));
         var found = consumer.pull(queue, "*", 1, 3);
         assertEquals(numbers(1, 4), bodies(found.getMsgFoundList()));
-        assertEquals(List.of(0L, 4L, 5L), List.of(found.getMinOffset(), found.getNextBeginOffset(), found.getMaxOffset()));
+        assertEquals(List.of(0L, 4L, 5L),
+                List.of(found.getMinOffset(), found.getNextBeginOffset(), found.getMaxOffset()));
         assertEquals(PullStatus.NO_NEW_MSG, consumer.pull(queue, "*", 5, 3).getPullStatus());
         assertEquals(PullStatus.NO_MATCHED_MSG, consumer.pull(queue, "absent", 0, 32).getPullStatus());
         assertEquals(PullStatus.OFFSET_ILLEGAL, consumer.pull(queue, "*", 99, 3).getPullStatus());

@@ -86,7 +86,8 @@ class PushConsumers extends ClientSuite {
         // A handover can repeat messages.
         eventually("all messages", () -> inbox.stream().map(ClientSuite::body).distinct().count() == 120);
         for (int queue : List.of(0, 1)) {
-            var bodies = inbox.stream().filter(each -> each.getQueueId() == queue).map(ClientSuite::body).distinct().toList();
+            var messages = inbox.stream().filter(each -> each.getQueueId() == queue);
+            var bodies = messages.map(ClientSuite::body).distinct().toList();
             assertEquals(sorted(bodies), bodies);
         }
     }
@@ -114,7 +115,8 @@ class PushConsumers extends ClientSuite {
         send("other city", "urgent", true, "city", "Rome");
         var consumer = consumer();
         consumer.subscribe(topic, MessageSelector.bySql(
-                "(TAGS is not null and TAGS in ('paid', 'sent') and amount between 9 and 20) or (urgent = TRUE and city <> 'Rome')"));
+                "(TAGS is not null and TAGS in ('paid', 'sent') and amount between 9 and 20)"
+                        + " or (urgent = TRUE and city <> 'Rome')"));
         consumer.start();
         assertReceives(List.of("in range", "urgent"));
     }

@@ -16,7 +16,8 @@ class Retries extends ClientSuite {
         for (int attempt = 0; attempt <= 16; attempt++) {
             var received = take(inbox, 1).get(0);
             assertEquals(attempt, received.getReconsumeTimes());
-            assertEquals(List.of(topic, sent.getMsgId(), "paid"), List.of(received.getTopic(), received.getMsgId(), received.getTags()));
+            assertEquals(List.of(topic, sent.getMsgId(), "paid"),
+                    List.of(received.getTopic(), received.getMsgId(), received.getTags()));
         }
         var dead = deadLetter();
         assertEquals(List.of("Oslo", sent.getMsgId()), List.of(dead.getProperty("city"), dead.getMsgId()));

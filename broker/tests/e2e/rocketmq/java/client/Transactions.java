@@ -17,7 +17,8 @@ class Transactions extends ClientSuite {
         var producer = producer();
         producer.sendMessageInTransaction(message("rolled back", "local", "ROLLBACK_MESSAGE", "check", "UNKNOW"), null);
         producer.sendMessageInTransaction(message("undecided", "local", "UNKNOW", "check", "UNKNOW"), null);
-        var sent = producer.sendMessageInTransaction(message("committed", "local", "COMMIT_MESSAGE", "check", "UNKNOW"), null);
+        var committed = message("committed", "local", "COMMIT_MESSAGE", "check", "UNKNOW");
+        var sent = producer.sendMessageInTransaction(committed, null);
         var received = readAll(topic, 1).get(0);
         assertEquals(List.of("committed", sent.getMsgId()), List.of(body(received), received.getMsgId()));
         assertEquals(sent.getMsgId(), received.getTransactionId());

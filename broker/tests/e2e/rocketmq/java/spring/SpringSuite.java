@@ -55,7 +55,8 @@ public class SpringSuite extends Scenarios {
 
     public void transactionsAreDecidedLocallyOrByCheckBack() throws Exception {
         for (var decision : List.of(RocketMQLocalTransactionState.ROLLBACK, RocketMQLocalTransactionState.COMMIT)) {
-            template.sendMessageInTransaction(topic("decided"), message("local " + decision, "check", "UNKNOWN"), decision);
+            var decided = message("local " + decision, "check", "UNKNOWN");
+            template.sendMessageInTransaction(topic("decided"), decided, decision);
             var undecided = message("checked " + decision, "check", decision.name());
             template.sendMessageInTransaction(topic("decided"), undecided, RocketMQLocalTransactionState.UNKNOWN);
         }
