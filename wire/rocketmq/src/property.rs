@@ -4,7 +4,6 @@ use std::borrow::Cow;
 use std::fmt::{Display, Write as _};
 
 use wire::kafka::hidden::MARK_HEADER;
-use wire::kafka::record_view::RecordView;
 use wire::kafka::reserved_headers::{self as header, ReservedHeaders};
 
 /// The tag.
@@ -95,12 +94,6 @@ pub fn header_name(name: &str) -> Cow<'_, str> {
         _ if is_reserved(name) => return Cow::Owned([ESCAPE_PREFIX, name].concat()),
         _ => name,
     })
-}
-
-/// Returns the property `name` of a record for a filter. Unlike a delivery, it does not omit binary or large values.
-pub fn value<'a>(record: &RecordView<'a>, name: &str) -> Option<&'a [u8]> {
-    let kafka_key = || record.key.filter(|_| name == KEYS && record.header(ENVELOPE_HEADER).is_none());
-    record.header(&header_name(name)).or_else(kafka_key).filter(|value| !value.is_empty())
 }
 
 /// Reverses the escaping of [`header_name`]. Returns `None` for a header that has a meaning for the broker.

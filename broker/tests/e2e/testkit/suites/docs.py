@@ -1,6 +1,6 @@
 """The suites that run the code blocks of documentation pages. Each has a script of the same name in docs/."""
 
-from .. import packages
+from .. import packages, rocketmq
 from ..certificates import authority
 from ..cluster import secure_settings
 from ..environment import E2E, WORK, unique
@@ -141,3 +141,9 @@ def queues():
 def rabbitmq_deployments():
     """The example of the guide to RabbitMQ deployments."""
     run_script("rabbitmq-deployments")
+
+
+@page("rocketmq")
+def rocketmq_guide():
+    """The RocketMQ migration guide and its example."""
+    run_with_broker("rocketmq", "--enable", "rocketmq", ROCKETMQ_JARS=rocketmq.jars())
