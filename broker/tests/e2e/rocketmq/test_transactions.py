@@ -1,8 +1,7 @@
 """Decisions about half messages, and check-backs."""
 
-from testkit import remoting
 from testkit.cases import corelane_only, slow
-from testkit.remoting import CHECK_TRANSACTION, COMMIT, END_TRANSACTION, MESSAGE_ILLEGAL, NO_PERMISSION, ROLLBACK
+from testkit.remoting import CHECK_TRANSACTION, COMMIT, END_TRANSACTION, MESSAGE_ILLEGAL, NO_PERMISSION, ROLLBACK, SUCCESS
 
 from rocketmq_harness import RocketMqTest
 
@@ -112,7 +111,7 @@ class Permissions(TransactionTest):
         for user, access in zip(users, ("write", "write", "read")):
             self.broker.cli("user", "grant", user, access, "--topic", self.topic)
         thieves, client = [self.producer(writer), self.producer(reader)], self.producer(sender)
-        self.eventually(lambda: client.route(self.topic).code == remoting.SUCCESS, "the grant")
+        self.eventually(lambda: client.route(self.topic).code == SUCCESS, "the grant")
         sent = client.send_half(self.topic, self.group).ok()
         client.close()
         self.eventually(lambda: sum(node.metric(UNDELIVERED) for node in self.broker.nodes) >= 3, "three check-backs")
@@ -136,5 +135,5 @@ class Failover(TransactionTest):
         self.broker.nodes[leader - 1].kill()
         successor = self.client()
         successor.heartbeat(producers=[self.group]).ok()
-        self.eventually(lambda: self.decide(successor, successor.pushed(CHECK_TRANSACTION)).code == remoting.SUCCESS)
+        self.eventually(lambda: self.decide(successor, successor.pushed(CHECK_TRANSACTION)).code == SUCCESS)
         self.assertEqual(self.delivered(), [b"body"])

@@ -18,7 +18,6 @@ use crate::client::Client;
 use crate::limits::AUTO_CREATED_QUEUES_MAX;
 use crate::request::{Failure, Outcome, Request, Response};
 use crate::topics::AUTO_CREATE_TOPIC;
-use crate::topics::AUTO_CREATE_TOPIC;
 
 // The values of `perm`, from RocketMQ's `PermName`.
 const READ_ONLY: i64 = 4;
