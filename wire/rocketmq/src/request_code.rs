@@ -65,3 +65,18 @@ request_codes! {
     GET_SUBSCRIPTIONGROUP_CONFIG = 352,
     LITE_PULL_MESSAGE = 361,
 }
+
+/// Returns the feature that an unsupported request belongs to, if users are likely to try it.
+pub fn unsupported_feature(code: i32) -> Option<&'static str> {
+    Some(match code {
+        25 | 26 | 318 | 319 => "access to the server's configuration",
+        50..=54 | 3_001..=3_010 => "the administration of users and ACLs with RocketMQ's tools",
+        204 => "listing the connections of producers",
+        223 | 307 | 309 => "calling a consumer through the broker",
+        324..=326 => "request-reply",
+        370 => "recalling a message",
+        400 | 401 => "the assignment of queues by the broker",
+        200_050..=200_055 | 200_151 => "POP consumption",
+        _ => return None,
+    })
+}

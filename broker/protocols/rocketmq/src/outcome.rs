@@ -29,8 +29,8 @@ impl Failure {
 
     /// Returns the response to a request code that has no handler.
     pub(crate) fn unsupported(code: i32) -> Self {
-        let name = request_code::name(code).unwrap_or("unknown");
-        let remark = format!("request code {code} ({name}) is not supported by Corelane");
+        let feature = request_code::unsupported_feature(code).unwrap_or("this operation");
+        let remark = format!("{feature} (request code {code}) is not supported by Corelane");
         Self::new(response_code::REQUEST_CODE_NOT_SUPPORTED, remark)
     }
 }
