@@ -16,6 +16,7 @@ use broker_coordinator::transaction::runtimes::TransactionRuntimes;
 use broker_metadata::partition::Partition;
 use broker_metadata::quota_buckets::QuotaBuckets;
 use broker_replication::ReplicaManager;
+use broker_security::auth::access_keys::AccessKeys;
 use broker_security::auth::crypto_pool::CryptoPool;
 use broker_security::auth::listener_security::ListenerSecurity;
 use broker_shard::budgets::connection_counts::ConnectionCounts;
@@ -75,6 +76,8 @@ pub struct Context {
     pub tiering: crate::tiering::Tiering,
     /// The state of the messaging layer, which serves AMQP queues.
     pub messaging: ServiceSlot<ShardResponse>,
+    /// The state of the RocketMQ front end.
+    pub rocketmq: ServiceSlot<ShardResponse>,
     /// The handlers of the administrative operations for which Kafka has no API.
     pub operations: Operations,
     /// The forwards that have paused for a message on this shard.
@@ -175,6 +178,11 @@ impl Context {
         &self.listener_security[peer.session.borrow().listener.0]
     }
 
+    /// Returns the access keys of each RocketMQ listener that requires signatures.
+    pub fn access_keys(&self) -> impl Iterator<Item = &AccessKeys> {
+        self.listener_security.iter().filter_map(|security| security.access_keys.as_ref())
+    }
+
     /// Returns whether other nodes may have newer metadata that this node is not receiving.
     pub fn is_isolated(&self) -> bool {
         self.replica_manager.as_ref().is_some_and(|replica_manager| replica_manager.is_isolated())
@@ -224,7 +232,7 @@ impl Context {
 
     /// Starts `work` as a task on shard `target`, without waiting for its result. It is dropped if that shard has
     /// stopped.
-    pub(crate) async fn spawn_on_shard<F, Fut>(self: &Rc<Self>, target: ShardId, work: F)
+    pub async fn spawn_on_shard<F, Fut>(self: &Rc<Self>, target: ShardId, work: F)
     where
         F: FnOnce(Rc<Context>) -> Fut + Send + 'static,
         Fut: Future<Output = ()> + 'static,

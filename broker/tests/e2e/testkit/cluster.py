@@ -10,7 +10,7 @@ import tempfile
 from .certificates import authority, trusted_certificate
 from .environment import BINARY, NODES, SECURE, TIMEOUT, WORK, unique
 from .ports import free_port
-from .servers import Corelane, form_cluster, start_all
+from .servers import Corelane, form_cluster, properties_text, start_all
 
 AMQP_PROTOCOLS = ("AMQP", "MANAGEMENT")
 # These let several nodes share one busy machine.
@@ -30,9 +30,10 @@ class Node(Corelane):
 
     def __init__(self, secure, protocols=AMQP_PROTOCOLS):
         super().__init__(tempfile.mkdtemp(dir=WORK), free_port(), settings=MACHINE_SETTINGS, probe=False)
-        ports = {name: free_port() for name in ("AMQP", "MANAGEMENT", "MQTT", "STOMP")}
-        self.amqp_port, self.management_port, self.mqtt_port, self.stomp_port = ports.values()
+        ports = {name: free_port() for name in ("AMQP", "MANAGEMENT", "MQTT", "STOMP", "ROCKETMQ")}
+        self.amqp_port, self.management_port, self.mqtt_port, self.stomp_port, self.rocketmq_port = ports.values()
         self.admin_port, self.mqtt_websocket_port = free_port(), self.mqtt_port
+        self.name_server_port = self.rocketmq_port
         suffix = "s" if secure else ""
         self.amqp_url = f"amqp{suffix}://127.0.0.1:{self.amqp_port}"
         self.management_url = f"http{suffix}://127.0.0.1:{self.management_port}"
@@ -57,6 +58,12 @@ class Cluster:
             self.password_file.write_text(self.password)
             shared = secure_settings(self.password_file)
             shared["cluster.secret.file"] = self.password_file if nodes > 1 else None
+        if secure and "ROCKETMQ" in protocols:
+            # Spare keys save tests from waiting for a reload of the file. Every secret is `password`.
+            self.spare_access_keys = [unique("user") for _ in range(200)]
+            shared["rocketmq.credentials.file"] = self.credentials_file = self.nodes[0].work / "credentials"
+            secrets = dict.fromkeys([self.user, *self.spare_access_keys], self.password)
+            self.credentials_file.write_text(properties_text(secrets))
         for number, node in enumerate(self.nodes, 1):
             node.settings |= {"node.id": number} | shared | (settings or {})
 
@@ -92,11 +99,14 @@ class Cluster:
             security | {"ssl.ca.location": authority()} if self.secure else {}
         )
 
+    def login_options(self):
+        if not self.secure:
+            return []
+        return ["--tls-ca", authority(), "--sasl-user", self.user, "--sasl-password-file", self.password_file]
+
     def cli(self, *args, stdin="", check=True):
         """Runs `corelane ARGS` as the administrator, and returns its stdout, followed by its stderr if it fails."""
-        command = [BINARY, *args, "-s", self.address]
-        if self.secure:
-            command += ["--tls-ca", authority(), "--sasl-user", self.user, "--sasl-password-file", self.password_file]
+        command = [BINARY, *args, "-s", self.address, *self.login_options()]
         result = subprocess.run(map(str, command), input=stdin, capture_output=True, text=True, timeout=3 * TIMEOUT)
         assert not check or result.returncode == 0, result.stdout + result.stderr
         return result.stdout + (result.stderr if result.returncode else "")
@@ -104,6 +114,18 @@ class Cluster:
     def json(self, *args):
         """Runs `corelane ARGS --json` and returns the value that it prints."""
         return json.loads(self.cli(*args, "--json"))
+
+
+def leader_of(cluster, topic, partition=0):
+    """Returns the node that leads a partition, whose index is taken modulo the number of partitions."""
+    partitions = cluster.json("topic", "describe", topic)["partitions"]
+    return cluster.nodes[partitions[partition % len(partitions)]["leader"] - 1]
+
+
+def coordinator_of(cluster, group):
+    """Returns the node that coordinates a group. Like Kafka, it uses Java's String.hashCode."""
+    total = sum(ord(letter) * 31**power for power, letter in enumerate(reversed(group)))
+    return leader_of(cluster, "__consumer_offsets", abs((total + 2**31) % 2**32 - 2**31))
 
 
 def secure_settings(password_file, host="127.0.0.1"):

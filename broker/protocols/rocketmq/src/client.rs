@@ -1,0 +1,186 @@
+//! A connection, as the request handlers see it.
+
+use std::cell::{Cell, OnceCell};
+use std::net::SocketAddrV4;
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+use broker_ledger::Owner;
+use broker_metadata::client_quotas::Quota;
+use broker_metadata::session::Session;
+use broker_server::context::Context;
+use broker_server::net::connection::Connection;
+use broker_server::peer::{Caller, Peer};
+use broker_server::throttle;
+use bytes::Bytes;
+use futures_util::future::{Either, select};
+use reactor::resource::ClientKey;
+use reactor::sync::{Notify, Semaphore};
+use wire_rocketmq::{Command, Encoding, FLAG_ONEWAY, Fields, request_code};
+
+use crate::endpoint::Endpoint;
+use crate::limits::SEND_WINDOW_BYTES;
+use crate::limits::{CONNECTION_REQUESTS_MAX, CONNECTION_SENDS_MAX, OUTPUT_TIMEOUT};
+use crate::metrics::Metrics;
+use crate::outcome::{Failure, Outcome};
+use crate::output::{Output, OutputPermit};
+
+/// One connection. All producers and consumers of a client process share it.
+pub(crate) struct Client {
+    pub(crate) connection: Connection,
+    pub(crate) metrics: Rc<Metrics>,
+    pub(crate) output: Output,
+    /// The encoding of the latest request, which pushed requests use too.
+    pub(crate) encoding: Cell<Encoding>,
+    /// Bounds the memory of the unfinished sends.
+    pub(crate) send_window: Semaphore,
+    endpoint: Rc<Endpoint>,
+    key: ClientKey,
+    owner: OnceCell<Owner>,
+    /// The number of requests in progress, by [`Kind`].
+    unfinished: [Cell<usize>; 3],
+    finished: Notify,
+}
+
+/// The kinds of request that have separate limits.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Send,
+    /// Only memory limits pulls. Pausing the connection for them would delay the sends that they wait for.
+    Pull,
+    Other,
+}
+
+impl Kind {
+    pub(crate) fn of(code: i32) -> Self {
+        match code {
+            request_code::SEND_MESSAGE | request_code::SEND_MESSAGE_V2 | request_code::SEND_BATCH_MESSAGE => {
+                Self::Send
+            }
+            request_code::PULL_MESSAGE | request_code::LITE_PULL_MESSAGE => Self::Pull,
+            _ => Self::Other,
+        }
+    }
+}
+
+impl Client {
+    pub(crate) fn new(connection: Connection, endpoint: Rc<Endpoint>, metrics: Rc<Metrics>) -> Rc<Self> {
+        // Requests carry no client ID. The port stands in for it, so that clients behind a proxy get separate shares.
+        let address = connection.peer().address();
+        Rc::new(Self {
+            key: connection.context.client_keys.key_for(address, &address.port().to_string()),
+            connection,
+            metrics,
+            output: Output::new(),
+            encoding: Cell::new(Encoding::Json),
+            send_window: Semaphore::new(SEND_WINDOW_BYTES as u64),
+            endpoint,
+            owner: OnceCell::new(),
+            unfinished: Default::default(),
+            finished: Notify::new(),
+        })
+    }
+
+    /// Returns the state of the gateway.
+    pub(crate) fn context(&self) -> &Rc<Context> {
+        &self.connection.context
+    }
+
+    /// Returns the identity of the client. `liveness` is closed once the connection reads no more requests.
+    pub(crate) fn peer(&self) -> &Rc<Peer> {
+        self.connection.peer()
+    }
+
+    /// Returns the connection's ID within the shard.
+    pub(crate) fn id(&self) -> u64 {
+        self.peer().connection
+    }
+
+    /// Returns a copy of the session against which requests are authorized.
+    pub(crate) fn session(&self) -> Session {
+        self.peer().session.borrow().clone()
+    }
+
+    /// Returns the key by which the client gets its share of memory, CPU time and calls.
+    pub(crate) fn key(&self) -> ClientKey {
+        self.key
+    }
+
+    /// Returns the party that is charged for the client's memory. The client must have authenticated.
+    pub(crate) fn owner(&self) -> &Owner {
+        self.owner.get_or_init(|| {
+            let session = self.session();
+            self.context().shard.ledger.owner("", session.principal.user().unwrap_or_default(), self.key)
+        })
+    }
+
+    /// Describes the client to the services that all protocols share.
+    pub(crate) fn caller<'a>(&'a self, session: &'a Session) -> Caller<'a> {
+        let peer = self.peer();
+        Caller { peer, session, client_id: peer.client_id.get().map_or("", |id| id), key: self.key }
+    }
+
+    /// Charges `bytes` to a quota of the client, and returns the throttle time.
+    pub(crate) async fn charge_quota(&self, quota: Quota, bytes: usize) -> Duration {
+        throttle::charge(self.context(), quota, &self.caller(&self.session()), bytes).await
+    }
+
+    /// Returns the broker's address for routes, as `host:port`.
+    pub(crate) fn advertised_address(&self) -> &str {
+        &self.endpoint.address
+    }
+
+    /// Returns the broker's address for messages and offset message IDs.
+    pub(crate) fn store_host(&self) -> SocketAddrV4 {
+        self.endpoint.store_host
+    }
+
+    /// Sends a one-way request to the client. Returns `false` if the connection is closing.
+    ///
+    /// A caller with a large body must hold an [`OutputPermit`].
+    pub(crate) fn push(&self, code: i32, fields: Fields, body: Bytes) -> bool {
+        let command = Command { flag: FLAG_ONEWAY, fields, body, ..Command::new(code, self.encoding.get()) };
+        !self.peer().liveness.is_closed() && self.output.write(command)
+    }
+
+    /// Waits until a response of about `bytes` may be built. Hold the permit while reading, but not during a long poll.
+    ///
+    /// # Errors
+    /// Fails if the connection starts to close, or after [`OUTPUT_TIMEOUT`], so that a stalled one becomes idle.
+    pub(crate) async fn reserve_output(&self, bytes: usize) -> Outcome<OutputPermit> {
+        let reserving = self.output.reserve(self.connection.unread.pool(), self.owner(), bytes);
+        let (reserving, closed) = (pin!(reserving), pin!(self.peer().liveness.closed()));
+        match reactor::timeout(OUTPUT_TIMEOUT, select(reserving, closed)).await {
+            Ok(Either::Left((permit, _))) => Ok(permit),
+            Ok(Either::Right(_)) => Err(Failure::system("the connection is closing")),
+            Err(_) => Err(Failure::system("too many responses are waiting to be read")),
+        }
+    }
+
+    pub(crate) fn request_started(&self, kind: Kind) {
+        self.unfinished[kind as usize].update(|count| count + 1);
+    }
+
+    pub(crate) fn request_finished(&self, kind: Kind) {
+        self.connection.activity.request_completed();
+        self.unfinished[kind as usize].update(|count| count - 1);
+        self.finished.notify_all();
+    }
+
+    /// Waits until another request may be read.
+    pub(crate) async fn wait_for_room(&self) {
+        let count = |kind: Kind| self.unfinished[kind as usize].get();
+        while count(Kind::Send) >= CONNECTION_SENDS_MAX || count(Kind::Other) >= CONNECTION_REQUESTS_MAX {
+            self.finished.notified().await;
+        }
+        self.output.wait_for_room().await;
+    }
+
+    /// Waits until every request has finished.
+    pub(crate) async fn wait_until_idle(&self) {
+        while self.unfinished.iter().any(|count| count.get() > 0) {
+            self.finished.notified().await;
+        }
+    }
+}
