@@ -240,14 +240,12 @@ impl Outbox {
         let deadline = self.deadline(entries);
         loop {
             match previous {
-                None => {}
                 Some(Ok(Ok(offset))) => return Ok(offset),
-                Some(Err(failure)) => {
-                    if failure.code != SYSTEM_ERROR || reactor::now() >= deadline {
-                        self.sequencer.fail(None);
-                        return Err(failure);
-                    }
+                Some(Err(failure)) if failure.code != SYSTEM_ERROR || reactor::now() >= deadline => {
+                    self.sequencer.fail(None);
+                    return Err(failure);
                 }
+                None | Some(Err(_)) => {}
                 Some(Ok(Err(code))) => {
                     self.sequencer.fail(Some(code));
                     if !is_producer_error(code) || batch.header.base_sequence == 0 {
