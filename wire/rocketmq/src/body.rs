@@ -103,7 +103,7 @@ impl Consumer {
                 "consumetype" => consumer.is_push = is_variant(parser, "CONSUME_PASSIVELY", "1")?,
                 "messagemodel" => consumer.is_broadcast = is_variant(parser, "BROADCASTING", "0")?,
                 "consumefromwhere" => {
-                    consumer.starts_from_time = is_variant(parser, "CONSUME_FROM_TIMESTAMP", "5")?
+                    consumer.starts_from_time = is_variant(parser, "CONSUME_FROM_TIMESTAMP", "5")?;
                 }
                 "subscriptiondataset" => consumer.subscriptions = parser.array(Subscription::read)?,
                 _ => parser.skip()?,

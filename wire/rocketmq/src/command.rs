@@ -141,7 +141,7 @@ impl Command {
                 "opaque" => command.opaque = parser.number("opaque")?,
                 "flag" => command.flag = parser.number("flag")?,
                 "language" => {
-                    command.language = parser.scalar()?.and_then(language).unwrap_or(LANGUAGE_OTHER)
+                    command.language = parser.scalar()?.and_then(language).unwrap_or(LANGUAGE_OTHER);
                 }
                 "remark" => command.remark = parser.string()?.filter(|remark| !remark.is_empty()),
                 "extFields" => parser.object(|parser, name| match parser.scalar()? {
