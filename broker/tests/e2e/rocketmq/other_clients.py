@@ -22,7 +22,7 @@ class Anonymous(RocketMqTest):
     def test_go(self):
         packages.run(["go", "test", "-c", "-vet", "off", "-o", WORK / "go-suite"], cwd=SOURCES / "go")
         command = [WORK / "go-suite", "-test.v", "-test.parallel", "32"]
-        self.run_program("go/client_test.go", command, ROCKETMQ_GO_LOG_LEVEL="error")
+        self.run_program("go/client_test.go", command, ROCKETMQ_GO_LOG_LEVEL="fatal")
         [dead] = self.client().receive(self.group, f"%DLQ%{self.topic}-TestRetries")
         self.assertEqual((dead.body, dead.reconsume_times), (b"poison", 3))
 

@@ -53,13 +53,16 @@ class Pulls(PullTest):
                 self.assertEqual((pulled["minOffset"], pulled["maxOffset"], pulled["suggestWhichBrokerId"]), (0, 5, 0))
         self.assert_pulled(self.pull(5), PULL_NOT_FOUND, 5)
         self.assert_pulled(self.pull(9), OFFSET_MOVED, 5)
-        self.assert_code(self.pull(queue=1), SYSTEM_ERROR, "no queue 1")
+        # Like RocketMQ 4.9, Corelane has no code for an invalid parameter.
+        self.assert_code(self.pull(queue=1), 29 if IS_REFERENCE else SYSTEM_ERROR, "no queue 1")
         self.assert_code(self.consumer.pull(self.group, self.unique()), remoting.NO_TOPIC)
 
     def test_size_limit_admits_at_least_one_message(self):
         small, large = bytes(1000), bytes(1 << 20)
         self.fill(small, small, large, small)
-        self.assert_pulled(self.pull(maxMsgBytes=1500), SUCCESS, 1, [small])
+        # RocketMQ ignores this field.
+        if not IS_REFERENCE:
+            self.assert_pulled(self.pull(maxMsgBytes=1500), SUCCESS, 1, [small])
         self.assert_pulled(self.pull(), SUCCESS, 2, [small, small])
         self.assert_pulled(self.pull(2), SUCCESS, 3, [large])
 
@@ -133,7 +136,9 @@ class Filters(PullTest):
             self.assertEqual(self.selected(expression, expressionType="SQL92"), bodies, expression)
 
     def test_invalid_sql_is_rejected(self):
-        self.assert_code(self.pull(expression="a >", expressionType="SQL92"), remoting.INVALID_FILTER, "position 4")
+        # RocketMQ ignores an invalid filter in a pull.
+        if not IS_REFERENCE:
+            self.assert_code(self.pull(expression="a >", expressionType="SQL92"), remoting.INVALID_FILTER, "position 4")
         for expression, code in ("a > 1", SUCCESS), ("a >", remoting.INVALID_FILTER):
             data = remoting.subscription(self.topic, expression, "SQL92")
             body = dict(clientId=self.consumer.id, group=self.group, subscriptionData=data)
