@@ -24,12 +24,16 @@ class JavaClients(RocketMqTest):
 
     def test_spring_starter(self):
         for name in "plain delayed decided tagged sql orderly broadcast failing pulled".split():
-            self.create_topic(f"{self.topic}-{name}", 2)
+            topic = self.create_topic(f"{self.topic}-{name}", 2)
+            if IS_REFERENCE:
+                # Without offsets, it skips a queue's first message if that arrives while the listener starts.
+                for queue in range(2):
+                    self.client().commit(topic, topic, 0, queue).ok()
         properties = {
             "rocketmq.name-server": self.name_servers,
             "rocketmq.producer.group": self.group,
             "rocketmq.producer.send-message-timeout": 30_000,
-            "rocketmq.pull-consumer.group": self.group,
+            "rocketmq.pull-consumer.group": f"{self.topic}-pulled",
             "rocketmq.pull-consumer.topic": f"{self.topic}-pulled",
             "spring.main.banner-mode": "off",
             "logging.level.root": "error",
@@ -46,8 +50,11 @@ class JavaClients(RocketMqTest):
         if IS_REFERENCE:
             self.client().send(source, FORWARDED, {"TAGS": "paid", "KEYS": "order-1"}).ok()
         else:
-            self.kafka_send(source, FORWARDED, key="order-1", headers={"x-tag": "paid"}, config={"compression.type": "lz4"})
+            self.kafka_send(
+                source, FORWARDED, key="order-1", headers={"x-tag": "paid"}, config={"compression.type": "lz4"}
+            )
         properties = {"rocketmq.namesrv.addr": self.name_servers, "rocketmq.message.compressType": compression}
+        properties["logback.configurationFile"] = SOURCES / "client/logback.xml"
         if self.broker.secure:
             properties |= {"suite.user": self.broker.user, "suite.secret": self.broker.password}
         self.run_program(rocketmq.jars(release), "client", "ClientSuite", properties)

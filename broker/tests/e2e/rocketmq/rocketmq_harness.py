@@ -60,7 +60,9 @@ class RocketMqTest(BrokerTest):
         """Produces to partition 0, unless `record` names another. `config` has settings of confluent-kafka."""
         producer, errors = confluent_kafka.Producer(self.broker.kafka_config() | (config or {})), []
         for value in values:
-            producer.produce(topic, value, on_delivery=lambda error, _: errors.append(error), **{"partition": 0} | record)
+            producer.produce(
+                topic, value, on_delivery=lambda error, _: errors.append(error), **{"partition": 0} | record
+            )
         producer.flush(TIMEOUT)
         self.assertEqual(errors, [None] * len(values))
 

@@ -103,7 +103,9 @@ def now_ms():
 
 def as_bytes(value):
     """Encodes a dictionary as JSON, and anything else as text."""
-    return value if isinstance(value, bytes) else (json.dumps(value) if isinstance(value, dict) else str(value)).encode()
+    return (
+        value if isinstance(value, bytes) else (json.dumps(value) if isinstance(value, dict) else str(value)).encode()
+    )
 
 
 def as_text(value):
@@ -132,7 +134,9 @@ def encode(code, fields, body=b"", opaque=0, flag=0, binary=False, language="JAV
         pairs = b"".join(sized(2, name.encode()) + sized(4, as_text(value).encode()) for name, value in fields.items())
         header = struct.pack(">hBhiii", code, LANGUAGES.index(language), version, opaque, flag, 0) + sized(4, pairs)
     else:
-        header = as_bytes(dict(code=code, language=language, version=version, opaque=opaque, flag=flag, extFields=fields))
+        header = as_bytes(
+            dict(code=code, language=language, version=version, opaque=opaque, flag=flag, extFields=fields)
+        )
     return sized(4, bytes([binary]) + sized(3, header) + body)
 
 
@@ -185,7 +189,9 @@ def decode_messages(data):
         assert (magic, crc, rest) == (0xDAA320A7, zlib.crc32(body) & 0x7FFFFFFF, b""), data[:size]
         properties = dict(pair.split("\1") for pair in text.decode().split("\2") if pair)
         origin = born_ms, host(born_host), store_ms, host(store_host)
-        yield Message(topic.decode(), queue, offset, locator, body, properties, flag, sys_flag, *origin, reconsume_times)
+        yield Message(
+            topic.decode(), queue, offset, locator, body, properties, flag, sys_flag, *origin, reconsume_times
+        )
         data = data[size:]
 
 
@@ -222,7 +228,9 @@ class Connection:
         if self.user:
             fields.setdefault("AccessKey", self.user)
             fields.setdefault("Signature", signature(self.secret, fields, body))
-        self.socket.sendall(encode(code, fields, body, opaque, ONE_WAY * one_way, self.binary, self.language, self.version))
+        self.socket.sendall(
+            encode(code, fields, body, opaque, ONE_WAY * one_way, self.binary, self.language, self.version)
+        )
         return self.response(opaque) if wait and not one_way else opaque
 
     def response(self, opaque, timeout=TIMEOUT):
@@ -274,7 +282,9 @@ class Client(Connection):
 
     def create_topic(self, topic, queues=1, **fields):
         defaults = dict(topic=topic, defaultTopic="TBW102", readQueueNums=queues, writeQueueNums=queues, perm=6)
-        return self.call(UPDATE_TOPIC, **defaults | dict(topicFilterType="SINGLE_TAG", topicSysFlag=0, order=False) | fields)
+        return self.call(
+            UPDATE_TOPIC, **defaults | dict(topicFilterType="SINGLE_TAG", topicSysFlag=0, order=False) | fields
+        )
 
     def send(self, topic, body=b"body", properties=None, queue=0, code=SEND_V2, **fields):
         """Fields have the long names of SEND_FIELDS with every code."""
@@ -299,7 +309,9 @@ class Client(Connection):
     def pull(self, group, topic, offset=0, queue=0, expression="*", wait_ms=0, commit=None, code=PULL, **fields):
         """With `expression=None`, the heartbeat's subscription applies. For SQL, add `expressionType="SQL92"`."""
         flags = (commit is not None) | (wait_ms > 0) << 1 | (expression is not None) << 2
-        defaults = dict(consumerGroup=group, topic=topic, queueId=queue, queueOffset=offset, maxMsgNums=32, sysFlag=flags)
+        defaults = dict(
+            consumerGroup=group, topic=topic, queueId=queue, queueOffset=offset, maxMsgNums=32, sysFlag=flags
+        )
         defaults |= dict(commitOffset=commit or 0, suspendTimeoutMillis=wait_ms, subscription=expression)
         return self.call(code, **defaults | dict(subVersion=0, expressionType="TAG") | fields)
 
@@ -354,7 +366,9 @@ class Client(Connection):
         return dict(consumerGroup=group, clientId=self.id, mqSet=queues)
 
     def query(self, topic, key, **fields):
-        return self.call(QUERY, **dict(topic=topic, key=key, maxNum=32, beginTimestamp=0, endTimestamp=2**63 - 1) | fields)
+        return self.call(
+            QUERY, **dict(topic=topic, key=key, maxNum=32, beginTimestamp=0, endTimestamp=2**63 - 1) | fields
+        )
 
 
 def subscription(topic, expression, expression_type="TAG", version=1):

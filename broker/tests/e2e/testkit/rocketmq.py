@@ -16,7 +16,11 @@ def jars(release=RELEASE):
 
 def java(class_path, main, *arguments, secure=False, binary=False, options=()):
     """Returns the command for a client, optionally with TLS or binary headers. It logs below WORK/logs."""
-    properties = {"user.home": WORK, "rocketmq.home.dir": WORK, "rocketmq.serialize.type": "ROCKETMQ" if binary else "JSON"}
+    properties = {
+        "user.home": WORK,
+        "rocketmq.home.dir": WORK,
+        "rocketmq.serialize.type": "ROCKETMQ" if binary else "JSON",
+    }
     if secure:
         properties |= {"tls.enable": "true", "tls.test.mode.enable": "false", "tls.client.authServer": "true"}
         properties["tls.client.trustCertPath"] = authority()

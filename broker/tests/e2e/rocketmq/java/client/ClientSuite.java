@@ -14,6 +14,7 @@ import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.client.producer.SendResult;
 import org.apache.rocketmq.client.producer.SendStatus;
 import org.apache.rocketmq.common.TopicConfig;
+import org.apache.rocketmq.common.consumer.ConsumeFromWhere;
 import org.apache.rocketmq.common.message.Message;
 import org.apache.rocketmq.common.message.MessageAccessor;
 import org.apache.rocketmq.common.message.MessageExt;
@@ -92,6 +93,8 @@ public class ClientSuite extends Scenarios {
             throws Exception {
         var consumer = new DefaultMQPushConsumer(group, SIGNER, new AllocateMessageQueueAveragely());
         consumer.setMqClientApiTimeout(TIMEOUT_MS);
+        // With the default, Apache RocketMQ skips a queue's first message if it arrives while the consumer starts.
+        consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
         consumer.setConsumeThreadMin(4);
         consumer.setAwaitTerminationMillisWhenShutdown(TIMEOUT_MS);
         consumer.subscribe(topic, "*");
@@ -106,7 +109,7 @@ public class ClientSuite extends Scenarios {
         return consumer(group, topic, inbox);
     }
 
-    /** Reads a topic, which must have exactly {@code count} messages, with a new group and default settings. */
+    /** Reads a topic, which must have exactly {@code count} messages, with a new group. */
     static List<MessageExt> readAll(String topic, int count) throws Exception {
         queuesOf(topic);
         var received = new LinkedBlockingQueue<MessageExt>();

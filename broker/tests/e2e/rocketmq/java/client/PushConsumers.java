@@ -34,6 +34,8 @@ class PushConsumers extends ClientSuite {
         for (int start : List.of(0, 10)) {
             sendAll(numbers(start, start + 10));
             var consumer = consumer();
+            // Despite its name, this default starts a new group at the beginning of a young queue.
+            consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_LAST_OFFSET);
             consumer.start();
             assertReceives(numbers(start, start + 10));
             consumer.shutdown();
@@ -55,6 +57,7 @@ class PushConsumers extends ClientSuite {
             var consumer = consumer(group, topic, each);
             // MessageModel is in different packages in 4.9 and 5.x.
             consumer.setMessageModel(Enum.valueOf(consumer.getMessageModel().getDeclaringClass(), "BROADCASTING"));
+            consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_LAST_OFFSET);
             consumer.setInstanceName(group + inboxes.indexOf(each));
             consumer.start();
             awaitAssignment(consumer, 2);

@@ -1,4 +1,5 @@
 import java.util.List;
+import java.util.Map;
 import java.util.concurrent.LinkedBlockingQueue;
 import org.apache.rocketmq.client.producer.SendCallback;
 import org.apache.rocketmq.client.producer.SendResult;
@@ -12,8 +13,6 @@ import org.springframework.messaging.support.MessageBuilder;
 /** Sends with RocketMQTemplate to the listeners of {@link Application}. */
 public class SpringSuite extends Scenarios {
     private static RocketMQTemplate template;
-
-    public record Order(String id, int amount) {}
 
     public static void main(String[] arguments) throws Exception {
         template = SpringApplication.run(Application.class, arguments).getBean(RocketMQTemplate.class);
@@ -94,8 +93,9 @@ public class SpringSuite extends Scenarios {
     }
 
     public void templateReceivesObject() throws Exception {
-        template.convertAndSend(topic("pulled"), new Order("order-1", 12));
-        assertEquals(List.of(new Order("order-1", 12)), template.receive(Order.class, TIMEOUT_MS));
+        var order = Map.of("id", "order-1", "amount", 12);
+        template.convertAndSend(topic("pulled"), order);
+        assertEquals(List.of(order), template.receive(Map.class, TIMEOUT_MS));
     }
 
     private static String topic(String name) {
