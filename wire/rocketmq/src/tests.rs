@@ -228,9 +228,9 @@ fn stored_message_has_the_layout_that_clients_expect() {
     let (batch, mut out) = (batch(|batch| message("a=b").push_to(batch, 5, false)), Vec::new());
     let at = Placement { topic: "t", topic_id: Uuid::ZERO, queue: 1, store_host: HOST };
     encode_stored(&first_record(&batch), &at, &mut out);
-    let (ip, crc) = (HOST.ip().to_bits(), 0x4bf4_3926);
-    let words =
-        [105, 0xdaa3_20a7, crc, 1, u32::MAX - 1, 0, 0, 1, 0, 0, 0, 3, ip, 9876, 0, 5, ip, 9876, 4, 0, 0, 9];
+    let (ip, crc, flag, locator) = (HOST.ip().to_bits(), 0x4bf4_3926, u32::MAX - 1, 1 << 29);
+    let magic = 0xdaa3_20a7;
+    let words = [105, magic, crc, 1, flag, 0, 0, 0, locator, 0, 0, 3, ip, 9876, 0, 5, ip, 9876, 4, 0, 0, 9];
     assert_eq!(out, [words.map(u32::to_be_bytes).as_flattened(), b"123456789\x01t\0\x04a\x01b\x02"].concat());
 }
 
