@@ -109,7 +109,7 @@ class Retries(RocketMqTest):
         client.send_back(self.group, original, level=1, **bare).ok()
         [retried] = client.receive(self.group, self.retry_topic)
         self.assertGreaterEqual(retried.store_ms, original.store_ms + 1000)
-        client.send_back(self.group, retried, level=1, **bare).ok()
+        client.send_back(self.group, retried, level=1, maxReconsumeTimes=None).ok()
         [dead] = self.dead_letters(client)
         self.assertEqual((retried.reconsume_times, dead.reconsume_times, dead.body), (16, 17, original.body))
         kept = {name: original.properties[name] for name in ("TAGS", "color", "UNIQ_KEY")} | {"RETRY_TOPIC": self.topic}
