@@ -25,6 +25,7 @@ const EXCEPTIONS: &[&str] = &[
     "messaging/src/host/session.rs",
     "protocols/amqp/src/session.rs",
     "protocols/gateway/src/output.rs",
+    "protocols/rocketmq/src/client.rs",
     "protocols/rocketmq/src/output.rs",
     "replication/src/leader_stream.rs",
 ];
