@@ -211,7 +211,7 @@ fn kafka_headers_that_clients_cannot_decode_are_omitted() {
         ("kept", Some(b"1")),
     ];
     let batch = batch(|batch| {
-        batch.push(&NewRecord { timestamp: 5, key: Some(b"k"), value: None, headers: &headers })
+        batch.push(&NewRecord { timestamp: 5, key: Some(b"k"), value: None, headers: &headers });
     });
     let received = Message::from_record(&first_record(&batch));
     assert_eq!((received.born_ms, received.properties), (5, properties("TAGS=t;KEYS=k;kept=1;")));
