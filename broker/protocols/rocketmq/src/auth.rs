@@ -127,5 +127,7 @@ async fn is_signed(command: &Command, secret: &SecretKey) -> bool {
 fn signed_parts<'a>(command: &'a Command, unsigned: &[&str]) -> Vec<&'a [u8]> {
     let mut fields: Vec<_> = command.fields.iter().filter(|(name, _)| !unsigned.contains(name)).collect();
     fields.sort_unstable();
+    // In a signed binary header, the Java client writes the fields of sends and pulls twice, but signs them once.
+    fields.dedup();
     fields.into_iter().map(|(_, value)| value.as_bytes()).chain([&command.body[..]]).collect()
 }

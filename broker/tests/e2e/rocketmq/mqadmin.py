@@ -37,6 +37,11 @@ class MqAdmin5(RocketMqTest):
         cls.shell = cls.enterClassContext(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True))
         cls.addClassCleanup(cls.shell.kill)
 
+    @property
+    def name_servers(self):
+        """A single node, because mqadmin tracks only messages whose store host is the broker that it knows."""
+        return f"127.0.0.1:{self.broker.nodes[0].name_server_port}"
+
     def mqadmin(self, command, fails=False):
         """Runs a command and returns its output. mqadmin reports a failure only by printing a stack trace."""
         print(*command.split(), "-n", self.name_servers, sep="\t", file=self.shell.stdin, flush=True)
@@ -67,7 +72,7 @@ class MqAdmin5(RocketMqTest):
             self.eventually(lambda: client.route(topic).json()["queueDatas"][0]["writeQueueNums"] == count)
 
     def test_topic_is_created_grown_listed_and_deleted(self):
-        topic, client = self.topic, self.client()
+        topic = self.topic
         self.assertIn("success", self.mqadmin(f"updateTopic -c {CLUSTER} -t {topic} -r 2 -w 2 -o true"))
         self.wait_for_queues(topic, 2)
         self.mqadmin(f"updateTopic -b 127.0.0.1:{self.broker.nodes[0].rocketmq_port} -t {topic} -r 3 -w 3")
@@ -77,7 +82,7 @@ class MqAdmin5(RocketMqTest):
         self.assertIn(CLUSTER, self.mqadmin(f"topicClusterList -t {topic}").split())
         self.assertEqual(self.mqadmin(f"allocateMQ -t {topic} -i a,b").count("queueId"), 3)
         self.mqadmin(f"deleteTopic -c {CLUSTER} -t {topic}")
-        self.eventually(lambda: client.route(topic).code == NO_TOPIC, "the deletion")
+        self.eventually(lambda: self.client().route(topic).code == NO_TOPIC, "the deletion")
 
     def test_topics_are_created_with_a_type_and_from_a_file(self):
         if self.release == rocketmq.OLDER_RELEASE:
@@ -90,9 +95,11 @@ class MqAdmin5(RocketMqTest):
         for config in configs:
             self.wait_for_queues(config["topicName"], config["writeQueueNums"])
 
+    def test_cluster_has_one_broker(self):
+        self.assertEqual([row[:2] for row in rows(self.mqadmin("clusterList"), CLUSTER)], [[BROKER_NAME, "0"]])
+
     def test_status_and_progress(self):
         topic, group, _ = self.topic, self.group, self.fill()
-        self.assertEqual(rows(self.mqadmin("clusterList"), CLUSTER)[0][:2], [BROKER_NAME, "0"])
         status = rows(self.mqadmin(f"topicStatus -t {topic}"), BROKER_NAME)
         self.assertEqual([row[:3] for row in status], [["0", "0", "3"], ["1", "0", "0"]])
         self.assertEqual([len(row) for row in status], [5, 3], "only queue 0 has a date and time")
@@ -112,7 +119,7 @@ class MqAdmin5(RocketMqTest):
         for key, expected in ("all", ids), ("key-1", ids[1:2]):
             self.assertCountEqual(re.findall(r"^\w{32}", self.mqadmin(f"queryMsgByKey -t {topic} -k {key}"), re.M), expected)
         self.assertIn("no message", self.mqadmin(f"queryMsgByKey -t {topic} -k missing", fails=True))
-        offset_id = f"7F000001{messages[0].store_host[1]:08X}{messages[0].locator:016X}"
+        offset_id = f"7F000001{self.broker.nodes[0].rocketmq_port:08X}{messages[0].locator:016X}"
         found = self.mqadmin(f"queryMsgById -i {offset_id}" + f" -t {topic}" * (self.release == rocketmq.RELEASE))
         self.assertIn("[all key-0]", found)
         self.assertIn(f"consumerGroup={self.group}, trackType=CONSUMED,", found)
@@ -123,10 +130,10 @@ class MqAdmin5(RocketMqTest):
             self.assertEqual(re.findall(r"body-(\d)", self.mqadmin(f"{command} -t {topic}")), ["0", "1", "2"], command)
 
     def test_sent_message_is_found_by_its_id(self):
-        topic, client = self.create_topic(), self.client()
+        topic = self.create_topic()
         [[_, status, message_id]] = rows(self.mqadmin(f"sendMessage -t {topic} -p hello -k order-1"), BROKER_NAME)
         self.assertEqual(status, "SEND_OK")
-        self.eventually(lambda: client.query(topic, "order-1").code == SUCCESS, "the index")
+        self.eventually(lambda: self.client().query(topic, "order-1").code == SUCCESS, "the index")
         self.assertIn("[order-1]", self.mqadmin(f"queryMsgByUniqueKey -t {topic} -i {message_id}"))
 
     def test_offsets_of_a_stopped_group_are_reset(self):
@@ -164,3 +171,6 @@ class MqAdmin5(RocketMqTest):
 
 class MqAdmin4(MqAdmin5):
     release = rocketmq.OLDER_RELEASE
+    # RocketMQ 5 has renamed fields that these commands use.
+    test_cluster_has_one_broker = corelane_only(MqAdmin5.test_cluster_has_one_broker)
+    test_group_is_created_and_deleted = corelane_only(MqAdmin5.test_group_is_created_and_deleted)
