@@ -31,6 +31,7 @@ class Inventory(ViewTest):
         group = self.broker.json("group", "describe", self.group)
         self.assertEqual([group[key] for key in ("protocol", "state", "lag")], ["rocketmq", "Stable", 1])
         self.assertEqual([(it["client_id"], it["host"]) for it in group["members"]], [(self.consumer.id, "127.0.0.1")])
+        self.assertIsNone(group["members"][0]["partitions"])
 
         # A broadcasting group has no offsets from which its topics would follow.
         (listener := self.client()).heartbeat(broadcast := self.unique(), {self.topic: "*"}, messageModel="BROADCASTING").ok()

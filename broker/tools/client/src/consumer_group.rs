@@ -175,7 +175,8 @@ impl Group {
                 "instance_id": member.instance_id.as_deref(),
                 "client_id": &*member.client_id,
                 "host": member.host.trim_start_matches('/'),
-                "partitions": member.partitions.len(),
+                // RocketMQ clients divide the queues among themselves, and do not report the result.
+                "partitions": (self.protocol != ROCKETMQ).then_some(member.partitions.len()),
             })
         });
         (description["partitions"], description["members"]) = (partitions.collect(), members.collect());
