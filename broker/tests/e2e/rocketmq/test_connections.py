@@ -99,7 +99,7 @@ class BadInput(ConnectionTest):
                 client.response(opaque)
 
 
-@corelane_only
+@slow
 class Limits(ConnectionTest):
     nodes, secure, settings = 1, False, {"cores": 1, "memory.bytes": "512MiB"}
 
@@ -138,7 +138,6 @@ class Limits(ConnectionTest):
         self.assertEqual(read_until_closed(client), {})
         self.assert_serves()
 
-    @slow
     def test_pipelined_sends_beyond_the_limit_keep_their_order(self):
         client, topic, count = self.client(), self.create_topic(), 10_000
         sender = in_background(lambda: [client.send(topic, wait=False) for _ in range(count)])
@@ -146,7 +145,6 @@ class Limits(ConnectionTest):
         sender.join()
         self.assertEqual(offsets, {offset + 1: offset for offset in range(count)})
 
-    @slow
     def test_client_that_does_not_read_is_paused(self):
         client, requests = self.client(), encode(UNKNOWN_CODE, {}) * 100
         for _ in range(10_000):
@@ -155,7 +153,6 @@ class Limits(ConnectionTest):
             client.socket.sendall(requests)
         self.fail("the broker buffered a million responses")
 
-    @slow
     def test_stalled_consumer_holds_little_memory_and_can_resume(self):
         client, topic, body = self.client(), self.create_topic(), bytes(200_000)
         client.send(topic, body).ok()
@@ -166,7 +163,6 @@ class Limits(ConnectionTest):
         for pull in pulls:
             self.assertEqual(client.response(pull).bodies, [body])
 
-    @slow
     def test_many_stalled_consumers_are_closed_and_others_continue(self):
         topic, [node] = self.create_topic(), self.broker.nodes
         self.client().send(topic, bytes(200_000)).ok()
