@@ -1,7 +1,7 @@
 //! Accepts connections, reads their requests, and closes them.
 //!
 //! A connection always ends in the same way, whether its client, a shutdown or the node's isolation ends it. It stops
-//! reading, completes its pulls, waits for its other requests, stores its offsets, and sends what remains.
+//! reading, completes its pulls, waits for its other requests, sends what remains, and stores its offsets.
 
 use std::pin::{Pin, pin};
 use std::rc::Rc;
@@ -29,7 +29,7 @@ use wire_rocketmq::limits::FRAME_BYTES_MAX;
 use crate::auth::Credentials;
 use crate::client::Client;
 use crate::endpoint::Endpoint;
-use crate::limits::{CLOSE_TIMEOUT, ISOLATION_TIMEOUT, SHUTDOWN_TIMEOUT, STEPS_PER_YIELD};
+use crate::limits::{CLOSE_TIMEOUT, DRAIN_TIME, ISOLATION_TIMEOUT, SHUTDOWN_TIMEOUT, STEPS_PER_YIELD};
 use crate::request::Request;
 use crate::service::RocketMq;
 
@@ -72,7 +72,7 @@ impl RocketMq {
         for listener in self.listeners.take() {
             listener.close();
         }
-        self.close_all();
+        self.close_all().await;
         let has_clients = |context: Rc<Context>| async move {
             context.rocketmq.get::<Self>().is_some_and(|shard| !shard.clients.borrow().is_empty())
         };
@@ -98,14 +98,25 @@ impl RocketMq {
             becomes(true).await;
             if reactor::timeout(ISOLATION_TIMEOUT, becomes(false)).await.is_err() {
                 self.is_isolated.set(true);
-                self.close_all();
+                self.close_all().await;
                 becomes(false).await;
                 self.is_isolated.set(false);
             }
         }
     }
 
-    fn close_all(&self) {
+    /// Closes the connections so that their clients are not left waiting.
+    ///
+    /// The Java client 4.9 waits for the timeout of a request even if its connection closes. Each response causes a
+    /// further request, so the last responses are sent only together with the end of the stream.
+    async fn close_all(&self) {
+        if self.clients.borrow().is_empty() {
+            return;
+        }
+        for client in self.clients.borrow().values() {
+            client.output.hold();
+        }
+        reactor::sleep(DRAIN_TIME).await;
         for client in self.clients.borrow().values() {
             client.peer().liveness.mark_closed();
         }
@@ -171,9 +182,9 @@ impl Protocol for Acceptor {
         shard.read_requests(&client).await;
         client.peer().liveness.mark_closed();
         client.wait_until_idle().await;
+        client.output.finish();
         let is_stopping = shard.listeners.borrow().is_empty();
         Box::pin(shard.groups.disconnect(&client, is_stopping)).await;
-        client.output.finish();
         // After a timeout, the closing of the socket ends the writer.
         let _ = reactor::timeout(CLOSE_TIMEOUT, writer).await;
         shard.clients.borrow_mut().remove(&client.id());

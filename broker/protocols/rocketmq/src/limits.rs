@@ -24,6 +24,10 @@ pub(crate) const REMARK_BYTES_MAX: usize = 1 << 10;
 pub(crate) const LATE_ERROR_DELAY: Duration = Duration::from_secs(30);
 /// How long a client has to read the last responses and close its side.
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a node that is about to close its connections still reads the requests that are on their way.
+pub(crate) const DRAIN_TIME: Duration = Duration::from_millis(200);
+/// How long the last responses of a connection wait for each other.
+pub(crate) const OUTPUT_HOLD_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a node stays isolated before it closes its connections. It can also appear isolated during an election.
 pub(crate) const ISOLATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a shutdown waits for the connections of the node.

@@ -10,10 +10,11 @@ use broker_ledger::{Charge, Owner, Pool};
 use broker_server::net::connection::Connection;
 use broker_server::net::outgoing::OutgoingFrame;
 use bytes::Bytes;
+use reactor::Instant;
 use reactor::sync::{Notify, Permit, Semaphore};
 use wire_rocketmq::Command;
 
-use crate::limits::{COPIED_BODY_BYTES_MAX, OUTPUT_BYTES_MAX};
+use crate::limits::{COPIED_BODY_BYTES_MAX, OUTPUT_BYTES_MAX, OUTPUT_HOLD_TIMEOUT};
 
 /// The output of one connection.
 pub(crate) struct Output {
@@ -23,6 +24,7 @@ pub(crate) struct Output {
     /// The bytes that are queued or being sent.
     unsent_bytes: Cell<usize>,
     reads: Semaphore,
+    held_until: Cell<Option<Instant>>,
     is_finished: Cell<bool>,
     filled: Notify,
     drained: Notify,
@@ -41,6 +43,7 @@ impl Output {
             tail: RefCell::default(),
             unsent_bytes: Cell::new(0),
             reads: Semaphore::new(OUTPUT_BYTES_MAX as u64),
+            held_until: Cell::new(None),
             is_finished: Cell::new(false),
             filled: Notify::new(),
             drained: Notify::new(),
@@ -79,6 +82,16 @@ impl Output {
         OutputPermit { _turn: turn, _charge: pool.charge(owner, bytes).await }
     }
 
+    /// Delays all frames until [`Self::finish`], or for at most [`OUTPUT_HOLD_TIMEOUT`].
+    pub(crate) fn hold(&self) {
+        self.held_until.set(Some(reactor::now() + OUTPUT_HOLD_TIMEOUT));
+    }
+
+    /// Returns whether [`Self::hold`] was called.
+    pub(crate) fn was_held(&self) -> bool {
+        self.held_until.get().is_some()
+    }
+
     /// Accepts no further frames.
     pub(crate) fn finish(&self) {
         self.is_finished.set(true);
@@ -96,6 +109,13 @@ impl Output {
                     return Ok(());
                 }
                 self.filled.notified().await;
+                continue;
+            }
+            if let Some(until) = self.held_until.get()
+                && reactor::now() < until
+                && !self.is_finished.get()
+            {
+                let _ = reactor::timeout(until.since(reactor::now()), self.filled.notified()).await;
                 continue;
             }
             let mut parts = self.parts.take();

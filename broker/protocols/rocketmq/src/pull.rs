@@ -82,6 +82,10 @@ impl Pulls {
         };
         let Pulled { code, next, min, max, count, body, .. } =
             self.long_poll(client, &mut pull, deadline).await?;
+        if client.output.was_held() {
+            // After any other response, the client could pull again before it notices the end of the connection.
+            return Err(Failure::system("the connection is closing"));
+        }
         if acl_edition != client.context().shard.acl_edition() {
             access::group(client, group, Access::Read)?;
             access::recheck(client, queue, Operation::Fetch)?;

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use broker_config::ids::ShardAddress;
+use broker_ledger::Budget;
 use broker_server::context::Context;
 use broker_server::rpc;
 use broker_shard::partition::Partition;
@@ -59,8 +60,9 @@ impl Watches {
         gateway: ShardAddress,
         key: ClientKey,
     ) {
-        let parked = &self.context.shard.memory.parked;
-        let Some(memory) = parked.try_reserve(key, WATCH_BYTES) else { return };
+        // Like the pulls themselves, their watches must leave `parked` to routes, heartbeats and Kafka's fetches.
+        let pool = self.context.shard.ledger.pool(Budget::AmqpConsumers).memory();
+        let Some(memory) = pool.try_reserve(key, WATCH_BYTES) else { return };
         if !self.watched.borrow_mut().insert((queue, gateway)) {
             return;
         }

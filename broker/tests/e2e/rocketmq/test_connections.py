@@ -199,7 +199,7 @@ class Stop(ConnectionTest):
         responses = read_until_closed(producer).values()
         stopping.join()
         sender.join()
-        self.assert_code(read_until_closed(consumer)[pull], PULL_NOT_FOUND)
+        self.assert_code(read_until_closed(consumer)[pull], SYSTEM_ERROR, "closing")
         self.assertEqual({response.code for response in responses}, {SUCCESS})
 
         self.broker.start()
