@@ -8,6 +8,7 @@ import java.util.Scanner;
 import java.util.concurrent.Callable;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.locks.LockSupport;
+import java.util.function.Consumer;
 import java.util.function.IntConsumer;
 
 import org.apache.rocketmq.acl.common.AclClientRPCHook;
@@ -134,16 +135,13 @@ public class Workload implements TransactionListener {
     /** Starts an orderly and a concurrent consumer, which share a new connection. */
     private void startConsumers() throws Exception {
         instances++;
-        DefaultMQPushConsumer orderly = consumer("ordered");
-        orderly.registerMessageListener((MessageListenerOrderly) (messages, context) -> {
+        MessageListenerOrderly orderly = (messages, context) -> {
             print("entered", text(messages.get(0)));
             pause(LISTENER_MS);
             print("consumed", text(messages.get(0)));
             return ConsumeOrderlyStatus.SUCCESS;
-        });
-        orderly.start();
-        DefaultMQPushConsumer concurrent = consumer("mixed");
-        concurrent.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
+        };
+        MessageListenerConcurrently concurrent = (messages, context) -> {
             MessageExt message = messages.get(0);
             if (text(message).startsWith("retried") && message.getReconsumeTimes() == 0) {
                 context.setDelayLevelWhenNextConsume(1);
@@ -151,18 +149,30 @@ public class Workload implements TransactionListener {
             }
             print("consumed", text(message));
             return ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
-        });
-        concurrent.start();
+        };
+        startConsumer("ordered", consumer -> consumer.registerMessageListener(orderly));
+        startConsumer("mixed", consumer -> consumer.registerMessageListener(concurrent));
     }
 
-    private DefaultMQPushConsumer consumer(String name) throws Exception {
-        var consumer = new DefaultMQPushConsumer(prefix + "-" + name, signer, new AllocateMessageQueueAveragely());
-        consumer.setInstanceName(prefix + "-" + instances);
-        // Otherwise, a shutdown unlocks the queues while the listener is still running.
-        consumer.setAwaitTerminationMillisWhenShutdown(30_000);
-        consumer.subscribe(prefix + "-" + name, "*");
-        consumers.add(consumer);
-        return consumer;
+    /** A start fails if a route request times out. This repeats it, as the application's supervisor would. */
+    private void startConsumer(String name, Consumer<DefaultMQPushConsumer> addListener) throws Exception {
+        while (true) {
+            var consumer = new DefaultMQPushConsumer(prefix + "-" + name, signer, new AllocateMessageQueueAveragely());
+            consumer.setInstanceName(prefix + "-" + instances);
+            // Otherwise, a shutdown unlocks the queues while the listener is still running.
+            consumer.setAwaitTerminationMillisWhenShutdown(30_000);
+            consumer.subscribe(prefix + "-" + name, "*");
+            addListener.accept(consumer);
+            try {
+                consumer.start();
+                consumers.add(consumer);
+                return;
+            } catch (IllegalStateException error) {
+                System.err.println("cannot start a consumer: " + error);
+                consumer.shutdown();
+                pause(1000);
+            }
+        }
     }
 
     private void repeat(IntConsumer step) {
