@@ -6,7 +6,7 @@ import confluent_kafka
 
 from testkit.cases import corelane_only, slow
 from testkit.cluster import coordinator_of
-from testkit.remoting import MEMBERS_CHANGED, NO_PERMISSION, QUERY_NOT_FOUND, SYSTEM_ERROR
+from testkit.remoting import LOCK, MEMBERS_CHANGED, NO_PERMISSION, QUERY_NOT_FOUND, SYSTEM_ERROR
 
 from rocketmq_harness import RocketMqTest
 
@@ -186,6 +186,14 @@ class Failover(GroupTest):
         reconnected.id = holder.id
         self.assertEqual(reconnected.lock(self.group, self.topic, 0, 1, 2), [0, 1])
         self.assertEqual(self.offset(reconnected), 7)
+
+    def test_lock_request_fails_instead_of_waiting_for_a_failover(self):
+        coordinator, second, _ = self.roles()
+        client = self.member(second)
+        coordinator.pause()
+        self.assert_code(client.call(LOCK, client.lock_body(self.group, self.topic, [0])), SYSTEM_ERROR, "in time")
+        client.pushed(MEMBERS_CHANGED)
+        self.assertEqual(client.lock(self.group, self.topic, 0), [0])
 
     def test_members_of_a_crashed_gateway_expire(self):
         _, second, third = self.roles()

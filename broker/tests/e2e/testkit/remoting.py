@@ -354,8 +354,10 @@ class Client(Connection):
         return self.call(QUERY_OFFSET, consumerGroup=group, topic=topic, queueId=queue, **fields)
 
     def lock(self, group, topic, *queues):
-        """Returns the sorted numbers of the granted queues, or None after an error."""
-        response = self.call(LOCK, self.lock_body(group, topic, queues))
+        """Returns the sorted numbers of the granted queues, or None after a lasting error."""
+        body, deadline = self.lock_body(group, topic, queues), time.monotonic() + TIMEOUT
+        while (response := self.call(LOCK, body)).code == SYSTEM_ERROR and time.monotonic() < deadline:
+            time.sleep(0.05)
         return None if response.code else sorted(queue["queueId"] for queue in response.json()["lockOKMQSet"])
 
     def unlock(self, group, topic, *queues):

@@ -19,7 +19,7 @@ use super::members;
 use crate::calls::{self, Calls, Commit, GroupName, Lock, Member, Queue, Selector, SyncMembers};
 use crate::client::Client;
 use crate::limits::{
-    COMMIT_RETRY_TIMEOUT, GROUP_BYTES, GROUP_ENTRY_BYTES, GROUP_TICK, HEARTBEAT_TIMEOUT,
+    COMMIT_RETRY_TIMEOUT, GROUP_BYTES, GROUP_ENTRY_BYTES, GROUP_TICK, HEARTBEAT_TIMEOUT, LOCK_TIMEOUT,
     MEMBER_REPORT_INTERVAL,
 };
 use crate::request::{Failure, Outcome};
@@ -193,6 +193,8 @@ impl LocalGroup {
     ///
     /// Returns the client IDs of all members, or none while a new coordinator is still collecting them.
     pub(super) async fn report(&self) -> Outcome<Vec<String>> {
+        // The wait for a running report counts, so that the client gets its response in time.
+        let deadline = calls::deadline();
         let report = async {
             let request = SyncMembers {
                 group: self.name.clone(),
@@ -200,7 +202,7 @@ impl LocalGroup {
                 members: self.members(),
                 key: self.key.to_bits(),
             };
-            let membership = self.call(request, calls::deadline()).await?;
+            let membership = self.call(request, deadline).await?;
             if !membership.client_ids.is_empty() {
                 self.notify(membership.generation);
             }
@@ -245,16 +247,18 @@ impl LocalGroup {
 
     /// Passes on a lock request. A release follows the buffered commits, and is retried for as long as they are.
     pub(super) async fn lock(&self, request: Lock) -> Outcome<Vec<Queue>> {
-        let deadline =
-            if request.is_release { reactor::now() + COMMIT_RETRY_TIMEOUT } else { calls::deadline() };
-        let _turn = self.lock_order.acquire(1).await;
-        if reactor::now() > deadline {
-            return Err(Failure::system("the group's coordinator is not responding"));
-        }
         if request.is_release {
+            let deadline = reactor::now() + COMMIT_RETRY_TIMEOUT;
+            let _turn = self.lock_order.acquire(1).await;
             let _ = self.flush().await;
+            return self.call(request, deadline).await;
         }
-        self.call(request, deadline).await
+        let locking = async {
+            let _turn = self.lock_order.acquire(1).await;
+            self.call(request, calls::deadline()).await
+        };
+        let outcome = reactor::timeout(LOCK_TIMEOUT, locking).await;
+        outcome.map_err(|_| Failure::system("the group's coordinator did not respond in time"))?
     }
 
     /// Calls the group's coordinator. The first call in a cluster creates `__consumer_offsets`.
