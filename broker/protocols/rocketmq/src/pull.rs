@@ -21,7 +21,7 @@ use wire_rocketmq::{Command, Fields, LANGUAGE_JAVA, request_code, response_code}
 
 use crate::access;
 use crate::calls::{
-    self, Calls, GroupName, Inspect, Members, Pull, Pulled, Queue, Rendering, Seek, Selector, Wake,
+    self, Calls, GroupName, Inspect, Members, Offsets, Pull, Pulled, Queue, Rendering, Seek, Selector, Wake,
 };
 use crate::client::Client;
 use crate::groups::Groups;
@@ -64,7 +64,7 @@ impl Pulls {
             if flags & FLAG_SUSPEND == 0 { 0 } else { fields.required("suspendTimeoutMillis")? };
         let deadline = reactor::now() + PULL_WAIT_MAX.min(Duration::from_millis(wait_ms.max(0) as u64));
         let selector = if flags & FLAG_SUBSCRIPTION == 0 {
-            self.registered_selector(request, stored_group).await?
+            self.registered_selector(request, stored_group.clone()).await?
         } else {
             Selector::new(fields.text("subscription").unwrap_or_default(), is_sql(fields)?)
         };
@@ -80,8 +80,17 @@ impl Pulls {
             wake: (wait_ms > 0).then(|| client.context().address()),
             key: client.key().to_bits(),
         };
-        let Pulled { code, next, min, max, count, body, .. } =
+        let Pulled { code, mut next, min, max, count, body, .. } =
             self.long_poll(client, &mut pull, deadline).await?;
+        if pull.offset < 0 && code == response_code::PULL_OFFSET_MOVED {
+            // An orderly consumer of Java 4.9 pulls from -1 after a failed offset query, and commits the response.
+            // The log start would make it consume the whole queue again.
+            let call = Offsets { group: stored_group.clone(), queue: Some(queue) };
+            let committed =
+                Box::pin(self.group_calls.coordinator(&stored_group, client.key(), call, calls::deadline()))
+                    .await?;
+            next = committed.first().map_or(next, |(_, offset)| next.max(*offset));
+        }
         if client.output.was_held() {
             // After any other response, the client could pull again before it notices the end of the connection.
             return Err(Failure::system("the connection is closing"));

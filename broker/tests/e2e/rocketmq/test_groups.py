@@ -6,7 +6,7 @@ import confluent_kafka
 
 from testkit.cases import corelane_only, slow
 from testkit.cluster import coordinator_of
-from testkit.remoting import LOCK, MEMBERS_CHANGED, NO_PERMISSION, QUERY_NOT_FOUND, SYSTEM_ERROR
+from testkit.remoting import LOCK, MEMBERS_CHANGED, NO_PERMISSION, OFFSET_MOVED, QUERY_NOT_FOUND, SYSTEM_ERROR
 
 from rocketmq_harness import RocketMqTest
 
@@ -107,6 +107,14 @@ class Offsets(GroupTest):
         for offset in *range(50, 0, -1), -1:
             client.commit(self.group, self.topic, offset, one_way=True)
         self.assertEqual(self.offset(client), 1)
+
+    @corelane_only
+    def test_pull_without_an_offset_moves_to_the_committed_one(self):
+        client = self.client()
+        client.send_batch(self.topic, b"a", b"b", b"c").ok()
+        client.commit(self.group, self.topic, 2).ok()
+        pulled = client.pull(self.group, self.topic, -1)
+        self.assertEqual((pulled.code, pulled["nextBeginOffset"]), (OFFSET_MOVED, 2))
 
     def test_commit_of_a_pull_is_stored_before_the_others_rebalance(self):
         staying, leaving = self.member(), self.member()

@@ -98,6 +98,15 @@ class Run:
         self.deployment, self.applications, self.random = deployment, applications, random.Random(seed)
 
     def run(self, faults):
+        try:
+            self.run_rounds(faults)
+        finally:
+            for application in self.applications:
+                application.command("finish")
+            results = [application.report() for application in self.applications]
+        return all(results)
+
+    def run_rounds(self, faults):
         self.await_progress("the start")
         for number, name in enumerate(faults, 1):
             print(f"round {number}: {name} at {time.strftime('%X')}")
@@ -107,9 +116,6 @@ class Run:
             self.inject(*name.split("-"))
             self.deployment.heal()
             self.await_progress("the repair")
-        for application in self.applications:
-            application.command("finish")
-        return all([application.report() for application in self.applications])
 
     def inject(self, kind, role):
         """Starts a fault, and returns when it should end."""
