@@ -215,9 +215,9 @@ settings! {
         /// The link and the source topic that this topic copies. While it is set, the topic is a read-only mirror,
         /// and its own retention limits do not apply. Only the broker can set or remove it.
         "mirror.source" => mirror_source: Option<String> = None, scope: Scope::Topic, check: Check::NotEmpty;
-        /// Marks the topic GROUP.RETRY or GROUP.DLQ as belonging to this RocketMQ consumer group, so that a user who
-        /// may read the group may also read and write the topic. The broker sets it when it creates these topics. It
-        /// is ignored on a topic with any other name.
+        /// Marks the topic GROUP.RETRY or GROUP.DLQ as belonging to this RocketMQ consumer group, so that a RocketMQ
+        /// client that may read the group may also read and write the topic. The broker sets it when it creates these
+        /// topics. It is ignored on a topic with any other name.
         "rocketmq.group" => rocketmq_group: Option<String> = None, scope: Scope::Topic, check: Check::NotEmpty;
         /// The durability guaranteed by an acknowledgement. With fsync, the record has been synced to disk. With
         /// async, it is synced shortly afterwards: a crash of the only replica, or of two replicas together, can lose

@@ -38,6 +38,8 @@ pub enum ClientSoftware {
     Java,
     /// librdkafka, including Confluent's bindings for it.
     Librdkafka,
+    /// Any client of a RocketMQ listener. Permissions depend on this, so no name in `ApiVersions` may select it.
+    RocketMq,
     /// Any other client, or one that has not identified itself.
     #[default]
     Other,

@@ -10,7 +10,7 @@ use super::reason::{Allowed, Refused, Verdict};
 use crate::image::MetadataImage;
 use crate::records::access::{ForwardId, Object, Rights};
 use crate::records::acl::{Access, CLUSTER, Resource};
-use crate::session::Session;
+use crate::session::{ClientSoftware, Session};
 use crate::topic_name::{MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC, PARKING_SUFFIX};
 use crate::users::grants::Kind;
 
@@ -125,6 +125,9 @@ impl<'a> Evaluator<'a> {
 
     /// If `name` is the retry or dead-letter topic of a RocketMQ consumer group, decides the corresponding operation on
     /// the group. The topic must be marked, or else the group `orders` would open an unrelated topic `orders.DLQ`.
+    ///
+    /// Only RocketMQ clients get access to the records in this way. In Kafka, `Read` on a group reveals no records, so
+    /// it is often granted on all groups.
     fn by_rocketmq_group(&self, access: Access, resource: Resource, name: &'a str) -> Option<Verdict<'a>> {
         let on_group = match (resource, access) {
             (Resource::Topic, Access::Read | Access::Write) => Access::Read,
@@ -134,7 +137,10 @@ impl<'a> Evaluator<'a> {
         };
         let group = name.strip_suffix(".RETRY").or_else(|| name.strip_suffix(".DLQ"))?;
         let is_marked = self.image.topic(name)?.config.rocketmq_group.as_deref() == Some(group);
-        is_marked.then(|| self.by_name(on_group, Resource::Group, group))
+        let verdict = is_marked.then(|| self.by_name(on_group, Resource::Group, group))?;
+        let is_inherited =
+            on_group != Access::Read || self.actor.session.software == ClientSoftware::RocketMq;
+        (is_inherited || verdict.is_err()).then_some(verdict)
     }
 
     /// If `name` is a view, applies the actor's DENY on its source, and checks that its owner may still read there.

@@ -16,6 +16,7 @@ use crate::records::acl::Permission::{Allow, Deny};
 use crate::records::acl::{self, Access, Acl, CLUSTER, Pattern, Resource};
 use crate::records::messaging::{BindingRecord, MessagingRecord, QueueRecord};
 use crate::records::{self, PartitionRecord, Record};
+use crate::session::{ClientSoftware, Session};
 use crate::version::UNIFIED_ACCESS;
 use crate::view::{Operation, TopicRef};
 
@@ -356,7 +357,8 @@ fn group_covers_its_dead_letter_topic_only_while_that_is_marked() {
         name: "rocketmq.group".into(),
         value: group.map(str::to_owned),
     };
-    let session = authority("ann").session();
+    let kafka = authority("ann").session();
+    let session = Session { software: ClientSoftware::RocketMq, ..kafka.clone() };
     let may = |image: &MetadataImage, name, operation| {
         image.view_for(&session).find(TopicRef::Name(name), operation).is_ok()
     };
@@ -371,6 +373,9 @@ fn group_covers_its_dead_letter_topic_only_while_that_is_marked() {
     let marked = apply(&unmarked, &[upgrade, mark(9, Some("billing")), mark(1, Some("billing"))]);
     let operations = [Operation::Fetch, Operation::Write, Operation::Delete, Operation::AlterConfigs];
     assert_eq!(operations.map(|it| may(&marked, "billing.DLQ", it)), [true, true, false, false]);
+    for operation in operations {
+        assert!(marked.view_for(&kafka).find(TopicRef::Name("billing.DLQ"), operation).is_err());
+    }
     assert!(!may(&marked, "orders", Operation::Fetch));
     for change in [mark(9, None), mark(9, Some("other")), add(acl(Deny, Access::Read, "billing.DLQ"))] {
         assert!(may(&marked, "billing.DLQ", Operation::Fetch), "this caches the decision");

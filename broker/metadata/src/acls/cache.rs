@@ -11,11 +11,11 @@ use wire::kafka::Uuid;
 use super::AclGeneration;
 use crate::limits::PERMISSION_CACHE_ENTRIES;
 use crate::records::acl::Access;
-use crate::session::{Principal, Session};
+use crate::session::{ClientSoftware, Principal, Session};
 
 #[derive(Clone)]
 struct Entry {
-    key: (AclGeneration, Uuid, IpAddr),
+    key: (AclGeneration, Uuid, IpAddr, ClientSoftware),
     principal: Principal,
     /// The operations that are known to be allowed, one bit for each code.
     allowed: u16,
@@ -34,7 +34,7 @@ pub(crate) fn is_allowed(
     access: Access,
     decide: impl FnOnce() -> bool,
 ) -> bool {
-    let key = (generation, topic, session.address.ip());
+    let key = (generation, topic, session.address.ip(), session.software);
     // Topic ids are random, and the port spreads different connections over different slots.
     let slot = usize::from(u16::from_le_bytes([topic.0[14], topic.0[15]]) ^ session.address.port())
         % PERMISSION_CACHE_ENTRIES;

@@ -8,8 +8,10 @@ use std::time::Duration;
 
 use broker_ledger::Owner;
 use broker_metadata::client_quotas::Quota;
-use broker_metadata::session::Session;
+use broker_metadata::session::{ClientSoftware, Session};
+use broker_metadata::view::TopicRef;
 use broker_server::context::Context;
+use broker_server::namespaces::{Charges, Subject};
 use broker_server::net::connection::Connection;
 use broker_server::peer::{Caller, Peer};
 use broker_server::throttle;
@@ -19,6 +21,7 @@ use reactor::resource::ClientKey;
 use reactor::sync::{Notify, Semaphore};
 use wire_rocketmq::{Command, Encoding, FLAG_ONEWAY, Fields, request_code};
 
+use crate::calls::Queue;
 use crate::endpoint::Endpoint;
 use crate::limits::SEND_WINDOW_BYTES;
 use crate::limits::{CONNECTION_REQUESTS_MAX, CONNECTION_SENDS_MAX, OUTPUT_TIMEOUT};
@@ -66,6 +69,7 @@ impl Kind {
 
 impl Client {
     pub(crate) fn new(connection: Connection, endpoint: Rc<Endpoint>, metrics: Rc<Metrics>) -> Rc<Self> {
+        connection.peer().session.borrow_mut().software = ClientSoftware::RocketMq;
         // Requests carry no client ID. The port stands in for it, so that clients behind a proxy get separate shares.
         let address = connection.peer().address();
         Rc::new(Self {
@@ -121,9 +125,19 @@ impl Client {
         Caller { peer, session, client_id: peer.client_id.get().map_or("", |id| id), key: self.key }
     }
 
-    /// Charges `bytes` to a quota of the client, and returns the throttle time.
-    pub(crate) async fn charge_quota(&self, quota: Quota, bytes: usize) -> Duration {
-        throttle::charge(self.context(), quota, &self.caller(&self.session()), bytes).await
+    /// Charges `bytes` to the client and to the namespaces of `queue`, and returns the throttle time.
+    pub(crate) async fn charge_quota(&self, quota: Quota, queue: Queue, bytes: usize) -> Duration {
+        let (context, subject) = (self.context(), Subject::Topic(TopicRef::Id(queue.id().topic)));
+        let own = throttle::charge(context, quota, &self.caller(&self.session()), bytes).await;
+        own.max(Charges::of(context, quota, subject, bytes).apply(context).await)
+    }
+
+    /// Like [`Self::charge_quota`], but waits for the throttle time, or until the connection closes.
+    pub(crate) async fn throttle(&self, quota: Quota, queue: Queue, bytes: usize) {
+        let delay = self.charge_quota(quota, queue, bytes).await;
+        if !delay.is_zero() {
+            let _ = reactor::timeout(delay, self.peer().liveness.closed()).await;
+        }
     }
 
     /// Returns the broker's address for routes, as `host:port`.

@@ -7,9 +7,6 @@ use std::sync::Arc;
 
 use broker_ledger::{Budget, Charge};
 use broker_metadata::image::Topic;
-use broker_metadata::view::TopicRef;
-use broker_server::append::NAMESPACE_FULL;
-use broker_server::namespaces::{self, Subject};
 use broker_server::record_features::timers::check_header;
 use reactor::sync::Permit;
 use wire::kafka::batch_builder::BatchBuilder;
@@ -18,7 +15,7 @@ use wire::kafka::record_batch::HEADER_LEN;
 use wire::kafka::reserved_headers::{DELAY, DELIVER_AT};
 use wire_rocketmq::limits::BODY_BYTES_MAX;
 use wire_rocketmq::property::{CHECK_IMMUNITY_TIME_IN_SECONDS, KEYS};
-use wire_rocketmq::response_code::{MESSAGE_ILLEGAL, NO_PERMISSION, SERVICE_NOT_AVAILABLE};
+use wire_rocketmq::response_code::{MESSAGE_ILLEGAL, NO_PERMISSION};
 use wire_rocketmq::{Message, Schedule};
 
 use crate::calls::Queue;
@@ -85,9 +82,6 @@ impl Draft {
         }
         if topic.config.is_mirror() {
             return Err(Failure::new(NO_PERMISSION, format!("topic {name} is a read-only mirror")));
-        }
-        if namespaces::is_full(client.context(), Subject::Topic(TopicRef::Name(name))) {
-            return Err(Failure::new(SERVICE_NOT_AVAILABLE, NAMESPACE_FULL.message));
         }
         let index = if index < 0 { (reactor::random_u64() % count as u64) as i32 } else { index };
         Ok(Self {

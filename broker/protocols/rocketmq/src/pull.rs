@@ -10,7 +10,7 @@ use std::time::Duration;
 use broker_metadata::client_quotas::Quota;
 use broker_metadata::view::{Access, Operation, TopicRef};
 use broker_metrics::protocols::ClientProtocol;
-use broker_server::namespaces::{self, Charges, Subject};
+use broker_server::namespaces::{self, Subject};
 use broker_server::rpc::HasLeader;
 use broker_server::throttle;
 use futures_util::future::select;
@@ -194,7 +194,7 @@ impl Pulls {
     /// Gets one result from the leader. Waits until `deadline` for the client's quotas and for a working leader.
     async fn read(&self, client: &Client, pull: &mut Pull, deadline: Instant) -> Outcome<Pulled> {
         let queue = pull.queue;
-        if !pause(client, charge_quotas(client, queue, 0).await, deadline).await {
+        if !pause(client, client.charge_quota(Quota::ConsumerByteRate, queue, 0).await, deadline).await {
             return Err(Failure::system("the consumer_byte_rate quota is exceeded"));
         }
         loop {
@@ -208,7 +208,7 @@ impl Pulls {
             {
                 Ok(pulled @ Pulled { required_bytes: 0, .. }) => {
                     if pulled.count > 0 {
-                        charge_quotas(client, queue, pulled.body.len()).await;
+                        client.charge_quota(Quota::ConsumerByteRate, queue, pulled.body.len()).await;
                     }
                     return Ok(pulled);
                 }
@@ -258,19 +258,12 @@ fn is_sql(fields: &Fields) -> Outcome<bool> {
 fn allowed_bytes(client: &Client, queue: Queue) -> usize {
     let (context, session) = (client.context(), client.peer().session.borrow());
     let quota = throttle::client_quota(context, Quota::ConsumerByteRate, &client.caller(&session));
-    let turn = namespaces::turn_bytes(context, Quota::ConsumerByteRate, subject(queue));
+    let turn = namespaces::turn_bytes(
+        context,
+        Quota::ConsumerByteRate,
+        Subject::Topic(TopicRef::Id(queue.id().topic)),
+    );
     quota.map(|quota| quota.rate as usize).into_iter().chain(turn).fold(PULL_BYTES_MAX, usize::min)
-}
-
-/// Charges the client and the namespaces of the topic, and returns the time until their debts are repaid.
-pub(crate) async fn charge_quotas(client: &Client, queue: Queue, bytes: usize) -> Duration {
-    let (context, quota) = (client.context(), Quota::ConsumerByteRate);
-    let throttle = client.charge_quota(quota, bytes).await;
-    throttle.max(Charges::of(context, quota, subject(queue), bytes).apply(context).await)
-}
-
-fn subject(queue: Queue) -> Subject<'static> {
-    Subject::Topic(TopicRef::Id(queue.id().topic))
 }
 
 /// Sleeps for `duration`. Returns `false` if `deadline` or the closing of the connection cuts that short.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use broker_metadata::client_quotas::Quota;
 use broker_metadata::image::Topic;
 use broker_metadata::topic_name::OFFSETS_TOPIC;
 use broker_metadata::view::{Access, Operation};
@@ -63,9 +64,11 @@ pub(crate) async fn send_back(calls: &Calls, outboxes: &Outboxes, request: &Requ
     let mut draft = Draft::new(client, topic, 0, message.record_bytes_max(), memory)?;
     draft.push(&message, message.schedule()?)?;
     drop(message);
+    let (queue, bytes) = (draft.queue, draft.records.size());
     let (result_tx, result_rx) = reactor::sync::oneshot();
     draft.submit(client, outboxes, move |result| drop(result_tx.send(result))).await;
     result_rx.await.map_err(|_| Failure::system("the broker is shutting down"))??;
+    client.throttle(Quota::ProducerByteRate, queue, bytes).await;
     Ok(Response::default())
 }
 

@@ -9,13 +9,15 @@ use broker_ledger::Charge;
 use broker_metadata::client_quotas::Quota;
 use broker_metadata::image::Topic;
 use broker_metadata::view::TopicRef;
+use broker_server::append::NAMESPACE_FULL;
 use broker_server::context::Context;
-use broker_server::namespaces::{Charges, Subject};
+use broker_server::namespaces::{self, Subject};
 use broker_shard::codec_yield::CodecYield;
 use bytes::Bytes;
 use reactor::YieldBudget;
 use wire::kafka::Str;
 use wire_rocketmq::property::{PGROUP, TRAN_MSG, UNIQ_KEY};
+use wire_rocketmq::response_code::SERVICE_NOT_AVAILABLE;
 use wire_rocketmq::{Compression, DecodeError, Fields, Locator, Message, Schedule, SendHeader, names};
 
 use crate::calls::{Calls, Queue};
@@ -24,7 +26,7 @@ use crate::draft::{self, Draft, illegal};
 use crate::groups::Groups;
 use crate::limits::{SEND_OVERHEAD_BYTES, STEPS_PER_YIELD, USUAL_BODY_BYTES_MAX};
 use crate::outbox::Outboxes;
-use crate::request::{Outcome, Request, Response};
+use crate::request::{Failure, Outcome, Request, Response};
 use crate::{retry, topics};
 
 /// The send path of one gateway.
@@ -63,9 +65,7 @@ impl Sends {
                 return Duration::ZERO;
             }
         };
-        let (context, bytes) = (client.context(), draft.records.size());
-        let subject = Subject::Topic(TopicRef::Name(&draft.topic.name));
-        let charges = Charges::of(context, Quota::ProducerByteRate, subject, bytes);
+        let bytes = draft.records.size();
         let (queue, count, store_host) = (draft.queue, draft.records.record_count(), client.store_host());
         let respond = move |result: Outcome<i64>| {
             responder.send(result.map(|offset| {
@@ -74,7 +74,7 @@ impl Sends {
             }));
         };
         draft.submit(&client, &self.outboxes, respond).await;
-        client.charge_quota(Quota::ProducerByteRate, bytes).await.max(charges.apply(context).await)
+        client.charge_quota(Quota::ProducerByteRate, queue, bytes).await
     }
 
     /// Serves `CONSUMER_SEND_MSG_BACK`.
@@ -99,6 +99,12 @@ impl Sends {
                 Box::pin(retry::divert(&self.group_calls, &client, group, &header)).await?
         {
             (topic, is_dead_letter) = (dead_letters, true);
+        }
+        // Like a send-back, a dead letter is exempt, because its consumer cannot continue without it.
+        if !is_dead_letter
+            && namespaces::is_full(client.context(), Subject::Topic(TopicRef::Name(&topic.name)))
+        {
+            return Err(Failure::new(SERVICE_NOT_AVAILABLE, NAMESPACE_FULL.message));
         }
         let (body, _body_memory) = match header.compression().map_err(illegal)? {
             Some(compression) => {

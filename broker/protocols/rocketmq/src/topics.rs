@@ -12,6 +12,7 @@ use broker_controller::mutation_quota::{Enforcement, MutationQuota};
 use broker_metadata::client_quotas::Quota;
 use broker_metadata::image::Topic;
 use broker_metadata::session::Session;
+use broker_metadata::topic_name;
 use broker_metadata::view::{Access, Operation};
 use broker_server::throttle;
 use wire::kafka::{ErrorCode, Str};
@@ -45,7 +46,7 @@ pub(crate) async fn ensure_topic(client: &Client, name: &str, queues: i32) -> Ou
 /// Creates a topic unless it exists. This needs `Create` on the topic, or `Read` on the group of a retry or dead-letter
 /// topic, which always gets one queue.
 pub(crate) async fn create_topic(client: &Client, name: &str, queues: i32) -> Outcome<()> {
-    if name == AUTO_CREATE_TOPIC {
+    if name == AUTO_CREATE_TOPIC || topic_name::is_internal(name) {
         return Err(Failure::new(NO_PERMISSION, format!("the topic name {name} is reserved")));
     }
     let stored = names::stored_topic(name)?;

@@ -97,6 +97,17 @@ class AccessKeys(SecureTest):
         self.broker.cli("user", "revoke", self.user, "read", "--group", self.group)
         self.assert_code(client.call(VIEW, offset=dead.locator), NO_PERMISSION)
 
+    def test_kafka_user_of_all_groups_cannot_reach_their_rejected_messages(self):
+        self.client().send(self.dead_letter_topic, "private").ok()
+        password, topic = self.broker.credentials_file.with_name(self.user), f"{self.group}.DLQ"
+        password.write_text(self.broker.cli("user", "create", self.user).split()[0])
+        self.broker.cli("acl", "allow", self.user, "read", "--group", "*")
+        self.client(user=self.user).receive(self.group, self.dead_letter_topic)
+        login = "--sasl-user", self.user, "--sasl-password-file", password
+        self.assertRegex(self.broker.cli("consume", topic, "--exit", *login, check=False), "(?i)authoriz")
+        verdicts = self.broker.cli("user", "can", self.user, "read", "--topic", topic, check=False)
+        self.assertRegex(verdicts, "(?s)kafka: denied.*rocketmq: allowed")
+
     def test_group_grant_does_not_open_an_unmarked_topic(self):
         self.broker.cli("topic", "create", f"{self.group}.DLQ")
         self.grant("read", "--group", self.group)

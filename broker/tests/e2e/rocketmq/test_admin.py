@@ -39,6 +39,15 @@ class Topics(RocketMqTest):
             self.assertEqual(client.call(TOPIC_CONFIG, topic=topic).json()["readQueueNums"], queues)
         self.assert_code(client.call(UPDATE_GROUP, {"groupName": self.group, "consumeEnable": False}), NOT_SUPPORTED)
 
+    def test_update_rejects_internal_topics_and_unavailable_message_types(self):
+        client = self.client()
+        for name in "__consumer_offsets", "__transaction_state", "__half_checks":
+            self.assert_code(client.create_topic(name), NO_PERMISSION, "reserved")
+        self.broker.cli("topic", "create", self.topic, "--partitions", "1")
+        self.wait_for_route(self.topic)
+        response = client.create_topic(self.topic, attributes="+message.type=DELAY")
+        self.assert_code(response, NOT_SUPPORTED, "delay.enable=true")
+
     def test_listings_have_wire_names_and_no_internal_topics(self):
         topic, client = self.create_topic(f"shop%{self.topic}|eu"), self.client()
         client.call(UPDATE_GROUP, {"groupName": self.group}).ok()

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 
+use broker_metadata::client_quotas::Quota;
 use broker_metadata::view::{Access, Operation};
 use broker_server::join::join_all;
 use wire_rocketmq::limits::BODY_BYTES_MAX;
@@ -13,7 +14,6 @@ use crate::calls::{self, By, Calls, Find, Match, Queue, Rendering, Search};
 use crate::client::Client;
 use crate::find::{self, Hints};
 use crate::limits::{ADMIN_CALLS_MAX, LOOKUP_OUTPUT_BYTES, QUERY_MESSAGES_MAX, QUERY_TIMEOUT};
-use crate::pull::charge_quotas;
 use crate::request::{Failure, Outcome, Request, Response};
 
 /// Handles `QUERY_MESSAGE`. Returns the newest matches that fit in a response, oldest first.
@@ -34,7 +34,7 @@ pub(super) async fn by_key(calls: &Calls, request: &Request) -> Outcome<Response
     };
     let matches = newest_matches(calls, client, &queues(client, &topic), &search).await?;
     let bytes = matches.iter().map(|(_, found)| found.bytes as usize).sum::<usize>().min(BODY_BYTES_MAX);
-    throttle(client, search.queue, bytes).await;
+    client.throttle(Quota::ConsumerByteRate, search.queue, bytes).await;
     let _permit = client.reserve_output(bytes).await?;
     let (mut messages, mut bytes, deadline) = (Vec::new(), 0, calls::deadline());
     for (queue, Match { offset, .. }) in matches {
@@ -79,7 +79,7 @@ pub(super) async fn by_locator(calls: &Calls, request: &Request) -> Outcome<Resp
         let reason = format!("topic {named} has no message with commit log offset {}", locator.0);
         return Err(Failure::new(response_code::QUERY_NOT_FOUND, reason));
     }
-    throttle(client, queue, found.encoded.len()).await;
+    client.throttle(Quota::ConsumerByteRate, queue, found.encoded.len()).await;
     Ok(Response::with_body(found.encoded))
 }
 
@@ -105,10 +105,4 @@ async fn newest_matches(
         reactor::yield_if_needed().await;
     }
     Ok(matches)
-}
-
-/// Charges `bytes` to the consume rates of the client and the namespace, and waits out the throttle time.
-async fn throttle(client: &Client, queue: Queue, bytes: usize) {
-    let delay = charge_quotas(client, queue, bytes).await;
-    let _ = reactor::timeout(delay, client.peer().liveness.closed()).await;
 }

@@ -102,6 +102,15 @@ impl Update<'_> {
         let Ok(topic) = access::topic(client, self.name, Operation::Describe) else {
             return topics::create_topic(client, self.name, count).await;
         };
+        let needs_timers =
+            self.attributes.iter().any(|(_, value)| matches!(*value, "DELAY" | "TRANSACTION" | "MIXED"));
+        if needs_timers && !topic.config.delay_enable {
+            let reason = format!(
+                "this message type needs `corelane topic alter {} --config delay.enable=true`",
+                topic.name
+            );
+            return Err(self.unsupported(&reason));
+        }
         let current = queue_count(client, &topic);
         if count < current {
             return Err(self.unsupported(&format!("its {current} queues cannot be reduced to {count}")));
@@ -123,7 +132,7 @@ impl Update<'_> {
         }
         for attribute in &self.attributes {
             match *attribute {
-                // Every topic accepts all of these message types.
+                // A new topic accepts all of these message types.
                 ("+message.type", "UNSPECIFIED" | "NORMAL" | "FIFO" | "DELAY" | "TRANSACTION" | "MIXED")
                 | ("+cleanup.policy", "DELETE")
                 | ("+queue.type", "SimpleCQ") => {}

@@ -14,7 +14,7 @@ use broker_metadata::access::{
 use broker_metadata::messaging::queue::{QueueDefinition, QueueSettings, QueueStorage, QueueType};
 use broker_metadata::messaging::vhost::{DEFAULT_VHOST, Permission};
 use broker_metadata::records::acl::{self, Access, CLUSTER, Resource};
-use broker_metadata::session::{Principal, Session};
+use broker_metadata::session::{ClientSoftware, Principal, Session};
 use broker_metadata::view::{Operation, TopicRef};
 use broker_server::operations::{Reply, invalid};
 use serde_json::{Value, json};
@@ -25,6 +25,7 @@ use crate::limits::{ACCESS_QUEUES_MAX, ACCESS_RULES_MAX};
 use crate::operations::Call;
 
 pub(super) const KAFKA: &[&str] = &["kafka"];
+const ROCKETMQ: &[&str] = &["rocketmq"];
 const KAFKA_AND_ROCKETMQ: &[&str] = &["kafka", "rocketmq"];
 pub(super) const MANAGEMENT: &[&str] = &["management"];
 pub(super) const QUEUE_PROTOCOLS: &[&str] = &["amqp", "stomp"];
@@ -343,17 +344,23 @@ impl<'a> Examined<'a> {
     }
 
     fn on_kafka(&self, resource: Resource, name: &str, operation: &str) -> Vec<Verdict> {
-        let named = Access::EACH.iter().filter(|access| kebab_case(access) == operation);
-        named
-            .map(|access| {
-                self.decide(
-                    self.protocols_of(resource),
-                    operation,
-                    &[],
-                    Action::Kafka(*access, resource, name),
-                )
-            })
-            .collect()
+        let Some(access) = Access::EACH.iter().find(|access| kebab_case(access) == operation) else {
+            return Vec::new();
+        };
+        let action = Action::Kafka(*access, resource, name);
+        let verdict = self.decide(self.protocols_of(resource), operation, &[], action);
+        if verdict.protocols == KAFKA_AND_ROCKETMQ && !verdict.explanation.is_allowed {
+            // For RocketMQ clients, a group also covers its retry and dead-letter topics.
+            let session = Session { software: ClientSoftware::RocketMq, ..self.session.clone() };
+            let client = Self { session, topology: Rc::clone(&self.topology), ..*self };
+            if client.allows(action) {
+                return vec![
+                    Verdict { protocols: KAFKA, ..verdict },
+                    client.decide(ROCKETMQ, operation, &[], action),
+                ];
+            }
+        }
+        vec![verdict]
     }
 
     fn on_cluster(&self, operation: &str) -> Vec<Verdict> {
