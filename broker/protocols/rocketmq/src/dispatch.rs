@@ -55,20 +55,33 @@ impl RocketMq {
 
     /// Runs a request in its own task. Its memory moves to a pool for which no other request waits.
     fn spawn(self: &Rc<Self>, mut request: Request) {
-        let (responder, is_pull) = (request.responder(), Kind::of(request.command.code) == Kind::Pull);
-        // Long polls must leave memory for routes, heartbeats and the fetches of Kafka clients.
-        let budget = if is_pull { Budget::AmqpConsumers } else { Budget::Parked };
+        let (ledger, owner) = (&self.context.shard.ledger, request.client.owner());
         let bytes = REQUEST_OVERHEAD_BYTES + request.permit.bytes();
-        let Some(charge) = self.context.shard.ledger.pool(budget).try_charge(request.client.owner(), bytes)
-        else {
-            let remark = format!("the client has used up its share of the memory budget {}", budget.name());
+        // Long polls must leave a part of each pool for commits, routes, heartbeats and the fetches of Kafka clients.
+        let charge_long_poll = |budget: Budget, spare_divisor: usize| {
+            let pool = ledger.pool(budget);
+            let mut charge = pool.try_charge(owner, bytes + pool.limit() / spare_divisor)?;
+            charge.resize(bytes);
+            Some(charge)
+        };
+        let long_poll = match Kind::of(request.command.code) {
+            Kind::Pull => {
+                charge_long_poll(Budget::AmqpConsumers, 8).or_else(|| charge_long_poll(Budget::Parked, 4))
+            }
+            _ => None,
+        };
+        // Any further pull is served like a short request. Rejecting it would starve its queue.
+        let may_wait = long_poll.is_some();
+        let responder = request.responder_as(if may_wait { Kind::Pull } else { Kind::Other });
+        let Some(charge) = long_poll.or_else(|| ledger.pool(Budget::Parked).try_charge(owner, bytes)) else {
+            let remark = "the client has used up its share of the memory budget parked";
             return responder.send(Err(Failure::system(remark)));
         };
         request.permit.release();
         let shard = Rc::clone(self);
         let serve = async move {
-            let _waiting = is_pull.then(|| shard.metrics.waiting_pulls.enter());
-            responder.send(shard.handle(&mut request).await);
+            let _waiting = may_wait.then(|| shard.metrics.waiting_pulls.enter());
+            responder.send(shard.handle(&mut request, may_wait).await);
             drop(charge);
         };
         reactor::spawn_with_context(
@@ -81,9 +94,13 @@ impl RocketMq {
     }
 
     /// Each handler is boxed, so that a waiting pull does not take the memory of the largest one.
-    fn handle<'a>(&'a self, request: &'a mut Request) -> LocalBoxFuture<'a, Outcome<Response>> {
+    fn handle<'a>(
+        &'a self,
+        request: &'a mut Request,
+        may_wait: bool,
+    ) -> LocalBoxFuture<'a, Outcome<Response>> {
         match request.command.code {
-            code::PULL_MESSAGE | code::LITE_PULL_MESSAGE => Box::pin(self.pulls.pull(request)),
+            code::PULL_MESSAGE | code::LITE_PULL_MESSAGE => Box::pin(self.pulls.pull(request, may_wait)),
             code::CHECK_CLIENT_CONFIG => Box::pin(std::future::ready(check_filter(request))),
             code::SEARCH_OFFSET_BY_TIMESTAMP
             | code::GET_MAX_OFFSET

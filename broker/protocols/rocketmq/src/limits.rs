@@ -107,7 +107,7 @@ pub(crate) const LOCK_LEASE: Duration = Duration::from_secs(60);
 /// How long a lock request may take. After a second, the Java client closes its connection, which rebalances all of
 /// its groups. After an error, it keeps its locks.
 pub(crate) const LOCK_TIMEOUT: Duration = Duration::from_millis(850);
-/// How long commits and unlocks are retried. Clients send them one-way, so this must outlast a failover.
+/// How long commits, unlocks and transaction decisions are retried. They are one-way, so this must outlast a failover.
 pub(crate) const COMMIT_RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 /// The age at which an unchanged offset is written again.
 pub(crate) const OFFSET_REFRESH_MS: i64 = 600_000;

@@ -52,7 +52,9 @@ impl Pulls {
     }
 
     /// Serves `PULL_MESSAGE` and `LITE_PULL_MESSAGE`. The connection has already passed their commits to the group.
-    pub(crate) async fn pull(&self, request: &Request) -> Outcome<Response> {
+    ///
+    /// Without `may_wait`, a long poll that finds no new message fails, so that its client polls at intervals.
+    pub(crate) async fn pull(&self, request: &Request, may_wait: bool) -> Outcome<Response> {
         let (client, fields) = (&*request.client, &request.command.fields);
         let (group, topic) = (fields.required_text("consumerGroup")?, fields.required_text("topic")?);
         let acl_edition = client.context().shard.acl_edition();
@@ -62,6 +64,8 @@ impl Pulls {
         let flags: i32 = fields.required("sysFlag")?;
         let wait_ms: i64 =
             if flags & FLAG_SUSPEND == 0 { 0 } else { fields.required("suspendTimeoutMillis")? };
+        let is_cut_short = wait_ms > 0 && !may_wait;
+        let wait_ms = if is_cut_short { 0 } else { wait_ms };
         let deadline = reactor::now() + PULL_WAIT_MAX.min(Duration::from_millis(wait_ms.max(0) as u64));
         let selector = if flags & FLAG_SUBSCRIPTION == 0 {
             self.registered_selector(request, stored_group.clone()).await?
@@ -90,6 +94,11 @@ impl Pulls {
                 Box::pin(self.group_calls.coordinator(&stored_group, client.key(), call, calls::deadline()))
                     .await?;
             next = committed.first().map_or(next, |(_, offset)| next.max(*offset));
+        }
+        if is_cut_short && code == response_code::PULL_NOT_FOUND {
+            return Err(Failure::system(
+                "no new message, and no room in the memory budget amqp_consumers to wait for one",
+            ));
         }
         if client.output.was_held() {
             // After any other response, the client could pull again before it notices the end of the connection.

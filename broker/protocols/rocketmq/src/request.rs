@@ -35,6 +35,7 @@ pub(crate) struct Response {
 /// Completes a request. Dropping it unused closes the connection, so that the client is not left waiting.
 pub(crate) struct Responder {
     client: Rc<Client>,
+    kind: Kind,
     code: i32,
     opaque: i32,
     encoding: Encoding,
@@ -72,10 +73,15 @@ impl Mode {
 impl Request {
     /// Returns the responder. Call this exactly once for each request.
     pub(crate) fn responder(&self) -> Responder {
+        self.responder_as(Kind::of(self.command.code))
+    }
+
+    /// Like [`Self::responder`], but counts the request against the connection's limit for `kind`.
+    pub(crate) fn responder_as(&self, kind: Kind) -> Responder {
         let Command { code, opaque, encoding, .. } = self.command;
-        self.client.request_started(Kind::of(code));
+        self.client.request_started(kind);
         let (client, mode) = (Rc::clone(&self.client), Mode::of(&self.command));
-        Responder { client, code, opaque, encoding, mode, is_done: false }
+        Responder { client, kind, code, opaque, encoding, mode, is_done: false }
     }
 }
 
@@ -146,7 +152,7 @@ impl Drop for Responder {
             self.client.peer().liveness.mark_closed();
         }
         self.client.metrics.requests.add(1);
-        self.client.request_finished(Kind::of(self.code));
+        self.client.request_finished(self.kind);
     }
 }
 

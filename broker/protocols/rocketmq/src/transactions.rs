@@ -16,8 +16,9 @@ use wire::kafka::reserved_headers::{HALF, HALF_COMMIT, HALF_ROLLBACK, MESSAGE_ID
 use wire_rocketmq::{Locator, response_code};
 
 use crate::access;
-use crate::calls::{self, Calls, Decide};
+use crate::calls::{Calls, Decide};
 use crate::find::Finder;
+use crate::limits::COMMIT_RETRY_TIMEOUT;
 use crate::request::{Failure, Outcome, Request, Response};
 
 // The values of `commitOrRollback`, from RocketMQ's `MessageSysFlag`.
@@ -43,7 +44,7 @@ pub(crate) async fn end(calls: &Calls, request: &Request) -> Outcome<Response> {
         for queue in access::locate(client, locator, Operation::Write)? {
             let (group, message_id) = (group.to_owned(), message_id.to_owned());
             let decide = Decide { queue, offset, group, message_id, is_commit };
-            if calls.leader(queue, client.key(), decide, calls::deadline()).await? {
+            if calls.leader(queue, client.key(), decide, reactor::now() + COMMIT_RETRY_TIMEOUT).await? {
                 return Ok(Response::default());
             }
         }

@@ -60,9 +60,12 @@ impl Watches {
         gateway: ShardAddress,
         key: ClientKey,
     ) {
-        // Like the pulls themselves, their watches must leave `parked` to routes, heartbeats and Kafka's fetches.
-        let pool = self.context.shard.ledger.pool(Budget::AmqpConsumers).memory();
-        let Some(memory) = pool.try_reserve(key, WATCH_BYTES) else { return };
+        // Watches must leave room for the client's commits and subscriptions.
+        let pool = self.context.shard.ledger.pool(Budget::AmqpConsumers);
+        let Some(mut memory) = pool.memory().try_reserve(key, WATCH_BYTES + pool.limit() / 16) else {
+            return;
+        };
+        memory.force_resize(WATCH_BYTES);
         if !self.watched.borrow_mut().insert((queue, gateway)) {
             return;
         }

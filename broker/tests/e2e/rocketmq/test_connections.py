@@ -120,13 +120,17 @@ class Limits(ConnectionTest):
             self.client().socket.sendall(frame[:length])
         self.assert_serves()
 
-    def test_excess_pulls_fail_and_leave_room_for_others(self):
+    def test_excess_pulls_poll_and_leave_room_for_others(self):
         client, topic = self.client(), self.create_topic()
         while not (failed := [frame for frame in client.received if frame.flag & RESPONSE]):
             for _ in range(100):
                 client.pull(self.group, topic, wait_ms=30_000, wait=False)
             client.route(topic).ok()
         self.assert_code(failed[0], SYSTEM_ERROR, "amqp_consumers")
+        client.send(other := self.create_topic(self.unique("topic"))).ok()
+        client.heartbeat(group := self.unique("group"), {other: "*"}).ok()
+        for pull in [client.pull(group, other, wait_ms=30_000, commit=0, wait=False) for _ in range(1000)]:
+            self.assertEqual(client.response(pull).ok().bodies, [b"body"])
         self.eventually(lambda: self.metric("waiting_pulls") > 100)
         self.assert_serves()
         client.close()
@@ -177,6 +181,19 @@ class Limits(ConnectionTest):
 @slow
 class Stop(ConnectionTest):
     secure = False
+
+    def test_stop_leaves_no_request_waiting(self):
+        """Java 4.9 would wait for its timeout. The client pulls again after every response that is not an error."""
+        node, topic = self.broker.nodes[0], self.create_topic()
+        client = self.client(node)
+        client.send(topic).ok()
+        pull = client.pull(self.group, topic, 1, wait_ms=30_000, wait=False)
+        client.route(topic).ok()
+        self.addCleanup(in_background(node.stop).join)
+        while (response := client.pull(self.group, topic)).code == SUCCESS:
+            pass
+        for each in response, client.response(pull):
+            self.assert_code(each, SYSTEM_ERROR, "closing")
 
     def test_stop_completes_requests_and_stores_offsets(self):
         node, topic = self.broker.nodes[0], self.create_topic(queues=2)

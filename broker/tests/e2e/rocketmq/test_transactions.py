@@ -1,6 +1,7 @@
 """Decisions about half messages, and check-backs."""
 
 from testkit.cases import corelane_only, slow
+from testkit.cluster import leader_of
 from testkit.remoting import CHECK_TRANSACTION, COMMIT, END_TRANSACTION, MESSAGE_ILLEGAL, NO_PERMISSION, ROLLBACK, SUCCESS
 
 from rocketmq_harness import RocketMqTest
@@ -124,6 +125,19 @@ class Permissions(TransactionTest):
 
 class Failover(TransactionTest):
     nodes = 3
+
+    def test_one_way_decision_outlasts_an_outage(self):
+        self.broker.cli("topic", "create", self.topic, "--replication-factor=1", "--config=delay.enable=true")
+        self.wait_for_route(self.topic)
+        leader = leader_of(self.broker, self.topic)
+        client = self.client(next(node for node in self.broker.nodes if node is not leader))
+        sent = client.send_half(self.topic, self.group).ok()
+        leader.kill()
+        client.end_transaction(self.group, sent, one_way=True)
+        # This takes as long as a two-way request is retried.
+        self.assertNotEqual(client.send(self.topic).code, SUCCESS)
+        self.broker.start()
+        self.assertEqual(self.eventually(lambda: client.pull(self.group, self.topic).bodies), [b"body"])
 
     def test_check_backs_continue_after_their_leader_is_killed(self):
         self.create_checked_topic()
