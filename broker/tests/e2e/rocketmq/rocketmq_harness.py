@@ -61,7 +61,7 @@ class RocketMqTest(BrokerTest):
         producer, errors = confluent_kafka.Producer(self.broker.kafka_config() | (config or {})), []
         for value in values:
             producer.produce(
-                topic, value, on_delivery=lambda error, _: errors.append(error), **{"partition": 0} | record
+                topic, value, on_delivery=lambda error, _: errors.append(error and str(error)), **{"partition": 0} | record
             )
         producer.flush(TIMEOUT)
         self.assertEqual(errors, [None] * len(values))

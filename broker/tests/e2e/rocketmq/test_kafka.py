@@ -110,13 +110,17 @@ class FromKafka(RocketMqTest):
         self.assertEqual(self.consumer.response(opaque).bodies, [b"committed", b"behind"])
         self.assertEqual([each.body for each in self.receive(2, offset=1, maxMsgNums=1)], [b"committed", b"behind"])
 
-    @slow
+
+@slow
+class OversizedRecord(RocketMqTest):
+    settings = {"commit.log.bytes": 64 << 20}
+
     def test_record_above_the_frame_limit_is_reported_and_never_skipped(self):
-        self.topic = self.unique()
+        self.consumer = self.client()
         self.broker.cli("topic", "create", self.topic, "--partitions", 1, "--config", "max.message.bytes=20000000")
         self.wait_for_route(self.topic)
         self.kafka_send(self.topic, bytes(15 << 20), bytes(16 << 20), "after", config={"message.max.bytes": 20_000_000})
         pulled = self.consumer.pull(self.group, self.topic).ok()
         self.assertEqual((list(map(len, pulled.bodies)), pulled["nextBeginOffset"]), ([15 << 20], 1))
         self.assert_code(self.consumer.pull(self.group, self.topic, 1), remoting.SYSTEM_ERROR, "offset 1")
-        self.assertEqual(self.receive(offset=2)[0].body, b"after")
+        self.assertEqual(self.consumer.pull(self.group, self.topic, 2).bodies, [b"after"])

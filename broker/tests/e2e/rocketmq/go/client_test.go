@@ -41,7 +41,8 @@ func TestFieldsInNewTopic(t *testing.T) {
 	received, _ := s.subscribe(s.name, everything)
 	got := s.next(received)
 	s.equal([]any{got.GetTags(), got.GetKeys(), got.GetProperty("région")}, []any{"paid", message.GetKeys(), "<été>"})
-	s.equal([]any{got.MsgId, got.OffsetMsgId, got.Flag}, []any{sent.MsgID, sent.OffsetMsgID, message.Flag})
+	// The first half of an offset message ID is the address of the node that the client uses.
+	s.equal([]any{got.MsgId, got.OffsetMsgId[16:], got.Flag}, []any{sent.MsgID, sent.OffsetMsgID[16:], message.Flag})
 	s.equal([]any{got.Queue.QueueId, got.QueueOffset}, []any{sent.MessageQueue.QueueId, sent.QueueOffset})
 }
 
@@ -146,7 +147,15 @@ func TestStartFromTime(t *testing.T) {
 	s.expect(received, "new")
 }
 
+// skipIfSigned skips a test of a part of v2.1.2 that leaves some requests unsigned.
+func skipIfSigned(t *testing.T) {
+	if !credentials.IsEmpty() {
+		t.Skip("the client does not sign all requests; see apache/rocketmq-client-go#1136")
+	}
+}
+
 func TestPullConsumer(t *testing.T) {
+	skipIfSigned(t)
 	s := begin(t)
 	sent := s.send(s.producer(), s.message("a"), s.message("b"), s.message("c"))
 	client, err := rocketmq.NewPullConsumer(s.consumerOptions()...)
@@ -190,6 +199,7 @@ func TestTransactions(t *testing.T) {
 }
 
 func TestAdmin(t *testing.T) {
+	skipIfSigned(t)
 	s := begin(t)
 	topic, broker := s.name+"-new", os.Getenv("SUITE_BROKER")
 	client, err := admin.NewAdmin(admin.WithResolver(nameServers), admin.WithCredentials(credentials))
