@@ -309,5 +309,7 @@ class UnreachableNode(BrokerTest):
         channel.basic_consume(queue, print)
         eventually(lambda: queue in [row["name"] for row in self.api("GET", "queues", node=asked)], "the queue")
         self.assertNotIn("did not respond", warnings())
-        lost.kill()
+        # A killed node refuses connections, and can be fenced before its session ends.
+        lost.pause()
+        self.addCleanup(lost.resume)
         self.assertIn("node 3 did not respond, so the list may be incomplete", warnings())
