@@ -2,6 +2,7 @@
 
 import contextlib
 import ssl
+import types
 
 from testkit import remoting
 from testkit.cases import slow
@@ -66,6 +67,14 @@ class AccessKeys(SecureTest):
                 self.assert_code(client.call(CLUSTER, body, **fields | change), NO_PERMISSION)
             self.assert_code(client.call(CLUSTER), NO_PERMISSION)
             client.call(CLUSTER, body, **fields).ok()
+
+    def test_binary_header_of_java_may_repeat_a_field_only_with_its_signed_value(self):
+        client, fields = self.client(), {"AccessKey": "admin", "note": "signed"}
+        fields["Signature"] = signature(self.broker.password, fields, b"")
+        for value, code in [("signed", SUCCESS), ("forged", NO_PERMISSION)]:
+            repeating = types.SimpleNamespace(items=lambda: [("note", value), *fields.items()])
+            client.socket.sendall(remoting.encode(CLUSTER, repeating, binary=True))
+            self.assert_code(client.response(0), code)
 
     def test_numbers_of_cpp_and_the_unsigned_flag_of_old_java_are_accepted(self):
         (client := self.client()).send(self.topic, b"found", {"UNIQ_KEY": "ID1"}).ok()

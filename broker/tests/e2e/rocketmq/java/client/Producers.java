@@ -1,3 +1,4 @@
+import java.util.Arrays;
 import java.util.Base64;
 import java.util.List;
 import java.util.Random;
@@ -6,7 +7,6 @@ import java.util.function.LongUnaryOperator;
 import org.apache.rocketmq.client.producer.SendCallback;
 import org.apache.rocketmq.client.producer.SendResult;
 import org.apache.rocketmq.common.message.Message;
-import org.apache.rocketmq.common.message.MessageClientExt;
 import org.apache.rocketmq.common.message.MessageExt;
 
 /** Every way to send, and delays. */
@@ -23,7 +23,7 @@ class Producers extends ClientSuite {
             assertEquals(message.getProperty(name), received.getProperty(name));
         }
         assertEquals(sent.getMsgId(), received.getMsgId());
-        assertEquals(sent.getOffsetMsgId(), ((MessageClientExt) received).getOffsetMsgId());
+        assertEquals(commitLogOffsets(sent), List.of(received.getCommitLogOffset()));
         assertEquals("127.0.0.1", received.getBornHostString());
         var times = List.of(start, received.getBornTimestamp(), received.getStoreTimestamp(), now());
         assertEquals(sorted(times), times);
@@ -71,8 +71,7 @@ class Producers extends ClientSuite {
         assertEquals(numbers(0, 50), bodies(received));
         assertEquals(numbers(0, 50), received.stream().map(Message::getTags).toList());
         assertEquals(List.of(sent.getMsgId().split(",")), received.stream().map(MessageExt::getMsgId).toList());
-        var offsetIds = received.stream().map(each -> ((MessageClientExt) each).getOffsetMsgId()).toList();
-        assertEquals(List.of(sent.getOffsetMsgId().split(",")), offsetIds);
+        assertEquals(commitLogOffsets(sent), received.stream().map(MessageExt::getCommitLogOffset).toList());
     }
 
     public void selectorChoosesQueue() throws Exception {
@@ -115,6 +114,11 @@ class Producers extends ClientSuite {
     public void excessiveDelayIsRejected() throws Exception {
         createTopic(1);
         assertRejected(13, () -> send("never", "TIMER_DELAY_SEC", 100L * 365 * 86_400));
+    }
+
+    /** An offset message ID starts with the address of the responding node, which can differ between clients. */
+    private static List<Long> commitLogOffsets(SendResult sent) {
+        return Arrays.stream(sent.getOffsetMsgId().split(",")).map(id -> Long.parseLong(id.substring(16), 16)).toList();
     }
 
     private void assertDelaysFiveSeconds(String property, LongUnaryOperator value) throws Exception {

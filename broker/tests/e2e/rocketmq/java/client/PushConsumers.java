@@ -132,6 +132,7 @@ class PushConsumers extends ClientSuite {
             consumer.start();
             return consumer;
         });
+        consumer.shutdown();
     }
 
     public void groupStartsFromTime() throws Exception {
