@@ -67,13 +67,7 @@ pub(crate) fn too_large(topic: &Topic) -> Failure {
 
 impl Draft {
     /// Starts about `bytes` of records for a topic to which the client may write. A negative `index` selects any queue.
-    pub(crate) fn new(
-        client: &Client,
-        topic: Arc<Topic>,
-        index: i32,
-        bytes: usize,
-        memory: Charge,
-    ) -> Outcome<Self> {
+    pub(crate) fn new(topic: Arc<Topic>, index: i32, bytes: usize, memory: Charge) -> Outcome<Self> {
         let (name, count) = (&topic.name, topic.partitions.len() as i32);
         if index >= count {
             return Err(Failure::system(format!(

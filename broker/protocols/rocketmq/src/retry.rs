@@ -61,7 +61,7 @@ pub(crate) async fn send_back(calls: &Calls, outboxes: &Outboxes, request: &Requ
     };
 
     let topic = topics::ensure_topic(client, &[prefix, group].concat(), 1).await?;
-    let mut draft = Draft::new(client, topic, 0, message.record_bytes_max(), memory)?;
+    let mut draft = Draft::new(topic, 0, message.record_bytes_max(), memory)?;
     draft.push(&message, message.schedule()?)?;
     drop(message);
     let (queue, bytes) = (draft.queue, draft.records.size());

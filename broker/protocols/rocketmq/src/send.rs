@@ -117,13 +117,8 @@ impl Sends {
 
         // A client that has no route for a retry topic yet assumes the default number of queues.
         let index = if retry_group.is_some() { 0 } else { header.queue };
-        let mut draft = Draft::new(
-            &client,
-            topic,
-            index,
-            body.len() + body.len() / 16 + SEND_OVERHEAD_BYTES / 2,
-            memory,
-        )?;
+        let mut draft =
+            Draft::new(topic, index, body.len() + body.len() / 16 + SEND_OVERHEAD_BYTES / 2, memory)?;
         // The consumer commits past a retried message, so its copy must be durable.
         draft.may_ack_early = retry_group.is_none();
         let (mut fields, mut budget) = (Fields::new(), YieldBudget::every(STEPS_PER_YIELD));

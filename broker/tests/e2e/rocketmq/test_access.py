@@ -108,12 +108,11 @@ class AccessKeys(SecureTest):
 
     def test_kafka_user_of_all_groups_cannot_reach_their_rejected_messages(self):
         self.client().send(self.dead_letter_topic, "private").ok()
-        password, topic = self.broker.credentials_file.with_name(self.user), f"{self.group}.DLQ"
-        password.write_text(self.broker.cli("user", "create", self.user).split()[0])
+        password, topic = self.broker.cli("user", "create", self.user).strip(), f"{self.group}.DLQ"
         self.broker.cli("acl", "allow", self.user, "read", "--group", "*")
         self.client(user=self.user).receive(self.group, self.dead_letter_topic)
-        login = "--sasl-user", self.user, "--sasl-password-file", password
-        self.assertRegex(self.broker.cli("consume", topic, "--exit", *login, check=False), "(?i)authoriz")
+        with self.assertRaisesRegex(AssertionError, "TOPIC_AUTHORIZATION_FAILED"):
+            self.kafka_send(topic, b"forged", config={"sasl.username": self.user, "sasl.password": password})
         verdicts = self.broker.cli("user", "can", self.user, "read", "--topic", topic, check=False)
         self.assertRegex(verdicts, "(?s)kafka: denied.*rocketmq: allowed")
 
