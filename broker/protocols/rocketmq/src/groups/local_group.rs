@@ -254,7 +254,7 @@ impl LocalGroup {
             return self.call(request, deadline).await;
         }
         let locking = async {
-            let _turn = self.lock_order.acquire(1).await;
+            drop(self.lock_order.acquire(1).await);
             self.call(request, calls::deadline()).await
         };
         let outcome = reactor::timeout(LOCK_TIMEOUT, locking).await;

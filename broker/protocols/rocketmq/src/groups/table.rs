@@ -9,7 +9,7 @@ use broker_ledger::{Budget, Charge};
 use broker_server::context::Context;
 use broker_server::rpc;
 use reactor::resource::ClientKey;
-use reactor::sync::{Permit, Semaphore};
+use reactor::sync::Semaphore;
 use reactor::{Instant, Priority};
 use wire::kafka::{ErrorCode, Uuid};
 use wire_rocketmq::names;
@@ -42,6 +42,8 @@ struct Group {
     membership: RefCell<Membership>,
     is_announcing: Cell<bool>,
     leases: RefCell<Leases>,
+    /// Held while the owners of locks are decided or written. A renewal needs only this, so it waits for no commit.
+    owners: Semaphore,
     /// Held from reading stored states until their replacements are durable.
     update: Semaphore,
     charge: RefCell<Charge>,
@@ -72,46 +74,71 @@ impl GroupTable {
     pub(crate) async fn commit(self: &Rc<Self>, request: Commit) -> Outcome<()> {
         let group = self.group(&request.group)?;
         let (queues, offsets): (Vec<_>, Vec<_>) = request.offsets.into_iter().unzip();
-        let (permit, states) = group.begin_update(&queues).await?;
-        let (now, mut changes) = (reactor::now(), Vec::new());
-        for (state, offset) in states.into_iter().zip(offsets) {
-            let owner = state.owner.clone().filter(|_| group.leases.borrow().is_valid(state.queue, now));
-            let next = Stored { queue: state.queue, offset, owner, is_stale: false };
+        let update = group.update.acquire(1).await;
+        let (mut owners, mut changes) = (None, Vec::new());
+        for (state, offset) in group.read(&queues).await?.into_iter().zip(offsets) {
+            let mut next = Stored { offset, is_stale: false, ..state.clone() };
+            // An expired owner is removed, because the next coordinator would give it a new lease.
+            if state.owner.is_some() && !group.leases.borrow().is_valid(state.queue, reactor::now()) {
+                owners = owners.or_else(|| group.owners.try_acquire(1));
+                next.owner = next.owner.filter(|_| owners.is_none());
+            }
             if next != state {
                 changes.push(next);
             }
         }
-        group.finish_update(permit, changes, ClientKey::from_bits(request.key)).await
+        if changes.is_empty() {
+            drop(update);
+            return group.confirm_leadership().await;
+        }
+        let key = ClientKey::from_bits(request.key);
+        run_to_completion(async move {
+            let outcome = group.store.write(&changes, key).await;
+            drop((owners, update));
+            outcome
+        })
+        .await
     }
 
     pub(crate) async fn lock(self: &Rc<Self>, request: Lock) -> Outcome<Vec<Queue>> {
-        let group = self.group(&request.group)?;
-        let (permit, states) = group.begin_update(&request.queues).await?;
-        let (now, mut held, mut changes) = (reactor::now(), Vec::new(), Vec::new());
-        for state in states {
-            let claim =
-                group.leases.borrow().claim(state.queue, state.owner.as_deref(), &request.client_id, now);
-            match (claim, request.is_release) {
-                (Claim::Renew, true) => changes.push(Stored { owner: None, ..state }),
+        let Lock { group, client_id, queues, is_release, key } = request;
+        let group = self.group(&group)?;
+        let owners = group.owners.acquire(1).await;
+        let states = group.read(&queues).await?;
+        let (now, mut held, mut changed) = (reactor::now(), Vec::new(), Vec::new());
+        for Stored { queue, owner, .. } in states {
+            match (group.leases.borrow().claim(queue, owner.as_deref(), &client_id, now), is_release) {
+                (Claim::Renew, true) => changed.push(queue),
                 (Claim::Deny, _) | (Claim::Acquire, true) => {}
-                (Claim::Renew, false) => held.push(state.queue),
+                (Claim::Renew, false) => held.push(queue),
                 (Claim::Acquire, false) => {
                     group.reserve(GROUP_ENTRY_BYTES)?;
-                    held.push(state.queue);
-                    changes.push(Stored { owner: Some(request.client_id.clone()), ..state });
+                    held.push(queue);
+                    changed.push(queue);
                 }
             }
         }
         for &queue in &held {
             group.leases.borrow_mut().renew(queue, now);
         }
-        let has_released = request.is_release && !changes.is_empty();
-        group.finish_update(permit, changes, ClientKey::from_bits(request.key)).await?;
-        if has_released {
-            // The next owner would otherwise retry only at its periodic rebalance.
-            group.announce();
+        if changed.is_empty() {
+            drop(owners);
+            return group.confirm_leadership().await.map(|()| held);
         }
-        Ok(held)
+        let store_owner = async move {
+            let _permits = (owners, group.update.acquire(1).await);
+            let mut states = group.read(&changed).await?;
+            for state in &mut states {
+                state.owner = (!is_release).then(|| client_id.clone());
+            }
+            group.store.write(&states, ClientKey::from_bits(key)).await?;
+            if is_release {
+                // The next owner would otherwise retry only at its periodic rebalance.
+                group.announce();
+            }
+            Ok(())
+        };
+        run_to_completion(store_owner).await.map(|()| held)
     }
 
     /// Returns the committed offsets. Queues without one are left out.
@@ -183,6 +210,7 @@ impl GroupTable {
             }),
             is_announcing: Cell::new(false),
             leases: RefCell::new(Leases::new(serving_since)),
+            owners: Semaphore::new(1),
             update: Semaphore::new(1),
             charge: RefCell::new(
                 ledger.pool(Budget::AmqpConsumers).empty_charge(&ledger.namespace_owner("")),
@@ -274,31 +302,22 @@ impl Group {
         reactor::spawn(Priority::Latency, "rocketmq-announce", notify).detach();
     }
 
-    /// Waits for earlier updates, and returns the stored state of each queue.
-    async fn begin_update(&self, queues: &[Queue]) -> Outcome<(Permit, Vec<Stored>)> {
-        // An update may write nothing, and a deposed coordinator must not renew a lock.
-        self.store.runtime.confirm_leadership(reactor::now()).await?;
-        let permit = self.update.acquire(1).await;
+    /// Returns the stored state of each queue, unless the coordinator was reloaded in the meantime.
+    async fn read(&self, queues: &[Queue]) -> Outcome<Vec<Stored>> {
         let states = self.store.read(queues).await?;
-        if self.is_current() { Ok((permit, states)) } else { Err(ErrorCode::NotCoordinator.into()) }
+        if self.is_current() { Ok(states) } else { Err(ErrorCode::NotCoordinator.into()) }
     }
 
-    /// Stores `changes`. The write keeps `permit` if this call is canceled, so that the next update sees its result.
-    async fn finish_update(
-        self: &Rc<Self>,
-        permit: Permit,
-        changes: Vec<Stored>,
-        key: ClientKey,
-    ) -> Outcome<()> {
-        if changes.is_empty() {
-            return Ok(());
-        }
-        let (group, (sender, written)) = (Rc::clone(self), reactor::sync::oneshot());
-        let write = async move {
-            let _ = sender.send(group.store.write(&changes, key).await);
-            drop(permit);
-        };
-        reactor::spawn(Priority::Latency, "rocketmq-commit", write).detach();
-        written.await.map_err(|_| ErrorCode::NotCoordinator)?
+    /// Takes the place of a write for a call that changes nothing. A deposed coordinator must not renew a lock.
+    async fn confirm_leadership(&self) -> Outcome<()> {
+        Ok(self.store.runtime.confirm_leadership(reactor::now()).await?)
     }
+}
+
+/// Lets a write keep its permits even if its call is canceled, so that the next call sees its result.
+async fn run_to_completion(write: impl Future<Output = Outcome<()>> + 'static) -> Outcome<()> {
+    let (sender, written) = reactor::sync::oneshot();
+    reactor::spawn(Priority::Latency, "rocketmq-commit", async move { drop(sender.send(write.await)) })
+        .detach();
+    written.await.map_err(|_| ErrorCode::NotCoordinator)?
 }
