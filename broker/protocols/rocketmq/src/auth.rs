@@ -8,14 +8,15 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use broker_metadata::access::audit::{self, Subject};
-use broker_metadata::session::Principal;
+use broker_metadata::session::{Principal, Session};
+use broker_metadata::view::Operation;
 use broker_metrics::CloseReason;
 use broker_security::auth::access_keys::{AccessKeys, SecretKey};
 use broker_server::net::connection::Connection;
 use broker_server::net::handshake::report_rejection;
 use broker_server::net::revocation;
 use broker_server::peer::Login;
-use wire_rocketmq::{Command, request_code, response_code};
+use wire_rocketmq::{Command, names, request_code, response_code};
 
 use crate::outcome::{Failure, Outcome};
 
@@ -77,10 +78,15 @@ impl Credentials {
             reason
         };
         let Some(user) = command.fields.text(ACCESS_KEY).filter(|user| !user.is_empty()) else {
-            return Err(refuse(
-                "",
-                "the request is not signed; give the client an access key and a secret key",
-            ));
+            let reason = if command.code != request_code::GET_ROUTEINFO_BY_TOPIC || self.is_logged_in() {
+                "the request is not signed; give the client an access key and a secret key"
+            } else if is_public_route(connection, command) {
+                return Ok(());
+            } else {
+                "the request is not signed; give the client an access key and a secret key, or publish the route with \
+                 `corelane acl allow ANONYMOUS describe --topic TOPIC`"
+            };
+            return Err(refuse("", reason));
         };
         if self.is_logged_in() && session.borrow().principal.user() != Some(user) {
             return Err(refuse(
@@ -114,6 +120,19 @@ impl Credentials {
         self.is_logged_in.set(true);
         Ok(())
     }
+}
+
+/// Returns whether a rule names the anonymous user for the topic of a route request. The pull consumer of the Go client
+/// does not sign these requests.
+fn is_public_route(connection: &Connection, command: &Command) -> bool {
+    let Some(Ok(topic)) = command.fields.text("topic").map(names::stored_topic) else { return false };
+    let image = connection.context.shard.image();
+    let allows = |principal| {
+        let session = Session { principal, ..connection.peer().session.borrow().clone() };
+        image.view_for(&session).unaudited().authorize_topic(&topic, Operation::Describe).is_ok()
+    };
+    // No user has this name, so only a default for all users allows it anything. That must not waive authentication.
+    allows(Principal::Anonymous) && !allows(Principal::User("\0".into()))
 }
 
 async fn is_signed(command: &Command, secret: &SecretKey) -> bool {

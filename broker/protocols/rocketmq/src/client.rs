@@ -111,7 +111,7 @@ impl Client {
         self.key
     }
 
-    /// Returns the party that is charged for the client's memory. The client must have authenticated.
+    /// Returns the party that is charged for the client's memory. The first accepted request determines it.
     pub(crate) fn owner(&self) -> &Owner {
         self.owner.get_or_init(|| {
             let session = self.session();

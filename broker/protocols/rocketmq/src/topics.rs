@@ -9,9 +9,10 @@ use broker_controller::ControlClient;
 use broker_controller::command::{Command, CommandError, Mode};
 use broker_controller::commands::create_topic::CreateTopic;
 use broker_controller::mutation_quota::{Enforcement, MutationQuota};
+use broker_metadata::access::audit;
 use broker_metadata::client_quotas::Quota;
 use broker_metadata::image::Topic;
-use broker_metadata::session::Session;
+use broker_metadata::session::{Principal, Session};
 use broker_metadata::topic_name;
 use broker_metadata::view::{Access, Operation};
 use broker_server::throttle;
@@ -78,7 +79,12 @@ pub(crate) async fn create_topic(client: &Client, name: &str, queues: i32) -> Ou
             setting("dedup.window.ms", "0"),
             setting(DURABILITY, "fsync"),
         ]);
-        propose_with(&control(client, &Session::INTERNAL), topic).await
+        let created = propose_with(&control(client, &Session::INTERNAL), topic).await;
+        let session = client.session();
+        if created.is_ok() && session.principal != Principal::Anonymous {
+            audit::log_change(&session, &format!("created topic {stored}"));
+        }
+        created
     } else {
         topic.configs.push(setting("max.message.bytes", &NEW_TOPIC_MESSAGE_BYTES_MAX.to_string()));
         propose(client, topic).await

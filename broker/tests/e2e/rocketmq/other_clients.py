@@ -50,6 +50,8 @@ class Anonymous(RocketMqTest):
 class Signed(Anonymous):
     credentials = {"user": "application", "secret": "a secret of the tests"}
     settings, secure = {"rocketmq.credentials.file": WORK / "access-keys"}, False
+    # The Go pull consumer needs public routes, and therefore an authorizer. The CLI is anonymous too.
+    settings |= {"authorizer.class.name": "StandardAuthorizer", "super.users": "User:application;User:ANONYMOUS"}
 
     @classmethod
     def configure(cls, nodes):

@@ -56,6 +56,14 @@ class AccessKeys(SecureTest):
         self.assert_logged('name="admin" times=1 missing="a valid RocketMQ signature"')
         self.assertNotIn(password, self.node.log_text())
 
+    def test_only_a_rule_for_the_anonymous_user_opens_a_route(self):
+        public, shared, client = self.create_topic(), self.create_topic(self.unique()), self.client(user=None)
+        self.broker.cli("acl", "allow", "ANONYMOUS", "write", "--topic", public)
+        self.broker.cli("acl", "allow", "*", "describe", "--topic", shared)
+        client.route(public).ok()
+        self.assert_code(client.route(shared), NO_PERMISSION, "acl allow ANONYMOUS")
+        self.assert_code(client.send(public), NO_PERMISSION, "not signed")
+
     def test_signature_covers_the_fields_and_body_of_every_request(self):
         fields, body = {"AccessKey": "admin", "note": "é", "Zone": "1"}, bytes(200_000)
         fields["Signature"] = signature(self.broker.password, fields, body)
@@ -99,6 +107,7 @@ class AccessKeys(SecureTest):
         self.assert_code(stranger.send(self.retry_topic), NO_PERMISSION)
         client.heartbeat(self.group, {self.topic: "*"}).ok()
         client.route(self.retry_topic).ok()
+        self.assert_logged(f"created topic {self.group}.RETRY")
         client.send_back(self.group, *client.receive(self.group, self.topic), level=-1).ok()
         (dead,) = client.receive(self.group, self.dead_letter_topic)
         self.assertNotIn(f'refused user="{self.user}"', self.node.log_text())
@@ -114,7 +123,7 @@ class AccessKeys(SecureTest):
         with self.assertRaisesRegex(AssertionError, "TOPIC_AUTHORIZATION_FAILED"):
             self.kafka_send(topic, b"forged", config={"sasl.username": self.user, "sasl.password": password})
         verdicts = self.broker.cli("user", "can", self.user, "read", "--topic", topic, check=False)
-        self.assertRegex(verdicts, "(?s)kafka: denied.*rocketmq: allowed")
+        self.assertRegex(verdicts, "(?s)kafka: not allowed.*rocketmq: allowed")
 
     def test_group_grant_does_not_open_an_unmarked_topic(self):
         self.broker.cli("topic", "create", f"{self.group}.DLQ")

@@ -155,7 +155,6 @@ func skipIfSigned(t *testing.T) {
 }
 
 func TestPullConsumer(t *testing.T) {
-	skipIfSigned(t)
 	s := begin(t)
 	sent := s.send(s.producer(), s.message("a"), s.message("b"), s.message("c"))
 	client, err := rocketmq.NewPullConsumer(s.consumerOptions()...)
