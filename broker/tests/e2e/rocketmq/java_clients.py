@@ -11,6 +11,7 @@ from rocketmq_harness import RocketMqTest
 
 SOURCES = pathlib.Path(__file__).with_name("java")
 SPRING_STARTER = "org.apache.rocketmq:rocketmq-spring-boot-starter:2.3.6"
+UPDATE_GROUP = 200
 # Long enough that the Java client compresses it.
 FORWARDED = b"forwarded " * 1000
 
@@ -27,6 +28,7 @@ class JavaClients(RocketMqTest):
             topic = self.create_topic(f"{self.topic}-{name}", 2)
             if IS_REFERENCE:
                 # Without offsets, it skips a queue's first message if that arrives while the listener starts.
+                self.client().call(UPDATE_GROUP, {"groupName": topic}).ok()
                 for queue in range(2):
                     self.client().commit(topic, topic, 0, queue).ok()
         properties = {
