@@ -215,7 +215,11 @@ impl RecorderState {
             let end = |ended| (self.intervals_before(ended) + 1).max(latest);
             let last = part.ended.map_or(number, |ended| number.min(end(ended)));
             for interval in part.next..last {
-                let window = self.parts[index].open.remove(&interval).unwrap_or_default();
+                let part = &mut self.parts[index];
+                // Lag is a level, so it persists through an interval without a window.
+                let lag = part.intervals.last().map_or(0, |previous| previous.lag);
+                let window =
+                    part.open.remove(&interval).unwrap_or_else(|| Window { lag, ..Window::default() });
                 self.close(index, interval, window, began)?;
             }
         }
@@ -350,7 +354,7 @@ mod tests {
         assert!((part.start_s - 0.11).abs() < 1e-6 && (part.seconds - 0.245).abs() < 1e-6);
         let counted: Vec<_> =
             part.intervals.iter().map(|interval| (interval.records, interval.lag)).collect();
-        assert_eq!(counted, [(11, 2), (0, 0), (7, 1)]);
+        assert_eq!(counted, [(11, 2), (0, 2), (7, 1)]);
         let lengths: Vec<f64> = part.intervals.iter().map(|interval| interval.seconds).collect();
         for (length, expected) in lengths.iter().zip([0.09, 0.1, 0.055]) {
             assert!((length - expected).abs() < 1e-6, "{lengths:?}");
