@@ -226,6 +226,8 @@ pub(crate) struct Member {
     pub(crate) version: i32,
     pub(crate) is_broadcast: bool,
     pub(crate) is_push: bool,
+    /// Whether its `consumeFromWhere` is `CONSUME_FROM_TIMESTAMP`.
+    pub(crate) starts_from_time: bool,
     /// The topics and their filters.
     pub(crate) subscriptions: Vec<(String, Selector)>,
 }

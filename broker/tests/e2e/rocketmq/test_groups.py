@@ -126,6 +126,11 @@ class Offsets(GroupTest):
         self.assertEqual(self.offset(staying), 1)
 
     @corelane_only
+    def test_start_from_a_time_applies_to_a_connection_without_a_heartbeat(self):
+        self.member(consumeFromWhere="CONSUME_FROM_TIMESTAMP").send(self.topic).ok()
+        self.assert_code(self.client().query_offset(self.group, self.topic), QUERY_NOT_FOUND)
+
+    @corelane_only
     def test_new_group_starts_at_zero_unless_it_asks_otherwise(self):
         client, timed = self.member(), self.member(consumeFromWhere="CONSUME_FROM_TIMESTAMP")
         client.send(self.topic).ok()

@@ -12,7 +12,7 @@ use wire_rocketmq::body::{self, Heartbeat, LockRequest};
 use wire_rocketmq::{Fields, names, request_code, response_code};
 
 use super::local_group::{self, LocalGroup, Registration};
-use crate::calls::{self, Calls, Changed, Inspect, Lock, Member, Offsets, Queue, Seek, Selector};
+use crate::calls::{self, Calls, Changed, Inspect, Lock, Member, Members, Offsets, Queue, Seek, Selector};
 use crate::client::Client;
 use crate::limits::{
     CLIENT_ID_BYTES_MAX, GROUP_ENTRY_BYTES, HEARTBEAT_GROUPS_MAX, LOCK_QUEUES_MAX, YOUNG_QUEUE_BYTES_MAX,
@@ -160,13 +160,11 @@ impl Groups {
             version: request.command.version,
             is_broadcast: consumer.is_broadcast,
             is_push: consumer.is_push,
+            starts_from_time: consumer.starts_from_time,
             subscriptions: subscriptions.iter().map(filter).collect(),
         };
         let versions = subscriptions.iter().map(|each| each.version).collect();
-        group.register(
-            client,
-            Registration { member, versions, starts_from_time: consumer.starts_from_time },
-        )?;
+        group.register(client, Registration { member, versions })?;
         if !consumer.is_broadcast {
             // The consumer works without the topic until it sends a message back, which reports the failure.
             let retry_topic = format!("{}{}", names::RETRY_PREFIX, consumer.group);
@@ -199,7 +197,7 @@ impl Groups {
         let offset = if let Some(&(_, offset)) = stored.first() {
             Some(offset)
         } else if fields.text("setZeroIfNotFound") == Some("false")
-            || (!is_retry && group.starts_from_time(client))
+            || (!is_retry && starts_from_time(group, client).await?)
         {
             None
         } else {
@@ -281,6 +279,15 @@ async fn list_members(group: &LocalGroup) -> Outcome<Response> {
         return Err(Failure::system(format!("no consumer of group {} is known yet", group.name)));
     }
     Ok(Response::with_body(body::encode_consumer_ids(&client_ids)))
+}
+
+async fn starts_from_time(group: &LocalGroup, client: &Client) -> Outcome<bool> {
+    if let Some(starts_from_time) = group.starts_from_time(client) {
+        return Ok(starts_from_time);
+    }
+    // The Go client rotates between name servers, so another gateway may have received its heartbeat.
+    let (members, _) = group.call(Members(group.name.clone()), calls::deadline()).await?;
+    Ok(!members.is_empty() && members.iter().all(|member| member.starts_from_time))
 }
 
 fn queue_of(client: &Client, fields: &Fields) -> Outcome<Queue> {

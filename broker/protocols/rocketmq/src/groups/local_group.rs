@@ -50,7 +50,6 @@ pub(super) struct Registration {
     pub(super) member: Member,
     /// The `subVersion` of each of the member's subscriptions.
     pub(super) versions: Vec<i64>,
-    pub(super) starts_from_time: bool,
 }
 
 /// A connection that is notified of rebalances.
@@ -172,10 +171,11 @@ impl LocalGroup {
         Some((versions[index], member.subscriptions[index].1.clone()))
     }
 
-    pub(super) fn starts_from_time(&self, client: &Client) -> bool {
+    /// Returns `None` if the connection has sent no heartbeat.
+    pub(super) fn starts_from_time(&self, client: &Client) -> Option<bool> {
         let consumers = self.consumers.borrow();
         let registration = consumers.get(&client.id()).and_then(|consumer| consumer.registration.as_ref());
-        registration.is_some_and(|registration| registration.starts_from_time)
+        registration.map(|registration| registration.member.starts_from_time)
     }
 
     /// Makes `client` repeat a failed rebalance after the next successful report, and not only after 20 seconds.
