@@ -60,7 +60,7 @@ class AccessKeys(SecureTest):
         public, shared, client = self.create_topic(), self.create_topic(self.unique()), self.client(user=None)
         self.broker.cli("acl", "allow", "ANONYMOUS", "write", "--topic", public)
         self.broker.cli("acl", "allow", "*", "describe", "--topic", shared)
-        self.addCleanup(self.broker.cli, "acl", "remove", "*", "describe", "--topic", shared)
+        self.addCleanup(self.broker.cli, "acl", "delete", "*", "describe", "--topic", shared)
         client.route(public).ok()
         self.assert_code(client.route(shared), NO_PERMISSION, "acl allow ANONYMOUS")
         self.assert_code(client.send(public), NO_PERMISSION, "not signed")
