@@ -70,7 +70,8 @@ mod tests {
     fn lock_has_one_holder_across_expiry_and_failovers() {
         let seed = fastrand::u64(..);
         let (mut random, mut now) = (fastrand::Rng::with_seed(seed), Instant::from_ns(0));
-        let (mut leases, mut owner, mut consumes_until, mut takeovers) = (Leases::new(now), None, [now; 3], 0);
+        let (mut leases, mut owner, mut consumes_until, mut takeovers) =
+            (Leases::new(now), None, [now; 3], 0);
         for _ in 0..10_000 {
             now = now + Duration::from_secs(random.u64(..25));
             leases.prune(now);

@@ -10,7 +10,9 @@ use broker_coordinator::runtime::GroupRuntime;
 use broker_coordinator::{Caller, MIRRORED_LEADER_EPOCH, Reply, partition_for};
 use broker_server::context::Context;
 use reactor::resource::ClientKey;
-use wire::kafka::offset_commit::{OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic};
+use wire::kafka::offset_commit::{
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
 use wire::kafka::{ErrorCode, Str, Uuid};
 use wire_rocketmq::response_code;
 
@@ -43,7 +45,8 @@ impl Store {
     /// Fails if this shard is not the group's coordinator.
     pub(super) fn open(context: &Rc<Context>, group: &str) -> Outcome<Self> {
         let count = context.shard.image().offsets_topic().map_or(0, |topic| topic.partitions.len());
-        let runtime = context.groups.get(partition_for(group, count as u32) as i32).ok_or(ErrorCode::NotCoordinator)?;
+        let runtime =
+            context.groups.get(partition_for(group, count as u32) as i32).ok_or(ErrorCode::NotCoordinator)?;
         Ok(Self { context: Rc::clone(context), runtime, group: group.into() })
     }
 
@@ -52,7 +55,8 @@ impl Store {
         let (image, mut queues) = (self.context.shard.image(), Vec::new());
         for stored in self.runtime.with_coordinator(|groups, _| groups.committed_partitions(&self.group))? {
             if let Some(topic) = image.topic(&stored.name) {
-                queues.extend(stored.partition_indexes.iter().map(|&index| Queue { topic: topic.id.0, index }));
+                queues
+                    .extend(stored.partition_indexes.iter().map(|&index| Queue { topic: topic.id.0, index }));
             }
         }
         Ok(queues)
@@ -68,11 +72,14 @@ impl Store {
                 let value = groups.committed_offset(&self.group, &topic.name, queue.index)?;
                 (value.topic_id.is_zero() || value.topic_id == topic.id).then_some(value)
             })?;
-            states.push(value.map_or(Stored { queue, offset: -1, owner: None, is_stale: true }, |value| Stored {
-                queue,
-                offset: value.offset,
-                owner: value.metadata.strip_prefix(OWNER_PREFIX).map(str::to_owned),
-                is_stale: value.commit_timestamp < stale_before_ms || value.leader_epoch == MIRRORED_LEADER_EPOCH,
+            states.push(value.map_or(Stored { queue, offset: -1, owner: None, is_stale: true }, |value| {
+                Stored {
+                    queue,
+                    offset: value.offset,
+                    owner: value.metadata.strip_prefix(OWNER_PREFIX).map(str::to_owned),
+                    is_stale: value.commit_timestamp < stale_before_ms
+                        || value.leader_epoch == MIRRORED_LEADER_EPOCH,
+                }
             }));
             reactor::yield_if_needed().await;
         }
@@ -84,13 +91,17 @@ impl Store {
         for chunk in states.chunks(OFFSETS_PER_YIELD) {
             let topics = chunk.iter().filter_map(|state| self.encode(state)).collect();
             let request = OffsetCommitRequest { group_id: self.group.clone(), topics, ..Default::default() };
-            let committing = self.runtime.call(|groups, token, now| groups.commit_external(&caller(key), &request, token, now));
+            let committing = self
+                .runtime
+                .call(|groups, token, now| groups.commit_external(&caller(key), &request, token, now));
             let Reply::OffsetCommit(response) = committing.await? else {
                 return Err(ErrorCode::UnknownServerError.into());
             };
             let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
             if let Some(failed) = partitions.find(|partition| partition.error_code != 0) {
-                return Err(self.failure(ErrorCode::from_code(failed.error_code).unwrap_or(ErrorCode::UnknownServerError)));
+                return Err(self.failure(
+                    ErrorCode::from_code(failed.error_code).unwrap_or(ErrorCode::UnknownServerError),
+                ));
             }
         }
         Ok(())
@@ -99,7 +110,10 @@ impl Store {
     /// Deletes the group, unless it has members. Succeeds if it does not exist.
     pub(super) async fn delete(&self) -> Outcome<()> {
         let (caller, ids) = (Caller::default(), [self.group.clone()]);
-        let reply = self.runtime.call_as_leader(|groups, token, now| groups.delete_groups(&caller, &ids, token, now)).await?;
+        let reply = self
+            .runtime
+            .call_as_leader(|groups, token, now| groups.delete_groups(&caller, &ids, token, now))
+            .await?;
         let Reply::DeleteGroups(results) = reply else { return Err(ErrorCode::UnknownServerError.into()) };
         match results.first().and_then(|result| ErrorCode::from_code(result.error_code)) {
             Some(ErrorCode::None | ErrorCode::GroupIdNotFound) => Ok(()),
@@ -110,13 +124,18 @@ impl Store {
     /// Converts an error of the group coordinator. Only transient errors become `SYSTEM_ERROR`, which is retried.
     pub(super) fn failure(&self, error: ErrorCode) -> Failure {
         let (code, reason) = match error {
-            ErrorCode::UnknownMemberId | ErrorCode::InconsistentGroupProtocol | ErrorCode::GroupIdNotFound => {
+            ErrorCode::UnknownMemberId
+            | ErrorCode::InconsistentGroupProtocol
+            | ErrorCode::GroupIdNotFound => {
                 (response_code::NO_PERMISSION, "is in use by Kafka consumers; stop them or use another group")
             }
-            ErrorCode::NonEmptyGroup => (response_code::NO_PERMISSION, "has members; stop its consumers first"),
-            ErrorCode::GroupMaxSizeReached | ErrorCode::InvalidCommitOffsetSize => {
-                (response_code::SERVICE_NOT_AVAILABLE, "does not fit in its coordinator's memory; delete unused groups")
+            ErrorCode::NonEmptyGroup => {
+                (response_code::NO_PERMISSION, "has members; stop its consumers first")
             }
+            ErrorCode::GroupMaxSizeReached | ErrorCode::InvalidCommitOffsetSize => (
+                response_code::SERVICE_NOT_AVAILABLE,
+                "does not fit in its coordinator's memory; delete unused groups",
+            ),
             _ => return error.into(),
         };
         Failure::new(code, format!("group {} {reason}", self.group))
