@@ -269,6 +269,8 @@ class Failover(PullTest):
             self.consumer, self.producer = (self.client(node) for node in self.broker.nodes if node is not leader)
             opaque = self.start_long_poll(offset)
             getattr(leader, fault)()
-            self.eventually(lambda: self.pull(offset - 1).code == SUCCESS, "a new leader")
+            # The nodes learn of the election separately, and a send to a paused leader fails with a retriable error.
+            for client in self.consumer, self.producer:
+                self.eventually(lambda: client.pull(self.group, self.topic, offset=offset - 1).code == SUCCESS, "a new leader")
             self.producer.send(self.topic, fault).ok()
             self.assert_pulled(self.consumer.response(opaque, WAKE_SECONDS), SUCCESS, offset + 1, [fault.encode()])
