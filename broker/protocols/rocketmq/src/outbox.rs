@@ -54,7 +54,7 @@ pub(crate) struct Entry {
     pub(crate) may_ack_early: bool,
     pub(crate) record_count: i32,
     pub(crate) created: Instant,
-    /// Its shares of the gateway's memory and of its connection's window.
+    /// The request's shares of the gateway's memory and of its connection's window.
     pub(crate) resources: (Charge, Permit),
     /// Receives the offset of the first record.
     pub(crate) complete: Box<dyn FnOnce(Outcome<i64>)>,

@@ -45,7 +45,7 @@ class AccessKeys(SecureTest):
         for user, secret, remark in [
             (None, None, "not signed"),
             ("admin", "wrong", "unknown access key or wrong signature"),
-            ("stranger", "", "unknown access key or wrong signature"),
+            ("unknown-user", "", "unknown access key or wrong signature"),
             (password, "admin", "unknown access key or wrong signature"),
         ]:
             client = self.client(user=user, secret=secret)
@@ -103,16 +103,16 @@ class AccessKeys(SecureTest):
     def test_group_grant_covers_its_retry_and_dead_letter_topics(self):
         self.client().send(self.topic).ok()
         self.grant("read", "--topic", self.topic, "--group", self.group)
-        client, stranger = self.client(user=self.user), self.client(user=self.new_user())
+        client, unauthorized = self.client(user=self.user), self.client(user=self.new_user())
         self.assert_code(client.route(self.retry_topic), NO_TOPIC)
-        self.assert_code(stranger.send(self.retry_topic), NO_PERMISSION)
+        self.assert_code(unauthorized.send(self.retry_topic), NO_PERMISSION)
         client.heartbeat(self.group, {self.topic: "*"}).ok()
         client.route(self.retry_topic).ok()
         self.assert_logged(f"created topic {self.group}.RETRY")
         client.send_back(self.group, *client.receive(self.group, self.topic), level=-1).ok()
         (dead,) = client.receive(self.group, self.dead_letter_topic)
         self.assertNotIn(f'refused user="{self.user}"', self.node.log_text())
-        self.assert_code(stranger.call(VIEW, offset=dead.locator), NO_PERMISSION)
+        self.assert_code(unauthorized.call(VIEW, offset=dead.locator), NO_PERMISSION)
         self.broker.cli("user", "revoke", self.user, "read", "--group", self.group)
         self.assert_code(client.call(VIEW, offset=dead.locator), NO_PERMISSION)
 
