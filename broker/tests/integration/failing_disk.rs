@@ -129,6 +129,8 @@ fn check_segment_failure(rule: &str) {
 
     // Restart twice more, before and after the salvaged data has been written back to segments.
     setup.broker.kill();
+    // A kill during the removal of a salvage file leaves its backup link.
+    fs::write(shard.join("salvage-00000000000000ff.old"), "salvaged").unwrap();
     setup.broker.restart();
     let all: Vec<Record> = bad.iter().chain(&good).cloned().collect();
     assert_topic_contains(setup.broker.bootstrap(), &topic, 2, &all);

@@ -10,6 +10,9 @@ use crate::error::StorageError;
 
 const TEMP_SUFFIX: &str = ".new";
 
+/// The suffix of a [`reactor::blocking::BackupLink`], which a kill can also leave behind.
+const BACKUP_SUFFIX: &str = ".old";
+
 /// The names of the files that are written this way. An entry that ends in a dash is a prefix.
 const KNOWN_NAMES: [&str; 9] =
     ["format", "shards", "topics-apart", "clock", "id", "owner", "ring-", "salvage-", "checkpoint-"];
@@ -19,26 +22,30 @@ pub(crate) fn temp_path(path: &Path) -> PathBuf {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(TEMP_SUFFIX);
     assert!(
-        name.to_str().is_some_and(is_temp_name),
+        name.to_str().is_some_and(|name| is_known_name(name, TEMP_SUFFIX)),
         "startup would not clean up temporary file {}",
         name.display()
     );
     path.with_file_name(name)
 }
 
-fn is_temp_name(name: &str) -> bool {
+fn is_known_name(name: &str, suffix: &str) -> bool {
     let matches =
         |target: &str, known: &str| target == known || known.ends_with('-') && target.starts_with(known);
-    name.strip_suffix(TEMP_SUFFIX)
-        .is_some_and(|target| KNOWN_NAMES.iter().any(|known| matches(target, known)))
+    name.strip_suffix(suffix).is_some_and(|target| KNOWN_NAMES.iter().any(|known| matches(target, known)))
 }
 
-/// Removes leftover temporary files from a directory that only this broker uses.
+/// Removes leftover temporary files and backup links from a directory that only this broker uses.
 pub(crate) async fn remove_temp_files(dir: &Path) -> Result<(), StorageError> {
     let entries = reactor::fs::read_dir(dir).map_err(StorageError::io("read directory", dir))?;
-    for entry in entries.iter().filter(|entry| !entry.is_dir && entry.name.to_str().is_some_and(is_temp_name))
-    {
-        let path = dir.join(&entry.name);
+    for name in entries.iter().filter(|entry| !entry.is_dir).filter_map(|entry| entry.name.to_str()) {
+        if is_known_name(name, BACKUP_SUFFIX) {
+            // The rename or removal that the link protects may not be durable yet.
+            reactor::fs::sync_dir(dir).await.map_err(StorageError::io("sync", dir))?;
+        } else if !is_known_name(name, TEMP_SUFFIX) {
+            continue;
+        }
+        let path = dir.join(name);
         reactor::fs::remove_file(&path).await.map_err(StorageError::io("remove", path))?;
     }
     Ok(())
