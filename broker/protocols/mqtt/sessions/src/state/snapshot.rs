@@ -63,9 +63,6 @@ impl State {
                     self.journal.push(Record::RelaysApplied(*source, *end));
                 }
                 self.journal.push(Record::RelaysCommitted(self.relays.start()));
-                if self.is_upgraded {
-                    self.journal.push(Record::NextMessage(self.messages.next_id));
-                }
                 Cursor::Session(SessionId::default())
             }
             Cursor::Session(from) => self
@@ -111,12 +108,21 @@ impl State {
                 Cursor::Groups(Arc::clone(key))
             }
             Cursor::Fences(after) => {
-                let Some(change) = self.fences.next_after(after) else { return Cursor::Done };
+                let Some(change) = self.fences.next_after(after) else { return self.finish_snapshot() };
                 self.journal.push(Record::Fence(Box::new(change)));
                 Cursor::Fences(Some(change))
             }
             Cursor::Done => Cursor::Done,
         }
+    }
+
+    /// Reserves the IDs of paged messages, which a snapshot does not list. This comes last because the cluster can be
+    /// upgraded, and paging can begin, during the snapshot.
+    fn finish_snapshot(&mut self) -> Cursor {
+        if self.is_upgraded || self.has_items() {
+            self.journal.push(Record::NextMessage(self.messages.next_id));
+        }
+        Cursor::Done
     }
 
     fn snapshot_session(&mut self, from: SessionId) -> Option<Cursor> {

@@ -138,8 +138,7 @@ fn run(seed: u64) {
 
 #[test]
 fn arbitrary_commands_keep_the_invariants() {
-    let first = std::env::var("SEED").map_or_else(|_| fastrand::u64(..1 << 32), |seed| seed.parse().unwrap());
-    for seed in first..first + 30 {
+    for seed in seeds() {
         println!("SEED={seed}");
         run(seed);
     }

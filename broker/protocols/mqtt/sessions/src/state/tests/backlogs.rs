@@ -143,6 +143,22 @@ fn full_memory_rejects_publications_until_the_upgrade() {
 }
 
 #[test]
+fn upgrade_during_a_snapshot_does_not_reuse_the_ids_of_paged_messages() {
+    let mut harness = Harness::new();
+    harness.sleeper("a", "#");
+    harness.queue_copies(500, &sized("old", MEMORY_BYTES / 100));
+    harness.advance_snapshot();
+    harness.state.is_upgraded = true;
+    harness.state.backlog.limits = BacklogLimits::with_memory(MEMORY_BYTES);
+    harness.page();
+    assert!(harness.state.messages.pages > 0);
+    while harness.jobs.snapshot.is_some() {
+        harness.advance_snapshot();
+    }
+    assert_eq!(harness.replay().messages.next_id, harness.state.messages.next_id);
+}
+
+#[test]
 fn full_index_asks_only_its_own_virtual_host_to_wait() {
     let mut harness = Harness::with_little_memory();
     harness.state.backlog.limits.page_entries = 1;

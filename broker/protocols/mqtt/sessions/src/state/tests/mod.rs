@@ -213,3 +213,10 @@ fn message(topic: &str) -> Publication {
         ..Publication::default()
     }
 }
+
+/// Returns `SEEDS` seeds from `SEED` on. The default starts with one that has found a bug, and `.ci/long` tries new ones.
+fn seeds() -> std::ops::Range<u64> {
+    let number = |name, default| std::env::var(name).map_or(default, |text| text.parse().unwrap());
+    let first: u64 = number("SEED", 1_002_067_864);
+    first..first + number("SEEDS", 30)
+}

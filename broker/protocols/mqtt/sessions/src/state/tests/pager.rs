@@ -30,7 +30,7 @@ pub(super) struct Jobs {
     /// The next session to mark, and the items that are not marked yet.
     mark: Option<(SessionId, BTreeSet<Location>)>,
     /// The position in the log at which the current snapshot starts, and its progress.
-    snapshot: Option<(usize, Cursor)>,
+    pub(super) snapshot: Option<(usize, Cursor)>,
 }
 
 struct Read {

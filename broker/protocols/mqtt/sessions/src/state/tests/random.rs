@@ -182,8 +182,7 @@ fn run(seed: u64) {
 
 #[test]
 fn messages_at_qos_2_arrive_once_and_in_order() {
-    let first = std::env::var("SEED").map_or_else(|_| fastrand::u64(..1 << 32), |seed| seed.parse().unwrap());
-    for seed in first..first + 30 {
+    for seed in seeds() {
         println!("SEED={seed}");
         run(seed);
     }
