@@ -65,6 +65,8 @@ pub(super) struct Confirms {
     pub(super) mqtt_coordinator: Cell<Option<i32>>,
     /// The first outcome of a copy that was neither stored nor dead-lettered.
     pub(super) first_failure: Cell<Option<Outcome>>,
+    /// The number of the last message that was reported as not stored, or 0.
+    pub(super) last_failed: Cell<u64>,
     /// The fencing token of an MQTT connection or of a rule.
     pub(super) stamp: Cell<Option<Stamp>>,
 }
@@ -102,6 +104,7 @@ impl Confirms {
             mqtt_fence: OnceCell::new(),
             mqtt_coordinator: Cell::new(None),
             first_failure: Cell::new(None),
+            last_failed: Cell::new(0),
             stamp: Cell::new(None),
         })
     }
@@ -180,13 +183,16 @@ impl Confirms {
         }
     }
 
-    fn last_sent(&self) -> u64 {
+    pub(super) fn last_sent(&self) -> u64 {
         let state = self.state.borrow();
         state.reported + state.slots.len() as u64
     }
 
     fn report(&self) {
         while let Some((last, is_stored)) = self.take_run() {
+            if !is_stored {
+                self.last_failed.set(last);
+            }
             self.sink.confirm(last, is_stored);
         }
     }

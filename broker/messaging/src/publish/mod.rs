@@ -261,6 +261,16 @@ impl Publisher {
         self.sender.confirms.flush().await;
     }
 
+    /// Returns the number of messages that were passed to [`Self::send`].
+    pub fn sent(&self) -> u64 {
+        self.sender.confirms.last_sent()
+    }
+
+    /// Returns the number, from 1, of the last message that was reported as not stored, or 0 if there is none.
+    pub fn last_failed(&self) -> u64 {
+        self.sender.confirms.last_failed.get()
+    }
+
     /// Routes a message from a shovel, restores it, and makes this publisher ordered.
     fn route_shoveled(&self, topology: &Topology, message: &mut Message) -> Result<Routes, Exception> {
         // The message claims an exchange and a `user_id` that this broker cannot verify.

@@ -2,7 +2,7 @@
 
 pub(crate) use broker_gateway::limits::{
     BLOCKED_POLL_INTERVAL, CLOSE_TIMEOUT, CONTENT_MEMORY_TIMEOUT, CONTENT_OVERHEAD_BYTES, DRAIN_TIMEOUT,
-    POLL_INTERVAL, STEPS_PER_YIELD, transaction_bytes_max,
+    POLL_INTERVAL, STEPS_PER_YIELD,
 };
 
 /// The largest `frame_max` that a client may negotiate.

@@ -6,6 +6,7 @@
 //! | [`ByteStream`] | a connection over TCP, TLS or WebSocket, and the logins that it permits |
 //! | [`Input`] | received bytes that do not form a complete frame yet |
 //! | [`Output`] | unsent bytes, and the backpressure that they and the quotas cause |
+//! | [`Transaction`] | uncommitted messages and settlements, and the order of their commit |
 #![forbid(unsafe_code)]
 
 mod gateway;
@@ -14,6 +15,7 @@ pub mod limits;
 mod output;
 mod output_buffer;
 mod stream;
+mod transaction;
 mod websocket;
 
 pub use gateway::{ForcedClose, Gateway, OpenConnection};
@@ -21,3 +23,4 @@ pub use input::{Input, InputError};
 pub use output::Output;
 pub use output_buffer::OutputBuffer;
 pub use stream::ByteStream;
+pub use transaction::Transaction;

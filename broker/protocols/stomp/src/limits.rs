@@ -4,7 +4,6 @@ use std::time::Duration;
 
 pub(crate) use broker_gateway::limits::{
     BLOCKED_POLL_INTERVAL, CLOSE_TIMEOUT, CONTENT_OVERHEAD_BYTES, DRAIN_TIMEOUT, STEPS_PER_YIELD,
-    transaction_bytes_max,
 };
 pub(crate) use broker_messaging::limits::BODY_BYTES_MAX;
 

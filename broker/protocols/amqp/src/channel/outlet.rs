@@ -24,8 +24,6 @@ pub(super) struct Outlet {
     pub(super) info: Rc<ChannelInfo>,
     /// The inbox to resume when the connection has capacity again.
     pub(super) inbox: RefCell<Weak<Inbox>>,
-    /// Whether a message was not stored since this was last reset.
-    pub(super) has_failed_publish: Cell<bool>,
     session: Rc<Session>,
     is_closed: Cell<bool>,
     /// The tags of the consumers, and the same consumers by tag.
@@ -48,7 +46,6 @@ impl Outlet {
             number,
             info: Rc::default(),
             inbox: RefCell::default(),
-            has_failed_publish: Cell::new(false),
             session: Rc::clone(session),
             is_closed: Cell::new(false),
             consumers: RefCell::default(),
@@ -262,7 +259,6 @@ impl ConfirmSink for Outlet {
         let previous = self.completed.replace(last);
         self.info.unconfirmed.set(self.published.get() - last);
         if !is_stored {
-            self.has_failed_publish.set(true);
             self.record(Event::PublishFailed, last - previous);
         }
         let Some(after) = self.confirms_after.get().filter(|after| last > previous.max(*after)) else {

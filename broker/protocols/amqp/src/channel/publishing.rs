@@ -1,7 +1,4 @@
 //! Publishing on a channel, with confirms or in transactions.
-//!
-//! A transaction buffers publishes and acknowledgements until it is committed. As in RabbitMQ, a commit is not
-//! atomic: if it fails, some messages may have been stored. Acknowledgements are applied only after all messages.
 
 use broker_messaging::Message;
 use broker_messaging::consume::{Receipt, Settlement};
@@ -21,15 +18,8 @@ use crate::failure::{Failure, PUBLISH};
 use crate::input::Frame;
 use crate::limits;
 
-/// The uncommitted work of a channel.
-#[derive(Default)]
-pub(super) struct Transaction {
-    messages: Vec<(Routes, Content)>,
-    /// The memory that `messages` need.
-    bytes: usize,
-    /// The settled deliveries, with their tags.
-    pub(super) settlements: Vec<(u64, Receipt, Settlement)>,
-}
+/// The uncommitted work of a channel. Each settlement has its delivery tag.
+pub(super) type Transaction = broker_gateway::Transaction<(Routes, Content), (u64, Receipt, Settlement)>;
 
 impl OpenChannel {
     /// Adds a frame to an incomplete message, and publishes the message if that completes it.
@@ -93,29 +83,25 @@ impl OpenChannel {
         if self.outlet.info.has_confirms.get() {
             return Err(ReplyCode::PreconditionFailed.because("cannot switch from confirm to tx mode"));
         }
-        self.transaction.borrow_mut().get_or_insert_default();
+        self.transaction.borrow_mut().get_or_insert_with(|| self.new_transaction());
         self.outlet.info.is_transactional.set(true);
         self.respond(TxSelectOk {});
         Ok(())
     }
 
     pub(super) async fn commit(&self) -> Result<(), Exception> {
-        let Transaction { messages, settlements, .. } = self.take_transaction()?;
+        let mut transaction = self.take_transaction()?;
         let partial = || ReplyCode::PreconditionFailed.because("partial tx completion");
-        // Messages from before `tx.select` are not part of the transaction.
-        self.flush().await;
-        self.outlet.has_failed_publish.set(false);
-        for (routes, content) in messages {
-            if !self.publisher().is_ready() {
-                self.publisher().ready().await;
+        let publisher = self.publisher();
+        let publish = async |(routes, content): (Routes, Content)| {
+            if !publisher.is_ready() {
+                publisher.ready().await;
             }
             self.send(&routes, &content);
-            reactor::yield_if_needed().await;
-        }
-        self.flush().await;
-        if self.outlet.has_failed_publish.get() {
-            return Err(partial());
-        }
+            Ok::<(), Exception>(())
+        };
+        transaction.send(publisher, publish).await?;
+        let settlements = transaction.settlements_once_stored(publisher).await.ok_or_else(partial)?;
         if !settlements.is_empty() {
             let mut yield_budget = YieldBudget::every(limits::STEPS_PER_YIELD);
             for (_, receipt, settlement) in settlements {
@@ -143,9 +129,17 @@ impl OpenChannel {
         self.transaction.borrow().is_some()
     }
 
+    fn new_transaction(&self) -> Transaction {
+        Transaction::new(&self.session.content_pool, &self.session.client.owner)
+    }
+
     /// Ends the current transaction and starts the next.
     fn take_transaction(&self) -> Result<Transaction, Exception> {
-        let transaction = self.transaction.borrow_mut().as_mut().map(std::mem::take);
+        let transaction = self
+            .transaction
+            .borrow_mut()
+            .as_mut()
+            .map(|open| std::mem::replace(open, self.new_transaction()));
         transaction.ok_or_else(|| ReplyCode::PreconditionFailed.because("channel is not transactional"))
     }
 
@@ -153,14 +147,10 @@ impl OpenChannel {
     fn try_reserve(&self, content: &mut Content) -> Result<bool, Exception> {
         let bytes = content.memory_bytes();
         let pool = &self.session.content_pool;
-        let bytes_max = limits::transaction_bytes_max(pool);
         match &*self.transaction.borrow() {
             None if bytes <= limits::UNCHARGED_CONTENT_BYTES_MAX => return Ok(true),
-            Some(transaction) if transaction.bytes + bytes > bytes_max => {
-                let reason = format!("transaction is larger than the maximum of {bytes_max} bytes");
-                return Err(ReplyCode::PreconditionFailed.because(reason));
-            }
-            _ => {}
+            Some(transaction) => transaction.check_growth(bytes)?,
+            None => {}
         }
         content.memory = pool.try_charge_message(&self.session.client.owner, bytes);
         Ok(content.memory.is_some())
@@ -178,8 +168,8 @@ impl OpenChannel {
             None => self.send(&routes, &content),
             Some(transaction) => {
                 content.detach();
-                transaction.bytes += content.memory_bytes();
-                transaction.messages.push((routes, content));
+                let bytes = content.memory_bytes();
+                transaction.push_charged((routes, content), bytes);
             }
         }
         Ok(())

@@ -1,30 +1,19 @@
 //! Serves `BEGIN`, `COMMIT` and `ABORT`.
-//!
-//! A transaction buffers messages and acknowledgements until it is committed. As with AMQP, a commit is not atomic: if
-//! it fails, some messages may have been stored. Acknowledgements are applied only after all messages.
 
-use broker_ledger::Charge;
 use broker_messaging::Message;
 use broker_messaging::consume::Settlement;
-use wire::amqp::ReplyCode;
 use wire::kafka::Str;
 
 use super::Session;
 use crate::failure::{Failure, Result};
 use crate::frame::Frame;
-use crate::limits::{self, TRANSACTIONS_MAX};
+use crate::limits::TRANSACTIONS_MAX;
 use crate::outlet::DeliveryId;
 
 const HEADER: &str = "transaction";
 
-/// The uncommitted work of a transaction.
-#[derive(Default)]
-pub(super) struct Transaction {
-    /// The messages with their receipts, which are sent only once the messages are stored.
-    pub(super) messages: Vec<(Message, Option<Str>)>,
-    pub(super) settlements: Vec<(DeliveryId, Settlement)>,
-    memory: Option<Charge>,
-}
+/// The uncommitted work of a transaction. The receipt of a message is sent only once the message is stored.
+pub(super) type Transaction = broker_gateway::Transaction<(Message, Option<Str>), (DeliveryId, Settlement)>;
 
 impl Session {
     pub(super) fn begin(&mut self, frame: &Frame) -> Result {
@@ -35,24 +24,26 @@ impl Session {
                 &format!("exceeds the limit of {TRANSACTIONS_MAX} open transactions"),
             ));
         }
-        match self.transactions.insert(id.detached(), Transaction::default()) {
+        let transaction = Transaction::new(&self.content_pool, &self.outlet.client.owner);
+        match self.transactions.insert(id.detached(), transaction) {
             Some(_) => Err(bad_transaction(id, "has already begun")),
             None => Ok(()),
         }
     }
 
     pub(super) async fn commit(&mut self, frame: &Frame) -> Result {
-        let Transaction { messages, settlements, memory: _memory } = self.take_transaction(frame)?;
-        self.publisher.allow_early_confirms(false);
-        for (mut message, receipt) in messages {
+        let mut transaction = self.take_transaction(frame)?;
+        let publish = async |(mut message, receipt): (Message, Option<Str>)| {
             // The bindings and permissions may have changed since `SEND`.
-            self.publish(&self.route(&mut message).await?, &message, receipt.as_ref());
-            reactor::yield_if_needed().await;
-        }
-        if settlements.is_empty() {
+            self.route(&mut message).await.map(|routes| self.publish(&routes, &message, receipt.as_ref()))
+        };
+        transaction.send(&self.publisher, publish).await?;
+        if transaction.settlements.is_empty() {
             return Ok(());
         }
-        self.flush().await?;
+        let settlements = transaction.settlements_once_stored(&self.publisher).await;
+        let settlements =
+            settlements.filter(|_| self.outlet.is_all_stored()).ok_or_else(Failure::not_stored)?;
         for (id, settlement) in settlements {
             self.settle(id, settlement).await;
             reactor::yield_if_needed().await;
@@ -74,16 +65,7 @@ impl Session {
     ) -> Result<Option<&mut Transaction>> {
         let Some(id) = frame.header(HEADER) else { return Ok(None) };
         let transaction = self.transactions.get_mut(id).ok_or_else(|| bad_transaction(id, "is not open"))?;
-        let total = bytes + transaction.memory.take().map_or(0, |memory| memory.bytes());
-        let bytes_max = limits::transaction_bytes_max(&self.content_pool);
-        if total > bytes_max {
-            return Err(bad_transaction(id, &format!("is larger than the maximum of {bytes_max} bytes")));
-        }
-        transaction.memory = self.content_pool.try_charge(&self.outlet.client.owner, total);
-        if transaction.memory.is_none() {
-            let reason = "too much memory is held by incomplete messages and open transactions";
-            return Err(ReplyCode::ResourceError.because(reason).into());
-        }
+        transaction.reserve(bytes)?;
         Ok(Some(transaction))
     }
 }
