@@ -5,7 +5,7 @@ import pathlib
 import subprocess
 
 from testkit import packages, rocketmq
-from testkit.environment import IS_REFERENCE
+from testkit.environment import E2E, IS_REFERENCE
 
 from rocketmq_harness import RocketMqTest
 
@@ -66,7 +66,7 @@ class JavaClients(RocketMqTest):
             self.assertEqual((record.value(), headers["x-tag"], headers["x-keys"]), (FORWARDED, b"paid", b"order-1"))
 
     def run_program(self, libraries, directory, main, properties):
-        classes = packages.javac(libraries, SOURCES / "Scenarios.java", *(SOURCES / directory).glob("*.java"))
+        classes = packages.javac(libraries, E2E / "testkit/Scenarios.java", *(SOURCES / directory).glob("*.java"))
         properties |= {"suite.prefix": self.topic, "suite.reference": IS_REFERENCE}
         options = [f"-D{name}={value}" for name, value in properties.items()]
         command = rocketmq.java(classes, main, secure=self.broker.secure, binary=self.binary, options=options)

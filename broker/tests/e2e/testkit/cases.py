@@ -16,6 +16,7 @@ import urllib.parse
 import pika
 import requests
 
+from .artemis import Artemis
 from .certificates import authority
 from .cluster import AMQP_PROTOCOLS, Cluster
 from .environment import IS_REFERENCE, NODES, QUICK, SECURE, TIMEOUT, WORK, unique
@@ -80,6 +81,7 @@ class ReferenceRabbitMq(Endpoints):
         self.amqp_url, self.management_url = os.environ["AMQP_URL"], os.environ.get("MANAGEMENT_URL", "").rstrip("/")
         self.nodes, self.stomp_port = [self], int(os.environ.get("STOMP_PORT", "61613"))
         url = urllib.parse.urlsplit(self.amqp_url)
+        self.amqp_port = url.port or 5672
         self.user, self.password = (urllib.parse.unquote(part or "guest") for part in (url.username, url.password))
 
 
@@ -95,6 +97,14 @@ class LocalRabbitMq(RabbitMq, Endpoints):
         suffix = "s" if secure else ""
         self.amqp_url = f"amqp{suffix}://{self.address}"
         self.management_url = f"http{suffix}://{self.host}:{self.management_port}"
+
+
+class ReferenceArtemis(Artemis, Endpoints):
+    """An Artemis that is its own only node."""
+
+    def __init__(self):
+        super().__init__(WORK, free_port())
+        self.nodes, self.amqp_port, self.amqp_url = [self], self.port, f"amqp://{self.address}"
 
 
 class ReferenceMosquitto(Mosquitto, Endpoints):
@@ -129,6 +139,10 @@ def shared_broker(protocols=AMQP_PROTOCOLS):
     """Starts the broker that the variables select, once for all tests."""
     if os.environ.get("MOSQUITTO"):
         atexit.register((broker := ReferenceMosquitto()).kill)
+    elif os.environ.get("RABBITMQ"):
+        atexit.register((broker := LocalRabbitMq()).kill)
+    elif os.environ.get("ARTEMIS"):
+        atexit.register((broker := ReferenceArtemis()).kill)
     elif address := os.environ.get("ROCKETMQ"):
         return ReferenceRocketMq(address)
     elif IS_REFERENCE:

@@ -24,8 +24,8 @@ BINARY = os.path.abspath(os.environ.pop("CORELANE_BIN", TARGET / "release/corela
 NODES = int(os.environ.get("NODES", "1"))
 SECURE = bool(os.environ.get("SECURE"))
 QUICK = bool(os.environ.get("QUICK"))
-# Whether the tests check their own expectations against RabbitMQ, mosquitto or Apache RocketMQ.
-IS_REFERENCE = any(map(os.environ.get, ("AMQP_URL", "MOSQUITTO", "ROCKETMQ")))
+# Whether the tests check their own expectations against RabbitMQ, Artemis, mosquitto or Apache RocketMQ.
+IS_REFERENCE = any(map(os.environ.get, ("AMQP_URL", "RABBITMQ", "ARTEMIS", "MOSQUITTO", "ROCKETMQ")))
 # How long anything may take before a test fails, in seconds. It is generous because machines can be busy.
 TIMEOUT = 30
 

@@ -13,6 +13,8 @@ from .environment import CACHE
 # The version of Apache Kafka, its Java client and its tools in the tests.
 KAFKA_RELEASE = "4.3.1"
 JAVA_LOGGER = "org.slf4j:slf4j-simple:1.7.36"
+# For libraries that use version 2 of SLF4J.
+JAVA_LOGGER_2 = "org.slf4j:slf4j-simple:2.0.17"
 
 POM = """<project xmlns="http://maven.apache.org/POM/4.0.0"><modelVersion>4.0.0</modelVersion>
 <groupId>corelane</groupId><artifactId>jars</artifactId><version>1</version><dependencies>

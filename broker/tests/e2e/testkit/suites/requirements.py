@@ -12,6 +12,8 @@ CLIENTS = (
     "stomp.py==9.0.0",
     "websocket-client==1.9.2",
 )
+# Proton compiles its C library, which needs the headers of OpenSSL for TLS.
+AMQP10 = (*CLIENTS, "python-qpid-proton==0.40.0", "rabbitmq-amqp-python-client==1.0.1")
 OLDER_LIBRDKAFKA = ("confluent-kafka==2.12.1",)
 KAFKA_CLIENTS = (
     "aiokafka==0.14.0",
