@@ -1,28 +1,63 @@
 //! JMS message selectors, evaluated on the typed headers of an AMQP message.
 //!
+//! AMQP 1.0 and STOMP clients send the SQL text (Jakarta Messaging 3.1, section 3.8.1).
+//!
 //! `rabbitmq-jms` parses the SQL text itself, and sends its syntax tree as an Erlang term. `region = 'eu'` arrives as
 //! `{'=',{'ident',<<"region">>},<<"eu">>}.`
 
 use std::sync::Arc;
 
-use wire::amqp::Value as Field;
-use wire::amqp::table::{self, ValueView};
+use wire::amqp::Properties;
+use wire::amqp::table;
 use wire::kafka::record_view::RecordView;
 
 use crate::erlang_term::{self, Term, TermKind};
 use crate::expression::{Condition, Operand, Subject};
-use crate::parser::{COMPARISONS, PRODUCT_OPERATORS, SUM_OPERATORS};
+use crate::jms_message::{JmsMessage, field_value};
+use crate::lexer::Dialect;
+use crate::parser::{self, COMPARISONS, PRODUCT_OPERATORS, SUM_OPERATORS};
 use crate::pattern::Pattern;
+use crate::regex::budget::Budget;
 use crate::value::{Comparison, Number, Value};
-use crate::{JMS_BYTES_MAX, ParseError};
+use crate::{JMS_BYTES_MAX, ParseError, check_length};
 
 type Result<T> = std::result::Result<T, ParseError>;
 
 /// A parsed JMS selector.
 #[derive(Debug)]
-pub struct JmsSelector(Condition);
+pub struct JmsSelector {
+    condition: Condition,
+    converts_strings: bool,
+}
 
 impl JmsSelector {
+    /// ActiveMQ's prefix for a selector that converts a string in order to compare it with a number or Boolean value.
+    pub const CONVERT_STRINGS: &str = "convert_string_expressions:";
+
+    /// Parses the SQL text of a selector, which may start with [`Self::CONVERT_STRINGS`].
+    ///
+    /// # Errors
+    /// Fails if the text is empty or malformed, or exceeds a limit. The position excludes the prefix.
+    pub fn parse_sql(source: &str) -> Result<Self> {
+        let converting = source.strip_prefix(Self::CONVERT_STRINGS);
+        let text = converting.unwrap_or(source);
+        check_length(text)?;
+        let (condition, _) = parser::parse(text, Dialect::Jms, Budget::DEFAULT)?;
+        Ok(Self { condition, converts_strings: converting.is_some() })
+    }
+
+    /// Returns whether a selector from [`Self::parse_sql`] is true for a message of any protocol.
+    #[must_use]
+    pub fn selects(&self, properties: &Properties<'_>) -> bool {
+        let message = JmsMessage::new(properties);
+        let truth = if self.converts_strings {
+            self.condition.evaluate(&Fields::<false>(&|name| message.get(name)))
+        } else {
+            self.condition.evaluate(&Fields::<true>(&|name| message.get(name)))
+        };
+        truth == Some(true)
+    }
+
     /// Parses the value of the binding argument `rjms_erlang_selector`.
     ///
     /// # Errors
@@ -32,30 +67,26 @@ impl JmsSelector {
             let reason = format!("a selector can have at most {JMS_BYTES_MAX} bytes");
             return Err(ParseError::new(source, JMS_BYTES_MAX, reason));
         }
-        Compiler { source }.condition(&erlang_term::parse(source)?).map(Self)
+        let condition = Compiler { source }.condition(&erlang_term::parse(source)?)?;
+        Ok(Self { condition, converts_strings: false })
     }
 
-    /// Returns whether the selector is true for a message with this encoded table of headers.
+    /// Returns whether a selector from [`Self::parse`] is true for a message with this encoded table of headers.
     #[must_use]
     pub fn matches(&self, headers: &[u8]) -> bool {
-        self.0.evaluate(&Headers(headers)) == Some(true)
+        self.condition.evaluate(&Fields::<true>(&|name| field_value(table::find(headers, name)?)))
+            == Some(true)
     }
 }
 
-/// An encoded table. A header whose type does not exist in JMS is null.
-struct Headers<'a>(&'a [u8]);
+/// Looks up the headers and properties of a message by name.
+struct Fields<'a, 'f, const TYPED: bool>(&'f dyn Fn(&str) -> Option<Value<'a>>);
 
-impl<'a> Subject<'a> for Headers<'a> {
-    const IS_TYPED: bool = true;
+impl<'a, const TYPED: bool> Subject<'a> for Fields<'a, '_, TYPED> {
+    const IS_TYPED: bool = TYPED;
 
     fn header_value(&self, name: &str) -> Option<Value<'a>> {
-        match table::find(self.0, name)? {
-            ValueView::String(text) => Some(Value::Text(text)),
-            ValueView::Scalar(Field::Boolean(value)) => Some(Value::Boolean(value)),
-            ValueView::Scalar(Field::Float(value)) => Number::finite(value.into()).map(Value::Number),
-            ValueView::Scalar(Field::Double(value)) => Number::finite(value).map(Value::Number),
-            other => other.as_integer().map(|value| Value::Number(Number::Integer(value))),
-        }
+        self.0(name)
     }
 
     fn record(&self) -> Option<&RecordView<'a>> {

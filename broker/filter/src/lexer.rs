@@ -20,6 +20,14 @@ const FOREIGN_SYMBOLS: [(&str, &str); 7] = [
     ("--", "a filter cannot contain comments"),
 ];
 
+/// The variant of SQL92 in which a selector is written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Dialect {
+    Filter,
+    RocketMq,
+    Jms,
+}
+
 /// A token of a selector.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Token<'a> {
@@ -63,12 +71,13 @@ pub(crate) fn is_reserved(word: &str) -> bool {
 }
 
 /// Returns the tokens of `source`. The last one is [`Kind::End`].
-pub(crate) fn tokenize(source: &str) -> Result<Vec<Token<'_>>, ParseError> {
+pub(crate) fn tokenize(source: &str, dialect: Dialect) -> Result<Vec<Token<'_>>, ParseError> {
     let (mut tokens, mut rest) = (Vec::new(), source);
     loop {
         rest = rest.trim_start();
         let start = source.len() - rest.len();
-        let (kind, length) = scan(source, rest).map_err(|reason| ParseError::new(source, start, reason))?;
+        let (kind, length) =
+            scan(source, rest, dialect).map_err(|reason| ParseError::new(source, start, reason))?;
         tokens.push(Token { kind, text: &rest[..length], start });
         if kind == Kind::End {
             return Ok(tokens);
@@ -78,12 +87,15 @@ pub(crate) fn tokenize(source: &str) -> Result<Vec<Token<'_>>, ParseError> {
 }
 
 /// Returns the kind and the length in bytes of the token at the start of `rest`, which is the end of `source`.
-fn scan(source: &str, rest: &str) -> Result<(Kind, usize), String> {
+fn scan(source: &str, rest: &str, dialect: Dialect) -> Result<(Kind, usize), String> {
     let Some(first) = rest.chars().next() else { return Ok((Kind::End, 0)) };
     match first {
         '\'' => Ok((Kind::Text, quoted_length(rest, first)?)),
         '"' => Ok((Kind::QuotedName, quoted_length(rest, first)?)),
         '0'..='9' | '.' => Ok((Kind::Number, number_length(rest))),
+        _ if is_name_character(first) && dialect == Dialect::Jms => {
+            Ok((Kind::Word, prefix_length(rest, is_name_character)))
+        }
         _ if is_name_character(first) => Ok((Kind::Word, word_length(rest)?)),
         _ => {
             if let Some((symbol, advice)) =

@@ -11,17 +11,19 @@
 //! | [`regex`] | the bounded regular expressions of filters and of all other requests |
 //! | `tags` | the parser of tag expressions |
 //! | `lexer`, `parser` | the parser of SQL92 selectors |
-//! | `erlang_term`, `jms` | the parser of JMS selectors, which `rabbitmq-jms` sends as Erlang terms |
+//! | `erlang_term`, `jms` | JMS selectors, as SQL text or as the Erlang terms of `rabbitmq-jms` |
+//! | `jms_message` | the JMS headers and properties of an AMQP message |
 //! | `rocketmq` | the dialect of SQL92 that RocketMQ clients send |
 //!
-//! Evaluation does not allocate per record and cannot fail. It depends only on the record, so every replica
-//! selects the same records.
+//! Evaluation cannot fail, and allocates only to format a JMS message ID. It depends only on the record, so every
+//! replica selects the same records.
 
 #![forbid(unsafe_code)]
 
 mod erlang_term;
 mod expression;
 mod jms;
+mod jms_message;
 mod lexer;
 mod parser;
 mod pattern;
@@ -39,7 +41,7 @@ use wire::kafka::record_view::RecordView;
 
 use crate::expression::Condition;
 pub use crate::jms::JmsSelector;
-use crate::parser::Dialect;
+use crate::lexer::Dialect;
 use crate::regex::LinearRegex;
 use crate::regex::budget::Budget;
 pub use crate::rocketmq::RocketMqSelector;

@@ -15,10 +15,12 @@
 //! A share group archives the records that its filter does not select. The parser therefore rejects expressions
 //! that are valid SQL but almost certainly mistakes, such as `region = eu`.
 
+use std::sync::Arc;
+
 use wire::kafka::reserved_headers::TAG;
 
 use crate::expression::{Condition, Operand};
-use crate::lexer::{Kind, Token, is_reserved, tokenize};
+use crate::lexer::{Dialect, Kind, Token, is_reserved, tokenize};
 use crate::pattern::{Part, Pattern};
 use crate::regex::budget::Budget;
 use crate::value::{Arithmetic, Comparison, Number};
@@ -44,22 +46,18 @@ const FIELDS: [(&str, Operand); 5] = [
     ("$offset", Operand::Offset),
     ("$size", Operand::Size),
 ];
+/// The JMS headers that a selector cannot read. Treating them as absent properties would silently select nothing.
+const UNSELECTABLE_JMS_HEADERS: [&str; 5] =
+    ["JMSDeliveryTime", "JMSDestination", "JMSRedelivered", "JMSReplyTo", "JMSXDeliveryCount"];
 
 type Result<T> = std::result::Result<T, ParseError>;
-
-/// The variant of SQL92 in which a selector is written.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Dialect {
-    Filter,
-    RocketMq,
-}
 
 /// Parses a whole selector. Also returns the text of its regular expressions.
 pub(crate) fn parse(source: &str, dialect: Dialect, budget: Budget) -> Result<(Condition, Vec<String>)> {
     let mut parser = Parser {
         source,
         dialect,
-        tokens: tokenize(source)?,
+        tokens: tokenize(source, dialect)?,
         next: 0,
         terms: 0,
         depth: 0,
@@ -145,6 +143,9 @@ impl<'a> Parser<'a> {
         let start = self.peek().start;
         let left = match self.sum()? {
             Node::Operand(operand) => Located { operand, start },
+            node if self.dialect == Dialect::Jms && (self.peek().is("=") || self.peek().is("<>")) => {
+                self.located(node, start)?
+            }
             condition @ Node::Condition(_) => return Ok(condition),
         };
         if self.peek().kind == Kind::End || [")", "AND", "OR"].iter().any(|text| self.peek().is(text)) {
@@ -308,14 +309,22 @@ impl<'a> Parser<'a> {
     fn atom(&mut self) -> Result<Operand> {
         let token @ Token { kind, text, start } = self.peek();
         let is_rocketmq = self.dialect == Dialect::RocketMq;
+        let is_jms = self.dialect == Dialect::Jms;
         let operand = match kind {
             Kind::Text => Operand::Text(token.unquoted()),
             Kind::QuotedName => Operand::Header(token.unquoted()),
             Kind::Number => {
-                let number =
-                    Number::parse(text.strip_suffix(['l', 'L']).filter(|_| is_rocketmq).unwrap_or(text));
+                let number = match self.dialect {
+                    Dialect::Filter => Number::parse(text),
+                    Dialect::RocketMq => Number::parse(text.strip_suffix(['l', 'L']).unwrap_or(text)),
+                    Dialect::Jms => Number::parse_java(text),
+                };
                 Operand::Number(number.ok_or_else(|| self.error(start, format!("{text} is not a number")))?)
             }
+            Kind::Word if is_jms && UNSELECTABLE_JMS_HEADERS.contains(&text) => {
+                return Err(self.error(start, format!("a selector cannot refer to {text}")));
+            }
+            Kind::Word if is_jms && !is_reserved(text) => Operand::Header(text.to_owned()),
             Kind::Word if is_rocketmq && (!is_reserved(text) || token.is("LIKE") || token.is("ESCAPE")) => {
                 Operand::Header(text.to_owned())
             }
@@ -353,6 +362,9 @@ impl<'a> Parser<'a> {
         match node {
             Node::Condition(condition) => Ok(condition),
             Node::Operand(Operand::Boolean(value)) => Ok(Condition::Constant(value)),
+            Node::Operand(name @ Operand::Header(_)) if self.dialect == Dialect::Jms => {
+                Ok(Condition::Compare(name, Comparison::Equal, Operand::Boolean(true)))
+            }
             Node::Operand(Operand::Header(_)) if self.dialect == Dialect::Filter => {
                 let mut error = self.expected("a comparison such as = 'text', = TRUE or IS NOT NULL");
                 error.reason.push_str("; to select tags, write TagA||TagB or tag = 'TagA'");
@@ -378,6 +390,9 @@ impl<'a> Parser<'a> {
     fn located(&self, node: Node, start: usize) -> Result<Located> {
         match node {
             Node::Operand(operand) => Ok(Located { operand, start }),
+            Node::Condition(condition) if self.dialect == Dialect::Jms => {
+                Ok(Located { operand: Operand::Truth(Arc::new(condition)), start })
+            }
             Node::Condition(_) => Err(self.error(start, "expected a value, found a condition")),
         }
     }

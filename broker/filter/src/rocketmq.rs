@@ -7,7 +7,8 @@
 use wire::kafka::record_view::RecordView;
 
 use crate::expression::{Condition, Subject};
-use crate::parser::{self, Dialect};
+use crate::lexer::Dialect;
+use crate::parser;
 use crate::regex::budget::Budget;
 use crate::value::Value;
 use crate::{ParseError, check_length};

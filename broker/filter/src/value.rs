@@ -74,6 +74,22 @@ impl Number {
         text.parse().map(Self::Integer).ok().or_else(|| Self::finite(text.parse().ok()?))
     }
 
+    /// Parses an unsigned Java literal, such as `57L`, `0x1F`, `017` or `1.5f`.
+    pub(crate) fn parse_java(text: &str) -> Option<Self> {
+        let integer = text.strip_suffix(['l', 'L']).unwrap_or(text);
+        let in_radix = |digits, radix| i64::from_str_radix(digits, radix).ok().map(Self::Integer);
+        if let Some(digits) = integer.strip_prefix("0x").or(integer.strip_prefix("0X")) {
+            return in_radix(digits, 16);
+        }
+        if integer.bytes().all(|byte| byte.is_ascii_digit()) {
+            return if integer.starts_with('0') { in_radix(integer, 8) } else { Self::parse(integer) };
+        }
+        match text.strip_suffix(['f', 'F']) {
+            Some(single) => Self::finite(single.parse::<f32>().ok()?.into()),
+            None => Self::parse(text.strip_suffix(['d', 'D']).unwrap_or(text)),
+        }
+    }
+
     /// Compares two numbers: exactly if both are integers, and otherwise as floating-point numbers.
     pub(crate) fn compare(self, other: Self) -> Option<Ordering> {
         match (self, other) {
