@@ -46,7 +46,7 @@ settings! {
         "amqp.cluster.name" => cluster_name: Option<String> = None;
         /// The heartbeat interval that the broker proposes to AMQP clients. 0 proposes none.
         "amqp.heartbeat.seconds" => heartbeat_seconds: u32 = Some("60"), check: Check::Between(0, 65_535);
-        /// The number of channels that an AMQP connection may have open.
+        /// The number of channels, or sessions in AMQP 1.0, that a connection may have open.
         "amqp.channel.max" => channel_max: u32 = Some("2047"), check: Check::Between(1, 65_535);
         /// How long a consumer may leave a delivery unacknowledged, unless its queue or a policy sets a consumer
         /// timeout. If not set, there is no limit.

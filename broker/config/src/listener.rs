@@ -22,9 +22,9 @@ choice! {
         SaslPlaintext = "SASL_PLAINTEXT",
         /// SASL authentication over TLS.
         SaslSsl = "SASL_SSL",
-        /// AMQP 0-9-1 without encryption.
+        /// AMQP 0-9-1 and 1.0 without encryption.
         Amqp = "AMQP",
-        /// AMQP 0-9-1 over TLS.
+        /// AMQP 0-9-1 and 1.0 over TLS.
         Amqps = "AMQPS",
         /// RabbitMQ's management API over HTTP.
         Management = "MANAGEMENT",
@@ -50,7 +50,7 @@ choice! {
 pub enum Service {
     /// Kafka clients, and other nodes.
     Kafka,
-    /// AMQP 0-9-1 clients.
+    /// AMQP 0-9-1 and 1.0 clients.
     Amqp,
     /// Clients of RabbitMQ's management API.
     Management,

@@ -7,7 +7,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 /// The oldest cluster version at which this binary serves. It raises older metadata to this version at startup.
 pub const OLDEST: u8 = 13;
 /// The newest cluster version that this binary supports.
-pub const NEWEST: u8 = 19;
+pub const NEWEST: u8 = 20;
 
 /// The roles of a node in its cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]

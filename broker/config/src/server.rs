@@ -110,7 +110,7 @@ settings! {
         "broker.rack" => rack: Option<String> = None;
         /// A comma-separated list of listeners, as name://host:port. An empty host binds to all IPv4 and IPv6
         /// interfaces. The name selects the protocol through listener.security.protocol.map: PLAINTEXT, SSL,
-        /// SASL_PLAINTEXT or SASL_SSL for Kafka clients, AMQP or AMQPS for AMQP 0-9-1 clients, MQTT or MQTTS
+        /// SASL_PLAINTEXT or SASL_SSL for Kafka clients, AMQP or AMQPS for AMQP 0-9-1 and 1.0 clients, MQTT or MQTTS
         /// for MQTT clients, STOMP or STOMPS for STOMP clients, ROCKETMQ or ROCKETMQS for RocketMQ clients, and MANAGEMENT
         /// or MANAGEMENTS for RabbitMQ's management API. At least one listener must serve Kafka clients. If
         /// not set, it may be derived from advertised.listeners.

@@ -14,7 +14,7 @@ use broker_config::BrokerConfig;
 use broker_metadata::image::MetadataImage;
 use broker_metadata::records::Record;
 use broker_metadata::session::Session;
-use broker_metadata::version::{ASYNC_DURABILITY, ROCKETMQ, WITH_SELF_RECOVERY};
+use broker_metadata::version::{AMQP_1_0, ASYNC_DURABILITY, ROCKETMQ, WITH_SELF_RECOVERY};
 use broker_metadata::view::{AccessError, View};
 use wire::kafka::{ErrorCode, Str};
 
@@ -126,7 +126,8 @@ impl<'a> CommandContext<'a> {
             _ => Ok(()),
         };
         check(ASYNC_DURABILITY, "This durability setting", Record::needs_async_durability)?;
-        check(ROCKETMQ, "The setting rocketmq.group", Record::needs_rocketmq)
+        check(ROCKETMQ, "The setting rocketmq.group", Record::needs_rocketmq)?;
+        check(AMQP_1_0, "A selector or delivery delay", Record::needs_amqp_1_0)
     }
 
     /// Checks that the cluster version supports the regular expressions in `records`.

@@ -231,7 +231,7 @@ budgets! {
         holds: "Records that queues have read ahead",
         full: "The oldest are evicted";
     AmqpConsumers "amqp_consumers" = pool(scaled(2, 128, 1024)).counts(OnGateway),
-        holds: "Consumers, and RocketMQ's pulls, subscriptions and queue locks",
+        holds: "Consumers, AMQP 1.0 sessions and links, selectors, and RocketMQ's pulls, subscriptions and queue locks",
         full: "New consumers are rejected";
     AmqpOvershoot "amqp_overshoot" = pool(scaled(1, 16, 16)).counts(OnGateway),
         holds: "Deliveries to paused connections",

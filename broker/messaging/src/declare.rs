@@ -16,9 +16,10 @@ use broker_metadata::messaging::arguments::{
 };
 use broker_metadata::messaging::bindings::{Binding, Destination};
 use broker_metadata::messaging::declaration::{ExchangeDeclaration, QueueDeclaration};
+use broker_metadata::messaging::exchange::SYSTEM_DELAYS;
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage, QueueType};
 use broker_metadata::messaging::vhost::Permission;
-use broker_metadata::version::UNIFIED_ACCESS;
+use broker_metadata::version::{AMQP_1_0, UNIFIED_ACCESS};
 use broker_metadata::view::Access;
 use tracing::warn;
 use wire::amqp::method::{ExchangeDeclare, ExchangeDelete, QueueDeclare, QueueDeclareOk, QueueDelete};
@@ -198,6 +199,10 @@ pub async fn bind(messaging: &Rc<Messaging>, client: &Client, binding: Binding) 
         if queue.topic().is_none() {
             check_table(&binding.arguments)?;
             binding.validate(kind)?;
+            if binding.is_selective() && messaging.context.shard.image().cluster_version() < AMQP_1_0 {
+                return Err(ReplyCode::NotImplemented
+                    .because(format!("a selector requires cluster version {AMQP_1_0}")));
+            }
             temporary::bind(messaging, &queue, binding.clone()).await?;
             // After a revocation in the meantime, the queue's consumers were checked without this binding.
             let decision = client.authorize_binding_key(messaging, &binding.source, &binding.routing_key);
@@ -237,6 +242,19 @@ pub async fn unbind(messaging: &Rc<Messaging>, client: &Client, binding: Binding
     }
     delete_unused_exchanges(messaging, vhost, vec![source]).await;
     Ok(())
+}
+
+/// Returns the delay queue of [`SYSTEM_DELAYS`], which the first call creates on the broker's own authority.
+pub(crate) async fn system_delay_queue(
+    messaging: &Rc<Messaging>,
+    vhost: &str,
+) -> Result<Arc<QueueDefinition>> {
+    let find = || messaging.topology().exchange(vhost, SYSTEM_DELAYS)?.delay_queue.clone();
+    if let Some(queue) = find() {
+        return Ok(queue);
+    }
+    Box::pin(commit(messaging, None, vhost, VhostChange::DeclareSystemDelays)).await?;
+    find().ok_or_else(|| Subject::exchange(vhost, SYSTEM_DELAYS).not_found())
 }
 
 /// Deletes a stored or temporary queue on the broker's own authority, because it is auto-delete or has expired.

@@ -25,7 +25,8 @@ use wire::amqp::{Table, Value};
 
 use crate::image::{MetadataImage, Node};
 use crate::messaging::arguments::FILTER;
-use crate::messaging::exchange::ExchangeKind;
+use crate::messaging::bindings::Binding;
+use crate::messaging::exchange::{ExchangeKind, SYSTEM_DELAYS};
 use crate::namespaces::DEFAULT_PREFIX;
 use crate::records::Record;
 use crate::records::link::LinkChange;
@@ -48,6 +49,8 @@ pub const UNIFIED_ACCESS: u8 = 17;
 pub const ASYNC_DURABILITY: u8 = 18;
 /// The first version that serves RocketMQ clients (decision 0114).
 pub const ROCKETMQ: u8 = 19;
+/// The first version that serves AMQP 1.0 clients and evaluates their selectors (decisions 0116 and 0117).
+pub const AMQP_1_0: u8 = 20;
 
 impl Record {
     /// Returns whether the record has a regular expression that requires [`WITH_SELF_RECOVERY`]. An older node would
@@ -83,6 +86,19 @@ impl Record {
             Self::Messaging(record) => {
                 let MessagingRecord::Namespace { settings, .. } = &**record else { return false };
                 settings.iter().any(|(name, _)| name.strip_prefix(DEFAULT_PREFIX) == Some(ROCKETMQ_GROUP))
+            }
+            _ => false,
+        }
+    }
+
+    /// Returns whether writing the record requires [`AMQP_1_0`]. An older node would apply it, but would ignore the
+    /// selector of a binding, and drop the messages of [`SYSTEM_DELAYS`].
+    pub fn needs_amqp_1_0(&self) -> bool {
+        let Self::Messaging(record) = self else { return false };
+        match &**record {
+            MessagingRecord::Exchange(exchange) => exchange.name == SYSTEM_DELAYS,
+            MessagingRecord::Binding(binding) => {
+                Binding::from_record(binding).is_ok_and(|it| it.is_selective())
             }
             _ => false,
         }

@@ -119,6 +119,10 @@ impl AccessError {
         message: "A share group cannot consume a view. Subscribe to its source (view.source) instead, and set \
                   share.filter on the group.",
     };
+    const SYSTEM_DELAYS: AccessError = AccessError {
+        code: ErrorCode::InvalidTopicException,
+        message: "The topic holds the messages of the exchange amq.delayed. Only the broker writes to it.",
+    };
     const GROUP: AccessError =
         AccessError { code: ErrorCode::GroupAuthorizationFailed, message: "Group authorization failed." };
     const CLUSTER: AccessError =
@@ -301,6 +305,9 @@ impl<'a> View<'a> {
             if !cache::is_allowed(self.image.acls.generation(), session, topic.id, access, decide) {
                 return Err(AccessError::TOPIC);
             }
+        }
+        if operation == Operation::Write && self.image.holds_system_delays(topic) {
+            return Err(AccessError::SYSTEM_DELAYS);
         }
         Ok(topic)
     }

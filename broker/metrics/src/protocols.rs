@@ -10,7 +10,7 @@ use reactor::metrics::Counter;
 pub enum ClientProtocol {
     /// Kafka, which the HTTP proxy and functions also use.
     Kafka,
-    /// AMQP 0-9-1, and the management API.
+    /// AMQP 0-9-1 and 1.0, and the management API.
     Amqp,
     /// MQTT.
     Mqtt,

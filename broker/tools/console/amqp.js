@@ -149,7 +149,7 @@ function overview() {
     h("h2", {}, "AMQP is not enabled"),
     h("p", {}, "Corelane can serve applications that were written for RabbitMQ. To accept them, restart it with:"),
     h("pre", {}, "corelane --enable amqp"),
-    h("p", {}, "It then listens on port 5672 for AMQP 0-9-1, and on port 15672 for the management API."),
+    h("p", {}, "It then listens on port 5672 for AMQP 0-9-1 and 1.0, and on port 15672 for the management API."),
   );
   const noQueues = h(
     "section",

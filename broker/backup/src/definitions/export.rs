@@ -5,6 +5,7 @@ use broker_config::topic_config::{self, MIRROR_SOURCE, Overrides};
 use broker_controller::commands::alter_client_quotas::{CLIENT_ID, USER};
 use broker_metadata::client_quotas::EntityPart;
 use broker_metadata::image::{MetadataImage, Topic};
+use broker_metadata::messaging::exchange::SYSTEM_DELAYS;
 use broker_metadata::records::acl::Acl;
 use broker_metadata::records::messaging::MessagingRecord;
 use broker_metadata::topic_name::TRANSACTIONS_TOPIC;
@@ -187,6 +188,8 @@ fn messaging(record: MessagingRecord, purpose: Purpose<'_>) -> Option<Definition
         MessagingRecord::Permissions { vhost, user, patterns: [configure, write, read] } => {
             Definition::Permissions { vhost, user, configure, write, read }
         }
+        // The broker creates this exchange on first use, so only its messages are worth keeping.
+        MessagingRecord::Exchange(exchange) if exchange.name == SYSTEM_DELAYS && !is_backup => return None,
         MessagingRecord::Exchange(exchange) => Definition::Exchange(ExchangeDefinition {
             vhost: exchange.vhost,
             name: exchange.name,

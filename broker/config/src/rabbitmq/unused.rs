@@ -55,7 +55,7 @@ const HARMLESS_WORDS: &str = ".backlog .compress .dhfile .honor_ .log_ .max_keep
     password_hashing_module stream.";
 
 /// The plugins whose features are built in.
-const BUILT_IN_PLUGINS: &str = "auth_mechanism_ssl consistent_hash_exchange delayed_message_exchange \
+const BUILT_IN_PLUGINS: &str = "amqp1_0 auth_mechanism_ssl consistent_hash_exchange delayed_message_exchange \
     jms_topic_exchange management management_agent mqtt stomp web_dispatch web_mqtt web_stomp";
 
 /// Returns all warnings about a deployment that has been translated.

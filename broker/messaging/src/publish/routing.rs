@@ -9,6 +9,7 @@ use broker_metadata::messaging::exchange::{Exchange, ExchangeKind};
 use broker_metadata::messaging::queue::QueueDefinition;
 use broker_metadata::messaging::vhost::Vhost;
 use smallvec::{SmallVec, smallvec};
+use wire::amqp::Properties;
 use wire::amqp::table::{self, ValueView};
 use wire::kafka::Uuid;
 
@@ -26,7 +27,7 @@ pub(super) struct Router<'a, 'm> {
     topology: &'a Topology,
     vhost: &'a Vhost,
     message: &'m Message,
-    headers: &'m [u8],
+    properties: Properties<'m>,
     /// The routing key, followed by the keys in `CC` and `BCC`.
     pub(super) keys: SmallVec<[&'m str; 2]>,
     /// Whether `x-delayed-message` exchanges act on `x-delay`.
@@ -61,10 +62,11 @@ impl Found<'_> {
 
 impl<'a, 'm> Router<'a, 'm> {
     pub(super) fn new(topology: &'a Topology, vhost: &'a Vhost, message: &'m Message) -> Self {
-        let headers = message.properties().headers.unwrap_or_default();
+        let properties = message.properties();
+        let headers = properties.headers.unwrap_or_default();
         let mut keys = smallvec![std::str::from_utf8(&message.routing_key).unwrap_or_default()];
         keys.extend(extra_keys(headers, CC).chain(extra_keys(headers, BCC)));
-        Self { topology, vhost, message, headers, keys, may_delay: true, ignores_pauses: false }
+        Self { topology, vhost, message, properties, keys, may_delay: true, ignores_pauses: false }
     }
 
     /// Returns a router that finds the queues which the message would reach if its delay were over.
@@ -120,7 +122,7 @@ impl<'a, 'm> Router<'a, 'm> {
         let hash_input = (exchange.kind == ExchangeKind::ConsistentHash)
             .then(|| HashInput::parse(&exchange.arguments).unwrap_or(HashInput::RoutingKey));
         found.depends_on_headers |= hash_input.is_some_and(|input| input != HashInput::RoutingKey);
-        let mut has_match = false;
+        let (mut has_match, mut is_selective) = (false, false);
         let mut select = |destination: &'a Destination| {
             has_match = true;
             if is_mqtt && !self.passes(self.topology.check_binding(self.vhost, destination), found) {
@@ -132,7 +134,7 @@ impl<'a, 'm> Router<'a, 'm> {
             }
         };
         if let Some(input) = hash_input {
-            let hash = input.hash(&self.message.routing_key, &self.message.properties());
+            let hash = input.hash(&self.message.routing_key, &self.properties);
             if let Some(destination) =
                 Bindings::choose(self.topology.bindings(self.vhost), &exchange.name, hash)
             {
@@ -141,10 +143,11 @@ impl<'a, 'm> Router<'a, 'm> {
         } else {
             for bindings in self.topology.bindings(self.vhost) {
                 for key in if uses_keys { &self.keys[..] } else { &self.keys[..1] } {
-                    bindings.route(&exchange.name, key, self.headers, &mut select);
+                    is_selective |= bindings.route(&exchange.name, key, &self.properties, &mut select);
                 }
             }
         }
+        found.depends_on_headers |= is_selective;
         if let Some(alternate) = exchange.alternate.as_ref().filter(|_| !has_match)
             && self.passes(self.topology.check_alternate(self.vhost, exchange), found)
         {

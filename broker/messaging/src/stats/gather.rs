@@ -171,6 +171,14 @@ pub(crate) async fn close_connection_by_id(
     }
 }
 
+/// Returns whether a connection of another shard has claimed a container ID.
+pub(super) async fn is_claimed_elsewhere(messaging: &Messaging, vhost_and_id: &(String, String)) -> bool {
+    let mut others = rpc::live_shards(&messaging.context);
+    others.retain(|address| *address != messaging.context.address());
+    let requests = others.into_iter().map(|to| (to, Request::IsClaimed(Box::new(vhost_and_id.clone()))));
+    call_each(messaging, requests).await.any(|response| matches!(response, Response::IsClaimed(true)))
+}
+
 /// Adds a part to a queue. A consumer is subscribed to every part, but is listed once.
 fn merge(mut sum: QueueReport, part: QueueReport) -> QueueReport {
     sum.add_counts(&part);

@@ -102,6 +102,38 @@ reactor::metrics! {
     pub struct StompSnapshot of (registry: &Registry) counted in registry.stomp, {}
 }
 
+reactor::metrics! {
+    /// The metrics of a shard's AMQP 1.0 clients.
+    #[derive(Debug, Default)]
+    pub struct Amqp10Metrics {
+        connections: Gauge => Amqp Summed "corelane_amqp10_connections"
+            "open AMQP 1.0 connections"
+            "";
+        links: Gauge => Amqp Summed "corelane_amqp10_links"
+            "attached AMQP 1.0 links"
+            "keeps growing: a client leaks producers or consumers";
+        links_refused: Counter => Amqp Summed "corelane_amqp10_refused_links_total"
+            "AMQP 1.0 links that could not be attached"
+            "grows: a client uses a missing address or an unsupported filter, or lacks a permission";
+        drain_timeouts: Counter => Amqp Summed "corelane_amqp10_drain_timeouts_total"
+            "drains that ended before the queue had responded, which look like an empty receive to the client"
+            "grows: a queue is unavailable, or a selector is searching a long backlog";
+        commits: Counter => Amqp Summed "corelane_amqp10_commits_total"
+            "AMQP 1.0 transactions that were committed"
+            "";
+        rollbacks: Counter => Amqp Summed "corelane_amqp10_rollbacks_total"
+            "AMQP 1.0 transactions that were rolled back"
+            "";
+        commits_in_doubt: Counter => Amqp Summed "corelane_amqp10_commits_in_doubt_total"
+            "commits that failed after a part of the transaction may have taken effect"
+            "grows: a queue was full or unavailable, and consumers may see duplicates";
+    }
+    also {}
+    /// A point-in-time copy of [`Amqp10Metrics`].
+    #[derive(Debug)]
+    pub struct Amqp10Snapshot of (registry: &Registry) counted in registry.amqp10, {}
+}
+
 /// Sums over the connections of a shard.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct ConnectionGauges {
@@ -131,6 +163,11 @@ impl Registry {
     /// Returns the AMQP metrics of this shard.
     pub fn amqp_metrics(&self) -> AmqpSnapshot {
         AmqpSnapshot::of(self)
+    }
+
+    /// Returns the AMQP 1.0 metrics of this shard.
+    pub fn amqp10_metrics(&self) -> Amqp10Snapshot {
+        Amqp10Snapshot::of(self)
     }
 
     /// Returns the STOMP metrics of this shard.

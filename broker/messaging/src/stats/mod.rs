@@ -3,13 +3,14 @@
 //! Each shard counts its own events in a [`Registry`], and derives rates from them every few seconds. The functions
 //! in [`gather`] collect [`report`]s from all shards of the cluster on demand, so only the rates are sampled.
 
+pub mod containers;
 pub mod gather;
 pub mod metrics;
 mod rates;
 pub mod report;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -31,12 +32,18 @@ use crate::topology::QueuePart;
 
 /// The number of variants of [`Event`].
 pub const EVENTS: usize = Event::Acknowledge as usize + 1;
+/// The client property `protocol` of an AMQP 1.0 connection, as RabbitMQ spells it.
+pub const AMQP_1_0_PROTOCOL: &str = "AMQP 1-0";
 
 /// The connections and message counts of one shard.
 #[derive(Default)]
 pub struct Registry {
     /// The share of STOMP clients in the connections and events.
     pub stomp: metrics::StompMetrics,
+    /// The links and transactions of AMQP 1.0 clients.
+    pub amqp10: metrics::Amqp10Metrics,
+    /// The virtual host and ID of each [`containers::ContainerClaim`].
+    containers: RefCell<BTreeSet<(String, String)>>,
     /// The size of the files to which temporary queues have overflowed.
     pub(crate) overflow_bytes: Cell<u64>,
     connections: RefCell<BTreeMap<u64, Rc<RegisteredConnection>>>,
@@ -69,7 +76,7 @@ pub struct ConnectionInfo {
     /// The table stays encoded, because its decoded form can be many times larger.
     pub client_properties: Vec<u8>,
     /// The negotiated `channel_max`, `frame_max` and heartbeat interval in seconds. Protocols other than AMQP have a
-    /// `channel_max` of 0, and put their name in the client property `protocol`.
+    /// `channel_max` of 0. All but AMQP 0-9-1 put their name in the client property `protocol`.
     pub tuning: (u16, u32, u16),
     /// Whether publishing is blocked.
     pub is_blocked: Cell<bool>,
@@ -175,11 +182,13 @@ impl Registry {
     /// Adds a connection.
     pub fn add_connection(&self, info: Rc<ConnectionInfo>) {
         info.peer.vhost.get_or_init(|| info.vhost.clone());
-        let name =
-            ["client_id", "connection_name"].iter().find_map(|key| table::find(&info.client_properties, key));
+        let name = ["client_id", "connection_name", "container_id"]
+            .iter()
+            .find_map(|key| table::find(&info.client_properties, key));
         if let Some(ValueView::String(name)) = name {
             info.peer.set_client_id(&String::from_utf8_lossy(name));
         }
+        self.amqp10.connections.change(0, info.is_amqp10().into());
         let connection =
             RegisteredConnection { info, connected_at_ms: reactor::wall_clock_ms(), meter: Meter::default() };
         self.connections.borrow_mut().insert(connection.info.peer.connection, Rc::new(connection));
@@ -194,7 +203,8 @@ impl Registry {
 
     /// Removes a connection, by its ID on this shard.
     pub fn remove_connection(&self, connection: u64) {
-        self.connections.borrow_mut().remove(&connection);
+        let removed = self.connections.borrow_mut().remove(&connection);
+        self.amqp10.connections.change(removed.is_some_and(|it| it.info.is_amqp10()).into(), 0);
     }
 
     /// Returns whether the shard has connections, including ones that are still releasing their deliveries.
@@ -218,6 +228,13 @@ impl Registry {
             return Rc::clone(&exchange.counters);
         }
         Rc::clone(&exchanges.entry((vhost.detached(), name.detached())).or_default().counters)
+    }
+}
+
+impl ConnectionInfo {
+    fn is_amqp10(&self) -> bool {
+        let protocol = table::find(&self.client_properties, "protocol");
+        matches!(protocol, Some(ValueView::String(name)) if name == AMQP_1_0_PROTOCOL.as_bytes())
     }
 }
 

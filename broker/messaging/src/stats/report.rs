@@ -167,6 +167,8 @@ pub(crate) enum Request {
     PagedOut,
     /// Like `Exchanges`, but counts the dropped and the returned messages. Requires cluster version 17.
     Unroutable,
+    /// Asks whether a connection has claimed a virtual host's container ID. Requires cluster version 20.
+    IsClaimed(Box<(String, String)>),
 }
 
 /// The response to a [`Request`].
@@ -181,6 +183,7 @@ pub(crate) enum Response {
     Closed,
     Resources(Box<ResourceReport>),
     PagedOut(Vec<([u8; 16], PagedOut)>),
+    IsClaimed(bool),
 }
 
 impl Totals {
@@ -212,6 +215,9 @@ pub(crate) async fn serve(messaging: Rc<Messaging>, request: Request) -> Respons
         Request::Node => Response::Node(local_node(&messaging)),
         Request::Resources => Response::Resources(Box::new(local_resources(&messaging).await)),
         Request::PagedOut => Response::PagedOut(messaging.temporary_stores.paged_out().await),
+        Request::IsClaimed(container) => {
+            Response::IsClaimed(registry.containers.borrow().contains(&*container))
+        }
         Request::Totals => Response::Totals(Box::new(local_totals(&messaging).await)),
         Request::Connections(filter) => Response::Connections(connections(&messaging, &filter).await),
         Request::ConnectionsById(ids) => {

@@ -7,7 +7,7 @@ use super::action::{Action, Actor, Role, VhostAction};
 use super::evaluator::Evaluator;
 use super::mqtt::filter_of_key;
 use super::reason::{Allowed, Refused, Verdict};
-use crate::image::MetadataImage;
+use crate::image::{MetadataImage, Topic};
 use crate::records::access::{ForwardId, Object, Rights};
 use crate::records::acl::{Access, CLUSTER, Resource};
 use crate::session::{ClientSoftware, Session};
@@ -32,6 +32,14 @@ impl MetadataImage {
                 self.allows(Actor::of(session), Action::Kafka(Access::Write, Resource::Topic, &name))
             })
         })
+    }
+
+    /// Returns whether a topic holds the delayed AMQP 1.0 messages for all destinations of a virtual host. Access to
+    /// it bypasses the permissions on those destinations.
+    #[inline]
+    pub(crate) fn holds_system_delays(&self, topic: &Topic) -> bool {
+        topic.config.delay_enable
+            && self.messaging().owner_of_topic(&topic.id).is_some_and(|queue| queue.holds_system_delays())
     }
 
     /// Returns the `authorized_operations` bit field of a resource (KIP-430).
@@ -94,7 +102,8 @@ impl<'a> Evaluator<'a> {
         let Some(authorizer) = acls.authorizer() else { return Ok(Allowed::NoAuthorizer) };
         let needs_own_rule = self.is_unified
             && (access, resource) == (Access::Read, Resource::Topic)
-            && MQTT_STORES.contains(&name)
+            && (MQTT_STORES.contains(&name)
+                || self.image.topic(name).is_some_and(|topic| self.image.holds_system_delays(topic)))
             && self.by_name(Access::Alter, Resource::Cluster, CLUSTER).is_err();
         let (mut allow, mut deny) = (None, None);
         acls.for_each_match(self.actor.session, resource, name, |acl| {

@@ -7,7 +7,7 @@ use wire::amqp::Table;
 use wire::kafka::{Str, Uuid};
 
 use super::bindings::{Binding, Destination};
-use super::exchange::{Exchange, ExchangeKind, is_reserved_name};
+use super::exchange::{Exchange, ExchangeKind, SYSTEM_DELAYS, is_reserved_name};
 use super::pattern::Pattern;
 use super::policy::Policy;
 use super::queue::{QueueDefinition, QueueSettings, QueueStorage, QueueType};
@@ -438,7 +438,9 @@ impl Vhost {
             .chain(self.topic_permissions.iter().map(|(user, topics)| topics.to_record(name, user)))
             .chain(self.permissions.iter().map(|(user, permissions)| permissions.to_record(name, user)))
             .chain(
-                exchanges.filter(|found| !is_reserved_name(&found.name)).map(|found| found.to_record(name)),
+                exchanges
+                    .filter(|found| !is_reserved_name(&found.name) || found.name == SYSTEM_DELAYS)
+                    .map(|found| found.to_record(name)),
             )
             .chain(self.queues.values().map(|queue| queue.to_record()))
             .chain(self.bindings.all().map(|binding| MessagingRecord::Binding(binding.to_record(name))))

@@ -19,6 +19,14 @@ pub const DEAD_LETTER_EXCHANGE: &str = "x-dead-letter-exchange";
 pub const ALTERNATE_EXCHANGE: &str = "alternate-exchange";
 /// The argument that names the type of a queue.
 pub const QUEUE_TYPE: &str = "x-queue-type";
+/// The argument of a binding or a consumer that holds a JMS selector in SQL syntax.
+pub const SELECTOR: &str = "x-corelane-selector";
+/// The argument of a binding that excludes the messages of one AMQP 1.0 container. [`no_local`] creates its value.
+pub const NO_LOCAL: &str = "x-corelane-no-local";
+/// The argument of a queue that describes its JMS subscription. A redeclaration does not compare it.
+pub const SUBSCRIPTION: &str = "x-corelane-subscription";
+/// The Boolean argument of a consumer that makes every type of queue set `x-delivery-count`.
+pub const COUNTS: &str = "x-corelane-counts";
 
 /// Ten years, the longest time to live and expiry that RabbitMQ accepts.
 const DURATION_MS_MAX: i64 = 315_360_000_000;
@@ -222,6 +230,12 @@ impl Rule {
     }
 }
 
+/// Returns the value of [`NO_LOCAL`] for the hash of a container ID. It is a string, because tools that edit exported
+/// definitions round large numbers.
+pub fn no_local(origin: u64) -> Value {
+    Value::String(format!("{origin:016x}").into())
+}
+
 /// Returns a `PRECONDITION_FAILED` error.
 pub fn precondition_failed(reason: impl Into<String>) -> Exception {
     ReplyCode::PreconditionFailed.because(reason)
@@ -311,7 +325,6 @@ pub(super) fn value_text(value: &Value) -> String {
     }
 }
 
-/// Returns RabbitMQ's name for the type of a value.
 /// Returns the name by which RabbitMQ's error messages refer to the type of a value.
 pub fn type_name(value: &Value) -> &'static str {
     match value {

@@ -2,6 +2,7 @@
 
 mod consistent_hash;
 mod headers;
+mod selection;
 #[cfg(test)]
 mod tests;
 mod topic;
@@ -10,14 +11,16 @@ use std::sync::Arc;
 
 use broker_filter::JmsSelector;
 use rpds::RedBlackTreeMapSync;
-use wire::amqp::{Exception, ReplyCode, Table, Value};
+use wire::amqp::{Exception, Properties, ReplyCode, Table, Value};
 use wire::kafka::Str;
 
 pub use self::consistent_hash::HashInput;
 use self::consistent_hash::Weighted;
 use self::headers::HeaderMatch;
+use self::selection::Selection;
 use self::topic::PatternTrie;
-use super::exchange::ExchangeKind;
+use super::arguments::{NO_LOCAL, SELECTOR, precondition_failed};
+use super::exchange::{ExchangeKind, SYSTEM_DELAYS};
 
 /// The length of the longest routing key of a binding. It also bounds the depth of the trie of patterns.
 const ROUTING_KEY_BYTES_MAX: usize = 255;
@@ -70,6 +73,7 @@ struct Identity {
 struct Entry {
     binding: Arc<Binding>,
     rule: Rule,
+    selection: Option<Box<Selection>>,
 }
 
 /// The messages that a binding matches.
@@ -97,7 +101,24 @@ struct Source {
 impl Binding {
     /// Checks the arguments that an exchange of this kind interprets, such as `x-match`.
     pub fn validate(&self, kind: ExchangeKind) -> Result<(), Exception> {
-        self.rule(kind).map(drop)
+        if self.source == SYSTEM_DELAYS
+            || matches!(&self.destination, Destination::Exchange(name) if *name == SYSTEM_DELAYS)
+        {
+            return Err(
+                ReplyCode::AccessRefused.because(format!("exchange '{SYSTEM_DELAYS}' cannot have bindings"))
+            );
+        }
+        self.parse(kind).map(drop)
+    }
+
+    /// Returns whether the binding has the argument [`SELECTOR`] or [`NO_LOCAL`].
+    pub fn is_selective(&self) -> bool {
+        [SELECTOR, NO_LOCAL].iter().any(|key| self.arguments.get(key).is_some())
+    }
+
+    fn parse(&self, kind: ExchangeKind) -> Result<(Rule, Option<Box<Selection>>), Exception> {
+        let selection = self.is_selective().then(|| Selection::parse(&self.arguments).map(Box::new));
+        Ok((self.rule(kind)?, selection.transpose().map_err(precondition_failed)?))
     }
 
     fn rule(&self, kind: ExchangeKind) -> Result<Rule, Exception> {
@@ -109,6 +130,9 @@ impl Binding {
             ExchangeKind::Fanout => Ok(Rule::Always),
             ExchangeKind::Topic => Ok(Rule::Pattern),
             ExchangeKind::Headers => HeaderMatch::parse(&self.arguments).map(Rule::Headers),
+            ExchangeKind::ConsistentHash if self.is_selective() => {
+                Err("a consistent hash exchange does not support selectors".to_owned())
+            }
             ExchangeKind::ConsistentHash => Weighted::parse(self).map(Rule::Weighted),
             ExchangeKind::JmsTopic => match self.arguments.get(JMS_SELECTOR).and_then(Value::as_str) {
                 Some(selector) => JmsSelector::parse(selector)
@@ -117,7 +141,7 @@ impl Binding {
                 None => Ok(Rule::Never),
             },
         };
-        rule.map_err(|reason| ReplyCode::PreconditionFailed.because(reason))
+        rule.map_err(precondition_failed)
     }
 
     /// Returns the encoded arguments in a form that is the same for all equivalent bindings.
@@ -147,7 +171,8 @@ impl Bindings {
     pub fn insert(&mut self, kind: ExchangeKind, binding: Arc<Binding>) {
         let identity = Arc::new(binding.identity());
         if self.entry(&identity).is_none() {
-            let entry = Arc::new(Entry { rule: binding.rule(kind).unwrap_or(Rule::Never), binding });
+            let (rule, selection) = binding.parse(kind).unwrap_or((Rule::Never, None));
+            let entry = Arc::new(Entry { binding, rule, selection });
             self.edit_sets(&entry, &|set| set.insert_mut(Arc::clone(&identity), Arc::clone(&entry)));
             self.count += 1;
         }
@@ -192,20 +217,27 @@ impl Bindings {
         self.by_destination.get(destination).into_iter().flat_map(members)
     }
 
-    /// Calls `found` for each binding of an exchange that matches a routing key and an encoded table of headers.
+    /// Calls `found` for each binding of an exchange that matches a routing key and the properties of a message.
+    ///
+    /// Returns whether it has evaluated a [selective](Binding::is_selective) binding. Another message with the same
+    /// key can then have other destinations.
     pub fn route<'a>(
         &'a self,
         exchange: &str,
         routing_key: &str,
-        headers: &[u8],
+        properties: &Properties<'_>,
         found: &mut dyn FnMut(&'a Destination),
-    ) {
-        let Some(source) = self.by_source.get(exchange) else { return };
+    ) -> bool {
+        let Some(source) = self.by_source.get(exchange) else { return false };
+        let (headers, mut is_selective) = (properties.headers.unwrap_or_default(), false);
         let mut visit = |set: &'a Set| {
             // Creating an iterator allocates.
             if !set.is_empty() {
                 for entry in set.values().filter(|entry| entry.rule.accepts(headers)) {
-                    found(&entry.binding.destination);
+                    is_selective |= entry.selection.is_some();
+                    if entry.selection.as_ref().is_none_or(|selection| selection.accepts(properties)) {
+                        found(&entry.binding.destination);
+                    }
                 }
             }
         };
@@ -214,6 +246,7 @@ impl Bindings {
         }
         source.by_pattern.find(routing_key, &mut visit);
         visit(&source.scanned);
+        is_selective
     }
 
     /// Chooses the destination of a consistent hash exchange among several sets of bindings, for the result of

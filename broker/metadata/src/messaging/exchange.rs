@@ -9,6 +9,9 @@ use super::queue::QueueDefinition;
 
 /// The type of an exchange that delays messages.
 pub const DELAYED_TYPE: &str = "x-delayed-message";
+/// The internal exchange in which AMQP 1.0 messages wait for their delivery time. The broker creates it on first use.
+/// It has neither an owner nor bindings: each message continues to the exchange to which it was published.
+pub const SYSTEM_DELAYS: &str = "amq.delayed";
 
 /// The exchanges that every virtual host has, and whether each is internal.
 pub(super) const PREDECLARED: [(&str, ExchangeKind, bool); 7] = [

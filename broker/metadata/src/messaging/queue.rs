@@ -6,6 +6,7 @@ use broker_config::ids::{NodeId, ShardId};
 use wire::amqp::Table;
 use wire::kafka::{Str, Uuid};
 
+use super::exchange::SYSTEM_DELAYS;
 use crate::records::access::Authority;
 use crate::records::rule::Rule;
 
@@ -146,6 +147,11 @@ impl QueueDefinition {
     /// Returns the share group that holds the state of a stored queue.
     pub fn group(&self) -> Str {
         format!("{GROUP_PREFIX}.{}", self.id).into()
+    }
+
+    /// Returns whether this is the delay queue of [`SYSTEM_DELAYS`].
+    pub fn holds_system_delays(&self) -> bool {
+        self.is_delay_queue && self.name == SYSTEM_DELAYS
     }
 
     /// Returns the topic of a stored queue.

@@ -10,7 +10,7 @@ use wire::kafka::{Str, Uuid};
 
 use super::arguments::{ALTERNATE_EXCHANGE, Subject};
 use super::bindings::{Binding, Bindings, Destination};
-use super::exchange::{Exchange, ExchangeKind, PREDECLARED};
+use super::exchange::{Exchange, ExchangeKind, PREDECLARED, SYSTEM_DELAYS};
 use super::owners::Owners;
 use super::pattern::Pattern;
 use super::policy::Policy;
@@ -272,6 +272,9 @@ impl Vhost {
 
     /// Returns the alternate exchange from the arguments of an exchange, or else from its policy.
     pub(super) fn alternate_exchange(&self, name: &str, arguments: &Table) -> Option<Str> {
+        if name == SYSTEM_DELAYS {
+            return None;
+        }
         let from_policy = || {
             let known = self.exchange_policy(name).map(AsRef::as_ref);
             // Without an alternate exchange, unroutable messages are discarded.

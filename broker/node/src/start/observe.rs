@@ -11,7 +11,7 @@ use async_channel::Receiver;
 use broker_ledger::{Budget, Report};
 use broker_link::metrics::{LinkMetrics, LinkSnapshot};
 use broker_messaging::Messaging;
-use broker_messaging::stats::metrics::{self as amqp_metrics, AmqpSnapshot, StompSnapshot};
+use broker_messaging::stats::metrics::{self as amqp_metrics, Amqp10Snapshot, AmqpSnapshot, StompSnapshot};
 use broker_messaging::topology::forwards::{self, ForwardSnapshot};
 use broker_metrics::{
     BudgetSnapshot, ConsumerLags, MemoryUse, Metrics, Sample, ShardSnapshot, SnapshotRequest,
@@ -69,6 +69,7 @@ fn feature_samples(messaging: &Messaging, links: &LinkMetrics) -> Vec<Sample> {
     let mqtt = Mqtt::of(messaging).map(|mqtt| mqtt.metrics()).unwrap_or_default();
     [
         Sample::read_all(AmqpSnapshot::METRICS, &messaging.stats.amqp_metrics()),
+        Sample::read_all(Amqp10Snapshot::METRICS, &messaging.stats.amqp10_metrics()),
         Sample::read_all(StompSnapshot::METRICS, &messaging.stats.stomp_metrics()),
         Sample::read_all(ForwardSnapshot::METRICS, &forwards::metrics(messaging)),
         Sample::read_all(MqttSnapshot::METRICS, &mqtt),

@@ -59,11 +59,11 @@ fn rolling_upgrade_can_be_rolled_back_until_finalized() {
     let status = cluster_command_ok(&nodes[0], &["status"]);
     assert!(
         status.contains("nodes, cluster version 13")
-            && status.matches("supports cluster version 19").count() == 3,
+            && status.matches("supports cluster version 20").count() == 3,
         "{status}"
     );
     fleet.publish_during(|| {
-        assert!(cluster_command_ok(&nodes[2], &["upgrade"]).contains("cluster version 19"));
+        assert!(cluster_command_ok(&nodes[2], &["upgrade"]).contains("cluster version 20"));
         assert!(cluster_command_ok(&nodes[0], &["upgrade"]).contains("nothing to upgrade"));
         // Each coordinator now loads a log that has both formats.
         for node in &mut nodes {

@@ -207,9 +207,9 @@ fn share_group_receives_the_records_from_before_a_rolling_upgrade() {
     }
     let args = format!("--topic {TOPIC} --group workers --records 600 --size 100 --consumers 2");
 
-    assert!(cluster_command_ok(&nodes[1], &["upgrade"]).contains("cluster version 19"));
+    assert!(cluster_command_ok(&nodes[1], &["upgrade"]).contains("cluster version 20"));
     eventually("all nodes have the new version", || {
-        nodes.iter().all(|node| cluster_command(node, &["status"]).1.contains("nodes, cluster version 19"))
+        nodes.iter().all(|node| cluster_command(node, &["status"]).1.contains("nodes, cluster version 20"))
     });
     let results = QueueWorkload::start(&nodes[0], &args).verify();
     assert_eq!(

@@ -54,6 +54,8 @@ pub enum VhostChange {
     Delete,
     /// Creates an exchange unless one has its name.
     DeclareExchange(ExchangeDeclaration),
+    /// Creates the exchange `amq.delayed` unless it exists.
+    DeclareSystemDelays,
     /// Deletes an exchange if it exists.
     DeleteExchange {
         /// The name of the exchange.
@@ -183,6 +185,7 @@ impl VhostChange {
             }
             Self::Delete => vhosts::delete(context, vhost),
             Self::DeclareExchange(exchange) => routing::declare_exchange(context, vhost, exchange),
+            Self::DeclareSystemDelays => routing::declare_system_delays(context, vhost),
             Self::DeleteExchange { name, if_unused } => routing::delete_exchange(vhost, name, *if_unused),
             Self::DeclareQueue(queue) => routing::declare_queue(context, vhost, queue),
             Self::DeleteQueue(id) => {

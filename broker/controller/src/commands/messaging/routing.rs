@@ -4,12 +4,14 @@ use broker_metadata::image::MetadataImage;
 use broker_metadata::messaging::arguments::{Subject, check_table};
 use broker_metadata::messaging::bindings::Binding;
 use broker_metadata::messaging::declaration::{ExchangeDeclaration, QueueDeclaration};
-use broker_metadata::messaging::exchange::{Exchange, ExchangeKind, is_reserved_name};
+use broker_metadata::messaging::exchange::{
+    DELAYED_TYPE, Exchange, ExchangeKind, SYSTEM_DELAYS, is_reserved_name,
+};
 use broker_metadata::messaging::vhost::Vhost;
 use broker_metadata::records::Record;
 use broker_metadata::records::messaging::{ExchangeRecord, MessagingRecord, QueueRecord};
 use broker_metadata::version::WITH_QUEUE_GUARANTEES;
-use wire::amqp::ReplyCode;
+use wire::amqp::{ReplyCode, Table};
 use wire::kafka::{ErrorCode, Uuid};
 
 use super::{Effect, Planned, topics};
@@ -42,12 +44,33 @@ pub(super) fn declare_exchange(
     exchange: &ExchangeDeclaration,
 ) -> Planned {
     let name = &exchange.name;
-    if vhost.exchanges.contains_key(name) {
-        return Ok((Vec::new(), Effect::Done));
-    }
-    if is_reserved_name(name) {
+    if is_reserved_name(name) && !vhost.exchanges.contains_key(name) {
         let reason = format!("exchange name '{name}' contains reserved prefix 'amq.*'");
         return Err(ReplyCode::AccessRefused.because(reason).into());
+    }
+    ensure_exchange(context, vhost, exchange)
+}
+
+pub(super) fn declare_system_delays(context: &mut CommandContext<'_>, vhost: &Vhost) -> Planned {
+    let exchange = ExchangeDeclaration {
+        name: SYSTEM_DELAYS.into(),
+        type_name: DELAYED_TYPE.into(),
+        is_durable: true,
+        is_auto_delete: false,
+        is_internal: true,
+        arguments: Table(vec![("x-delayed-type".into(), "direct".into())]),
+    };
+    ensure_exchange(context, vhost, &exchange)
+}
+
+fn ensure_exchange(
+    context: &mut CommandContext<'_>,
+    vhost: &Vhost,
+    exchange: &ExchangeDeclaration,
+) -> Planned {
+    let name = &exchange.name;
+    if vhost.exchanges.contains_key(name) {
+        return Ok((Vec::new(), Effect::Done));
     }
     let kind = exchange.validate(&vhost.name)?;
     if kind == ExchangeKind::ConsistentHash {

@@ -8,7 +8,7 @@ use wire::amqp::Value;
 use crate::image::MetadataImage;
 use crate::messaging::arguments::{ALTERNATE_EXCHANGE, DEAD_LETTER_EXCHANGE};
 use crate::messaging::bindings::Binding;
-use crate::messaging::exchange::Exchange;
+use crate::messaging::exchange::{Exchange, SYSTEM_DELAYS};
 use crate::messaging::policy::Policy;
 use crate::messaging::queue::QueueDefinition;
 use crate::messaging::topic_permissions::MQTT_EXCHANGE;
@@ -188,6 +188,7 @@ impl MetadataImage {
                 (end("share-group", name), end("topic", self.group_overrides(name)?.get(DEAD_LETTER_TOPIC)?))
             }
             ForwardId::Queue { name, .. } => vhost?.queues.get(name.as_str())?.dead_letter_ends()?,
+            ForwardId::Exchange { name, .. } if name == SYSTEM_DELAYS => return None,
             ForwardId::Exchange { name, .. } => {
                 let alternate = vhost?.exchanges.get(name.as_str())?.arguments.get(ALTERNATE_EXCHANGE);
                 (end("exchange", name), end("exchange", alternate.and_then(Value::as_str).unwrap_or(name)))
@@ -248,10 +249,12 @@ fn scan_vhost(vhost: &Vhost) -> impl Iterator<Item = Option<ForwardId>> {
         queue.settings.dead_letter_exchange.as_ref()?;
         ForwardId::of_arguments(&queue.vhost, &queue.name, &queue.arguments)
     });
-    let exchanges = vhost.exchanges.values().map(|exchange| {
-        (exchange.delay_queue.is_some() || exchange.arguments.get(ALTERNATE_EXCHANGE).is_some())
-            .then(|| ForwardId::Exchange { vhost: vhost.name.to_string(), name: exchange.name.to_string() })
-    });
+    let exchanges =
+        vhost.exchanges.values().filter(|exchange| exchange.name != SYSTEM_DELAYS).map(|exchange| {
+            (exchange.delay_queue.is_some() || exchange.arguments.get(ALTERNATE_EXCHANGE).is_some()).then(
+                || ForwardId::Exchange { vhost: vhost.name.to_string(), name: exchange.name.to_string() },
+            )
+        });
     queues
         .chain(exchanges)
         .chain(vhost.policies.values().map(|policy| ForwardId::of_policy(&vhost.name, policy)))

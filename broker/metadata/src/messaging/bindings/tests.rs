@@ -9,10 +9,16 @@ fn binding(queue: &str, key: &str, arguments: Table) -> Arc<Binding> {
 
 fn routed(bindings: &Bindings, key: &str, headers: &Table) -> Vec<String> {
     let mut names = Vec::new();
-    bindings.route("x", key, &headers.to_bytes(), &mut |destination| {
-        let (Destination::Queue(name) | Destination::Exchange(name)) = destination;
-        names.push(name.to_string());
-    });
+    let headers = headers.to_bytes();
+    bindings.route(
+        "x",
+        key,
+        &Properties { headers: Some(&headers), ..Properties::default() },
+        &mut |destination| {
+            let (Destination::Queue(name) | Destination::Exchange(name)) = destination;
+            names.push(name.to_string());
+        },
+    );
     names.sort();
     names
 }

@@ -15,6 +15,7 @@ fn all_metrics() -> Vec<Metric> {
     }
     [
         declared(AmqpSnapshot::METRICS),
+        declared(Amqp10Snapshot::METRICS),
         declared(StompSnapshot::METRICS),
         declared(ForwardSnapshot::METRICS),
         declared(MqttSnapshot::METRICS),

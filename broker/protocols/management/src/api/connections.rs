@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use broker_messaging::auth::Role;
 use broker_messaging::stats::report::{ChannelReport, ConnectionFilter, ConnectionReport};
-use broker_messaging::stats::{Count, EVENTS, Event, gather};
+use broker_messaging::stats::{AMQP_1_0_PROTOCOL, Count, EVENTS, Event, gather};
 use broker_metadata::access::audit::{self, Subject};
 use broker_server::yielding;
 use serde_json::{Value, json};
@@ -140,7 +140,10 @@ fn identity(connection: &ConnectionReport) -> Value {
 fn connection(connection: &ConnectionReport) -> Value {
     let (channel_max, frame_max, heartbeat) = connection.tuning;
     let properties = tables::encoded_to_json(&connection.client_properties);
-    let protocol = properties["protocol"].as_str().filter(|_| channel_max == 0).unwrap_or("AMQP 0-9-1");
+    let protocol = properties["protocol"]
+        .as_str()
+        .filter(|name| channel_max == 0 || *name == AMQP_1_0_PROTOCOL)
+        .unwrap_or("AMQP 0-9-1");
     let mut item = json!({
         "type": "network", "protocol": protocol,
         "state": if connection.is_blocked { "blocked" } else { "running" },
@@ -150,7 +153,12 @@ fn connection(connection: &ConnectionReport) -> Value {
         "channel_max": channel_max, "frame_max": frame_max, "timeout": heartbeat,
         "channels": connection.channels.len(), "client_properties": properties,
     });
-    if let Some(name) = properties["connection_name"].as_str().or_else(|| properties["client_id"].as_str()) {
+    if protocol == AMQP_1_0_PROTOCOL {
+        item["container_id"] = properties["container_id"].clone();
+    }
+    if let Some(name) =
+        ["connection_name", "client_id", "container_id"].into_iter().find_map(|key| properties[key].as_str())
+    {
         item["user_provided_name"] = name.into();
     }
     extend(&mut item, identity(connection));

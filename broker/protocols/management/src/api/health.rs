@@ -68,7 +68,7 @@ fn protocol_listeners(node: &NodeReport, wanted: &str) -> Response {
     let active: Vec<&str> = node.listeners.iter().map(|listener| listener.protocol.as_str()).collect();
     let wanted = wanted.to_ascii_lowercase();
     let names = wanted.split(',').map(|name| match name {
-        "amqp091" | "amqp0-9-1" | "amqp0_9_1" => "amqp",
+        "amqp091" | "amqp0-9-1" | "amqp0_9_1" | "amqp10" | "amqp1.0" | "amqp1_0" => "amqp",
         "amqps" => "amqp/ssl",
         "management" | "http_api" => "http",
         other => other,
