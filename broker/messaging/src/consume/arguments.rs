@@ -25,7 +25,7 @@ pub(super) fn check_consumer(queue: &QueueDefinition, options: &ConsumeOptions) 
     if let Some(value) = options.arguments.get("x-priority").filter(|value| value.as_integer().is_none()) {
         return invalid("x-priority", format!(": \"expected integer, got {}\"", arguments::type_name(value)));
     }
-    if queue.kind == QueueType::Stream && options.prefetch == 0 {
+    if queue.kind == QueueType::Stream && options.prefetch == 0 && !options.uses_credit {
         let reason = format!("consumer prefetch count is not set for stream {}", describe(queue));
         return Err(ReplyCode::PreconditionFailed.because(reason));
     }

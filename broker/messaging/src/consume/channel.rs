@@ -12,6 +12,7 @@ use broker_queue::RangeSet;
 use futures_util::future::join_all;
 use reactor::Task;
 use reactor::injected_bugs::{InjectedBug, is_injected};
+use reactor::sync::Notify;
 use wire::kafka::Uuid;
 
 use super::attachment::Attachment;
@@ -33,6 +34,8 @@ pub(super) struct Channel {
     pub(super) number: u16,
     pub(super) sink: Rc<dyn DeliverySink>,
     pub(super) state: RefCell<State>,
+    /// Notified when a consumer has used the last of its link credit.
+    pub(super) credit_used: Notify,
     is_flush_scheduled: Cell<bool>,
     /// The bytes that were delivered since the sink ran out of capacity.
     overshoot: RefCell<Charge>,
@@ -67,6 +70,8 @@ pub(super) struct Consumer {
     pub(super) subscriptions: BTreeSet<SubscriptionId>,
     /// For a stream, the offset from which it resumes in each partition.
     pub(super) positions: BTreeMap<i32, i64>,
+    /// The number of times that messages have returned to the queue instead of reaching the sink.
+    pub(super) returns: u64,
     /// For a queue with `x-source`, the task that follows the topic's partitions.
     pub(super) source_watcher: Option<Task<()>>,
     pub(super) _memory: Charge,
@@ -136,6 +141,7 @@ impl Channel {
             number,
             sink,
             state: RefCell::default(),
+            credit_used: Notify::new(),
             is_flush_scheduled: Cell::new(false),
             overshoot: RefCell::new(messaging.pool(Budget::AmqpOvershoot).empty_charge(&client.owner)),
         }
@@ -176,8 +182,14 @@ impl Channel {
         subscription.has_delivered |= count > 0;
         subscription.attachment.delivery_epoch.set(subscription.route.epoch());
         let partition = subscription.attachment.part.partition;
-        if let Some(position) = consumer.and_then(|consumer| consumer.positions.get_mut(&partition)) {
-            *position = next_offset.unwrap_or(*position);
+        if let Some(consumer) = consumer {
+            consumer.returns += u64::from(is_returning);
+            if let Some(position) = consumer.positions.get_mut(&partition) {
+                *position = next_offset.unwrap_or(*position);
+            }
+            if consumer.options.uses_credit && count == room {
+                self.credit_used.notify_all();
+            }
         }
         subscription.unsettled += if no_ack { 0 } else { count };
         state.prefetch.delivered(id, count, bytes);
@@ -251,8 +263,8 @@ impl Channel {
             let Attachment { part, is_stream, .. } = *subscription.attachment;
             if subscription.is_lost {
                 // The host has requeued the messages, so only other settlements are lost.
-                state.has_lost_settlements |=
-                    settlement != Settlement::Requeue && !is_stream && self.has_queue(part);
+                let is_final = matches!(settlement, Settlement::Acknowledge | Settlement::Reject);
+                state.has_lost_settlements |= is_final && !is_stream && self.has_queue(part);
             } else {
                 self.send_settlement(state, id, offsets, settlement);
                 state
@@ -281,12 +293,40 @@ impl Channel {
         self.insert_part(&mut state.unsynchronized, attachment.part, attachment);
     }
 
+    pub(super) fn is_held(&self, receipt: Receipt) -> bool {
+        self.state.borrow().subscriptions.get(&receipt.subscription).is_some_and(|subscription| {
+            let Attachment { part, is_stream, .. } = *subscription.attachment;
+            !subscription.is_lost || is_stream || !self.has_queue(part)
+        })
+    }
+
     pub(super) async fn commit(&self) -> bool {
+        let (parts, has_lost) = self.take_uncommitted();
+        self.commit_parts(parts, has_lost).await
+    }
+
+    pub(super) async fn settle_and_commit(self: &Rc<Self>, settlements: &[(Receipt, Settlement)]) -> bool {
+        let are_held = settlements.iter().all(|(receipt, _)| self.is_held(*receipt));
+        let earlier = self.take_uncommitted();
+        for (receipt, settlement) in settlements {
+            self.settle(*receipt, *settlement);
+        }
+        let (parts, has_lost) = self.take_uncommitted();
+        {
+            let state = &mut *self.state.borrow_mut();
+            (state.uncommitted, state.has_lost_settlements) = earlier;
+        }
+        self.commit_parts(parts, has_lost || !are_held).await
+    }
+
+    /// Sends the pending settlements. Returns the parts that have any to commit, and whether one is already lost.
+    fn take_uncommitted(&self) -> (BTreeMap<QueuePart, Uncommitted>, bool) {
         self.flush();
-        let (parts, has_lost) = {
-            let mut state = self.state.borrow_mut();
-            (std::mem::take(&mut state.uncommitted), std::mem::take(&mut state.has_lost_settlements))
-        };
+        let mut state = self.state.borrow_mut();
+        (std::mem::take(&mut state.uncommitted), std::mem::take(&mut state.has_lost_settlements))
+    }
+
+    async fn commit_parts(&self, parts: BTreeMap<QueuePart, Uncommitted>, has_lost: bool) -> bool {
         let commits = parts.into_iter().map(async |(part, uncommitted)| {
             let Uncommitted { attachment, first_explicit, last } = &uncommitted;
             // Only the client's own settlements are worth waiting for the next host.

@@ -12,6 +12,7 @@ pub(crate) mod arguments;
 pub(crate) mod attachment;
 mod channel;
 pub(crate) mod endpoint;
+mod link_credit;
 mod prefetch;
 pub(crate) mod protocol;
 pub(crate) mod retry;
@@ -86,6 +87,8 @@ pub struct ConsumeOptions {
     pub is_exclusive: bool,
     /// The maximum number of unsettled deliveries, or 0 for no limit.
     pub prefetch: u16,
+    /// Whether [`Inbox::set_credit`] limits the deliveries, instead of `prefetch`. It has no effect with `no_ack`.
+    pub uses_credit: bool,
     /// Arguments such as `x-priority` and `x-stream-offset`.
     pub arguments: Table,
 }
@@ -165,6 +168,25 @@ impl Inbox {
         self.channel.set_prefetch(consumer, prefetch);
     }
 
+    /// Sets the number of further messages that a consumer with `uses_credit` may receive. It starts at 0, and survives
+    /// a failover.
+    pub fn set_credit(&self, consumer: ConsumerId, messages: u32) {
+        self.channel.set_credit(consumer, messages);
+    }
+
+    /// Waits until a consumer has used its credit, or has received every message that is ready for it. This continues
+    /// through a failover, is cancel-safe, and leaves the unused credit in place. Requires cluster version 20.
+    ///
+    /// Returns `false` after [`HOST_WAIT_MAX`].
+    pub async fn drain(&self, consumer: ConsumerId) -> bool {
+        reactor::timeout(HOST_WAIT_MAX, self.channel.drain(consumer)).await.is_ok()
+    }
+
+    /// Returns `false` if an unsettled delivery is known to be back in its queue, because its subscription was lost.
+    pub fn is_held(&self, receipt: Receipt) -> bool {
+        self.channel.is_held(receipt)
+    }
+
     /// Limits the unsettled deliveries of all consumers together. 0 means no limit.
     pub fn set_shared_prefetch(&self, prefetch: u16) {
         self.channel.state.borrow_mut().prefetch.set_shared_limit(prefetch);
@@ -194,6 +216,11 @@ impl Inbox {
     /// Waits until all settlements so far are committed. Returns `false` if any may not have taken effect.
     pub async fn commit(&self) -> bool {
         reactor::timeout(HOST_WAIT_MAX, self.channel.commit()).await.unwrap_or(false)
+    }
+
+    /// Settles deliveries, and waits like [`Self::commit`] for only these settlements. Calls may overlap.
+    pub async fn settle_and_commit(&self, settlements: &[(Receipt, Settlement)]) -> bool {
+        reactor::timeout(HOST_WAIT_MAX, self.channel.settle_and_commit(settlements)).await.unwrap_or(false)
     }
 
     /// Cancels all consumers, requeues the unsettled deliveries in order, and waits like [`Self::commit`].

@@ -7,6 +7,9 @@
 //! Subscriptions that share a limit wait in line, and each *reserves* a share of the room in its turn. Its host
 //! either uses the credit or reports that it is idle, which ends the reservation. An idle subscription keeps the
 //! credit, so that its next message needs no round trip.
+//!
+//! A consumer can have *link credit* instead of a prefetch limit, as in AMQP 1.0. Its deliveries use up room in the same
+//! way, but settlements do not restore it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -34,6 +37,8 @@ pub(super) struct Prefetch {
 struct Limit {
     /// 0 means no limit.
     prefetch: u16,
+    /// The remaining link credit, which replaces `prefetch`.
+    link_credit: Option<u32>,
     unsettled: u32,
     reserved: u32,
 }
@@ -62,7 +67,11 @@ struct Account {
 
 impl Limit {
     fn room(&self) -> u32 {
-        if self.prefetch == 0 { u32::MAX } else { u32::from(self.prefetch).saturating_sub(self.unsettled) }
+        match (self.link_credit, self.prefetch) {
+            (Some(messages), _) => messages,
+            (None, 0) => u32::MAX,
+            (None, prefetch) => u32::from(prefetch).saturating_sub(self.unsettled),
+        }
     }
 
     fn unreserved(&self) -> u32 {
@@ -90,6 +99,24 @@ impl Prefetch {
             consumer.limit.prefetch = prefetch;
             self.on_room(id);
         }
+    }
+
+    /// Returns the link credit that a consumer has not used.
+    pub(super) fn link_credit(&self, id: ConsumerId) -> u32 {
+        self.consumers.get(&id).and_then(|consumer| consumer.limit.link_credit).unwrap_or(0)
+    }
+
+    /// Replaces the link credit of a consumer. Returns the subscriptions that the caller must pause, because their hosts
+    /// would exceed it.
+    pub(super) fn set_link_credit(&mut self, id: ConsumerId, messages: u32) -> Vec<SubscriptionId> {
+        let mut excessive = Vec::new();
+        let Some(consumer) = self.consumers.get_mut(&id) else { return excessive };
+        if consumer.limit.link_credit.replace(messages).is_some_and(|previous| messages < previous) {
+            excessive.extend(consumer.subscriptions.iter().copied());
+            excessive.retain(|id| self.accounts[id].messages > messages && self.returned(*id));
+        }
+        self.on_room(id);
+        excessive
     }
 
     pub(super) fn set_shared_limit(&mut self, prefetch: u16) {
@@ -152,6 +179,7 @@ impl Prefetch {
                 "deliveries stay within the prefetch limits"
             );
             consumer.limit.unsettled += count;
+            consumer.limit.link_credit = consumer.limit.link_credit.map(|messages| messages - count);
             self.shared.unsettled += count;
         }
         self.release(id, released);
@@ -244,7 +272,8 @@ impl Prefetch {
             self.unpark(consumer);
             return None;
         }
-        let is_consumer_contended = consumer.limit.prefetch > 0 && consumer.subscriptions.len() > 1;
+        let is_limited = consumer.limit.prefetch > 0 || consumer.limit.link_credit.is_some();
+        let is_consumer_contended = is_limited && consumer.subscriptions.len() > 1;
         let is_reserved = !consumer.no_ack && (is_channel_contended || is_consumer_contended);
         let mut target = CREDIT_MESSAGES_MAX;
         if is_reserved {

@@ -84,6 +84,9 @@ pub(crate) enum Command {
     },
     /// Continues the subscriptions of a previous host, without credit. Since cluster version 15.
     Resume(RequestId, Box<Resume>),
+    /// Waits until the host has no more messages for a consumer, and then replies [`Reply::Done`]. The reply is
+    /// [`Reply::Unavailable`] if messages remain after a delivery, or if another drain follows. Since cluster version 20.
+    Drain(RequestId, SubscriptionId),
 }
 
 /// The state of a gateway for one part, as it passes it to a new host.

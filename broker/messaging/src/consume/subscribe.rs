@@ -59,6 +59,9 @@ impl Channel {
         let (id, parts) = (ConsumerId(self.messaging.consuming.next_id()), self.parts_of(&queue)?);
         let memory = self.reserve_consumer(&options, parts.len())?;
         self.state.borrow_mut().prefetch.add_consumer(id, options.prefetch, options.no_ack);
+        if options.uses_credit {
+            self.state.borrow_mut().prefetch.set_link_credit(id, 0);
+        }
         let consumer = Consumer {
             queue: Arc::clone(&queue),
             options: ConsumeOptions { tag: options.tag.detached(), ..options },
@@ -67,6 +70,7 @@ impl Channel {
             parts: parts.len(),
             subscriptions: BTreeSet::new(),
             positions: BTreeMap::new(),
+            returns: 0,
             source_watcher: None,
             _memory: memory,
         };

@@ -1,6 +1,7 @@
 //! The task of a host. It runs the jobs of subscriptions and serves consumers, one at a time, so reads from the store
 //! never overlap. While the queue is idle, it sleeps without a timer.
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
@@ -39,6 +40,8 @@ struct Dispatcher<'a> {
     empty_reads: u32,
     /// The cancellations and closes that are confirmed once it is decided whether they delete the queue.
     departures: Vec<Responder>,
+    /// The drains of the consumers for which the store may still have messages.
+    drains: BTreeMap<HolderId, Responder>,
 }
 
 /// Serves a loaded host until it or its store closes.
@@ -50,9 +53,15 @@ pub(super) async fn run(messaging: &Rc<Messaging>, host: &Rc<Host>, store: &dyn 
         started: reactor::now(),
         empty_reads: 0,
         departures: Vec::new(),
+        drains: BTreeMap::new(),
     };
     while !host.is_closed() {
+        // A drain starts after the jobs that preceded it, which may requeue messages.
+        let drains = std::mem::take(&mut host.state.borrow_mut().new_drains);
         dispatcher.run_jobs().await;
+        if !drains.is_empty() && wait_confirmed_visible(store).await.is_ok() {
+            dispatcher.drains.extend(drains);
+        }
         dispatcher.close_timed_out();
         host.state.borrow_mut().expire_leases();
         host.save_roster(messaging, store);
@@ -61,6 +70,7 @@ pub(super) async fn run(messaging: &Rc<Messaging>, host: &Rc<Host>, store: &dyn 
         host.update_demand();
         let is_idle = !dispatcher.serve_next().await;
         dispatcher.report_unused_reservations(is_idle);
+        dispatcher.finish_drains();
         if is_idle {
             dispatcher.sleep(None).await;
         } else if dispatcher.empty_reads >= EMPTY_READS_MAX {
@@ -148,6 +158,7 @@ impl Dispatcher<'_> {
                 state.lifetime.expect_resubscriptions(self.started);
             }
             state.add_subscriber(holder, &responder.session, subscribe);
+            state.schedule.set_selecting(holder, self.store.is_selecting(holder));
             state.claim_exclusive_use(holder);
             assert!(!is_exclusive || state.schedule.consumer_count() == 1, "an exclusive consumer is alone");
         }
@@ -245,6 +256,7 @@ impl Dispatcher<'_> {
         let ready = || self.store.depth().ready;
         let turn = self.host.state.borrow_mut().schedule.start_turn(holder, ready);
         let Some((messages_max, bytes_max)) = turn else { return };
+        let examined = self.store.examined();
         let Ok(messages) = self.take_turn(holder, messages_max, bytes_max.min(TAKE_BYTES_MAX)).await else {
             // The other consumers of a stream may be at offsets that can be read.
             self.host.state.borrow_mut().schedule.end_turn(holder, 0, 0);
@@ -252,7 +264,7 @@ impl Dispatcher<'_> {
             return;
         };
         if messages.is_empty() {
-            self.empty_reads += 1;
+            self.empty_reads += u32::from(self.store.examined() == examined);
             // The consumer keeps its place if the queue is empty, but must not hold up the others otherwise.
             if self.store.has_messages(holder) {
                 self.host.state.borrow_mut().schedule.end_turn(holder, 0, 0);
@@ -267,6 +279,24 @@ impl Dispatcher<'_> {
         self.store.set_credit(state.schedule.credit());
         if let Some(Subscriber { session, id, .. }) = state.subscribers.get(&holder) {
             session.endpoint.send_with_permit(Event::Deliver(*id, messages), Some(permit));
+        }
+        // The gateway asks again unless this delivery uses up the credit, so a backlog collects no stale drains.
+        if self.drains.contains_key(&holder) && self.store.has_messages(holder) {
+            self.drains.remove(&holder);
+        }
+    }
+
+    /// Replies to the drains of the consumers that have nothing more to receive.
+    fn finish_drains(&mut self) {
+        if self.drains.is_empty() || self.host.is_closed() {
+            return;
+        }
+        let (state, store) = (self.host.state.borrow(), self.store);
+        let is_consumer = |holder| state.subscribers.get(&holder).is_some_and(|it| it.consumer.is_some());
+        self.drains.retain(|holder, _| is_consumer(*holder));
+        let is_done = |holder| state.schedule.is_standby(holder) || !store.has_messages(holder);
+        for (_, responder) in self.drains.extract_if(.., |holder, _| is_done(*holder)) {
+            responder.respond(Reply::Done);
         }
     }
 

@@ -4,6 +4,7 @@
 //! and are counted regardless. The host of a temporary queue starts as soon as the queue is declared.
 #![allow(missing_docs, reason = "the rkyv derives generate undocumented types")]
 
+mod browse;
 mod dispatch;
 mod lifetime;
 pub(crate) mod metrics;
@@ -27,6 +28,7 @@ use wire::amqp::{Exception, ReplyCode};
 use wire::kafka::ErrorCode;
 use wire::kafka::record_batch::single_batch;
 
+pub use self::browse::Browser;
 pub use self::recovery::leave;
 pub(crate) use self::registry::{Hosts, start};
 use crate::Messaging;
@@ -186,6 +188,8 @@ pub(crate) enum Request {
     Recall(Box<Recall>),
     /// Reports that a node is shutting down. Since cluster version 15.
     Leave(Box<NodeId>),
+    /// Since cluster version 20.
+    Browse(Box<browse::PageRequest>),
 }
 
 /// An operation on a part that needs no session.
@@ -208,6 +212,7 @@ pub(crate) enum Response {
     Peeked(Vec<StoredMessage>),
     Failed(StoreError),
     Recalled(Recalled),
+    Browsed(Box<store::Page>),
 }
 
 pub(crate) async fn serve(messaging: Rc<Messaging>, request: Request) -> Response {
@@ -218,6 +223,9 @@ pub(crate) async fn serve(messaging: Rc<Messaging>, request: Request) -> Respons
         Request::Leave(node) => {
             Box::pin(recovery::serve_leave(&messaging, *node)).await;
             Response::Accepted
+        }
+        Request::Browse(request) => {
+            Box::pin(browse::serve(&messaging, *request)).await.unwrap_or_else(Response::Failed)
         }
         Request::Query(part, query) => {
             Box::pin(serve_query(&messaging, part, query)).await.unwrap_or_else(Response::Failed)
@@ -249,19 +257,30 @@ async fn serve_query(
     }
 }
 
-/// Sends a query to the host of a part, and retries through a failover.
 async fn query(
     messaging: &Messaging,
     queue: &QueueDefinition,
     part: QueuePart,
     query: Query,
 ) -> Result<Response, Exception> {
-    let call = || rpc::call_leader(&messaging.context, HostOf(messaging, part), Request::Query(part, query));
-    let attempt = async || match call().await {
-        Some(Response::Failed(StoreError::Unavailable | StoreError::Deleted)) => Ok(None),
-        Some(Response::Failed(error)) => Err(store_failure(queue, error)),
+    match call(messaging, queue, part, &|| Request::Query(part, query)).await? {
+        Response::Failed(error) => Err(store_failure(queue, error)),
         response => Ok(response),
-    };
+    }
+}
+
+/// Sends a request to the host of a part, and retries through a failover.
+async fn call(
+    messaging: &Messaging,
+    queue: &QueueDefinition,
+    part: QueuePart,
+    request: &dyn Fn() -> Request,
+) -> Result<Response, Exception> {
+    let attempt =
+        async || match rpc::call_leader(&messaging.context, HostOf(messaging, part), request()).await {
+            Some(Response::Failed(StoreError::Unavailable | StoreError::Deleted)) => Ok(None),
+            response => Ok(response),
+        };
     let result = reactor::timeout(HOST_WAIT_MAX, retry::until_available(messaging, queue, attempt)).await;
     result.unwrap_or_else(|_| Err(retry::timed_out(queue)))
 }

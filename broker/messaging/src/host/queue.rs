@@ -58,6 +58,8 @@ pub(super) struct State {
     pub(super) lifetime: Lifetime,
     /// A subscription has at most a few jobs at a time, because its gateway waits for their results.
     pub(super) jobs: VecDeque<(HolderId, Job)>,
+    /// The drains that the host's task has not seen yet. They are not jobs, because a gateway can replace one at any time.
+    pub(super) new_drains: BTreeMap<HolderId, Responder>,
     pub(super) exclusive_consumer: Option<HolderId>,
     /// The earliest time at which a delivery may exceed the consumer timeout.
     pub(super) timeout_check: Option<Instant>,
@@ -144,6 +146,7 @@ impl Host {
             schedule: Schedule::new(sharing),
             lifetime,
             jobs: VecDeque::new(),
+            new_drains: BTreeMap::new(),
             exclusive_consumer: None,
             timeout_check: None,
             default_timeout_ms,
@@ -231,6 +234,7 @@ impl Host {
         self.closed.set(Some(reason));
         let (subscribers, jobs) = {
             let mut state = self.state.borrow_mut();
+            state.new_drains.clear();
             (std::mem::take(&mut state.subscribers), std::mem::take(&mut state.jobs))
         };
         drop(jobs);
@@ -282,6 +286,13 @@ impl Host {
     pub(super) fn push(&self, holder: HolderId, job: Job) {
         if self.closed.get().is_none() {
             self.state.borrow_mut().jobs.push_back((holder, job));
+            self.wake.notify_one();
+        }
+    }
+
+    pub(super) fn request_drain(&self, holder: HolderId, responder: Responder) {
+        if self.closed.get().is_none() {
+            self.state.borrow_mut().new_drains.insert(holder, responder);
             self.wake.notify_one();
         }
     }

@@ -16,6 +16,7 @@ use broker_server::join::join_all;
 use broker_server::rpc::{self, Message as _};
 use futures_util::future::{Either, select};
 use tracing::info;
+use wire::amqp::Table;
 
 use super::queue::{Host, Resumption, Subscriber};
 use super::roster::{Gateway, Roster};
@@ -150,16 +151,22 @@ async fn restore(
         .collect();
     for Resumption { epoch, holders, .. } in resumptions {
         for (holder, held) in holders {
-            let (rank, is_listed) = {
+            let (rank, is_listed, arguments) = {
                 let state = host.state.borrow();
                 let subscriber = state.subscribers.get(&holder).ok_or(StoreError::Unavailable)?;
                 let rank = ranks.get(&(subscriber.gateway(), subscriber.id)).copied();
                 let has_role = rank.is_some() || !subscriber.is_sole(&state.queue);
-                (rank, has_role && roster.gateways.contains(&subscriber.gateway()))
+                let arguments = subscriber.consumer.as_ref().and_then(|it| Table::decode(&it.arguments).ok());
+                (
+                    rank,
+                    has_role && roster.gateways.contains(&subscriber.gateway()),
+                    arguments.unwrap_or_default(),
+                )
             };
             let is_intact = held.iter().all(|offsets| offsets.end <= stored.epoch_end(epoch));
             // A revoked subscription takes its messages too, so that they return as redelivered.
-            if stored.restore_holder(holder, &held).await? && is_intact && is_listed {
+            if stored.restore_holder(holder, &arguments, &held).await? && is_intact && is_listed {
+                host.state.borrow_mut().schedule.set_selecting(holder, store.is_selecting(holder));
                 accept(host, holder, rank, held);
             } else {
                 revoke(host, store, holder);

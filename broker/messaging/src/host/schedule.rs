@@ -53,8 +53,9 @@ struct Member {
     /// The order of its subscription among the consumers of the previous host, or `u64::MAX` for a later consumer.
     rank: u64,
     messages: u32,
-    /// Equal to `messages` while the consumer is in line, and otherwise 0.
+    /// Equal to `messages` while the consumer is in line and has no selector, and otherwise 0.
     usable_messages: u64,
+    is_selecting: bool,
     bytes: i64,
     unsettled: u64,
     place: Option<Place>,
@@ -136,9 +137,24 @@ impl Schedule {
         self.sharing != Sharing::SingleActive || self.active == Some(id)
     }
 
-    /// Returns whether any consumer has credit.
+    /// Returns whether a consumer receives nothing because another is, or is about to be, the single active one.
+    pub(super) fn is_standby(&self, id: HolderId) -> bool {
+        !self.is_active(id) || self.active != self.preferred
+    }
+
+    /// Sets whether a consumer has a selector. Its credit then counts neither as demand nor in [`Self::credit`], because
+    /// the messages that it does not select must still expire and overflow.
+    pub(super) fn set_selecting(&mut self, id: HolderId, is_selecting: bool) {
+        if let Some(member) = self.members.get_mut(&id) {
+            member.is_selecting = is_selecting;
+            self.update_place(id);
+        }
+    }
+
+    /// Returns whether any consumer has credit for whichever message is next.
     pub(super) fn has_demand(&self) -> bool {
-        !self.line.is_empty() || !self.blocked.is_empty()
+        self.credit > 0
+            || self.blocked.iter().any(|id| self.members.get(id).is_some_and(|it| !it.is_selecting))
     }
 
     /// Returns the number of messages that the consumers in line could take together.
@@ -258,10 +274,7 @@ impl Schedule {
 
     /// Returns whether a consumer may be served if it has credit.
     fn is_allowed(&self, id: HolderId) -> bool {
-        !self.is_suspended
-            && self.is_active(id)
-            && self.active == self.preferred
-            && !self.blocked.contains(&id)
+        !self.is_suspended && !self.is_standby(id) && !self.blocked.contains(&id)
     }
 
     fn elect(&mut self) {
@@ -305,7 +318,8 @@ impl Schedule {
             _ => {}
         }
         self.credit -= member.usable_messages;
-        member.usable_messages = if member.place.is_some() { member.messages.into() } else { 0 };
+        member.usable_messages =
+            if member.place.is_some() && !member.is_selecting { member.messages.into() } else { 0 };
         self.credit += member.usable_messages;
     }
 }
@@ -346,6 +360,16 @@ mod tests {
         assert_eq!(dispatch(&mut schedule, 1), [(0, 1)]);
         assert_eq!(dispatch(&mut schedule, 3), [(1, 1), (0, 1), (1, 1)]);
         assert_eq!(dispatch(&mut schedule, 100), [(0, 32), (1, 32), (0, 18), (1, 18)]);
+    }
+
+    #[test]
+    fn selecting_consumer_is_served_but_is_not_demand() {
+        let mut schedule = schedule(Sharing::Competing, &[(0, 5)]);
+        schedule.set_selecting(HolderId(0), true);
+        assert_eq!((schedule.has_demand(), schedule.credit()), (false, 0));
+        assert_eq!(dispatch(&mut schedule, 2), [(0, 2)]);
+        schedule.set_blocked(HolderId(0), true);
+        assert!(!schedule.has_demand());
     }
 
     #[test]

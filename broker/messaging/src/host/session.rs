@@ -128,6 +128,10 @@ impl Session {
                 self.with_host(id, |host, holder| host.set_prefetch(holder, prefetch));
             }
             Command::Pause(id) => self.push(id, Job::Pause),
+            Command::Drain(request, id) => {
+                let responder = responder(request);
+                self.with_host(id, |host, holder| host.request_drain(holder, responder));
+            }
             Command::Get(request, id) => self.push(id, Job::Get(responder(request))),
             Command::Cancel(request, id) => self.push(id, Job::Cancel(responder(request))),
             Command::Close(request, id) => {

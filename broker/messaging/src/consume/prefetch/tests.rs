@@ -67,6 +67,41 @@ fn full_channel_does_not_block_no_ack() {
     assert!(!channel.may_get());
 }
 
+#[test]
+fn only_the_client_restores_link_credit() {
+    let (mut channel, consumer) = (channel(0, 0, &[0]), ConsumerId(0));
+    channel.set_link_credit(consumer, 3);
+    assert_eq!(credits(&mut channel), [(0, 3)]);
+    channel.delivered(SubscriptionId(0), 3, 100);
+    channel.settled(Some(consumer), 3);
+    assert_eq!(credits(&mut channel), []);
+    assert_eq!(channel.set_link_credit(consumer, u32::MAX), []);
+    assert_eq!(credits(&mut channel), [(0, CREDIT_MESSAGES_MAX)]);
+}
+
+#[test]
+fn lower_link_credit_pauses_the_host_once() {
+    let (mut channel, consumer, id) = (channel(0, 0, &[0]), ConsumerId(0), SubscriptionId(0));
+    channel.set_link_credit(consumer, 10);
+    assert_eq!(credits(&mut channel), [(0, 10)]);
+    assert_eq!(channel.set_link_credit(consumer, 5), [id]);
+    assert_eq!(channel.set_link_credit(consumer, 2), []);
+    assert_eq!(credits(&mut channel), []);
+    channel.paused(id);
+    assert_eq!(credits(&mut channel), [(0, 2)]);
+}
+
+#[test]
+fn next_host_gets_the_remaining_link_credit() {
+    let (mut channel, consumer, id) = (channel(0, 0, &[0]), ConsumerId(0), SubscriptionId(0));
+    channel.set_link_credit(consumer, 10);
+    assert_eq!(credits(&mut channel), [(0, 10)]);
+    channel.delivered(id, 4, 100);
+    channel.close(id);
+    channel.open(id, consumer);
+    assert_eq!(credits(&mut channel), [(0, 6)]);
+}
+
 /// A host as the gateway's credit makes it behave.
 #[derive(Default, Clone)]
 struct Host {
@@ -85,8 +120,19 @@ fn random_schedules_keep_the_limits_and_drain_every_queue() {
         let (shared, prefetch) = (random.u16(0..5), random.u16(0..5));
         let mut channel = channel(shared, prefetch, &owners);
         let (mut hosts, mut unsettled) = (vec![Host::default(); owners.len()], Vec::new());
+        // With every third seed, consumer 0 has link credit instead of its prefetch limit.
+        let mut link_credit = (seed % 3 == 0).then_some(0);
         for step in 0..6_000 {
+            if let Some(credit) =
+                link_credit.as_mut().filter(|it| **it == 0 || (step < 400 && step % 16 == 0))
+            {
+                *credit = random.u32(0..6);
+                for id in channel.set_link_credit(ConsumerId(0), *credit) {
+                    hosts[id.0 as usize].is_pausing = true;
+                }
+            }
             let index = random.usize(..owners.len());
+            let has_link_credit = link_credit.is_some() && owners[index] == 0;
             let (id, host) = (SubscriptionId(index as u64), &mut hosts[index]);
             match random.u8(0..4) {
                 0 if step < 200 => host.backlog += random.u32(0..3),
@@ -104,6 +150,8 @@ fn random_schedules_keep_the_limits_and_drain_every_queue() {
                     if channel.room(id) == 0 {
                         host.is_pausing |= channel.returned(id);
                     } else {
+                        assert!(!has_link_credit || link_credit > Some(0), "seed {seed}");
+                        link_credit = link_credit.map(|credit| credit - u32::from(has_link_credit));
                         host.backlog -= 1;
                         unsettled.push(owners[index]);
                         channel.delivered(id, 1, bytes);
@@ -119,7 +167,7 @@ fn random_schedules_keep_the_limits_and_drain_every_queue() {
             }
             let own = unsettled.iter().filter(|owner| **owner == owners[index]).count();
             assert!(shared == 0 || unsettled.len() <= shared.into(), "seed {seed}");
-            assert!(prefetch == 0 || own <= prefetch.into(), "seed {seed}");
+            assert!(prefetch == 0 || has_link_credit || own <= prefetch.into(), "seed {seed}");
         }
         assert!(hosts.iter().all(|host| host.backlog == 0), "seed {seed}");
     }
@@ -152,6 +200,7 @@ fn arbitrary_operations_leave_no_reservation_behind() {
                 10 => channel.idle(id),
                 11..14 => channel.delivered(id, channel.room(id).min(2), random.usize(..CREDIT_BYTES_MAX)),
                 14..17 => channel.settled(Some(consumer), random.u32(..3)),
+                17 => drop(channel.set_link_credit(consumer, random.u32(..4))),
                 _ => drop(credits(&mut channel)),
             }
             channel.check_invariants();

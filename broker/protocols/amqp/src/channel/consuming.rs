@@ -59,6 +59,7 @@ impl OpenChannel {
             no_ack: request.no_ack,
             is_exclusive: request.exclusive,
             prefetch: self.outlet.info.prefetch.get().0,
+            uses_credit: false,
             arguments: request.arguments,
         };
         let consumer = self.inbox().consume(&self.queue_name(request.queue)?, options).await?;

@@ -42,6 +42,7 @@ impl Session {
             tag: id.detached(),
             no_ack: mode == AckMode::Auto,
             is_exclusive: false,
+            uses_credit: false,
             prefetch: frame.parsed("prefetch-count", "a number from 0 to 65535")?.unwrap_or(0),
             arguments: arguments::of_consumer(frame)?,
         };
