@@ -9,6 +9,7 @@
 //! | headers `amqp.exchange`, `amqp.key` | the exchange and the routing key |
 //! | header `amqp.forwarded` | [`Message::forwarded`], for a dead letter or a message that was delayed |
 //! | headers `x-priority`, `x-expiration`, `x-delay` | the priority level, time to live and delay, if they apply |
+//! | header `x-deliver-at` | the delivery time, in the queue of `amq.delayed` |
 //! | other headers | the message's own headers with a string, number or Boolean value, as text |
 //!
 //! The other headers are copies for Kafka consumers and filters, and AMQP consumers never see them. They exclude names
@@ -177,7 +178,10 @@ impl Message {
         let properties = self.properties();
         let mut numbers = Numbers::default();
         let mut texts = SmallVec::<[(&str, Text<'_>); 12]>::new();
-        if queue.is_delay_queue {
+        if queue.holds_system_delays() {
+            let at_ms = properties.header(reserved_headers::DELIVER_AT).and_then(|time| time.as_integer());
+            texts.extend(at_ms.map(|at_ms| (reserved_headers::DELIVER_AT, numbers.add(at_ms))));
+        } else if queue.is_delay_queue {
             // The time to live starts only in the queue to which the message is routed after its delay.
             texts.extend(self.delay_ms().map(|delay_ms| (reserved_headers::DELAY, numbers.add(delay_ms))));
         } else {

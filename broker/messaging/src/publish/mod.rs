@@ -5,6 +5,7 @@
 //! | `validation` | checks the properties of a message from a client |
 //! | `shoveled` | restores the exchange and routing key of a message from a shovel |
 //! | `routing` | follows bindings from an exchange to queues |
+//! | `delivery_time` | holds messages back until their delivery time |
 //! | `sender` | copies a message to its destinations, and applies backpressure |
 //! | `batch`, `outbox` | gather the messages of all channels for one queue, and send them exactly once |
 //! | `namespace_rate` | applies the produce rate of a namespace |
@@ -18,6 +19,7 @@
 mod batch;
 mod confirms;
 pub mod copies;
+mod delivery_time;
 pub mod fences;
 pub(crate) mod forwarder;
 mod namespace_rate;
@@ -35,10 +37,12 @@ mod validation;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::{Rc, Weak};
+use std::sync::Arc;
 
 use broker_config::ids::ShardAddress;
 use broker_metadata::access::VhostAction;
 use broker_metadata::client_quotas::{EffectiveQuota, Quota};
+use broker_metadata::messaging::queue::QueueDefinition;
 use broker_metadata::messaging::vhost::Permission;
 use broker_metrics::discards::{self, Reason};
 use broker_metrics::protocols::ClientProtocol;
@@ -180,6 +184,21 @@ impl Publisher {
             last.routes = routes.clone();
         }
         Ok(routes)
+    }
+
+    /// Turns the result of [`Self::route`] into routes that hold the message back until `at_ms`, in milliseconds since
+    /// the Unix epoch. `delay_queue` comes from [`system_delay_queue`](crate::declare::system_delay_queue).
+    ///
+    /// # Errors
+    /// Fails if that time is more than 49 days away, or if a current destination would refuse the message.
+    pub fn delay(
+        &self,
+        routes: &Routes,
+        message: &mut Message,
+        delay_queue: &Arc<QueueDefinition>,
+        at_ms: i64,
+    ) -> Result<Routes, Exception> {
+        delivery_time::redirect(&self.sender, routes, message, delay_queue, at_ms)
     }
 
     /// Copies a message into the pending batch of each destination. An unroutable message counts as stored, and may

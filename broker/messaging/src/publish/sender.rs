@@ -151,12 +151,16 @@ impl Routes {
         }
     }
 
+    pub(super) fn queues(&self) -> impl Iterator<Item = &Arc<QueueDefinition>> {
+        self.0.iter().flat_map(|destinations| &destinations.queues).map(|(queue, _)| queue)
+    }
+
     pub(super) fn exchange_counters(&self) -> Option<&ExchangeCounters> {
         self.0.as_ref()?.counters.as_deref()
     }
 
     /// Returns whether the message goes nowhere, not even to a delay queue or to MQTT subscribers.
-    pub(super) fn drops_message(&self) -> bool {
+    pub fn drops_message(&self) -> bool {
         self.is_empty() && self.0.as_ref().is_none_or(|to| to.queues.is_empty() && to.mqtt_vhost.is_none())
     }
 
@@ -169,8 +173,7 @@ impl Routes {
 
 impl std::fmt::Debug for Routes {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let queues = self.0.iter().flat_map(|destinations| &destinations.queues);
-        formatter.debug_list().entries(queues.map(|(queue, _)| &queue.name)).finish()
+        formatter.debug_list().entries(self.queues().map(|queue| &queue.name)).finish()
     }
 }
 

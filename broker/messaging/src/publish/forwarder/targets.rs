@@ -39,10 +39,15 @@ pub(super) struct Routing {
 
 impl Routing {
     /// Routes a message through the dead-letter exchange of `source`, or through the exchange of a delay queue.
+    /// A message from `amq.delayed` goes through the exchange to which it was published.
     pub(super) fn of(topology: &Topology, source: &QueueDefinition, message: &Message) -> Self {
         let settings = &source.settings;
-        let name =
-            if source.is_delay_queue { Some(&source.name) } else { settings.dead_letter_exchange.as_ref() };
+        let own_exchange = source.holds_system_delays().then(|| message.exchange());
+        let name = if source.is_delay_queue {
+            own_exchange.as_ref().or(Some(&source.name))
+        } else {
+            settings.dead_letter_exchange.as_ref()
+        };
         let (Some(vhost), Some(name)) = (topology.vhost(&source.vhost), name) else { return Self::default() };
         let router = Router::new(topology, vhost, message);
         let found = vhost.exchanges.get(name).map(|exchange| router.route(exchange)).unwrap_or_default();

@@ -109,8 +109,10 @@ impl LogStore {
                 letter.map(|letter| dead_letter::convert(message, &queue, death_reason(letter.reason)))
             );
         }
-        // As in RabbitMQ, the negative value shows consumers the delay, and keeps it from applying again.
-        if let Some(delay_ms) = message.delay_ms() {
+        if queue.holds_system_delays() {
+            message.remove_header(reserved_headers::DELIVER_AT);
+        } else if let Some(delay_ms) = message.delay_ms() {
+            // As in RabbitMQ, the negative value shows consumers the delay, and keeps it from applying again.
             message.edit_headers(|headers| headers.set(reserved_headers::DELAY, -delay_ms));
         }
         Ok(Some(Message { forwarded: message.forwarded.or(Some(0)), ..message }))

@@ -65,6 +65,7 @@ impl Session {
     ) -> Result<Option<&mut Transaction>> {
         let Some(id) = frame.header(HEADER) else { return Ok(None) };
         let transaction = self.transactions.get_mut(id).ok_or_else(|| bad_transaction(id, "is not open"))?;
+        transaction.check_growth(bytes).map_err(|error| Failure::new("Bad transaction", error.reason))?;
         transaction.reserve(bytes)?;
         Ok(Some(transaction))
     }
