@@ -31,7 +31,8 @@ pub struct Input {
 }
 
 impl Input {
-    pub(crate) fn new(stream: ByteStream, buffer: BytesMut) -> Self {
+    /// Creates the input of `stream`. `buffer` holds the bytes that were already received.
+    pub fn new(stream: ByteStream, buffer: BytesMut) -> Self {
         Self { buffer, stream, account: None, memory: None }
     }
 
@@ -55,8 +56,20 @@ impl Input {
         } else if self.memory.take().is_some() || self.buffer.is_empty() {
             self.release_previous_frames();
         }
+        self.receive_some(self.memory.is_some()).await
+    }
+
+    /// Like [`Self::receive`], for a frame that the caller has charged to the content pool.
+    pub async fn receive_charged(&mut self, frame_bytes: usize) -> Result<usize, InputError> {
+        // An empty charge makes the next `receive` release the large buffer.
+        self.memory = self.account.as_ref().map(|(pool, owner)| pool.empty_charge(owner));
+        self.buffer.reserve((frame_bytes + RECV_BUFFER_BYTES).saturating_sub(self.buffer.len()));
+        self.receive_some(true).await
+    }
+
+    async fn receive_some(&mut self, holds_memory: bool) -> Result<usize, InputError> {
         let connection = self.stream.connection();
-        if self.memory.is_some() {
+        if holds_memory {
             // Mark the frame as in progress, so that the idle check closes a client that stalls while holding memory.
             connection.activity.frame_started();
         }

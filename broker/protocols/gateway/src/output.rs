@@ -116,6 +116,15 @@ impl Output {
         });
     }
 
+    /// Like [`Self::put_shared`], for a body of any size. `encode` receives no copy of a small one.
+    pub fn put_message(&self, body: &[u8], encode: impl FnOnce(&mut OutputBuffer, Option<&Bytes>)) {
+        if body.len() < limits::SHARED_OUTPUT_BYTES_MIN {
+            self.write(|buffer| encode(buffer, None));
+        } else {
+            self.put_shared(body, |buffer, shared| encode(buffer, Some(shared)));
+        }
+    }
+
     /// Counts the bytes of a message, which the next send charges to `consumer_byte_rate`.
     #[inline]
     pub fn count_delivery(&self, bytes: usize) {

@@ -171,6 +171,11 @@ impl<P: Protocol> FrameReader<P> {
         }
     }
 
+    /// Returns the bytes that were received after the last frame, so that another reader can continue.
+    pub fn into_buffered(self) -> Vec<u8> {
+        self.block.as_ref().map_or_else(|| self.pending.to_vec(), |block| block.to_vec())
+    }
+
     /// Charges and reads the frame that starts with `head`. Updates `activity` to show whether the frame is
     /// waiting for the client or for the broker.
     pub async fn read_frame(

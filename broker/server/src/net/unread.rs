@@ -52,7 +52,7 @@ struct Candidate {
 }
 
 /// Counts a response as unread until dropped.
-pub(super) struct UnreadGuard {
+pub struct UnreadGuard {
     tracker: Rc<UnreadResponses>,
     id: u64,
 }
@@ -60,7 +60,7 @@ pub(super) struct UnreadGuard {
 impl UnreadGuard {
     /// Records that requests queued behind this response hold `bytes`. The amount never shrinks while the
     /// response is pending.
-    pub(super) fn set_queued_bytes(&self, bytes: usize) {
+    pub fn set_queued_bytes(&self, bytes: usize) {
         {
             let mut entries = self.tracker.entries.borrow_mut();
             let Some(entry) = entries.get_mut(&self.id).filter(|entry| entry.queued_bytes < bytes) else {
@@ -77,7 +77,7 @@ impl UnreadGuard {
     }
 
     /// Records that the client has read part of the response.
-    pub(super) fn record_progress(&self) {
+    pub fn record_progress(&self) {
         if let Some(entry) = self.tracker.entries.borrow_mut().get_mut(&self.id) {
             entry.last_progress = Some(reactor::now());
         }
@@ -122,8 +122,9 @@ impl UnreadResponses {
         self.track(stream, peer, owner, bytes, None)
     }
 
-    /// Like [`Self::track_stalled`], for a response whose client has been reading until now.
-    pub(super) fn track_slow(
+    /// Starts tracking a response whose client has been reading until now. If the pool overflows, stalled
+    /// connections are closed first.
+    pub fn track_slow(
         self: &Rc<Self>,
         stream: &Rc<TcpStream>,
         peer: SocketAddr,

@@ -1,0 +1,41 @@
+//! The limits of the AMQP 1.0 front end.
+
+use std::time::Duration;
+
+pub(crate) use broker_gateway::limits::*;
+use broker_messaging::limits::BODY_BYTES_MAX;
+
+/// The size of the largest frame in either direction.
+pub(crate) const FRAME_BYTES_MAX: usize = 128 << 10;
+/// The smallest `max-frame-size` that a client may set (section 2.7.1).
+pub(crate) const FRAME_BYTES_MIN: usize = 512;
+/// The size of the largest frame before the connection is open.
+pub(crate) const HANDSHAKE_FRAME_BYTES_MAX: usize = 8 << 10;
+/// The part of an outgoing frame that is reserved for its header and the `transfer`.
+pub(crate) const TRANSFER_OVERHEAD_BYTES: usize = 64;
+/// The size of the largest encoded message: the largest body, and its other sections.
+pub(crate) const MESSAGE_BYTES_MAX: usize = BODY_BYTES_MAX + (64 << 10);
+/// The length at which the description of an error is cut off, so that it fits into the smallest frame.
+pub(crate) const DESCRIPTION_BYTES_MAX: usize = 384;
+
+/// The shortest `idle-time-out` that a client may set.
+pub(crate) const IDLE_TIMEOUT_MIN: Duration = Duration::from_millis(100);
+/// A client is disconnected after sending nothing for this many times `amqp.heartbeat.seconds`.
+pub(crate) const MISSED_HEARTBEATS_MAX: u32 = 2;
+
+/// The broker's session windows, in frames. They never close, because that would stop every link of the session.
+pub(crate) const SESSION_WINDOW: u32 = i32::MAX as u32;
+/// The number of links that a session may have.
+pub(crate) const LINKS_MAX: usize = 1024;
+/// The largest handle of a link. It leaves room for links that are being detached.
+pub(crate) const HANDLE_MAX: u32 = 2047;
+/// The number of links of a session that were refused at a limit, and that the client has yet to detach.
+pub(crate) const REFUSED_LINKS_MAX: usize = 128;
+/// The memory that is charged for a session, and for a link in addition to its `attach` frame.
+pub(crate) const ENDPOINT_BYTES: usize = 2 << 10;
+/// How long an `attach` waits for the previous one of its session.
+pub(crate) const ATTACH_ORDER_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// While the content pool is more than a quarter full, a connection's transfers are not read if its waiting messages
+/// exceed this size.
+pub(crate) const HELD_BYTES_MAX: usize = 256 << 10;

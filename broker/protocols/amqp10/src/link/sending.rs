@@ -1,0 +1,185 @@
+//! A link on which the broker sends: the client's credit, drains, and deliveries that wait (section 2.6.7).
+
+use broker_messaging::Message;
+use broker_messaging::consume::{Receipt, Settlement};
+use broker_messaging::stats::Event;
+use broker_metrics::protocols::ClientProtocol;
+use wire_amqp10::{DeliveryInfo, Flow, SenderSettleMode, condition, put_prefix};
+
+use super::{Link, Stage};
+use crate::failure::Failure;
+use crate::limits;
+use crate::transport::{Parts, total_bytes};
+
+/// A message for the client.
+pub(crate) struct Outgoing {
+    pub(crate) message: Message,
+    pub(crate) is_redelivered: bool,
+    /// `None` if the client's outcome has no effect, as for a browser.
+    pub(crate) receipt: Option<Receipt>,
+}
+
+/// The state of the client's request to use up its credit.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Drain {
+    Off,
+    /// The handler is looking for messages.
+    Requested,
+    /// The response follows the waiting deliveries.
+    Finishing,
+}
+
+/// An encoded message whose delivery has not started.
+pub(super) struct Waiting {
+    pub(super) payload: Vec<u8>,
+    receipt: Option<Receipt>,
+}
+
+impl Link {
+    /// Returns whether the client is keeping up with the session's output.
+    pub(crate) fn has_capacity(&self) -> bool {
+        self.transport.has_capacity()
+    }
+
+    /// Waits until the link has credit and capacity, or has ended. This method is cancel safe.
+    pub(crate) async fn ready(&self) {
+        let is_ready = || self.ending().is_some() || (self.credit() > 0 && self.has_capacity());
+        self.peer().output.wait_until(is_ready).await;
+    }
+
+    /// Delivers a message, or keeps it until there is credit and the window is open. This never calls the inbox.
+    pub(crate) fn send(&self, Outgoing { message, is_redelivered, receipt }: Outgoing) {
+        let Message { exchange, routing_key: key, body, .. } = &message;
+        let (mut prefix, info) =
+            (self.prefix.take(), DeliveryInfo { exchange, key, is_redelivered, body_bytes: body.len() });
+        let suffix = put_prefix(&message.properties(), &info, &mut prefix);
+        self.send_parts([&prefix[..], &body[..], suffix], receipt);
+        if prefix.capacity() <= limits::ENDPOINT_BYTES / 2 {
+            prefix.clear();
+            self.prefix.set(prefix);
+        }
+        self.transport.record(if self.settles(receipt) { Event::DeliverNoAck } else { Event::Deliver }, 1);
+        if is_redelivered {
+            self.transport.record(Event::Redeliver, 1);
+        }
+        self.peer().messaging.traffic(ClientProtocol::Amqp).count_delivered(message.bytes());
+        self.peer().output.count_delivery(message.bytes());
+    }
+
+    /// Like [`Self::send`], for the encoded sections of a message that the broker has created.
+    pub(crate) fn send_encoded(&self, sections: Vec<u8>) {
+        self.send_parts([&sections[..], &[], &[]], None);
+    }
+
+    /// Returns whether the client waits for [`Self::finish_drain`].
+    pub(crate) fn is_draining(&self) -> bool {
+        self.drain.get() == Drain::Requested
+    }
+
+    /// Gives up the remaining credit after the messages sent so far. This does nothing unless the link is draining.
+    pub(crate) fn finish_drain(&self) {
+        if self.is_draining() {
+            self.drain.set(Drain::Finishing);
+            self.send_waiting();
+        }
+    }
+
+    /// Starts the waiting deliveries that fit, and responds to a drain that has waited for them.
+    pub(crate) fn send_waiting(&self) {
+        while self.can_start() {
+            let Some(Waiting { payload, receipt }) = self.waiting.borrow_mut().pop_front() else { break };
+            self.transport.subtract_waiting(payload.len());
+            self.start([&payload[..], &[], &[]], receipt);
+        }
+        if self.drain.get() == Drain::Finishing
+            && self.ending().is_none()
+            && (self.credit.get() == 0 || self.waiting.borrow().is_empty())
+            && !self.transport.has_remainder(self.output_handle)
+        {
+            self.drain.set(Drain::Off);
+            self.use_credit(self.credit.get());
+            self.put_flow(true);
+        }
+    }
+
+    pub(super) fn update_credit(&self, flow: &Flow) {
+        if let Some(granted) = flow.link_credit {
+            let credit =
+                remaining_credit(granted, flow.delivery_count.unwrap_or(0), self.delivery_count.get());
+            self.credit.set(credit);
+            self.return_waiting(credit as usize);
+        }
+        self.drain.set(if flow.drain { Drain::Requested } else { Drain::Off });
+    }
+
+    /// Returns all but the first `keep` waiting messages to their queue, if they have one.
+    pub(super) fn return_waiting(&self, keep: usize) {
+        if self.waiting.borrow().get(keep).is_none_or(|waiting| waiting.receipt.is_none()) {
+            return;
+        }
+        let excess = self.waiting.borrow_mut().split_off(keep);
+        for Waiting { payload, receipt } in excess {
+            self.transport.subtract_waiting(payload.len());
+            if let Some(receipt) = receipt {
+                self.deliveries.inbox().settle(receipt, Settlement::Undelivered);
+            }
+        }
+    }
+
+    fn send_parts(&self, parts: Parts<'_>, receipt: Option<Receipt>) {
+        let (bytes, bytes_max) = (total_bytes(parts), self.message_bytes_max);
+        if bytes as u64 > bytes_max {
+            let reason =
+                format!("a message of {bytes} bytes exceeds the receiver's max-message-size of {bytes_max}");
+            self.fail(Failure::link(condition::MESSAGE_SIZE_EXCEEDED, reason));
+        }
+        if self.can_start() && self.waiting.borrow().is_empty() {
+            self.start(parts, receipt);
+        } else if self.stage() != Stage::Finished {
+            self.waiting.borrow_mut().push_back(Waiting { payload: parts.concat(), receipt });
+            self.transport.add_waiting(bytes);
+        }
+    }
+
+    fn can_start(&self) -> bool {
+        self.credit.get() > 0
+            && self.stage() == Stage::Attached
+            && self.ending().is_none()
+            && self.transport.is_window_open()
+    }
+
+    fn start(&self, parts: Parts<'_>, receipt: Option<Receipt>) {
+        self.use_credit(1);
+        let is_settled = self.settles(receipt);
+        let id = self.transport.start_delivery(self.output_handle, is_settled, parts);
+        if let Some(receipt) = receipt {
+            self.deliveries.sent(self.serial, id, receipt, is_settled);
+        }
+    }
+
+    /// Returns whether a delivery is sent as settled.
+    fn settles(&self, receipt: Option<Receipt>) -> bool {
+        match self.settle_modes.0 {
+            SenderSettleMode::Settled => true,
+            SenderSettleMode::Unsettled => false,
+            SenderSettleMode::Mixed => receipt.is_none(),
+        }
+    }
+}
+
+/// Returns the part of `granted` that the deliveries in flight leave. The counts are serial numbers (RFC 1982).
+fn remaining_credit(granted: u32, received_count: u32, sent_count: u32) -> u32 {
+    granted.saturating_add_signed(received_count.wrapping_sub(sent_count).cast_signed())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::remaining_credit;
+
+    #[test]
+    fn deliveries_in_flight_use_up_credit_across_the_wraparound() {
+        assert_eq!(remaining_credit(10, u32::MAX - 1, 2), 6);
+        assert_eq!(remaining_credit(3, u32::MAX - 1, 2), 0);
+        assert_eq!(remaining_credit(u32::MAX, 7, 8), u32::MAX - 1);
+    }
+}
