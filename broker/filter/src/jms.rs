@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use wire::amqp::Properties;
+use wire::amqp::properties::Properties;
 use wire::amqp::table;
 use wire::kafka::record_view::RecordView;
 

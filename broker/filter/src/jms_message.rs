@@ -6,9 +6,9 @@
 use std::cell::OnceCell;
 use std::fmt::Write as _;
 
-use wire::amqp::properties::PERSISTENT;
+use wire::amqp::Value as Field;
+use wire::amqp::properties::{PERSISTENT, Properties};
 use wire::amqp::table::ValueView;
-use wire::amqp::{Properties, Value as Field};
 use wire_amqp10::{Sections, Value as Amqp10};
 
 use crate::value::{Number, Value};

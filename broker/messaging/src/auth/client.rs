@@ -23,7 +23,7 @@ use crate::limits::ALLOWED_NAMES_MAX;
 /// The name by which permissions refer to the default exchange.
 const DEFAULT_EXCHANGE: &str = "amq.default";
 /// The prefix of the queue names that the broker chooses. No client can declare such a name.
-pub(crate) const SERVER_NAMED: &str = "amq.gen-";
+pub const SERVER_NAMED: &str = "amq.gen-";
 
 /// A user in a virtual host: one AMQP connection, or one request to the management API.
 #[derive(Debug)]
@@ -175,7 +175,7 @@ impl Client {
 
     /// Checks that the client may publish to an exchange with a routing key. On `amq.topic` the key is an MQTT topic,
     /// so that another protocol cannot bypass topic permissions. A forward can use any key, and is checked as `#`.
-    pub(crate) fn authorize_routing_key(
+    pub fn authorize_routing_key(
         &self,
         messaging: &Messaging,
         exchange: &str,
@@ -189,7 +189,7 @@ impl Client {
     }
 
     /// Checks that the client may read every message that a binding to an exchange selects.
-    pub(crate) fn authorize_binding_key(
+    pub fn authorize_binding_key(
         &self,
         messaging: &Messaging,
         exchange: &str,

@@ -26,8 +26,7 @@ use reactor::resource::ClientKey;
 use tracing::info;
 use wire::kafka::Str;
 
-pub use self::client::Client;
-pub(crate) use self::client::SERVER_NAMED;
+pub use self::client::{Client, SERVER_NAMED};
 pub(crate) use self::password::{PasswordCache, rabbitmq_hash};
 pub use self::subscriptions::refused_binding;
 use crate::Messaging;

@@ -39,3 +39,6 @@ pub(crate) const ATTACH_ORDER_WAIT_MAX: Duration = Duration::from_secs(1);
 /// While the content pool is more than a quarter full, a connection's transfers are not read if its waiting messages
 /// exceed this size.
 pub(crate) const HELD_BYTES_MAX: usize = 256 << 10;
+
+/// The time after which a shared subscription that is not durable is deleted if its first consumer never arrives.
+pub(crate) const UNUSED_SUBSCRIPTION_EXPIRY_MS: i64 = 60_000;

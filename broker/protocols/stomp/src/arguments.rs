@@ -1,5 +1,8 @@
 //! Converts headers, which are text, into the typed arguments of queues and consumers.
 
+use broker_filter::JmsSelector;
+use broker_metadata::messaging::arguments::SELECTOR;
+use broker_metadata::version::AMQP_1_0;
 use wire::amqp::{Table, Value};
 
 use crate::failure::{Failure, Result};
@@ -43,9 +46,21 @@ pub(crate) fn of_queue(frame: &Frame) -> Result<Table> {
     collect(frame, QUEUE_ARGUMENTS)
 }
 
-/// Returns the arguments for the consumer of a `SUBSCRIBE` frame.
-pub(crate) fn of_consumer(frame: &Frame) -> Result<Table> {
-    collect(frame, CONSUMER_ARGUMENTS)
+/// Returns the arguments for the consumer of a `SUBSCRIBE` frame, including its selector.
+pub(crate) fn of_consumer(frame: &Frame, cluster_version: u8) -> Result<Table> {
+    let arguments = collect(frame, CONSUMER_ARGUMENTS)?;
+    let Some(text) = frame.header("selector").filter(|text| !text.trim().is_empty()) else {
+        return Ok(arguments);
+    };
+    if cluster_version < AMQP_1_0 {
+        let detail = format!("selectors need cluster version {AMQP_1_0}; upgrade every node first");
+        return Err(Failure::forced("Selector not supported", detail));
+    }
+    // STOMP can only send strings, so they are converted for comparisons with numbers, as in ActiveMQ Classic.
+    let prefix = JmsSelector::CONVERT_STRINGS;
+    let selector = [prefix, text.trim_start_matches(prefix)].concat();
+    JmsSelector::parse_sql(&selector).map_err(|error| Failure::new("Invalid selector", error.to_string()))?;
+    Ok(arguments.with(SELECTOR, selector.as_str()))
 }
 
 fn collect(frame: &Frame, known: &[(&str, Kind)]) -> Result<Table> {

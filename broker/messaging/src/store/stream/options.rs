@@ -42,6 +42,10 @@ impl Start {
     }
 
     fn from_value(value: &Value, now_ms: i64) -> Option<Self> {
+        // An AMQP 1.0 timestamp has milliseconds, which `Value::Timestamp` would lose.
+        if let Some(ms) = value.as_str().and_then(|text| text.strip_prefix("timestamp-ms=")) {
+            return Some(Self::Time(ms.parse::<i64>().ok()?.max(0)));
+        }
         Some(match (value, value.as_str()) {
             (_, Some("first")) => Self::Offset(0),
             (_, Some("last")) => Self::LastBatch,

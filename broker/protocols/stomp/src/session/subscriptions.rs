@@ -1,8 +1,9 @@
 //! Serves `SUBSCRIBE` and `UNSUBSCRIBE`, and subscribes to the temporary queues that `reply-to` headers name.
 
 use broker_messaging::consume::{ConsumeOptions, ConsumerId};
-use broker_messaging::declare;
+use broker_messaging::{declare, host};
 use broker_metadata::access::{QueueOperation, VhostAction};
+use broker_metadata::messaging::arguments::SELECTOR;
 use broker_metadata::messaging::bindings::{self, Binding};
 use wire::amqp::Table;
 use wire::amqp::method::{QueueDeclare, QueueDelete};
@@ -44,7 +45,10 @@ impl Session {
             is_exclusive: false,
             uses_credit: false,
             prefetch: frame.parsed("prefetch-count", "a number from 0 to 65535")?.unwrap_or(0),
-            arguments: arguments::of_consumer(frame)?,
+            arguments: arguments::of_consumer(
+                frame,
+                self.outlet.messaging.topology().image.cluster_version(),
+            )?,
         };
         // A receipt waits for earlier `SEND` frames. Flush them, so that `RECEIPT` precedes the first `MESSAGE`.
         self.flush().await?;
@@ -94,7 +98,7 @@ impl Session {
         frame: &Frame,
         source: Str,
         routing_key: Str,
-        options: ConsumeOptions,
+        mut options: ConsumeOptions,
         mode: AckMode,
     ) -> Result {
         let (messaging, client) = (self.outlet.messaging.clone(), self.outlet.client.clone());
@@ -109,10 +113,13 @@ impl Session {
         let is_new = messaging.topology().queue(&client.vhost, &request.queue).is_none();
         let queue = declare::declare_queue(&messaging, &client, request).await?.queue;
         let destination = bindings::Destination::Queue(queue.clone());
-        let binding = Binding { source, destination, routing_key, arguments: Table::default() };
-        let result = match declare::bind(&messaging, &client, binding).await {
+        let mut binding = Binding { source, destination, routing_key, arguments: Table::default() };
+        if let Some(selector) = options.arguments.remove(SELECTOR) {
+            binding.arguments.set(SELECTOR, selector);
+        }
+        let result = match self.bind(&queue, binding).await {
             Ok(()) => self.consume(queue.clone(), options, mode, true).await,
-            Err(exception) => Err(exception.into()),
+            Err(failure) => Err(failure),
         };
         if result.is_err() && is_new {
             // Delete the new queue, which would otherwise collect messages for a subscription that has failed.
@@ -120,6 +127,32 @@ impl Session {
             let _ = declare::delete_queue(&messaging, &client, request).await;
         }
         result
+    }
+
+    /// Binds the queue of a subscription, and then removes its bindings to that destination with other selectors.
+    async fn bind(&self, queue: &str, binding: Binding) -> Result {
+        let (messaging, client) = (&self.outlet.messaging, &self.outlet.client);
+        let outdated: Vec<Binding> = {
+            let topology = messaging.topology();
+            let all = topology.vhost(&client.vhost).into_iter().flat_map(|vhost| topology.bindings(vhost));
+            all.flat_map(|bindings| bindings.with_destination(&binding.destination))
+                .filter(|old| old.source == binding.source && old.routing_key == binding.routing_key)
+                .filter(|old| old.arguments.get(SELECTOR) != binding.arguments.get(SELECTOR))
+                .map(|old| Binding::clone(old))
+                .collect()
+        };
+        if !outdated.is_empty() {
+            let definition = client.readable_queue(messaging, queue)?;
+            if !host::status(messaging, &definition, false).await?.consumers.is_empty() {
+                let detail = format!("queue '{queue}' has subscribers with another selector");
+                return Err(Failure::new("Invalid selector", detail));
+            }
+        }
+        declare::bind(messaging, client, binding).await?;
+        for old in outdated {
+            declare::unbind(messaging, client, old).await?;
+        }
+        Ok(())
     }
 
     async fn consume(
