@@ -44,7 +44,7 @@ pub(crate) const DELAY_MS_MAX: i64 = u32::MAX as i64;
 // Publishing.
 
 /// The largest `expiration` of a message: ten years, as in RabbitMQ.
-pub const EXPIRATION_MS_MAX: i64 = 315_360_000_000;
+pub const EXPIRATION_MS_MAX: i64 = wire::amqp::properties::EXPIRATION_MS_MAX;
 /// The size of a batch, unless it has only one message.
 pub(crate) const BATCH_BYTES_MAX: usize = 1 << 20;
 /// The memory that a copy of a message needs in addition to its contents. It covers the framing of its record.

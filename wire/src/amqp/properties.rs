@@ -2,6 +2,11 @@
 //!
 //! Encoded properties are the end of a content header: two bytes of flags, then each property that is present. The
 //! broker stores and forwards them byte for byte.
+//!
+//! Stored properties can end with an [envelope](Properties::envelope), on a flag that AMQP 0-9-1 leaves unused. It must
+//! never cross an AMQP 0-9-1 connection.
+
+use std::borrow::Cow;
 
 use super::field::{Cursor, DecodeError, put_long_string, put_short_string};
 use super::table;
@@ -10,6 +15,8 @@ use super::table;
 pub const NONE: &[u8] = &[0, 0];
 /// The `delivery_mode` of a persistent message.
 pub const PERSISTENT: u8 = 2;
+/// The largest `expiration` of a message: ten years, as in RabbitMQ.
+pub const EXPIRATION_MS_MAX: i64 = 315_360_000_000;
 
 macro_rules! properties {
     (@type short_string) => { &'a [u8] };
@@ -34,7 +41,7 @@ macro_rules! properties {
             pub fn parse(encoded: &'a [u8]) -> Result<Self, DecodeError> {
                 let mut cursor = Cursor(encoded);
                 let flags = u16::from_be_bytes(cursor.array()?);
-                if flags & 0b11 != 0 {
+                if flags & 1 != 0 {
                     return Err(DecodeError::PropertyFlags);
                 }
                 let properties = Self {
@@ -69,6 +76,7 @@ properties! {
     4 user_id: short_string, "The publishing user, which the broker verifies.";
     3 app_id: short_string, "The publishing application.";
     2 cluster_id: short_string, "Reserved.";
+    1 envelope: long_string, "The original encoding of an AMQP 1.0 message, except for its body (decision 0116).";
 }
 
 impl<'a> Properties<'a> {
@@ -78,8 +86,33 @@ impl<'a> Properties<'a> {
         properties.headers.map_or(Ok(()), table::validate).map(|()| properties)
     }
 
+    /// Like [`Self::parse_and_validate`], for the properties in a client's content header, which have no envelope.
+    pub fn parse_from_client(encoded: &'a [u8]) -> Result<Self, DecodeError> {
+        if has_envelope(encoded) {
+            Err(DecodeError::PropertyFlags)
+        } else {
+            Self::parse_and_validate(encoded)
+        }
+    }
+
     /// Returns the first header with this name.
     pub fn header(&self, name: &str) -> Option<table::ValueView<'a>> {
         table::find(self.headers?, name)
     }
+}
+
+/// Returns stored properties as an AMQP 0-9-1 client receives them.
+#[inline]
+pub fn without_envelope(encoded: &[u8]) -> Cow<'_, [u8]> {
+    if !has_envelope(encoded) {
+        return encoded.into();
+    }
+    let mut stripped = Vec::with_capacity(encoded.len());
+    Properties { envelope: None, ..Properties::parse(encoded).unwrap_or_default() }.encode(&mut stripped);
+    stripped.into()
+}
+
+#[inline]
+fn has_envelope(encoded: &[u8]) -> bool {
+    encoded.get(1).is_some_and(|flags| flags & 0b10 != 0)
 }

@@ -168,7 +168,8 @@ impl Value {
         if let Self::Boolean(value) = self { Some(*value) } else { None }
     }
 
-    fn encode(&self, out: &mut Vec<u8>) {
+    /// Appends the type code and the encoded value to `out`.
+    pub fn encode(&self, out: &mut Vec<u8>) {
         let mut put = |code: u8, bytes: &[u8]| {
             out.push(code);
             out.extend_from_slice(bytes);

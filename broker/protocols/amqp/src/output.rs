@@ -6,6 +6,7 @@ use broker_messaging::Message;
 use bytes::{BufMut as _, Bytes};
 use wire::amqp::frame::{self, FrameKind};
 use wire::amqp::method::{BASIC_CLASS, Method};
+use wire::amqp::properties::without_envelope;
 
 use crate::session::Session;
 
@@ -17,10 +18,10 @@ impl Session {
 
     /// Writes a method with the properties and body of `message`.
     pub(crate) fn put_message(&self, channel: u16, method: impl Into<Method>, message: &Message) {
-        let method = method.into();
+        let (method, properties) = (method.into(), without_envelope(&message.properties));
         let encode = |out: &mut Vec<u8>| {
             frame::put_method(out, channel, &method);
-            frame::put_content(out, channel, &message.properties, &message.body, self.frame_max());
+            frame::put_content(out, channel, &properties, &message.body, self.frame_max());
         };
         if !matches!(method, Method::BasicDeliver(_)) {
             self.output.put_response(encode);
@@ -29,7 +30,7 @@ impl Session {
         } else {
             self.output.put_shared(&message.body, |buffer, body| {
                 frame::put_method(&mut buffer.encoded, channel, &method);
-                self.put_shared_content(buffer, channel, &message.properties, body);
+                self.put_shared_content(buffer, channel, &properties, body);
             });
         }
     }

@@ -177,7 +177,7 @@ impl OpenChannel {
 
     /// Validates the encoding of the properties, and replaces a request for a direct reply by the channel's address.
     fn check_properties(&self, message: &mut Message) -> Result<(), Exception> {
-        let properties = Properties::parse_and_validate(&message.properties)
+        let properties = Properties::parse_from_client(&message.properties)
             .map_err(|error| ReplyCode::FrameError.because(format!("invalid message properties: {error}")))?;
         if properties.reply_to == Some(PSEUDO_QUEUE.as_bytes()) {
             let Some((_, address)) = &*self.reply_consumer.borrow() else {

@@ -247,6 +247,7 @@ fn parse_properties(object: &Object) -> Result<Bytes> {
         user_id: text("user_id")?,
         app_id: text("app_id")?,
         cluster_id: text("cluster_id")?,
+        envelope: None,
     };
     properties.encode(&mut encoded);
     Ok(encoded.into())
