@@ -148,6 +148,20 @@ pub async fn declare_queue(
     Err(contended(Subject::queue(vhost, name)))
 }
 
+/// Like a passive `queue.declare`, but also finds the exclusive queues of other connections. A responder uses this to
+/// check that a requester still exists.
+pub async fn inspect_queue(messaging: &Rc<Messaging>, client: &Client, name: &Str) -> Result<QueueDeclareOk> {
+    let request = QueueDeclare { queue: name.clone(), passive: true, ..QueueDeclare::default() };
+    match declare_queue(messaging, client, request).await {
+        // The permission is checked before the lock.
+        Err(error) if error.code == ReplyCode::ResourceLocked => {
+            let queue = messaging.topology().queue(&client.vhost, name).cloned().ok_or(error)?;
+            report_use(messaging, &queue, false).await
+        }
+        result => result,
+    }
+}
+
 /// Serves `queue.delete`, and returns the number of ready messages that the queue had.
 pub async fn delete_queue(messaging: &Rc<Messaging>, client: &Client, request: QueueDelete) -> Result<u32> {
     client.authorize_queue(messaging, QueueOperation::Delete, &request.queue)?;

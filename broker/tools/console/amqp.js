@@ -35,7 +35,7 @@ const formatTable = (members) =>
 const RATES = ["Publish", "Deliver", "Ack"].map(rateColumn);
 const STATE = { key: "state", show: (row) => statusLabel(row.state === "running", row.state) };
 const CHANNEL_COLUMNS = ["channel", "consumers", "prefetch", "unacked", "unconfirmed", ...RATES];
-const CONSUMER_COLUMNS = ["tag", "channel", "prefetch", flagColumn("manual_ack"), flagColumn("active")];
+const CONSUMER_COLUMNS = ["tag", "channel", "prefetch", ...["manual_ack", "active"].map(flagColumn), optionalColumn("selector")];
 const BINDING_COLUMNS = [
   linkColumn("exchange"),
   { key: "destination", show: (row) => h("span", {}, objectLink(`${row.to}s`, row.vhost, row.destination), kind(row)) },
@@ -318,6 +318,7 @@ function connection(vhost, name) {
       User: client.user,
       Protocol: client.protocol,
       Client: [client.client_name, client.product].filter(Boolean).join(", "),
+      ...(client.container_id && { "Container ID": client.container_id }),
       Node: client.node,
       TLS: client.tls ? "yes" : "no",
       Heartbeat: client.heartbeat_seconds ? `${client.heartbeat_seconds} s` : "off",

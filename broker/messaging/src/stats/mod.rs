@@ -262,6 +262,11 @@ impl RegisteredExchange {
     }
 }
 
+/// Returns the name by which RabbitMQ's clients and tools know a node.
+pub fn node_name(id: i32) -> String {
+    format!("corelane@node{id}")
+}
+
 /// Starts the background tasks of this module.
 pub(crate) fn start(messaging: &Rc<Messaging>) {
     messaging.stats.started_ms.set(reactor::wall_clock_ms());

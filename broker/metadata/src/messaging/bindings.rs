@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use broker_filter::JmsSelector;
 use rpds::RedBlackTreeMapSync;
+use siphasher::sip::SipHasher13;
 use wire::amqp::{Exception, Properties, ReplyCode, Table, Value};
 use wire::kafka::Str;
 
@@ -154,6 +155,15 @@ impl Binding {
             }
         }
         arguments.to_bytes()
+    }
+
+    /// Returns the text by which URLs distinguish bindings that differ only in their arguments. It is empty if there
+    /// are none.
+    pub fn arguments_hash(&self) -> String {
+        if self.arguments.0.is_empty() {
+            return String::new();
+        }
+        format!("{:016x}", SipHasher13::new().hash(&self.canonical_arguments()))
     }
 
     fn identity(&self) -> Identity {

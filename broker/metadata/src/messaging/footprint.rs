@@ -5,6 +5,7 @@ use wire::amqp::Value;
 use wire::amqp::table::{self, ValueView};
 use wire::kafka::Str;
 
+use super::arguments::SELECTOR;
 use super::bindings::JMS_SELECTOR;
 
 /// The memory of one definition with its index entries, excluding its strings and arguments.
@@ -26,12 +27,12 @@ pub fn table_bytes(encoded: &[u8]) -> usize {
 pub fn binding_bytes(routing_key: &str, arguments: &[u8]) -> usize {
     let decoded = table_bytes(arguments);
     let pattern = routing_key.matches('.').count() * PATTERN_WORD_BYTES;
-    let selector = match table::find(arguments, JMS_SELECTOR) {
+    let selector = |key| match table::find(arguments, key) {
         Some(ValueView::String(source)) => source.len() * SELECTOR_BYTES_PER_BYTE,
         _ => 0,
     };
     // The rule of a headers exchange is a copy of the arguments.
-    decoded + decoded.max(pattern).max(selector)
+    decoded + decoded.max(pattern).max(selector(JMS_SELECTOR)) + selector(SELECTOR)
 }
 
 fn heap_bytes(value: &ValueView<'_>) -> usize {

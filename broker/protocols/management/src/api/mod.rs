@@ -21,7 +21,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use broker_messaging::auth::{Client, Role, User};
-use broker_messaging::stats::Count;
+use broker_messaging::stats::{Count, node_name};
 use broker_messaging::{Messaging, Topology};
 use broker_metadata::access::{Action, VhostAction};
 use broker_metadata::messaging::vhost::Vhost;
@@ -145,10 +145,6 @@ fn vhost_not_found() -> Failure {
 
 fn no_vhost_access() -> Failure {
     Failure::not_authorized("User not authorised to access virtual host")
-}
-
-fn node_name(id: i32) -> String {
-    format!("corelane@node{id}")
 }
 
 /// Returns an object with the members `NAME` and `NAME_details` for each count.

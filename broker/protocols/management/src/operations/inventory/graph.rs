@@ -3,6 +3,7 @@
 //! A queue and the topic that it owns are one node. A message that is routed to a queue with `x-source` is appended
 //! to the source, where all readers get it, so such a binding ends at the topic.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::iter::{empty, once};
 use std::sync::Arc;
@@ -14,6 +15,7 @@ use broker_messaging::{Topology, mqtt};
 use broker_metadata::access::{Action, ForwardId, QueueOperation, VhostAction};
 use broker_metadata::image::Topic;
 use broker_metadata::links::Link;
+use broker_metadata::messaging::arguments::SELECTOR;
 use broker_metadata::messaging::bindings::{Binding, Destination};
 use broker_metadata::messaging::exchange::Exchange;
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
@@ -56,7 +58,7 @@ pub(super) struct Edge<'a> {
     pub(super) to: Node<'a>,
     pub(super) kind: &'static str,
     /// The routing key or filter that selects the messages, or `paused` for a paused mirror. It may be empty.
-    pub(super) label: &'a str,
+    pub(super) label: Cow<'a, str>,
     /// The stored forward on whose owner's authority the messages pass, if any.
     pub(super) forward: Option<ForwardId>,
 }
@@ -335,13 +337,17 @@ impl<'a> Graph<'a> {
         let from = self.exchange(&vhost.name, &binding.source)?;
         let forward =
             ForwardId::of_binding(&vhost.name, binding).filter(|_| vhost.bindings.contains(binding));
-        Some(Edge { from, to, kind: "binding", label: &binding.routing_key, forward })
+        let label = match binding.arguments.get(SELECTOR).and_then(wire::amqp::Value::as_str) {
+            Some(selector) => format!("{} where {selector}", binding.routing_key).into(),
+            None => binding.routing_key.as_str().into(),
+        };
+        Some(Edge { from, to, kind: "binding", label, forward })
     }
 
     fn alternate_edge(&self, vhost: &'a Vhost, exchange: &'a Exchange) -> Option<Edge<'a>> {
         let to = self.exchange(&vhost.name, exchange.alternate.as_ref()?)?;
         let forward = ForwardId::of_alternate(vhost, exchange);
-        Some(Edge { from: Node::Exchange(vhost, exchange), to, kind: "alternate", label: "", forward })
+        Some(Edge { from: Node::Exchange(vhost, exchange), to, kind: "alternate", label: "".into(), forward })
     }
 
     fn dead_letter_edge(&self, queue: &'a Arc<QueueDefinition>) -> Option<Edge<'a>> {
@@ -351,7 +357,7 @@ impl<'a> Graph<'a> {
         };
         let label = queue.settings.dead_letter_routing_key.as_deref().unwrap_or_default();
         let forward = queue.topic().and_then(|_| self.topology.image.dead_letter_forward(queue));
-        Some(Edge { from: Node::Queue(queue), to, kind: "dead-letter", label, forward })
+        Some(Edge { from: Node::Queue(queue), to, kind: "dead-letter", label: label.into(), forward })
     }
 
     /// Returns the edge from a topic to a queue or rule that reads it without owning it.
@@ -361,7 +367,13 @@ impl<'a> Graph<'a> {
         }
         let topic = self.storage_of(queue).filter(|_| matches!(queue.storage, QueueStorage::Source(_)))?;
         let label = queue.settings.filter.as_deref().unwrap_or_default();
-        Some(Edge { from: Node::Topic(topic), to: Node::Queue(queue), kind: "source", label, forward: None })
+        Some(Edge {
+            from: Node::Topic(topic),
+            to: Node::Queue(queue),
+            kind: "source",
+            label: label.into(),
+            forward: None,
+        })
     }
 
     fn view_edge(&self, view: &'a Topic) -> Option<Edge<'a>> {
@@ -369,7 +381,7 @@ impl<'a> Graph<'a> {
             from: self.of_topic(self.topology.image.source_of(view)),
             to: Node::Topic(view),
             kind: "view",
-            label: view.overrides.get(VIEW_FILTER).map_or("", String::as_str),
+            label: view.overrides.get(VIEW_FILTER).map_or("", String::as_str).into(),
             forward: Some(ForwardId::View(view.name.to_string())),
         })
     }
@@ -378,14 +390,20 @@ impl<'a> Graph<'a> {
         let image = &self.topology.image;
         let to = self.of_topic(image.topic(image.group_overrides(id)?.get(DEAD_LETTER_TOPIC)?)?);
         let forward = Some(ForwardId::Group(id.to_owned()));
-        Some(Edge { from: Node::ShareGroup(id), to, kind: "dead-letter", label: "", forward })
+        Some(Edge { from: Node::ShareGroup(id), to, kind: "dead-letter", label: "".into(), forward })
     }
 
     fn mirror_edge(&self, link: &'a Link, mirror: &Mirror) -> Option<Edge<'a>> {
         let to = Node::Topic(self.topology.image.topic_by_id(&Uuid(mirror.topic))?);
         let is_mirrored = matches!(mirror.state, LinkState::Active | LinkState::Paused);
         let label = if mirror.state == LinkState::Paused { "paused" } else { "" };
-        is_mirrored.then_some(Edge { from: Node::Link(link), to, kind: "mirror", label, forward: None })
+        is_mirrored.then_some(Edge {
+            from: Node::Link(link),
+            to,
+            kind: "mirror",
+            label: label.into(),
+            forward: None,
+        })
     }
 
     fn rule_input(&self, rule: &'a Rule) -> Option<Edge<'a>> {
@@ -442,5 +460,5 @@ fn dead_letter_queue(queue: &QueueDefinition) -> Option<&str> {
 
 fn rule_edge<'a>(rule: &'a Rule, from: Node<'a>, to: Node<'a>) -> Edge<'a> {
     let forward = Some(ForwardId::of_rule(rule));
-    Edge { from, to, kind: "rule", label: &rule.mqtt_topic, forward }
+    Edge { from, to, kind: "rule", label: rule.mqtt_topic.as_str().into(), forward }
 }

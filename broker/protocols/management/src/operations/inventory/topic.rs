@@ -107,7 +107,7 @@ pub(super) async fn dependents(graph: &Graph<'_>) -> Reply {
 }
 
 fn detail(edge: &Edge<'_>) -> String {
-    match (edge.kind, edge.label) {
+    match (edge.kind, &*edge.label) {
         ("dead-letter", _) => "dead letters".to_owned(),
         (kind, "") => kind.to_owned(),
         ("view", filter) => format!("filter {filter}"),
