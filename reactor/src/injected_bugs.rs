@@ -361,6 +361,8 @@ pub enum InjectedBug {
     SessionBatchNotRetried,
     /// The first range of unfinished records is missing from the offsets that the cleaner must keep.
     ReclaimsUnfinishedRecord,
+    /// The writes of a queue omit the records that a selector has skipped.
+    SkippedSetNotStored,
     /// The deliveries of a lost subscription no longer count toward the prefetch limit.
     LostDeliveriesFreePrefetch,
     /// `tx.commit` succeeds although a failover has lost one of its acknowledgements.

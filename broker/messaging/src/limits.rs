@@ -249,6 +249,24 @@ pub(crate) const IMMEDIATE_DELIVERY_MS: i64 = 1_000;
 /// The size from which a call takes no further direct reply.
 pub(crate) const REPLY_BATCH_BYTES: usize = 256 << 10;
 
+// Selectors and browsers.
+
+/// The skipped sets of one queue may use `queues.bytes` divided by this number.
+pub(crate) const SKIPPED_SETS_SHARE: usize = 4;
+/// The memory of a search, apart from its selector and its positions.
+pub(crate) const SEARCH_BYTES: usize = 512;
+/// The number of ranges of requeued messages that a search remembers. Beyond it, the search rewinds. It is well above
+/// the 1,000 messages that Qpid JMS prefetches, and returns when its consumer closes.
+pub(crate) const RETURNED_RANGES_MAX: usize = 4_096;
+/// The memory for one such range.
+pub(crate) const RETURNED_RANGE_BYTES: usize = 24;
+/// The number of searches that a queue keeps after their last consumer has left.
+pub(crate) const IDLE_SEARCHES_MAX: usize = 16;
+/// How long it keeps each of them.
+pub(crate) const IDLE_SEARCH_LIFETIME: Duration = Duration::from_secs(60);
+/// The number of steps without a match after which a browser gets an empty page.
+pub(crate) const BROWSE_STEPS_MAX: usize = 16;
+
 // Streams.
 
 /// The size of the batches that are read ahead for one consumer. A larger batch is read as a whole.

@@ -16,6 +16,8 @@
 //!
 //! - **Deliveries.** Call [`Queue::begin`], then follow [`Queue::next_step`]: read the batch at the offset that
 //!   it names, and pass it to [`Queue::scan`] or [`Queue::acquire`].
+//! - **Selectors.** Walk each level with [`Queue::first_ready_from`], and pass every record to
+//!   [`Queue::acquire_at`] or [`Queue::skip`].
 //! - **Acknowledgements.** Call [`Queue::acknowledge`], and confirm them only after the next write commits.
 //! - **Timers.** Call [`Queue::tick`] at [`Queue::next_deadline_ms`].
 //! - **Writes.** Encode the changes with a [`StateEncoder`], one write at a time, and call
@@ -33,6 +35,7 @@ mod policy;
 mod queue;
 mod range_map;
 mod requeued;
+mod skipped;
 #[cfg(test)]
 mod tests;
 mod ttl_history;

@@ -16,7 +16,8 @@ pub const RANGES_MAX: usize = 1 << 20;
 /// The number of records that are blocked by their key at which a queue stops scanning new records.
 pub const BLOCKED_RECORDS_MAX: u64 = 100_000;
 
-/// The number of undelivered records that a priority queue sorts into levels. Each takes about a byte.
+/// The number of undelivered records that a priority queue sorts into levels. Each takes about a byte. Records that
+/// a search has [skipped](crate::Queue::skip) do not count.
 pub const BACKLOG_RECORDS_MAX: u64 = 32 << 20;
 
 /// The number of records that a queue remembers after archiving them without a dead-letter topic.

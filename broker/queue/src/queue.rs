@@ -7,6 +7,7 @@ pub(crate) mod persistence;
 mod quorum;
 mod restoration;
 pub(crate) mod scanning;
+mod searching;
 pub(crate) mod settlement;
 pub(crate) mod status;
 mod waiting;
@@ -145,7 +146,7 @@ pub struct Queue {
     /// The records that have begun archiving since the driver last took them, if the driver watches them.
     new_dead_letters: Option<Vec<Range<i64>>>,
     holds: Holds,
-    /// The scanned records that were never delivered, by priority level. Empty unless priorities are in use.
+    /// The scanned records that were never delivered, by priority level. Empty unless priorities or searches are in use.
     backlogs: Vec<Backlog>,
     backlog_records: u64,
     /// For each priority level, the offset below which its records were already taken from the backlog. This
@@ -279,6 +280,7 @@ impl Queue {
             return;
         }
         assert!(old_levels.len() <= 256 && old_levels.is_sorted(), "a split keeps the order of the levels");
+        self.track_skipped(ALL);
         self.set_cursors(old_levels.iter().map(|old| self.cursor(usize::from(*old))).collect());
         self.changes.has_header_changed = true;
         for (range, entry) in self.records.within(ALL).collect::<Vec<_>>() {
@@ -314,6 +316,11 @@ impl Queue {
     pub fn start_offset(&self) -> i64 {
         let backlogs = self.backlogs.iter().filter_map(Backlog::first);
         backlogs.chain(self.records.first_offset()).fold(self.end, i64::min)
+    }
+
+    /// Returns the next offset to scan.
+    pub fn scanned_end(&self) -> i64 {
+        self.end
     }
 
     /// Returns the number of records in each state, for a log whose readable part ends at `visible_end`.
@@ -445,10 +452,13 @@ impl Queue {
         }
     }
 
-    /// Returns the first offset that is not yet in `records`: one for all priority levels if they agree and
-    /// are not split, and otherwise one per level.
+    /// Returns the first offset that is not yet in `records` or skipped: one for all priority levels if they
+    /// agree and are not split, and otherwise one per level.
     fn cursors(&self) -> Vec<i64> {
-        if self.backlog_records == 0 && self.level_cursors.is_empty() && !self.has_split_levels() {
+        if self.backlog_records == self.skipped_records()
+            && self.level_cursors.is_empty()
+            && !self.has_split_levels()
+        {
             return vec![self.end];
         }
         (0..self.level_count).map(|level| self.cursor(level)).collect()
@@ -456,12 +466,16 @@ impl Queue {
 
     fn cursor(&self, level: usize) -> i64 {
         let scanned = self.level_cursors.get(level).map_or(self.end, |cursor| self.end.max(*cursor));
-        self.backlogs.get(level).and_then(Backlog::first).unwrap_or(scanned)
+        self.backlogs.get(level).and_then(Backlog::first_listed).unwrap_or(scanned)
     }
 
-    /// Drops the backlogs and resumes scanning at the given [cursors](Self::cursors).
+    /// Drops the backlogs, except for their skipped sets, and resumes scanning at the given [cursors](Self::cursors).
     fn set_cursors(&mut self, cursors: Vec<i64>) {
-        (self.backlogs, self.backlog_records) = (Vec::new(), 0);
+        if self.backlogs.iter().all(|backlog| backlog.skipped.is_unused()) {
+            self.backlogs = Vec::new();
+        }
+        self.backlogs.iter_mut().for_each(Backlog::clear_listed);
+        self.backlog_records = self.skipped_records();
         let end = cursors.iter().copied().min().unwrap_or(self.end);
         self.level_count = self.level_count.max(cursors.len());
         self.level_cursors = cursors;

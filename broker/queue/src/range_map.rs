@@ -149,6 +149,21 @@ pub(crate) fn merged(mut ranges: Vec<Range<i64>>) -> Vec<Range<i64>> {
     ranges
 }
 
+/// Closes the shortest gaps between ascending ranges, until at most `ranges_max` are left, or one.
+pub(crate) fn widen(ranges: &mut Vec<Range<i64>>, ranges_max: usize) {
+    let Some(last_closed) = ranges.len().checked_sub(ranges_max.max(1) + 1) else { return };
+    let mut gaps: Vec<_> =
+        ranges.windows(2).map(|pair| (pair[1].start - pair[0].end, pair[1].start)).collect();
+    let longest_closed = *gaps.select_nth_unstable(last_closed).1;
+    ranges.dedup_by(|next, last| {
+        let is_joined = (next.start - last.end, next.start) <= longest_closed;
+        if is_joined {
+            last.end = next.end;
+        }
+        is_joined
+    });
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

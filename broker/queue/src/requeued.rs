@@ -56,6 +56,11 @@ impl Requeued {
             .flat_map(|(place, offsets)| offsets.offsets().map(move |offset| (*place, offset)))
     }
 
+    /// Returns the offsets within `bounds`, in ascending order.
+    pub(crate) fn within(&self, bounds: Range<i64>) -> impl Iterator<Item = Range<i64>> {
+        self.by_offset.within(bounds).map(|(range, _)| range)
+    }
+
     pub(crate) fn at(&self, place: Place) -> Option<&RangeSet> {
         self.by_place.get(&place)
     }

@@ -45,6 +45,9 @@ reactor::metrics! {
         overflow_bytes: u64 = registry.overflow_bytes.get() => Amqp Summed "corelane_amqp_temporary_overflow_bytes"
             "disk space that the backlogs of temporary queues occupy"
             "keeps growing: a subscriber has stalled, and will be disconnected";
+        stalled_searches: u64 = registry.stalled_searches.get() => Amqp Summed "corelane_amqp_stalled_searches_total"
+            "times that a selector or browser had no memory to search further"
+            "any increase: matching messages are not delivered until the backlog shrinks";
         published: u64 = registry.total(Event::Publish)
             => Amqp Summed "corelane_amqp_published_messages_total"
             "messages that clients have published"

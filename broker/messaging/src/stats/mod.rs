@@ -46,6 +46,8 @@ pub struct Registry {
     containers: RefCell<BTreeSet<(String, String)>>,
     /// The size of the files to which temporary queues have overflowed.
     pub(crate) overflow_bytes: Cell<u64>,
+    /// The number of times that a search of a stored queue has run out of memory.
+    pub(crate) stalled_searches: Rc<Cell<u64>>,
     connections: RefCell<BTreeMap<u64, Rc<RegisteredConnection>>>,
     counters: metrics::Counters,
     connection_added: Notify,

@@ -44,11 +44,13 @@ use wire::kafka::record_view::RecordViews;
 use self::entry::Entry;
 use self::eviction::Cause;
 use self::files::{Extent, QueueFiles};
-use self::list::MessageList;
+use self::list::{MessageList, View};
 use self::producers::Producers;
+use super::selection::{self, Found, Request, Search, Searchable, Selections};
 use super::signal::ChangeSignal;
 use super::{
-    Depth, HolderId, Settlement, Store, StoreCounters, StoreError, StoreFuture, StoredMessage, TakeLimits,
+    Browse, Depth, HolderId, Page, Settlement, Store, StoreCounters, StoreError, StoreFuture, StoredMessage,
+    TakeLimits,
 };
 use crate::dead_letter::{self, DeathReason};
 use crate::limits::{
@@ -65,6 +67,7 @@ struct MemoryStore {
     messaging: Rc<Messaging>,
     queue: RefCell<Arc<QueueDefinition>>,
     list: RefCell<MessageList<Extent>>,
+    selections: Rc<Selections>,
     files: Rc<QueueFiles>,
     /// The number of this store among the temporary stores of the shard.
     number: u64,
@@ -87,6 +90,7 @@ pub(super) fn open(messaging: &Rc<Messaging>, queue: Arc<QueueDefinition>) -> Rc
     Rc::<MemoryStore>::new_cyclic(|this| MemoryStore {
         this: Weak::clone(this),
         messaging: Rc::clone(messaging),
+        selections: Selections::new(&messaging.context),
         files: QueueFiles::new(&messaging.temporary_stores.files, &queue.vhost),
         number: messaging.temporary_stores.register(this),
         queue: RefCell::new(queue),
@@ -106,14 +110,17 @@ impl MemoryStore {
     /// Changes the list, and then does everything that can follow from a change.
     fn update<T>(&self, change: impl FnOnce(&mut MessageList<Extent>) -> T) -> T {
         let mut list = self.list.borrow_mut();
-        let had_ready = list.has_ready();
+        let ready_before = list.ready().totals.count;
         let result = change(&mut list);
+        // A search waits for new messages even while others are ready.
+        let is_awaited =
+            ready_before == 0 || (list.ready().totals.count > ready_before && self.selections.has_searches());
         list.check_invariants();
         if let Some(due_ms) = list.trim(now_ms(), MEMORY_MESSAGES_PER_STEP) {
             self.set_timer(due_ms);
         }
         self.memory.borrow_mut().resize(list.own_bytes());
-        if list.has_ready() && !had_ready {
+        if list.has_ready() && is_awaited {
             self.signal.raise();
         }
         for (reason, count) in list.deaths.new_drops.drain(..) {
@@ -250,24 +257,49 @@ impl Store for MemoryStore {
         })
     }
 
-    fn add_holder<'a>(&'a self, _: HolderId, _: &'a Table) -> LocalBoxFuture<'a, Result<(), Exception>> {
-        Box::pin(ready(Ok(())))
+    fn add_holder<'a>(
+        &'a self,
+        holder: HolderId,
+        arguments: &'a Table,
+    ) -> LocalBoxFuture<'a, Result<(), Exception>> {
+        Box::pin(ready(self.selections.add(&self.messaging.context, holder, arguments)))
     }
 
     fn remove_holder(&self, holder: HolderId) {
+        self.selections.remove(holder);
         self.settle(holder, 0..i64::MAX, Settlement::Requeue);
     }
 
-    fn has_messages(&self, _holder: HolderId) -> bool {
-        self.list.borrow().has_ready()
+    fn has_messages(&self, holder: HolderId) -> bool {
+        match self.selections.search_of(holder) {
+            Some(shared) => shared.search.borrow_mut().candidate(&*self.list.borrow()).is_some(),
+            None => self.list.borrow().has_ready(),
+        }
+    }
+
+    fn is_selecting(&self, holder: HolderId) -> bool {
+        self.selections.search_of(holder).is_some()
+    }
+
+    fn examined(&self) -> u64 {
+        self.selections.steps()
     }
 
     fn take(&self, holder: HolderId, limits: TakeLimits) -> StoreFuture<'_, Vec<StoredMessage>> {
+        if let Some(selected) = self.selections.take(self, holder, limits) {
+            return selected;
+        }
         let TakeLimits { messages_max, bytes_max, .. } = limits;
         Box::pin(async move {
             loop {
                 let take = || self.update(|list| list.take(holder, messages_max, bytes_max, now_ms()));
-                let messages = self.unless_closed(take)?;
+                let mut messages = self.unless_closed(take)?;
+                for stored in
+                    messages.iter_mut().filter(|it| it.is_redelivered && self.selections.has_counts(holder))
+                {
+                    let earlier = self.list.borrow().earlier_deliveries(holder, stored.offset);
+                    selection::set_delivery_count(&mut stored.message, earlier);
+                }
                 self.unload_if_full();
                 let head =
                     self.list.borrow().ready().head().filter(|_| messages.is_empty() && messages_max > 0);
@@ -279,6 +311,13 @@ impl Store for MemoryStore {
     }
 
     fn settle(&self, holder: HolderId, offsets: Range<i64>, settlement: Settlement) {
+        if matches!(settlement, Settlement::Requeue | Settlement::Undelivered)
+            && self.selections.has_searches()
+        {
+            for (range, priority) in self.list.borrow().held_ranges(holder, offsets.clone()) {
+                self.selections.note_returned(priority, range);
+            }
+        }
         self.update(|list| list.settle(holder, offsets, settlement));
     }
 
@@ -313,17 +352,21 @@ impl Store for MemoryStore {
         Box::pin(async move {
             let (mut messages, mut bytes, mut from) = (Vec::new(), 0, 0);
             while messages.len() < count as usize && bytes < PEEK_BYTES_MAX {
-                let Some((offset, is_redelivered)) = self.list.borrow().ready().first_from(from) else {
+                let Some((offset, deliveries)) = self.list.borrow().ready().first_from(from) else {
                     break;
                 };
                 if let Some(message) = self.message(offset).await {
                     bytes += message.bytes();
-                    messages.push(StoredMessage { offset, is_redelivered, message });
+                    messages.push(StoredMessage { offset, is_redelivered: deliveries > 0, message });
                 }
                 from = offset + 1;
             }
             self.unless_closed(|| messages)
         })
+    }
+
+    fn browse(&self, request: Browse, client: ClientKey) -> StoreFuture<'_, Page> {
+        Box::pin(selection::browse(self, request, client))
     }
 
     fn has_paused_backlog(&self) -> bool {
@@ -350,11 +393,29 @@ impl Store for MemoryStore {
 
     fn close(&self) {
         self.is_closed.set(true);
+        self.selections.clear();
         self.update(MessageList::clear);
         if let Some((_, task)) = self.timer.take() {
             task.cancel();
         }
         self.signal.raise();
+    }
+}
+
+impl Searchable for MemoryStore {
+    fn search<'a>(&'a self, search: &'a RefCell<Search>, request: Request) -> StoreFuture<'a, Found> {
+        Box::pin(async move {
+            let next = search.borrow_mut().candidate(&*self.list.borrow());
+            if let Some(next) = next {
+                self.load(next.offset).await;
+            }
+            let step = || {
+                self.update(|list| search.borrow_mut().step(&mut View { list, now_ms: now_ms() }, request))
+            };
+            let found = self.unless_closed(step);
+            self.unload_if_full();
+            found
+        })
     }
 }
 

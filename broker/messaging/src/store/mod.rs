@@ -7,6 +7,7 @@
 pub(crate) mod append;
 mod log;
 mod memory;
+mod selection;
 mod signal;
 mod stream;
 
@@ -21,6 +22,7 @@ use futures_util::future::LocalBoxFuture;
 use reactor::resource::ClientKey;
 use rkyv::{Archive, Deserialize, Serialize};
 use wire::amqp::{Exception, Table};
+use wire::kafka::ErrorCode;
 
 use crate::{Message, Messaging};
 pub(crate) use log::{ReadCache, stateless_target};
@@ -49,6 +51,29 @@ pub struct StoredMessage {
     pub offset: i64,
     pub is_redelivered: bool,
     pub message: Message,
+}
+
+/// The position of a browser in one part of a queue: the next offset of each priority level. It stays valid across
+/// failovers. The default is the start.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Default, PartialEq, Eq)]
+pub struct Cursor(Vec<i64>);
+
+/// A request for copies of the ready messages after a cursor.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub struct Browse {
+    /// A JMS selector in SQL syntax.
+    pub selector: Option<String>,
+    pub cursor: Cursor,
+    pub messages_max: u32,
+}
+
+/// The response to a [`Browse`]. It can be empty before the end, because the work for one page is bounded.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub struct Page {
+    pub messages: Vec<StoredMessage>,
+    pub cursor: Cursor,
+    /// Whether all messages that are ready now have been examined.
+    pub is_end: bool,
 }
 
 /// The number of messages in a store.
@@ -143,6 +168,17 @@ pub(crate) trait Store {
     /// Returns whether [`Self::take`] may find a message for a holder.
     fn has_messages(&self, holder: HolderId) -> bool;
 
+    /// Returns whether a holder leaves messages in the queue because of its selector. Such a holder must count towards
+    /// neither [`Self::set_has_demand`] nor [`Self::set_credit`].
+    fn is_selecting(&self, _holder: HolderId) -> bool {
+        false
+    }
+
+    /// Returns a number that grows whenever [`Self::take`] makes progress with a selector, even without a match.
+    fn examined(&self) -> u64 {
+        0
+    }
+
     /// Hands the next ready messages to a holder, in delivery order. There may be none. Calls must not overlap.
     fn take(&self, holder: HolderId, limits: TakeLimits) -> StoreFuture<'_, Vec<StoredMessage>>;
 
@@ -169,6 +205,15 @@ pub(crate) trait Store {
 
     /// Returns up to `count` of the next ready messages, without changing their state.
     fn peek(&self, count: u32) -> StoreFuture<'_, Vec<StoredMessage>>;
+
+    /// Returns the next page of a browser. Calls may overlap each other and [`Self::take`].
+    ///
+    /// # Errors
+    /// Fails with [`StoreError::Full`] if there is no memory to search further, and with [`StoreError::Failed`] for a
+    /// stream or an invalid selector.
+    fn browse(&self, _request: Browse, _client: ClientKey) -> StoreFuture<'_, Page> {
+        Box::pin(std::future::ready(Err(ErrorCode::InvalidRequest.into())))
+    }
 
     fn depth(&self) -> Depth;
 
@@ -207,8 +252,14 @@ pub(crate) trait Recoverable {
     /// Applies settlements that may have been applied before, in any order. Call this before restoring any holder.
     fn replay(&self, settlements: Vec<(Range<i64>, Settlement)>) -> StoreFuture<'_, ()>;
 
-    /// Registers a holder with its unsettled messages. Returns `false` if another holder has any of them.
-    fn restore_holder<'a>(&'a self, holder: HolderId, held: &'a [Range<i64>]) -> StoreFuture<'a, bool>;
+    /// Registers a holder with the arguments of its consumer and its unsettled messages. Returns `false` if the
+    /// arguments are invalid, or another holder has any of the messages.
+    fn restore_holder<'a>(
+        &'a self,
+        holder: HolderId,
+        arguments: &'a Table,
+        held: &'a [Range<i64>],
+    ) -> StoreFuture<'a, bool>;
 }
 
 /// Opens the store of a queue part that this shard hosts, and waits until its state is loaded.

@@ -11,7 +11,7 @@ use std::ops::Range;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
-use broker_filter::Filter;
+use broker_filter::{Filter, JmsSelector};
 use broker_metadata::messaging::queue::QueueDefinition;
 use broker_metrics::activity::Traffic;
 use broker_server::context::Context;
@@ -31,6 +31,7 @@ use wire::kafka::record_batch::BatchHeader;
 use wire::kafka::record_view::RecordView;
 
 use self::options::{OFFSET_NAME, Start, ValueFilter};
+use super::selection::parse_selector;
 use super::signal::ChangeSignal;
 use super::{
     Depth, HolderId, Settlement, Store, StoreCounters, StoreError, StoreFuture, StoredMessage, TakeLimits,
@@ -68,6 +69,7 @@ struct Holder {
     next: i64,
     batches: VecDeque<UnreadBatch>,
     filter: Option<ValueFilter>,
+    selector: Option<JmsSelector>,
     unsettled: BTreeSet<i64>,
 }
 
@@ -200,7 +202,9 @@ impl Holder {
             if let Ok(record) = RecordView::parse(&batch.header, &batch.records) {
                 if record.offset >= self.next {
                     let mut message = Message::from_record(&record, &batch.records, queue);
-                    if self.filter.as_ref().is_none_or(|filter| filter.matches(&message)) {
+                    if self.filter.as_ref().is_none_or(|filter| filter.matches(&message))
+                        && self.selector.as_ref().is_none_or(|it| it.selects(&message.properties()))
+                    {
                         bytes += message.bytes();
                         if messages.len() >= messages_max as usize
                             || (bytes > bytes_max && !messages.is_empty())
@@ -264,13 +268,14 @@ impl Store for StreamStore {
         Box::pin(async move {
             let queue = Arc::clone(&self.queue.borrow());
             let start = Start::parse(arguments, &queue, reactor::wall_clock_ms())?;
+            let selector = parse_selector(&self.context, arguments)?.map(|(_, selector)| selector);
             let next = self.resolve(start).await.map_err(|code| {
                 let reason =
                     format!("cannot read stream '{}' in vhost '{}': {code:?}", queue.name, queue.vhost);
                 ReplyCode::InternalError.because(reason)
             })?;
             let filter = ValueFilter::parse(arguments);
-            self.holders.borrow_mut().insert(holder, Holder { next, filter, ..Holder::default() });
+            self.holders.borrow_mut().insert(holder, Holder { next, filter, selector, ..Holder::default() });
             self.signal.raise();
             Ok(())
         })

@@ -74,6 +74,10 @@ pub(super) enum Source {
 }
 
 impl Acquisition {
+    pub(super) fn new(consumer: Rc<str>, records_left: u64, completes_batches: bool) -> Self {
+        Self { consumer, records_left, completes_batches, source: None, ranges: Vec::new() }
+    }
+
     /// Returns the number of records that the consumer still wants.
     pub fn records_left(&self) -> u64 {
         self.records_left
@@ -101,13 +105,7 @@ impl Queue {
         if self.should_drain(&consumer) {
             self.isolation.drain(&consumer, now_ms);
         }
-        Acquisition {
-            consumer,
-            records_left: records_max,
-            completes_batches,
-            source: None,
-            ranges: Vec::new(),
-        }
+        Acquisition::new(consumer, records_max, completes_batches)
     }
 
     /// Returns the next step of an acquisition.
@@ -337,7 +335,7 @@ impl Queue {
             && !self.holds_suspect(consumer)
     }
 
-    fn lock(&mut self, acquisition: &mut Acquisition, range: Range<i64>, old: Entry, now_ms: i64) {
+    pub(super) fn lock(&mut self, acquisition: &mut Acquisition, range: Range<i64>, old: Entry, now_ms: i64) {
         // A record can be delivered again at the limit: after a failover, or if too many records are dying.
         // Kafka never reports a count above the limit, but RabbitMQ does.
         let count_max =

@@ -7,14 +7,15 @@
 //! write     = version  wall_ms  log_epoch  log_epoch_start  item*
 //! item      = kind  name  stamp  (queue | tombstone | driver_state)
 //! tombstone = deleted_at_wall_ms
-//! queue     = dead_total  cursor_count  cursor*  has_transfer  [transfer]  run*  [ttls]  0
+//! queue     = dead_total  cursor_count  cursor*  has_transfer  [transfer]  run*  skipped*  [ttls]  0
 //! transfer  = topic  partition  producer_id  producer_epoch  range_count  (gap  length)*
 //! run       = state  gap  length  [level  deliveries  [backoff_left_ms]]
+//! skipped   = 21  level  word_mask  first_offset  word*
 //! ttls      = 20  change_count  (first_offset  ttl_ms)*
 //! ```
 //!
 //! A `gap` is the distance from the end of the previous run. Locks are not stored: an acquired record is stored
-//! as available, with its delivery count.
+//! as available, with its delivery count. A `skipped` item replaces up to eight 64-bit words of a level's skipped set.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -42,6 +43,8 @@ const ITEM_DRIVER_STATE: u8 = 3;
 
 /// Takes the place of a run's state, and starts the history of the time to live. Only AMQP queues have one.
 const TTL_HISTORY: u8 = 20;
+/// Takes the place of a run's state, and starts a page of a skipped set. Only queues that were searched have one.
+const SKIPPED_PAGE: u8 = 21;
 
 const RUN_END: u8 = 0;
 const RUN_FINISHED: u8 = 1;
@@ -186,6 +189,12 @@ impl StateEncoder {
             self.add_runs(queue, ALL, false, &mut position);
         } else {
             changed.within(ALL).for_each(|(range, ())| self.add_runs(queue, range, true, &mut position));
+        }
+        // The cursors and runs describe skipped records as finished, so their words must be in the same write.
+        if !is_injected(InjectedBug::SkippedSetNotStored) {
+            for (level, backlog) in (0..=u8::MAX).zip(&mut queue.backlogs) {
+                backlog.skipped.encode([SKIPPED_PAGE, level], is_complete, &mut self.out);
+            }
         }
         if !queue.ttl_history.is_empty() {
             self.out.push(TTL_HISTORY);
@@ -380,6 +389,11 @@ impl Queue {
             }
             if kind == TTL_HISTORY {
                 self.ttl_history = TtlHistory::decode(input)?;
+                continue;
+            }
+            if kind == SKIPPED_PAGE {
+                self.backlog_mut(input.unsigned()?).skipped.load_page(input)?;
+                self.backlog_records = self.skipped_records();
                 continue;
             }
             let range = read_range(input, &mut write.position)?;

@@ -23,9 +23,14 @@ impl Queue {
         }
     }
 
-    /// Takes a scanned record out of the backlog of its priority level, so that its lock can be restored.
+    /// Moves the cursor of a priority level past a scanned record, so that its lock can be restored.
     pub fn prepare_lock(&mut self, offset: i64, level: u8) {
-        self.take_from_backlog(level, offset + 1);
+        if self.skipped_records() == 0 {
+            return self.take_from_backlog(level, offset + 1);
+        }
+        // A search may have passed any number of records to reach this one.
+        self.backlog_mut(level).skip_below(offset + 1);
+        self.changes.has_header_changed = true;
     }
 
     /// Locks the available records within `offsets` for the consumer to which a previous owner has delivered them.
@@ -34,6 +39,7 @@ impl Queue {
     /// Returns `false` if any of the records is locked already, or is not scanned yet.
     pub fn restore_lock(&mut self, consumer: &Rc<str>, offsets: Range<i64>, now_ms: i64) -> bool {
         let mut is_complete = offsets.end <= self.end;
+        self.track_skipped(offsets.clone());
         self.for_each_range(offsets, |queue, range, old| match old.state {
             State::Available => {
                 let duration_ms = queue.policy.lock_duration_ms;

@@ -6,7 +6,6 @@ use reactor::injected_bugs::{InjectedBug, is_injected};
 
 use super::discards::DiscardCause;
 use super::{Entry, Queue, State};
-use crate::backlog::Backlog;
 use crate::limits::{BACKLOG_RECORDS_MAX, BLOCKED_RECORDS_MAX, RANGES_MAX};
 use crate::policy::DeliveryOrder;
 use crate::range_map::length;
@@ -106,6 +105,7 @@ impl Queue {
                 queue.transition(range, Some(entry), None);
             }
         });
+        self.counters.deleted += self.finish_skipped(0..log_start);
         for backlog in &mut self.backlogs {
             while backlog.pop_below(log_start).is_some() {
                 self.backlog_records -= 1;
@@ -138,6 +138,7 @@ impl Queue {
         self.for_each_range(log_end..i64::MAX, |queue, range, entry| {
             queue.transition(range, Some(entry), None);
         });
+        self.finish_skipped(log_end..i64::MAX);
         while let Some((range, ())) = self.dead.first_within(log_end..i64::MAX) {
             self.forget_dead(range);
         }
@@ -162,7 +163,7 @@ impl Queue {
     pub(super) fn has_room(&self) -> bool {
         self.records.range_count() < RANGES_MAX
             && self.blocked.offset_count() < BLOCKED_RECORDS_MAX
-            && self.backlog_records < BACKLOG_RECORDS_MAX
+            && self.backlog_records - self.skipped_records() < BACKLOG_RECORDS_MAX
     }
 
     /// Makes the backlog of a level available up to `end`.
@@ -184,8 +185,7 @@ impl Queue {
         let mut entry = self.records.get(offset);
         if entry.is_none() && offset >= cursor {
             if matches!(self.policy.order, DeliveryOrder::Priority | DeliveryOrder::Quorum) {
-                self.backlogs.resize_with(self.backlogs.len().max(usize::from(level) + 1), Backlog::default);
-                self.backlogs[usize::from(level)].push(offset);
+                self.backlog_mut(level).push(offset);
                 self.backlog_records += 1;
                 return;
             }

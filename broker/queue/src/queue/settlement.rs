@@ -92,9 +92,14 @@ impl Queue {
 
     /// Returns the offsets within `bounds` that a consumer holds, in ascending order.
     pub fn held_offsets(&self, consumer: &str, bounds: Range<i64>) -> impl Iterator<Item = i64> {
+        self.held_ranges(consumer, bounds).flat_map(|(range, _)| range)
+    }
+
+    /// Like [`Self::held_offsets`], as ranges with their priority level.
+    pub fn held_ranges(&self, consumer: &str, bounds: Range<i64>) -> impl Iterator<Item = (Range<i64>, u8)> {
         let held =
             self.records.within(bounds).filter(move |(_, entry)| self.is_acquired_by(*entry, consumer));
-        held.flat_map(|(range, _)| range)
+        held.map(|(range, entry)| (range, entry.level))
     }
 
     /// Releases all records that a consumer holds.

@@ -37,7 +37,9 @@ impl Queue {
             let cursors = self.cursors();
             return match self.dead.get(offset) {
                 Some(()) => (RecordStatus::Revivable, None),
-                None if offset >= *cursors.get(usize::from(level)).unwrap_or(&cursors[0]) => {
+                None if self.is_skipped(offset)
+                    || offset >= *cursors.get(usize::from(level)).unwrap_or(&cursors[0]) =>
+                {
                     (RecordStatus::Ready, Some(0))
                 }
                 None => (RecordStatus::Finished, None),

@@ -7,7 +7,7 @@ use super::discards::DiscardCause;
 use super::{DeadReason, Queue, State};
 use crate::backlog::Backlog;
 use crate::policy::DeliveryOrder;
-use crate::range_map::{ALL, RangeSet, merged};
+use crate::range_map::{ALL, RangeSet, merged, widen};
 
 impl Queue {
     /// Returns the step that leads to the record that an idle consumer would get next.
@@ -34,7 +34,7 @@ impl Queue {
     pub fn is_ready(&self, offset: i64, level: u8) -> bool {
         match self.records.get(offset) {
             Some(entry) => entry.state == State::Available,
-            None => offset >= self.cursor(usize::from(level)),
+            None => offset >= self.cursor(usize::from(level)) || self.is_skipped(offset),
         }
     }
 
@@ -47,21 +47,25 @@ impl Queue {
             let levels = (0..self.level_count).rev().flat_map(|level| self.offsets_of_level(level as u8));
             Box::new(self.suspects.offsets().chain(levels))
         };
-        offsets.map(|offset| (offset, self.records.get(offset).map_or(0, |entry| entry.deliveries)))
+        offsets.map(|offset| (offset, self.deliveries_of(offset)))
     }
 
     /// Returns the offsets of the ready records that wait at their original position in a priority level.
     pub(super) fn offsets_of_level(&self, level: u8) -> impl Iterator<Item = i64> {
-        let available = self.available.get(&level).into_iter().flat_map(RangeSet::offsets);
-        available.chain(self.backlogs.get(usize::from(level)).into_iter().flat_map(Backlog::offsets))
+        let mut available = self.available.get(&level).into_iter().flat_map(RangeSet::offsets).peekable();
+        let mut backlog =
+            self.backlogs.get(usize::from(level)).into_iter().flat_map(Backlog::offsets).peekable();
+        std::iter::from_fn(move || {
+            available
+                .next_if(|offset| backlog.peek().is_none_or(|other| offset < other))
+                .or_else(|| backlog.next())
+        })
     }
 
     /// Gives up the record at `offset`, and returns whether it did. A record is left alone while it is acquired,
-    /// in backoff, or behind another one of its priority level.
+    /// in backoff, or behind another one of its priority level that is not [skipped](Self::skip).
     pub fn give_up_waiting(&mut self, offset: i64, reason: DeadReason) -> bool {
-        if let Some(level) = self.backlogs.iter().position(|backlog| backlog.first() == Some(offset)) {
-            self.take_from_backlog(level as u8, offset + 1);
-        }
+        self.track(offset);
         let entry = self.records.get(offset);
         let Some(entry) = entry.filter(|entry| matches!(entry.state, State::Available | State::Blocked))
         else {
@@ -81,6 +85,7 @@ impl Queue {
         };
         let waiting_before = waiting(self);
         self.discard_missing(ALL);
+        self.finish_skipped(ALL);
         let end = self.level_cursors.iter().copied().fold(self.end.max(visible_end), i64::max);
         self.set_cursors(vec![end]);
         self.turn = 0;
@@ -90,6 +95,9 @@ impl Queue {
 
     /// Returns the unfinished offsets below the returned offset, as at most `ranges_max` ascending ranges. All
     /// other offsets below it are finished.
+    ///
+    /// If records are [skipped](Self::skip), the ranges may also cover finished offsets. Otherwise, records that no
+    /// consumer selects would use up the ranges, and keep everything after them on disk.
     pub fn unfinished_ranges(&self, ranges_max: usize) -> (Vec<Range<i64>>, i64) {
         let (mut ranges, mut end) = (Vec::new(), self.end);
         let mut add = |source: &mut dyn Iterator<Item = Range<i64>>| {
@@ -98,9 +106,21 @@ impl Queue {
         };
         add(&mut self.records.within(ALL).map(|(range, _)| range));
         for backlog in &self.backlogs {
-            add(&mut backlog.offsets().map(|offset| offset..offset + 1));
+            add(&mut backlog.listed().map(|offset| offset..offset + 1));
+        }
+        let skipped_records = self.skipped_records();
+        for Backlog { skipped, .. } in &self.backlogs {
+            if skipped_records <= ranges_max as u64 {
+                ranges.extend(skipped.offsets().map(|offset| offset..offset + 1));
+            } else {
+                ranges.extend(skipped.spans());
+            }
         }
         let mut ranges = merged(ranges);
+        if skipped_records > 0 {
+            ranges.retain(|range| range.start < end);
+            widen(&mut ranges, ranges_max);
+        }
         end = ranges.get(ranges_max).map_or(end, |omitted| end.min(omitted.start));
         ranges.retain_mut(|range| {
             range.end = range.end.min(end);

@@ -3,12 +3,12 @@
 use broker_metadata::messaging::queue::{QueueDefinition, QueueType};
 use broker_metrics::activity::Traffic;
 use broker_queue::{DeadReason, Horizon, Queue};
-use wire::amqp::Value;
 
 use super::LogStore;
 use super::chunk::{Chunk, Slot};
 use super::reading::{Progress, ReadHint};
 use crate::limits::{CATCH_UP_TIMEOUT, PEEK_BYTES_MAX, RECORDS_PER_STEP};
+use crate::store::selection::set_delivery_count;
 use crate::store::{HolderId, StoreError, StoredMessage, TakeLimits};
 
 impl LogStore {
@@ -46,7 +46,7 @@ impl LogStore {
             reactor::yield_if_needed().await;
         };
 
-        let queue = self.definition();
+        let (queue, has_counts) = (self.definition(), self.selections.has_counts(holder));
         let horizon = Horizon { scans_ahead: false, ..self.share.horizon() };
         let (mut messages, mut bytes) = (Vec::new(), 0);
         loop {
@@ -69,7 +69,7 @@ impl LogStore {
                 for slot in &chunk.slots_from(range.offsets.start)[..range.offsets.count()] {
                     tally.remove(slot);
                     bytes += slot.record_bytes as usize;
-                    messages.push(stored_message(&chunk, slot, range.delivery_count - 1, &queue));
+                    messages.push(stored_message(&chunk, slot, range.delivery_count - 1, &queue, has_counts));
                 }
             }
             drop(tally);
@@ -102,7 +102,7 @@ impl LogStore {
         for (offset, deliveries) in records {
             let chunk = self.chunk_at(offset, hint).await?;
             if let Some(slot) = chunk.slot(offset).filter(|slot| !self.is_expired(slot, self.now_ms())) {
-                let stored = stored_message(&chunk, slot, deliveries, &queue);
+                let stored = stored_message(&chunk, slot, deliveries, &queue, false);
                 messages.push(StoredMessage { message: stored.message.detached(), ..stored });
                 bytes += slot.record_bytes as usize;
             }
@@ -120,11 +120,11 @@ fn stored_message(
     slot: &Slot,
     earlier_deliveries: u16,
     queue: &QueueDefinition,
+    has_counts: bool,
 ) -> StoredMessage {
     let mut message = chunk.message(slot, queue);
-    if earlier_deliveries > 0 && queue.kind == QueueType::Quorum {
-        message
-            .edit_headers(|headers| headers.set("x-delivery-count", Value::Long(earlier_deliveries.into())));
+    if has_counts || queue.kind == QueueType::Quorum {
+        set_delivery_count(&mut message, earlier_deliveries);
     }
     StoredMessage { offset: slot.offset, is_redelivered: earlier_deliveries > 0, message }
 }

@@ -60,7 +60,13 @@ impl LogStore {
     }
 
     pub(super) fn is_expired(&self, slot: &Slot, now_ms: i64) -> bool {
-        slot.offset < self.demand_from.get() && slot.expiry_ms(self.ttl_ms_at(slot.offset)) <= now_ms
+        self.is_expired_in(&self.share.machine(), slot, now_ms)
+    }
+
+    /// Like [`Self::is_expired`], for a caller that has borrowed the state machine.
+    pub(super) fn is_expired_in(&self, machine: &Queue, slot: &Slot, now_ms: i64) -> bool {
+        let ttl_ms = || machine.ttl_ms_at(slot.offset).unwrap_or_else(|| self.current_ttl_ms());
+        slot.offset < self.demand_from.get() && slot.expiry_ms(ttl_ms()) <= now_ms
     }
 
     /// Returns the time against which records expire. Like retention, it does not follow a jump of the clock.

@@ -12,6 +12,7 @@ mod length_limit;
 mod maintenance;
 mod reading;
 mod recovery;
+mod searching;
 mod settings;
 mod tally;
 
@@ -38,9 +39,10 @@ use reactor::{Priority, SchedulingGroup};
 use wire::amqp::{Exception, Table};
 use wire::kafka::ErrorCode;
 
+use super::selection::{self, Selections};
 use super::{
-    Depth, HolderId, Recoverable, Settlement, Store, StoreCounters, StoreError, StoreFuture, StoredMessage,
-    TakeLimits,
+    Browse, Depth, HolderId, Page, Recoverable, Settlement, Store, StoreCounters, StoreError, StoreFuture,
+    StoredMessage, TakeLimits,
 };
 use crate::Messaging;
 use crate::publish::forwarder::{self, Forwarding};
@@ -62,6 +64,9 @@ struct LogStore {
     definition: RefCell<Arc<QueueDefinition>>,
     /// The name under which the state machine knows each holder.
     holders: RefCell<BTreeMap<HolderId, Rc<str>>>,
+    selections: Rc<Selections>,
+    /// The shard's count of searches that have run out of memory.
+    stalled_searches: Rc<Cell<u64>>,
     /// Held during a read, so that two tasks do not read the same chunk.
     reading: Semaphore,
     /// Held during an append that a length limit has admitted.
@@ -106,6 +111,8 @@ pub(super) async fn open(
         cache: Rc::clone(&messaging.read_cache),
         definition: RefCell::new(queue),
         holders: RefCell::default(),
+        selections: Selections::new(&messaging.context),
+        stalled_searches: Rc::clone(&messaging.stats.stalled_searches),
         reading: Semaphore::new(1),
         admission: Semaphore::new(1),
         tally: RefCell::default(),
@@ -161,25 +168,43 @@ impl Store for LogStore {
         Box::pin(self.append_within_limits(batch, client, may_ack_early))
     }
 
-    fn add_holder<'a>(&'a self, holder: HolderId, _: &'a Table) -> LocalBoxFuture<'a, Result<(), Exception>> {
-        self.register(holder);
-        Box::pin(std::future::ready(Ok(())))
+    fn add_holder<'a>(
+        &'a self,
+        holder: HolderId,
+        arguments: &'a Table,
+    ) -> LocalBoxFuture<'a, Result<(), Exception>> {
+        let added = self.selections.add(&self.context, holder, arguments);
+        Box::pin(std::future::ready(added.map(|()| drop(self.register(holder)))))
     }
 
     fn remove_holder(&self, holder: HolderId) {
         let Some(name) = self.holders.borrow_mut().remove(&holder) else { return };
+        self.selections.remove(holder);
         self.note_return(&name, 0..self.share.horizon().visible_end);
         self.share.update(|machine, now_ms| machine.remove_consumer(&name, Departure::Closed, now_ms));
     }
 
     fn has_messages(&self, holder: HolderId) -> bool {
+        if let Some(shared) = self.selections.search_of(holder) {
+            return self.has_unexamined(&shared.search);
+        }
         self.holders.borrow().get(&holder).is_some_and(|name| {
             self.share.machine().readiness(name, self.share.horizon()) == broker_queue::Readiness::Ready
         })
     }
 
+    fn is_selecting(&self, holder: HolderId) -> bool {
+        self.selections.search_of(holder).is_some()
+    }
+
+    fn examined(&self) -> u64 {
+        self.selections.steps()
+    }
+
     fn take(&self, holder: HolderId, limits: TakeLimits) -> StoreFuture<'_, Vec<StoredMessage>> {
-        Box::pin(self.take_messages(holder, limits))
+        self.selections
+            .take(self, holder, limits)
+            .unwrap_or_else(|| Box::pin(self.take_messages(holder, limits)))
     }
 
     fn settle(&self, holder: HolderId, offsets: Range<i64>, settlement: Settlement) {
@@ -241,6 +266,10 @@ impl Store for LogStore {
         Box::pin(self.peek_messages(count))
     }
 
+    fn browse(&self, request: Browse, client: ClientKey) -> StoreFuture<'_, Page> {
+        Box::pin(selection::browse(self, request, client))
+    }
+
     fn has_paused_backlog(&self) -> bool {
         self.forwarding.has_paused_backlog()
     }
@@ -283,6 +312,7 @@ impl Store for LogStore {
         }
         // The consumers may resume at the next host, so their deliveries have not failed.
         self.holders.take();
+        self.selections.clear();
         self.share.update(|machine, _| machine.unlock_all());
         self.tally.borrow_mut().reset();
         self.cache.remove_below(self.id, i64::MAX);
@@ -323,6 +353,11 @@ impl LogStore {
         let (machine, mut tally) = (self.share.machine(), self.tally.borrow_mut());
         if machine.held_offsets(name, offsets.clone()).next().is_some() {
             self.demand_from.set(self.demand_from.get().max(offsets.end));
+            if self.selections.has_searches() {
+                for (range, level) in machine.held_ranges(name, offsets.clone()) {
+                    self.selections.note_returned(level, range);
+                }
+            }
             tally.note_returned(machine.held_offsets(name, offsets));
         }
     }

@@ -7,6 +7,7 @@ use broker_queue::{Horizon, Outcome, Queue};
 use broker_server::rpc::Message as _;
 use rkyv::{Archive, Deserialize, Serialize};
 use storage::types::{LeaderEpoch, Offset};
+use wire::amqp::Table;
 
 use super::LogStore;
 use super::reading::ReadHint;
@@ -59,9 +60,15 @@ impl Recoverable for LogStore {
         })
     }
 
-    fn restore_holder<'a>(&'a self, holder: HolderId, held: &'a [Range<i64>]) -> StoreFuture<'a, bool> {
+    fn restore_holder<'a>(
+        &'a self,
+        holder: HolderId,
+        arguments: &'a Table,
+        held: &'a [Range<i64>],
+    ) -> StoreFuture<'a, bool> {
         Box::pin(async move {
-            let (name, mut is_complete) = (self.register(holder), true);
+            let name = self.register(holder);
+            let mut is_complete = self.selections.add(&self.context, holder, arguments).is_ok();
             for offsets in held {
                 is_complete &= self.restore_lock(&name, offsets.clone()).await?;
             }

@@ -16,6 +16,7 @@ use crate::limits::{
     CHECKED_ITEMS_MAX, IMMEDIATE_DELIVERY_MS, MEMORY_MESSAGES_PER_STEP, OVERFLOW_DEAD_LETTERS_MAX,
 };
 use crate::publish::forwarder::Load;
+use crate::store::selection::{Lookup, ReadyIndex, Searched};
 use crate::store::{Depth, HolderId, Settlement, StoreCounters, StoredMessage};
 
 /// The low bits of an offset, which number the messages of one priority. The bits above them hold the inverted
@@ -32,8 +33,8 @@ pub(super) struct MessageList<L> {
     pub(super) contents: Contents<L>,
     pub(super) deaths: Deaths,
     ready: Ready,
-    /// The unacknowledged messages, and whether each was delivered as redelivered.
-    held: Held<HolderId, bool>,
+    /// The unacknowledged messages, each with the number of its earlier deliveries.
+    held: Held<HolderId, u16>,
     next_offsets: BTreeMap<u8, i64>,
     /// The offset and summary of the latest head, so that waiting for its expiry needs no further read.
     last_head: Option<(i64, Summary)>,
@@ -50,6 +51,12 @@ pub(super) struct Deaths {
     pub(super) new_drops: Vec<(DeathReason, u64)>,
     /// The unfinished dead letters by number, each with the distance from its number to its offset.
     letters: Held<(), (i64, DeathReason)>,
+}
+
+/// A list during one step of a search.
+pub(super) struct View<'a, L> {
+    pub(super) list: &'a mut MessageList<L>,
+    pub(super) now_ms: i64,
 }
 
 impl<L> MessageList<L> {
@@ -95,11 +102,10 @@ impl<L> MessageList<L> {
 
     pub(super) fn push(&mut self, mut entry: Entry) {
         let Summary { priority, size, ttl_ms, .. } = entry.summary;
-        let offset =
-            self.next_offsets.entry(priority).or_insert(i64::from(u8::MAX - priority) << SEQUENCE_BITS);
+        let offset = self.next_offsets.entry(priority).or_insert(first_offset_of(priority));
         entry.summary.is_awaited = self.has_demand;
         self.contents.insert(*offset, entry);
-        self.ready.insert(*offset, size, false);
+        self.ready.insert(*offset, size, 0);
         *offset += 1;
         self.can_expire |= ttl_ms.is_some();
         self.counters.published += 1;
@@ -125,14 +131,14 @@ impl<L> MessageList<L> {
         let (mut messages, mut bytes, mut discards) = (Vec::new(), 0, 0);
         while messages.len() < messages_max as usize
             && discards < MEMORY_MESSAGES_PER_STEP
-            && let Some((offset, is_redelivered)) = self.ready.head()
+            && let Some((offset, deliveries)) = self.ready.head()
             && let Some(entry) = self.contents.get(offset)
         {
-            let size = entry.summary.size;
+            let (size, is_redelivered) = (entry.summary.size, deliveries > 0);
             if let Some((due_ms, reason)) = self.end_of_head(entry.summary, is_redelivered, now_ms)
                 && due_ms <= now_ms
             {
-                self.discard_head(offset, size, reason);
+                self.discard_ready(offset, size, reason);
                 discards += 1;
                 continue;
             }
@@ -141,24 +147,35 @@ impl<L> MessageList<L> {
                 break;
             }
             messages.push(StoredMessage { offset, is_redelivered, message: entry.message.clone() });
-            self.ready.remove_head(size);
-            self.held.insert(holder, offset, size, is_redelivered);
-            self.counters.delivered += 1;
-            self.counters.redelivered += u64::from(is_redelivered);
+            self.hold(holder, offset, size);
         }
         messages
     }
 
+    /// Returns how often a message was delivered before its holder got it.
+    pub(super) fn earlier_deliveries(&self, holder: HolderId, offset: i64) -> u16 {
+        self.held.tag(holder, offset).unwrap_or(0)
+    }
+
+    /// Returns the offsets within `bounds` that a holder has, each range with its priority.
+    pub(super) fn held_ranges(
+        &self,
+        holder: HolderId,
+        bounds: Range<i64>,
+    ) -> impl Iterator<Item = (Range<i64>, u8)> {
+        self.held.within(holder, bounds).map(|range| (range.clone(), priority_of(range.start)))
+    }
+
     pub(super) fn settle(&mut self, holder: HolderId, offsets: Range<i64>, settlement: Settlement) {
         let mut held = std::mem::take(&mut self.held);
-        held.remove(holder, offsets, |offset, size, was_redelivered| match settlement {
+        held.remove(holder, offsets, |offset, size, earlier| match settlement {
             Settlement::Acknowledge => {
                 self.counters.acknowledged += 1;
                 self.contents.release(offset..offset + 1);
             }
             Settlement::Reject => self.discard(offset, size, DeathReason::Rejected),
-            Settlement::Requeue => self.ready.insert(offset, size, true),
-            Settlement::Undelivered => self.ready.insert(offset, size, was_redelivered),
+            Settlement::Requeue => self.ready.insert(offset, size, earlier.saturating_add(1)),
+            Settlement::Undelivered => self.ready.insert(offset, size, earlier),
         });
         self.held = held;
     }
@@ -167,14 +184,14 @@ impl<L> MessageList<L> {
     /// when this must be called again, if ever. The caller reads [`Self::head_to_trim`] first.
     pub(super) fn trim(&mut self, now_ms: i64, steps_max: usize) -> Option<i64> {
         for _ in 0..steps_max {
-            let (offset, is_redelivered) = self.ready.head().filter(|_| self.may_discard())?;
+            let (offset, deliveries) = self.ready.head().filter(|_| self.may_discard())?;
             let Some(summary) = self.summary(offset) else { return self.head_to_trim().map(|_| now_ms) };
             self.last_head = Some((offset, summary));
-            let (due_ms, reason) = self.end_of_head(summary, is_redelivered, now_ms)?;
+            let (due_ms, reason) = self.end_of_head(summary, deliveries > 0, now_ms)?;
             if due_ms > now_ms {
                 return Some(due_ms);
             }
-            self.discard_head(offset, summary.size, reason);
+            self.discard_ready(offset, summary.size, reason);
         }
         Some(now_ms)
     }
@@ -277,16 +294,26 @@ impl<L> MessageList<L> {
     /// RabbitMQ passes a message straight to a waiting consumer, so that neither a time to live of 0 nor a length limit
     /// applies to it. Here, such a message is kept for a moment.
     fn end_of_head(&self, head: Summary, is_redelivered: bool, now_ms: i64) -> Option<(i64, DeathReason)> {
-        let is_awaited = head.is_awaited && self.has_demand && !is_redelivered;
-        let grace_ms = if is_awaited { IMMEDIATE_DELIVERY_MS } else { 0 };
+        let grace_ms = self.grace_ms(head, is_redelivered);
         let after = |age_ms: i64| head.arrived_ms.saturating_add(age_ms.max(grace_ms)).max(now_ms);
         let expiry = head.ttl_ms.map(|ttl_ms| (after(ttl_ms), DeathReason::Expired));
         let excess = self.has_excess().then(|| (after(0), DeathReason::MaxLength));
         excess.into_iter().chain(expiry).min_by_key(|(due_ms, _)| *due_ms)
     }
 
-    fn discard_head(&mut self, offset: i64, size: Size, reason: DeathReason) {
-        self.ready.remove_head(size);
+    fn grace_ms(&self, summary: Summary, is_redelivered: bool) -> i64 {
+        if summary.is_awaited && self.has_demand && !is_redelivered { IMMEDIATE_DELIVERY_MS } else { 0 }
+    }
+
+    fn hold(&mut self, holder: HolderId, offset: i64, size: Size) {
+        let earlier = self.ready.remove(offset, size);
+        self.held.insert(holder, offset, size, earlier);
+        self.counters.delivered += 1;
+        self.counters.redelivered += u64::from(earlier > 0);
+    }
+
+    fn discard_ready(&mut self, offset: i64, size: Size, reason: DeathReason) {
+        self.ready.remove(offset, size);
         self.discard(offset, size, reason);
     }
 
@@ -304,4 +331,57 @@ impl<L> MessageList<L> {
             }
         }
     }
+}
+
+impl<L> ReadyIndex for MessageList<L> {
+    fn highest_level(&self) -> u8 {
+        self.ready.head().map_or(0, |(offset, _)| priority_of(offset))
+    }
+
+    fn first_ready_from(&self, level: u8, from: i64) -> Option<i64> {
+        let (offset, _) = self.ready.first_from(from.max(first_offset_of(level)))?;
+        (priority_of(offset) == level).then_some(offset)
+    }
+}
+
+impl<L> ReadyIndex for View<'_, L> {
+    fn highest_level(&self) -> u8 {
+        self.list.highest_level()
+    }
+
+    fn first_ready_from(&self, level: u8, from: i64) -> Option<i64> {
+        self.list.first_ready_from(level, from)
+    }
+}
+
+impl<L> Searched for View<'_, L> {
+    fn look_up(&mut self, offset: i64) -> Lookup {
+        let Some(entry) = self.list.contents.get(offset) else { return Lookup::NeedsRead };
+        let deliveries = self.list.ready.first_from(offset).map_or(0, |(_, deliveries)| deliveries);
+        let (summary, grace_ms) = (entry.summary, self.list.grace_ms(entry.summary, deliveries > 0));
+        if summary.ttl_ms.is_none_or(|ttl_ms| self.now_ms - summary.arrived_ms < ttl_ms.max(grace_ms)) {
+            return Lookup::Ready(entry.message.clone(), deliveries);
+        }
+        self.list.discard_ready(offset, summary.size, DeathReason::Expired);
+        Lookup::Removed
+    }
+
+    fn skip(&mut self, _level: u8, _offset: i64) -> bool {
+        true
+    }
+
+    fn acquire(&mut self, holder: HolderId, offset: i64) {
+        let Some(summary) = self.list.summary(offset) else {
+            unreachable!("a message is looked up before it is acquired")
+        };
+        self.list.hold(holder, offset, summary.size);
+    }
+}
+
+fn first_offset_of(priority: u8) -> i64 {
+    i64::from(u8::MAX - priority) << SEQUENCE_BITS
+}
+
+fn priority_of(offset: i64) -> u8 {
+    u8::MAX - (offset >> SEQUENCE_BITS) as u8
 }

@@ -19,8 +19,8 @@ pub(super) struct Totals {
 /// The ready messages. The lowest offset is delivered first.
 #[derive(Default)]
 pub(super) struct Ready {
-    /// The exclusive end of each run and whether it is redelivered, by its first offset.
-    runs: BTreeMap<i64, (i64, bool)>,
+    /// The exclusive end of each run and the number of its deliveries, by its first offset.
+    runs: BTreeMap<i64, (i64, u16)>,
     pub(super) totals: Totals,
 }
 
@@ -52,35 +52,46 @@ impl Totals {
 }
 
 impl Ready {
-    pub(super) fn insert(&mut self, offset: i64, size: Size, is_redelivered: bool) {
+    pub(super) fn insert(&mut self, offset: i64, size: Size, deliveries: u16) {
         self.totals.add(size);
         match self.runs.range_mut(..=offset).next_back() {
-            Some((_, run)) if *run == (offset, is_redelivered) => run.0 += 1,
+            Some((_, run)) if *run == (offset, deliveries) => run.0 += 1,
             previous => {
                 assert!(previous.is_none_or(|(_, run)| run.0 <= offset), "a message is ready only once");
-                self.runs.insert(offset, (offset + 1, is_redelivered));
+                self.runs.insert(offset, (offset + 1, deliveries));
             }
         }
     }
 
-    /// Returns the offset of the next message, and whether it is redelivered.
-    pub(super) fn head(&self) -> Option<(i64, bool)> {
-        self.runs.first_key_value().map(|(offset, (_, is_redelivered))| (*offset, *is_redelivered))
+    /// Returns the offset of the next message, and the number of its deliveries.
+    pub(super) fn head(&self) -> Option<(i64, u16)> {
+        self.runs.first_key_value().map(|(offset, (_, deliveries))| (*offset, *deliveries))
     }
 
     /// Like [`Self::head`], but skips the messages before `offset`.
-    pub(super) fn first_from(&self, offset: i64) -> Option<(i64, bool)> {
+    pub(super) fn first_from(&self, offset: i64) -> Option<(i64, u16)> {
         let containing = self.runs.range(..offset).next_back().filter(|(_, (end, _))| *end > offset);
-        let (start, (_, is_redelivered)) = containing.or_else(|| self.runs.range(offset..).next())?;
-        Some((offset.max(*start), *is_redelivered))
+        let (start, (_, deliveries)) = containing.or_else(|| self.runs.range(offset..).next())?;
+        Some((offset.max(*start), *deliveries))
     }
 
-    /// Removes the next message, which has this size.
-    pub(super) fn remove_head(&mut self, size: Size) {
+    /// Removes a ready message that has this size, and returns the number of its deliveries.
+    pub(super) fn remove(&mut self, offset: i64, size: Size) -> u16 {
         self.totals.subtract(size);
-        if let Some((offset, run)) = self.runs.pop_first().filter(|(offset, (end, _))| offset + 1 < *end) {
-            self.runs.insert(offset + 1, run);
+        let Some((&start, run)) =
+            self.runs.range_mut(..=offset).next_back().filter(|(_, run)| offset < run.0)
+        else {
+            unreachable!("only a ready message is removed")
+        };
+        let (end, deliveries) = *run;
+        run.0 = offset;
+        if start == offset {
+            self.runs.remove(&start);
         }
+        if offset + 1 < end {
+            self.runs.insert(offset + 1, (end, deliveries));
+        }
+        deliveries
     }
 
     pub(super) fn ranges(&self) -> impl Iterator<Item = Range<i64>> {
@@ -138,6 +149,15 @@ impl<K: Copy + Ord, T: Copy + Eq> Held<K, T> {
                 self.runs.insert((holder, start + to as i64), HeldRun { sizes, tag });
             }
         }
+    }
+
+    /// Returns the offsets within `bounds` that a holder has, in ascending order.
+    pub(super) fn within(&self, holder: K, bounds: Range<i64>) -> impl Iterator<Item = Range<i64>> {
+        let first = self.first_overlapping(holder, &bounds).unwrap_or(bounds.end);
+        let runs = self.runs.range((holder, first)..(holder, bounds.end));
+        runs.map(move |((_, start), run)| {
+            bounds.start.max(*start)..bounds.end.min(start + run.sizes.len() as i64)
+        })
     }
 
     /// Returns the tag of a message, if the holder has it.
