@@ -66,7 +66,8 @@ class JavaClients(RocketMqTest):
             self.assertEqual((record.value(), headers["x-tag"], headers["x-keys"]), (FORWARDED, b"paid", b"order-1"))
 
     def run_program(self, libraries, directory, main, properties):
-        classes = packages.javac(libraries, E2E / "testkit/Scenarios.java", *(SOURCES / directory).glob("*.java"))
+        shared = E2E / "testkit/Scenarios.java", SOURCES / "RocketMqScenarios.java"
+        classes = packages.javac(libraries, *shared, *(SOURCES / directory).glob("*.java"))
         properties |= {"suite.prefix": self.topic, "suite.reference": IS_REFERENCE}
         options = [f"-D{name}={value}" for name, value in properties.items()]
         command = rocketmq.java(classes, main, secure=self.broker.secure, binary=self.binary, options=options)

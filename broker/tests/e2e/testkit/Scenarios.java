@@ -13,13 +13,13 @@ import java.util.stream.IntStream;
 
 /** The base class of scenarios, which are its subclasses' public methods. They run concurrently. */
 abstract class Scenarios {
-    /** Clients refresh their routes every 30 s, and rebalance every 20 s. */
+    /** RocketMQ's clients refresh their routes every 30 s, and rebalance every 20 s. */
     static final int TIMEOUT_MS = 90_000;
     /** The start of all topic and group names of this run. */
     static final String PREFIX = System.getProperty("suite.prefix");
     static final boolean IS_REFERENCE = Boolean.getBoolean("suite.reference");
-    /** Apache RocketMQ rounds timers down to a second. */
-    static final int TIMER_TOLERANCE_MS = IS_REFERENCE ? 1000 : 0;
+
+    private final List<AutoCloseable> resources = new ArrayList<>();
 
     /** Runs each scenario that matches the variable SCENARIOS on a new instance, and exits. */
     static void runAll(Class<?>... classes) throws Exception {
@@ -46,16 +46,26 @@ abstract class Scenarios {
     private static boolean run(Method method) {
         long start = now();
         try {
-            method.invoke(method.getDeclaringClass().getDeclaredConstructor().newInstance());
+            var scenario = (Scenarios) method.getDeclaringClass().getDeclaredConstructor().newInstance();
+            method.invoke(scenario);
+            for (var resource : scenario.resources) {
+                resource.close();
+            }
             System.out.println("ok   " + method.getName() + " (" + (now() - start) + " ms)");
             return true;
-        } catch (ReflectiveOperationException failure) {
+        } catch (Exception failure) {
             synchronized (System.out) {
                 System.out.println("FAIL " + method.getName());
                 Objects.requireNonNullElse(failure.getCause(), failure).printStackTrace(System.out);
             }
             return false;
         }
+    }
+
+    /** Closes a resource once the scenario has passed, before all earlier resources. */
+    <T extends AutoCloseable> T closeLater(T resource) {
+        resources.add(0, resource);
+        return resource;
     }
 
     static long now() {
@@ -112,24 +122,5 @@ abstract class Scenarios {
 
     static void assertEquals(Object expected, Object actual) {
         assertTrue(Objects.equals(expected, actual), "expected " + expected + ", got " + actual);
-    }
-
-    static void assertNotBefore(long dueMs) {
-        long earlyMs = dueMs - now();
-        assertTrue(earlyMs <= TIMER_TOLERANCE_MS, "delivered " + earlyMs + " ms early");
-    }
-
-    /** Asserts that {@code call} fails because of a response with this code. */
-    static void assertRejected(int code, Callable<?> call) {
-        try {
-            throw new AssertionError("expected code " + code + ", got " + call.call());
-        } catch (Exception failure) {
-            for (Throwable cause = failure; cause != null; cause = cause.getCause()) {
-                if (cause.toString().contains("CODE: " + code + " ")) {
-                    return;
-                }
-            }
-            throw new AssertionError("expected code " + code, failure);
-        }
     }
 }

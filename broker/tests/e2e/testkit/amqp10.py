@@ -102,8 +102,10 @@ class Connection(Endpoint):
     def login(self, user="", password="", mechanism="PLAIN"):
         response = f"\0{user}\0{password}".encode() if mechanism == "PLAIN" else b""
         self.socket.sendall(SASL_HEADER)
-        assert self.read_header() == SASL_HEADER
-        self.mechanisms = self.read().mechanisms
+        self.expect_header(SASL_HEADER)
+        if not (offer := self.read()):
+            raise Ended
+        self.mechanisms = offer.mechanisms
         self.write("sasl_init", mechanism=mechanism, initial_response=response)
         if not (outcome := self.read()) or outcome.code:
             raise Ended(outcome)
@@ -113,7 +115,7 @@ class Connection(Endpoint):
         self.frame_bytes_max = fields.get("max_frame_size") or SERIAL
         self.socket.sendall(AMQP_HEADER)
         self.write("open", **{"container_id": unique("container")} | fields)
-        assert self.read_header() == AMQP_HEADER
+        self.expect_header(AMQP_HEADER)
         self.wait(lambda: self.remote)
         return self
 
@@ -150,6 +152,11 @@ class Connection(Endpoint):
     def read_header(self):
         self.fill(8)
         return self.take(8)
+
+    def expect_header(self, expected):
+        if not (header := self.read_header()):
+            raise Ended
+        assert header == expected, header
 
     def read(self):
         """Returns the next performative, with its `channel` and `payload`, or None at the end of the stream."""

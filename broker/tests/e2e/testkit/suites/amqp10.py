@@ -1,6 +1,9 @@
 """The suites of AMQP 1.0 and JMS. They share one directory, whose test_*.py files need no client library."""
 
-from ..runner import run_unittest, suite, use_python
+import os
+
+from ..environment import IS_REFERENCE, NODES, SECURE
+from ..runner import need, run, run_unittest, skip, suite, use_python
 from . import requirements
 
 
@@ -16,3 +19,14 @@ def jms(*arguments):
     """Applications on Qpid JMS, and on Spring's JmsTemplate and listeners."""
     use_python(*requirements.CLIENTS)
     run_unittest(*arguments, "jms_clients")
+
+
+@suite("amqp10/faults", "amqp10", seconds=1800 + 240 * int(os.environ.get("ROUNDS", "0")))
+def faults():
+    """Real clients and transacted listeners on deploy/haproxy, under crashes, pauses, partitions and restarts."""
+    if IS_REFERENCE or NODES > 1 or SECURE:
+        skip("it starts its own cluster from the files of the example")
+    need("haproxy")
+    use_python(*requirements.AMQP10)
+    run_unittest("fault_history")
+    run("python3", "faults.py")

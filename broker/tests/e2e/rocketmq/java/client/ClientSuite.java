@@ -23,7 +23,7 @@ import org.apache.rocketmq.remoting.RPCHook;
 import org.apache.rocketmq.tools.admin.DefaultMQAdminExt;
 
 /** Runs the scenarios of rocketmq-client, whose source compiles against both 4.9 and 5.x. Each has its own names. */
-public class ClientSuite extends Scenarios {
+public class ClientSuite extends RocketMqScenarios {
     static final String USER = System.getProperty("suite.user");
     static final RPCHook SIGNER = USER == null ? null : signer(System.getProperty("suite.secret"));
     static final DefaultMQAdminExt ADMIN = new DefaultMQAdminExt(SIGNER, TIMEOUT_MS);

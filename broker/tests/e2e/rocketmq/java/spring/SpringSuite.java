@@ -11,7 +11,7 @@ import org.springframework.messaging.Message;
 import org.springframework.messaging.support.MessageBuilder;
 
 /** Sends with RocketMQTemplate to the listeners of {@link Application}. */
-public class SpringSuite extends Scenarios {
+public class SpringSuite extends RocketMqScenarios {
     private static RocketMQTemplate template;
 
     public static void main(String[] arguments) throws Exception {

@@ -1,0 +1,123 @@
+import jakarta.jms.*;
+
+/** Local transactions. */
+class Transactions extends JmsSuite {
+    private final JMSContext transacted = connect(JMSContext.SESSION_TRANSACTED);
+
+    Transactions() throws Exception {}
+
+    public void sendsAppearOnlyAfterTheirCommit() throws Exception {
+        var subscriber = connect().createConsumer(topic);
+        transacted.commit();
+        transacted.rollback();
+        transacted.createProducer().send(queue, "discarded").send(topic, "discarded");
+        transacted.rollback();
+        transacted.createProducer().send(queue, "a").send(topic, "b").send(queue, "c");
+        expect(queue);
+        expect(subscriber);
+        transacted.commit();
+        expect(queue, "a", "c");
+        expect(subscriber, "b");
+    }
+
+    public void rollbackRedeliversInOrderAndCountsOnlyReceivedMessages() throws Exception {
+        send(queue, "a", "b", "c");
+        var consumer = transacted.createConsumer(queue);
+        for (int count = 1; count <= 4; count++) {
+            transacted.rollback();
+            expectDelivery(consumer, "a", count);
+            expectDelivery(consumer, "b", count);
+        }
+        expectDelivery(consumer, "c", 1);
+        transacted.commit();
+        transacted.close();
+        expect(queue);
+    }
+
+    public void rollbackRedeliversToASubscriber() throws Exception {
+        var consumer = transacted.createConsumer(topic);
+        send(topic, "a");
+        for (int count = 1; count <= 3; count++) {
+            expectDelivery(consumer, "a", count);
+            transacted.rollback();
+        }
+    }
+
+    public void transactionOutlivesItsConsumerAndProducer() throws Exception {
+        send(queue, "a", "b");
+        try (var connection = factory().createConnection()) {
+            connection.start();
+            var session = connection.createSession(Session.SESSION_TRANSACTED);
+            for (Action end : new Action[] {session::rollback, session::commit}) {
+                try (var consumer = session.createConsumer(queue); var producer = session.createProducer(output)) {
+                    producer.send(consumer.receive(TIMEOUT_MS));
+                }
+                end.run();
+            }
+        }
+        expect(output, "a");
+        expect(queue, "b");
+    }
+
+    public void closingRollsBack() throws Exception {
+        send(queue, "a");
+        transacted.createProducer().send(output, receive(transacted.createConsumer(queue)));
+        transacted.close();
+        expectDelivery(connect().createConsumer(queue), "a", 2);
+        expect(output);
+    }
+
+    public void sessionsOfAConnectionCommitIndependently() throws Exception {
+        var other = closeLater(transacted.createContext(JMSContext.SESSION_TRANSACTED));
+        transacted.createProducer().send(queue, "a");
+        other.createProducer().send(queue, "b");
+        other.commit();
+        transacted.rollback();
+        expect(queue, "b");
+    }
+
+    public void transactionMovesMoreThanThePrefetch() throws Exception {
+        fill(queue, 1500);
+        texts(transacted.createConsumer(queue), 1500).forEach(text -> transacted.createProducer().send(output, text));
+        transacted.commit();
+        transacted.close();
+        expect(queue);
+        assertEquals(numbers(0, 1500), browse(output, null));
+    }
+
+    public void committedSendKeepsItsDelay() throws Exception {
+        var consumer = connect().createConsumer(queue);
+        transacted.createProducer().setDeliveryDelay(100).send(queue, "discarded");
+        transacted.rollback();
+        long dueMs = now() + 2000;
+        transacted.createProducer().setDeliveryDelay(2000).send(queue, "a");
+        transacted.commit();
+        expectDelivery(consumer, "a", 1);
+        assertTrue(now() >= dueMs, "delivered early");
+    }
+
+    public void commitSucceedsAfterTheRequesterHasLeft() throws Exception {
+        var requester = connect();
+        requester.createProducer().setJMSReplyTo(requester.createTemporaryQueue()).send(queue, "request");
+        var server = connect(JMSContext.SESSION_TRANSACTED, "jms.forceSyncSend=true");
+        server.createProducer().send(receive(server.createConsumer(queue)).getJMSReplyTo(), "reply").send(output, "done");
+        requester.close();
+        server.commit();
+        expect(output, "done");
+    }
+
+    public void redeliveryPolicyRejectsAPoisonMessage() throws Exception {
+        send(queue, "poison", "b");
+        var policy = "jms.redeliveryPolicy.maxRedeliveries=1&jms.redeliveryPolicy.outcome=REJECTED";
+        try (var context = connect(JMSContext.SESSION_TRANSACTED, policy)) {
+            var consumer = context.createConsumer(queue);
+            for (int count = 1; count <= 2; count++) {
+                expectDelivery(consumer, "poison", count);
+                context.rollback();
+            }
+            expect(consumer, "b");
+            context.commit();
+        }
+        expect(queue);
+    }
+}

@@ -1,0 +1,42 @@
+"""Runs the scenarios in jms/. SCENARIOS is a regular expression that selects them by name."""
+
+import pathlib
+import subprocess
+
+from testkit import packages
+from testkit.amqp10 import TRACE
+from testkit.certificates import authority
+from testkit.environment import E2E, IS_REFERENCE
+from testkit.servers import JAVA
+
+from amqp10_harness import Amqp10Test, like_artemis
+
+LIBRARIES = (
+    "org.apache.qpid:qpid-jms-client:2.10.0",
+    "org.springframework:spring-jms:7.1.0",
+    "org.springframework:spring-context:7.1.0",
+    packages.JAVA_LOGGER_2,
+)
+
+
+def command(main, **properties):
+    """Returns the command that runs a class of jms/ with the system properties suite.NAME."""
+    sources = pathlib.Path(__file__).with_name("jms").glob("*.java")
+    classes = packages.javac(packages.jars(*LIBRARIES), E2E / "testkit/Scenarios.java", *sources)
+    options = [f"-Dsuite.{name}={value}" for name, value in properties.items()]
+    options += ["-Dorg.slf4j.simpleLogger.log.org.apache.qpid.jms.provider.amqp.FRAMES=trace"] * TRACE
+    return [*JAVA, "-Xmx512m", *options, "-cp", classes, main]
+
+
+@like_artemis
+class JmsClients(Amqp10Test):
+    def test_scenarios(self):
+        urls = ",".join(f"{node.amqp_url}?amqp.traceFrames={TRACE}" for node in self.broker.nodes)
+        properties = {"urls": urls, "prefix": self.name, "reference": IS_REFERENCE}
+        properties |= {"user": self.broker.user, "password": self.broker.password}
+        if self.broker.secure:
+            properties |= self.create_user() | {"authority": authority()}
+            reader = self.create_user(configure="^$", write="^$")
+            properties |= {f"reader.{key}": value for key, value in reader.items()}
+        code = subprocess.call(command("JmsSuite", **properties), timeout=500)
+        self.assertEqual(code, 0, "a scenario failed; see the output above")
