@@ -157,7 +157,7 @@ impl Binding {
         arguments.to_bytes()
     }
 
-    /// Returns the text by which URLs distinguish bindings that differ only in their arguments. It is empty if there
+    /// Returns the text by which AMQP 1.0 names bindings that differ only in their arguments. It is empty if there
     /// are none.
     pub fn arguments_hash(&self) -> String {
         if self.arguments.0.is_empty() {

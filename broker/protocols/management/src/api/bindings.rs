@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use broker_messaging::declare;
 use broker_metadata::messaging::bindings::{Binding, Destination};
 use broker_metadata::messaging::vhost::Vhost;
@@ -143,7 +145,7 @@ async fn find<'a>(
     let found = bindings.into_iter().find(|binding| {
         binding.source == name_in_path(source)
             && binding.routing_key == *routing_key
-            && binding.arguments_hash() == hash
+            && arguments_hash(&binding.arguments) == hash
     });
     Ok((vhost, found.ok_or_else(Failure::not_found)?))
 }
@@ -151,6 +153,17 @@ async fn find<'a>(
 /// Returns the text that identifies a binding among those with its source and destination.
 fn properties_key(binding: &Binding) -> String {
     let key = utf8_percent_encode(&binding.routing_key, ESCAPED_IN_KEY).to_string().replace("%20", "+");
-    let hash = binding.arguments_hash();
+    let hash = arguments_hash(&binding.arguments);
     if hash.is_empty() && !key.is_empty() { key } else { format!("{key}~{hash}") }
+}
+
+/// Returns the FNV-1a hash of the arguments in name order, or an empty string if there are none.
+fn arguments_hash(arguments: &Table) -> String {
+    if arguments.0.is_empty() {
+        return String::new();
+    }
+    let mut sorted = tables::to_json(arguments);
+    sorted.sort_all_objects();
+    let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
+    URL_SAFE_NO_PAD.encode(sorted.to_string().bytes().fold(0xcbf2_9ce4_8422_2325, step).to_be_bytes())
 }
