@@ -36,6 +36,13 @@ pub(crate) const ENDPOINT_BYTES: usize = 2 << 10;
 /// How long an `attach` waits for the previous one of its session.
 pub(crate) const ATTACH_ORDER_WAIT_MAX: Duration = Duration::from_secs(1);
 
+/// The credit of a management link, and thereby the number of its requests that can wait.
+pub(crate) const MANAGEMENT_REQUESTS_MAX: u32 = 8;
+/// The size of the largest management request.
+pub(crate) const MANAGEMENT_REQUEST_BYTES_MAX: usize = 128 << 10;
+/// The total size of the bindings in one management response.
+pub(crate) const MANAGEMENT_LISTING_BYTES_MAX: usize = 1 << 20;
+
 /// While the content pool is more than a quarter full, a connection's transfers are not read if its waiting messages
 /// exceed this size.
 pub(crate) const HELD_BYTES_MAX: usize = 256 << 10;

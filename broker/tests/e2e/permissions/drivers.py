@@ -4,12 +4,13 @@ import contextlib
 import logging
 import queue
 import struct
+import time
 
 import paho.mqtt.client as paho
 import pika
 import stomp
 
-from testkit import remoting
+from testkit import amqp10, remoting
 from testkit.cases import close_quietly
 from testkit.environment import TIMEOUT
 from testkit.polling import eventually
@@ -178,6 +179,71 @@ class Amqp:
         self.channel.exchange_declare(name, "direct", durable=True)
 
 
+class Amqp10:
+    def __init__(self, endpoint):
+        self.endpoint = endpoint
+
+    @classmethod
+    @contextlib.contextmanager
+    def session(cls, broker, user):
+        connection = amqp10.Connection(broker.nodes[0].amqp_port)
+        try:
+            yield cls(connection.login(user, PASSWORD).open().session())
+        except amqp10.Ended as error:
+            raise Refused(error) if error.condition == "amqp:unauthorized-access" else error
+        finally:
+            connection.abort()
+
+    def send(self, address, **options):
+        state = self.endpoint.sender(address).attempt(b"m", **options)
+        if (outcome := getattr(state, "outcome", None) or state).kind == "rejected":
+            raise amqp10.Ended(outcome)
+        assert outcome == amqp10.ACCEPTED, outcome
+
+    def publish(self, exchange, key, user_id=None):
+        self.send(f"/exchanges/{exchange}/{key}" if exchange else f"/queues/{key}", user_id=user_id and user_id.encode())
+
+    def send_later(self, name):
+        self.send(None, to=name, annotations={"x-opt-delivery-time": int(time.time() + 3600) * 1000})
+
+    def send_in_transaction(self, name):
+        transaction = (coordinator := self.endpoint.coordinator()).declare()
+        self.send(None, to=name, transaction=transaction)
+        assert coordinator.discharge(transaction) == amqp10.ACCEPTED
+
+    def consume(self, name, **fields):
+        self.endpoint.receiver(amqp10.source(f"/queues/{name}", **fields)).drain(1)
+
+    def subscribe(self, exchange, key):
+        self.endpoint.receiver(f"topic://{key}" if exchange == "amq.topic" else f"/exchange/{exchange}/{key}")
+
+    def subscribe_durably(self, topic, queue_name):
+        terminus = amqp10.source(topic, durable=2, capabilities=["topic", "shared", "global"])
+        self.endpoint.receiver(terminus, name=queue_name.removeprefix("jms-global."))
+
+    def call(self, method, path, **body):
+        status, response = amqp10.Management(self.endpoint).call(method, path, body or None)
+        assert status < 300, response
+
+    def declare_queue(self, name):
+        self.call("PUT", f"/queues/{name}", durable=True)
+
+    def bind(self, name, exchange, key):
+        self.call("POST", "/bindings", source=exchange, destination_queue=name, binding_key=key)
+
+    def purge(self, name):
+        self.call("DELETE", f"/queues/{name}/messages")
+
+    def delete_queue(self, name):
+        self.call("DELETE", f"/queues/{name}")
+
+    def declare_exchange(self, name):
+        self.call("PUT", f"/exchanges/{name}", type="direct")
+
+    def delete_exchange(self, name):
+        self.call("DELETE", f"/exchanges/{name}")
+
+
 class Stomp(stomp.ConnectionListener):
     def __init__(self, port):
         self.connection, self.frames = stomp.Connection12([("127.0.0.1", port)]), queue.Queue()
@@ -290,6 +356,7 @@ class Management:
 
 
 DRIVERS = {"Kafka": Kafka, "RocketMQ": RocketMq, "AMQP": Amqp, "STOMP": Stomp, "MQTT": Mqtt, "Management": Management}
+DRIVERS["AMQP 1.0"] = Amqp10
 
 # For each operation: a function of a driver and of the names, and the questions for `corelane user can`, all of which
 # must be allowed exactly if the operation is. An operation has none if the result also depends on a route or a tag.
@@ -336,6 +403,13 @@ OPERATIONS = {
     "Publish to MQTT topic M, which a rule writes to topic T": (lambda d, n: d.publish("amq.topic", n.M),),
     "Subscribe to MQTT topic M": (lambda d, n: d.subscribe("amq.topic", n.M), "read mqtt-topic M"),
     "Subscribe to MQTT topic M with a queue": (lambda d, n: d.subscribe("amq.topic", n.M),),
+    "Browse queue Q": (lambda d, n: d.consume(n.Q, distribution_mode="copy"), "read queue Q"),
+    "Send to queue Q on an anonymous link": (lambda d, n: d.send(None, to=n.Q), "write queue Q"),
+    "Send to queue Q with a delivery time": (lambda d, n: d.send_later(n.Q), "write queue Q"),
+    "Send to queue Q in a transaction": (lambda d, n: d.send_in_transaction(n.Q), "write queue Q"),
+    "Create JMS queue N by receiving": (lambda d, n: d.endpoint.receiver(n.N), "create queue N", "read queue N"),
+    "Subscribe to JMS topic M with durable queue D": (lambda d, n: d.subscribe_durably(n.M, n.D),),
+    "List bindings from exchange X": (lambda d, n: d.call("GET", f"/bindings?src={n.X}&dstq=q&key="), "read exchange X"),
     "List ACLs": (lambda d, n: d.list_acls(), "describe cluster"),
     "Change users, ACLs and grants": (lambda d, n: d.create_acl(n.N), "alter cluster"),
     "Change the settings of brokers": (lambda d, n: d.alter_brokers(), "alter-configs cluster"),

@@ -100,6 +100,7 @@ class PermissionTable(BrokerTest):
     def create_objects(self, operation):
         """Returns a new name for each capital letter, and creates the objects that the operation mentions."""
         names, admin = types.SimpleNamespace(**{it: unique(it) for it in "GIMNQRSTVX"}), Management(self.broker)
+        names.D = f"jms-global.{names.N}"
         with Kafka(self.node.port) as kafka:
             steps = {
                 "T": lambda: kafka.create_topic(names.T, 1),
@@ -151,7 +152,7 @@ class PermissionTable(BrokerTest):
         self.set_rules(rules)
         (perform, *questions), denial, decisions = OPERATIONS[operation], None, []
         for rule in (Rule.parse(f"can {question}", names) for question in questions):
-            asked = "amqp" if protocol == "Management" and rule.kind != "cluster" else protocol.lower()
+            asked = "amqp" if protocol == "Management" and rule.kind != "cluster" else protocol.split()[0].lower()
             decisions += self.broker.json("user", "can", self.user, rule.right, *rule.options(), "--protocol", asked)
         try:
             with DRIVERS[protocol].session(self.broker, self.user) as driver:
@@ -210,5 +211,5 @@ def add_test(operation, protocol, grants, native, denials):
 
 
 for operation, protocols, *cells in rows():
-    for protocol in protocols:
+    for protocol in protocols + ["AMQP 1.0"] * ("AMQP" in protocols):
         add_test(operation, protocol, *cells)

@@ -413,6 +413,26 @@ class Receiver(Link):
         self.delivery_count = (self.delivery_count + count) % SERIAL
 
 
+class Management:
+    """A pair of links to RabbitMQ's management node."""
+
+    def __init__(self, session, credit=100):
+        fields = {"name": unique("pair"), "snd_settle_mode": 1, "properties": {"paired": True}}
+        self.requests = session.sender("/management", source=source("/management"), **fields)
+        self.responses = session.receiver("/management", credit, target=target("/management"), **fields)
+
+    def start(self, method, path, body=None):
+        """Sends a request, and returns its ID."""
+        self.requests.start(body, settled=True, message_id=(sent := unique()), subject=method, to=path, reply_to="$me")
+        return sent
+
+    def call(self, method, path, body=None):
+        """Returns the status and the body of the response."""
+        sent, response = self.start(method, path, body), self.responses.receive()
+        assert response.properties.correlation_id == sent, response
+        return int(response.properties.subject), response.body
+
+
 class Delivery(Message):
     """A received Message with its `transfers`. `count` is the header's delivery count."""
 

@@ -2,11 +2,12 @@
 
 use broker_metadata::messaging::arguments::check_name;
 use broker_metadata::messaging::exchange::is_reserved_name;
-use percent_encoding::percent_decode_str;
-use wire::amqp::table::ValueView;
+use wire::amqp::table;
 use wire::amqp::{Exception, ReplyCode, Table};
 use wire::kafka::Str;
 use wire_amqp10::{Items, Sections, Value, Writer};
+
+use crate::address::percent_decode;
 
 pub(super) type Result<T = Response> = std::result::Result<T, Rejection>;
 
@@ -112,7 +113,7 @@ impl<'a> Fields<'a> {
 
 /// Decodes a percent-encoded name or binding key.
 pub(super) fn decode_name(text: &str) -> Result<Str> {
-    to_name(&percent_decode_str(text).decode_utf8().map_err(|_| mistyped(text, "UTF-8"))?)
+    to_name(&percent_decode(text).ok_or_else(|| mistyped(text, "UTF-8"))?)
 }
 
 /// Writes entries of a map, followed by `arguments`. The keys are strings, because clients do not find symbols.
@@ -120,7 +121,11 @@ pub(super) fn put_fields(map: &mut Writer<'_>, fields: &[(&str, Value<'_>)], arg
     for (key, value) in fields {
         map.value(Value::String(key)).value(*value);
     }
-    map.value(Value::String("arguments")).field(&ValueView::Table(&arguments.to_bytes()));
+    map.value(Value::String("arguments")).map(&mut |map| {
+        for (key, value) in table::entries(&arguments.to_bytes()) {
+            map.value(Value::String(&String::from_utf8_lossy(key))).field(&value);
+        }
+    });
 }
 
 fn to_name(text: &str) -> Result<Str> {

@@ -69,8 +69,6 @@ async fn put_queue(peer: &Peer, name: Str, request: &Sections<'_>) -> Result {
     let is_new = peer.messaging.topology().queue(&peer.client.vhost, &name).is_none();
     match declare::declare_queue(&peer.messaging, &peer.client, request).await {
         Ok(counts) => Ok(describe_queue(peer, if is_new { 201 } else { 200 }, &counts)),
-        // After a 409, RabbitMQ's Java client would keep trying other generated names.
-        Err(error) if is_new && error.code == ReplyCode::PreconditionFailed => Err(error.into()),
         Err(error) => Err(Rejection::of_change(&name, error)),
     }
 }

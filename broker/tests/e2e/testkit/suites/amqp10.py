@@ -30,3 +30,17 @@ def faults():
     use_python(*requirements.AMQP10)
     run_unittest("fault_history")
     run("python3", "faults.py")
+
+
+@suite("amqp10/rabbitmq-java", "amqp10")
+def rabbitmq_java(*arguments):
+    """RabbitMQ's AMQP 1.0 client for Java."""
+    use_python(*requirements.CLIENTS)
+    run_unittest(*arguments, "rabbitmq_java")
+
+
+@suite("amqp10/rabbitmq-python", "amqp10")
+def rabbitmq_python(*arguments):
+    """RabbitMQ's AMQP 1.0 client for Python."""
+    use_python(*requirements.AMQP10)
+    run_unittest(*arguments, "rabbitmq_python")
