@@ -3,6 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
+use broker_gateway::{plain_credentials, server_properties};
 use broker_messaging::auth::{self, Client, User};
 use broker_messaging::stats::ConnectionInfo;
 use broker_messaging::{Messaging, temporary};
@@ -25,8 +26,6 @@ use crate::input::Frame;
 use crate::limits;
 use crate::session::has_capability;
 
-/// The RabbitMQ version that the broker is compatible with. Clients enable features by it.
-const RABBITMQ_VERSION: &str = "4.2.0";
 const CAPABILITIES: [&str; 10] = [
     "publisher_confirms",
     "exchange_exchange_bindings",
@@ -49,11 +48,18 @@ pub(crate) struct Handshake<'a, P> {
     pub(crate) run: &'a mut Bytes,
 }
 
+/// The result of a successful handshake.
+pub(crate) enum Accepted {
+    Open(Rc<Client>, Box<ConnectionInfo>),
+    /// The client has sent this protocol header of AMQP 1.0, which has its own handshake.
+    Amqp10(Bytes),
+}
+
 /// The reason why a handshake ends without an open connection.
 enum Rejection {
     /// The client has disconnected.
     Disconnected,
-    /// The client does not speak AMQP 0-9-1. This is the start of its first bytes.
+    /// The client speaks no supported version of AMQP. This is the start of its first bytes.
     Header(Bytes),
     /// The client is sent `connection.close`.
     Failed(Failure),
@@ -70,7 +76,7 @@ impl<T: Into<Failure>> From<T> for Rejection {
 impl<P: Protocol> Handshake<'_, P> {
     /// Runs the handshake up to, but excluding, `connection.open-ok`. Returns `None` if the connection must be
     /// closed.
-    pub(crate) async fn run(mut self) -> Option<(Rc<Client>, ConnectionInfo)> {
+    pub(crate) async fn run(mut self) -> Option<Accepted> {
         let (context, peer) = (&self.connection.context, self.connection.peer());
         let timeout = AUTH_TIMEOUT.saturating_sub(peer.opened.elapsed());
         match reactor::timeout(timeout, self.negotiate()).await {
@@ -81,10 +87,13 @@ impl<P: Protocol> Handshake<'_, P> {
         None
     }
 
-    async fn negotiate(&mut self) -> Result<(Rc<Client>, ConnectionInfo), Rejection> {
+    async fn negotiate(&mut self) -> Result<Accepted, Rejection> {
         let (messaging, peer) = (self.messaging, self.connection.peer());
         match self.reader.read_uncharged(PROTOCOL_HEADER.len()).await {
             Ok(header) if header == PROTOCOL_HEADER[..] => {}
+            Ok(header) if matches!(header[..], [b'A', b'M', b'Q', b'P', _, 1, 0, 0]) => {
+                return Ok(Accepted::Amqp10(header));
+            }
             Ok(header) => return Err(Rejection::Header(header)),
             Err(FrameError::Length(_)) => return Err(Rejection::Header(Bytes::new())),
             Err(_) => return Err(Rejection::Disconnected),
@@ -125,7 +134,7 @@ impl<P: Protocol> Handshake<'_, P> {
             close_reason: RefCell::default(),
             close_requested: Notify::new(),
         };
-        Ok((client, info))
+        Ok(Accepted::Open(client, Box::new(info)))
     }
 
     async fn authenticate(
@@ -222,14 +231,11 @@ impl<P: Protocol> Handshake<'_, P> {
 fn start(messaging: &Messaging, has_certificate: bool) -> ConnectionStart {
     let image = messaging.context.shard.image();
     let capabilities = CAPABILITIES.iter().fold(Table::default(), |table, name| table.with(name, true));
-    let server_properties = Table::default()
-        .with("capabilities", capabilities)
-        .with("cluster_name", image.messaging().cluster_name().unwrap_or(image.cluster_id()).as_str())
-        .with("product", "RabbitMQ")
-        .with("version", RABBITMQ_VERSION)
-        .with("platform", "Corelane")
-        .with("information", "Corelane, which is compatible with RabbitMQ")
-        .with("corelane_version", concat!("Corelane ", env!("CARGO_PKG_VERSION")));
+    let server_properties = server_properties(&image)
+        .into_iter()
+        .fold(Table::default().with("capabilities", capabilities), |table, (name, value)| {
+            table.with(name, value)
+        });
     let mechanisms = if has_certificate { "PLAIN AMQPLAIN EXTERNAL" } else { "PLAIN AMQPLAIN" };
     ConnectionStart {
         version_major: 0,
@@ -243,11 +249,7 @@ fn start(messaging: &Messaging, has_certificate: bool) -> ConnectionStart {
 /// Returns the user name and password of a `PLAIN` (RFC 4616) or `AMQPLAIN` response.
 fn credentials(mechanism: &str, response: &[u8]) -> Option<(String, Vec<u8>)> {
     match mechanism {
-        "PLAIN" => {
-            // RabbitMQ ignores the authorization identity.
-            let mut parts = response.splitn(3, |byte| *byte == 0).skip(1);
-            Some((String::from_utf8(parts.next()?.to_vec()).ok()?, parts.next()?.to_vec()))
-        }
+        "PLAIN" => plain_credentials(response).map(|(name, password)| (name.to_owned(), password.to_vec())),
         "AMQPLAIN" => {
             let table = Table::decode(response).ok()?;
             let Value::String(password) = table.get("PASSWORD")? else { return None };
@@ -282,9 +284,8 @@ fn unexpected(method: &Method, state: &str) -> Rejection {
 
 fn describe_header(header: &[u8]) -> &'static str {
     match header {
-        [b'A', b'M', b'Q', b'P', _, 1, 0, 0] => "the client uses AMQP 1.0, but only AMQP 0-9-1 is supported",
-        [b'A', b'M', b'Q', b'P', ..] => "the client uses an AMQP version other than 0-9-1",
+        [b'A', b'M', b'Q', b'P', ..] => "the client uses an AMQP version other than 0-9-1 and 1.0",
         [22, 3, ..] => "the client uses TLS, but this AMQP listener does not",
-        _ => "the client did not send the AMQP 0-9-1 protocol header",
+        _ => "the client did not send an AMQP protocol header",
     }
 }

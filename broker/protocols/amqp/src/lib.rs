@@ -8,7 +8,8 @@
 //!   until that task has caught up, so other channels are not delayed.
 //! - The *writer* sends whatever has accumulated in the `output`: responses, confirms, deliveries and heartbeats.
 //!
-//! Reply codes and texts are those of RabbitMQ 4.2, because clients parse them.
+//! Reply codes and texts are those of RabbitMQ 4.2, because clients parse them. A connection that starts with the
+//! protocol header of AMQP 1.0 is passed to `broker_amqp10`.
 #![forbid(unsafe_code)]
 
 mod channel;

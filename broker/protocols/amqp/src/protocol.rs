@@ -6,9 +6,9 @@ use broker_gateway::Gateway;
 use broker_server::net::connection::Connection;
 use broker_server::net::frame_reader::{FrameError, FrameHead, FrameReader};
 use broker_server::net::protocol::Protocol;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
-use crate::handshake::Handshake;
+use crate::handshake::{Accepted, Handshake};
 use crate::session::Session;
 use crate::{connection, input};
 
@@ -35,10 +35,15 @@ impl Protocol for AmqpProtocol {
         let Gateway { messaging, content_pool, .. } = &*self.gateway;
         let (mut reader, mut run) = (FrameReader::<Self>::new(connection), Bytes::new());
         let handshake = Handshake { messaging, connection, reader: &mut reader, run: &mut run };
-        let Some((client, info)) =
-            connection.activity.unless_closed(Box::pin(handshake.run())).await.flatten()
-        else {
-            return connection.close(false).await;
+        let accepted = connection.activity.unless_closed(Box::pin(handshake.run())).await.flatten();
+        let (client, info) = match accepted {
+            Some(Accepted::Open(client, info)) => (client, *info),
+            Some(Accepted::Amqp10(header)) => {
+                let mut received = BytesMut::from(header);
+                received.extend_from_slice(&reader.into_buffered());
+                return broker_amqp10::serve(&self.gateway, connection, received).await;
+            }
+            None => return connection.close(false).await,
         };
         connection.mark_authenticated();
         let session = Rc::new(Session::new(Rc::clone(messaging), client, info, content_pool.clone()));

@@ -27,6 +27,7 @@ mod coordinator;
 mod deliveries;
 mod failure;
 mod filters;
+mod framing;
 mod handshake;
 mod limits;
 mod link;

@@ -92,7 +92,10 @@ impl Transport {
 
     /// Returns whether a delivery can start.
     pub(crate) fn is_window_open(&self) -> bool {
-        self.window.get() > 0 && self.closing().is_none() && !self.peer.is_closing()
+        self.window.get() > 0
+            && self.closing().is_none()
+            && !self.peer.is_closing()
+            && !self.peer.output.is_sealed()
     }
 
     /// Writes a frame without a payload.
@@ -215,9 +218,6 @@ impl Transport {
     /// Writes as many frames as the window allows, and returns the bytes that remain.
     fn put_frames<'a>(&self, head: Head, mut parts: Parts<'a>) -> Parts<'a> {
         let output = &self.peer.output;
-        if output.is_sealed() {
-            return Parts::default();
-        }
         output.put_message(parts[1], |buffer, shared| self.encode(buffer, head, &mut parts, shared.cloned()));
         parts
     }

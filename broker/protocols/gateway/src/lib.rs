@@ -10,6 +10,7 @@
 #![forbid(unsafe_code)]
 
 mod gateway;
+mod greeting;
 mod input;
 pub mod limits;
 mod output;
@@ -19,6 +20,7 @@ mod transaction;
 mod websocket;
 
 pub use gateway::{ForcedClose, Gateway, OpenConnection};
+pub use greeting::{plain_credentials, server_properties};
 pub use input::{Input, InputError};
 pub use output::Output;
 pub use output_buffer::OutputBuffer;
