@@ -74,7 +74,12 @@ impl From<Exception> for Failure {
 
 impl From<DecodeError> for Failure {
     fn from(error: DecodeError) -> Self {
-        Self::link(error.condition(), error.to_string())
+        let condition = match error {
+            DecodeError::FrameHeader => condition::FRAMING_ERROR,
+            DecodeError::SectionsTooLarge => condition::MESSAGE_SIZE_EXCEEDED,
+            _ => condition::DECODE_ERROR,
+        };
+        Self::link(condition, error.to_string())
     }
 }
 

@@ -25,8 +25,8 @@ use crate::transactions::Transactions;
 use crate::transport::Transport;
 use crate::{consuming, coordinator, limits, management, publishing};
 
-/// The latest unfinished link of a connection for each name, and for whether the client is its sender.
-type LinksByName = RefCell<BTreeMap<(Str, bool), Rc<Link>>>;
+/// The latest unfinished link of a connection for each name and role.
+type LinksByName = RefCell<BTreeMap<(Str, Role), Rc<Link>>>;
 
 /// The sessions of a connection.
 pub(crate) struct Sessions {
@@ -317,7 +317,7 @@ impl Session {
             let refused = links.values().filter(|slot| slot.memory.is_none()).count();
             return if refused > limits::REFUSED_LINKS_MAX { Err(failure) } else { Ok(()) };
         }
-        let key = (link.name().clone(), attach.role == Role::Sender);
+        let key = (link.name().clone(), attach.role);
         let replaced =
             self.names.borrow_mut().insert(key, Rc::clone(&link)).filter(|it| it.ending().is_some());
         let previous = self.latest.replace(Rc::downgrade(&link)).upgrade();
@@ -341,7 +341,7 @@ impl Session {
         previous: Option<Rc<Link>>,
     ) {
         let (link, metrics) = (&slot.link, &self.transport.peer.messaging.stats.amqp10);
-        let key = (link.name().clone(), attach.role == Role::Sender);
+        let key = (link.name().clone(), attach.role);
         if let Some(replaced) = replaced {
             replaced.reached(Stage::Finished).await;
         }

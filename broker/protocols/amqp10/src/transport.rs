@@ -237,7 +237,7 @@ impl Transport {
             let transfer = Transfer {
                 handle: head.handle,
                 delivery_id: Some(head.id),
-                delivery_tag: Some(head.id.into()),
+                delivery_tag: Some(Bytes::copy_from_slice(&head.id.to_be_bytes())),
                 message_format: Some(0),
                 settled: head.is_settled,
                 more: unsent_bytes > 0,

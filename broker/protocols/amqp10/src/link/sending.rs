@@ -50,8 +50,7 @@ impl Link {
     /// Delivers a message, or keeps it until there is credit and the window is open. This never calls the inbox.
     pub(crate) fn send(&self, Outgoing { message, is_redelivered, receipt }: Outgoing) {
         let Message { exchange, routing_key: key, body, .. } = &message;
-        let (mut prefix, info) =
-            (self.prefix.take(), DeliveryInfo { exchange, key, is_redelivered, body_bytes: body.len() });
+        let (mut prefix, info) = (self.prefix.take(), DeliveryInfo { exchange, key, is_redelivered, body });
         let suffix = put_prefix(&message.properties(), &info, &mut prefix);
         self.send_parts([&prefix[..], &body[..], suffix], receipt);
         if prefix.capacity() <= limits::ENDPOINT_BYTES / 2 {

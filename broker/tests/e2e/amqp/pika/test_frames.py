@@ -135,7 +135,7 @@ class Handshakes(RawTest):
 
     @corelane_only
     def test_other_protocols_receive_the_protocol_header(self):
-        for first_bytes in [b"AMQP\0\1\0\0", b"AMQP\3\1\0\0", b"GET / HTTP/1.1\r\n\r\n", b"\1\0\0\0\0\1\0\0"]:
+        for first_bytes in [b"AMQP\1\1\0\x0a", b"GET / HTTP/1.1\r\n\r\n", b"\1\0\0\0\0\1\0\0"]:
             client = self.raw()
             client.send(first_bytes)
             self.assertEqual(client.socket.makefile("rb").read(), raw_client.PROTOCOL_HEADER)
