@@ -36,6 +36,8 @@ pub(super) struct Channel {
     pub(super) state: RefCell<State>,
     /// Notified when a consumer has used the last of its link credit.
     pub(super) credit_used: Notify,
+    /// The settlements since the last flush. The sink adds to them while `state` is borrowed.
+    settlements: RefCell<Runs>,
     is_flush_scheduled: Cell<bool>,
     /// The bytes that were delivered since the sink ran out of capacity.
     overshoot: RefCell<Charge>,
@@ -48,8 +50,6 @@ pub(super) struct State {
     pub(super) subscriptions: BTreeMap<SubscriptionId, Subscription>,
     /// The subscriptions that serve `basic.get`.
     pub(super) getters: BTreeMap<QueuePart, SubscriptionId>,
-    /// The settlements since the last flush.
-    settlements: Runs,
     /// The hosts that were sent settlements since the last synchronization.
     pub(super) unsynchronized: BTreeMap<QueuePart, Rc<Attachment>>,
     /// The hosts that were sent settlements since the last commit.
@@ -142,6 +142,7 @@ impl Channel {
             sink,
             state: RefCell::default(),
             credit_used: Notify::new(),
+            settlements: RefCell::default(),
             is_flush_scheduled: Cell::new(false),
             overshoot: RefCell::new(messaging.pool(Budget::AmqpOvershoot).empty_charge(&client.owner)),
         }
@@ -214,7 +215,7 @@ impl Channel {
     }
 
     pub(super) fn settle(self: &Rc<Self>, receipt: Receipt, settlement: Settlement) {
-        self.state.borrow_mut().settlements.push(receipt, settlement);
+        self.settlements.borrow_mut().push(receipt, settlement);
         self.schedule_flush();
     }
 
@@ -254,7 +255,7 @@ impl Channel {
     /// Sends the pending settlements. This does not call the sink, so the sink's owner may be the caller.
     pub(super) fn flush(&self) {
         let state = &mut *self.state.borrow_mut();
-        for (id, offsets, settlement) in std::mem::take(&mut state.settlements.0) {
+        for (id, offsets, settlement) in self.settlements.take().0 {
             let Some(subscription) = state.subscriptions.get_mut(&id) else { continue };
             let count = subscription.unsettled.min((offsets.end - offsets.start) as u32);
             subscription.unsettled -= count;

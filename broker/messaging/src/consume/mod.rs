@@ -104,7 +104,7 @@ pub struct Delivery {
     pub receipt: Option<Receipt>,
 }
 
-/// Receives the deliveries of an [`Inbox`]. Its methods must not call the inbox.
+/// Receives the deliveries of an [`Inbox`]. It must not call the inbox, except for [`Inbox::settle`].
 pub trait DeliverySink {
     /// Returns whether the client is keeping up. After returning `false`, the sink must call [`Inbox::resume`] once
     /// it has capacity again. A bounded number of deliveries may still arrive.

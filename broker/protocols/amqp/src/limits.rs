@@ -2,7 +2,7 @@
 
 pub(crate) use broker_gateway::limits::{
     BLOCKED_POLL_INTERVAL, CLOSE_TIMEOUT, CONTENT_MEMORY_TIMEOUT, CONTENT_OVERHEAD_BYTES, DRAIN_TIMEOUT,
-    POLL_INTERVAL, STEPS_PER_YIELD,
+    POLL_INTERVAL, STEPS_PER_YIELD, UNSENT_REPLY_BYTES_MAX,
 };
 
 /// The largest `frame_max` that a client may negotiate.
@@ -17,7 +17,5 @@ pub(crate) const RUN_BYTES_MAX: usize = 256 << 10;
 /// A connection is not read while the frames that wait for its busy channels exceed this size.
 pub(crate) const BACKLOG_BYTES_MAX: usize = 256 << 10;
 
-/// A direct reply has no queue to wait in, so it closes a connection that has this many unsent bytes.
-pub(crate) const UNSENT_REPLY_BYTES_MAX: usize = 32 << 20;
 /// A message of up to this size is not charged to the content pool, unless it is part of a transaction.
 pub(crate) const UNCHARGED_CONTENT_BYTES_MAX: usize = 4 << 10;

@@ -33,6 +33,7 @@ mod limits;
 mod link;
 mod management;
 mod nodes;
+mod outcomes;
 mod pairs;
 mod peer;
 mod publishing;

@@ -49,3 +49,6 @@ pub(crate) const HELD_BYTES_MAX: usize = 256 << 10;
 
 /// The time after which a shared subscription that is not durable is deleted if its first consumer never arrives.
 pub(crate) const UNUSED_SUBSCRIPTION_EXPIRY_MS: i64 = 60_000;
+
+/// How often a browser that has reached the end of its queue, and still has credit, looks for new messages.
+pub(crate) const BROWSE_POLL_INTERVAL: Duration = Duration::from_secs(1);

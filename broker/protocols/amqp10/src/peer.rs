@@ -179,6 +179,11 @@ impl Peer {
         }
     }
 
+    /// Returns whether the client has sent `close`.
+    pub(crate) fn is_closed_by_client(&self) -> bool {
+        matches!(self.closing.get(), Some(Closing::Requested))
+    }
+
     pub(crate) fn is_closing(&self) -> bool {
         self.closing.get().is_some()
     }

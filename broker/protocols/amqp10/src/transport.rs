@@ -181,6 +181,10 @@ impl Transport {
         unread.get_or_insert_with(|| self.peer.track_unread()).set_queued_bytes(self.waiting_bytes.get());
     }
 
+    pub(crate) fn waiting_bytes(&self) -> usize {
+        self.waiting_bytes.get()
+    }
+
     pub(crate) fn subtract_waiting(&self, bytes: usize) {
         self.waiting_bytes.update(|total| total - bytes);
         if self.waiting_bytes.get() == 0 {

@@ -57,3 +57,5 @@ pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 pub const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a shutdown waits for the connections of the node.
 pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(2_500);
+/// A direct reply has no queue to wait in, so it disconnects a receiver that has this many unsent bytes.
+pub const UNSENT_REPLY_BYTES_MAX: usize = 32 << 20;

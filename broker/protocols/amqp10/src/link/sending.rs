@@ -47,7 +47,7 @@ impl Link {
         self.peer().output.wait_until(is_ready).await;
     }
 
-    /// Delivers a message, or keeps it until there is credit and the window is open. This never calls the inbox.
+    /// Delivers a message, or keeps it until there is credit and the window is open. A sink may call this.
     pub(crate) fn send(&self, Outgoing { message, is_redelivered, receipt }: Outgoing) {
         let Message { exchange, routing_key: key, body, .. } = &message;
         let (mut prefix, info) = (self.prefix.take(), DeliveryInfo { exchange, key, is_redelivered, body });
@@ -68,6 +68,11 @@ impl Link {
     /// Like [`Self::send`], for the encoded sections of a message that the broker has created.
     pub(crate) fn send_encoded(&self, sections: Vec<u8>) {
         self.send_parts([&sections[..], &[], &[]], None);
+    }
+
+    /// Returns the number of messages that wait for the session window or for credit.
+    pub(crate) fn waiting_messages(&self) -> usize {
+        self.waiting.borrow().len()
     }
 
     /// Returns whether the client waits for [`Self::finish_drain`].
@@ -106,13 +111,16 @@ impl Link {
             let credit =
                 remaining_credit(granted, flow.delivery_count.unwrap_or(0), self.delivery_count.get());
             self.credit.set(credit);
-            self.return_waiting(credit as usize);
+            // No other consumer waits for the messages of a stream, and later ones may already be on their way.
+            if self.waiting_messages() > credit as usize && !self.deliveries.is_stream(self.serial) {
+                self.return_waiting(credit as usize);
+            }
         }
         self.drain.set(if flow.drain { Drain::Requested } else { Drain::Off });
     }
 
     /// Returns all but the first `keep` waiting messages to their queue, if they have one.
-    pub(super) fn return_waiting(&self, keep: usize) {
+    pub(crate) fn return_waiting(&self, keep: usize) {
         if self.waiting.borrow().get(keep).is_none_or(|waiting| waiting.receipt.is_none()) {
             return;
         }

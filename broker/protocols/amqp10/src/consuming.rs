@@ -1,0 +1,150 @@
+//! A link on which the client consumes from a queue or a stream.
+//!
+//! The inbox mirrors the link's credit, and delivers through the session's [`Sink`]. The link's task is not involved in
+//! that: it only serves drains and the receiver settle mode `second`, and ends the consumer.
+
+use std::cell::Cell;
+use std::pin::pin;
+use std::rc::Rc;
+
+use broker_messaging::consume::{ConsumerId, Inbox};
+use broker_metadata::messaging::arguments::{COUNTS, SELECTOR};
+use broker_metadata::messaging::queue::QueueType;
+use futures_util::future::{Either, LocalBoxFuture, join, select};
+use reactor::sync::Notify;
+use wire::amqp::{ReplyCode, Value};
+use wire_amqp10::{Attach, ReceiverSettleMode};
+
+use crate::deliveries::{LinkState, Policy};
+use crate::failure::Result;
+use crate::link::{Ending, Handler, Link};
+use crate::nodes::{self, Cleanup, Node};
+use crate::outcomes::{self, FAILED, Release};
+use crate::scope::Scope;
+use crate::sink::Sink;
+use crate::{browsing, reply};
+
+struct Consuming {
+    link: Rc<Link>,
+    sink: Rc<Sink>,
+    consumer: ConsumerId,
+    settlements: Rc<LinkState>,
+    cleanup: Cell<Cleanup>,
+    drain_requested: Notify,
+}
+
+/// Attaches a link on which the client receives: as a consumer, as a browser, or for direct replies.
+pub(crate) async fn attach(scope: &Scope, link: Rc<Link>, attach: Attach) -> Result<Rc<dyn Handler>> {
+    if reply::is_requested(&attach) {
+        return reply::attach(link, attach);
+    }
+    let (node, mut cleanup) = Box::pin(nodes::open_source(link.peer(), &attach)).await?;
+    let handler = attach_to(scope, &link, attach, node, &mut cleanup).await;
+    cleanup.run(link.peer(), Ending::Lost).await.and(handler)
+}
+
+/// Creates the handler, which takes `cleanup` with it.
+async fn attach_to(
+    scope: &Scope,
+    link: &Rc<Link>,
+    attach: Attach,
+    mut node: Node,
+    cleanup: &mut Cleanup,
+) -> Result<Rc<dyn Handler>> {
+    let (peer, deliveries) = (link.peer(), link.deliveries());
+    let queue = peer.client.readable_queue(&peer.messaging, &node.queue)?;
+    // The consumers of a stream leave its messages in place anyway.
+    if node.is_browser && queue.kind != QueueType::Stream {
+        let selector = node.options.arguments.get(SELECTOR).and_then(Value::as_str).map(str::to_owned);
+        link.accept(Some(node.source), attach.target);
+        return Ok(browsing::handler(Rc::clone(link), queue, selector, std::mem::take(cleanup)));
+    }
+    node.options.arguments.set(COUNTS, true);
+    let consumer =
+        Box::pin(deliveries.inbox().consume(&node.queue, node.options)).await.map_err(|mut error| {
+            // The client is authorized, so the queue is in exclusive use.
+            if error.code == ReplyCode::AccessRefused {
+                error.code = ReplyCode::ResourceLocked;
+            }
+            error
+        })?;
+    let policy = Policy {
+        release: match queue.kind {
+            QueueType::Stream => Release::Ignored,
+            // JMS clients release the messages that they have only prefetched.
+            QueueType::Quorum if !node.is_bare && !peer.is_qpid_jms => Release::Counted,
+            QueueType::Quorum | QueueType::Classic => Release::Uncounted,
+        },
+        default_outcome: node.source.default_outcome.as_ref().map_or(FAILED, outcomes::detached),
+        confirms: attach.rcv_settle_mode == ReceiverSettleMode::Second,
+    };
+    link.accept(Some(node.source), attach.target);
+    scope.sink.add(consumer, link, queue);
+    deliveries.inbox().start(consumer);
+    Ok(Rc::new(Consuming {
+        link: Rc::clone(link),
+        sink: Rc::clone(&scope.sink),
+        consumer,
+        settlements: deliveries.add_link(link.handle(), policy),
+        cleanup: Cell::new(std::mem::take(cleanup)),
+        drain_requested: Notify::new(),
+    }))
+}
+
+impl Handler for Consuming {
+    fn on_flow(&self, drain: bool) {
+        self.inbox().set_credit(self.consumer, self.link.credit());
+        if drain {
+            self.drain_requested.notify_all();
+        }
+    }
+
+    fn run(self: Rc<Self>) -> LocalBoxFuture<'static, Result> {
+        Box::pin(async move {
+            let consume = async {
+                select(pin!(self.link.ended()), pin!(self.serve_drains())).await;
+                Box::pin(self.stop()).await;
+            };
+            join(self.link.deliveries().confirm(&self.settlements), consume).await;
+            Box::pin(self.cleanup.take().run(self.link.peer(), self.link.ended().await)).await
+        })
+    }
+}
+
+impl Consuming {
+    fn inbox(&self) -> &Inbox {
+        self.link.deliveries().inbox()
+    }
+
+    /// Responds to each drain that a later `flow` has not replaced. This never returns.
+    async fn serve_drains(&self) {
+        loop {
+            while !self.link.is_draining() {
+                self.drain_requested.notified().await;
+            }
+            let drained = Box::pin(self.inbox().drain(self.consumer));
+            if let Either::Right((is_complete, _)) = select(self.drain_requested.notified(), drained).await
+                && self.link.is_draining()
+            {
+                self.link.peer().messaging.stats.amqp10.drain_timeouts.add(u64::from(!is_complete));
+                self.inbox().set_credit(self.consumer, 0);
+                self.link.finish_drain();
+            }
+        }
+    }
+
+    /// Ends the consumer. Its messages return first, so that the next single active consumer receives them in order.
+    async fn stop(&self) {
+        let (link, deliveries) = (&self.link, self.link.deliveries());
+        self.inbox().set_credit(self.consumer, 0);
+        self.sink.remove(self.consumer);
+        deliveries.remove_link(link.handle());
+        link.return_waiting(0);
+        let is_orderly = link.ending() != Some(Ending::Lost);
+        // A session that ends closes its whole inbox, which lets auto-delete queues survive a shutdown.
+        if is_orderly || link.transport().closing().is_none() {
+            deliveries.return_unsettled(is_orderly);
+            self.inbox().cancel(self.consumer).await;
+        }
+    }
+}

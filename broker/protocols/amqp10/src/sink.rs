@@ -1,0 +1,79 @@
+//! Passes the messages of a session's inbox to its links.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+
+use broker_messaging::consume::{ConsumerId, Delivery, DeliverySink};
+use broker_metadata::messaging::queue::QueueDefinition;
+use wire_amqp10::condition;
+
+use crate::failure::Failure;
+use crate::link::{Link, Outgoing};
+use crate::peer::Peer;
+use crate::transport::Transport;
+
+/// The consumers of a session.
+pub(crate) struct Sink {
+    transport: Rc<Transport>,
+    consumers: RefCell<BTreeMap<ConsumerId, Consumer>>,
+}
+
+struct Consumer {
+    link: Weak<Link>,
+    queue: Arc<QueueDefinition>,
+}
+
+impl Sink {
+    pub(crate) fn new(transport: &Rc<Transport>) -> Self {
+        Self { transport: Rc::clone(transport), consumers: RefCell::default() }
+    }
+
+    pub(crate) fn add(&self, id: ConsumerId, link: &Rc<Link>, queue: Arc<QueueDefinition>) {
+        let mut consumers = self.consumers.borrow_mut();
+        consumers.insert(id, Consumer { link: Rc::downgrade(link), queue });
+        self.transport.info.consumers.set(consumers.len() as u32);
+    }
+
+    /// Removes a consumer, which must have no credit.
+    pub(crate) fn remove(&self, id: ConsumerId) {
+        let mut consumers = self.consumers.borrow_mut();
+        consumers.remove(&id);
+        self.transport.info.consumers.set(consumers.len() as u32);
+    }
+}
+
+impl DeliverySink for Sink {
+    fn has_capacity(&self) -> bool {
+        self.transport.has_capacity()
+    }
+
+    fn deliver(&self, id: ConsumerId, Delivery { message, is_redelivered, receipt }: Delivery) {
+        if let Some(link) = self.consumers.borrow().get(&id).and_then(|consumer| consumer.link.upgrade()) {
+            link.send(Outgoing { message, is_redelivered, receipt });
+        }
+    }
+
+    fn canceled(&self, id: ConsumerId) {
+        let (consumers, peer) = (self.consumers.borrow(), &self.transport.peer);
+        let Some(Consumer { link, queue }) = consumers.get(&id) else { return };
+        let Some(link) = link.upgrade() else { return };
+        let denial = || peer.client.readable_queue(&peer.messaging, &queue.name).err().map(Failure::from);
+        link.fail(deletion_of(peer, queue).or_else(denial).unwrap_or_else(|| {
+            let reason = format!(
+                "the consumer of queue '{}' in vhost '{}' has exceeded its consumer timeout or lost its subscription",
+                queue.name, queue.vhost
+            );
+            Failure::link(condition::DETACH_FORCED, reason)
+        }));
+    }
+}
+
+/// Returns the error for the receivers of a queue, if it has been deleted.
+pub(crate) fn deletion_of(peer: &Peer, queue: &QueueDefinition) -> Option<Failure> {
+    peer.messaging.topology().queue_by_id(&queue.id).is_none().then(|| {
+        let reason = format!("queue '{}' in vhost '{}' was deleted", queue.name, queue.vhost);
+        Failure::link(condition::RESOURCE_DELETED, reason)
+    })
+}
