@@ -72,9 +72,19 @@ def share_consumer_consume(*topics):
 
 
 def kafka_python_consume(*topics):
-    from kafka import KafkaConsumer
+    from kafka import ConsumerRebalanceListener, KafkaConsumer
 
-    consumer = KafkaConsumer(*topics, **PYTHON_CONSUMER)
+    class FinishRejoin(ConsumerRebalanceListener):
+        """Keeps the client from abandoning a rejoin when `poll` times out. See "Client issues" in docs/limitations.md."""
+
+        def on_partitions_revoked(self, revoked):
+            consumer._coordinator.request_rejoin()
+
+        def on_partitions_assigned(self, assigned):
+            pass
+
+    consumer = KafkaConsumer(**PYTHON_CONSUMER)
+    consumer.subscribe(topics, listener=FinishRejoin())
     while not stopping.is_set():
         for messages in consumer.poll(200).values():
             for message in messages:
