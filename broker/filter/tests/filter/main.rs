@@ -3,6 +3,7 @@
 mod errors;
 mod evaluation;
 mod jms;
+mod jms_sql;
 mod random;
 mod regexes;
 mod rocketmq;

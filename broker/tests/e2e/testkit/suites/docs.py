@@ -39,6 +39,12 @@ def across_protocols():
     run_with_broker("across-protocols", "--enable", "amqp,mqtt")
 
 
+@page("activemq")
+def activemq():
+    """The ActiveMQ migration guide and its example."""
+    run_with_broker("activemq", "--enable", "amqp", JMS_JARS=packages.jars("org.apache.qpid:qpid-jms-client:2.10.0"))
+
+
 @page("amqp")
 def amqp():
     """The AMQP guide."""
