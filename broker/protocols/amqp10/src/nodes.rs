@@ -191,7 +191,8 @@ impl Node {
         }
         let queue = subscriptions::open(peer, name, definition, is_shared).await?;
         (self.queue, self.options.is_exclusive) = (queue.name.clone(), !is_shared);
-        Ok(if is_durable { Cleanup::Durable(queue) } else { Cleanup::Nothing })
+        // Qpid JMS unsubscribes with a null source. It closes this link only if the attach has timed out.
+        Ok(if is_durable && !peer.is_qpid_jms { Cleanup::Durable(queue) } else { Cleanup::Nothing })
     }
 
     async fn look_up(&mut self, peer: &Peer, attach: &Attach) -> Result<Cleanup> {

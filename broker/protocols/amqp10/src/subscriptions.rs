@@ -192,7 +192,8 @@ pub(crate) async fn delete(peer: &Peer, queue: &QueueDefinition) -> Result {
         Err(error) if error.code == ReplyCode::PreconditionFailed => {
             Err(locked(queue, "has consumers, so the subscription cannot be changed or deleted"))
         }
-        result => Ok(result.map(drop)?),
+        Err(error) if error.code != ReplyCode::NotFound => Err(error.into()),
+        _ => Ok(()),
     }
 }
 

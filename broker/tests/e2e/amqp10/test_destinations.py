@@ -226,6 +226,10 @@ class Conflicts(TopicTest):
         self.publish(0, 1, 2, 3, 4)
         self.assertEqual([it.receive().body for it in members], [1, 2, 3, 4])
 
+    def test_attach_that_qpid_abandons_keeps_the_subscription(self):
+        self.durable(self.owner(properties={"product": "QpidJMS"})).detach()
+        self.assertTrue(self.has_queue(f"jms.{self.name}.sub"))
+
     def test_ordinary_queue_is_never_replaced(self):
         self.send(queue := self.declare(f"jms.{self.name}.sub"), "a")
         self.refused("resource-locked", self.durable, self.owner())
