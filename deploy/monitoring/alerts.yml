@@ -380,6 +380,14 @@ groups:
           summary: 'Queues use {{ $value | humanizePercentage }} of their memory on a shard of {{ $labels.instance }}'
           description: 'At the limit, large queues deliver no new records and no queue is created. See "Queues run out of memory" in docs/operations/troubleshooting.md.'
 
+      - alert: CorelaneSelectorStalled
+        expr: sum by (job, instance) (increase(corelane_amqp_stalled_searches_total[30m])) > 0
+        for: 0s
+        labels: { severity: warning }
+        annotations:
+          summary: 'A selector or browser on {{ $labels.instance }} has no memory to search further'
+          description: 'The log names the queue. See "A selector stops searching" in docs/operations/troubleshooting.md.'
+
   # Each node reports the timers of the partitions that it leads.
   - name: corelane-timers
     rules:

@@ -19,7 +19,7 @@ use super::session::{PendingReply, Route};
 use super::{ConsumeOptions, ConsumerId, Delivery, Receipt, arguments, endpoint};
 use crate::host::{self, ConsumerStatus};
 use crate::limits::{CHANNEL_UNSETTLED_MAX, HOST_WAIT_MAX, SUBSCRIPTION_BYTES};
-use crate::store::{Settlement, StoredMessage};
+use crate::store::{Settlement, StoredMessage, parse_selector};
 use crate::topology::QueuePart;
 
 /// Keeps a subscription open while an operation waits for its host.
@@ -56,6 +56,8 @@ impl Channel {
         queue: Arc<QueueDefinition>,
         options: ConsumeOptions,
     ) -> Result<ConsumerId, Exception> {
+        // An older host would ignore a selector.
+        parse_selector(&self.messaging.context, &options.arguments)?;
         let (id, parts) = (ConsumerId(self.messaging.consuming.next_id()), self.parts_of(&queue)?);
         let memory = self.reserve_consumer(&options, parts.len())?;
         self.state.borrow_mut().prefetch.add_consumer(id, options.prefetch, options.no_ack);

@@ -27,6 +27,7 @@ use wire::kafka::ErrorCode;
 use crate::{Message, Messaging};
 pub(crate) use log::{ReadCache, stateless_target};
 pub(crate) use memory::overflow::{TemporaryStores, start_file_maintenance};
+pub(crate) use selection::parse_selector;
 
 /// Identifies something that takes messages from one store: a consumer, or a channel's `basic.get` calls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

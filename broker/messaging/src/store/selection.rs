@@ -143,7 +143,7 @@ pub(super) struct SharedSearch {
 ///
 /// # Errors
 /// Fails if the selector is invalid, or the cluster version is too low.
-pub(super) fn parse_selector<'a>(
+pub(crate) fn parse_selector<'a>(
     context: &Context,
     arguments: &'a Table,
 ) -> Result<Option<(&'a str, JmsSelector)>, Exception> {

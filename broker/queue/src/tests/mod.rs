@@ -3,6 +3,7 @@
 mod cases;
 mod random;
 mod restoration;
+mod searching;
 mod waiting;
 
 use std::ops::Range;

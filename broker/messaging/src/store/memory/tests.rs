@@ -1,3 +1,6 @@
+use std::collections::BTreeMap;
+
+use broker_filter::JmsSelector;
 use broker_metadata::messaging::queue::{Overflow, QueueSettings};
 use wire::amqp::properties::Properties;
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord, Producer};
@@ -240,5 +243,69 @@ fn overflow_changes_no_result_and_every_message_is_accounted_for() {
         list.clear();
         list.remove_dead_letters(ALL);
         assert_eq!(list.own_bytes(), 0);
+    }
+}
+
+/// Takes up to `count` messages through a search, and returns their offsets.
+fn select(list: &mut List, search: &mut Search, count: usize) -> Vec<i64> {
+    let mut offsets = Vec::new();
+    while let Some(next) = search.candidate(&*list).filter(|_| offsets.len() < count) {
+        load(list, next.offset);
+        let limits = TakeLimits {
+            messages_max: (count - offsets.len()) as u32,
+            bytes_max: 100,
+            client: ClientKey::UNKNOWN,
+        };
+        let request = Request { holder: Some(HOLDER), limits, has_counts: false };
+        offsets
+            .extend(search.step(&mut View { list, now_ms: 0 }, request).messages.iter().map(|it| it.offset));
+    }
+    offsets
+}
+
+#[test]
+fn search_takes_the_first_ready_matches_whatever_has_returned() {
+    for seed in 0..12 {
+        println!("seed {seed}");
+        let (mut list, mut random) = (List::new(QueueSettings::default()), fastrand::Rng::with_seed(seed));
+        // Each search selects all colors but one.
+        let mut searches =
+            [0, 1].map(|color| Search::new(JmsSelector::parse_sql(&format!("color <> {color}")).ok()));
+        let (mut colors, mut next) = (BTreeMap::new(), [FIRST, FIRST - (1 << 54)]);
+        for _ in 0..200 {
+            let (index, count) = (random.usize(..2), random.usize(1..6));
+            match random.u8(..12) {
+                0..5 => {
+                    let headers = Table::default().with("color", (count % 3) as i64).to_bytes();
+                    let properties = Properties {
+                        headers: Some(&headers),
+                        priority: Some(index as u8),
+                        ..Properties::default()
+                    };
+                    list.push(entry("body", properties, None));
+                    colors.insert(next[index], count % 3);
+                    next[index] += 1;
+                }
+                5..8 => {
+                    let matches = list.ready().ranges().flatten().filter(|offset| colors[offset] != index);
+                    let expected: Vec<_> = matches.take(count).collect();
+                    assert_eq!(select(&mut list, &mut searches[index], count), expected);
+                }
+                8..10 => {
+                    let offsets = next[index] - random.i64(0..20)..next[index] - random.i64(0..5);
+                    for (range, level) in list.held_ranges(HOLDER, offsets.clone()) {
+                        searches[0].note_returned(level, range.clone(), usize::MAX);
+                        searches[1].note_returned(level, range, seed as usize % 3);
+                    }
+                    list.settle(
+                        HOLDER,
+                        offsets,
+                        if count > 1 { Settlement::Requeue } else { Settlement::Acknowledge },
+                    );
+                }
+                10 => drop(take_some(&mut list, HOLDER, 1, 0)),
+                _ => overflow(&mut list),
+            }
+        }
     }
 }

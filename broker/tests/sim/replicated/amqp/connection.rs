@@ -99,11 +99,17 @@ impl Connection {
         &mut self,
         method: BasicPublish,
         headers: &Table,
+        priority: Option<u8>,
         body: &[u8],
     ) -> Result<(), Disconnected> {
         let (mut properties, headers) = (Vec::new(), headers.to_bytes());
-        Properties { headers: Some(&headers), delivery_mode: Some(PERSISTENT), ..Default::default() }
-            .encode(&mut properties);
+        Properties {
+            headers: Some(&headers),
+            priority,
+            delivery_mode: Some(PERSISTENT),
+            ..Default::default()
+        }
+        .encode(&mut properties);
         self.session.publish(method, &properties, body);
         self.flush().await
     }

@@ -5,20 +5,22 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use broker_metadata::messaging::arguments::SELECTOR;
 use broker_node::start::simulated;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use reactor::sim::Random;
-use wire::amqp::Value;
 use wire::amqp::method::{
     BasicAck, BasicConsume, BasicNack, BasicQos, BasicReject, Method, TxCommit, TxSelect,
 };
+use wire::amqp::{Table, Value};
 
 use super::super::faults::address;
 use super::super::inspect;
 use super::super::test_cluster::until;
 use super::connection::{Connection, Incoming};
-use super::history::{CopyId, Observation, Process, number_of};
+use super::history::{CopyId, Observation, Process, color_of, number_of};
+use super::plan::Plan;
 use super::topology::Queue;
 use super::{Workload, checks};
 use crate::client::Disconnected;
@@ -34,6 +36,10 @@ const ROLES: [Role; 8] = [
     Role { queue: Queue::Reminders, is_transactional: false, is_restless: false },
     Role { queue: Queue::DeadLetters, is_transactional: false, is_restless: false },
 ];
+
+/// The consumers that join them in a run with selectors, by the index of the role that each one copies. They have no
+/// selector and start once the faults are healed, so the skipped messages of their queues must survive all faults.
+const SWEEPERS: [usize; 2] = [3, 5];
 
 #[derive(Clone, Copy)]
 struct Role {
@@ -57,6 +63,8 @@ struct Consumer<'a> {
     random: &'a Random,
     name: &'a str,
     role: Role,
+    /// The color that its selector excludes, if it has one.
+    excluded: Option<i64>,
     prefetch: usize,
     subscription: Observation,
     gateway: Process,
@@ -72,23 +80,45 @@ struct Delivery {
 
 /// Returns all consumers. They leave when the run is finished.
 pub(super) fn all(workload: &Rc<Workload>) -> Vec<LocalBoxFuture<'static, ()>> {
-    names().zip(ROLES).map(|(name, role)| run(Rc::clone(workload), name, role).boxed_local()).collect()
+    let consumers = names(&workload.plan).zip(roles(&workload.plan)).enumerate();
+    consumers.map(|(index, (name, role))| run(Rc::clone(workload), index, name, role).boxed_local()).collect()
 }
 
-pub(super) fn names() -> impl Iterator<Item = String> {
-    ROLES.iter().enumerate().map(|(index, role)| format!("{}-{index}", role.queue.name()))
+pub(super) fn names(plan: &Plan) -> impl Iterator<Item = String> {
+    roles(plan).enumerate().map(|(index, role)| format!("{}-{index}", role.queue.name()))
 }
 
-async fn run(workload: Rc<Workload>, name: String, role: Role) {
+fn roles(plan: &Plan) -> impl Iterator<Item = Role> {
+    ROLES.into_iter().chain(SWEEPERS.into_iter().filter(|_| plan.has_selectors).map(|index| ROLES[index]))
+}
+
+/// Chooses the color that the next channel of a consumer excludes, in a run with selectors.
+fn excluded_color(index: usize, random: &Random) -> Option<i64> {
+    match index {
+        // These two drain `orders` only if their searches miss nothing. The third may share a search with either.
+        0 | 1 => Some(index as i64),
+        2 => *random.pick(&[None, Some(0), Some(1), Some(2)]),
+        // The messages that the consumer of `expiring` leaves must expire.
+        3..=5 => Some(0),
+        _ => None,
+    }
+}
+
+async fn run(workload: Rc<Workload>, index: usize, name: String, role: Role) {
     let random = Random::new(workload.plan.seed, &name);
-    if role.queue == Queue::Backlog {
+    // A short time to live would starve a consumer with a selector, because that does not count as waiting.
+    let may_select =
+        workload.plan.has_selectors && (role.queue != Queue::Expiring || workload.plan.ttl_ms > 100);
+    if index >= ROLES.len() || (role.queue == Queue::Backlog && !may_select) {
         until(|| workload.is_draining()).await;
     }
     while !workload.history.borrow().is_finished {
         let mut connection = Connection::to_any_node(&workload, &random).await;
         let departure = loop {
-            let consume =
-                async { Consumer::open(&workload, &mut connection, &random, &name, role).await?.run().await };
+            let excluded = if may_select { excluded_color(index, &random) } else { None };
+            let consume = async {
+                Consumer::open(&workload, &mut connection, &random, &name, role, excluded).await?.run().await
+            };
             match consume.await {
                 Ok(Departure::ClosesChannel) if connection.replace_channel().await.is_ok() => {
                     workload.count("channels closed by consumers", 1);
@@ -110,6 +140,7 @@ impl<'a> Consumer<'a> {
         random: &'a Random,
         name: &'a str,
         role: Role,
+        excluded: Option<i64>,
     ) -> Result<Self, Disconnected> {
         let gateway = workload.history.borrow().process_of(connection.node);
         let prefetch_count = match role.queue {
@@ -125,9 +156,26 @@ impl<'a> Consumer<'a> {
         let channel = workload.history.borrow_mut().new_channel();
         let subscription =
             Observation { channel, at: reactor::now(), image_version: oldest_image_version(connection.node) };
-        connection.call(BasicConsume { queue: role.queue.name().into(), ..Default::default() }).await?;
+        let mut arguments = Table::default();
+        if let Some(color) = excluded {
+            arguments.set(SELECTOR, format!("color <> {color}").as_str());
+        }
+        connection
+            .call(BasicConsume { queue: role.queue.name().into(), arguments, ..Default::default() })
+            .await?;
         let (prefetch, unsettled) = (prefetch_count.into(), BTreeMap::new());
-        Ok(Self { workload, connection, random, name, role, prefetch, subscription, gateway, unsettled })
+        Ok(Self {
+            workload,
+            connection,
+            random,
+            name,
+            role,
+            excluded,
+            prefetch,
+            subscription,
+            gateway,
+            unsettled,
+        })
     }
 
     async fn run(mut self) -> Result<Departure, Disconnected> {
@@ -166,6 +214,10 @@ impl<'a> Consumer<'a> {
         else {
             workload.fail(&format!("{name} has received {incoming:?}"));
         };
+        if self.excluded == Some(color_of(number)) {
+            workload.fail(&format!("{name} has received message {number}, which its selector excludes"));
+        }
+        workload.count("messages selected", self.excluded.is_some().into());
         let origin = incoming.headers.get("x-first-death-queue").and_then(Value::as_str);
         let origin = Queue::ALL.into_iter().find(|queue| Some(queue.name()) == origin);
         let copy =

@@ -49,7 +49,7 @@ async fn send_to_new_queue(workload: &Workload, random: &Random, name: &str) -> 
     owner.call(QueueBind { queue: name.into(), exchange, routing_key, ..Default::default() }).await?;
     let (exchange, routing_key) = (REPLY_EXCHANGE.into(), name.into());
     let publish = BasicPublish { exchange, routing_key, mandatory: true, ..Default::default() };
-    sender.publish(publish, &Table::default(), name.as_bytes()).await?;
+    sender.publish(publish, &Table::default(), None, name.as_bytes()).await?;
     if is_late {
         pause(random, 100_000).await;
         owner.call(consume()).await?;

@@ -117,6 +117,11 @@ impl History {
     }
 }
 
+/// Returns the header `color` of a message, which selectors test.
+pub(super) fn color_of(number: usize) -> i64 {
+    (number % 3) as i64
+}
+
 /// Returns the body of a message. A few need more than one frame.
 pub(super) fn body_of(number: usize) -> Vec<u8> {
     (number as u32).to_be_bytes().repeat(if number % 37 == 5 { 2_500 } else { 1 + number % 9 })

@@ -56,11 +56,12 @@ const TARGETS: [&str; 8] = [
     "__share_group_state",
 ];
 /// Events that must occur at least once in a batch of runs.
-const REQUIRED_EVENTS: [&str; 15] = [
+const REQUIRED_EVENTS: [&str; 16] = [
     "messages confirmed",
     "publishers disconnected",
     "records read from topics",
     "redeliveries",
+    "messages selected",
     "acknowledgements committed",
     "commits failed",
     "channels closed by consumers",
@@ -142,7 +143,7 @@ fn run_plan(
         workload.start_draining(faults).await;
         workload.within("the publishers to finish", writers).await;
         workload.await_drained().await;
-        workload.history.borrow_mut().starved = consumer::names().collect();
+        workload.history.borrow_mut().starved = consumer::names(&workload.plan).collect();
         workload.within("every consumer to be served", publisher::feed_starved_consumers(workload)).await;
         workload.await_drained().await;
         workload.history.borrow_mut().is_finished = true;

@@ -28,6 +28,8 @@ pub(super) struct Plan {
     pub(super) keeps_consumers: bool,
     /// Whether a policy gives all queues `durability=async`.
     pub(super) is_async: bool,
+    /// Whether some consumers have selectors. Messages and the queue `pinned` then have priorities.
+    pub(super) has_selectors: bool,
 }
 
 impl Plan {
@@ -46,6 +48,7 @@ impl Plan {
             has_single_active_consumer: false,
             keeps_consumers: false,
             is_async: false,
+            has_selectors: false,
         }
     }
 
@@ -64,6 +67,7 @@ impl Plan {
             has_single_active_consumer: false,
             keeps_consumers: false,
             is_async: super::super::is_async(seed),
+            has_selectors: seed % 4 >= 2,
         }
     }
 }

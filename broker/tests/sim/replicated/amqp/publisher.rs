@@ -13,7 +13,7 @@ use wire::amqp::method::{ConfirmSelect, Method};
 use super::super::test_cluster::POLL_INTERVAL;
 use super::Workload;
 use super::connection::Connection;
-use super::history::{Message, body_of};
+use super::history::{Message, body_of, color_of};
 use super::topology::{Queue, Route};
 use crate::client::Disconnected;
 
@@ -110,8 +110,12 @@ impl<'a> Publisher<'a> {
         tracing::debug!(number, ?route, node = self.connection.node + 1, at = ?reactor::now(), "publishing");
         self.last_tag += 1;
         self.unconfirmed.insert(self.last_tag, number);
-        let (method, headers) = route.to_publish();
-        self.connection.publish(method, &headers, &body_of(number)).await.map(|()| number)
+        let ((method, mut headers), mut priority) = (route.to_publish(), None);
+        if self.workload.plan.has_selectors {
+            headers.set("color", color_of(number));
+            priority = Some([0, 4, 4, 9][number % 4]);
+        }
+        self.connection.publish(method, &headers, priority, &body_of(number)).await.map(|()| number)
     }
 
     /// Publishes the [`PROBES`], and waits for all results. Returns whether the probes were confirmed.

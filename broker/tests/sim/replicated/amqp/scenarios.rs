@@ -18,7 +18,7 @@ use super::{NACK_DELAY, Workload, logs, run_plan, single_active};
 use crate::history::Counts;
 
 /// Every scenario, with the injected bugs that it detects.
-pub(crate) const SCENARIOS: [(Scenario, &[InjectedBug]); 13] = [
+pub(crate) const SCENARIOS: [(Scenario, &[InjectedBug]); 15] = [
     (node_loses_power, &[InjectedBug::PublishConfirmedBeforeCommit, InjectedBug::EarlyTimer]),
     (disk_stalls_until_nacks, &[InjectedBug::RetryWithNewSequence]),
     (dead_letters_wait_for_disk_space, &[InjectedBug::DeadLetterFinishedBeforeStored]),
@@ -32,6 +32,8 @@ pub(crate) const SCENARIOS: [(Scenario, &[InjectedBug]); 13] = [
     (async_node_loses_power, &[]),
     (async_hosts_crash_before_their_syncs, &[]),
     (async_target_of_forwards_fails_to_write, &[InjectedBug::ForwardAckedEarly]),
+    (node_loses_power_after_reclaiming_around_skipped_messages, &[InjectedBug::SkippedSetNotStored]),
+    (hosts_of_selectors_crash, &[]),
 ];
 
 /// A standalone node loses power repeatedly while its disk is slow.
@@ -72,6 +74,17 @@ fn node_restarts_after_reclaiming_space(seed: u64, injected: Option<InjectedBug>
     run_plan(Plan { holds_messages: true, ..Plan::plain(seed, 1) }, injected, async |workload, faults| {
         workload.within("the cleaner to reclaim space", until(logs::is_space_reclaimed)).await;
         faults.cluster.stop(0).await;
+    })
+}
+
+/// The cleaner removes the selected records between the skipped ones, which must then be found again after a crash.
+fn node_loses_power_after_reclaiming_around_skipped_messages(
+    seed: u64,
+    injected: Option<InjectedBug>,
+) -> Counts {
+    run_plan(Plan { has_selectors: true, ..Plan::plain(seed, 1) }, injected, async |workload, faults| {
+        workload.within("the cleaner to reclaim space", until(logs::is_space_reclaimed)).await;
+        faults.cut_power_during_writes([0]).await;
     })
 }
 
@@ -131,7 +144,16 @@ fn hosts_are_moved(seed: u64, injected: Option<InjectedBug>) -> Counts {
 
 /// The hosts of the queues are killed one after the other, while consumers on other nodes have unsettled deliveries.
 fn hosts_crash(seed: u64, injected: Option<InjectedBug>) -> Counts {
-    run_plan(steady_consumers(seed), injected, async |workload, faults| {
+    crash_hosts(steady_consumers(seed), injected)
+}
+
+/// Like [`hosts_crash`]. The next hosts must restore selectors, and locks on skipped messages.
+fn hosts_of_selectors_crash(seed: u64, injected: Option<InjectedBug>) -> Counts {
+    crash_hosts(Plan { has_selectors: true, ..steady_consumers(seed) }, injected)
+}
+
+fn crash_hosts(plan: Plan, injected: Option<InjectedBug>) -> Counts {
+    run_plan(plan, injected, async |workload, faults| {
         for queue in [Queue::Orders.name(), Queue::Pinned.name(), single_active::QUEUE] {
             sleep(2 * SECOND).await;
             let node = leader_of(queue, 0).unwrap_or(0);

@@ -25,7 +25,10 @@ pub(super) async fn run(workload: Rc<Workload>) {
     topology::call_all(&workload, QUEUE, [declare.into()].into_iter()).await;
     let mut publisher = Connection::to_any_node(&workload, &Random::new(workload.plan.seed, QUEUE)).await;
     let publish = BasicPublish { routing_key: QUEUE.into(), ..Default::default() };
-    assert!(publisher.publish(publish, &Table::default(), b"job").await.is_ok(), "no fault has started yet");
+    assert!(
+        publisher.publish(publish, &Table::default(), None, b"job").await.is_ok(),
+        "no fault has started yet"
+    );
     join_all((0..workload.plan.nodes).map(|node| run_candidate(&workload, node))).await;
     let delete = QueueDelete { queue: QUEUE.into(), ..Default::default() };
     topology::call_all(&workload, QUEUE, [delete.into()].into_iter()).await;

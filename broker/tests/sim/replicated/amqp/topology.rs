@@ -81,6 +81,7 @@ impl Queue {
                 arguments.with("x-queue-type", "quorum").with("x-delivery-limit", limit)
             }
             (Self::Expiring, _) => arguments.with("x-message-ttl", plan.ttl_ms),
+            (Self::Pinned, _) if plan.has_selectors => arguments.with("x-max-priority", 9_i64),
             _ => arguments,
         }
     }
