@@ -12,7 +12,9 @@ import time
 import traceback
 
 import proton
+import rabbitmq_amqp_python_client as rabbit
 from proton.utils import BlockingConnection
+from rabbitmq_amqp_python_client.qpid import proton as bundled_proton
 
 from testkit.amqp10 import Connection, Ended, selector, source
 from testkit.environment import log
@@ -35,7 +37,7 @@ def keep_running(function, *arguments, tolerate=(proton.ProtonException, Ended, 
             try:
                 return function(*arguments)
             except Exception as error:
-                if isinstance(error, (TimeoutError, proton.Timeout)) or not isinstance(error, tolerate):
+                if isinstance(error, (TimeoutError, proton.Timeout, bundled_proton.Timeout)) or not isinstance(error, tolerate):
                     traceback.print_exc()
                     os._exit(1)
                 log(f"{function.__name__}{arguments}: {error!r}")
@@ -85,7 +87,30 @@ def drain(address, parity):
             time.sleep(0.05)
 
 
+class RabbitMqHandler(rabbit.AMQPMessagingHandler):
+    def on_amqp_message(self, received):
+        event("consumed", bytes(received.message.body).decode())
+        self.delivery_context.accept(received)
+
+
+def use_rabbitmq_client(stream, numbers):
+    """Publishes and consumes with RabbitMQ's client, whose own recovery does not cover a broken socket."""
+    uri = rabbit.AmqpUri("amqp", "127.0.0.1", int(PORT), USER, PASSWORD).to_uri()
+    (connection := rabbit.Connection(uri, recovery_configuration=rabbit.RecoveryConfiguration(False))).dial()
+    connection.consumer(f"/queues/{stream}", RabbitMqHandler())
+    publisher = connection.publisher(f"/queues/{stream}")
+    while not finishing.wait(0.1):
+        event("sent", body := f"{stream} {next(numbers)}")
+        with contextlib.suppress(rabbit.AmqpMessageRejectedException):
+            if publisher.publish(rabbit.Message(body.encode())).remote_state == rabbit.OutcomeState.ACCEPTED:
+                event("acknowledged", body)
+    # Consumers run only during a call.
+    while connection.management().queue_info(stream):
+        time.sleep(0.1)
+
+
 def main():
+    keep_running(use_rabbitmq_client, "rabbitmq-python", itertools.count(), tolerate=bundled_proton.ProtonException)
     keep_running(publish, "/queues/proton", ["proton"], itertools.count())
     keep_running(consume, "/queues/proton")
     keep_running(publish, "orders", ["even", "odd"], itertools.count())

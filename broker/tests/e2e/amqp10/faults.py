@@ -25,18 +25,20 @@ from testkit.polling import TimedOut, eventually
 from testkit.relay import in_background
 
 import jms_clients
+import rabbitmq_java
 from fault_history import History
 
 PROGRESS_SECONDS = 90
 FAULTS = ("kill-gateway", "kill-host", "kill-coordinator", "kill-all", "pause-host", "isolate-host", "restart-all")
 # The quorum queues that exist before the clients start, and the queues that JMS creates.
-QUORUM_QUEUES, JMS_QUEUES = ("proton", "drained"), ("orders", "invoices")
+QUORUM_QUEUES, JMS_QUEUES = ("proton", "drained", "rabbitmq-python"), ("orders", "invoices")
 
 
 def programs():
     """Returns the command of each client program, and the streams that it publishes."""
     return {
-        "python": ([sys.executable, "fault_clients.py"], ("proton", "drained", "even", "odd")),
+        "python": ([sys.executable, "fault_clients.py"], ("proton", "drained", "even", "odd", "rabbitmq-python")),
+        "rabbitmq-java": (rabbitmq_java.command("RecoveringWorkload"), ("rabbitmq-java",)),
         "spring": (jms_clients.command("Workload"), ("topic", "delayed")),
     }
 
