@@ -24,6 +24,8 @@ def command(main, **properties):
     sources = pathlib.Path(__file__).with_name("jms").glob("*.java")
     classes = packages.javac(packages.jars(*LIBRARIES), E2E / "testkit/Scenarios.java", *sources)
     options = [f"-Dsuite.{name}={value}" for name, value in properties.items()]
+    # The scenarios provoke errors, which the client would log.
+    options += ["-Dorg.slf4j.simpleLogger.log.org.apache.qpid=error"]
     options += ["-Dorg.slf4j.simpleLogger.log.org.apache.qpid.jms.provider.amqp.FRAMES=trace"] * TRACE
     return [*JAVA, "-Xmx512m", *options, "-cp", classes, main]
 
@@ -34,6 +36,9 @@ class JmsClients(Amqp10Test):
         urls = ",".join(f"{node.amqp_url}?amqp.traceFrames={TRACE}" for node in self.broker.nodes)
         properties = {"urls": urls, "prefix": self.name, "reference": IS_REFERENCE}
         properties |= {"user": self.broker.user, "password": self.broker.password}
+        if not IS_REFERENCE:
+            sender = self.session().sender(self.declare(max_length=1, overflow="reject-publish"))
+            self.eventually(lambda: sender.attempt().kind == "rejected", "a full queue")
         if self.broker.secure:
             properties |= self.create_user() | {"authority": authority()}
             reader = self.create_user(configure="^$", write="^$")

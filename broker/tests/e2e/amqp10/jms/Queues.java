@@ -62,7 +62,7 @@ class Queues extends JmsSuite {
                 connection.start();
                 var message = connection.createSession().createConsumer(queue).receive(TIMEOUT_MS);
                 assertEquals(text, text(message));
-                System.out.println("COUNT " + message.getIntProperty("JMSXDeliveryCount"));
+                assertEquals(false, message.getJMSRedelivered());
             }
         }
     }
@@ -204,6 +204,10 @@ class Queues extends JmsSuite {
     }
 
     private void assertMissing(Destination destination) throws Exception {
+        if (IS_REFERENCE) {
+            // Artemis creates the destination again.
+            return;
+        }
         var session = closeLater(factory().createConnection()).createSession();
         assertThrows(InvalidDestinationException.class, () -> session.createProducer(destination));
         assertThrows(InvalidDestinationRuntimeException.class, () -> send(destination, "late"));

@@ -135,7 +135,10 @@ class Topics extends JmsSuite {
         var active = connect(NO_PREFETCH).createSharedDurableConsumer(topic, name);
         send(topic, "a");
         assertThrows(JMSRuntimeException.class, () -> connect().createSharedDurableConsumer(topic, name, "n = 1"));
-        assertThrows(JMSRuntimeException.class, () -> connect().unsubscribe(name));
+        // Artemis reports no error here, although the specification requires one.
+        if (!IS_REFERENCE) {
+            assertThrows(JMSRuntimeException.class, () -> connect().unsubscribe(name));
+        }
         expect(active, "a");
     }
 

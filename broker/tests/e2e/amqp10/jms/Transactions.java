@@ -106,6 +106,29 @@ class Transactions extends JmsSuite {
         expect(output, "done");
     }
 
+    public void partialCommitIsNotReportedAsARollback() throws Exception {
+        if (IS_REFERENCE) {
+            // Commits are atomic in Artemis.
+            return;
+        }
+        // jms_clients.py has filled this queue, which rejects further messages.
+        var full = transacted.createQueue(PREFIX);
+        send(queue, "a");
+        var consumer = transacted.createConsumer(queue);
+        transacted.createProducer().send(output, receive(consumer)).send(full, "rejected");
+        try {
+            transacted.commit();
+            throw new AssertionError("the commit succeeded");
+        } catch (JMSRuntimeException failure) {
+            assertEquals(JMSRuntimeException.class, failure.getClass());
+        }
+        expectDelivery(consumer, "a", 2);
+        transacted.createProducer().send(output, "again");
+        transacted.commit();
+        expect(output, "a", "again");
+        expect(consumer);
+    }
+
     public void redeliveryPolicyRejectsAPoisonMessage() throws Exception {
         send(queue, "poison", "b");
         var policy = "jms.redeliveryPolicy.maxRedeliveries=1&jms.redeliveryPolicy.outcome=REJECTED";
