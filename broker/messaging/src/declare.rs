@@ -259,10 +259,7 @@ pub async fn unbind(messaging: &Rc<Messaging>, client: &Client, binding: Binding
 }
 
 /// Returns the delay queue of [`SYSTEM_DELAYS`], which the first call creates on the broker's own authority.
-pub(crate) async fn system_delay_queue(
-    messaging: &Rc<Messaging>,
-    vhost: &str,
-) -> Result<Arc<QueueDefinition>> {
+pub async fn system_delay_queue(messaging: &Rc<Messaging>, vhost: &str) -> Result<Arc<QueueDefinition>> {
     let find = || messaging.topology().exchange(vhost, SYSTEM_DELAYS)?.delay_queue.clone();
     if let Some(queue) = find() {
         return Ok(queue);

@@ -36,6 +36,7 @@ mod nodes;
 mod outcomes;
 mod pairs;
 mod peer;
+mod publication;
 mod publishing;
 mod reply;
 mod scope;

@@ -36,6 +36,15 @@ pub(crate) const ENDPOINT_BYTES: usize = 2 << 10;
 /// How long an `attach` waits for the previous one of its session.
 pub(crate) const ATTACH_ORDER_WAIT_MAX: Duration = Duration::from_secs(1);
 
+/// The credit of a publishing link, which is restored once half is used. It does not limit unconfirmed messages.
+pub(crate) const PUBLISHER_CREDIT: u32 = 512;
+/// The number of waiting or unconfirmed messages for which an idle link keeps space.
+pub(crate) const IDLE_MESSAGE_SLOTS: usize = 4;
+/// The credit of a coordinator link, and thereby the number of its requests that can wait.
+pub(crate) const COORDINATOR_CREDIT: u32 = 32;
+/// The number of open transactions that a coordinator link may have.
+pub(crate) const TRANSACTIONS_MAX: usize = 16;
+
 /// The credit of a management link, and thereby the number of its requests that can wait.
 pub(crate) const MANAGEMENT_REQUESTS_MAX: u32 = 8;
 /// The size of the largest management request.

@@ -8,9 +8,10 @@ mod sending;
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::rc::Rc;
 
-use futures_util::future::LocalBoxFuture;
+use futures_util::future::{LocalBoxFuture, select};
 use reactor::sync::Notify;
 use wire::kafka::Str;
 use wire_amqp10::{
@@ -237,6 +238,11 @@ impl Link {
             }
             self.changed.notified().await;
         }
+    }
+
+    /// Waits for `event`, or until the link starts to end.
+    pub(crate) async fn unless_ended(&self, event: impl Future<Output = ()>) {
+        select(pin!(event), pin!(self.ended())).await;
     }
 
     pub(crate) fn stage(&self) -> Stage {

@@ -375,7 +375,7 @@ impl Session {
         } else if attach.role == Role::Receiver {
             consuming::attach(&self.scope, link, *attach).await
         } else if attach.target.as_ref().is_some_and(|target| target.is_coordinator) {
-            coordinator::attach(&self.scope, link, *attach).await
+            Ok(coordinator::attach(&self.scope, link, *attach))
         } else {
             publishing::attach(&self.scope, link, *attach).await
         }

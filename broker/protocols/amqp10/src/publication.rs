@@ -1,0 +1,247 @@
+//! A message from a client, between its conversion and its outcome. Publishing links and commits share this path.
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use broker_messaging::limits::BODY_BYTES_MAX;
+use broker_messaging::publish::{self, ConfirmSink, Publisher, Routes};
+use broker_messaging::stats::Event;
+use broker_messaging::{Message, declare};
+use broker_metadata::messaging::queue::QueueDefinition;
+use broker_metrics::protocols::ClientProtocol;
+use bytes::Bytes;
+use wire_amqp10::{Outcome, Sections, Value, condition};
+
+use crate::address::Address;
+use crate::failure::{Failure, Result};
+use crate::limits;
+use crate::link::Link;
+use crate::peer::Peer;
+
+/// The priority of a message without one, in both JMS and AMQP 1.0.
+const DEFAULT_PRIORITY: u8 = 4;
+
+/// A converted message and its destination.
+pub(crate) struct Publication {
+    pub(crate) message: Message,
+    pub(crate) address: Rc<Address>,
+    /// The delivery time, in milliseconds since the Unix epoch.
+    deliver_at_ms: Option<i64>,
+    delay_queue: Option<Arc<QueueDefinition>>,
+    routes: Routes,
+}
+
+/// The way in which the client learns the result of a message.
+#[derive(Clone, Copy)]
+pub(crate) enum Report {
+    /// By the outcome of the delivery with this ID.
+    Disposition(u32),
+    /// The message is presettled, so only the end of its link can report a failure.
+    Detach,
+    /// By the outcome of its transaction.
+    Commit,
+}
+
+/// Sends the messages of one link to their queues, and reports the results.
+pub(crate) struct Outlet {
+    pub(crate) publisher: Publisher,
+    confirms: Rc<Confirms>,
+}
+
+struct Confirms {
+    link: Rc<Link>,
+    /// The number of messages that have a result.
+    completed: Cell<u64>,
+    /// The messages that follow them.
+    pending: RefCell<VecDeque<Report>>,
+}
+
+impl Publication {
+    /// Converts the `sections` of `payload`. The body remains a slice of `payload`.
+    pub(crate) fn new(
+        peer: &Peer,
+        address: Rc<Address>,
+        sections: &Sections<'_>,
+        payload: &Bytes,
+    ) -> Result<Self> {
+        let (now_ms, mut properties) = (reactor::wall_clock_ms(), Vec::new());
+        let priority = address.is_bare.then_some(DEFAULT_PRIORITY);
+        let body = payload.slice(sections.to_stored(peer.origin, priority, now_ms, &mut properties));
+        if body.len() > BODY_BYTES_MAX {
+            let reason = format!("the body has {} bytes, and the maximum is {BODY_BYTES_MAX}", body.len());
+            return Err(Failure::link(condition::MESSAGE_SIZE_EXCEEDED, reason));
+        }
+        let message = Message {
+            exchange: address.exchange.as_bytes().clone(),
+            routing_key: address.key_for(sections.subject())?.as_bytes().clone(),
+            properties: properties.into(),
+            body,
+            forwarded: None,
+        };
+        let deliver_at_ms = delivery_time(sections, now_ms)?.filter(|at_ms| *at_ms > now_ms);
+        Ok(Self { message, address, deliver_at_ms, delay_queue: None, routes: Routes::default() })
+    }
+
+    /// Returns whether [`Self::prepare`] must be called before the message is sent.
+    pub(crate) fn needs_preparation(&self, peer: &Peer) -> bool {
+        self.deliver_at_ms.is_some() || !self.address.exists(peer)
+    }
+
+    /// Finds or creates the destination and any delay queue. Fails with `not-found` if the destination is missing.
+    pub(crate) async fn prepare(&mut self, peer: &Peer) -> Result {
+        self.address.ensure(peer).await?;
+        if self.deliver_at_ms.is_some() {
+            self.delay_queue = Some(declare::system_delay_queue(&peer.messaging, &peer.client.vhost).await?);
+        }
+        Ok(())
+    }
+
+    /// Authorizes, validates and routes the message. Returns `false` if it has no destination, unless it is for a topic.
+    pub(crate) fn route(&mut self, publisher: &Publisher) -> Result<bool> {
+        self.routes = publisher.route(&mut self.message)?;
+        if self.routes.drops_message() && !self.address.is_topic {
+            return Ok(false);
+        }
+        if let (Some(queue), Some(at_ms)) = (&self.delay_queue, self.deliver_at_ms) {
+            self.routes = publisher.delay(&self.routes, &mut self.message, queue, at_ms)?;
+        }
+        self.routes.check_size(&self.message)?;
+        Ok(true)
+    }
+
+    /// Like [`Self::route`], but fails with `not-found` instead of returning `false`.
+    pub(crate) fn route_or_fail(&mut self, publisher: &Publisher) -> Result {
+        if self.route(publisher)? {
+            return Ok(());
+        }
+        let (exchange, key) = (self.message.exchange(), self.message.routing_key());
+        Err(Failure::link(
+            condition::NOT_FOUND,
+            format!("exchange '{exchange}' has no route for key '{key}'"),
+        ))
+    }
+}
+
+impl Outlet {
+    pub(crate) fn new(link: &Rc<Link>) -> Self {
+        let confirms =
+            Rc::new(Confirms { link: Rc::clone(link), completed: Cell::new(0), pending: RefCell::default() });
+        Self {
+            publisher: Publisher::new(&link.peer().messaging, &link.peer().client, confirms.clone()),
+            confirms,
+        }
+    }
+
+    /// Returns whether another message may be sent. If not, the caller must wait for [`Self::ready`].
+    pub(crate) fn is_ready(&self) -> bool {
+        self.publisher.is_ready() && !self.is_blocked()
+    }
+
+    /// Waits for the publisher, and for a full disk or namespace until the link ends. This is cancel safe.
+    pub(crate) async fn ready(&self) {
+        if self.is_blocked() {
+            let (link, info) = (&self.confirms.link, &self.confirms.link.peer().info);
+            while self.is_blocked() && link.ending().is_none() {
+                info.is_blocked.set(true);
+                let _ = reactor::timeout(limits::BLOCKED_POLL_INTERVAL, link.ended()).await;
+            }
+            info.is_blocked.set(false);
+        }
+        if !self.publisher.is_ready() {
+            Box::pin(self.publisher.ready()).await;
+        }
+    }
+
+    /// Like [`Self::ready`], but stops waiting once the link ends. Returns whether a message may be sent.
+    pub(crate) async fn ready_unless_ended(&self) -> bool {
+        let link = &self.confirms.link;
+        link.unless_ended(self.ready()).await;
+        link.ending().is_none() || self.is_ready()
+    }
+
+    /// Sends a routed message. One without a destination is counted as discarded.
+    pub(crate) fn send(&self, Publication { message, routes, .. }: &Publication, report: Report) {
+        let transport = self.confirms.link.transport();
+        if routes.drops_message() {
+            transport.record(Event::DropUnroutable, 1);
+            self.publisher.count_if_dropped(ClientProtocol::Amqp, routes, message);
+        }
+        self.count(message);
+        transport.info.unconfirmed.update(|count| count + 1);
+        self.confirms.pending.borrow_mut().push_back(report);
+        self.publisher.send(routes, message);
+    }
+
+    /// Returns an unroutable message to the client, or discards it if it is presettled.
+    pub(crate) fn release(&self, publication: &Publication, report: Report) {
+        let Report::Disposition(id) = report else { return self.send(publication, report) };
+        self.count(&publication.message);
+        publication.routes.count_return();
+        self.confirms.link.transport().record(Event::Return, 1);
+        self.confirms.link.dispose(id, Outcome::Released.into());
+    }
+
+    /// Reports a message that cannot be sent.
+    pub(crate) fn reject(&self, report: Report, failure: Failure) {
+        self.confirms.reject(report, failure);
+    }
+
+    fn count(&self, message: &Message) {
+        let link = &self.confirms.link;
+        link.peer().messaging.traffic(ClientProtocol::Amqp).count_published(1, message.bytes());
+        link.transport().record(Event::Publish, 1);
+    }
+
+    fn is_blocked(&self) -> bool {
+        let peer = self.confirms.link.peer();
+        publish::blocked_reason_in(&peer.messaging, &peer.client.vhost).is_some()
+    }
+}
+
+impl Confirms {
+    fn reject(&self, report: Report, failure: Failure) {
+        self.link.transport().record(Event::PublishFailed, 1);
+        match report {
+            Report::Disposition(id) => self.link.dispose(id, Outcome::Rejected(Some(failure.error)).into()),
+            Report::Detach => self.link.fail(failure),
+            Report::Commit => {}
+        }
+    }
+}
+
+impl ConfirmSink for Confirms {
+    fn confirm(&self, last: u64, is_stored: bool) {
+        let (count, transport) = (last - self.completed.replace(last), self.link.transport());
+        transport.info.unconfirmed.update(|unconfirmed| unconfirmed - count);
+        let mut pending = self.pending.borrow_mut();
+        for report in pending.drain(..count as usize) {
+            if !is_stored {
+                let reason = "a queue is full or unavailable, and has not confirmed the message";
+                self.reject(report, Failure::link(condition::RESOURCE_LIMIT_EXCEEDED, reason));
+            } else if let Report::Disposition(id) = report {
+                transport.record(Event::Confirm, 1);
+                self.link.dispose(id, Outcome::Accepted.into());
+            }
+        }
+        if pending.is_empty() {
+            pending.shrink_to(limits::IDLE_MESSAGE_SLOTS);
+        }
+    }
+}
+
+/// Returns the delivery time that Qpid JMS sets, or else the end of the delay that ActiveMQ also accepts.
+fn delivery_time(sections: &Sections<'_>, now_ms: i64) -> Result<Option<i64>> {
+    let milliseconds = |name: &str| match sections.annotation(name) {
+        None | Some(Value::Null) => Ok(None),
+        Some(Value::Timestamp(time_ms)) => Ok(Some(time_ms)),
+        // JavaScript has no other type for numbers.
+        Some(Value::Double(number)) => Ok(Some(number as i64)),
+        Some(other) => other.as_integer().map(Some).ok_or_else(|| {
+            Failure::link(condition::INVALID_FIELD, format!("{name} must be a number of milliseconds"))
+        }),
+    };
+    let after_delay = milliseconds("x-opt-delivery-delay")?.map(|delay_ms| now_ms.saturating_add(delay_ms));
+    Ok(milliseconds("x-opt-delivery-time")?.or(after_delay))
+}
