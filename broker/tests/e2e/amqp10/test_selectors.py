@@ -23,7 +23,15 @@ class SelectorTest(Amqp10Test):
         """Yields the address of a new stored queue of each kind, and of a temporary one."""
         for kind, options in STORED.items():
             yield self.declare(self.unique(kind), **options, **arguments)
-        yield self.declare(self.unique("temporary"), durable=False, **arguments)
+        yield self.declare_temporary(**arguments)
+
+    def declare_temporary(self, **arguments):
+        name = self.unique("temporary")
+        arguments = {f"x-{key.replace('_', '-')}": value for key, value in arguments.items()}
+        self.channel().queue_declare(name, auto_delete=True, arguments=arguments)
+        # A consumer without credit keeps the queue from being deleted.
+        self.session().receiver(f"/queues/{name}")
+        return f"/queues/{name}"
 
     def fill(self, queue, values, priorities=(0,), **properties):
         """Publishes messages whose body and header `n` are the values. The header `odd` is a Boolean."""
@@ -60,8 +68,7 @@ class Selectors(SelectorTest):
 
     @slow
     def test_higher_priority_goes_first_also_behind_the_search(self):
-        for durable in (True, False):
-            queue = self.declare(self.unique(), durable, max_priority=9)
+        for queue in (self.declare(max_priority=9), self.declare_temporary(max_priority=9)):
             self.fill(queue, range(12), (0, 4, 9))
             receiver = self.select(queue, "odd")
             self.assertEqual(numbers(receiver.drain(3)), [5, 11, 1])

@@ -26,7 +26,7 @@ def distinct_body(number):
     return b"%08d" % number + BODY[8:]
 
 
-class SmallNode(BrokerTest):
+class SmallNodeTest(BrokerTest):
     protocols = ("AMQP", "MANAGEMENT", "MQTT", "STOMP")
     nodes, secure = 1, False
     settings = {"cores": 1, "memory.bytes": MEMORY_BYTES, "commit.log.bytes": 128 * MIB}
@@ -48,6 +48,8 @@ class SmallNode(BrokerTest):
     def budget(self, kind, measure="used"):
         return self.node.metric(f'corelane_memory_{measure}_bytes{{shard="0",kind="{kind}"')
 
+
+class SmallNode(SmallNodeTest):
     def open(self, port):
         connection = socket.create_connection((self.node.host, port), PATIENCE_SECONDS)
         self.addCleanup(connection.close)

@@ -4,13 +4,13 @@ import os
 import time
 
 import confluent_kafka
-import test_memory_limit
-from test_memory_limit import MIB, PATIENCE_SECONDS
+
+from test_memory_limit import MIB, PATIENCE_SECONDS, SmallNodeTest
 
 MESSAGES = int(os.environ.get("MESSAGES", "5000000"))
 
 
-class SelectorBacklog(test_memory_limit.SmallNode):
+class SelectorBacklog(SmallNodeTest):
     def fill(self, queue):
         """Writes to the queue's topic, which is much faster from Python than AMQP."""
         producer = confluent_kafka.Producer(self.broker.kafka_config() | {"enable.idempotence": True})

@@ -232,7 +232,9 @@ impl<'a> Consumer<'a> {
             copy,
             &incoming.headers,
         ));
-        if copy.queue == Queue::Backlog && !history.copies.contains_key(&copy) {
+        // With selectors, only the skipped messages have a single consumer.
+        let has_one_consumer = !workload.plan.has_selectors || color_of(number) == 0;
+        if copy.queue == Queue::Backlog && has_one_consumer && !history.copies.contains_key(&copy) {
             history.first_deliveries.entry(self.subscription.channel).or_default().push(number);
         }
         workload.verify(checks::check_repetition(
