@@ -204,8 +204,7 @@ impl Coordinator {
         for (deliveries, retired) in &transaction.work.settlements {
             for retired in retired {
                 if !deliveries.is_held(retired) {
-                    let reason = "a received message has already returned to its queue";
-                    return Err(Failure::link(condition::ILLEGAL_STATE, reason));
+                    return Err(transactions::delivery_returned());
                 }
                 yield_budget.step().await;
             }

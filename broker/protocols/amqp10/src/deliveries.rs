@@ -25,6 +25,8 @@ pub(crate) struct Deliveries {
     links: RefCell<BTreeMap<u32, Rc<LinkState>>>,
     /// By delivery ID. The inbox limits their number.
     unsettled: RefCell<BTreeMap<u32, Unsettled>>,
+    /// Whether the end of a link has ever returned a delivery to its queue.
+    has_returned: Cell<bool>,
 }
 
 /// The way in which the deliveries of one link are settled.
@@ -67,6 +69,7 @@ impl Deliveries {
             inbox: Rc::new(Inbox::new(&peer.messaging, &peer.client, transport.channel, sink)),
             links: RefCell::default(),
             unsettled: RefCell::default(),
+            has_returned: Cell::new(false),
         })
     }
 
@@ -137,15 +140,15 @@ impl Deliveries {
         }
     }
 
-    /// Passes on the deliveries to which a transactional disposition gives an outcome. Each must reach [`Self::commit`],
-    /// [`Self::roll_back`] or [`Self::requeue`].
-    pub(crate) fn retire(&self, disposition: &Disposition, each: &mut dyn FnMut(Retired)) {
+    /// Returns the deliveries to which a transactional disposition gives an outcome. Each must reach [`Self::commit`],
+    /// [`Self::roll_back`] or [`Self::requeue`]. Returns `None` if they seem to have ended with their link.
+    pub(crate) fn retire(&self, disposition: &Disposition) -> Option<Vec<Retired>> {
         let mut all = Vec::new();
-        self.retire_each(disposition, &mut |_, retired| {
+        let is_known = self.retire_each(disposition, &mut |_, retired| {
             all.push(retired);
             false
         });
-        all.into_iter().for_each(each);
+        (is_known || !self.has_returned.get()).then_some(all)
     }
 
     /// Returns `false` if a delivery is known to be back in its queue.
@@ -207,6 +210,7 @@ impl Deliveries {
         self.unsettled.borrow_mut().retain(|_, Unsettled { link, receipt, is_retired }| {
             if link.is_ended.get() && !*is_retired {
                 self.inbox.settle(*receipt, link.policy.release.settlement_of(&outcome));
+                self.has_returned.set(true);
             }
             !link.is_ended.get()
         });

@@ -235,13 +235,7 @@ impl Session {
             self.deliveries.settle(disposition);
             return Ok(());
         };
-        let mut result = Ok(());
-        self.deliveries.retire(disposition, &mut |retired| {
-            if let Err(failure) = self.scope.transactions.retire(id, &self.deliveries, retired) {
-                result = Err(failure);
-            }
-        });
-        result
+        self.scope.transactions.retire(id, &self.deliveries, disposition)
     }
 
     fn on_flow(&self, flow: &Flow) -> Result {

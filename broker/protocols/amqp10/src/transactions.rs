@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use wire_amqp10::condition;
+use wire_amqp10::{Disposition, condition};
 
 use crate::deliveries::{Deliveries, Retired};
 use crate::failure::{Failure, Result};
@@ -82,22 +82,30 @@ impl Transactions {
         result.inspect_err(|failure| self.fail(transaction, failure))
     }
 
-    /// Moves a delivery into a transaction. If that is not open, requeues the delivery and fails.
-    pub(crate) fn retire(&self, id: &[u8], from: &Rc<Deliveries>, retired: Retired) -> Result {
-        let mut open = self.open.borrow_mut();
+    /// Moves the deliveries of a disposition into a transaction. If that is not open, requeues them and fails.
+    pub(crate) fn retire(&self, id: &[u8], from: &Rc<Deliveries>, disposition: &Disposition) -> Result {
+        let (mut open, retired) = (self.open.borrow_mut(), from.retire(disposition));
         let Some(transaction) = open.get_mut(id) else {
-            from.requeue(&retired);
+            // A client may repeat the transactional state when it settles a delivery after the discharge.
+            let Some(retired) = retired.filter(|retired| !retired.is_empty()) else { return Ok(()) };
+            for retired in &retired {
+                from.requeue(retired);
+            }
             return Err(unknown_id());
+        };
+        let Some(retired) = retired else {
+            self.fail(transaction, &delivery_returned());
+            return Ok(());
         };
         // A rollback-only transaction keeps the delivery too, or its client would receive the message again and again.
         // The session's limit on unsettled deliveries still applies.
-        if let Err(failure) = transaction.reserve(size_of::<Retired>()) {
+        if let Err(failure) = transaction.reserve(retired.len() * size_of::<Retired>()) {
             self.fail(transaction, &failure);
         }
         let sessions = &mut transaction.work.settlements;
         match sessions.iter_mut().find(|(deliveries, _)| Rc::ptr_eq(deliveries, from)) {
-            Some((_, earlier)) => earlier.push(retired),
-            None => sessions.push((Rc::clone(from), vec![retired])),
+            Some((_, earlier)) => earlier.extend(retired),
+            None => sessions.push((Rc::clone(from), retired)),
         }
         Ok(())
     }
@@ -135,6 +143,11 @@ impl Transaction {
             .reserve(bytes)
             .map_err(|error| Failure::link(condition::RESOURCE_LIMIT_EXCEEDED, error.reason))
     }
+}
+
+/// Returns the error for a transaction that can no longer settle one of its deliveries.
+pub(crate) fn delivery_returned() -> Failure {
+    Failure::link(condition::ILLEGAL_STATE, "a received message has already returned to its queue")
 }
 
 /// Returns the error for a transaction that is not open.
