@@ -9,7 +9,7 @@ use broker_metadata::messaging::exchange::{Exchange, ExchangeKind};
 use broker_metadata::messaging::queue::QueueDefinition;
 use broker_metadata::messaging::vhost::Vhost;
 use smallvec::{SmallVec, smallvec};
-use wire::amqp::Properties;
+use wire::amqp::properties::Properties;
 use wire::amqp::table::{self, ValueView};
 use wire::kafka::Uuid;
 

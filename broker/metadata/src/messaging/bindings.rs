@@ -12,7 +12,8 @@ use std::sync::Arc;
 use broker_filter::JmsSelector;
 use rpds::RedBlackTreeMapSync;
 use siphasher::sip::SipHasher13;
-use wire::amqp::{Exception, Properties, ReplyCode, Table, Value};
+use wire::amqp::properties::Properties;
+use wire::amqp::{Exception, ReplyCode, Table, Value};
 use wire::kafka::Str;
 
 pub use self::consistent_hash::HashInput;

@@ -1,7 +1,8 @@
 //! The selector and `no-local` condition of a JMS or STOMP subscription, which apply once its binding matches.
 
 use broker_filter::JmsSelector;
-use wire::amqp::{Properties, Table, Value};
+use wire::amqp::properties::Properties;
+use wire::amqp::{Table, Value};
 use wire_amqp10::Sections;
 
 use crate::messaging::arguments::{NO_LOCAL, SELECTOR};
