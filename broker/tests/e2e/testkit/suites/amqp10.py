@@ -44,3 +44,24 @@ def rabbitmq_python(*arguments):
     """RabbitMQ's AMQP 1.0 client for Python."""
     use_python(*requirements.AMQP10)
     run_unittest(*arguments, "rabbitmq_python")
+
+
+@suite("amqp10/proton", "amqp10")
+def proton(*arguments):
+    """Qpid Proton for Python."""
+    use_python(*requirements.AMQP10)
+    run_unittest(*arguments, "proton_client")
+
+
+@suite("amqp10/go-amqp", "amqp10")
+def go_amqp():
+    """The client for Go."""
+    use_python(*requirements.CLIENTS)
+    run_unittest("other_clients.Clients.test_go_amqp")
+
+
+@suite("amqp10/rhea", "amqp10")
+def rhea():
+    """The client for Node.js."""
+    use_python(*requirements.CLIENTS)
+    run_unittest("other_clients.Clients.test_rhea")

@@ -1,0 +1,107 @@
+"""Large messages, and the effect on other clients of a connection that reaches a limit."""
+
+import concurrent.futures
+import random
+
+from testkit.amqp10 import ACCEPTED
+from testkit.amqp10_types import frame, message
+from testkit.cases import slow
+
+from amqp10_harness import Amqp10Test
+
+MIB = 1 << 20
+
+
+@slow
+class Limits(Amqp10Test):
+    nodes = 1
+    settings = {"cores": 1, "memory.bytes": "512MiB", "commit.log.bytes": 128 * MIB, "amqp.channel.max": 4}
+
+    def memory(self, kind, measure="used"):
+        return int(self.metric(f'corelane_memory_{measure}_bytes{{shard="0",kind="amqp_{kind}"'))
+
+    def assert_others_are_served(self):
+        self.send(queue := self.declare(self.unique()), b"small", bytes(200_000))
+        self.assertEqual(len(self.drain(queue)), 2)
+
+    def test_largest_body_is_delivered_and_a_larger_message_detaches_its_link(self):
+        queue, session, body = self.declare(), self.session(), random.randbytes(16 * MIB)
+        sender = session.sender(queue).send(body)
+        self.refused("link:message-size-exceeded", sender.send, bytes(sender.remote.max_message_size))
+        self.assertTrue(session.receiver(queue).bodies(1) == [body])
+        self.assertEqual(self.memory("content"), 0)
+
+    def test_incomplete_messages_that_fill_the_pool_all_complete(self):
+        queue, payload, step = self.declare(), message(bytes(4 * MIB)), 120_000
+        senders = [self.session().sender(queue) for _ in range(self.memory("content", "limit") // (2 * MIB))]
+
+        def send_rest(sender):
+            for start in range(step, len(payload), step):
+                sender.transfer(payload[start : start + step], False, more=start + step < len(payload))
+            return sender.outcome(0)
+
+        for sender in senders:
+            sender.echo()
+            sender.transfer(payload[:step], more=True)
+        with concurrent.futures.ThreadPoolExecutor(len(senders)) as pool:
+            self.assertEqual(list(pool.map(send_rest, senders)), [ACCEPTED] * len(senders))
+        self.assertEqual(self.memory("content"), 0)
+
+    def test_incomplete_message_is_charged_until_its_connection_ends(self):
+        sender = self.session().sender(self.declare())
+        sender.echo()
+        for index in range(20):
+            sender.transfer(bytes(100_000), index == 0, more=True)
+        self.eventually(lambda: self.memory("content") >= 2_000_000)
+        self.assert_others_are_served()
+        sender.connection.abort()
+        self.eventually(lambda: self.memory("content") == 0)
+
+    def test_client_that_does_not_read_leaves_the_backlog_in_its_queue(self):
+        self.send(queue := self.declare(), *[bytes(100_000)] * 300)
+        stalled = self.session().receiver(queue, 1000)
+        stalled.receive()
+        self.assert_others_are_served()
+        taken = len(self.drain(queue))
+        self.assertGreater(taken, 150)
+        stalled.bodies(299 - taken)
+
+    def test_closed_windows_cannot_hold_more_than_their_pool(self):
+        limit, size = self.memory("unread", "limit"), 4 * MIB
+        self.send(queue := self.declare(), *[bytes(size)] * (count := limit // size + 4))
+        stalled = []
+        for _ in range(count):
+            stalled.append(self.client().session(incoming_window=1).receiver(queue, 1))
+            stalled[-1].wait(lambda: stalled[-1].partial)
+        self.assertEqual(stalled[0].error().kind, "eof")
+        self.eventually(lambda: limit // 2 < self.memory("unread") <= limit + size)
+        self.assert_others_are_served()
+        for receiver in stalled:
+            receiver.connection.abort()
+        self.session().receiver(queue).bodies(count)
+
+    def test_client_that_reads_no_responses_is_not_read(self):
+        client = (session := self.session()).connection
+        requests = frame("flow", echo=True, **session.windows()) * 1000
+        client.socket.settimeout(3)
+        with self.assertRaises(TimeoutError):
+            for _ in range(2000):
+                client.socket.sendall(requests)
+        self.assert_others_are_served()
+        client.abort()
+        self.eventually(lambda: self.metric("corelane_amqp10_connections") == 0)
+
+    def test_link_beyond_the_limit_is_refused_and_the_others_continue(self):
+        queue, session = self.declare(), self.session()
+        links = [session.sender(queue) for _ in range(1024)]
+        self.assertEqual(self.refused("resource-limit-exceeded", session.sender, queue).kind, "detach")
+        links[0].send("a").detach()
+        session.sender(queue).send("b")
+        self.assert_others_are_served()
+
+    def test_sessions_are_limited_by_the_announced_channel_max(self):
+        client = self.client()
+        for _ in range(client.remote.channel_max + 1):
+            client.session()
+        self.assertEqual(len(client.sessions), 4)
+        self.refused("resource-limit-exceeded", client.session)
