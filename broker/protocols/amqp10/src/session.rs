@@ -208,7 +208,7 @@ impl Session {
         // A transaction must know about a message even if its link has failed, or it would commit without it.
         match (link.as_ref().ok().filter(|link| link.is_assembling()), transfer.aborted) {
             (Some(link), true) => {
-                link.assembling_transaction().iter().for_each(|id| transactions.abort_send(id))
+                link.assembling_transaction().iter().for_each(|id| transactions.abort_send(id));
             }
             (None, false) => {
                 if let Some(id) = transfer.state.as_ref().and_then(|state| state.transaction.as_ref()) {
