@@ -60,7 +60,7 @@ nodeTls:
 # Further protocols for the pods and the client service. Without tls.secret or an authorizer in `settings`, Kafka,
 # RocketMQ and HTTP clients can read and write every queue. Set a port only to match listeners in `settings`.
 amqp:
-  # AMQP 0-9-1 on port 5672 and RabbitMQ's management API on 15672, or on 5671 and 15671 with TLS.
+  # AMQP 0-9-1 and 1.0 on port 5672 and RabbitMQ's management API on 15672, or on 5671 and 15671 with TLS.
   enabled: false
   port: null
   managementPort: null

@@ -449,6 +449,21 @@ groups:
           summary: 'Exchange {{ $labels.exchange }} in virtual host {{ $labels.vhost }} keeps dropping messages that match no binding'
           description: 'See "An AMQP message does not arrive" in docs/operations/troubleshooting.md. Exclude exchanges from this rule if their subscribers are optional.'
 
+      - alert: CorelaneJmsCommitsInDoubt
+        expr: sum by (job) (increase(corelane_amqp10_commits_in_doubt_total[15m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: 'JMS or AMQP 1.0 commits on {{ $labels.job }} have failed with an unknown outcome'
+          description: 'A queue was full or unavailable, and consumers may see duplicates. See "Transactions" in docs/guides/migrating-from-activemq.md.'
+
+      - alert: CorelaneJmsReceivesTimeOut
+        expr: sum by (job) (increase(corelane_amqp10_drain_timeouts_total[5m])) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: 'JMS or AMQP 1.0 consumers on {{ $labels.job }} receive nothing from queues that may have messages'
+          description: 'A queue is unavailable, or a selector needs more than 30 seconds to search its backlog. Check `corelane amqp queue list`.'
+
       - alert: CorelaneAmqpQueueWithoutConsumers
         expr: >-
           sum by (job, vhost, queue) (corelane_amqp_queue_ready_messages) > 0

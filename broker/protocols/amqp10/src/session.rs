@@ -365,7 +365,7 @@ impl Session {
 
     async fn open_handler(&self, link: Rc<Link>, attach: Box<Attach>) -> Result<Rc<dyn Handler>> {
         if management::is_management(&attach) {
-            management::attach(&self.scope, link, *attach).await
+            management::attach(&self.scope, link, *attach)
         } else if attach.role == Role::Receiver {
             consuming::attach(&self.scope, link, *attach).await
         } else if attach.target.as_ref().is_some_and(|target| target.is_coordinator) {

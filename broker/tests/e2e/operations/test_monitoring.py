@@ -229,7 +229,7 @@ class Monitoring(BrokerTestCase):
             time.sleep(1.5)
         run("fallocate", "-l", str(shutil.disk_usage(disk).free - (20 << 20)), disk / "filler")
         (WORK / "second-disk").rename(WORK / "detached-disk")
-        self.await_alerts(*re.findall(r"alert: Corelane(?!Backup|Link|Mirror|Tier|Amqp|Mqtt|Rocket|Forward|Traffic)(\w+)", RULES))
+        self.await_alerts(*re.findall(r"alert: Corelane(?!Backup|Link|Mirror|Tier|Amqp|Jms|Selector|Mqtt|Rocket|Forward|Traffic)(\w+)", RULES))
         timer_alerts = self.query('max_over_time(ALERTS{alertname=~"Corelane(Timers.*|Half.*Undecided)"}[1h])')
         self.assertEqual(
             {(item["metric"]["alertname"].removeprefix("Corelane"), item["metric"]["topic"]) for item in timer_alerts},
@@ -250,9 +250,24 @@ class Monitoring(BrokerTestCase):
             "eval_time": "445m",
             "exp_samples": [{"labels": '{protocol="mqtt"}', "value": 1}],
         }
+        self.check_rules(series, check)
+
+    def test_jms_alerts_fire_only_while_their_counters_grow(self):
+        for alert, metric in {
+            "JmsCommitsInDoubt": "amqp10_commits_in_doubt",
+            "JmsReceivesTimeOut": "amqp10_drain_timeouts",
+            "SelectorStalled": "amqp_stalled_searches",
+        }.items():
+            jobs = {"failing": "0+1x30", "recovered": "5x30"}
+            series = [{"series": f'corelane_{metric}_total{{job="{job}"}}', "values": it} for job, it in jobs.items()]
+            firing = f'count by (job) (ALERTS{{alertname="Corelane{alert}",alertstate="firing"}})'
+            expected = [{"labels": '{job="failing"}', "value": 1}]
+            self.check_rules(series, {"expr": firing, "eval_time": "25m", "exp_samples": expected})
+
+    def check_rules(self, series, check):
         test = {"interval": "1m", "input_series": series, "promql_expr_test": [check]}
         document = {"rule_files": [str(MONITORING_DIR / "alerts.yml")], "evaluation_interval": "5m", "tests": [test]}
-        run("promtool", "test", "rules", write_file("traffic.yml", json.dumps(document)))
+        run("promtool", "test", "rules", write_file("rules-test.yml", json.dumps(document)))
 
     def test_every_rocketmq_alert_fires(self):
         cluster = Cluster(1, secure=False, protocols=("ROCKETMQ",))

@@ -190,7 +190,7 @@ class Amqp10:
         try:
             yield cls(connection.login(user, PASSWORD).open().session())
         except amqp10.Ended as error:
-            raise Refused(error) if error.condition == "amqp:unauthorized-access" else error
+            raise Refused(error) if error.condition in ("amqp:unauthorized-access", "amqp:not-allowed") else error
         finally:
             connection.abort()
 

@@ -53,6 +53,13 @@ def amqp():
     run_script("amqp")
 
 
+@page("amqp10")
+def amqp10():
+    """The AMQP 1.0 guide, and its example."""
+    use_python(*requirements.AMQP10)
+    run_with_broker("amqp10", "--enable", "amqp")
+
+
 @page("clients")
 def clients():
     """The programs of the client guide."""
