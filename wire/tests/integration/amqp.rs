@@ -78,6 +78,7 @@ fn properties_match_a_captured_header() {
         user_id: Some(b"g"),
         app_id: Some(b"i"),
         cluster_id: Some(b"j"),
+        envelope: None,
     };
     assert_eq!((header.class_id, header.body_bytes), (60, 5));
     assert_eq!(Properties::parse_and_validate(header.properties), Ok(expected));

@@ -13,8 +13,7 @@ from testkit.cases import BrokerTest
 from testkit.certificates import authority
 from testkit.cluster import AMQP_PROTOCOLS
 from testkit.environment import IS_REFERENCE, TIMEOUT, unique
-
-from raw_mqtt import RawClient, properties
+from testkit.raw_mqtt import RawClient, properties
 
 
 def open_socket(broker, node=None, timeout=TIMEOUT):

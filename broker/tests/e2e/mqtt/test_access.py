@@ -3,9 +3,9 @@
 import copy
 
 from testkit.environment import unique
+from testkit.raw_mqtt import PUBACK, PUBREC
 
 from mqtt_harness import MqttTest
-from raw_mqtt import PUBACK, PUBREC
 
 NOT_AUTHORIZED, QUOTA_EXCEEDED = 0x87, 0x97
 

@@ -1,9 +1,9 @@
 """Tests that a burst of messages for many sessions delays its own publisher, and not the other clients."""
 
 from testkit.cases import corelane_only, slow
+from testkit.raw_mqtt import PINGREQ, PINGRESP, PUBLISH, packet, string, u16
 
 from mqtt_harness import MqttTest, numbers
-from raw_mqtt import PINGREQ, PINGRESP, PUBLISH, packet, string, u16
 
 PARTITIONS, DEVICES = 32, 100
 

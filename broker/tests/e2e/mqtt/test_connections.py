@@ -3,9 +3,9 @@
 import time
 
 from testkit.cases import corelane_only, slow
+from testkit.raw_mqtt import CONNACK, DISCONNECT, PINGREQ, PINGRESP, PUBLISH, PUBREL, SUBACK, SUBSCRIBE, packet, string, u16
 
 from mqtt_harness import MqttTest, numbers
-from raw_mqtt import CONNACK, DISCONNECT, PINGREQ, PINGRESP, PUBLISH, PUBREL, SUBACK, SUBSCRIBE, packet, string, u16
 
 MALFORMED, PROTOCOL_ERROR, KEEP_ALIVE_TIMEOUT, FILTER_INVALID, NAME_INVALID = 0x81, 0x82, 0x8D, 0x8F, 0x90
 

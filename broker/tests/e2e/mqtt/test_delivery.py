@@ -3,9 +3,9 @@
 import itertools
 
 from testkit.cases import corelane_only, slow
+from testkit.raw_mqtt import DISCONNECT, PUBACK, PUBCOMP, PUBREC, PUBREL, u16
 
 from mqtt_harness import MqttTest, numbers
-from raw_mqtt import DISCONNECT, PUBACK, PUBCOMP, PUBREC, PUBREL, u16
 
 # Each of these follows a unique first level. Dots and asterisks are special in AMQP, but not in MQTT.
 TOPICS = ["", "/", "/a", "/A", "/a/", "/a/b", "/a.b", "/a//b", "/a/b/c", "/*", "/a b", "/ü/b", "/$a", "x"]

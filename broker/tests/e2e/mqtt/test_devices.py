@@ -7,10 +7,10 @@ import pika
 
 from testkit.cases import corelane_only, slow
 from testkit.environment import TIMEOUT, WORK, unique
+from testkit.raw_mqtt import PINGREQ, PINGRESP, PUBACK, PUBLISH, SUBACK, SUBSCRIBE, UNSUBACK, UNSUBSCRIBE
+from testkit.raw_mqtt import RawClient, packet, string, u16
 
 from mqtt_harness import MqttTest
-from raw_mqtt import PINGREQ, PINGRESP, PUBACK, PUBLISH, SUBACK, SUBSCRIBE, UNSUBACK, UNSUBSCRIBE
-from raw_mqtt import RawClient, packet, string, u16
 
 IMPLEMENTATION_SPECIFIC, NOT_AUTHORIZED = 0x83, 0x87
 VERSION = "$SYS/broker/version"

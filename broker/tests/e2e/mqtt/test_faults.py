@@ -8,9 +8,9 @@ import time
 
 from testkit.cases import slow
 from testkit.environment import TIMEOUT, unique
+from testkit.raw_mqtt import DISCONNECT, PINGREQ, PINGRESP, PUBACK, PUBCOMP, PUBREC, PUBREL, RawClient, u16
 
 from mqtt_harness import MqttTest, numbers, open_socket
-from raw_mqtt import DISCONNECT, PINGREQ, PINGRESP, PUBACK, PUBCOMP, PUBREC, PUBREL, RawClient, u16
 
 ROUNDS = int(os.environ.get("ROUNDS", "1"))
 WINDOW = 10

@@ -7,9 +7,9 @@ import time
 
 from testkit.certificates import authority, jwks, signed_token, trusted_certificate
 from testkit.environment import TIMEOUT, WORK, unique
+from testkit.raw_mqtt import PUBACK, RawClient
 
 from mqtt_harness import MqttTest
-from raw_mqtt import PUBACK, RawClient
 
 INVALID_CLIENT_ID, NOT_AUTHORIZED, QUOTA_EXCEEDED, MAXIMUM_CONNECT_TIME = 0x85, 0x87, 0x97, 0xA0
 KEYS = WORK / "fleet-keys.json"

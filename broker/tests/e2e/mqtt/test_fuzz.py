@@ -5,12 +5,12 @@ import os
 import random
 import socket
 
+from testkit import raw_mqtt as raw
 from testkit.environment import QUICK
 from testkit.polling import eventually
+from testkit.raw_mqtt import packet, string, u16
 
-import raw_mqtt as raw
 from mqtt_harness import MqttTest
-from raw_mqtt import packet, string, u16
 
 CONVERSATIONS = int(os.environ.get("CONVERSATIONS", 150 if QUICK else 2000))
 # Topic Alias, Message Expiry Interval, User Property and Response Topic.

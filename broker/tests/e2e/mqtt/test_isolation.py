@@ -4,9 +4,9 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from pika import BasicProperties
 
 from testkit.cases import slow
+from testkit.raw_mqtt import PUBACK, PUBCOMP, PUBREC, PUBREL, u16
 
 from mqtt_harness import MqttTest
-from raw_mqtt import PUBACK, PUBCOMP, PUBREC, PUBREL, u16
 
 SESSIONS = "__mqtt_sessions"
 # Three client IDs of one letter for each of three partitions. Their hash is part of the disk format.

@@ -8,9 +8,9 @@ import pika
 from testkit.cases import corelane_only, quote
 from testkit.certificates import authority, trusted_certificate
 from testkit.environment import TIMEOUT, WORK, unique
+from testkit.raw_mqtt import PUBACK, PUBCOMP, PUBREC, PUBREL, RawClient, u16
 
 from mqtt_harness import MqttTest
-from raw_mqtt import PUBACK, PUBCOMP, PUBREC, PUBREL, RawClient, u16
 
 NOT_AUTHORIZED, ADMINISTRATIVE_ACTION = 0x87, 0x98
 

@@ -3,9 +3,9 @@
 import concurrent.futures
 
 from testkit.cases import corelane_only, slow
+from testkit.raw_mqtt import DISCONNECT, PUBACK, u16
 
 from mqtt_harness import MqttTest, numbers
-from raw_mqtt import DISCONNECT, PUBACK, u16
 
 IMPLEMENTATION_SPECIFIC = 0x83
 

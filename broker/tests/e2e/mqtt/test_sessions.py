@@ -1,9 +1,9 @@
 """Persistent sessions, retransmission, takeover and wills. In a cluster, each reconnect uses another node."""
 
 from testkit.cases import corelane_only
+from testkit.raw_mqtt import PUBACK, PUBCOMP, PUBREC, PUBREL, u16
 
 from mqtt_harness import MqttTest, numbers
-from raw_mqtt import PUBACK, PUBCOMP, PUBREC, PUBREL, u16
 
 SESSION_TAKEN_OVER = 0x8E
 

@@ -3,9 +3,9 @@
 import random
 
 from testkit.cases import corelane_only
+from testkit.raw_mqtt import PUBACK, u16
 
 from mqtt_harness import MqttTest
-from raw_mqtt import PUBACK, u16
 
 IMAGE_BYTES = 1_000_000
 

@@ -10,9 +10,9 @@ from concurrent.futures import ThreadPoolExecutor, wait
 from testkit.cases import Broker, corelane_only, slow
 from testkit.disks import leave_free, small_disk
 from testkit.environment import TIMEOUT, WORK, unique
+from testkit.raw_mqtt import PUBACK, PUBCOMP, PUBREC, PUBREL, u16
 
 from mqtt_harness import MqttTest, numbers
-from raw_mqtt import PUBACK, PUBCOMP, PUBREC, PUBREL, u16
 
 MIB, QUOTA_EXCEEDED = 1 << 20, 0x97
 RESERVE_BYTES, USABLE_BYTES = 16 * MIB, 120 * MIB

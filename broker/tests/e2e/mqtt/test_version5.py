@@ -3,9 +3,9 @@
 import time
 
 from testkit.cases import corelane_only, slow
+from testkit.raw_mqtt import DISCONNECT, PUBACK, PUBLISH, PUBREC, string, u16
 
 from mqtt_harness import MqttTest, numbers
-from raw_mqtt import DISCONNECT, PUBACK, PUBLISH, PUBREC, string, u16
 
 PROPERTIES = {
     "PayloadFormatIndicator": 1,

@@ -4,8 +4,9 @@ import socket
 import time
 
 from testkit.cases import corelane_only, slow
+from testkit.raw_stomp import encode
 
-from stomp_harness import StompTest, encode
+from stomp_harness import StompTest
 
 
 class Frames(StompTest):

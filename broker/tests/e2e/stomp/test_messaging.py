@@ -5,8 +5,9 @@ import time
 import pika
 
 from testkit.cases import corelane_only
+from testkit.raw_stomp import encode
 
-from stomp_harness import StompTest, encode
+from stomp_harness import StompTest
 
 
 class Destinations(StompTest):

@@ -4,8 +4,9 @@ import json
 
 from testkit.cases import corelane_only, slow
 from testkit.environment import IS_REFERENCE
+from testkit.raw_stomp import encode
 
-from stomp_harness import StompTest, encode
+from stomp_harness import StompTest
 
 
 class Access(StompTest):

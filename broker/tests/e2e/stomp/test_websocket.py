@@ -6,8 +6,9 @@ from websocket import ABNF
 from testkit.cases import corelane_only
 from testkit.certificates import authority, trusted_certificate
 from testkit.environment import TIMEOUT
+from testkit.raw_stomp import encode
 
-from stomp_harness import StompTest, encode
+from stomp_harness import StompTest
 
 
 @corelane_only

@@ -29,6 +29,20 @@ def stomp(*arguments):
     run_unittest(*arguments)
 
 
+@suite("protocols/matrix", "protocols")
+def matrix(*arguments):
+    """Messages from each protocol to each other one, compared with the table in the documentation."""
+    use_python(*requirements.CLIENTS)
+    run_unittest(*arguments)
+
+
+@suite("protocols/soak", "protocols", seconds=0)
+def soak(*arguments):
+    """An hour of all protocols on three nodes, with a rolling upgrade, faults and plots of resource use."""
+    use_python(*requirements.CLIENTS)
+    run("python3", "soak.py", *arguments)
+
+
 @suite("memory", seconds=1800)
 def memory(*arguments):
     """The resident memory of small nodes, with stalled consumers of every protocol and with a large MQTT backlog."""

@@ -1,0 +1,230 @@
+"""One interface to the clients of all protocols. Each adapter is a connection to one topic or queue.
+
+`send(messages)` takes pairs of a body and a dictionary of headers. It returns once the broker has acknowledged all of
+them, and raises an exception otherwise.
+
+`consume(handle)` calls `handle(body, headers)` for each message and then acknowledges it, until `handle` returns
+False. A later adapter with the same address continues from there. Silence for TIMEOUT raises an exception.
+"""
+
+import socket
+import ssl
+
+import confluent_kafka
+import pika
+from paho.mqtt.packettypes import PacketTypes
+
+from testkit import amqp10, raw_mqtt, raw_stomp, remoting
+from testkit.certificates import authority
+from testkit.environment import TIMEOUT, unique
+from testkit.remoting import as_bytes
+
+LISTENERS = ("AMQP", "MANAGEMENT", "MQTT", "STOMP", "ROCKETMQ")
+PREFETCH = 50
+
+
+def as_texts(headers):
+    return [(name, str(value)) for name, value in headers.items()]
+
+
+class Kafka:
+    name = "Kafka"
+
+    def __init__(self, broker, _node, topic):
+        self.config, self.topic = broker.kafka_config() | {"log_level": 0}, topic
+        self.producer = self.consumer = None
+
+    def send(self, messages):
+        if self.producer is None:
+            self.producer = confluent_kafka.Producer(self.config | {"enable.idempotence": True})
+        errors = []
+        for body, headers in messages:
+            self.producer.produce(
+                self.topic, body, headers=as_texts(headers), on_delivery=lambda error, _: errors.append(error)
+            )
+        self.producer.flush(TIMEOUT)
+        assert len(errors) == len(messages) and not any(errors), "not all records were acknowledged"
+
+    def consume(self, handle):
+        group = {"group.id": f"{self.topic}-kafka", "auto.offset.reset": "earliest", "session.timeout.ms": 10_000}
+        self.consumer, more = confluent_kafka.Consumer(self.config | group), True
+        self.consumer.subscribe([self.topic])
+        while more:
+            if (record := self.consumer.poll(TIMEOUT)) is None:
+                raise TimeoutError
+            assert not record.error(), str(record.error())
+            headers = {name: (value or b"").decode(errors="replace") for name, value in record.headers() or ()}
+            more = handle(record.value(), headers)
+
+    def close(self):
+        self.producer = None
+        if self.consumer is not None:
+            self.consumer.close()
+
+
+class Amqp091:
+    name = "AMQP 0-9-1"
+
+    def __init__(self, broker, node, queue):
+        connection = pika.BlockingConnection(broker.parameters(node))
+        self.channel, self.queue, self.close = connection.channel(), queue, connection.close
+        self.channel.confirm_delivery()
+
+    def send(self, messages):
+        for body, headers in messages:
+            properties = pika.BasicProperties(headers=headers, delivery_mode=2)
+            self.channel.basic_publish("", self.queue, body, properties, mandatory=True)
+
+    def consume(self, handle):
+        self.channel.basic_qos(prefetch_count=PREFETCH)
+        for method, properties, body in self.channel.consume(self.queue, inactivity_timeout=TIMEOUT):
+            if not method:
+                raise TimeoutError
+            more = handle(body, properties.headers or {})
+            self.channel.basic_ack(method.delivery_tag)
+            if not more:
+                return
+        raise ConnectionError("the broker canceled the consumer")
+
+
+class Amqp10:
+    name = "AMQP 1.0"
+
+    def __init__(self, broker, node, queue):
+        connection = amqp10.Connection(node.amqp_port, broker.secure).login(broker.user, broker.password).open()
+        self.session, self.address, self.sender = connection.session(), f"/queues/{queue}", None
+        self.close = connection.abort
+
+    def send(self, messages):
+        self.sender = self.sender or self.session.sender(self.address)
+        for number in [self.sender.start(body, headers=headers) for body, headers in messages]:
+            assert (state := self.sender.outcome(number)) == amqp10.ACCEPTED, state
+
+    def consume(self, handle, selector=None):
+        source = amqp10.source(self.address, filter=selector and amqp10.selector(selector))
+        receiver, more = self.session.receiver(source), True
+        while more:
+            if receiver.credit < PREFETCH / 2:
+                receiver.flow(PREFETCH)
+            delivery = receiver.receive()
+            more = handle(as_bytes(delivery.body), delivery.headers)
+            delivery.settle()
+
+    def relay(self, queue, should_continue):
+        """Moves messages to another queue in transactions, like a transacted JMS listener."""
+        receiver, sender = self.session.receiver(self.address), self.session.sender(f"/queues/{queue}")
+        coordinator = self.session.coordinator()
+        more = True
+        while more:
+            deliveries, transaction = [receiver.receive(), *receiver.drain(PREFETCH)], coordinator.declare()
+            for delivery in deliveries:
+                sender.send(delivery.body, headers=delivery.headers, transaction=transaction)
+                delivery.settle(transaction=transaction)
+            assert (state := coordinator.discharge(transaction)) == amqp10.ACCEPTED, state
+            more = should_continue()
+
+
+class Mqtt:
+    name = "MQTT 5"
+
+    def __init__(self, broker, node, topic):
+        stream = socket.create_connection(("127.0.0.1", node.mqtt_port), TIMEOUT)
+        if broker.secure:
+            context = ssl.create_default_context(cafile=authority())
+            stream = context.wrap_socket(stream, server_hostname="127.0.0.1")
+        self.client, self.topic, self.close = raw_mqtt.RawClient(stream, 5), topic, stream.close
+        self.login, self.is_connected = (broker.user, broker.password), False
+
+    def connect(self, client_id, clean):
+        if not self.is_connected:
+            assert (reason := self.client.connect(client_id, self.login, clean)) == 0, f"CONNACK {reason:#x}"
+            self.is_connected = True
+
+    def create_session(self):
+        """Subscribes once. `consume` does not subscribe again, so that it cannot hide a lost session."""
+        self.connect(self.topic, clean=False)
+        self.client.subscribe(self.topic, 1).close()
+
+    def send(self, messages):
+        self.connect(unique(), clean=True)
+        for number, (body, headers) in enumerate(messages, 1):
+            self.client.publish(self.topic, as_bytes(body), 1, number, UserProperty=as_texts(headers))
+        for _ in messages:
+            assert (reason := self.client.expect(raw_mqtt.PUBACK)[2:3]) < b"\x80", f"PUBACK {reason.hex()}"
+
+    def consume(self, handle):
+        self.connect(self.topic, clean=False)
+        more, properties = True, raw_mqtt.properties(PacketTypes.PUBLISH)
+        while more:
+            first_byte, packet = self.client.read()
+            delivery = self.client.parse_publish(first_byte, packet)
+            # The topic's length, the topic and the packet ID precede the properties.
+            properties.unpack(packet[2 + len(delivery.topic) + 2 :])
+            more = handle(delivery.payload, dict(getattr(properties, "UserProperty", ())))
+            self.client.send(raw_mqtt.PUBACK, raw_mqtt.u16(delivery.packet_id))
+
+
+class Stomp:
+    name = "STOMP"
+
+    def __init__(self, broker, node, queue):
+        self.client, self.destination = raw_stomp.Client(node.stomp_port, broker.secure), f"/amq/queue/{queue}"
+        self.client.write("CONNECT", accept_version="1.2", login=broker.user, passcode=broker.password)
+        self.client.expect("CONNECTED")
+        self.close = self.client.close
+
+    def send(self, messages):
+        for number, (body, headers) in enumerate(messages):
+            fields = {"destination": self.destination, "persistent": "true", "content-length": len(as_bytes(body))}
+            self.client.write("SEND", body, receipt=number, **fields, **headers)
+        for _ in messages:
+            self.client.expect("RECEIPT")
+
+    def consume(self, handle):
+        self.client.subscribe(self.destination, ack="client-individual", prefetch_count=PREFETCH)
+        more = True
+        while more:
+            frame = self.client.receive()
+            more = handle(frame.body, frame.headers)
+            self.client.write("ACK", id=frame.headers["ack"])
+
+
+class RocketMq:
+    """Uses only the first partition."""
+
+    name = "RocketMQ"
+
+    def __init__(self, broker, node, topic):
+        user = broker.user if broker.secure else None
+        self.client = remoting.Client(node.rocketmq_port, broker.secure, user, broker.password)
+        self.topic, self.group, self.close = topic, f"{topic}-rocketmq", self.client.close
+
+    def send(self, messages):
+        for opaque in [self.client.send(self.topic, body, headers, wait=False) for body, headers in messages]:
+            self.client.response(opaque).ok()
+
+    def consume(self, handle):
+        stored = self.client.query_offset(self.group, self.topic)
+        offset, more = 0 if stored.code == remoting.QUERY_NOT_FOUND else stored.ok()["offset"], True
+        while more:
+            for message in self.client.receive(self.group, self.topic, offset=offset, commit=offset):
+                more, offset = handle(message.body, message.properties), message.offset + 1
+        self.client.commit(self.group, self.topic, offset).ok()
+
+
+def declare_queue(broker, name, arguments):
+    response = broker.request("PUT", f"queues/%2F/{name}", {"durable": True, "arguments": arguments})
+    assert response.ok, response.text
+
+
+def share_topic(broker, topic):
+    """Creates a topic for all protocols. Returns the addresses that each adapter sends to and consumes from."""
+    broker.cli("topic", "create", topic, "--partitions", 1)
+    addresses = {Kafka: (topic, topic), RocketMq: (topic, topic), Mqtt: (f"{topic}/in", f"{topic}/out")}
+    for adapter in Amqp091, Amqp10, Stomp:
+        declare_queue(broker, queue := f"{topic}-{adapter.__name__}", {"x-source": topic})
+        addresses[adapter] = queue, queue
+    Mqtt(broker, broker.next_node(), f"{topic}/out").create_session()
+    broker.cli("mqtt", "rule", "to-kafka", f"{topic}-in", f"{topic}/in", topic)
+    broker.cli("mqtt", "rule", "from-kafka", f"{topic}-out", topic, f"{topic}/out")
+    return addresses

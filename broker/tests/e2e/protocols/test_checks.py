@@ -1,0 +1,25 @@
+"""Shows that the checks of the soak test can fail."""
+
+import unittest
+
+from resources import Resources, Sample
+from workload import Journal, body_of
+
+
+class Checks(unittest.TestCase):
+    def test_lost_corrupt_unsent_and_unselected_messages_are_violations(self):
+        journal = Journal("flow")
+        journal.add_consumer("even", parity=0)
+        journal.send(lambda _: None, 2)
+        self.assertEqual(journal.violations(), ["even lacks 1 messages: [0]"])
+        journal.record("even", body_of(0), {"parity": 0})
+        self.assertEqual(journal.violations(), [])
+        for body, parity in (body_of(0)[:-1], 0), (body_of(0), None), (body_of(2), 0), (body_of(1), 1):
+            journal.record("even", body, {"parity": parity})
+        self.assertEqual(len(journal.violations()), 4)
+
+    def test_steady_growth_is_not_level(self):
+        resources = Resources()
+        resources.samples = [Sample(minute, 1, 1, 50, 0, 40 + minute, 50) for minute in range(60)]
+        growing = [title for title, *_, is_level in resources.levels(1, 36, 60) if not is_level]
+        self.assertEqual(growing, ["File descriptors"])

@@ -1,0 +1,135 @@
+"""The clients of the soak test, which reconnect by themselves, and the journals that account for their messages."""
+
+import collections
+import contextlib
+import hashlib
+import random
+import threading
+import time
+
+from testkit.environment import log
+from testkit.relay import in_background
+
+BODY_BYTES = 1024
+# The range of times after which a client replaces a healthy connection.
+CONNECTION_SECONDS = (20, 200)
+
+
+def body_of(number):
+    return (b"%d " % number + hashlib.shake_128(b"%d" % number).digest(BODY_BYTES))[:BODY_BYTES]
+
+
+class Journal:
+    """The numbered messages of one flow. Each consumer must receive every acknowledged one that it selects."""
+
+    def __init__(self, name):
+        self.name, self.lock, self.sent, self.acknowledged = name, threading.Lock(), 0, set()
+        self.received, self.parities, self.invalid = {}, {}, []
+
+    def add_consumer(self, consumer, parity=None):
+        self.received[consumer] = collections.Counter()
+        self.parities[consumer] = (0, 1) if parity is None else (parity,)
+
+    def send(self, send, count):
+        with self.lock:
+            numbers, self.sent = range(self.sent, self.sent + count), self.sent + count
+        send([(body_of(number), {"parity": number % 2}) for number in numbers])
+        with self.lock:
+            self.acknowledged.update(numbers)
+
+    def record(self, consumer, body, headers):
+        digits = body.partition(b" ")[0]
+        number = int(digits) if digits.isdigit() else -1
+        is_intact = body == body_of(number) and str(headers.get("parity")) == str(number % 2)
+        with self.lock:
+            if is_intact and number in range(self.sent) and number % 2 in self.parities[consumer]:
+                self.received[consumer][number] += 1
+            else:
+                self.invalid.append(f"{consumer} received the wrong message {body[:20]} with {headers}")
+
+    def expected(self, consumer):
+        with self.lock:
+            return {number for number in self.acknowledged if number % 2 in self.parities[consumer]}
+
+    def missing(self, consumer):
+        return sorted(number for number in self.expected(consumer) if number not in self.received[consumer])
+
+    def violations(self):
+        missing = {consumer: self.missing(consumer) for consumer in self.received}
+        lost = [f"{name} lacks {len(numbers)} messages: {numbers[:20]}" for name, numbers in missing.items() if numbers]
+        return lost + self.invalid[:20]
+
+
+class Client:
+    """A thread that calls `work(client, connection)` with one connection after another, each to a random node."""
+
+    def __init__(self, broker, name, adapter, address, work):
+        self.name, self.failures, self.longest_pause, self.progress_at = name, 0, 0, time.monotonic()
+        self.is_stopping, self.reconnect_at = False, 0
+        self.thread = in_background(self.run, lambda: adapter(broker, random.choice(broker.nodes), address), work)
+
+    def progress(self):
+        """Records an acknowledgement or a delivery. Returns whether to keep the connection."""
+        now = time.monotonic()
+        self.longest_pause, self.progress_at = max(self.longest_pause, now - self.progress_at), now
+        return now < self.reconnect_at and not self.is_stopping
+
+    def run(self, connect, work):
+        while not self.is_stopping:
+            connection, self.reconnect_at = None, time.monotonic() + random.uniform(*CONNECTION_SECONDS)
+            try:
+                work(self, connection := connect())
+            # Each library has its own exceptions. A lasting failure shows as a lack of progress.
+            except Exception as error:
+                self.failures += 1
+                log(f"  {self.name}: {error!r:.300}")
+                time.sleep(1)
+            if connection:
+                with contextlib.suppress(Exception):
+                    connection.close()
+
+
+class Workload:
+    def __init__(self, broker):
+        self.broker, self.journals, self.publishers, self.clients = broker, [], [], {}
+
+    def add_journal(self, name):
+        self.journals.append(Journal(name))
+        return self.journals[-1]
+
+    def add_client(self, name, adapter, address, work):
+        self.clients[name] = Client(self.broker, name, adapter, address, work)
+        return self.clients[name]
+
+    def add_publisher(self, journal, adapter, address, batch, interval_seconds):
+        def publish(client, connection):
+            more = True
+            while more:
+                time.sleep(interval_seconds * random.uniform(0.5, 1.5))
+                journal.send(connection.send, batch)
+                more = client.progress()
+
+        self.publishers.append(self.add_client(f"{journal.name} from {adapter.name}", adapter, address, publish))
+
+    def add_consumer(self, journal, adapter, address, parity=None):
+        selector = [] if parity is None else [f"parity = {parity}"]
+        journal.add_consumer(name := ", ".join([f"{journal.name} to {adapter.name}", *selector]), parity)
+
+        def consume(client, connection):
+            connection.consume(lambda *message: journal.record(name, *message) or client.progress(), *selector)
+
+        self.add_client(name, adapter, address, consume)
+
+    def stalled_since(self, instant):
+        return [name for name, client in self.clients.items() if client.progress_at <= instant]
+
+    def violations(self):
+        return [line for journal in self.journals for line in journal.violations()]
+
+    def rows(self):
+        """Yields a table with a row for each consumer."""
+        yield "Flow", "Acknowledged", "Lost", "Duplicates", "Failed connections", "Longest pause (s)"
+        for journal in self.journals:
+            for name, received in journal.received.items():
+                counts = len(journal.expected(name)), len(journal.missing(name)), received.total() - len(received)
+                yield name, *counts, self.clients[name].failures, round(self.clients[name].longest_pause)
