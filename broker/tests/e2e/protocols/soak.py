@@ -60,11 +60,10 @@ class Soak:
         self.workload, self.resources = Workload(self.broker), Resources()
         self.started_at, self.events, self.levels, self.failures = time.monotonic(), [], [], []
         proxies = {number: free_port() for number in self.nodes}
-        voters = ",".join(f"{number}@127.0.0.1:{port}" for number, port in proxies.items())
         for number, node in self.nodes.items():
             self.network.add_proxy(node, proxies[number])
             node.settings["advertised.listeners"] = f"PLAINTEXT://127.0.0.1:{proxies[number]}"
-            node.settings["controller.quorum.voters"] = voters
+            node.settings["cluster"] = ",".join(f"127.0.0.1:{port}" for port in proxies.values())
             node.binary = ROOT / (options.upgrade_from or BINARY)
 
     @property

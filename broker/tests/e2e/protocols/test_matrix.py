@@ -78,10 +78,10 @@ class Protocols(BrokerTest):
         declare_queue(self.broker, queue := self.unique(), {"x-source": topic})
         with self.open(Amqp10, queue) as client:
             client.session.sender(client.address).send(sent := message("text", subject="s", message_id="id"))
-            record = self.broker.json("consume", topic, "--from", "0", "--count", 1)
+            record = self.broker.json("consume", topic, "--from", "beginning", "--count", 1)
             self.assertEqual(record["amqp"]["properties"], {"delivery_mode": 2, "message_id": "id"})
             lines = [json.dumps(record | {"value": value}) for value in ("text", "other text")]
-            self.broker.cli("produce", topic, "--json", stdin="\n".join(lines))
+            self.broker.cli("produce", topic, "--json-lines", stdin="\n".join(lines))
             receiver = client.session.receiver(client.address)
             original, copy, changed = (receiver.receive() for _ in range(3))
         self.assertEqual([original.bare, copy.bare], [Message(sent).bare] * 2)
