@@ -242,7 +242,10 @@ class Browsers(ConsumeTest):
             sender.send(number, headers={"n": number})
         session.receiver(queue).receive()
         listing = browser(session, queue)
-        self.assertEqual([bodies(listing.drain(3)), bodies(listing.drain(3))], [[1, 2, 3], [4]])
+        self.assertEqual(bodies(listing.drain(3)), [1, 2, 3])
+        # Artemis can return the credit of a second drain while it finishes the first.
+        listing.connection.poll(0.05)
+        self.assertEqual(bodies(listing.drain(3)), [4])
         self.assertEqual(bodies(browser(session, queue, filter=selector("n > 2")).drain()), [3, 4])
         self.assertEqual(counts(session.receiver(queue).drain()), [(number, 0) for number in range(1, 5)])
 

@@ -6,7 +6,7 @@ from testkit.amqp10 import ACCEPTED, RELEASED, selector, source, target
 from testkit.amqp10_types import Composite, Encoded, Message, Timestamp, message
 from testkit.cases import corelane_only, slow
 
-from amqp10_harness import Amqp10Test, like_artemis, like_rabbitmq
+from amqp10_harness import IS_ARTEMIS, Amqp10Test, like_artemis, like_rabbitmq
 
 ONE_MESSAGE = {"max_length": 1, "overflow": "reject-publish"}
 TOPIC = {"capabilities": ["topic"]}
@@ -14,8 +14,8 @@ DELIVERY_TIME = "x-opt-delivery-time"
 
 
 def due_in(seconds):
-    """Returns the annotations of a delayed message."""
-    return {DELIVERY_TIME: Timestamp((time.time() + seconds) * 1000)}
+    """Returns the annotations of a delayed message. Artemis understands only a long, which Qpid JMS sends."""
+    return {DELIVERY_TIME: (int if IS_ARTEMIS else Timestamp)((time.time() + seconds) * 1000)}
 
 
 class PublishTest(Amqp10Test):
