@@ -187,7 +187,7 @@ pub(super) async fn browse(
         match status {
             Status::Stalled if messages.is_empty() => return Err(StoreError::Full { accepts: 0 }),
             Status::Unfinished if messages.is_empty() && steps < BROWSE_STEPS_MAX => {
-                reactor::yield_if_needed().await
+                reactor::yield_if_needed().await;
             }
             _ => {
                 let cursor = Cursor(search.borrow().levels.iter().map(|position| position.next).collect());
