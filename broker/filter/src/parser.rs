@@ -143,7 +143,9 @@ impl<'a> Parser<'a> {
         let start = self.peek().start;
         let left = match self.sum()? {
             Node::Operand(operand) => Located { operand, start },
-            node if self.dialect == Dialect::Jms && (self.peek().is("=") || self.peek().is("<>")) => {
+            node @ Node::Condition(_)
+                if self.dialect == Dialect::Jms && (self.peek().is("=") || self.peek().is("<>")) =>
+            {
                 self.located(node, start)?
             }
             condition @ Node::Condition(_) => return Ok(condition),
