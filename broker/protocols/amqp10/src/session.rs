@@ -185,7 +185,7 @@ impl Session {
         match transport.closing() {
             Some(Closing::Requested) => transport.put(&Performative::End(End::default())),
             Some(Closing::Failed(failure)) => {
-                transport.put(&Performative::End(End { error: Some(failure.error.clone()) }))
+                transport.put(&Performative::End(End { error: Some(failure.error.clone()) }));
             }
             Some(Closing::Lost) | None => {}
         }

@@ -252,7 +252,7 @@ impl Transport {
                 let (taken, rest) = part.split_at(room.min(part.len()));
                 match &mut shared {
                     Some(body) if index == 1 && !taken.is_empty() => {
-                        buffer.put_slice(body.split_to(taken.len()))
+                        buffer.put_slice(body.split_to(taken.len()));
                     }
                     _ => buffer.encoded.extend_from_slice(taken),
                 }
