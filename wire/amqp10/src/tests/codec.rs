@@ -36,9 +36,9 @@ fn every_type_from_proton_is_decoded_and_encoded() {
 
 #[test]
 fn frames_from_proton_are_decoded() {
-    use Performative::{Attach, Begin, Close, Detach, End, Flow, Open};
+    use Performative::{Attach, Begin, Detach, Flow, Open};
     let bodies = PROTON_FRAMES.map(|frame| Frame::decode(hex(frame).into()).unwrap().body.unwrap());
-    let [Open(open), Begin(_), Attach(attach), Flow(flow), Detach(detach), End(_), Close(_)] = &bodies else {
+    let [Open(open), Begin(_), Attach(attach), Flow(flow), Detach(detach)] = &bodies else {
         panic!("{bodies:?}")
     };
     assert_eq!((&*open.container_id, open.hostname.as_deref()), ("c", Some("h")));

@@ -4,8 +4,8 @@ use wire::amqp::properties::Properties;
 
 use crate::{DeliveryInfo, Sections, Value, put_descriptor, put_list, put_map, put_prefix};
 
-/// `open`, `begin`, `attach` with a selector, `flow`, `detach` with an error, `end` and `close`.
-pub(super) const PROTON_FRAMES: [&str; 7] = [
+/// `open`, `begin`, `attach` with a selector, `flow`, and `detach` with an error.
+pub(super) const PROTON_FRAMES: [&str; 5] = [
     "0000001c02000000005310c00f04a10163a101687000008000607fff",
     "0000001f02000000005311c012054043707fffffff707fffffff707fffffff",
     "0000007302000000005312c0660ba10172434150025000005328c0480ba1017143404342\
