@@ -153,7 +153,7 @@ fn run(seed: u64) {
                 for offset in examined {
                     if offset % divisor == 0 {
                         model.hold(offset);
-                    } else if random.u8(..20) == 0 {
+                    } else if random.u8(..20) == 1 {
                         assert!(h.queue.give_up_waiting(offset, DeadReason::Expired));
                         model.ready.remove(&offset);
                     } else if random.u8(..20) == 0 {
