@@ -13,10 +13,11 @@ use broker_metadata::messaging::queue::QueueType;
 use futures_util::future::{Either, LocalBoxFuture, join, select};
 use reactor::sync::Notify;
 use wire::amqp::{ReplyCode, Value};
-use wire_amqp10::{Attach, ReceiverSettleMode};
+use wire_amqp10::{Attach, ReceiverSettleMode, condition};
 
 use crate::deliveries::{LinkState, Policy};
 use crate::failure::Result;
+use crate::limits::SHARED_ATTACH_ATTEMPTS_MAX;
 use crate::link::{Ending, Handler, Link};
 use crate::nodes::{self, Cleanup, Node};
 use crate::outcomes::{self, FAILED, Release};
@@ -38,8 +39,19 @@ pub(crate) async fn attach(scope: &Scope, link: Rc<Link>, attach: Attach) -> Res
     if reply::is_requested(&attach) {
         return reply::attach(link, attach);
     }
+    let mut attempts = if nodes::is_shared(&attach) { SHARED_ATTACH_ATTEMPTS_MAX } else { 1 };
+    loop {
+        match open(scope, &link, attach.clone()).await {
+            // The subscription has just ended with its last member, so the next attempt creates it again.
+            Err(failure) if attempts > 1 && failure.error.condition == condition::NOT_FOUND => attempts -= 1,
+            result => return result,
+        }
+    }
+}
+
+async fn open(scope: &Scope, link: &Rc<Link>, attach: Attach) -> Result<Rc<dyn Handler>> {
     let (node, mut cleanup) = Box::pin(nodes::open_source(link.peer(), &attach)).await?;
-    let handler = attach_to(scope, &link, attach, node, &mut cleanup).await;
+    let handler = attach_to(scope, link, attach, node, &mut cleanup).await;
     cleanup.run(link.peer(), Ending::Lost).await.and(handler)
 }
 

@@ -56,6 +56,8 @@ pub(crate) const MANAGEMENT_LISTING_BYTES_MAX: usize = 1 << 20;
 /// exceed this size.
 pub(crate) const HELD_BYTES_MAX: usize = 256 << 10;
 
+/// How often a link tries to join a shared subscription that is being deleted.
+pub(crate) const SHARED_ATTACH_ATTEMPTS_MAX: u32 = 4;
 /// The time after which a shared subscription that is not durable is deleted if its first consumer never arrives.
 pub(crate) const UNUSED_SUBSCRIPTION_EXPIRY_MS: i64 = 60_000;
 

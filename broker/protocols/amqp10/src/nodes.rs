@@ -87,6 +87,11 @@ pub(crate) async fn open_source(peer: &Peer, attach: &Attach) -> Result<(Node, C
     Ok((node, cleanup))
 }
 
+/// Returns whether a link asks for a shared subscription.
+pub(crate) fn is_shared(attach: &Attach) -> bool {
+    attach.source.as_ref().is_some_and(|source| has(&source.capabilities, "shared"))
+}
+
 /// Finds or creates the node for a link on which the client sends, and checks that the client may write to it. Sets
 /// the address of a dynamic target. Returns no address for an anonymous target.
 pub(crate) async fn open_target(peer: &Peer, target: &mut Target) -> Result<(Option<Address>, Cleanup)> {

@@ -2,7 +2,7 @@
 
 import time
 
-from testkit.amqp10 import NO_LOCAL, Ended, selector, source, target
+from testkit.amqp10 import NO_LOCAL, UNDELIVERABLE, Ended, selector, source, target
 from testkit.amqp10_types import Described, Symbol, Timestamp, ULong
 from testkit.cases import corelane_only, quote, slow
 
@@ -229,6 +229,27 @@ class Conflicts(TopicTest):
     def test_attach_that_qpid_abandons_keeps_the_subscription(self):
         self.durable(self.owner(properties={"product": "QpidJMS"})).detach()
         self.assertTrue(self.has_queue(f"jms.{self.name}.sub"))
+
+    def test_member_joins_while_the_last_one_leaves(self):
+        sessions, shared = [self.owner(), self.owner()], source(self.name, capabilities=["topic", "shared"])
+        member = sessions[1].receiver(shared, name="sub")
+        for number in range(20):
+            previous, member = member, sessions[number % 2].receiver(shared, name="sub", wait=False)
+            time.sleep(number / 5000)
+            previous.detach()
+            member.wait(lambda member=member: member.remote)
+            self.publish(number, session=previous.session)
+            self.assertEqual(member.bodies(1), [number])
+
+    def test_policy_keeps_the_dead_letters_of_a_subscription(self):
+        dead = self.declare()
+        keys = "dead-letter-exchange=", f"dead-letter-routing-key={self.name}"
+        self.broker.cli("amqp", "policy", "set", self.name, f"^jms.{self.name}", *keys, "--apply-to", "queues")
+        receiver = self.durable(self.owner())
+        self.publish(1)
+        receiver.receive().settle(UNDELIVERABLE)
+        rejected = source(dead, filter=selector("\"x-first-death-reason\" = 'rejected'"))
+        self.assertEqual(self.session().receiver(rejected).bodies(1), [1])
 
     def test_ordinary_queue_is_never_replaced(self):
         self.send(queue := self.declare(f"jms.{self.name}.sub"), "a")
