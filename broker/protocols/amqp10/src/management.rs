@@ -27,6 +27,8 @@ use crate::pairs::Pairs;
 use crate::scope::Scope;
 
 const ADDRESS: &str = "/management";
+/// A body section with a null value. RabbitMQ's Python client writes it over the header of a request that has no body.
+const MISPLACED_BODY: &[u8] = &[0x00, 0x53, 0x77, 0x40];
 
 struct RequestLink {
     link: Rc<Link>,
@@ -102,7 +104,8 @@ impl Handler for RequestLink {
 
 impl RequestLink {
     async fn serve(&self, request: Incoming) -> Result {
-        let (link, sections) = (&self.link, Sections::parse(&request.payload)?);
+        let payload = request.payload.strip_prefix(MISPLACED_BODY).unwrap_or(&request.payload);
+        let (link, sections) = (&self.link, Sections::parse(payload)?);
         let responses = self.pairs.partner_of(link).ok_or_else(|| {
             let reason =
                 format!("management link '{}' needs a receiving link with the same name", link.name());

@@ -45,8 +45,7 @@ class RabbitMqPythonClient(Amqp10Test):
     def dial(self, vhost="/"):
         broker = self.broker
         scheme, tls = ("amqps", rabbit.PosixSslConfigurationContext(str(authority()))) if broker.secure else ("amqp", None)
-        # Proton does not match an IP address with a certificate.
-        uri = rabbit.AmqpUri(scheme, "localhost", broker.next_node().amqp_port, broker.user, broker.password, vhost)
+        uri = rabbit.AmqpUri(scheme, "127.0.0.1", broker.next_node().amqp_port, broker.user, broker.password, vhost)
         (connection := rabbit.Connection(uri.to_uri(), ssl_context=tls)).dial()
         self.addCleanup(connection.close)
         return connection

@@ -1,7 +1,7 @@
 """RabbitMQ's management links."""
 
 from testkit.amqp10 import Management
-from testkit.amqp10_types import Array, UInt, ULong
+from testkit.amqp10_types import Array, Composite, Encoded, UInt, ULong, encode
 from testkit.cases import corelane_only, quote, slow
 
 from amqp10_harness import Amqp10Test, like_rabbitmq
@@ -88,6 +88,11 @@ class ManagementLinks(Amqp10Test):
         self.expect(400, "DELETE", self.queue)
         owner.connection.abort()
         self.eventually(lambda: self.call("GET", self.queue)[0] == 404, "the deletion")
+
+    def test_null_body_may_precede_the_properties_as_in_the_python_client(self):
+        pair, fields = Management(self.session()), Composite("properties", to=self.queue, subject="GET", reply_to="$me")
+        pair.requests.start(Encoded(b"\x00\x53\x77\x40" + encode(fields)), settled=True)
+        self.assertEqual(pair.responses.receive().properties.subject, "404")
 
     @slow
     def test_denial_ends_only_the_session(self):

@@ -110,7 +110,8 @@ class Operations(Amqp10Test):
             lines = (line for node in self.broker.nodes for line in node.log_text().splitlines())
             return any(all(part in line for part in (login["user"], *parts)) for line in lines)
 
-        for parts in [*((f"audit: {it}", self.name) for it in ("created", "purged", "deleted")), ("audit: refused", "amq.direct"), ("failed",)]:
+        changes = [(verb, self.name) for verb in ("set queue", "purged", "deleted")]
+        for parts in [*changes, ("audit: refused", "amq.direct"), ("failed",)]:
             self.eventually(lambda: is_logged(*parts), str(parts), timeout=15)
 
     def test_exchange_for_delays_belongs_to_the_broker(self):

@@ -46,7 +46,8 @@ def authority():
 @functools.cache
 def trusted_certificate(name, host="127.0.0.1"):
     """Returns the name of a file with a key and a certificate for CN=name, which the authority has signed."""
-    return str(certificate(name, authority_pem(), f"IP:{host}", subject=""))
+    # Qpid Proton compares an address only with DNS names.
+    return str(certificate(name, authority_pem(), f"IP:{host},DNS:{host}", subject=""))
 
 
 def write_keystore(path):

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use broker_messaging::declare;
 use broker_metadata::messaging::bindings::{Binding, Destination};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use wire::amqp::{Exception, ReplyCode, Table};
+use wire::amqp::{Exception, ReplyCode, Table, Value as Field};
 use wire::kafka::Str;
 use wire_amqp10::{Sections, Value, put_list};
 
@@ -48,6 +48,12 @@ pub(super) async fn list(peer: &Peer, query: &str) -> Result {
     let [from, to, key] =
         [&plain.source, destination, &plain.routing_key].map(|it| utf8_percent_encode(it, ESCAPED));
     let (bindings, mut body) = (variants(peer, &plain).await?, Vec::new());
+    let is_temporary = kind == "dstq"
+        && peer
+            .messaging
+            .topology()
+            .queue(&peer.client.vhost, destination)
+            .is_some_and(|it| it.topic().is_none());
     put_list(&mut body, &mut |list| {
         for (hash, binding) in &bindings {
             let location = format!("/bindings/src={from};{kind}={to};key={key};args={hash}");
@@ -58,6 +64,10 @@ pub(super) async fn list(peer: &Peer, query: &str) -> Result {
                 ("location", Value::String(&location)),
             ];
             list.map(&mut |map| put_fields(map, &fields, &binding.arguments));
+            // A temporary queue keeps every integer as a long, but clients find a binding only by its original types.
+            if is_temporary && let Some(arguments) = with_narrow_integers(&binding.arguments) {
+                list.map(&mut |map| put_fields(map, &fields, &arguments));
+            }
         }
     });
     Ok(Response { status: 200, body })
@@ -79,6 +89,17 @@ async fn variants(peer: &Peer, plain: &Binding) -> Result<Vec<(String, Arc<Bindi
         reactor::yield_if_needed().await;
     }
     Ok(found)
+}
+
+/// Converts each long that fits to an int. Returns `None` if that changes nothing.
+fn with_narrow_integers(arguments: &Table) -> Option<Table> {
+    let mut narrow = arguments.clone();
+    for (_, value) in &mut narrow.0 {
+        if let Some(Ok(number)) = value.as_integer().map(i32::try_from) {
+            *value = Field::Int(number);
+        }
+    }
+    (narrow != *arguments).then_some(narrow)
 }
 
 fn parse(text: &str, separator: char) -> Result<Binding> {
