@@ -47,6 +47,11 @@ impl Channel {
         select(pin!(used_up), pin!(emptied)).await;
     }
 
+    pub(super) async fn reach_hosts(&self, consumer: ConsumerId) {
+        let routes = self.routes_to_all_parts(consumer).unwrap_or_default();
+        join_all(routes.iter().map(|(_, route)| route.request(Command::Synchronize))).await;
+    }
+
     /// Returns whether every host has run out of messages for a consumer, and all that they sent have reached the sink.
     async fn ask_hosts_to_drain(&self, consumer: ConsumerId) -> bool {
         // A message that the client has just released counts as ready.

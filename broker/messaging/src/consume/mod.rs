@@ -182,6 +182,11 @@ impl Inbox {
         reactor::timeout(HOST_WAIT_MAX, self.channel.drain(consumer)).await.is_ok()
     }
 
+    /// Waits until the hosts of a consumer have received a reduction of its credit. This has no time limit.
+    pub async fn reach_hosts(&self, consumer: ConsumerId) {
+        self.channel.reach_hosts(consumer).await;
+    }
+
     /// Returns `false` if an unsettled delivery is known to be back in its queue, because its subscription was lost.
     pub fn is_held(&self, receipt: Receipt) -> bool {
         self.channel.is_held(receipt)

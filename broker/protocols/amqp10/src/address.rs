@@ -124,6 +124,12 @@ impl Address {
         self.is_topic && self.key.starts_with(SERVER_NAMED)
     }
 
+    /// Returns whether it is a temporary JMS destination. As in Artemis, sending to a deleted one succeeds. A transacted
+    /// listener would otherwise receive the request of a departed client again and again.
+    pub(crate) fn is_temporary(&self) -> bool {
+        self.is_bare && self.key.starts_with(SERVER_NAMED)
+    }
+
     /// Returns whether the queue, exchange or temporary topic exists. A direct reply-to address always does.
     pub(crate) fn exists(&self, peer: &Peer) -> bool {
         let (topology, vhost) = (peer.messaging.topology(), &peer.client.vhost);

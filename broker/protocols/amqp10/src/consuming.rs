@@ -10,13 +10,14 @@ use std::rc::Rc;
 use broker_messaging::consume::{ConsumerId, Inbox};
 use broker_metadata::messaging::arguments::{COUNTS, SELECTOR};
 use broker_metadata::messaging::queue::QueueType;
-use futures_util::future::{Either, LocalBoxFuture, join, select};
+use futures_util::future::{LocalBoxFuture, join, select};
 use reactor::sync::Notify;
 use wire::amqp::{ReplyCode, Value};
 use wire_amqp10::{Attach, ReceiverSettleMode, condition};
 
 use crate::deliveries::{LinkState, Policy};
 use crate::failure::Result;
+use crate::limits::CREDIT_RETURN_WAIT_MAX;
 use crate::limits::SHARED_ATTACH_ATTEMPTS_MAX;
 use crate::link::{Ending, Handler, Link};
 use crate::nodes::{self, Cleanup, Node};
@@ -134,15 +135,22 @@ impl Consuming {
             while !self.link.is_draining() {
                 self.drain_requested.notified().await;
             }
-            let drained = Box::pin(self.inbox().drain(self.consumer));
-            if let Either::Right((is_complete, _)) = select(self.drain_requested.notified(), drained).await
-                && self.link.is_draining()
-            {
-                self.link.peer().messaging.stats.amqp10.drain_timeouts.add(u64::from(!is_complete));
-                self.inbox().set_credit(self.consumer, 0);
-                self.link.finish_drain();
-            }
+            select(self.drain_requested.notified(), Box::pin(self.drain())).await;
         }
+    }
+
+    async fn drain(&self) {
+        let is_complete = self.inbox().drain(self.consumer).await;
+        if !self.link.is_draining() {
+            return;
+        }
+        self.link.peer().messaging.stats.amqp10.drain_timeouts.add(u64::from(!is_complete));
+        self.inbox().set_credit(self.consumer, 0);
+        if self.link.credit() > 0 {
+            // A host that still had the credit would send the next message here, and hide it from another drain.
+            let _ = reactor::timeout(CREDIT_RETURN_WAIT_MAX, self.inbox().reach_hosts(self.consumer)).await;
+        }
+        self.link.finish_drain();
     }
 
     /// Ends the consumer. Its messages return first, so that the next single active consumer receives them in order.

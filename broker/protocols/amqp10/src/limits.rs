@@ -63,3 +63,6 @@ pub(crate) const UNUSED_SUBSCRIPTION_EXPIRY_MS: i64 = 60_000;
 
 /// How often a browser that has reached the end of its queue, and still has credit, looks for new messages.
 pub(crate) const BROWSE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The longest time that the response to a drain waits for the hosts to give up the unused credit.
+pub(crate) const CREDIT_RETURN_WAIT_MAX: Duration = Duration::from_secs(5);

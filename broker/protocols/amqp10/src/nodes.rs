@@ -113,7 +113,9 @@ pub(crate) async fn open_target(peer: &Peer, target: &mut Target) -> Result<(Opt
     } else {
         client.authorize_routing_key(messaging, &address.exchange, &address.key)?;
     }
-    address.ensure(peer).await?;
+    if !address.is_temporary() {
+        address.ensure(peer).await?;
+    }
     let topology = messaging.topology();
     if topology.exchange(&client.vhost, &address.exchange).is_some_and(|exchange| exchange.is_internal) {
         let exchange = Subject::exchange(&client.vhost, &address.exchange);

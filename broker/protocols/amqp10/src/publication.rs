@@ -91,17 +91,20 @@ impl Publication {
 
     /// Finds or creates the destination and any delay queue. Fails with `not-found` if the destination is missing.
     pub(crate) async fn prepare(&mut self, peer: &Peer) -> Result {
-        self.address.ensure(peer).await?;
+        if !self.address.is_temporary() {
+            self.address.ensure(peer).await?;
+        }
         if self.deliver_at_ms.is_some() {
             self.delay_queue = Some(declare::system_delay_queue(&peer.messaging, &peer.client.vhost).await?);
         }
         Ok(())
     }
 
-    /// Authorizes, validates and routes the message. Returns `false` if it has no destination, unless it is for a topic.
+    /// Authorizes, validates and routes the message. Returns `false` if it has no destination, unless it is for a topic
+    /// or a temporary queue.
     pub(crate) fn route(&mut self, publisher: &Publisher) -> Result<bool> {
         self.routes = publisher.route(&mut self.message)?;
-        if self.routes.drops_message() && !self.address.is_topic {
+        if self.routes.drops_message() && !self.address.is_topic && !self.address.is_temporary() {
             return Ok(false);
         }
         if let (Some(queue), Some(at_ms)) = (&self.delay_queue, self.deliver_at_ms) {

@@ -57,6 +57,16 @@ class Credit(ConsumeTest):
         self.assertEqual(counts([self.session().receiver(queue).receive()]), [(0, 0)])
         self.assertEqual(paused.bodies(1), [1])
 
+    @slow
+    @corelane_only
+    def test_finished_drain_hides_no_message_from_another_consumer(self):
+        sender = self.session().sender(queue := self.declare())
+        receivers = [self.session().receiver(queue) for _ in range(3)]
+        for number in range(300):
+            self.assertEqual(receivers[number % 3].drain(1), [])
+            sender.send(number)
+            self.assertEqual([it.settle().body for it in receivers[number % 3 - 1].drain(1)], [number])
+
     def test_drain_sends_the_ready_messages_and_returns_the_other_credit(self):
         receiver = self.session().receiver(self.filled(3))
         self.assertEqual([bodies(receiver.drain(credit)) for credit in (1, 10, 5)], [[0], [1, 2], []])

@@ -131,7 +131,11 @@ class TemporaryDestinations(Amqp10Test):
             self.refused("resource-locked", other.receiver, source(address, capabilities=kind))
             receiver.detach()
             creator.detach()
-            self.refused("not-found", other.sender, target(address, capabilities=kind))
+            self.refused("not-found", owner.receiver, source(address, capabilities=kind))
+            if kind:
+                other.sender(target(address, capabilities=kind)).send("late")
+            else:
+                self.refused("not-found", other.sender, address)
 
 
 @like_artemis

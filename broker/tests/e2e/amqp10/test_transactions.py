@@ -8,7 +8,7 @@ from testkit.cases import corelane_only, slow
 from testkit.cluster import leader_of
 from testkit.environment import TIMEOUT
 
-from amqp10_harness import IS_ARTEMIS, like_artemis
+from amqp10_harness import like_artemis
 from test_publishing import ONE_MESSAGE, PublishTest, due_in
 
 QUEUE = {"capabilities": ["queue"]}
@@ -28,7 +28,7 @@ class Relay:
 
     def start_commit(self):
         """Sends the discharge and, like Qpid JMS, the next declare. Returns the ID of the former."""
-        number = self.coordinator.start(Composite("discharge", txn_id=self.id))
+        number = self.coordinator.start(Composite("discharge", txn_id=self.id, fail=False))
         self.coordinator.start(Composite("declare"))
         return number
 
@@ -73,9 +73,7 @@ class Transactions(TransactionTest):
     def test_work_takes_effect_at_the_commit_and_outlives_its_links(self):
         session = self.session()
         relay = self.relay(session, control=session.connection.session())
-        # Artemis fails a commit whose receiver has detached.
-        if not IS_ARTEMIS:
-            relay.receiver.detach()
+        relay.receiver.detach()
         relay.sender.detach()
         self.assertEqual((self.drain(relay.input), self.drain(relay.output)), ([], []))
         self.assertEqual(relay.commit(), ACCEPTED)

@@ -182,7 +182,7 @@ class Queues extends JmsSuite {
         expect(temporary, "a", "c");
     }
 
-    public void temporaryDestinationsEndWithDeleteOrTheirConnection() throws Exception {
+    public void repliesToDeletedTemporaryDestinationsDoNotFail() throws Exception {
         var owner = connect();
         var requests = shared().createConsumer(queue);
         var deleted = owner.createTemporaryQueue();
@@ -190,10 +190,10 @@ class Queues extends JmsSuite {
             owner.createProducer().setJMSReplyTo(each).send(queue, "ping");
         }
         deleted.delete();
-        assertMissing(receive(requests).getJMSReplyTo());
+        reply(receive(requests).getJMSReplyTo());
         owner.close();
-        assertMissing(receive(requests).getJMSReplyTo());
-        assertMissing(receive(requests).getJMSReplyTo());
+        reply(receive(requests).getJMSReplyTo());
+        reply(receive(requests).getJMSReplyTo());
     }
 
     public void idleConnectionGetsHeartbeats() throws Exception {
@@ -203,13 +203,10 @@ class Queues extends JmsSuite {
         expect(consumer, "a");
     }
 
-    private void assertMissing(Destination destination) throws Exception {
-        if (IS_REFERENCE) {
-            // Artemis creates the destination again.
-            return;
-        }
-        var session = closeLater(factory().createConnection()).createSession();
-        assertThrows(InvalidDestinationException.class, () -> session.createProducer(destination));
-        assertThrows(InvalidDestinationRuntimeException.class, () -> send(destination, "late"));
+    private void reply(Destination destination) throws Exception {
+        var session = closeLater(factory().createConnection()).createSession(Session.SESSION_TRANSACTED);
+        session.createProducer(destination).send(session.createTextMessage("late"));
+        session.commit();
+        send(destination, "late");
     }
 }

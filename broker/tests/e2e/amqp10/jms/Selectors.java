@@ -80,9 +80,10 @@ class Selectors extends JmsSuite {
             send(queue, "other");
             connect("jms.messageIDPolicy.messageIDType=" + type).createProducer().send(queue, request);
             var id = request.getJMSMessageID();
-            producer().setJMSCorrelationID(id).send(queue, "reply");
+            var reply = shared().createTextMessage("reply");
+            producer().setJMSCorrelationID(id).send(queue, reply);
             expect(shared().createConsumer(queue, "JMSMessageID = '" + id + "'"), type);
-            expect(shared().createConsumer(queue, "JMSCorrelationID = '" + id + "'"), "reply");
+            expect(shared().createConsumer(queue, "JMSCorrelationID = '" + reply.getJMSCorrelationID() + "'"), "reply");
         }
     }
 
