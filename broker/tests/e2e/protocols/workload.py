@@ -81,6 +81,8 @@ class Client:
                 work(self, connection := connect())
             # Each library has its own exceptions. A lasting failure shows as a lack of progress.
             except Exception as error:
+                if self.is_stopping:
+                    return
                 self.failures += 1
                 log(f"  {self.name}: {error!r:.300}")
                 time.sleep(1)

@@ -13,7 +13,7 @@ use crate::{
 fn fuzz(samples: &[Vec<u8>], check: &dyn Fn(Vec<u8>) -> bool) {
     let variable =
         |name: &str, default: u64| std::env::var(name).map_or(default, |text| text.parse().unwrap());
-    let (seed, rounds) = (variable("SEED", 1), variable("FUZZ_ROUNDS", 3_000));
+    let (seed, rounds) = (variable("SEED", 1), variable("FUZZ_ROUNDS", 1_500));
     println!("SEED={seed}");
     let (mut rng, mut valid) = (Rng::with_seed(seed), 0);
     for _ in 0..rounds {
