@@ -59,11 +59,14 @@ class TransactionTest(PublishTest):
         self.assertEqual(coordinator.discharge(coordinator.declare()), ACCEPTED)
         self.assertNotIn(number, relay.session.outcomes)
 
+    def declare_with_topic(self, topic):
+        return self.declare(topic)
+
     def hosted(self, node):
         """Returns the address of a new queue that `node` leads."""
         for _ in range(30):
-            address = self.declare(name := self.unique())
-            if leader_of(self.broker, name) is node:
+            address = self.declare_with_topic(topic := self.unique())
+            if leader_of(self.broker, topic) is node:
                 return address
         self.fail("the node leads no new queue")
 
@@ -241,6 +244,11 @@ class Failover(TransactionTest):
 
 class UnavailableQueues(TransactionTest):
     nodes, settings = 3, {"default.replication.factor": 1}
+
+    def declare_with_topic(self, topic):
+        """A queue's own topic is always replicated, and would fail over."""
+        self.broker.cli("topic", "create", topic, "-p", 1)
+        return self.declare(self.unique(), source=topic)
 
     def test_commit_that_cannot_store_or_settle_has_an_unknown_outcome(self):
         gateway, _, host = self.broker.nodes
