@@ -55,7 +55,7 @@ def publish(address, streams, numbers):
     with connect() as connection:
         sender = connection.create_sender(address)
         while not finishing.wait(0.1):
-            pending = {}
+            pending, started_at = {}, time.monotonic()
             for number in itertools.islice(numbers, 4):
                 event("sent", body := f"{streams[number % len(streams)]} {number}")
                 pending[body] = sender.link.send(proton.Message(body, durable=True, properties={"parity": number % 2}))
@@ -64,6 +64,8 @@ def publish(address, streams, numbers):
                 if delivery.remote_state == proton.Delivery.ACCEPTED:
                     event("acknowledged", body)
                 delivery.settle()
+            # The consumers must keep up on a slow machine too.
+            time.sleep(min(3 * (time.monotonic() - started_at), 3))
 
 
 def consume(address):

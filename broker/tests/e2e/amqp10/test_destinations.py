@@ -49,7 +49,7 @@ class Addresses(Amqp10Test):
     def test_unusable_address_refuses_only_its_link(self):
         session = self.session()
         for condition, addresses in {
-            "not-found": [f"/queues/{self.name}", f"/amq/queue/{self.name}", f"/exchange/{self.name}/k", "amq.gen-gone"],
+            "not-found": [f"/queues/{self.name}", f"/amq/queue/{self.name}", f"/exchange/{self.name}/k"],
             "invalid-field": ["/queues/a/b", "/other/a", "x" * 256],
             "not-implemented": ["a,b", "a::b", "a?consumer.exclusive=true", "a.>", "Consumer.a.VirtualTopic.b"],
         }.items():

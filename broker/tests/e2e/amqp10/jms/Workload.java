@@ -39,6 +39,7 @@ public class Workload {
         for (int number = 0; !isFinishing; pause(300)) {
             try (var context = factory.createContext(JMSContext.SESSION_TRANSACTED)) {
                 for (; !isFinishing; pause(200)) {
+                    long startMs = System.currentTimeMillis();
                     String plain = "topic " + ++number, delayed = "delayed " + number;
                     event("sent", plain);
                     event("sent", delayed);
@@ -47,6 +48,8 @@ public class Workload {
                     context.commit();
                     event("acknowledged", plain);
                     event("acknowledged", delayed);
+                    // The listeners must keep up on a slow machine too.
+                    pause(Math.min(3 * (System.currentTimeMillis() - startMs), 3000));
                 }
             } catch (JMSRuntimeException failure) {
                 System.err.println("publisher: " + failure);
