@@ -190,7 +190,8 @@ class Amqp10:
         try:
             yield cls(connection.login(user, PASSWORD).open().session())
         except amqp10.Ended as error:
-            raise Refused(error) if error.condition in ("amqp:unauthorized-access", "amqp:not-allowed") else error
+            is_denial = error.condition in ("amqp:unauthorized-access", "amqp:not-allowed")
+            raise Refused(error) if is_denial or "user_id" in str(error) else error
         finally:
             connection.abort()
 
