@@ -111,7 +111,7 @@ class Operations(Amqp10Test):
             return any(all(part in line for part in (login["user"], *parts)) for line in lines)
 
         changes = [(verb, self.name) for verb in ("set queue", "purged", "deleted")]
-        for parts in [*changes, ("audit: refused", "amq.direct"), ("failed",)]:
+        for parts in [*changes, ("audit: refused", "amq.direct"), ("rejected connection",)]:
             self.eventually(lambda: is_logged(*parts), str(parts), timeout=15)
 
     def test_exchange_for_delays_belongs_to_the_broker(self):
