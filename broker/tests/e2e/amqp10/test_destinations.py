@@ -6,7 +6,7 @@ from testkit.amqp10 import NO_LOCAL, UNDELIVERABLE, Ended, selector, source, tar
 from testkit.amqp10_types import Described, Symbol, Timestamp, ULong
 from testkit.cases import corelane_only, quote, slow
 
-from amqp10_harness import Amqp10Test, like_artemis, like_rabbitmq
+from amqp10_harness import IS_RABBITMQ, Amqp10Test, like_artemis, like_rabbitmq
 
 
 def take(receiver):
@@ -102,7 +102,8 @@ class Filters(Amqp10Test):
         for values, first in [
             ({"offset-spec": "first"}, "a"),
             ({"offset-spec": ULong(2)}, "b"),
-            ({"offset-spec": between}, "none"),
+            # RabbitMQ can also deliver messages from just before the timestamp.
+            *([] if IS_RABBITMQ else [({"offset-spec": between}, "none")]),
             ({"offset-spec": "1h", "filter": ["b", "c"]}, "b"),
             ({"offset-spec": 0, "filter": "b", "match-unfiltered": True}, "none"),
         ]:
