@@ -14,7 +14,7 @@ use wire::amqp::{Exception, ReplyCode};
 use super::{Request, Response, call, registry, store_failure};
 use crate::Messaging;
 use crate::auth::Client;
-use crate::consume::retry::describe;
+use crate::consume::retry::{describe, not_found};
 use crate::store::append::wait_confirmed_visible;
 use crate::store::{Browse, Cursor, StoreError, StoredMessage};
 use crate::topology::QueuePart;
@@ -58,7 +58,7 @@ impl Browser {
         client.authorize_reading(messaging, &self.queue.name)?;
         let mut parts = messaging.topology().parts_of(&self.queue);
         self.cursors.resize_with(parts.len(), Cursor::default);
-        let Some(part) = parts.nth(self.part) else { return Ok((Vec::new(), true)) };
+        let part = parts.nth(self.part).ok_or_else(|| not_found(&self.queue))?;
         let request = || {
             let (selector, cursor) = (self.selector.clone(), self.cursors[self.part].clone());
             let browse = Browse { selector, cursor, messages_max };
