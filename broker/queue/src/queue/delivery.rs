@@ -206,8 +206,12 @@ impl Queue {
                 if entry.state == State::Acquired && queue.holds.is_held_by(entry.hold, consumer) {
                     let uncounted =
                         Entry { deliveries: entry.deliveries - 1, ..entry.in_state(State::Available) };
-                    queue.counters.delivered -= length(&range);
-                    queue.counters.redelivered -= if entry.deliveries > 1 { length(&range) } else { 0 };
+                    // The delivery behind a restored lock was counted by the previous owner.
+                    let (counters, records) = (&mut queue.counters, length(&range));
+                    counters.delivered = counters.delivered.saturating_sub(records);
+                    if entry.deliveries > 1 {
+                        counters.redelivered = counters.redelivered.saturating_sub(records);
+                    }
                     queue.transition(range.clone(), Some(entry), Some(uncounted));
                     queue.make_available(range, uncounted);
                 }

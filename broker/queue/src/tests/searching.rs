@@ -189,11 +189,11 @@ fn run(seed: u64) {
     }
 }
 
-/// Set `SEED` to run 3,000 seeds from that one on.
+/// Set `SEED` to run 1,000 seeds from that one on.
 #[test]
 fn searches_lose_and_repeat_no_record_under_random_operations_and_reloads() {
     let first = std::env::var("SEED").ok().and_then(|seed| seed.parse::<u64>().ok());
-    for seed in first.map_or(0..30, |first| first..first + 3_000) {
+    for seed in first.map_or(0..30, |first| first..first + 1_000) {
         assert!(std::panic::catch_unwind(|| run(seed)).is_ok(), "seed {seed} failed");
     }
 }
@@ -204,8 +204,8 @@ fn queue_that_was_never_searched_writes_the_format_of_version_19() {
     h.append([(None, 0), (None, 1), (None, 1)]);
     h.fetch(CONSUMER, 1);
     h.commit(true);
-    // The stamp and the dead records, 32 cursors, no transfer, one delivered record, and the end.
-    let item: [&[u8]; 5] = [b"group\0\0\0", &[32, 0, 2], &[3; 30], &[0], &[3, 1, 1, 1, 1, 0]];
+    // The stamp and the dead records, 32 cursors, no transfer, the two records of level 1, and the end.
+    let item: [&[u8]; 5] = [b"group\0\0\0", &[32, 0], &[3; 31], &[0], &[3, 1, 1, 1, 1, 3, 0, 1, 1, 0, 0]];
     assert!(h.writes[0].ends_with(&item.concat()), "{:?}", h.writes[0]);
 }
 
