@@ -16,6 +16,8 @@ import java.util.stream.LongStream;
  */
 public class Amqp10Load {
     private static final int BODY_BYTES = 1024;
+    /** Limits how far the publisher is ahead of the consumer. */
+    private static final Semaphore lag = new Semaphore(5000);
     private static final AtomicLong confirmed = new AtomicLong();
     private static LongStream.Builder latenciesUs = LongStream.builder();
     private static long received;
@@ -27,11 +29,13 @@ public class Amqp10Load {
         connect(environment, args[1]).consumerBuilder().queue(args[2]).messageHandler((context, message) -> {
             consume(ByteBuffer.wrap(message.body()));
             context.accept();
+            lag.release();
         }).build();
         new Thread(() -> report(Integer.parseInt(args[4]))).start();
 
         Semaphore inFlight = new Semaphore(Integer.parseInt(args[3]));
         for (long number = 0; ; number++) {
+            lag.acquire();
             inFlight.acquire();
             byte[] body = ByteBuffer.allocate(BODY_BYTES).putLong(number).putLong(System.nanoTime()).array();
             publisher.publish(publisher.message(body), context -> {

@@ -21,6 +21,8 @@
 #include <time.h>
 
 enum { BODY_BYTES = 1024, CREDIT = 500, SAMPLES_MAX = 1 << 16, SOCKET_BYTES = 256 << 10, SECOND_US = 1000000 };
+/* The number of messages by which the publisher may be ahead of the consumer. */
+enum { LAG_MAX = 5000 };
 
 /* The start of each body. */
 struct stamp {
@@ -185,7 +187,7 @@ int main(int argc, char **argv) {
             second = (time_us - start_us) / SECOND_US + 1;
             continue;
         }
-        while (sent - confirmed < in_flight && pn_link_credit(publisher.link) > 0) {
+        while (sent - confirmed < in_flight && sent - received < LAG_MAX && pn_link_credit(publisher.link) > 0) {
             /* At a fixed rate, latency counts from the scheduled time, so it includes any wait for credit. */
             int64_t due_us = rate ? start_us + sent * SECOND_US / rate : time_us;
             if (due_us > time_us) {
