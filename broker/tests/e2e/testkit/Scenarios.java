@@ -23,7 +23,7 @@ abstract class Scenarios {
 
     /** Runs each scenario that matches the variable SCENARIOS on a new instance, and exits. */
     static void runAll(Class<?>... classes) throws Exception {
-        var threads = Executors.newCachedThreadPool();
+        var threads = Executors.newFixedThreadPool(Integer.getInteger("suite.threads", 1000));
         var results = new ArrayList<Future<Boolean>>();
         for (var type : classes) {
             for (var method : type.getDeclaredMethods()) {
