@@ -51,6 +51,8 @@ pub(crate) struct Opened {
 enum Rejection {
     /// The client has disconnected, or its login has failed, which is already logged.
     Silent,
+    /// The connection is closed without waiting for the client.
+    TimedOut,
     /// The client has made an error at a point where no frame can report it.
     Malformed(String),
     /// The client is sent `open` and `close`.
@@ -62,20 +64,27 @@ type Result<T = ()> = std::result::Result<T, Rejection>;
 impl Handshake<'_> {
     /// Runs the handshake from the client's first protocol header. Returns `None` if the connection must be closed.
     pub(crate) async fn run(mut self) -> Option<Opened> {
-        let timeout = AUTH_TIMEOUT.saturating_sub(self.stream.connection().peer().opened.elapsed());
-        match reactor::timeout(timeout, self.negotiate()).await {
-            Ok(Ok(opened)) => return Some(opened),
-            Ok(Err(rejection)) => _ = reactor::timeout(limits::CLOSE_TIMEOUT, self.reject(rejection)).await,
-            Err(_) => self.report(CloseReason::Authentication, TIMED_OUT),
+        match self.negotiate().await {
+            Ok(opened) => return Some(opened),
+            Err(Rejection::TimedOut) => self.report(CloseReason::Authentication, TIMED_OUT),
+            Err(rejection) => _ = reactor::timeout(limits::CLOSE_TIMEOUT, self.reject(rejection)).await,
         }
         None
     }
 
     async fn negotiate(&mut self) -> Result<Opened> {
-        let (user, mechanism) = self.authenticate().await.map_err(|rejection| match rejection {
-            Rejection::Refused(failure) => Rejection::Malformed(failure.to_string()),
-            other => other,
-        })?;
+        let timeout = AUTH_TIMEOUT.saturating_sub(self.stream.connection().peer().opened.elapsed());
+        let (user, mechanism) =
+            within(timeout, self.authenticate()).await.map_err(|rejection| match rejection {
+                Rejection::Refused(failure) => Rejection::Malformed(failure.to_string()),
+                other => other,
+            })?;
+        self.stream.connection().mark_authenticated();
+        let open = within(limits::OPEN_TIMEOUT, self.receive_open()).await?;
+        within(AUTH_TIMEOUT, self.accept(user, mechanism, open)).await
+    }
+
+    async fn receive_open(&mut self) -> Result<Box<Open>> {
         self.exchange_headers(
             &AMQP_HEADER[..],
             "the client did not send the AMQP 1.0 protocol header after SASL",
@@ -84,6 +93,10 @@ impl Handshake<'_> {
         let Performative::Open(open) = self.receive().await? else {
             return Err(refuse(condition::ILLEGAL_STATE, "the first frame must be open"));
         };
+        Ok(open)
+    }
+
+    async fn accept(&self, user: User, mechanism: &'static str, open: Box<Open>) -> Result<Opened> {
         let (messaging, peer) = (&self.gateway.messaging, self.stream.connection().peer());
         let idle_timeout = open.idle_time_out.filter(|ms| *ms > 0).map(|ms| Duration::from_millis(ms.into()));
         temporary::synchronized(messaging).await;
@@ -180,7 +193,7 @@ impl Handshake<'_> {
     /// Logs a rejection, reports it to the client, and waits until the client disconnects.
     async fn reject(&mut self, rejection: Rejection) {
         match rejection {
-            Rejection::Silent => {}
+            Rejection::Silent | Rejection::TimedOut => {}
             Rejection::Malformed(reason) => self.report(CloseReason::Malformed, &reason),
             Rejection::Refused(failure) => {
                 let is_denied = failure.error.condition == condition::NOT_ALLOWED;
@@ -224,6 +237,10 @@ impl Handshake<'_> {
             }
         }
     }
+}
+
+async fn within<T>(limit: Duration, step: impl Future<Output = Result<T>>) -> Result<T> {
+    reactor::timeout(limit, step).await.unwrap_or(Err(Rejection::TimedOut))
 }
 
 fn check_supported(messaging: &Messaging, open: &Open, idle_timeout: Option<Duration>) -> Result {

@@ -66,3 +66,6 @@ pub(crate) const BROWSE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The longest time that the response to a drain waits for the hosts to give up the unused credit.
 pub(crate) const CREDIT_RETURN_WAIT_MAX: Duration = Duration::from_secs(5);
+/// The longest time between a login and `open`. Qpid JMS logs in when its application creates a connection, but sends
+/// `open` only at the first use, because a client ID may still be set.
+pub(crate) const OPEN_TIMEOUT: Duration = Duration::from_mins(10);

@@ -34,7 +34,7 @@ def command(main, **properties):
 class JmsClients(Amqp10Test):
     def test_scenarios(self):
         urls = ",".join(f"{node.amqp_url}?amqp.traceFrames={TRACE}" for node in self.broker.nodes)
-        # With more threads, the first TLS handshakes of a JVM can time out on a busy machine.
+        # With more threads, logins can time out on a busy machine.
         properties = {"threads": 6, "urls": urls, "prefix": self.name, "reference": IS_REFERENCE}
         properties |= {"user": self.broker.user, "password": self.broker.password}
         if not IS_REFERENCE:

@@ -196,6 +196,13 @@ class Queues extends JmsSuite {
         reply(receive(requests).getJMSReplyTo());
     }
 
+    public void connectionMayStayUnusedBeyondTheLoginTimeout() throws Exception {
+        var unused = connect();
+        Thread.sleep(12_000);
+        unused.createProducer().send(queue, "a");
+        expect(queue, "a");
+    }
+
     public void idleConnectionGetsHeartbeats() throws Exception {
         var consumer = connect("amqp.idleTimeout=6000").createConsumer(queue);
         Thread.sleep(8000);
