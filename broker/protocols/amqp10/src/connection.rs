@@ -107,6 +107,7 @@ async fn close(peer: &Rc<Peer>, sessions: Sessions, claim: Option<ContainerClaim
             Some(failure.error.clone())
         }
     };
+    peer.output.set_sealed(false);
     peer.put(0, &Performative::Close(Close { error }));
 }
 

@@ -101,6 +101,8 @@ impl Peer {
         });
         if bytes > self.frame_bytes_max() {
             let reason = format!("a response of {bytes} bytes exceeds the client's max-frame-size");
+            // Later frames may refer to the omitted one, so only `close` can follow.
+            self.output.set_sealed(true);
             self.fail(Failure::connection(condition::FRAME_SIZE_TOO_SMALL, reason));
         }
     }
