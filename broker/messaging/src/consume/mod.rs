@@ -115,6 +115,12 @@ pub trait DeliverySink {
 
     /// Reports that the broker has canceled a consumer, for example because its queue was deleted.
     fn canceled(&self, consumer: ConsumerId);
+
+    /// Like [`Self::canceled`], for an exclusive or single active consumer that has lost contact with its queue. The
+    /// client can consume again once the cluster has recovered.
+    fn lost(&self, consumer: ConsumerId) {
+        self.canceled(consumer);
+    }
 }
 
 /// The consumers of one channel, and its unsettled deliveries. Dropping it requeues those.

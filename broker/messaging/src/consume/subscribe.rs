@@ -257,7 +257,8 @@ impl Channel {
             && self.messaging.topology().has_resumption()
         {
             drop(state);
-            self.cancel_and_notify(id);
+            self.remove_consumer(id);
+            self.sink.lost(id);
         }
     }
 

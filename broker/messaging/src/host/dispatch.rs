@@ -268,6 +268,8 @@ impl Dispatcher<'_> {
             // The consumer keeps its place if the queue is empty, but must not hold up the others otherwise.
             if self.store.has_messages(holder) {
                 self.host.state.borrow_mut().schedule.end_turn(holder, 0, 0);
+            } else {
+                self.host.state.borrow_mut().schedule.pass(holder);
             }
             return;
         }

@@ -29,6 +29,8 @@ pub(super) struct Schedule {
     members: BTreeMap<HolderId, Member>,
     line: BTreeMap<Place, HolderId>,
     last_ticket: u64,
+    /// The place of the consumer whose selector has found nothing in the last turn.
+    passed: Option<Place>,
     /// The sum of the members' `usable_messages`.
     credit: u64,
     /// The consumers that have left the line until their sessions have room.
@@ -68,6 +70,7 @@ impl Schedule {
             members: BTreeMap::new(),
             line: BTreeMap::new(),
             last_ticket: 0,
+            passed: None,
             credit: 0,
             blocked: BTreeSet::new(),
             active: None,
@@ -192,11 +195,18 @@ impl Schedule {
     /// Returns the first consumer in line for which there are messages. An empty queue is not checked once for each of
     /// its consumers.
     pub(super) fn next(
-        &self,
+        &mut self,
         has_messages: impl Fn(HolderId) -> bool,
         ready: impl FnOnce() -> u64,
     ) -> Option<HolderId> {
         self.check_invariants();
+        if let Some((priority, ticket)) = self.passed.take() {
+            let behind = self.line.range((priority, ticket + 1)..=(priority, u64::MAX));
+            let mut rest = self.line.range(..(priority, 0)).chain(behind).map(|(_, id)| *id);
+            if let Some(id) = rest.find(|id| has_messages(*id)) {
+                return Some(id);
+            }
+        }
         let mut line = self.line.values().copied();
         match line.next()? {
             first if has_messages(first) => Some(first),
@@ -223,6 +233,15 @@ impl Schedule {
             messages = messages.min(self.round.0);
         }
         Some((messages, member.bytes as usize))
+    }
+
+    /// Ends the turn of a consumer that has found no message, and keeps its place.
+    ///
+    /// If it has a selector, [`Self::next`] continues behind it within its priority. Every selector examines every
+    /// message, so starting at the front again would take quadratic time, and new messages would starve the back.
+    pub(super) fn pass(&mut self, id: HolderId) {
+        self.passed =
+            self.members.get(&id).filter(|member| member.is_selecting).and_then(|member| member.place);
     }
 
     /// Charges a consumer for its turn, and moves it to the end of its priority.
@@ -370,6 +389,17 @@ mod tests {
         assert_eq!(dispatch(&mut schedule, 2), [(0, 2)]);
         schedule.set_blocked(HolderId(0), true);
         assert!(!schedule.has_demand());
+    }
+
+    #[test]
+    fn selectors_without_a_match_take_turns_and_keep_their_places() {
+        let mut schedule = schedule(Sharing::Competing, &[(0, 1), (0, 1), (0, 1), (1, 1), (-1, 1)]);
+        for id in [0, 1, 2, 0].map(HolderId) {
+            assert_eq!(schedule.next(|id| id != HolderId(3), || 1), Some(id));
+            schedule.set_selecting(id, true);
+            schedule.pass(id);
+        }
+        assert_eq!(dispatch(&mut schedule, 3), [(3, 1), (0, 1), (1, 1)]);
     }
 
     #[test]

@@ -142,6 +142,17 @@ impl Outlet {
         self.publisher.is_ready() && !self.is_blocked()
     }
 
+    /// Checks that another message may wait in memory. A disk or namespace can stay full for any length of time, and
+    /// its publishers still have credit, so they must leave half of the content pool to other clients.
+    pub(crate) fn check_may_wait(&self) -> Result {
+        let pool = &self.confirms.link.peer().gateway.content_pool;
+        if pool.used() > pool.limit() / 2 && self.is_blocked() {
+            let reason = "a disk or the namespace is full, and too many messages are waiting for space";
+            return Err(Failure::link(condition::RESOURCE_LIMIT_EXCEEDED, reason));
+        }
+        Ok(())
+    }
+
     /// Waits for the publisher, and for a full disk or namespace until the link ends. This is cancel safe.
     pub(crate) async fn ready(&self) {
         if self.is_blocked() {

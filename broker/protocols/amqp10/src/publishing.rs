@@ -99,7 +99,9 @@ impl Publishing {
     /// Sends or refuses a message. Returns `false` if it must wait instead.
     fn try_publish(&self, message: &Incoming) -> bool {
         if !self.backlog.borrow().is_empty() || !self.outlet.is_ready() {
-            return false;
+            let Err(failure) = self.outlet.check_may_wait() else { return false };
+            self.outlet.reject(report_of(message), failure);
+            return true;
         }
         match self.convert(&message.payload) {
             Ok(publication) if publication.needs_preparation(self.link.peer()) => return false,
@@ -168,6 +170,7 @@ impl Publishing {
     fn add_to_transaction(&self, transaction: Bytes, message: Incoming) -> Result {
         let Incoming { id, is_settled, payload, memory, .. } = message;
         let publication = self.convert(&payload).and_then(|mut publication| {
+            self.outlet.check_may_wait()?;
             if self.outlet.publisher.may_route() && publication.address.exists(self.link.peer()) {
                 publication.route_or_fail(&self.outlet.publisher)?;
             }

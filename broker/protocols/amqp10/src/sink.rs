@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use broker_messaging::consume::{ConsumerId, Delivery, DeliverySink};
 use broker_metadata::messaging::queue::QueueDefinition;
+use wire::amqp::ReplyCode;
 use wire_amqp10::condition;
 
 use crate::failure::Failure;
@@ -42,6 +43,18 @@ impl Sink {
         consumers.remove(&id);
         self.transport.info.consumers.set(consumers.len() as u32);
     }
+
+    /// Ends the link of a canceled consumer. Unless its queue was deleted or its permission revoked, `otherwise` builds
+    /// the error from a description of the consumer.
+    fn fail(&self, id: ConsumerId, otherwise: fn(&str) -> Failure) {
+        let (consumers, peer) = (self.consumers.borrow(), &self.transport.peer);
+        let Some(Consumer { link, queue }) = consumers.get(&id) else { return };
+        let Some(link) = link.upgrade() else { return };
+        let denial = || peer.client.readable_queue(&peer.messaging, &queue.name).err().map(Failure::from);
+        link.fail(deletion_of(peer, queue).or_else(denial).unwrap_or_else(|| {
+            otherwise(&format!("the consumer of queue '{}' in vhost '{}'", queue.name, queue.vhost))
+        }));
+    }
 }
 
 impl DeliverySink for Sink {
@@ -56,17 +69,17 @@ impl DeliverySink for Sink {
     }
 
     fn canceled(&self, id: ConsumerId) {
-        let (consumers, peer) = (self.consumers.borrow(), &self.transport.peer);
-        let Some(Consumer { link, queue }) = consumers.get(&id) else { return };
-        let Some(link) = link.upgrade() else { return };
-        let denial = || peer.client.readable_queue(&peer.messaging, &queue.name).err().map(Failure::from);
-        link.fail(deletion_of(peer, queue).or_else(denial).unwrap_or_else(|| {
-            let reason = format!(
-                "the consumer of queue '{}' in vhost '{}' has exceeded its consumer timeout or lost its subscription",
-                queue.name, queue.vhost
-            );
+        self.fail(id, |consumer| {
+            let reason = format!("{consumer} has exceeded its consumer timeout or lost its subscription");
             Failure::link(condition::DETACH_FORCED, reason)
-        }));
+        });
+    }
+
+    /// Closes the connection. Clients restore their consumers after that, but treat a detached link as final.
+    fn lost(&self, id: ConsumerId) {
+        self.fail(id, |consumer| {
+            ReplyCode::ConnectionForced.because(format!("{consumer} has lost contact with the queue")).into()
+        });
     }
 }
 

@@ -75,6 +75,20 @@ class Failover(ConsumeTest):
         survivor = self.session(self.host).receiver(queue)
         self.assertEqual(counts([survivor.receive(), *survivor.drain()]), [(1, 1)])
 
+    def test_sole_consumer_that_loses_its_queue_is_made_to_reconnect(self):
+        """Clients restore their consumers after a `close`, but not after a `detach`."""
+        deleted, queue = (self.hosted(1, single_active_consumer=True) for _ in range(2))
+        (receiver := self.remote.receiver(deleted)).receive()
+        self.api("DELETE", deleted.replace("/queues/", "queues/%2F/"), node=self.host)
+        self.assertEqual(receiver.error().condition, "amqp:resource-deleted")
+
+        (receiver := self.remote.receiver(queue)).receive()
+        standby = self.session(self.host).receiver(queue)
+        self.gateway.pause()
+        self.assertEqual(counts([standby.receive()]), [(0, 1)])
+        self.gateway.resume()
+        self.assertEqual((receiver.error().kind, receiver.error().condition), ("close", "amqp:connection:forced"))
+
     def test_planned_restart_neither_hides_nor_repeats_a_message(self):
         def restart():
             self.host.stop()

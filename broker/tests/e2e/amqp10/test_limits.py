@@ -47,6 +47,25 @@ class Limits(Amqp10Test):
             self.assertEqual(list(pool.map(send_rest, senders)), [ACCEPTED] * len(senders))
         self.assertEqual(self.memory("content"), 0)
 
+    def test_publishers_of_a_full_namespace_leave_memory_for_others(self):
+        self.broker.cli("namespace", "create", self.name, "--storage", "100kB")
+        self.broker.cli("namespace", "grant", self.name, "--user", self.broker.user, "--role", "admin")
+        count = self.memory("content", "limit") // MIB + 2
+        first, *senders = [self.session(hostname=f"vhost:{self.name}").sender("jobs") for _ in range(count + 1)]
+        first.send(bytes(200_000))
+        self.eventually(lambda: first.session.sender("jobs").echo().link_credit == 0)
+        for sender in senders:
+            sender.start(bytes(MIB))
+            sender.echo()
+        self.assert_others_are_served()
+        state = first.attempt(bytes(MIB), transaction=first.session.coordinator().declare())
+        self.assertEqual(state.outcome.kind, "rejected")
+
+        self.broker.cli("namespace", "alter", self.name, "--storage", "1GB")
+        outcomes = [sender.outcome(0) for sender in senders]
+        self.assertEqual((outcomes[0], outcomes[-1].error.condition), (ACCEPTED, "amqp:resource-limit-exceeded"))
+        self.assertEqual(len(first.session.receiver("jobs").drain()), 1 + outcomes.count(ACCEPTED))
+
     def test_incomplete_message_is_charged_until_its_connection_ends(self):
         sender = self.session().sender(self.declare())
         sender.echo()
