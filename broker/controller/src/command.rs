@@ -127,7 +127,7 @@ impl<'a> CommandContext<'a> {
         };
         check(ASYNC_DURABILITY, "This durability setting", Record::needs_async_durability)?;
         check(ROCKETMQ, "The setting rocketmq.group", Record::needs_rocketmq)?;
-        check(AMQP_1_0, "A selector or delivery delay", Record::needs_amqp_1_0)
+        check(AMQP_1_0, "A selector, JMS queue or delivery delay", Record::needs_amqp_1_0)
     }
 
     /// Checks that the cluster version supports the regular expressions in `records`.

@@ -186,7 +186,8 @@ impl Message {
             texts.extend(self.delay_ms().map(|delay_ms| (reserved_headers::DELAY, numbers.add(delay_ms))));
         } else {
             let level = queue.header_level(queue.priority_level(properties.priority));
-            texts.extend((level > 0).then(|| (PRIORITY_HEADER, numbers.add(level))));
+            let is_implied = level == 0 && queue.settings.default_priority == 0;
+            texts.extend((!is_implied).then(|| (PRIORITY_HEADER, numbers.add(level))));
             texts.extend(properties.expiration.map(|text| (EXPIRATION_HEADER, Text::Borrowed(text))));
         }
         texts.extend(self.forwarded.map(|deaths| (FORWARDED_HEADER, numbers.add(deaths))));

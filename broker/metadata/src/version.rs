@@ -24,7 +24,7 @@ use broker_filter::regex::NameRegex;
 use wire::amqp::{Table, Value};
 
 use crate::image::{MetadataImage, Node};
-use crate::messaging::arguments::FILTER;
+use crate::messaging::arguments::{FILTER, is_jms};
 use crate::messaging::bindings::Binding;
 use crate::messaging::exchange::{ExchangeKind, SYSTEM_DELAYS};
 use crate::namespaces::DEFAULT_PREFIX;
@@ -92,11 +92,12 @@ impl Record {
     }
 
     /// Returns whether writing the record requires [`AMQP_1_0`]. An older node would apply it, but would ignore the
-    /// selector of a binding, and drop the messages of [`SYSTEM_DELAYS`].
+    /// selector of a binding or the default priority of a queue, and drop the messages of [`SYSTEM_DELAYS`].
     pub fn needs_amqp_1_0(&self) -> bool {
         let Self::Messaging(record) = self else { return false };
         match &**record {
             MessagingRecord::Exchange(exchange) => exchange.name == SYSTEM_DELAYS,
+            MessagingRecord::Queue(queue) => Table::decode(&queue.arguments).is_ok_and(|it| is_jms(&it)),
             MessagingRecord::Binding(binding) => {
                 Binding::from_record(binding).is_ok_and(|it| it.is_selective())
             }

@@ -5,16 +5,16 @@
 
 use std::sync::Arc;
 
-use broker_metadata::messaging::arguments::precondition_failed;
+use broker_metadata::messaging::arguments::{Subject, precondition_failed};
 use broker_metadata::messaging::queue::QueueDefinition;
 use wire::amqp::{Exception, ReplyCode};
 use wire::kafka::reserved_headers::DELIVER_AT;
 
 use super::forwarder;
-use super::routing::Found;
+use super::routing::{Found, Router};
 use super::sender::{Destinations, Routes, Sender};
-use crate::Message;
 use crate::limits::DELAY_MS_MAX;
+use crate::{Message, Topology};
 
 /// Replaces the authorized `routes` of a message by `delay_queue`, and adds the delivery time to its headers.
 pub(super) fn redirect(
@@ -38,7 +38,19 @@ pub(super) fn redirect(
     let name = &delay_queue.vhost;
     let vhost =
         topology.vhost(name).ok_or_else(|| ReplyCode::NotFound.because(format!("no vhost '{name}'")))?;
+    // The client has been authorized only for the queues that exist now.
+    if message.exchange.is_empty()
+        && let Some(key) =
+            Router::new(&topology, vhost, message).keys.iter().find(|key| is_missing(&topology, name, key))
+    {
+        return Err(Subject::queue(name, key).not_found());
+    }
     message.edit_headers(|headers| headers.set(DELIVER_AT, at_ms));
     let found = Found { queues: [(delay_queue.id, delay_queue)].into(), ..Found::default() };
     Ok(Destinations::new(sender, &topology, vhost, &found, message).into())
+}
+
+/// Returns whether a client could still declare a queue with this name.
+fn is_missing(topology: &Topology, vhost: &str, queue: &str) -> bool {
+    !queue.starts_with("amq.") && topology.queue(vhost, queue).is_none()
 }

@@ -11,6 +11,9 @@ use crate::records::access::Authority;
 use crate::records::acl::{Access, CLUSTER, Resource};
 use crate::session::{Principal, Session};
 
+/// Stands for the exclusive queues that the broker names, such as reply queues. A grant of `read` on this name lets a
+/// client create and consume its own, and a grant of `write` lets it send to any whose name it knows.
+pub const SERVER_NAMED_QUEUES: &str = "amq.gen-*";
 /// The name by which permissions refer to the default exchange.
 pub(super) const DEFAULT_EXCHANGE: &str = "amq.default";
 

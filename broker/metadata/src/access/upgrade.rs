@@ -7,7 +7,7 @@ use std::iter::once;
 use broker_config::authorizer::USER_PREFIX;
 use tracing::warn;
 
-use super::action::{Action, Actor, QueueOperation, Role, VhostAction};
+use super::action::{Action, Actor, QueueOperation, Role, SERVER_NAMED_QUEUES, VhostAction};
 use super::evaluator::Evaluator;
 use super::kafka::MQTT_STORES;
 use super::reason::Refused;
@@ -20,8 +20,6 @@ use crate::records::acl::{self, Access, Acl, CLUSTER, Resource, WILDCARD};
 use crate::session::Session;
 use crate::version::UNIFIED_ACCESS;
 
-/// Stands for the queues that the broker names.
-const SERVER_NAMED_QUEUE: &str = "amq.gen-*";
 const QUEUE_OPERATIONS: [(&str, QueueOperation); 6] = [
     ("create", QueueOperation::Create),
     ("redeclare", QueueOperation::Redeclare),
@@ -151,7 +149,7 @@ impl MetadataImage {
         let unstored: BTreeSet<&str> = covered
             .filter_map(|acl| acl.name.strip_prefix(vhost.prefix.as_str()))
             .filter(|name| !name.is_empty() && !name.starts_with("__") && !vhost.queues.contains_key(*name))
-            .chain([SERVER_NAMED_QUEUE])
+            .chain([SERVER_NAMED_QUEUES])
             .collect();
         let queues =
             vhost.queues.values().map(|queue| queue.name.as_str()).chain(unstored).flat_map(move |name| {

@@ -1,6 +1,6 @@
 //! Decides operations on virtual hosts, queues and exchanges.
 
-use super::action::{DEFAULT_EXCHANGE, QueueOperation, Role, VhostAction};
+use super::action::{DEFAULT_EXCHANGE, QueueOperation, Role, SERVER_NAMED_QUEUES, VhostAction};
 use super::evaluator::Evaluator;
 use super::mqtt::TopicUse;
 use super::reason::{Allowed, Refused, Verdict};
@@ -94,7 +94,9 @@ impl<'a> Evaluator<'a> {
         if operation == QueueOperation::Consume {
             self.check_queue_deny(vhost, Access::Read, name, None)?;
         }
-        let grant = self.any_grant(vhost, &[Kind::Exchange, Kind::MqttTopic], Rights::READ);
+        let grant = self
+            .any_grant(vhost, &[Kind::Exchange, Kind::MqttTopic], Rights::READ)
+            .or_else(|| self.grant(&vhost.name, Kind::Queue, SERVER_NAMED_QUEUES, Rights::READ));
         self.by_grant_or_pattern(vhost, grant, needs(operation).0, name)
     }
 
@@ -144,7 +146,10 @@ impl<'a> Evaluator<'a> {
         if !exchange.is_empty() {
             return Ok(Allowed::Routed);
         }
-        let grant = self.queue_grant(vhost, &queue.name, Some(queue), Rights::WRITE);
+        let grant = self.queue_grant(vhost, &queue.name, Some(queue), Rights::WRITE).or_else(|| {
+            self.grant(&vhost.name, Kind::Queue, SERVER_NAMED_QUEUES, Rights::WRITE)
+                .filter(|_| is_reply_queue(queue))
+        });
         self.by_grant_or_pattern(vhost, grant, Permission::Write, DEFAULT_EXCHANGE)
     }
 
@@ -234,6 +239,12 @@ impl<'a> Evaluator<'a> {
             queue.is_some_and(|queue| queue.vhost == vhost.name && !queue.is_delay_queue)
         })
     }
+}
+
+/// Returns whether a queue is one of the [`SERVER_NAMED_QUEUES`].
+fn is_reply_queue(queue: &QueueDefinition) -> bool {
+    matches!(queue.storage, QueueStorage::Temporary { owner: Some(_), .. })
+        && queue.name.starts_with(SERVER_NAMED_QUEUES.trim_end_matches('*'))
 }
 
 /// Returns RabbitMQ's permission for an operation, and the rights of which a grant needs one instead.

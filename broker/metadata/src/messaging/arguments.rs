@@ -25,6 +25,9 @@ pub const SELECTOR: &str = "x-corelane-selector";
 pub const NO_LOCAL: &str = "x-corelane-no-local";
 /// The argument of a queue that describes its JMS subscription. A redeclaration does not compare it.
 pub const SUBSCRIPTION: &str = "x-corelane-subscription";
+/// The Boolean argument of a queue in which a message without a priority has JMS's default, whatever its protocol. A
+/// redeclaration may omit both this argument and `x-max-priority`.
+pub const JMS: &str = "x-corelane-jms";
 /// The Boolean argument of a consumer that makes every type of queue set `x-delivery-count`.
 pub const COUNTS: &str = "x-corelane-counts";
 
@@ -290,8 +293,15 @@ pub(super) fn check_same_queue(
     received: &Table,
     current: &Table,
 ) -> Result<(), Exception> {
-    let mut relevant = QUEUE_ARGUMENTS.iter().filter(|(_, _, kinds)| kinds.contains(&kind));
+    let is_implied = |key: &str| key == "x-max-priority" && is_jms(current) && received.get(key).is_none();
+    let mut relevant =
+        QUEUE_ARGUMENTS.iter().filter(|(key, _, kinds)| kinds.contains(&kind) && !is_implied(key));
     relevant.try_for_each(|(key, ..)| queue.check_same_argument(key, received, current))
+}
+
+/// Returns whether the arguments of a queue set [`JMS`].
+pub(crate) fn is_jms(arguments: &Table) -> bool {
+    arguments.get(JMS).and_then(Value::as_bool) == Some(true)
 }
 
 /// Converts a value of `x-max-age`, such as `7D`, to milliseconds.

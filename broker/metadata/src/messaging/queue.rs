@@ -10,6 +10,8 @@ use super::exchange::SYSTEM_DELAYS;
 use crate::records::access::Authority;
 use crate::records::rule::Rule;
 
+/// The priority of a message without one, in both JMS and AMQP 1.0.
+pub const JMS_DEFAULT_PRIORITY: u8 = 4;
 /// The prefix of the share groups that hold the state of AMQP queues. Kafka clients cannot use these groups.
 pub const GROUP_PREFIX: &str = "__amqp";
 
@@ -118,6 +120,8 @@ pub struct QueueSettings {
     pub dead_letters_at_least_once: bool,
     /// `x-max-priority`, or 0 for a queue without priorities. It is 1 for a quorum queue, which has two levels.
     pub priority_max: u8,
+    /// The priority of a message that has none.
+    pub default_priority: u8,
     /// `x-delivery-limit`: how often a message may be redelivered.
     pub delivery_limit: Option<u16>,
     /// Whether `x-delivery-limit` is negative. A message that a consumer requeues then moves to the back.
@@ -164,7 +168,7 @@ impl QueueDefinition {
 
     /// Returns the priority level at which the queue keeps a message with this `priority` property.
     pub fn priority_level(&self, priority: Option<u8>) -> u8 {
-        match (self.kind, priority.unwrap_or(0)) {
+        match (self.kind, priority.unwrap_or(self.settings.default_priority)) {
             (QueueType::Quorum, priority) => u8::from(priority > QUORUM_NORMAL_PRIORITY_MAX),
             (_, priority) => priority.min(self.settings.priority_max),
         }
@@ -180,7 +184,8 @@ impl QueueDefinition {
 
     /// Returns the priority level of a record with this value of `x-priority`. If several levels have that value, the
     /// record's `priority` property decides, and the default is the highest of them.
-    pub fn level_of_record(&self, header: i64, priority: impl FnOnce() -> Option<u8>) -> u8 {
+    pub fn level_of_record(&self, header: Option<i64>, priority: impl FnOnce() -> Option<u8>) -> u8 {
+        let Some(header) = header else { return self.priority_level(None) };
         let max = self.settings.priority_max;
         let header = header.clamp(0, max.min(HEADER_LEVEL_MAX).into()) as u8;
         if header == 0 || max <= HEADER_LEVEL_MAX {

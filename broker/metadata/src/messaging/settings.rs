@@ -5,7 +5,7 @@ use wire::kafka::Str;
 
 use super::arguments::{self, FILTER, Subject, parse_age_ms};
 use super::policy::{DURABILITY, Policy};
-use super::queue::{Overflow, QueueSettings, QueueType, StreamRetention};
+use super::queue::{JMS_DEFAULT_PRIORITY, Overflow, QueueSettings, QueueType, StreamRetention};
 use super::vhost::Vhost;
 
 const DELIVERY_LIMIT: &str = "x-delivery-limit";
@@ -100,6 +100,7 @@ impl QueueSettings {
             (overflows.next(), priority_max.and_then(|max| u8::try_from(max).ok()).unwrap_or(0), None)
         };
         Self {
+            default_priority: if arguments::is_jms(arguments) { JMS_DEFAULT_PRIORITY } else { 0 },
             message_ttl_ms: sources.lowest("x-message-ttl"),
             expires_ms: sources.lowest("x-expires"),
             length_max: sources.lowest("x-max-length").map(i64::unsigned_abs),

@@ -251,8 +251,8 @@ fn priority_levels_keep_their_order() {
         assert_eq!((levels[0], levels[1], levels[255]), (0, max.min(1), max));
         for level in 0..=max {
             let header = queue.header_level(level);
-            assert_eq!(queue.level_of_record(header.into(), || Some(level)), level);
-            assert_eq!(queue.header_level(queue.level_of_record(header.into(), || None)), header);
+            assert_eq!(queue.level_of_record(Some(header.into()), || Some(level)), level);
+            assert_eq!(queue.header_level(queue.level_of_record(Some(header.into()), || None)), header);
         }
     }
 }

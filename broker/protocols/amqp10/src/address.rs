@@ -13,8 +13,10 @@
 use broker_messaging::auth::SERVER_NAMED;
 use broker_messaging::declare;
 use broker_messaging::temporary::reply::PSEUDO_QUEUE;
+use broker_metadata::access::VhostAction;
 use broker_metadata::limits::DEFINITION_NAME_BYTES_MAX;
-use broker_metadata::messaging::arguments::{QUEUE_TYPE, Subject};
+use broker_metadata::messaging::arguments::{JMS, QUEUE_TYPE, Subject};
+use broker_metadata::messaging::vhost::Permission;
 use percent_encoding::percent_decode_str;
 use wire::amqp::method::QueueDeclare;
 use wire::amqp::{Table, Value};
@@ -141,6 +143,16 @@ impl Address {
         }
     }
 
+    /// Checks that the client may publish to the exchange, and with the key if the address has one.
+    pub(crate) fn authorize_writing(&self, Peer { messaging, client, .. }: &Peer) -> Result {
+        if self.key.is_empty() {
+            client.authorize(messaging, VhostAction::Exchange(Permission::Write, &self.exchange))?;
+        } else {
+            client.authorize_routing_key(messaging, &self.exchange, &self.key)?;
+        }
+        Ok(())
+    }
+
     /// Creates a missing queue if the form of the address allows it. An existing queue is used as it is.
     ///
     /// # Errors
@@ -192,7 +204,10 @@ pub(crate) fn queue_arguments(is_jms: bool) -> Table {
     if !is_jms {
         return Table::default();
     }
-    Table::default().with(QUEUE_TYPE, "classic").with("x-max-priority", Value::Int(JMS_PRIORITY_MAX))
+    Table::default()
+        .with(QUEUE_TYPE, "classic")
+        .with("x-max-priority", Value::Int(JMS_PRIORITY_MAX))
+        .with(JMS, true)
 }
 
 /// Declares a queue for a link, and returns its name.

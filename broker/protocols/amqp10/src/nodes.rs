@@ -10,7 +10,6 @@ use broker_metadata::access::{QueueOperation, VhostAction};
 use broker_metadata::limits::DEFINITION_NAME_BYTES_MAX;
 use broker_metadata::messaging::arguments::{SELECTOR, Subject};
 use broker_metadata::messaging::queue::QueueDefinition;
-use broker_metadata::messaging::vhost::Permission;
 use wire::amqp::Value as Field;
 use wire::amqp::method::{QueueDeclare, QueueDelete};
 use wire::kafka::Str;
@@ -108,11 +107,7 @@ pub(crate) async fn open_target(peer: &Peer, target: &mut Target) -> Result<(Opt
     };
     let (messaging, client) = (&peer.messaging, &peer.client);
     let address = Address::parse(text, is_topic(&target.capabilities))?;
-    if address.key.is_empty() {
-        client.authorize(messaging, VhostAction::Exchange(Permission::Write, &address.exchange))?;
-    } else {
-        client.authorize_routing_key(messaging, &address.exchange, &address.key)?;
-    }
+    address.authorize_writing(peer)?;
     if !address.is_temporary() {
         address.ensure(peer).await?;
     }
@@ -148,6 +143,12 @@ impl Node {
         self.is_bare = address.is_bare;
         if address.exchange.is_empty() {
             self.filter_queue(filters)?;
+            if self.looks_like_subscription(address.exists(peer)) {
+                let reason = format!(
+                    "a subscription needs a topic, but '{text}' names a queue; use the address topic://NAME"
+                );
+                return Err(Failure::link(condition::INVALID_FIELD, reason));
+            }
             if !address.exists(peer) {
                 peer.client
                     .authorize(&peer.messaging, VhostAction::Queue(QueueOperation::Consume, &address.key))?;
@@ -164,6 +165,15 @@ impl Node {
             return Err(not_implemented("stream filters do not apply to a topic"));
         }
         self.subscribe(peer, link, &Definition { text, address, selection: filters.selection }).await
+    }
+
+    /// Returns whether the client relies on Artemis to know that a name is a topic. Served as a queue, its durable
+    /// subscription would be a browser, and its shared one would miss the topic's messages.
+    fn looks_like_subscription(&self, queue_exists: bool) -> bool {
+        let Source { capabilities, durable, .. } = &self.source;
+        self.is_bare
+            && !has(capabilities, "queue")
+            && ((self.is_browser && *durable != 0) || (has(capabilities, "shared") && !queue_exists))
     }
 
     fn filter_queue(&mut self, filters: Filters) -> Result {

@@ -9,7 +9,7 @@ use broker_messaging::limits::BODY_BYTES_MAX;
 use broker_messaging::publish::{self, ConfirmSink, Publisher, Routes};
 use broker_messaging::stats::Event;
 use broker_messaging::{Message, declare};
-use broker_metadata::messaging::queue::QueueDefinition;
+use broker_metadata::messaging::queue::{JMS_DEFAULT_PRIORITY, QueueDefinition};
 use broker_metrics::protocols::ClientProtocol;
 use bytes::Bytes;
 use wire_amqp10::{Outcome, Sections, Value, condition};
@@ -20,8 +20,9 @@ use crate::limits;
 use crate::link::Link;
 use crate::peer::Peer;
 
-/// The priority of a message without one, in both JMS and AMQP 1.0.
-const DEFAULT_PRIORITY: u8 = 4;
+/// The annotations and application properties with which ActiveMQ Classic repeats a message.
+const REPETITIONS: [&str; 4] =
+    ["x-opt-delivery-repeat", "x-opt-delivery-cron", "AMQ_SCHEDULED_REPEAT", "AMQ_SCHEDULED_CRON"];
 
 /// A converted message and its destination.
 pub(crate) struct Publication {
@@ -67,7 +68,7 @@ impl Publication {
         payload: &Bytes,
     ) -> Result<Self> {
         let (now_ms, mut properties) = (reactor::wall_clock_ms(), Vec::new());
-        let priority = address.is_bare.then_some(DEFAULT_PRIORITY);
+        let priority = address.is_bare.then_some(JMS_DEFAULT_PRIORITY);
         let body = payload.slice(sections.to_stored(peer.origin, priority, now_ms, &mut properties));
         if body.len() > BODY_BYTES_MAX {
             let reason = format!("the body has {} bytes, and the maximum is {BODY_BYTES_MAX}", body.len());
@@ -80,7 +81,7 @@ impl Publication {
             body,
             forwarded: None,
         };
-        let deliver_at_ms = delivery_time(sections, now_ms)?.filter(|at_ms| *at_ms > now_ms);
+        let deliver_at_ms = delivery_time(sections, address.is_bare, now_ms)?.filter(|at_ms| *at_ms > now_ms);
         Ok(Self { message, address, deliver_at_ms, delay_queue: None, routes: Routes::default() })
     }
 
@@ -91,6 +92,7 @@ impl Publication {
 
     /// Finds or creates the destination and any delay queue. Fails with `not-found` if the destination is missing.
     pub(crate) async fn prepare(&mut self, peer: &Peer) -> Result {
+        self.address.authorize_writing(peer)?;
         if !self.address.is_temporary() {
             self.address.ensure(peer).await?;
         }
@@ -245,17 +247,39 @@ impl ConfirmSink for Confirms {
     }
 }
 
-/// Returns the delivery time that Qpid JMS sets, or else the end of the delay that ActiveMQ also accepts.
-fn delivery_time(sections: &Sections<'_>, now_ms: i64) -> Result<Option<i64>> {
-    let milliseconds = |name: &str| match sections.annotation(name) {
-        None | Some(Value::Null) => Ok(None),
-        Some(Value::Timestamp(time_ms)) => Ok(Some(time_ms)),
+/// Returns the delivery time that Qpid JMS sets, or else the end of the delay that ActiveMQ also accepts. For a JMS
+/// destination, ActiveMQ's application properties count too.
+fn delivery_time(sections: &Sections<'_>, is_jms: bool, now_ms: i64) -> Result<Option<i64>> {
+    let (mut at_ms, mut delay_ms) = (None, None);
+    let properties = sections.application_properties.pairs().take_while(|_| is_jms);
+    for (key, value) in properties.chain(sections.annotations.pairs()) {
+        let name = key.as_str().unwrap_or_default();
+        let milliseconds = || {
+            let invalid = || {
+                Failure::link(condition::INVALID_FIELD, format!("{name} must be a number of milliseconds"))
+            };
+            number(value).ok_or_else(invalid)
+        };
+        match name {
+            _ if matches!(value, Value::Null | Value::String("")) => {}
+            "x-opt-delivery-time" | "_AMQ_SCHED_DELIVERY" => at_ms = Some(milliseconds()?),
+            "x-opt-delivery-delay" | "AMQ_SCHEDULED_DELAY" => delay_ms = Some(milliseconds()?),
+            _ if REPETITIONS.contains(&name) && number(value) != Some(0) => {
+                let reason = format!("{name} is not supported; a message can be delayed, but not repeated");
+                return Err(Failure::link(condition::NOT_IMPLEMENTED, reason));
+            }
+            _ => {}
+        }
+    }
+    Ok(at_ms.or(delay_ms.map(|delay_ms| now_ms.saturating_add(delay_ms))))
+}
+
+fn number(value: Value<'_>) -> Option<i64> {
+    match value {
+        Value::Timestamp(time_ms) => Some(time_ms),
         // JavaScript has no other type for numbers.
-        Some(Value::Double(number)) => Ok(Some(number as i64)),
-        Some(other) => other.as_integer().map(Some).ok_or_else(|| {
-            Failure::link(condition::INVALID_FIELD, format!("{name} must be a number of milliseconds"))
-        }),
-    };
-    let after_delay = milliseconds("x-opt-delivery-delay")?.map(|delay_ms| now_ms.saturating_add(delay_ms));
-    Ok(milliseconds("x-opt-delivery-time")?.or(after_delay))
+        Value::Double(number) => Some(number as i64),
+        Value::String(text) => text.parse().ok(),
+        other => other.as_integer(),
+    }
 }

@@ -152,7 +152,11 @@ fn describe(record: &Record) -> RecordInfo {
 
 /// Returns the priority level at which a queue scans a record.
 pub(super) fn priority_level(record: &RecordView<'_>) -> u8 {
-    clamp_priority(record.header(PRIORITY_HEADER).and_then(parse_number))
+    clamp_priority(priority_header(record))
+}
+
+pub(super) fn priority_header(record: &RecordView<'_>) -> Option<i64> {
+    record.header(PRIORITY_HEADER).and_then(parse_number)
 }
 
 fn clamp_priority(priority: Option<i64>) -> u8 {

@@ -13,7 +13,7 @@ use wire::kafka::record_view::RecordView;
 use wire::kafka::{ErrorCode, Str};
 
 use super::handle::Queue;
-use super::inspection::priority_level;
+use super::inspection::{priority_header, priority_level};
 use super::journal::now_ms;
 use super::owner::Owner;
 use crate::context::Context;
@@ -48,7 +48,7 @@ pub(crate) async fn describe(
 
 fn amqp_level(queue: &QueueDefinition, record: &RecordView<'_>) -> u8 {
     let property = || Properties::parse(record.header(AMQP_PROPERTIES_HEADER)?).ok()?.priority;
-    queue.level_of_record(priority_level(record).into(), property)
+    queue.level_of_record(priority_header(record), property)
 }
 
 fn describe_in(queue: &Queue, record: &RecordView<'_>, level: u8) -> DescribedDelivery {

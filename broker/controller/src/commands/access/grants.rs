@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use broker_config::authorizer::USER_PREFIX;
+use broker_metadata::access::SERVER_NAMED_QUEUES;
 use broker_metadata::image::MetadataImage;
 use broker_metadata::messaging::arguments::check_name;
 use broker_metadata::messaging::topic_permissions::{MQTT_EXCHANGE, TopicPermissions};
@@ -179,6 +180,7 @@ fn check_object(image: &MetadataImage, user: &str, object: &Object) -> Result<()
         Object::Exchange { .. } if name == MQTT_EXCHANGE => Err(invalid(format!(
             "{MQTT_EXCHANGE} carries every MQTT topic. Grant an MQTT topic filter instead."
         ))),
+        Object::Queue { .. } if name == SERVER_NAMED_QUEUES => Ok(()),
         _ if name.is_empty() || name.ends_with(WILDCARD) => Err(invalid(
             "A grant names one object. For many, use a role in a namespace, a prefixed ACL or a vhost permission.",
         )),

@@ -129,7 +129,7 @@ impl Slot {
                 ttl_ms = number(value).filter(|ttl_ms| *ttl_ms >= 0);
             }
         }
-        let level = queue.level_of_record(priority.unwrap_or(0), || {
+        let level = queue.level_of_record(priority, || {
             let (_, encoded) = record.headers().find(|(name, _)| *name == PROPERTIES_HEADER.as_bytes())?;
             Properties::parse(encoded?).ok()?.priority
         });
