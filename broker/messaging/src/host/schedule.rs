@@ -497,7 +497,10 @@ mod tests {
                         schedule.pause(id);
                         credits[index] = 0;
                     }
-                    3 => schedule.set_blocked(id, schedule.next(|_| true, || 1) == Some(id)),
+                    3 => {
+                        let is_next = schedule.next(|_| true, || 1) == Some(id);
+                        schedule.set_blocked(id, is_next);
+                    }
                     4 | 5 => schedule.settled(id, count.into()),
                     _ => {
                         schedule.add_credit(id, credit(count, random.bool()));

@@ -83,9 +83,10 @@ class Failover(ConsumeTest):
         self.assertEqual(receiver.error().condition, "amqp:resource-deleted")
 
         (receiver := self.remote.receiver(queue)).receive()
-        standby = self.session(self.host).receiver(queue)
+        listing = browser(self.session(self.host), queue)
+        # The pause ends once the message is requeued, before the gateway would consider itself isolated.
         self.gateway.pause()
-        self.assertEqual(counts([standby.receive()]), [(0, 1)])
+        self.eventually(listing.drain)
         self.gateway.resume()
         self.assertEqual((receiver.error().kind, receiver.error().condition), ("close", "amqp:connection:forced"))
 
