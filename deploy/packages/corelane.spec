@@ -7,7 +7,7 @@
 Name: corelane
 Version: %{package_version}
 Release: %{package_release}
-Summary: Message broker for Kafka, AMQP, MQTT, STOMP, RocketMQ and HTTP clients
+Summary: Message broker for Kafka, AMQP, JMS, MQTT, STOMP, RocketMQ and HTTP clients
 License: Apache-2.0
 Requires(pre): /usr/sbin/useradd
 Provides: user(corelane) group(corelane)
