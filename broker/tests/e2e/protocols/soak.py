@@ -217,7 +217,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--minutes", type=float, default=60)
     parser.add_argument("--upgrade-from", metavar="BINARY", help="start with this older binary")
-    parser.add_argument("--rate", type=int, default=10, help="messages per second in each of the seven flows")
+    parser.add_argument("--rate", type=int, default=8, help="messages per second in each of the seven flows")
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32), help="repeats the choice of faults")
     parser.add_argument("--out", type=ROOT.joinpath, default=CACHE / "soak", help="for the report, plots and logs")
     options = parser.parse_args()

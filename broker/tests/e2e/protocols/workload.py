@@ -10,7 +10,8 @@ import time
 from testkit.environment import log
 from testkit.relay import in_background
 
-BODY_BYTES = 1024
+# The log of MQTT sessions is trimmed every 16 MiB, which must happen many times before its size can be judged.
+BODY_BYTES = 8192
 # The range of times after which a client replaces a healthy connection.
 CONNECTION_SECONDS = (20, 200)
 
