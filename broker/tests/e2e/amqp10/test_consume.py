@@ -46,6 +46,7 @@ class Credit(ConsumeTest):
         self.assertEqual(self.drain(queue), [2, 3, 4])
 
     @slow
+    @corelane_only  # RabbitMQ ends the session with an internal error.
     def test_largest_credit_outlasts_the_credit_of_the_host(self):
         receiver = self.session().receiver(self.filled(2_500), 2**32 - 1)
         self.assertEqual([receiver.receive().body for _ in range(2_500)], list(range(2_500)))
@@ -179,6 +180,7 @@ class Outcomes(ConsumeTest):
         receiver.connection.close()
         self.assertEqual(self.drain(queue), [2])
 
+    @corelane_only  # RabbitMQ does not implement the mode `second`.
     def test_broker_settles_an_unsettled_outcome(self):
         queue = self.filled(2)
         for mode in (0, SECOND):
