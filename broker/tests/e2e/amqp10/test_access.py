@@ -92,7 +92,7 @@ class Access(Amqp10Test):
     def test_virtual_hosts_share_no_destination(self):
         self.api("PUT", f"vhosts/{self.name}")
         own, other = (self.session(container_id=self.name, hostname=it) for it in ("/", f"vhost:{self.name}"))
-        replies = own.receiver(source(dynamic=True, capabilities=["rabbitmq:volatile-queue"]), credit=1)
+        replies = own.receiver(source(dynamic=True, capabilities=["rabbitmq:volatile-queue"]), credit=1, snd_settle_mode=1)
         receivers = [replies, own.receiver(self.name), own.receiver(self.temporary(own))]
         receivers.append(own.receiver(source(f"topic://{self.name}", durable=2), name="sub"))
         self.refused("not-found", other.receiver, None, name="sub")
