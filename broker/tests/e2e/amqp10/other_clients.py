@@ -6,7 +6,7 @@ import subprocess
 from testkit import packages
 from testkit.certificates import authority
 
-from amqp10_harness import Amqp10Test, like_rabbitmq
+from amqp10_harness import IS_RABBITMQ, Amqp10Test, like_rabbitmq
 
 
 @like_rabbitmq
@@ -22,7 +22,7 @@ class Clients(Amqp10Test):
         self.assertEqual(code, 0, "a test failed; see the output above")
 
     def test_go_amqp(self):
-        self.run_tests("go", "test", "-C", "go", "-count=1", "-vet=off", "-v")
+        self.run_tests("go", "test", "-C", "go", "-count=1", "-vet=off", "-v", HAS_SETTLE_MODE_SECOND=str(not IS_RABBITMQ))
 
     def test_rhea(self):
         self.run_tests("node", "rhea_client.js", NODE_PATH=packages.npm("rhea@3.0.5"))

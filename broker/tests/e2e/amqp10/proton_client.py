@@ -67,7 +67,9 @@ class Blocking(ProtonTest):
     def test_large_message_in_small_frames(self):
         queue, connection, body = self.declare(), self.blocking(max_frame_size=4096), random.randbytes(3 << 20)
         connection.create_sender(queue).send(Message(body, inferred=True))
-        self.assertTrue(connection.create_receiver(queue).receive().body == body)
+        # A binary body points into its message, which must outlive the comparison.
+        received = connection.create_receiver(queue).receive()
+        self.assertTrue(received.body == body)
 
     def test_released_message_returns_and_rejected_one_is_dead_lettered(self):
         dead = self.declare(name := self.unique())
@@ -154,10 +156,11 @@ class Blocking(ProtonTest):
 
 
 class TemporaryQueue(proton.reactor.ReceiverOption):
-    """RabbitMQ requires this capability of a dynamic source."""
+    """Asks for a dynamic source that ends with its link."""
 
     def apply(self, receiver):
-        receiver.source.capabilities.put_object(proton.Array(proton.UNDESCRIBED, proton.Data.SYMBOL, proton.symbol("temporary-queue")))
+        capabilities = proton.Array(proton.UNDESCRIBED, proton.Data.SYMBOL, proton.symbol("temporary-queue"))
+        receiver.source.capabilities.put_object(capabilities)
         receiver.source.expiry_policy = proton.Terminus.EXPIRE_WITH_LINK
 
 

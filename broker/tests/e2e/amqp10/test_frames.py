@@ -57,12 +57,16 @@ class Transfers(Amqp10Test):
         session.flow(10)
         self.assertTrue(session.receiver(queue).bodies(1) == [body])
 
+    # RabbitMQ 4.2 does not respond to a sender's echo.
+    @corelane_only
     def test_counters_wrap_around(self):
         queue, session = self.declare(), self.client().session(next_outgoing_id=SERIAL - 3)
         flow = session.sender(queue, initial_delivery_count=SERIAL - 2).send(*range(6)).echo()
         self.assertEqual((flow.next_incoming_id, flow.delivery_count), (3, 4))
         self.assertEqual(self.drain(queue), list(range(6)))
 
+    # RabbitMQ 4.2 stores the aborted message.
+    @corelane_only
     def test_frames_of_links_interleave_and_aborted_messages_vanish(self):
         queue, session = self.declare(), self.session()
         first, second, payload = session.sender(queue), session.sender(queue), message("kept")
@@ -114,6 +118,7 @@ class Transfers(Amqp10Test):
 
 @corelane_only
 class BadInput(Amqp10Test):
+    @slow
     def test_each_violation_ends_its_endpoint_and_returns_the_deliveries(self):
         def transfer(**fields):
             return frame("transfer", 0, message(), **{"handle": 1, "delivery_id": 0, "delivery_tag": b"t"} | fields)

@@ -2,6 +2,7 @@
 
 import concurrent.futures
 import random
+import select
 
 from testkit.amqp10 import ACCEPTED
 from testkit.amqp10_types import frame, message
@@ -111,12 +112,29 @@ class Limits(Amqp10Test):
         client.abort()
         self.eventually(lambda: self.metric("corelane_amqp10_connections") == 0)
 
-    def test_link_beyond_the_limit_is_refused_and_the_others_continue(self):
+    def test_blocked_publisher_is_paused_before_its_credit_fills_the_pool(self):
+        self.broker.cli("namespace", "create", self.name, "--storage", "500kB")
+        sender, probe = (self.session(hostname=f"vhost:{self.name}").sender("jobs") for _ in range(2))
+        sender.send(bytes(MIB))
+        self.eventually(lambda: probe.start(settled=True) and self.memory("content"), "a message to wait")
+        limit, bodies = self.memory("content", "limit"), [b"%05d" % number * 20_000 for number in range(400)]
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            sending = pool.submit(sender.send, *bodies)
+            # The broker probes a paused connection with empty frames.
+            self.eventually(lambda: select.select([sender.connection.socket], [], [], 0)[0], "the pause")
+            self.assert_others_are_served()
+            self.assertTrue(limit // 4 < self.memory("content") < limit // 2)
+            self.broker.cli("namespace", "alter", self.name, "--storage", "1GB")
+            sending.result()
+        received = sender.session.receiver("jobs").bodies(1 + probe.delivery_count + len(bodies))
+        self.assertTrue([body for body in received[1:] if body] == bodies)
+
+    def test_links_of_one_connection_leave_memory_for_others(self):
         queue, session = self.declare(), self.session()
-        links = [session.sender(queue) for _ in range(1024)]
-        self.assertEqual(self.refused("resource-limit-exceeded", session.sender, queue).kind, "detach")
-        links[0].send("a").detach()
-        session.sender(queue).send("b")
+        first = session.sender(queue)
+        ended = self.refused("resource-limit-exceeded", list, (session.sender(name=f"{n:9000}") for n in range(1000)))
+        self.assertEqual(ended.kind, "detach")
+        first.send("a")
         self.assert_others_are_served()
 
     def test_sessions_are_limited_by_the_announced_channel_max(self):
@@ -125,3 +143,15 @@ class Limits(Amqp10Test):
             client.session()
         self.assertEqual(len(client.sessions), 4)
         self.refused("resource-limit-exceeded", client.session)
+
+
+@slow
+class ManyLinks(Amqp10Test):
+    nodes, settings = 1, {"cores": 1, "memory.bytes": "6GiB"}
+
+    def test_link_beyond_the_limit_is_refused_and_the_others_continue(self):
+        queue, session = self.declare(), self.session()
+        links = [session.sender(queue) for _ in range(1024)]
+        self.assertEqual(self.refused("resource-limit-exceeded", session.sender, queue).kind, "detach")
+        links[0].send("a").detach()
+        session.sender(queue).send("b")

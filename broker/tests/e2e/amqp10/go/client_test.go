@@ -87,7 +87,10 @@ func TestPipelineKeepsTheOrder(t *testing.T) {
 func TestFailedMessageReturnsAndDrainFindsNothingAfterItIsAccepted(t *testing.T) {
 	ctx, session := connect(t)
 	check(must(session.NewSender(ctx, queue+"2", nil)).Send(ctx, amqp.NewMessage([]byte("a")), nil))
-	options := amqp.ReceiverOptions{Credit: -1, SettlementMode: amqp.ReceiverSettleModeSecond.Ptr()}
+	options := amqp.ReceiverOptions{Credit: -1}
+	if os.Getenv("HAS_SETTLE_MODE_SECOND") == "True" {
+		options.SettlementMode = amqp.ReceiverSettleModeSecond.Ptr()
+	}
 	receiver := must(session.NewReceiver(ctx, queue+"2", &options))
 	check(receiver.IssueCredit(10))
 	failed := amqp.ModifyMessageOptions{DeliveryFailed: true}
