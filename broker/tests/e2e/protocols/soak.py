@@ -88,6 +88,8 @@ class Soak:
             self.note(f"upgrade node {number}")
             self.stop(node)
             node.binary = BINARY
+            # By default, the cache grows for a minute after each fault, which would hide a leak.
+            node.settings["cache.bytes"] = 2 * MIB
             node.add_listener("ROCKETMQ", node.rocketmq_port)
             self.heal()
         self.wait_until(minutes / 6)
