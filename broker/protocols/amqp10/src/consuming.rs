@@ -160,7 +160,10 @@ impl Consuming {
         self.sink.remove(self.consumer);
         deliveries.remove_link(link.handle());
         link.return_waiting(0);
-        let is_orderly = link.ending() != Some(Ending::Lost);
+        // Qpid JMS closes a session without detaching. Only a cancellation returns the messages that are still on their
+        // way here without counting them as delivered.
+        let is_orderly = link.ending() != Some(Ending::Lost)
+            || (link.peer().is_qpid_jms && deliveries.is_ended_by_client());
         // A session that ends closes its whole inbox, which lets auto-delete queues survive a shutdown.
         if is_orderly || link.transport().closing().is_none() {
             deliveries.return_unsettled(is_orderly);

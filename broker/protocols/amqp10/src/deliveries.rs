@@ -219,11 +219,14 @@ impl Deliveries {
 
     /// Ends the session's consumers, requeues all of its deliveries, and waits until that is committed.
     pub(crate) async fn close(&self) {
-        let Transport { peer, .. } = &*self.transport;
-        self.return_unsettled(
-            matches!(self.transport.closing(), Some(Closing::Requested)) || peer.is_closed_by_client(),
-        );
+        self.return_unsettled(self.is_ended_by_client());
         self.inbox.close().await;
+    }
+
+    /// Returns whether the client has ended the session or closed its connection.
+    pub(crate) fn is_ended_by_client(&self) -> bool {
+        matches!(self.transport.closing(), Some(Closing::Requested))
+            || self.transport.peer.is_closed_by_client()
     }
 
     /// Retires the deliveries of a disposition. `each` returns whether it has settled the delivery. Returns whether the

@@ -1,5 +1,7 @@
 """Receivers: link credit, drains, outcomes, streams, browsers and direct replies."""
 
+import time
+
 import pika
 
 from testkit.amqp10 import ACCEPTED, FAILED, REJECTED, RELEASED, UNDELIVERABLE, WINDOW, selector, source
@@ -67,6 +69,16 @@ class Credit(ConsumeTest):
             self.assertEqual(receivers[number % 3].drain(1), [])
             sender.send(number)
             self.assertEqual([it.settle().body for it in receivers[number % 3 - 1].drain(1)], [number])
+
+    @slow
+    @corelane_only
+    def test_messages_on_their_way_to_a_closing_jms_session_are_not_counted(self):
+        queue, connection = self.filled(1), self.client(properties={"product": "QpidJMS"})
+        for number in range(100):
+            session = connection.session().receiver(queue, credit=1).session
+            time.sleep(number % 10 / 5000)
+            session.end()
+        self.assertEqual(self.session().receiver(queue).receive().count, 0)
 
     def test_drain_sends_the_ready_messages_and_returns_the_other_credit(self):
         receiver = self.session().receiver(self.filled(3))
