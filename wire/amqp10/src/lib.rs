@@ -7,6 +7,7 @@
 //! with the original encoding, from which [`put_prefix`] restores the message (decision 0116).
 //!
 //! Decoding never allocates from a declared size or count, and observes [`DEPTH_MAX`] and [`ELEMENTS_MAX`].
+#![forbid(unsafe_code)]
 
 mod composite;
 pub mod condition;

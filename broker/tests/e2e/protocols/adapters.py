@@ -15,6 +15,7 @@ import pika
 from paho.mqtt.packettypes import PacketTypes
 
 from testkit import amqp10, raw_mqtt, raw_stomp, remoting
+from testkit.amqp10_types import Encoded
 from testkit.certificates import authority
 from testkit.environment import TIMEOUT, unique
 from testkit.remoting import as_bytes
@@ -117,8 +118,8 @@ class Amqp10:
         more = True
         while more:
             deliveries, transaction = [receiver.receive(), *receiver.drain(PREFETCH)], coordinator.declare()
+            sender.send(*(Encoded(delivery.payload) for delivery in deliveries), transaction=transaction)
             for delivery in deliveries:
-                sender.send(delivery.body, headers=delivery.headers, transaction=transaction)
                 delivery.settle(transaction=transaction)
             assert (state := coordinator.discharge(transaction)) == amqp10.ACCEPTED, state
             more = should_continue()
