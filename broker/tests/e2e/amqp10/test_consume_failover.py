@@ -83,11 +83,11 @@ class Failover(ConsumeTest):
         self.assertEqual(receiver.error().condition, "amqp:resource-deleted")
 
         (receiver := self.remote.receiver(queue)).receive()
-        listing = browser(self.session(self.host), queue)
-        # The pause ends once the message is requeued, before the gateway would consider itself isolated.
-        self.gateway.pause()
-        self.eventually(listing.drain)
-        self.gateway.resume()
+        # The gateway gives up on the host before it considers itself isolated.
+        for node in self.broker.nodes:
+            if node is not self.gateway:
+                node.pause()
+                self.addCleanup(node.resume)
         self.assertEqual((receiver.error().kind, receiver.error().condition), ("close", "amqp:connection:forced"))
 
     def test_planned_restart_neither_hides_nor_repeats_a_message(self):
