@@ -67,6 +67,8 @@ impl Browsing {
         let mut browser = Browser::new(Arc::clone(&self.queue), self.selector.clone());
         loop {
             link.ready().await;
+            // The list includes the messages that this session has just returned.
+            Box::pin(link.deliveries().inbox().synchronize()).await;
             let (messages, is_end) =
                 match browser.next_page(&peer.messaging, &peer.client, link.credit()).await {
                     Ok(page) => page,
