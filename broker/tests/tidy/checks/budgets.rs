@@ -24,6 +24,8 @@ const EXCEPTIONS: &[&str] = &[
     // They control the flow of a single connection or stream.
     "messaging/src/host/session.rs",
     "protocols/amqp/src/session.rs",
+    "protocols/amqp10/src/peer.rs",
+    "protocols/amqp10/src/transport.rs",
     "protocols/gateway/src/output.rs",
     "protocols/rocketmq/src/client.rs",
     "protocols/rocketmq/src/output.rs",
