@@ -15,6 +15,7 @@ use broker_metadata::messaging::queue::QueueType;
 use broker_server::queue::coalesced;
 use futures_util::future::select;
 use reactor::sync::Notify;
+use tracing::info;
 use wire::kafka::Uuid;
 
 use super::channel::Channel;
@@ -193,7 +194,7 @@ impl Attachment {
     /// Has one host commit the settlements. Returns once the attachment is unused, or the host is unavailable.
     async fn serve(&self, messaging: &Messaging, route: &Route, backoff: &mut Backoff) -> Option<()> {
         if self.route.borrow().is_none() {
-            self.resume(route).await?;
+            self.resume(messaging, route).await?;
             self.commit_round(messaging).await?;
             *backoff = Backoff::default();
         }
@@ -235,7 +236,7 @@ impl Attachment {
     }
 
     /// Moves the subscriptions to a new route. Their later commands follow the resumption without waiting for its reply.
-    async fn resume(&self, route: &Route) -> Option<()> {
+    async fn resume(&self, messaging: &Messaging, route: &Route) -> Option<()> {
         let mut subscriptions = Vec::new();
         self.for_each_subscription(|channel, id| subscriptions.extend(channel.resume(id, route)));
         let (settlements, epoch) = (self.log.borrow().to_vec(), self.delivery_epoch.get());
@@ -243,6 +244,12 @@ impl Attachment {
         let Reply::Resumed { is_accepted, instance } = route.resume(resume).await else { return None };
         self.instance.set(Some(instance));
         if !is_accepted {
+            if let Some(queue) = messaging.topology().queue_by_id(&Uuid(self.part.queue))
+                && messaging.context.shard.log_limiter.allows()
+            {
+                let (vhost, queue) = (&queue.vhost, &queue.name);
+                info!(%vhost, %queue, "lost contact with the leader of this queue; its unsettled deliveries were requeued");
+            }
             self.forfeit();
         }
         self.route.replace(Some(route.clone()));

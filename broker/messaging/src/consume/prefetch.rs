@@ -31,6 +31,8 @@ pub(super) struct Prefetch {
     line: VecDeque<SubscriptionId>,
     /// The subscriptions with `no_ack` that may need credit.
     no_ack_line: VecDeque<SubscriptionId>,
+    /// Whether the lines may contain closed subscriptions.
+    has_closed_in_line: bool,
 }
 
 #[derive(Default)]
@@ -125,6 +127,8 @@ impl Prefetch {
 
     /// Starts to give credit to a subscription.
     pub(super) fn open(&mut self, id: SubscriptionId, consumer: ConsumerId) {
+        // A subscription that resumes at a new host keeps its ID, and must not be in line twice.
+        self.remove_closed_from_lines();
         if self.consumers.get_mut(&consumer).is_some_and(|consumer| consumer.subscriptions.insert(id)) {
             let account = Account {
                 consumer,
@@ -149,8 +153,15 @@ impl Prefetch {
             consumer.waiting -= u32::from(account.is_waiting);
             self.unpark(account.consumer);
         }
+        self.has_closed_in_line |= account.is_waiting;
         // The lines skip closed subscriptions, but do not move while the channel is blocked.
         if self.line.len() + self.no_ack_line.len() > 2 * self.accounts.len() {
+            self.remove_closed_from_lines();
+        }
+    }
+
+    fn remove_closed_from_lines(&mut self) {
+        if std::mem::take(&mut self.has_closed_in_line) {
             self.line.retain(|id| self.accounts.contains_key(id));
             self.no_ack_line.retain(|id| self.accounts.contains_key(id));
         }

@@ -92,6 +92,7 @@ async fn attach_to(
         confirms: attach.rcv_settle_mode == ReceiverSettleMode::Second,
     };
     link.accept(Some(node.source), attach.target);
+    peer.has_consumed.set(true);
     scope.sink.add(consumer, link, queue);
     deliveries.inbox().start(consumer);
     Ok(Rc::new(Consuming {

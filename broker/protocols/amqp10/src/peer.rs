@@ -7,7 +7,7 @@ use broker_gateway::{ByteStream, ForcedClose, Gateway, OpenConnection, Output};
 use broker_ledger::{Budget, Charge};
 use broker_messaging::auth::Client;
 use broker_messaging::stats::ConnectionInfo;
-use broker_messaging::{Messaging, temporary};
+use broker_messaging::{Messaging, publish, temporary};
 use broker_server::net::unread::UnreadGuard;
 use futures_util::FutureExt as _;
 use reactor::sync::Notify;
@@ -42,6 +42,8 @@ pub(crate) struct Peer {
     /// A hash of `container`. It is stored with messages, so it must not change between versions.
     pub(crate) origin: u64,
     pub(crate) is_qpid_jms: bool,
+    /// Whether the connection has ever had a consumer.
+    pub(crate) has_consumed: Cell<bool>,
     closing: OnceCell<Closing>,
     /// The total size of the connection's [`Held`] messages.
     held_bytes: Cell<usize>,
@@ -75,6 +77,7 @@ impl Peer {
             container: open.container_id.detached(),
             origin: SipHasher13::new().hash(open.container_id.as_bytes()),
             is_qpid_jms: open.properties.get("product").is_some_and(|it| it.as_str() == Some("QpidJMS")),
+            has_consumed: Cell::new(false),
             closing: OnceCell::new(),
             held_bytes: Cell::new(0),
             disposition: RefCell::default(),
@@ -149,9 +152,19 @@ impl Peer {
     }
 
     /// Returns whether waiting messages must be published before more are read.
+    ///
+    /// A consumer is still read while a disk or its namespace is full, because only its acknowledgements may free the
+    /// space. Its further messages are rejected once half of the pool is in use.
     pub(crate) fn holds_too_much(&self) -> bool {
         let pool = &self.gateway.content_pool;
-        self.held_bytes.get() > limits::HELD_BYTES_MAX && pool.used() > pool.limit() / 4
+        self.held_bytes.get() > limits::HELD_BYTES_MAX
+            && pool.used() > pool.limit() / 4
+            && !(self.has_consumed.get() && self.is_blocked())
+    }
+
+    /// Returns whether a disk or the client's namespace is full.
+    pub(crate) fn is_blocked(&self) -> bool {
+        publish::blocked_reason_in(&self.messaging, &self.client.vhost).is_some()
     }
 
     /// Starts to count output that the client does not accept. The connection is closed if that memory runs out.

@@ -6,12 +6,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use broker_messaging::limits::BODY_BYTES_MAX;
-use broker_messaging::publish::{self, ConfirmSink, Publisher, Routes};
+use broker_messaging::publish::{ConfirmSink, Publisher, Routes};
 use broker_messaging::stats::Event;
 use broker_messaging::{Message, declare};
 use broker_metadata::messaging::queue::{JMS_DEFAULT_PRIORITY, QueueDefinition};
 use broker_metrics::protocols::ClientProtocol;
 use bytes::Bytes;
+use wire::amqp::properties::{EXPIRATION_MS_MAX, Properties};
 use wire_amqp10::{Outcome, Sections, Value, condition};
 
 use crate::address::Address;
@@ -74,7 +75,7 @@ impl Publication {
             let reason = format!("the body has {} bytes, and the maximum is {BODY_BYTES_MAX}", body.len());
             return Err(Failure::link(condition::MESSAGE_SIZE_EXCEEDED, reason));
         }
-        let message = Message {
+        let mut message = Message {
             exchange: address.exchange.as_bytes().clone(),
             routing_key: address.key_for(sections.subject())?.as_bytes().clone(),
             properties: properties.into(),
@@ -82,6 +83,15 @@ impl Publication {
             forwarded: None,
         };
         let deliver_at_ms = delivery_time(sections, address.is_bare, now_ms)?.filter(|at_ms| *at_ms > now_ms);
+        if let Some(due_ms) = deliver_at_ms
+            && let Some(expiry_ms) = sections.absolute_expiry_time()
+        {
+            // A time to live starts when the message is due, but in JMS it includes the delay.
+            let (ttl_ms, mut encoded) =
+                ((expiry_ms - due_ms).clamp(0, EXPIRATION_MS_MAX).to_string(), Vec::new());
+            Properties { expiration: Some(ttl_ms.as_bytes()), ..message.properties() }.encode(&mut encoded);
+            message.properties = encoded.into();
+        }
         Ok(Self { message, address, deliver_at_ms, delay_queue: None, routes: Routes::default() })
     }
 
@@ -211,8 +221,7 @@ impl Outlet {
     }
 
     fn is_blocked(&self) -> bool {
-        let peer = self.confirms.link.peer();
-        publish::blocked_reason_in(&peer.messaging, &peer.client.vhost).is_some()
+        self.confirms.link.peer().is_blocked()
     }
 }
 

@@ -90,6 +90,16 @@ class Failover(ConsumeTest):
                 self.addCleanup(node.resume)
         self.assertEqual((receiver.error().kind, receiver.error().condition), ("close", "amqp:connection:forced"))
 
+    def test_queue_moves_while_its_session_accepts_no_transfers(self):
+        queue, session = self.hosted(2), self.client(self.gateway).session(incoming_window=0)
+        session.receiver(source(dynamic=True), 1)
+        (receiver := session.receiver(queue)).echo(2)
+        self.host.stop()
+        # The new host serves this link only after the gateway has resumed.
+        self.remote.receiver(queue)
+        session.flow(10)
+        self.assertEqual(receiver.bodies(2), [0, 1])
+
     def test_planned_restart_neither_hides_nor_repeats_a_message(self):
         def restart():
             self.host.stop()

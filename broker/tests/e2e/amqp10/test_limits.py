@@ -129,6 +129,23 @@ class Limits(Amqp10Test):
         received = sender.session.receiver("jobs").bodies(1 + probe.delivery_count + len(bodies))
         self.assertTrue([body for body in received[1:] if body] == bodies)
 
+    def test_blocked_publisher_frees_its_namespace_with_its_own_commit(self):
+        self.broker.cli("namespace", "create", self.name, "--storage", "500kB")
+        session = self.session(hostname=f"vhost:{self.name}")
+        sender, coordinator = session.sender("results"), session.coordinator()
+        session.sender("jobs").send(bytes(MIB))
+        delivery, limit = session.receiver("jobs").receive(), self.memory("content", "limit")
+        self.eventually(lambda: session.sender("jobs").echo().link_credit == 0)
+        first, *_, last = [sender.start(bytes(MIB)) for _ in range(limit // MIB)]
+        self.assertEqual(sender.outcome(last).error.condition, "amqp:resource-limit-exceeded")
+        self.assertLess(self.memory("content"), limit // 2 + 2 * MIB)
+        self.assert_others_are_served()
+
+        delivery.settle(transaction=(transaction := coordinator.declare()))
+        self.assertEqual(coordinator.discharge(transaction), ACCEPTED)
+        self.assertEqual(sender.outcome(first), ACCEPTED)
+        session.connection.close()
+
     def test_links_of_one_connection_leave_memory_for_others(self):
         queue, session = self.declare(), self.session()
         first = session.sender(queue)

@@ -119,6 +119,18 @@ class Delays(PublishTest):
         self.assertEqual(receiver.drain(), [])
 
     @slow
+    @corelane_only
+    def test_delay_does_not_postpone_the_absolute_expiry_time(self):
+        session, dead_letters = self.session(), self.declare(name := self.unique())
+        sender = session.sender(queue := self.declare(dead_letter_exchange="", dead_letter_routing_key=name))
+        due = due_in(3)
+        for left_ms in -100, 100, 3_600_000:
+            expiry = Timestamp(due[DELIVERY_TIME] + left_ms)
+            sender.send(sent := message(left_ms, annotations=due, ttl=7_200_000, absolute_expiry_time=expiry))
+        self.assertEqual(session.receiver(dead_letters).bodies(2), [-100, 100])
+        self.assertEqual(session.receiver(queue).receive().bare, Message(sent).bare)
+
+    @slow
     def test_delayed_message_passes_the_selectors_of_a_topic(self):
         session = self.session()
         receiver = session.receiver(source(self.name, filter=selector("n = 1"), **TOPIC))

@@ -30,6 +30,14 @@ fn settlements_and_a_higher_limit_become_credit() {
 }
 
 #[test]
+fn subscription_that_resumes_in_a_blocked_channel_gets_its_credit_once() {
+    let mut channel = channel(0, 10, &[0, 1]);
+    channel.close(SubscriptionId(0));
+    channel.open(SubscriptionId(0), ConsumerId(0));
+    assert_eq!(credits(&mut channel), [(1, 10), (0, 10)]);
+}
+
+#[test]
 fn subscriptions_take_turns_with_a_limit_of_one() {
     for (shared, prefetch, owners) in [(1, 0, [0, 1, 2]), (0, 1, [0, 0, 0])] {
         let mut channel = channel(shared, prefetch, &owners);
