@@ -143,7 +143,7 @@ fn arbitrary_text_is_evaluated_or_rejected_at_a_position_within_it() {
         match JmsSelector::parse_sql(&text) {
             Ok(_) => _ = truth(&text, &properties),
             Err(error) => {
-                assert!((1..=text.chars().count() + 1).contains(&error.position), "{text}: {error}")
+                assert!((1..=text.chars().count() + 1).contains(&error.position), "{text}: {error}");
             }
         }
     }
