@@ -18,7 +18,7 @@ BODY = b"x" * (128 << 10)
 # Each of the four protocols publishes half of the node's memory.
 MESSAGES = MEMORY_BYTES // 2 // len(BODY)
 STALLED_CLIENTS = 32
-PATIENCE_SECONDS = 300
+WAIT_SECONDS = 300
 
 
 def distinct_body(number):
@@ -51,7 +51,7 @@ class SmallNodeTest(BrokerTest):
 
 class SmallNode(SmallNodeTest):
     def open(self, port):
-        connection = socket.create_connection((self.node.host, port), PATIENCE_SECONDS)
+        connection = socket.create_connection((self.node.host, port), WAIT_SECONDS)
         self.addCleanup(connection.close)
         return connection
 
@@ -86,7 +86,7 @@ class SmallNode(SmallNodeTest):
         return client
 
     def publish_mqtt(self, client, topic, body):
-        self.eventually(client.publish(topic, body, qos=1).is_published, "PUBACK", PATIENCE_SECONDS, pause=client.loop)
+        self.eventually(client.publish(topic, body, qos=1).is_published, "PUBACK", WAIT_SECONDS, pause=client.loop)
 
     def load_kafka(self):
         with self.node.client() as client:
@@ -95,7 +95,7 @@ class SmallNode(SmallNodeTest):
         for number in range(MESSAGES):
             producer.produce("load", BODY, on_delivery=lambda error, _: errors.append(error))
             if (number + 1) % (step := MESSAGES // STALLED_CLIENTS) == 0:
-                producer.flush(PATIENCE_SECONDS)
+                producer.flush(WAIT_SECONDS)
                 # Fetch v4 for the newest records, whose response is never read.
                 fetch = struct.pack(">hhihiiiibi", protocol.FETCH, 4, 1, -1, -1, 0, 1, 50 * MIB, 0, 1)
                 fetch += protocol.string("load") + struct.pack(">iiqi", 1, 0, number + 1 - step, 50 * MIB)
@@ -169,7 +169,7 @@ class SmallNode(SmallNodeTest):
             client.create_topic("large", 1, [("max.message.bytes", str(17 * MIB))])
         producer, errors = confluent_kafka.Producer(self.broker.kafka_config() | {"message.max.bytes": 17 * MIB}), []
         producer.produce("large", body, on_delivery=lambda error, _: errors.append(error))
-        producer.flush(PATIENCE_SECONDS)
+        producer.flush(WAIT_SECONDS)
         self.assertEqual(errors, [None])
         self.assert_peak_is_within_limit()
 

@@ -5,7 +5,7 @@ import time
 
 import confluent_kafka
 
-from test_memory_limit import MIB, PATIENCE_SECONDS, SmallNodeTest
+from test_memory_limit import MIB, WAIT_SECONDS, SmallNodeTest
 
 MESSAGES = int(os.environ.get("MESSAGES", "5000000"))
 
@@ -18,14 +18,14 @@ class SelectorBacklog(SmallNodeTest):
             producer.produce(queue, b"%0100d" % number, headers={"id": str(number)})
             if number % 50_000 == 0:
                 producer.flush()
-        self.assertEqual(producer.flush(PATIENCE_SECONDS), 0)
+        self.assertEqual(producer.flush(WAIT_SECONDS), 0)
 
     def take(self, queue, selector, count):
         """Receives messages, commits their acknowledgements, and returns their numbers."""
         channel, numbers, started = self.channel(), [], time.monotonic()
         channel.tx_select()
         arguments = {"x-corelane-selector": selector}
-        deliveries = channel.consume(queue, arguments=arguments, inactivity_timeout=PATIENCE_SECONDS)
+        deliveries = channel.consume(queue, arguments=arguments, inactivity_timeout=WAIT_SECONDS)
         for _, (method, _, body) in zip(range(count), deliveries, strict=False):
             self.assertIsNotNone(method, f"only {len(numbers)} messages match")
             channel.basic_ack(method.delivery_tag)
