@@ -255,10 +255,12 @@ pub(super) fn log_config(topic: &Topic, partition: &Partition) -> LogConfig {
     } else {
         u64::MAX
     };
+    // Snapshots are due by size, so a short `log.roll.ms` would leave thousands of tiny segments between two of them.
+    let segment_ms_min = if has_coordinator { LogConfig::default().segment_ms } else { 0 };
     let untiered = LogConfig {
         is_in_memory: false,
         segment_bytes: (config.segment_bytes as u64).min(segment_bytes_max),
-        segment_ms: config.segment_ms as u64,
+        segment_ms: (config.segment_ms as u64).max(segment_ms_min),
         index_interval_bytes: index_interval,
         segment_index_bytes: config.segment_index_bytes.min(index_max) as u32,
         retention_ms: bound(config.retention_ms),
@@ -292,9 +294,7 @@ mod tests {
     use broker_config::Settings;
     use broker_config::topic_config::{self, Layers, Overrides};
 
-    /// Returns the time (ms) and size (bytes) retention limits that storage gets for a topic with these
-    /// settings.
-    fn retention_limits(settings: &[(&str, &str)]) -> (Option<u64>, Option<u64>) {
+    fn log_config_of(name: &str, settings: &[(&str, &str)]) -> LogConfig {
         topic_config::check(settings.iter().copied()).unwrap();
         let overrides: Overrides =
             settings.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect();
@@ -303,7 +303,7 @@ mod tests {
         let config = Arc::new(layers.resolve().unwrap());
         let topic = Topic {
             id: wire::kafka::Uuid::default(),
-            name: "t".into(),
+            name: name.into(),
             internal: false,
             partitions: Vec::new(),
             overrides: Arc::new(overrides),
@@ -311,13 +311,28 @@ mod tests {
         };
         let partition =
             Partition::from_record(0, &broker_metadata::records::PartitionRecord::new([(1, 1)], 0)).unwrap();
-        let config = log_config(&topic, &partition);
+        log_config(&topic, &partition)
+    }
+
+    /// Returns the time (ms) and size (bytes) retention limits that storage gets for a topic with these
+    /// settings.
+    fn retention_limits(settings: &[(&str, &str)]) -> (Option<u64>, Option<u64>) {
+        let config = log_config_of("t", settings);
         assert_eq!(
             config.retention,
             Retention::Delete,
             "a lost segment must be detected regardless of the cleanup policy"
         );
         (config.retention_ms, config.retention_bytes)
+    }
+
+    #[test]
+    fn short_segment_age_does_not_fragment_coordinator_logs() {
+        let segment_ms = |name| log_config_of(name, &[("segment.ms", "60000")]).segment_ms;
+        assert_eq!(segment_ms("orders"), 60_000);
+        for name in [topic_name::OFFSETS_TOPIC, topic_name::SHARE_TOPIC, topic_name::MQTT_SESSIONS_TOPIC] {
+            assert_eq!(segment_ms(name), 7 * 86_400_000);
+        }
     }
 
     #[test]

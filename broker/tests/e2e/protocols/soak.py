@@ -46,6 +46,8 @@ SETTINGS = {
     "log.retention.ms": 360_000,
     "log.retention.check.interval.ms": 10_000,
     "log.roll.ms": 60_000,
+    "producer.id.expiration.ms": 360_000,
+    "producer.id.expiration.check.interval.ms": 10_000,
     "offsets.topic.segment.bytes": MIB,
     "offsets.topic.num.partitions": 3,
     "share.coordinator.state.topic.num.partitions": 3,
