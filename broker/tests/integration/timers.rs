@@ -71,6 +71,15 @@ impl Topic {
         self.try_send(records(BatchBuilder::new(Codec::None), specs)).unwrap()
     }
 
+    /// Sends a batch that cancels a timer. Returns `None` if that timer has already fired.
+    #[track_caller]
+    fn try_cancel(&self, specs: &[&str]) -> Option<i64> {
+        match self.try_send(records(BatchBuilder::new(Codec::None), specs)) {
+            Err((_, message)) if message.contains("already delivered") => None,
+            sent => Some(sent.unwrap()),
+        }
+    }
+
     /// Sends a batch that must be rejected as invalid without being stored, and returns the error message.
     #[track_caller]
     fn rejection(&self, specs: &[&str]) -> String {
@@ -108,11 +117,12 @@ impl Topic {
     /// Reads from `offset` until it has at least `count` records and has reached the end of the log.
     #[track_caller]
     fn read(&self, mut offset: i64, count: usize) -> Vec<Received> {
-        let (mut received, deadline) = (Vec::new(), Instant::now() + TIMEOUT * 3);
+        let (mut received, mut deadline) = (Vec::new(), Instant::now() + TIMEOUT * 3);
         loop {
             let wait_ms = if received.len() < count { 100 } else { 0 };
             let fetched = self.fetch(offset, Duration::from_millis(wait_ms));
             assert_eq!(code(fetched.error_code), ErrorCode::None);
+            let earlier = received.len();
             for batch in batches(&fetched) {
                 let records = Records::new(&batch, usize::MAX).unwrap().map(Result::unwrap);
                 let records =
@@ -122,6 +132,9 @@ impl Topic {
             }
             if received.len() >= count && offset == fetched.high_watermark {
                 return received;
+            }
+            if earlier < received.len().min(count) {
+                deadline = Instant::now() + TIMEOUT * 3;
             }
             assert!(Instant::now() < deadline, "only {} of {count} records arrived", received.len());
         }
@@ -150,6 +163,15 @@ impl Received {
         let value = self.record.headers.iter().find(|header| header.key == name).unwrap().value.unwrap();
         std::str::from_utf8(&value).unwrap().parse().unwrap()
     }
+}
+
+/// Runs a setup that must finish before its timers are due, and passes it their delay in milliseconds.
+///
+/// The broker's clock cannot be stopped. A setup that was too slow returns `None`, and is repeated with a longer delay.
+#[track_caller]
+fn set_up_before_due<T>(delay_ms: i64, set_up: impl FnMut(i64) -> Option<T>) -> T {
+    let delays_ms = [delay_ms, delay_ms * 4, delay_ms * 16];
+    delays_ms.into_iter().find_map(set_up).expect("the setup never finished before its timers were due")
 }
 
 /// Builds a batch with a record for each spec, which is a value followed by `name=value` headers, separated by spaces.

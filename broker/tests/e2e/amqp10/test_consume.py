@@ -1,5 +1,6 @@
 """Receivers: link credit, drains, outcomes, streams, browsers and direct replies."""
 
+import socket
 import time
 
 import pika
@@ -282,6 +283,22 @@ class Browsers(ConsumeTest):
             listing.echo(1)
             self.send(queue, "later")
             self.assertEqual(listing.receive().body, "later")
+
+    @corelane_only
+    def test_new_browser_lists_the_messages_that_were_just_sent_or_released(self):
+        for durable in (True, False):
+            session, queue = self.session(), self.filled(1, self.unique(), durable=durable)
+            sender, receiver = session.sender(queue), session.receiver(queue)
+            for number in range(1, 6):
+                held, listing = receiver.receive(), browser(session, queue)
+                sender.send(number)
+                # Both frames share a segment, so the gateway reads the drain before the host has the release.
+                session.connection.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 1)
+                held.settle(RELEASED)
+                listing.flow(10, drain=True)
+                session.connection.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 0)
+                listing.wait(lambda listing=listing: listing.credit == 0)
+                self.assertCountEqual(bodies(listing.deliveries), range(number + 1))
 
     @corelane_only
     def test_accepting_a_browsed_message_settles_only_the_delivery(self):

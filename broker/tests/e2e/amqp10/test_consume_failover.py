@@ -1,15 +1,19 @@
 """Credit, drains and browsers while the node of their queue fails or restarts."""
 
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 from confluent_kafka import ElectionType
 from confluent_kafka.admin import AdminClient
 
 from testkit.amqp10 import ACCEPTED, selector, source
+from testkit.cases import slow
 from testkit.cluster import Node, leader_of
 from testkit.environment import TIMEOUT
 
 from test_consume import SECOND, ConsumeTest, bodies, browser, counts, from_offset
+
+DRAIN_TIMEOUT = 30
 
 
 class Failover(ConsumeTest):
@@ -125,3 +129,22 @@ class Failover(ConsumeTest):
             workers = [pool.submit(work, queue) for queue in queues]
             for task in (restarted, pool.submit(work, selected, filter=selector("n >= 0")), *workers):
                 task.result()
+
+
+@slow
+class UnavailableQueue(ConsumeTest):
+    nodes = 3
+
+    def test_drain_times_out_and_leaves_the_link_usable(self):
+        self.broker.cli("topic", "create", topic := self.unique(), "--partitions", 1, "--replication-factor", 1)
+        queue, host = self.filled(1, source=topic), leader_of(self.broker, topic)
+        gateway = next(node for node in self.broker.nodes if node is not host)
+        receiver = self.session(gateway).receiver(queue)
+        receiver.connection.socket.settimeout(DRAIN_TIMEOUT + TIMEOUT)
+        host.kill()
+        started = time.monotonic()
+        self.assertEqual(receiver.drain(), [])
+        self.assertGreater(time.monotonic() - started, DRAIN_TIMEOUT - 1)
+        self.broker.start()
+        self.assertEqual(receiver.bodies(1), [0])
+        self.assertEqual(gateway.metric("corelane_amqp10_drain_timeouts_total"), 1)

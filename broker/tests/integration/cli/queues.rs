@@ -213,12 +213,26 @@ fn priority_header_from_produce_orders_deliveries() {
 fn describe_explains_waiting_dead_letters_and_names_the_blocking_key() {
     let broker = Broker::spawn(&[]);
     broker.text("topic create orders");
-    broker.produce("orders", &("bad:\n".to_owned() + &"hot:\n".repeat(100_002)));
+    broker.produce("orders", "bad:\nhot:\n");
     let missing_topic = "errors.deadletterqueue.topic.name=dlq.missing";
     broker
         .text(&format!("queue create workers --topic orders --ordering key --backoff 1h -c {missing_topic}"));
     broker.text("consume orders --share-group workers -n 1 --ack reject");
-    assert_eq!(broker.text("consume orders --share-group workers --exit --ack release -f %o,"), "1,");
+    assert_eq!(broker.text("consume orders --share-group workers -n 1 --ack release -f %o,"), "1,");
+    broker.produce("orders", &"hot:\n".repeat(100_001));
+    // This member's fetch scans the backlog. That can outlast any one timeout, so each step gets its own.
+    let mut member =
+        BackgroundCommand::start(broker.bootstrap(), &words("consume orders --share-group workers -f %o,"));
+    let mut blocked = 0;
+    while blocked < 100_000 {
+        let earlier = blocked;
+        eventually("the scan advances", || {
+            blocked = broker.json("queue list")[0]["blocked"].as_u64().unwrap();
+            blocked > earlier
+        });
+    }
+    assert_eq!(member.stop_with("INT"), Some(130));
+    assert_eq!(member.output("stdout"), "");
     eventually("both problems are reported", || {
         let described = broker.text("queue describe workers");
         described.contains("1 dead letter waiting, because the dead-letter topic dlq.missing does not exist")

@@ -1,6 +1,7 @@
 //! The metrics and warnings that describe queues.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use testkit::client::Client;
 use testkit::records::{TIMEOUT, now_ms};
@@ -146,15 +147,18 @@ fn dropped_records_are_logged_once_and_stay_counted_after_a_reset() {
 #[test]
 fn key_that_blocks_a_queue_is_reported_with_its_offset() {
     let broker = Broker::spawn(&[]);
-    let group = ShareGroup::create(&broker, 1, &[], &[("share.ordering", "key")]);
+    let settings = [("share.ordering", "key"), ("share.record.lock.duration.ms", "3600000")];
+    let group = ShareGroup::create(&broker, 1, &[], &settings);
     let with_key = |key| NewRecord { key: Some(key), ..new_record(b"") };
     group.produce_records(0, &[with_key(b"cold"), with_key(b"hot!")]);
     let mut holder = group.consumer("holder");
     assert_eq!(holder.poll_offsets(), [(0, 1), (1, 1)]);
+    let mut other = group.consumer("other");
     for _ in 0..5 {
         group.produce_records(0, &vec![with_key(b"hot!"); 20_000]);
+        // A fetch responds once it has scanned the new records, so the timeouts below do not include the scan.
+        assert!(delivered(&other.fetch(Duration::ZERO)).is_empty());
     }
-    let mut other = group.consumer("other");
     std::thread::scope(|scope| {
         scope.spawn(|| assert_eq!(other.poll_offsets(), [(2, 1)]));
         let expected = [

@@ -8,7 +8,7 @@ use testkit::share::{build_batch, new_record};
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord, Producer};
 use wire::kafka::compression::Codec;
 
-use super::{DELAY_ENABLED, Topic, records};
+use super::{DELAY_ENABLED, Topic, records, set_up_before_due};
 
 const ONE_HOUR: (&str, &str) = ("dedup.window.ms", "3600000");
 
@@ -66,12 +66,16 @@ fn concurrent_producers_deliver_each_id_once() {
 #[test]
 fn resent_delayed_record_has_one_timer_which_either_offset_cancels() {
     let broker = Broker::spawn(&[]);
-    let topic = Topic::create(&broker, &[ONE_HOUR, DELAY_ENABLED]);
-    let (kept, canceled) = ("kept x-msg-id=1 x-delay=2100", "canceled x-msg-id=2 x-delay=2000");
-    topic.send(&[canceled, canceled, kept]);
-    topic.send(&["- x-timer-cancel=1 x-msg-id=2"]);
-    topic.send(&[kept]);
-    topic.send(&["last x-delay=2200"]);
+    let topic = set_up_before_due(2_000, |delay_ms| {
+        let topic = Topic::create(&broker, &[ONE_HOUR, DELAY_ENABLED]);
+        let kept = format!("kept x-msg-id=1 x-delay={}", delay_ms + 100);
+        let canceled = format!("canceled x-msg-id=2 x-delay={delay_ms}");
+        topic.send(&[&canceled, &canceled, &kept]);
+        topic.try_cancel(&["- x-timer-cancel=1 x-msg-id=2"])?;
+        topic.send(&[&kept]);
+        topic.send(&[&format!("last x-delay={}", delay_ms + 200)]);
+        Some(topic)
+    });
     assert_eq!(topic.values(2), ["kept", "last"]);
 }
 

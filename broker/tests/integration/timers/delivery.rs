@@ -12,7 +12,7 @@ use wire::kafka::batch_builder::{BatchBuilder, Producer};
 use wire::kafka::compression::Codec;
 use wire::kafka::record_batch::{HEADER_LEN, set_crc};
 
-use super::{DELAY_ENABLED, NEXT_HOUR, Topic, batches, records};
+use super::{DELAY_ENABLED, NEXT_HOUR, Topic, batches, records, set_up_before_due};
 
 #[test]
 fn records_arrive_once_in_the_order_of_their_due_times_in_every_codec() {
@@ -71,10 +71,17 @@ fn fetch_waits_behind_hidden_records_and_then_moves_past_them() {
 
 #[test]
 fn cancellation_is_idempotent_and_fails_after_delivery() {
-    let broker = Broker::spawn(&[]);
-    let topic = Topic::create(&broker, &[DELAY_ENABLED]);
-    topic.send(&["canceled x-delay=3000", "delivered x-delay=1", "plain"]);
-    topic.send(&["- x-timer-cancel=0", "- x-timer-cancel=0", "last x-delay=3000"]);
+    let (broker, topic) = set_up_before_due(3_000, |delay_ms| {
+        let broker = Broker::spawn(&[]);
+        let topic = Topic::create(&broker, &[DELAY_ENABLED]);
+        topic.send(&[&format!("canceled x-delay={delay_ms}"), "delivered x-delay=1", "plain"]);
+        topic.try_cancel(&[
+            "- x-timer-cancel=0",
+            "- x-timer-cancel=0",
+            &format!("last x-delay={delay_ms}"),
+        ])?;
+        Some((broker, topic))
+    });
     topic.send(&["- x-timer-cancel=0"]);
     assert_eq!(topic.values(3), ["plain", "delivered", "last"]);
     let cases = [

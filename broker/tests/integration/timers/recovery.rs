@@ -1,15 +1,16 @@
 //! Timers through crashes, and the loss of their index.
 
+use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use testkit::records::now_ms;
-use testkit::{Broker, eventually};
+use testkit::{Broker, eventually, retry};
 use wire::kafka::ErrorCode;
 use wire::kafka::batch_builder::BatchBuilder;
 use wire::kafka::compression::Codec;
 
-use super::{DELAY_ENABLED, NEXT_HOUR, Topic, records};
+use super::{DELAY_ENABLED, NEXT_HOUR, Topic, records, set_up_before_due};
 
 /// Returns the files of the timer index of a topic whose names end with `suffix`.
 fn index_files(broker: &Broker, topic: &Topic, suffix: &str) -> Vec<PathBuf> {
@@ -22,12 +23,16 @@ fn index_files(broker: &Broker, topic: &Topic, suffix: &str) -> Vec<PathBuf> {
 
 #[test]
 fn hidden_records_stay_hidden_and_fire_once_across_restarts() {
-    let mut broker = Broker::spawn(&[]);
-    let topic = Topic::create(&broker, &[DELAY_ENABLED]);
-    topic.send(&["before x-delay=1", &format!("never {NEXT_HOUR}")]);
-    assert_eq!(topic.values(1), ["before"]);
-    let offset = topic.send(&["after x-delay=2000", "canceled x-delay=1900"]);
-    topic.send(&[&format!("- x-timer-cancel={}", offset + 1)]);
+    let (mut broker, topic) = set_up_before_due(2_000, |delay_ms| {
+        let broker = Broker::spawn(&[]);
+        let topic = Topic::create(&broker, &[DELAY_ENABLED]);
+        topic.send(&["before x-delay=1", &format!("never {NEXT_HOUR}")]);
+        assert_eq!(topic.values(1), ["before"]);
+        let offset = topic
+            .send(&[&format!("after x-delay={delay_ms}"), &format!("canceled x-delay={}", delay_ms - 100)]);
+        topic.try_cancel(&[&format!("- x-timer-cancel={}", offset + 1)])?;
+        Some((broker, topic))
+    });
     topic.configure(&[("delay.enable", "false")]);
     // The first start replays the commit log, and the second one reads a checkpoint.
     broker.kill();
@@ -43,24 +48,29 @@ fn hidden_records_stay_hidden_and_fire_once_across_restarts() {
 #[test]
 fn corrupt_index_is_rebuilt_from_the_log() {
     const TIMERS: usize = 70_000;
-    let mut broker = Broker::spawn(&[]);
-    let topic = Topic::create(&broker, &[DELAY_ENABLED]);
-    // The log gets its directory with the first checkpoint.
-    topic.send(&[&format!("never {NEXT_HOUR}")]);
-    broker.stop();
-    broker.restart();
-    let started_ms = now_ms();
-    let spec = format!("timer x-deliver-at={}", started_ms + 8_000);
-    (0..TIMERS / 10_000).for_each(|_| _ = topic.send(&vec![spec.as_str(); 10_000]));
-    eventually("a run is written", || {
-        index_files(&broker, &topic, ".run")
-            .iter()
-            .any(|file| file.metadata().is_ok_and(|file| file.len() > 1 << 20))
+    let time_until = |time_ms: i64| Duration::from_millis((time_ms - now_ms()).try_into().unwrap_or(0));
+    let (broker, topic, due_ms) = set_up_before_due(8_000, |delay_ms| {
+        let mut broker = Broker::spawn(&[]);
+        let topic = Topic::create(&broker, &[DELAY_ENABLED]);
+        // The log gets its directory with the first checkpoint.
+        topic.send(&[&format!("never {NEXT_HOUR}")]);
+        broker.stop();
+        broker.restart();
+        let due_ms = now_ms() + delay_ms;
+        let spec = format!("timer x-deliver-at={due_ms}");
+        (0..TIMERS / 10_000).for_each(|_| _ = topic.send(&vec![spec.as_str(); 10_000]));
+        // Timers that are due leave the index, which then has too few to write a run.
+        let find_run = || {
+            let mut runs = index_files(&broker, &topic, ".run").into_iter();
+            runs.find(|run| run.metadata().is_ok_and(|file| file.len() > 1 << 20)).ok_or(())
+        };
+        let run = retry(time_until(due_ms), find_run).ok()?;
+        let flipped = std::fs::read(&run).unwrap()[500_000] ^ 1;
+        let file = std::fs::File::options().write(true).open(run).unwrap();
+        file.write_all_at(&[flipped], 500_000).unwrap();
+        (now_ms() < due_ms).then_some((broker, topic, due_ms))
     });
-    let run = index_files(&broker, &topic, ".run").remove(0);
-    let mut bytes = std::fs::read(&run).unwrap();
-    bytes[500_000] ^= 1;
-    std::fs::write(&run, bytes).unwrap();
+    std::thread::sleep(time_until(due_ms));
     let received = topic.read(0, TIMERS);
     broker.await_log("rebuilding the timer index");
     let origins: Vec<_> = received.iter().map(|copy| copy.number("x-origin-offset")).collect();
@@ -69,12 +79,16 @@ fn corrupt_index_is_rebuilt_from_the_log() {
 
 #[test]
 fn records_that_pin_a_full_disk_can_be_delivered_and_canceled() {
-    let mut broker = Broker::spawn(&["log.retention.check.interval.ms=50"]);
-    let topic =
-        Topic::create(&broker, &[DELAY_ENABLED, ("segment.bytes", "1048576"), ("retention.bytes", "1")]);
-    topic.send(&[&format!("canceled {NEXT_HOUR}"), "delivered x-delay=3000"]);
-    (0..3).for_each(|_| _ = topic.send(&[&"x".repeat(600_000)]));
-    broker.stop();
+    let (mut broker, topic) = set_up_before_due(3_000, |delay_ms| {
+        let mut broker = Broker::spawn(&["log.retention.check.interval.ms=50"]);
+        let topic =
+            Topic::create(&broker, &[DELAY_ENABLED, ("segment.bytes", "1048576"), ("retention.bytes", "1")]);
+        let due_ms = now_ms() + delay_ms;
+        topic.send(&[&format!("canceled {NEXT_HOUR}"), &format!("delivered x-delay={delay_ms}")]);
+        (0..3).for_each(|_| _ = topic.send(&[&"x".repeat(600_000)]));
+        broker.stop();
+        (now_ms() < due_ms).then_some((broker, topic))
+    });
     // The disk counts as full, but more than half of the reserve is free.
     let free_bytes = reactor::fs::free_space(&broker.data_dir()).unwrap();
     broker.set(&format!("free.bytes.min={}", free_bytes / 2 * 3));
