@@ -233,6 +233,8 @@ class SharedBatch(MqttTest):
         # The first message stays in flight, so the others share a batch.
         for number, client in enumerate((first, other, replaced, other), 1):
             client.publish(f"blocked/{number}", b"%d" % number, 1, number)
+            # After the stop, publishes wait for seconds. One that is still waiting ends with its connection.
+            self.eventually(lambda sent=number: gateway.metric("corelane_mqtt_to_kafka_messages_total") == sent)
             client.expect_silence(0.1)
         self.session(node=gateway).publish("free/5", "5")
         self.broker.start()
