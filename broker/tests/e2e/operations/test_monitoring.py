@@ -198,6 +198,12 @@ class Monitoring(BrokerTestCase):
         self.provoke_queue_alerts(nodes[0])
         self.assert_panels_have_data("corelane", amqp=False)
 
+        cli_json_lines(two_disks, "topic create unsynced -p 1 -c durability=async")
+        cli_json_lines(two_disks, "produce unsynced", "x")
+        two_disks.broker.kill()
+        two_disks.broker.start()
+        self.await_alerts("AsyncUncleanStop")
+
         # An unclean election loses the records that the second node missed.
         cli_json_lines(nodes[0], "topic create pair -p 3 -r 2 --config min.insync.replicas=1")
         nodes[1].broker.stop()

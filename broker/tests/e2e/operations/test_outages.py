@@ -6,7 +6,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from testkit.disks import small_disk
@@ -75,7 +75,8 @@ class Outages(BrokerTestCase):
         ]
         for member in members:
             self.addCleanup(member.kill)
-        eventually(lambda: len(admin.describe_consumer_groups(["g"])["g"].result().members) == 4)
+        # The coordinator of the new topic may not be available yet.
+        eventually(lambda: len(admin.describe_consumer_groups(["g"])["g"].result().members) == 4, tolerate=KafkaException)
         third.broker.kill()
         time.sleep(12)
         self.assertEqual([member.poll() for member in members], [None] * 4)
