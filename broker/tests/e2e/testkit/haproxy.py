@@ -98,14 +98,16 @@ class Deployment(Cluster):
         """Ends all faults, and waits until all replicas are in sync and HAProxy uses every node."""
         self.network.heal()
         start_all([node for node in self.nodes if not node.is_serving])
-        eventually(self.is_healthy, "a healthy cluster", 4 * TIMEOUT)
+        eventually(lambda: not self.health_problem(), lambda: f"a healthy cluster: {self.health_problem()}", 4 * TIMEOUT)
 
-    def is_healthy(self):
+    def health_problem(self):
         self.check_alive()
         command = [BINARY, "cluster", "wait", "--timeout", "10", "-s", self.address, *self.login_options()]
-        if subprocess.run(command, capture_output=True, check=False).returncode != 0:
-            return False
-        return [server["status"] for server in self.servers()] == ["UP"] * 3
+        waited = subprocess.run(command, capture_output=True, text=True, check=False)
+        if waited.returncode != 0:
+            return f"`cluster wait` failed: {waited.stdout}{waited.stderr}"
+        states = [server["status"] for server in self.servers()]
+        return None if states == ["UP"] * 3 else f"HAProxy reports {states}"
 
     def servers(self, backend="amqp"):
         """Returns HAProxy's statistics for each node of a backend."""
