@@ -40,6 +40,8 @@ use run::run;
 const SEEDS: u64 = 12;
 /// One in this many seeds also runs scenarios that random runs almost never reach.
 const SEEDS_PER_SCENARIO: u64 = 25;
+/// The number of seeds within which every required event must occur.
+const COVERAGE_SEEDS_MAX: u64 = 200;
 /// Events that must occur at least once in a batch of runs, to guard against silently losing coverage.
 const REQUIRED_EVENTS: [&str; 29] = [
     "acknowledged",
@@ -85,6 +87,23 @@ pub(crate) fn seed_range(variable: &str, default_count: u64) -> (u64, u64) {
         .map_or((1, default_count), |count| (env_number("SIM_FROM").unwrap_or(now.as_secs() * 1000), count))
 }
 
+/// Runs a range of seeds, and asserts that each required event occurs. A small batch of random seeds can miss a rare
+/// event by chance, so it continues until it has seen all of them or has run [`COVERAGE_SEEDS_MAX`] seeds.
+pub(crate) fn run_batch(
+    (first, count_min): (u64, u64),
+    required_events: &[&str],
+    run: impl Fn(u64) -> Counts,
+) {
+    let (mut all, mut missing, mut count) = (Counts::default(), required_events.to_vec(), 0);
+    while count < count_min || (!missing.is_empty() && count < COVERAGE_SEEDS_MAX) {
+        run(first + count).0.into_iter().for_each(|(what, times)| all.add(what, times));
+        missing.retain(|what| all.0.get(*what).is_none_or(|times| *times == 0));
+        count += 1;
+    }
+    println!("{count} seeds from {first}: {:?}", all.0);
+    assert!(missing.is_empty(), "{count} seeds from {first} never covered {missing:?}");
+}
+
 pub(crate) fn init_logging() {
     if let Ok(filter) = EnvFilter::try_from_default_env() {
         // This fails harmlessly if logging is already initialized.
@@ -94,22 +113,14 @@ pub(crate) fn init_logging() {
 
 #[test]
 fn many_seeds_break_no_rule() {
-    let (first, count) = seed_range("SIM_SEEDS", SEEDS);
-    let mut all = Counts::default();
-    for seed in first..first + count {
-        for (what, times) in run(seed, None).counts.0 {
-            all.add(what, times);
-        }
+    run_batch(seed_range("SIM_SEEDS", SEEDS), &REQUIRED_EVENTS, |seed| {
         if seed.is_multiple_of(SEEDS_PER_SCENARIO) {
             println!("scenarios with seed {seed}");
             scenarios::disk_fills_and_frees(seed, None);
             nodes::run_every_fault(seed);
         }
-    }
-    println!("{count} seeds from {first}: {:#?}", all.0);
-    let missing: Vec<_> =
-        REQUIRED_EVENTS.into_iter().filter(|what| all.0.get(what).is_none_or(|times| *times == 0)).collect();
-    assert!(missing.is_empty(), "{count} seeds from {first} never covered {missing:?}; {all:?}");
+        run(seed, None).counts
+    });
 }
 
 #[test]

@@ -19,7 +19,7 @@ use super::inspect;
 use super::test_cluster::{SECOND, TestCluster};
 use crate::checkers::Verdict;
 use crate::history::Counts;
-use crate::{env_number, seed_range};
+use crate::{env_number, run_batch, seed_range};
 
 /// Time allowed for each step at the start and at the end of a run, when there are no faults.
 pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -129,14 +129,7 @@ impl<P: RunPlan> Workload<P> {
 
 /// Runs as many seeds as the environment variable `variable` says, and asserts that each required event occurs.
 pub(super) fn sweep(variable: &str, run: Scenario, required_events: &[&str]) {
-    let ((first, count), mut all) = (seed_range(variable, 24), Counts::default());
-    for seed in first..first + count {
-        run(seed, None).0.into_iter().for_each(|(what, times)| all.add(what, times));
-    }
-    println!("{count} seeds from {first}: {:?}", all.0);
-    let missing: Vec<_> =
-        required_events.iter().filter(|what| all.0.get(**what).is_none_or(|times| *times == 0)).collect();
-    assert!(missing.is_empty(), "{count} seeds from {first} never covered {missing:?}");
+    run_batch(seed_range(variable, 24), required_events, |seed| run(seed, None));
 }
 
 /// Runs the seed in `SEED`, if it is set.

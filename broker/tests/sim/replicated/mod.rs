@@ -38,7 +38,7 @@ use reactor::injected_bugs::InjectedBug;
 use reactor::sim::Random;
 
 use crate::history::Counts;
-use crate::{env_number, init_logging, seed_range};
+use crate::{env_number, init_logging, run_batch, seed_range};
 use faults::World;
 
 /// Number of seeds in a default test run.
@@ -105,14 +105,7 @@ pub(crate) fn run(seed: u64, injected: Option<InjectedBug>) -> (u64, Counts) {
 
 #[test]
 fn clusters_of_many_seeds_hold_invariants() {
-    let ((first, count), mut all) = (seed_range("CLUSTER_SEEDS", SEEDS), Counts::default());
-    for seed in first..first + count {
-        run(seed, None).1.0.into_iter().for_each(|(what, times)| all.add(what, times));
-    }
-    println!("{count} seeds from {first}: {:?}", all.0);
-    let missing: Vec<_> =
-        REQUIRED_EVENTS.into_iter().filter(|what| all.0.get(what).is_none_or(|times| *times == 0)).collect();
-    assert!(missing.is_empty(), "{count} seeds from {first} never covered {missing:?}");
+    run_batch(seed_range("CLUSTER_SEEDS", SEEDS), &REQUIRED_EVENTS, |seed| run(seed, None).1);
 }
 
 #[test]
