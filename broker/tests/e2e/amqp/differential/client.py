@@ -129,6 +129,10 @@ class Client:
         return tag
 
     def close_channel(self):
+        # Intended difference (9).
+        if shorter := [tag for tag in self.unsettled if len(str(tag)) < len(str(self.unsettled[-1]))]:
+            self.settle("requeue", len(shorter) - 1, True)
+            self.flush()
         self.channel("deliveries").close()
         self.unsettled = []
 

@@ -15,6 +15,8 @@ These differences are intended. The code that avoids or ignores one refers to it
    restart, and when one policy brings both the limit and `reject-publish`.
 7. After a graceful restart, only delivered messages have `redelivered`. RabbitMQ marks a classic queue's whole backlog.
 8. Settling a delivery of a deleted queue has no effect. RabbitMQ applies it to a new queue with the same name.
+9. A closed channel requeues its `basic.get` deliveries in order. RabbitMQ's quorum queues sort their tags as text, so
+   that 10 precedes 9.
 """
 
 import os
