@@ -119,7 +119,8 @@ impl History {
 
 /// Returns the header `color` of a message, which selectors test.
 pub(super) fn color_of(number: usize) -> i64 {
-    (number % 3) as i64
+    // Color 0 stays in `pinned`, and the cleaner only rewrites a log of which less than a quarter is needed.
+    [0, 1, 2, 1, 2, 1, 2][number % 7]
 }
 
 /// Returns the body of a message. A few need more than one frame.
