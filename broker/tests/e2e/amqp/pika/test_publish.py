@@ -275,7 +275,8 @@ class DeadLetters(PublishTest):
             arguments = self.to(following) | {"x-dead-letter-exchange": exchange, "x-message-ttl": 1}
             self.queue(exchange, name, arguments=arguments, name=name)
         self.publish("", ring[0])
-        self.assertEqual([len(self.get(observer)[1].headers["x-death"]) for _ in ring], [1, 2, 3])
+        # The copies come from different queues, so they have no order.
+        self.assertCountEqual([len(self.get(observer)[1].headers["x-death"]) for _ in ring], [1, 2, 3])
         time.sleep(0.5)
         self.assertEqual(self.drain(observer), [])
 
