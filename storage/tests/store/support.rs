@@ -29,6 +29,8 @@ where
     Fut: Future<Output = T> + 'static,
     T: 'static,
 {
+    // A shell's default of 1,024 is too low for tests with many logs. The broker raises it too.
+    reactor::process::raise_descriptor_limit().expect("raise the descriptor limit");
     reactor::Builder::new("test").run(main).expect("start reactor")
 }
 
