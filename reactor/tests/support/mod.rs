@@ -10,6 +10,8 @@ where
     Fut: Future<Output = T> + 'static,
     T: 'static,
 {
+    // Concurrent tests can exceed a shell's default of 1,024.
+    reactor::process::raise_descriptor_limit().unwrap();
     Builder::new("test").run(main).unwrap()
 }
 
