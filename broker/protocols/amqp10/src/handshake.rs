@@ -9,7 +9,6 @@ use broker_messaging::auth::{self, Client, User};
 use broker_messaging::stats::containers::{self, ContainerClaim};
 use broker_messaging::stats::{AMQP_1_0_PROTOCOL, ConnectionInfo, node_name};
 use broker_messaging::{Messaging, temporary};
-use broker_metadata::version::AMQP_1_0;
 use broker_metrics::CloseReason;
 use broker_server::limits::AUTH_TIMEOUT;
 use broker_server::net::handshake::{TIMED_OUT, report_rejection};
@@ -100,7 +99,7 @@ impl Handshake<'_> {
         let (messaging, peer) = (&self.gateway.messaging, self.stream.connection().peer());
         let idle_timeout = open.idle_time_out.filter(|ms| *ms > 0).map(|ms| Duration::from_millis(ms.into()));
         temporary::synchronized(messaging).await;
-        check_supported(messaging, &open, idle_timeout)?;
+        check_supported(&open, idle_timeout)?;
         let vhost = open.hostname.as_deref().and_then(|name| name.strip_prefix("vhost:")).unwrap_or("/");
         let client = Client::open(messaging, user, vhost, Some(peer.connection))
             .map_err(|exception| Rejection::Refused(exception.into()))?;
@@ -243,14 +242,7 @@ async fn within<T>(limit: Duration, step: impl Future<Output = Result<T>>) -> Re
     reactor::timeout(limit, step).await.unwrap_or(Err(Rejection::TimedOut))
 }
 
-fn check_supported(messaging: &Messaging, open: &Open, idle_timeout: Option<Duration>) -> Result {
-    let version = messaging.context.shard.image().cluster_version();
-    if version < AMQP_1_0 {
-        let reason = format!(
-            "AMQP 1.0 requires cluster version {AMQP_1_0}, but the cluster is at {version}; finish its upgrade"
-        );
-        return Err(refuse(condition::NOT_IMPLEMENTED, &reason));
-    }
+fn check_supported(open: &Open, idle_timeout: Option<Duration>) -> Result {
     if (open.max_frame_size as usize) < limits::FRAME_BYTES_MIN {
         let reason = format!(
             "max-frame-size {} is below the minimum of {}",

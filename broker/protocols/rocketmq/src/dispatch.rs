@@ -7,11 +7,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use broker_ledger::Budget;
-use broker_metadata::image::MetadataImage;
-use broker_metadata::version;
 use futures_util::future::LocalBoxFuture;
 use reactor::Priority;
-use wire_rocketmq::{request_code as code, response_code};
+use wire_rocketmq::request_code as code;
 
 use crate::client::Kind;
 use crate::limits::REQUEST_OVERHEAD_BYTES;
@@ -24,7 +22,7 @@ impl RocketMq {
     /// Starts an authenticated request. Returns its throttle time once the next request may be read.
     pub(crate) async fn dispatch(self: &Rc<Self>, request: Request) -> Duration {
         let command = &request.command;
-        match self.admit(&request) {
+        match self.enqueue_commit(&request) {
             Err(failure) => request.responder().send(Err(failure)),
             Ok(()) if Kind::of(command.code) == Kind::Send => return self.sends.stage(request).await,
             Ok(()) if command.code == code::UPDATE_CONSUMER_OFFSET && command.is_oneway() => {
@@ -35,16 +33,8 @@ impl RocketMq {
         Duration::ZERO
     }
 
-    /// Checks the cluster version, and enqueues any offset that the request commits.
-    fn admit(&self, request: &Request) -> Outcome<()> {
-        let (current, required) =
-            (self.context.shard.with_image(MetadataImage::cluster_version), version::ROCKETMQ);
-        if current < required {
-            let remark = format!(
-                "RocketMQ clients need cluster version {required}, but it is {current}; finish the rolling upgrade"
-            );
-            return Err(Failure::new(response_code::SERVICE_NOT_AVAILABLE, remark));
-        }
+    /// Enqueues any offset that the request commits.
+    fn enqueue_commit(&self, request: &Request) -> Outcome<()> {
         match request.command.code {
             code::PULL_MESSAGE | code::LITE_PULL_MESSAGE | code::UPDATE_CONSUMER_OFFSET => {
                 self.groups.note_commit(request)

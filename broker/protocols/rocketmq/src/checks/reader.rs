@@ -7,7 +7,6 @@ use std::str::FromStr;
 
 use broker_metadata::image::MetadataImage;
 use broker_metadata::topic_name::HALF_CHECKS_TOPIC;
-use broker_metadata::version;
 use broker_server::context::Context;
 use broker_server::join::join_all;
 use broker_server::limits::QUERY_READ_BYTES;
@@ -47,8 +46,7 @@ pub(crate) async fn run(context: Rc<Context>, metrics: Rc<Metrics>) {
 
 fn led_partitions(context: &Context) -> Vec<PartitionId> {
     let image = context.shard.image();
-    let topic = image.topic(HALF_CHECKS_TOPIC).filter(|_| image.cluster_version() >= version::ROCKETMQ);
-    let Some(topic) = topic else { return Vec::new() };
+    let Some(topic) = image.topic(HALF_CHECKS_TOPIC) else { return Vec::new() };
     let ids =
         topic.partitions.iter().map(|partition| PartitionId { topic: topic.id, index: partition.index });
     ids.filter(|id| id.leader(context).is_some_and(|leader| leader.address == context.address())).collect()
