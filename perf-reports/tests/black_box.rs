@@ -268,15 +268,24 @@ fn json_flag_prints_only_json_and_overwrites_no_run_file() {
 }
 
 #[test]
-fn committed_report_matches_its_runs() {
+fn committed_report_and_readme_summary_match_the_runs() {
     let (committed, dir) = (Path::new(REPORTS_DIR).join("current"), dir_with(&[]));
+    let copy = dir.path().join("perf-reports/reports/current");
+    fs::create_dir_all(&copy).unwrap();
     for source in ["report.json", "runs", "notes.md"] {
-        std::os::unix::fs::symlink(committed.join(source), dir.path().join(source)).unwrap();
+        std::os::unix::fs::symlink(committed.join(source), copy.join(source)).unwrap();
     }
-    let output = perf_reports(dir.path(), "report .");
+    let readme = Path::new(REPORTS_DIR).join("../../README.md");
+    fs::copy(&readme, dir.path().join("README.md")).unwrap();
+    let command = "report perf-reports/reports/current --readme README.md";
+    let output = perf_reports(dir.path(), command);
     assert!(output.status.success(), "{}", output_text(&output));
-    for page in ["README.md", "chart.svg"] {
-        let is_same = fs::read(dir.path().join(page)).unwrap() == fs::read(committed.join(page)).unwrap();
-        assert!(is_same, "{page} differs: run `perf-reports report {}`", committed.display());
+    for (generated, page) in [
+        (copy.join("README.md"), committed.join("README.md")),
+        (copy.join("chart.svg"), committed.join("chart.svg")),
+        (dir.path().join("README.md"), readme),
+    ] {
+        let is_same = fs::read(generated).unwrap() == fs::read(&page).unwrap();
+        assert!(is_same, "{} differs: run `perf-reports {command}`", page.display());
     }
 }

@@ -12,6 +12,7 @@ import sys
 import tempfile
 import threading
 import time
+import types
 import unittest
 
 HERE = pathlib.Path(__file__).resolve().parent
@@ -260,15 +261,34 @@ class Report(unittest.TestCase):
         self.assertEqual(run(None), (0, [("stub", 2, 1)]))
         self.assertEqual(run(None), (0, []))
 
-    def test_readme_sorts_rows_into_wins_and_losses(self):
+    def test_readme_shows_every_loss_and_only_wins_beyond_the_noise(self):
         report = self.open_report()
-        for variant, rate, cpu in ("corelane", 60, 7), ("kafka", 50, 5):
-            report.add_sample("java-1", variant, 1, {"MB_s": rate, "cpu_s_per_gb": cpu})
-        text = readme.with_tables((HERE.parents[2] / "README.md").read_text(encoding="utf-8"), report)
-        wins, losses = text.split("| Where Corelane loses")
-        self.assertIn("MB/s | 60 | Kafka: 50 |", wins)
-        self.assertIn("s/GB | 7.0 | Kafka: 5.0 |", losses)
-        self.assertEqual(readme.with_tables(text, report), text)
+        for row, variant, metric, values in (
+            ("idempotent-async", "corelane", "MB_s", (70, 80, 90)),
+            ("idempotent-async", "kafka", "MB_s", (40, 50, 60)),
+            ("java-1", "corelane", "MB_s", (59, 60, 61)),  # The lead is small.
+            ("java-1", "kafka", "MB_s", (49, 50, 51)),
+            ("produce-1k", "corelane", "cpu_s_per_gb", (1, 1, 3)),  # The ranges overlap.
+            ("produce-1k", "kafka", "cpu_s_per_gb", (2, 4, 4)),
+            ("memory", "corelane", "start_mb", (30, 30, 30)),  # One of two brokers is slightly ahead.
+            ("memory", "kafka", "start_mb", (500, 500, 500)),
+            ("memory", "nats", "start_mb", (29, 29, 29)),
+        ):
+            for round_number, value in enumerate(values, 1):
+                report.add_sample(row, variant, round_number, {metric: value})
+        text = readme.with_tables(f"{readme.BEGIN}\nstale\n{readme.END}", report)
+        _, wins, losses, undecided, _ = (part.splitlines() for part in text.split("\n\n"))
+        self.assertEqual(wins[2:], ["| Small batches, `durability=async`, MB/s | 80 | Kafka: 50 |"])
+        self.assertEqual(losses[2:], ["| Memory after startup, MB | 30 | Kafka: 500, NATS: 29 |"])
+        labels = "Default Java producer, MB/s; Sustained large batches, CPU s/GB"
+        self.assertEqual(undecided, [f"Within the noise: {labels}."])
+
+    def test_readme_tables_match_the_published_report(self):
+        text = (HERE.parents[2] / "README.md").read_text(encoding="utf-8")
+        published = types.SimpleNamespace(directory=HERE.parents[1] / "reports/current")
+        self.assertEqual(readme.with_tables(text, published), text)
+        for label, *_ in readme.ROWS:
+            self.assertIn(label, text)
 
     def test_discarding_a_row_keeps_rows_with_the_same_prefix(self):
         report = self.open_report()

@@ -53,6 +53,8 @@ impl Report {
     }
 
     /// Returns `readme` with its generated part replaced. `link` is the path from it to the report's directory.
+    ///
+    /// The summary counts no wins, because some are within the noise, or against settings that few users choose.
     pub(crate) fn update_readme(&self, readme: &str, link: &str) -> Result<String, String> {
         let (before, after) = readme
             .split_once(BEGIN)
@@ -62,18 +64,19 @@ impl Report {
             return Err("the report is from a trial run".to_owned());
         }
         let matchups = self.matchups();
-        let (total, rounds) =
-            (matchups.len(), matchups.iter().map(|matchup| matchup.rounds).min().unwrap_or(0));
+        let rounds = matchups.iter().map(|matchup| matchup.rounds).min().unwrap_or(0);
         if rounds < ROUNDS_MIN {
             return Err(format!("every comparison needs {ROUNDS_MIN} rounds, but one has {rounds}"));
         }
         let (title, lost) = (&self.title, matchups.iter().filter(|matchup| matchup.is_lost).count());
+        let verdicts = self.rows.iter().flat_map(|row| self.verdicts(row));
+        let (targets, met) =
+            verdicts.fold((0, 0), |(all, met), (_, _, is_met)| (all + 1, met + usize::from(is_met)));
         Ok(format!(
             "{before}{BEGIN}\n\n![{title}]({link}/chart.svg)\n\n\
-             Dots are medians and whiskers are the range of {rounds} interleaved rounds. In the \
-             [full report]({link}/README.md), Corelane is level or ahead in {} of {total} comparisons, and \
-             [behind in {lost}]({link}/README.md#where-corelane-loses).\n\n{END}{after}",
-            total - lost
+             Dots are medians and whiskers are the range of {rounds} interleaved rounds. The \
+             [full report]({link}/README.md) lists all [{lost} losses]({link}/README.md#where-corelane-loses). \
+             Corelane meets {met} of {targets} performance targets.\n\n{END}{after}"
         ))
     }
 
@@ -109,7 +112,9 @@ mod tests {
         let sides = json!([{"name": "ours"}, {"name": "kafka", "baseline": "ours"},
             {"name": "amqp"}, {"name": "rabbit", "baseline": "amqp"}]);
         let manifest = json!({"figures": [["mb_per_s", "MB/s", 0], ["ms", "p99", 0]], "sides": sides,
-            "rows": [{"name": "r", "title": "Produce", "chief": ["mb_per_s", "ms"]}]});
+            "rows": [{"name": "r", "title": "Produce", "chief": ["mb_per_s", "ms"], "targets": [
+                {"text": "fast", "figure": "mb_per_s", "of": "ours", "at_least": 800},
+                {"text": "prompt", "figure": "ms", "of": "ours", "at_most": 1}]}]});
         let mut report: Report = serde_json::from_value(manifest).unwrap();
         for round in 1..=rounds {
             for (side, rate, ms) in
@@ -140,7 +145,7 @@ mod tests {
     fn readme_is_updated_between_its_markers_and_only_from_a_complete_report() {
         let readme = format!("above\n{BEGIN}\nstale\n{END}\nbelow\n");
         let updated = report(5).update_readme(&readme, "dir").unwrap();
-        for part in ["above\n", "(dir/chart.svg)", "2 of 4", "[behind in 2](dir/README.md#", "below\n"] {
+        for part in ["above\n", "(dir/chart.svg)", "[2 losses](dir/README.md#", "1 of 2", "below\n"] {
             assert!(updated.contains(part) && !updated.contains("stale"), "{part} in {updated}");
         }
         assert_eq!(report(5).update_readme(&updated, "dir").unwrap(), updated);

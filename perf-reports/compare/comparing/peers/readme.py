@@ -1,4 +1,8 @@
-"""Writes the README's tables of wins and losses. The rows are fixed, and the results decide which table each is in."""
+"""Writes the README's tables of wins and losses. The rows are fixed, and the results decide which table each is in.
+
+A row is a loss if any of its brokers is ahead, however slightly. It is a win only if Corelane's lead over each of them
+exceeds the noise. The other rows are named below the tables, without figures.
+"""
 
 import json
 import statistics
@@ -12,21 +16,27 @@ BROKERS = {
     "nats": ("NATS", "corelane"),
     "rabbitmq-durable": ("RabbitMQ", "corelane-amqp"),
 }
+# The smallest ratio of medians that counts as a win. Smaller ones change from one run of the report to the next.
+WIN_RATIO_MIN = 1.3
 # (label, workload, metric, variants)
 ROWS = [
     ("Default Java producer, MB/s", "java-1", "MB_s", ["kafka"]),
-    ("Default Java producer, CPU s/GB", "java-1", "cpu_s_per_gb", ["kafka"]),
     ("Small idempotent batches, MB/s", "idempotent", "MB_s", ["kafka"]),
     ("Small batches, 1 ms syncs, MB/s", "slow-sync", "MB_s", ["kafka"]),
     ("Small batches, `durability=async`, MB/s", "idempotent-async", "MB_s", ["kafka"]),
-    ("Large batches, CPU s/GB", "produce-1k", "cpu_s_per_gb", ["kafka"]),
+    ("Sustained large batches, CPU s/GB", "produce-1k", "cpu_s_per_gb", ["kafka"]),
+    ("Burst after idling, MB/s", "produce-burst", "MB_s", ["kafka"]),
     ("Three replicas, TLS, CPU s/GB", "replicated-tls", "cpu_s_per_gb", ["kafka"]),
+    ("Default Java consumer, MB/s", "java-1-consume", "MB_s", ["kafka"]),
     ("Lagging consumers, CPU s/GB", "lagging-groups", "cpu_s_per_gb", ["kafka"]),
     ("Rereading 2 GB, MB/s", "consume-again", "MB_s", ["kafka"]),
     ("Median latency at 1,000/s, ms", "end-to-end", "p50_ms", ["kafka", "nats"]),
+    ("p99 latency at 1,000/s, ms", "end-to-end", "p99_ms", ["kafka", "nats"]),
     ("Confirmed AMQP publishes/s", "produce-1k", "rec_s", ["rabbitmq-durable"]),
+    ("Java producer's write amplification", "java-1", "write_amplification", ["kafka"]),
     ("AMQP write amplification", "produce-1k", "write_amplification", ["rabbitmq-durable"]),
-    ("Memory after startup, MB", "memory", "start_mb", ["kafka"]),
+    ("Memory after startup, MB", "memory", "start_mb", ["kafka", "nats"]),
+    ("Memory under load, MB", "produce-1k", "peak_mb", ["kafka", "nats"]),
 ]
 
 
@@ -49,19 +59,34 @@ def is_lost(ours, theirs, metric):
     return sign * gap > 0 or 2 * sum(lost) > len(lost)
 
 
+def is_won(ours, theirs, metric):
+    """Corelane wins if its worst round beats the other broker's best, and the medians are far enough apart."""
+    higher, lower = (ours.values(), theirs.values()) if metric.endswith("_per_s") else (theirs.values(), ours.values())
+    return min(higher) > max(lower) and statistics.median(higher) >= WIN_RATIO_MIN * statistics.median(lower)
+
+
 def with_tables(readme, report):
     """Returns the text `readme` with the part between its markers replaced."""
-    tables = {"wins": {}, "loses": {}}
+    tables, undecided = {"wins": [], "loses": []}, []
     for label, row, metric, variants in ROWS:
         metric = run_file_name(metric)
-        for variant in variants:
-            name, baseline = BROKERS[variant]
-            ours, theirs = (values_by_round(report, row, side, metric) for side in (baseline, variant))
-            if ours and theirs:
-                table = tables["loses" if is_lost(ours, theirs, metric) else "wins"]
-                table.setdefault(f"{label} | {median_text(ours)}", []).append(f"{name}: {median_text(theirs)}")
+        (baseline,) = {BROKERS[variant][1] for variant in variants}
+        ours = values_by_round(report, row, baseline, metric)
+        others = {BROKERS[variant][0]: values_by_round(report, row, variant, metric) for variant in variants}
+        others = {name: theirs for name, theirs in others.items() if theirs}
+        if not ours or not others:
+            continue
+        figures = ", ".join(f"{name}: {median_text(theirs)}" for name, theirs in others.items())
+        line = f"| {label} | {median_text(ours)} | {figures} |"
+        if any(is_lost(ours, theirs, metric) for theirs in others.values()):
+            tables["loses"].append(line)
+        elif all(is_won(ours, theirs, metric) for theirs in others.values()):
+            tables["wins"].append(line)
+        else:
+            undecided.append(label)
     lines = [BEGIN, ""]
     for outcome, table in tables.items():
-        lines += [f"| Where Corelane {outcome} | Corelane | Other broker |", "|---|---:|---|"]
-        lines += [*(f"| {ours} | {', '.join(others)} |" for ours, others in table.items()), ""]
+        lines += [f"| Where Corelane {outcome} | Corelane | Others |", "|---|---:|---|", *table, ""]
+    if undecided:
+        lines += [f"Within the noise: {'; '.join(undecided)}.", ""]
     return readme[: readme.index(BEGIN)] + "\n".join([*lines, readme[readme.index(END) :]])
