@@ -21,7 +21,7 @@ use broker_bucket::OpenBucket;
 use broker_config::listener::{Addresses, Listener, Service};
 use broker_config::operation::ConsoleAccess;
 use broker_config::{BrokerConfig, ConfigError, LoadedConfig, Sources, absolute_path};
-pub use broker_controller::admin::{ConsoleFile, install_console_files};
+pub use broker_admin::{ConsoleFile, install_console_files};
 use reactor::{SyncMethod, signal};
 use tracing::{Level, error, info, warn};
 
@@ -257,6 +257,9 @@ fn print_banner(broker: &Broker, config: &BrokerConfig, started: Instant) {
     }
     let mut items = banner_items(broker, config);
     items.push(format!("started in {:.2} s", started.elapsed().as_secs_f64()));
+    if cfg!(debug_assertions) {
+        items.push("debug build, not for measurements: use --release".to_owned());
+    }
     let mut out = std::io::stdout();
     let text = if out.is_terminal() {
         items.push("press Ctrl-C to stop".to_owned());
