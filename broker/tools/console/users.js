@@ -75,16 +75,6 @@ export function users(name) {
       h("p", { onclick: ({ target }) => target.closest("dialog").close() }, "Open the page of ", link("users", user)),
     ],
   });
-  const upgrade = action("Upgrade report", "Upgrade report: access that cluster version 17 removes", {
-    args: () => command("user upgrade-report"),
-    report([rows]) {
-      const losses = table("Losses", ["user", "operation", ...OBJECT_COLUMNS, "rule"], {
-        empty: "No user loses access.",
-      });
-      losses.show(rows.map(withObject));
-      return [losses];
-    },
-  });
   const actions = ({ user, disabled }) => [resetPassword(user), disabled ? enable(user) : disable(user), remove(user)];
   const list = table("All users", [
     { key: "user", show: (row) => link("users", row.user) },
@@ -94,7 +84,7 @@ export function users(name) {
     { title: "Actions", show: actions },
   ]);
   const refresh = async (read) => list.show(...(await read(["user", "list"])));
-  return { title: "Users", tools: [create, lookUp, upgrade], parts: [list], refresh };
+  return { title: "Users", tools: [create, lookUp], parts: [list], refresh };
 }
 
 function userPage(user) {

@@ -180,19 +180,6 @@ class Restarts(Amqp10Test):
 
 
 @slow
-class Upgrade(Amqp10Test):
-    nodes, settings = 1, {"cluster.version.max": 19}
-
-    def test_connections_are_refused_until_the_upgrade_is_complete(self):
-        queue = self.declare()
-        self.channel(confirm=True).basic_publish("", self.name, b"old")
-        self.assertIn("cluster version 20", self.refused("not-implemented", self.session).description)
-        self.broker.nodes[0].settings["cluster.version.max"] = None
-        self.broker.nodes[0].restart()
-        self.assertEqual(self.eventually(self.session, tolerate=Ended).receiver(queue).bodies(1), [b"old"])
-
-
-@slow
 class Isolation(Amqp10Test):
     nodes = 3
 

@@ -240,7 +240,7 @@ class Fuzzing(Amqp10Test):
                 client.write("close")
                 self.assertEqual(list(iter(client.read, None))[-1].kind, "close")
             client.abort()
-        used = 'corelane_memory_used_bytes{{shard="{}",kind="amqp_{}"'
+        used = 'corelane_memory_used_bytes{{shard="{}",kind="messaging_{}"'
         pools = [used.format(shard, kind) for shard in (0, 1) for kind in ("content", "consumers", "unread")]
         for name in ("corelane_amqp10_links", "corelane_amqp10_connections", *pools):
             self.eventually(lambda name=name: self.metric(name) == 0, f"{name} to be 0")

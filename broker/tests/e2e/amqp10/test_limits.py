@@ -19,7 +19,7 @@ class Limits(Amqp10Test):
     settings = {"cores": 1, "memory.bytes": "512MiB", "commit.log.bytes": 128 * MIB, "amqp.channel.max": 4}
 
     def memory(self, kind, measure="used"):
-        return int(self.metric(f'corelane_memory_{measure}_bytes{{shard="0",kind="amqp_{kind}"'))
+        return int(self.metric(f'corelane_memory_{measure}_bytes{{shard="0",kind="messaging_{kind}"'))
 
     def assert_others_are_served(self):
         self.send(queue := self.declare(self.unique()), b"small", bytes(200_000))

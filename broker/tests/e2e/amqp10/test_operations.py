@@ -154,15 +154,3 @@ class Operations(Amqp10Test):
                 self.send(topic, number, headers={"n": number})
             self.assertEqual([it.body for it in own.receiver(subscription(self.name), name="billing").drain()], [2])
             self.assertEqual(own.receiver(queue).bodies(len(messages)), messages)
-
-
-@slow
-class BeforeUpgrade(Amqp10Test):
-    settings = {"cluster.version.max": 19}
-
-    def test_binding_with_a_selector_is_refused(self):
-        binding = {"arguments": {"x-corelane-selector": "n = 1"}}
-        self.declare()
-        self.channel().queue_declare(temporary := self.unique(), auto_delete=True)
-        for queue in (self.name, temporary):
-            self.assertIn("cluster version 20", self.request("POST", f"bindings/%2F/e/amq.topic/q/{queue}", binding).text)

@@ -127,7 +127,7 @@ class SmallNode(SmallNodeTest):
             call("SEND", distinct_body(MESSAGES + number), destination=destinations[number % len(destinations)])
 
     def test_all_protocols_with_stalled_consumers_stay_within_the_limit(self):
-        peaks = dict.fromkeys(("amqp_temporary", "amqp_unread", "mqtt_backlog", "mqtt_inboxes"), 0)
+        peaks = dict.fromkeys(("messaging_temporary", "messaging_unread", "mqtt_backlog", "mqtt_inboxes"), 0)
         with concurrent.futures.ThreadPoolExecutor(4) as pool:
             loads = [pool.submit(load) for load in (self.load_kafka, self.load_amqp, self.load_mqtt, self.load_stomp)]
             while concurrent.futures.wait(loads, timeout=0.5).not_done:
@@ -139,14 +139,14 @@ class SmallNode(SmallNodeTest):
         self.assert_peak_is_within_limit()
         print("highest use of budgets:", {kind: round(peak, 2) for kind, peak in peaks.items()})
         # The backlog of a stalled consumer stays in its queue, because a full budget would close connections.
-        self.assertTrue(0 < peaks.pop("amqp_unread") < 1)
+        self.assertTrue(0 < peaks.pop("messaging_unread") < 1)
         # MQTT backlogs move to the disk from a quarter of their budget. Half of the subscribers have one.
         self.assertTrue(0.1 < peaks.pop("mqtt_backlog") <= 0.5)
         self.assertEqual(self.node.metric("corelane_mqtt_queued_messages"), MESSAGES // 2)
         # Deliveries slow down from a quarter of a budget, so a load that stays below that proves nothing.
         self.assertGreater(min(peaks.values()), 0.25, peaks)
         # Overflow starts at the limit, which the last message or read from disk exceeds.
-        self.assertTrue(0.75 < peaks["amqp_temporary"] <= 1.05, peaks)
+        self.assertTrue(0.75 < peaks["messaging_temporary"] <= 1.05, peaks)
         self.assertGreater(self.node.metric("corelane_amqp_temporary_overflow_bytes"), 0)
 
     def test_largest_message_passes_through_every_protocol(self):
@@ -177,7 +177,7 @@ class SmallNode(SmallNodeTest):
         channel = self.channel(heartbeat=0)
         channel.queue_declare("bound", durable=is_stored, exclusive=not is_stored)
         stored_limit = self.node.metric("corelane_metadata_limit_bytes")
-        limit = stored_limit if is_stored else self.budget("amqp_definitions", "limit")
+        limit = stored_limit if is_stored else self.budget("messaging_definitions", "limit")
         # The allowance covers the request that is being decoded, and what the allocator keeps of earlier ones.
         resident_max = self.resident_bytes() + limit + 24 * MIB
         with self.assertRaisesRegex(pika.exceptions.ChannelClosedByBroker, "limit"):

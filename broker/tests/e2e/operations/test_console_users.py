@@ -43,7 +43,6 @@ class UsersConsole(ConsoleTestCase):
         self.run_action("Delete user ann", "Transferred: view:paid", heir="pat")
         self.assertEqual(cli_json(node, "user list"), [])
 
-        self.run_action("Upgrade report", "No user loses access")
         self.press("Look up")
         self.page.get_by_role("dialog").get_by_label("Name").fill("CN=till")
         self.page.keyboard.press("Enter")

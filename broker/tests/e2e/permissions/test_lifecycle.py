@@ -1,4 +1,4 @@
-"""Access rules across the upgrade to cluster version 17, restarts, exports and backups."""
+"""Access rules across restarts, exports and backups."""
 
 import tempfile
 
@@ -26,33 +26,17 @@ class LifecycleTest(BrokerTest):
             self.broker.start()
 
 
-class Upgrade(LifecycleTest):
-    settings = {"cluster.version.max": 16}
-
-    def test_deny_reaches_queues_only_at_the_new_version_as_reported(self):
+class Restarts(LifecycleTest):
+    def test_deny_on_a_topic_covers_its_queue_on_every_node(self):
         self.add_ann()
         self.broker.cli("acl", "deny", "ann", "read", "--topic", "pay")
         for name in ("pay", "jobs"):
             self.channel().queue_declare(name, durable=True, arguments=DEAD_LETTERS)
-        self.channel(**ANN).basic_get("pay")
-        for words in (["grant", "ann", "read", "--queue", "pay"], ["disable", "ann"]):
-            self.assertIn("requires cluster version 17", self.broker.cli("user", *words, check=False))
-        report = self.broker.json("user", "upgrade-report")
-        lost = {(row["user"], row["object"]["name"], row["operation"]) for row in report}
-        self.assertEqual(lost, {("ann", "pay", "read"), ("ann", "pay", "purge")})
-
-        for node in self.broker.nodes:
-            del node.settings["cluster.version.max"]
         self.restart()
-        if len(self.broker.nodes) > 1:
-            self.eventually(lambda: "upgraded" in self.broker.cli("cluster", "upgrade", check=False), "the upgrade")
         for node in self.broker.nodes:
-            self.eventually(lambda: 'upgrade-report users=1 first="ann"' in node.log_text(), "the summary")
             self.channel(node).queue_declare("jobs", durable=True, arguments=DEAD_LETTERS)
             self.channel(node, **ANN).basic_get("jobs")
             self.assertRaisesRegex(ChannelClosedByBroker, "ACCESS_REFUSED", self.channel(node, **ANN).basic_get, "pay")
-        self.assertEqual(self.broker.json("user", "upgrade-report"), report)
-        self.assertEqual([row["state"] for row in self.broker.json("forward", "list")], ["unowned"] * 2)
 
 
 class Backups(LifecycleTest):

@@ -1,8 +1,8 @@
-"""Runs all protocols on three nodes through a rolling upgrade and faults, and accounts for every message.
+"""Runs all protocols on three nodes through a rolling restart and faults, and accounts for every message.
 
 In a run of 60 minutes (other durations scale):
 
-  0-10   Kafka, AMQP 0-9-1, MQTT and STOMP, while the nodes are upgraded one at a time
+  0-10   Kafka, AMQP 0-9-1, MQTT and STOMP, while the nodes restart one at a time, and upgrade with --upgrade-from
   10     RocketMQ, a transacted AMQP 1.0 relay with selectors, and a topic that all six protocols share
   10-60  a kill, pause, partition or planned restart every 90 seconds
   20-60  node 1 is no longer restarted, because restarts hide leaks
@@ -87,7 +87,7 @@ class Soak:
         self.heal()
         for number, node in self.nodes.items():
             self.wait_until(minutes * number / 24)
-            self.note(f"upgrade node {number}")
+            self.note(f"{'upgrade' if self.options.upgrade_from else 'restart'} node {number}")
             self.stop(node)
             node.binary = BINARY
             # By default, the cache grows for a minute after each fault, which would hide a leak.
@@ -220,7 +220,7 @@ def table(heading, *rows):
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--minutes", type=float, default=60)
-    parser.add_argument("--upgrade-from", metavar="BINARY", help="start with this older binary")
+    parser.add_argument("--upgrade-from", metavar="BINARY", help="start with this binary of the previous release")
     parser.add_argument("--rate", type=int, default=8, help="messages per second in each of the seven flows")
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32), help="repeats the choice of faults")
     parser.add_argument("--out", type=ROOT.joinpath, default=CACHE / "soak", help="for the report, plots and logs")

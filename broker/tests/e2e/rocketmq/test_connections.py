@@ -1,4 +1,4 @@
-"""Bad input, the limits of a connection, and what stops, isolation and upgrades do to it."""
+"""Bad input, the limits of a connection, and what stops and isolation do to it."""
 
 import contextlib
 import random
@@ -9,7 +9,7 @@ import struct
 from testkit import remoting
 from testkit.cases import corelane_only, slow
 from testkit.relay import in_background
-from testkit.remoting import CLUSTER, NOT_AVAILABLE, NOT_SUPPORTED, PULL_NOT_FOUND, RESPONSE, SUCCESS, SYSTEM_ERROR
+from testkit.remoting import CLUSTER, NOT_SUPPORTED, PULL_NOT_FOUND, RESPONSE, SUCCESS, SYSTEM_ERROR
 from testkit.remoting import encode, sized
 
 from rocketmq_harness import RocketMqTest
@@ -104,7 +104,7 @@ class Limits(ConnectionTest):
     nodes, secure, settings = 1, False, {"cores": 1, "memory.bytes": "512MiB"}
 
     def unread_bytes(self):
-        return self.broker.nodes[0].metric('corelane_memory_used_bytes{shard="0",kind="amqp_unread"')
+        return self.broker.nodes[0].metric('corelane_memory_used_bytes{shard="0",kind="messaging_unread"')
 
     def test_half_closed_client_gets_its_responses(self):
         client, topic = self.client(), self.create_topic(queues=2)
@@ -126,7 +126,7 @@ class Limits(ConnectionTest):
             for _ in range(100):
                 client.pull(self.group, topic, wait_ms=30_000, wait=False)
             client.route(topic).ok()
-        self.assert_code(failed[0], SYSTEM_ERROR, "amqp_consumers")
+        self.assert_code(failed[0], SYSTEM_ERROR, "messaging_consumers")
         client.send(other := self.create_topic(self.unique("topic"))).ok()
         client.heartbeat(group := self.unique("group"), {other: "*"}).ok()
         for pull in [client.pull(group, other, wait_ms=30_000, commit=0, wait=False) for _ in range(1000)]:
@@ -239,27 +239,19 @@ class Isolation(ConnectionTest):
         self.eventually(lambda: self.client(node).call(CLUSTER), tolerate=OSError)
 
 
-class Upgrade(ConnectionTest):
-    nodes, settings = 3, {"cluster.version.max": 18}
+class OneListener(ConnectionTest):
+    nodes = 3
 
     @classmethod
     def configure(cls, nodes):
         for node in nodes[1:]:
             node.settings["listeners"] = node.settings["listeners"].split(",")[0]
 
-    def test_one_listener_serves_all_nodes_once_the_version_is_raised(self):
+    def test_one_listener_serves_all_nodes(self):
         self.broker.cli("topic", "create", self.topic, "--partitions", 3)
         for queue in range(3):
             self.kafka_send(self.topic, b"before", partition=queue)
-        for node in self.broker.nodes:
-            client = self.client(self.broker.nodes[0])
-            for response in (client.route(self.topic), client.send(self.topic), client.heartbeat(self.group)):
-                self.assert_code(response, NOT_AVAILABLE, "cluster version 19")
-            node.stop()
-            node.settings["cluster.version.max"] = None
-            self.broker.start()
-        self.broker.cli("cluster", "balance")
-        self.eventually(lambda: "upgraded" in self.broker.cli("cluster", "upgrade", check=False), "the upgrade")
+        client = self.client(self.broker.nodes[0])
         self.eventually(lambda: client.route(self.topic).code == SUCCESS)
         for queue in range(3):
             client.send(self.topic, b"after", queue=queue).ok()

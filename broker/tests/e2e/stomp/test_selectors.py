@@ -48,14 +48,3 @@ class Selectors(StompTest):
         first.subscribe(self.topic, durable="true", selector="total = 2")
         self.publish(self.topic, 1, 2)
         self.assertEqual(first.bodies(2), ["1", "2"])
-
-
-@slow
-class Upgrade(StompTest):
-    nodes, settings = 1, {"cluster.version.max": 19}
-
-    def test_selector_is_refused_while_older_nodes_would_ignore_it(self):
-        for destination in self.queue, self.topic:
-            client = self.client().subscribe(destination, id="plain")
-            client.write("SUBSCRIBE", destination=destination, id="s", selector="total > 1")
-            self.assertEqual(client.error(), "Selector not supported")

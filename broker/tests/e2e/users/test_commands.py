@@ -3,7 +3,6 @@
 import copy
 import socket
 import ssl
-import subprocess
 
 import pika
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer
@@ -11,10 +10,10 @@ from confluent_kafka.admin import AdminClient, ScramMechanism, UserScramCredenti
 from paho.mqtt import client as paho
 from paho.mqtt import publish
 
-from testkit.cases import BrokerTest, slow
+from testkit.cases import BrokerTest
 from testkit.certificates import authority
 from testkit.cluster import AMQP_PROTOCOLS
-from testkit.environment import BINARY, TIMEOUT, unique
+from testkit.environment import TIMEOUT, unique
 from testkit.polling import eventually
 
 
@@ -118,20 +117,12 @@ class Commands(UserTest):
             self.assertIn("ACL: Allow", self.json(f"user revoke {user} read --topic {topic} {option}")["still_allowed_by"][0])
         self.assertIn("has no grant", self.cli(f"user revoke {user} read --topic {topic}"))
 
-    def test_upgrade_report_lists_a_queue_that_a_deny_now_covers(self):
-        user, queue = self.create_user(), unique()
-        self.channel().queue_declare(queue, durable=True)
-        self.cli(f"amqp permission set {user} --all")
-        self.cli(f"acl deny {user} read --topic {queue}")
-        self.assertEqual({row["object"]["name"] for row in self.json("user upgrade-report") if row["user"] == user}, {queue})
-
     def test_wildcard_acl_does_not_read_the_mqtt_stores(self):
         user, store = self.create_user(), "__mqtt_retained"
         login = {"auth": {"username": "admin", "password": self.broker.password}, "tls": {"ca_certs": authority()}}
         publish.single(user, "secret", 1, retain=True, hostname="127.0.0.1", port=self.broker.nodes[0].mqtt_port, **login)
         self.cli(f"acl allow {user} read --topic *")
         self.assert_refused(f"consume {store} --from beginning --exit", "authoriz", user)
-        self.assertIn(store, [row["object"]["name"] for row in self.json("user upgrade-report") if row["user"] == user])
         self.cli(f"acl allow {user} read --topic {store}")
         self.assertEqual(self.can(f"{user} read --topic {store}"), {"kafka": True})
 
@@ -223,7 +214,7 @@ class Commands(UserTest):
         outside = ["--topic acme.a --topic globex.a", "--topic acme.secret", "--queue secret --vhost acme", "--queue q"]
         outside += ["--queue q --vhost globex", "--queue q --vhost missing"]
         lines = [f"grant {user} read {flags}" for flags in outside]
-        for line in (*lines, f"disable {user}", f"describe {user}", f"can {user} login", "list", "upgrade-report"):
+        for line in (*lines, f"disable {user}", f"describe {user}", f"can {user} login", "list"):
             self.assert_refused(f"user {line}", "Cluster authorization failed", tenant)
         existing, missing = (self.json(f"user can {tenant} login --vhost {name}", tenant) for name in ("globex", "x"))
         self.assertEqual(existing, missing)
@@ -272,44 +263,3 @@ class WithoutAuthentication(UserTest):
     def test_grant_says_that_kafka_clients_are_not_confined(self):
         self.assert_refused("user grant bob read --topic orders", "authorizer.class.name")
         self.assertIn("authorizer.class.name", self.cli("user grant bob read --queue jobs"))
-
-
-class BeforeTheUpgrade(UserTest):
-    settings = {"cluster.version.max": 16}
-
-    def test_report_lists_a_subscription_and_only_deletion_is_possible(self):
-        self.cli(f"amqp permission set {(user := self.create_user())} --all")
-        channel = self.channel(self.broker.nodes[0], user=user)
-        queue = channel.queue_declare("", exclusive=True).method.queue
-        channel.queue_bind(queue, "amq.topic", "plant.#")
-        channel.basic_consume(queue, print)
-        self.assertEqual(self.json("user upgrade-report"), [])
-        self.cli(f"mqtt permission set {user} --read office/#")
-        self.assertEqual([row["object"]["name"] for row in self.json("user upgrade-report")], [queue])
-        for line in (f"user disable {user}", f"user grant {user} read --queue jobs"):
-            self.assert_refused(line, "cluster version 17")
-        self.cli(f"user delete {user}")
-
-
-@slow
-class UnreachableNode(BrokerTest):
-    # The long session keeps the cluster from fencing the node and dropping its temporary queues.
-    nodes, secure, settings = 3, False, {"cluster.version.max": 16, "broker.session.timeout.ms": 60_000}
-
-    def test_upgrade_report_names_the_node_whose_subscriptions_it_cannot_check(self):
-        asked, _, lost = self.broker.nodes
-
-        def warnings():
-            command = [BINARY, "user", "upgrade-report", "-s", asked.address]
-            return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=True).stderr
-
-        channel = self.channel(lost)
-        queue = channel.queue_declare("", exclusive=True).method.queue
-        channel.queue_bind(queue, "amq.topic", "plant.#")
-        channel.basic_consume(queue, print)
-        eventually(lambda: queue in [row["name"] for row in self.api("GET", "queues", node=asked)], "the queue")
-        self.assertNotIn("did not respond", warnings())
-        # A killed node refuses connections, and can be fenced before its session ends.
-        lost.pause()
-        self.addCleanup(lost.resume)
-        self.assertIn("node 3 did not respond, so the list may be incomplete", warnings())

@@ -254,31 +254,25 @@ class Failovers(OwnerTest, ClusterTest):
 
 @slow
 class Restarts(OwnerTest):
-    settings = {"cluster.version.max": 16}
     nodes = 1
 
     def restart(self):
         self.broker.nodes[0].kill()
-        self.broker.nodes[0].settings["cluster.version.max"] = None
         self.broker.start()
         self.main = self.channel(confirm=True)
 
-    def test_old_forward_runs_unowned_and_a_pause_survives_a_crash(self):
+    def test_pause_and_unowned_binding_survive_a_crash(self):
         exchange = self.exchange("fanout")
         target, guarded = self.queue(exchange), self.queue(exchange, arguments={"x-source": self.topic})
         queue = self.own_queue(to("", exchange))
-        self.assertIn("cluster version 17", self.cli("forward transfer --unowned", check=False))
-        self.permit(read="")
-        self.restart()
-        self.await_gauge("unowned", 1)
-        self.main.basic_publish("", queue, b"unowned", BasicProperties(expiration="0"))
-        self.assertEqual((self.bodies(target, 1), self.discarded("forward_refused")), (["unowned"], 1))
-        self.permit()
-        self.cli(f"forward transfer --unowned --to {self.owner}")
+        self.own.queue_bind(self.queue(), "amq.topic", self.topic)
         self.cli(f"user delete {self.owner} --force")
         self.main.basic_publish("", queue, b"held", BasicProperties(expiration="0"))
         self.restart()
         self.await_waiting(queue, 1)
-        self.assertNotIn("held", self.drain(target))
+        self.assertEqual(self.drain(target), [])
+        self.await_gauge("unowned", 1)
+        self.assertIn("transferred 1 forward", self.cli("forward transfer --unowned"))
+        self.await_gauge("unowned", 0)
         self.take_over(f"queue:/:{queue}")
         self.assertEqual(self.bodies(target, 1) + self.bodies(guarded, 1), ["held"] * 2)

@@ -90,7 +90,7 @@ class Queues(MetricsTest):
             lines = [line for url in urls for line in requests.get(url, timeout=TIMEOUT).text.splitlines()]
             lines = [line for line in lines if line.startswith("corelane_memory_used_bytes") and '"amqp_' in line]
             # The read cache keeps the records of the stored queues that other tests left behind.
-            return sum(int(line.split()[-1]) for line in lines if "amqp_read_cache" not in line)
+            return sum(int(line.split()[-1]) for line in lines if "messaging_read_cache" not in line)
 
         channel = self.channel(confirm=True)
         channel.basic_publish("", channel.queue_declare("", exclusive=True).method.queue, bytes(100_000))

@@ -79,7 +79,7 @@ class Backlogs(OverflowTest):
     def test_broadcast_is_stored_and_sent_from_one_copy(self):
         subscribers, large = [self.subscriber() for _ in range(12)], body(1, 6 * MIB)
         self.channel(self.broker.nodes[-1], confirm=True).basic_publish("amq.direct", self.key, large)
-        self.assertLess(self.host.metric('corelane_memory_used_bytes{shard="0",kind="amqp_temporary"'), 7 * MIB)
+        self.assertLess(self.host.metric('corelane_memory_used_bytes{shard="0",kind="messaging_temporary"'), 7 * MIB)
         self.assertEqual(self.disk_bytes(), 0)
         received = []
         for channel, queue in subscribers:
@@ -87,7 +87,7 @@ class Backlogs(OverflowTest):
             channel.basic_consume(queue, lambda *delivery: received.append(delivery[3] == large), auto_ack=True)
         self.channel(confirm=True).basic_publish("amq.direct", self.key, large)
         # No subscriber reads until the broker counts the deliveries as unread.
-        self.eventually(lambda: self.host.metric('corelane_memory_used_bytes{shard="0",kind="amqp_unread"') > 5 * MIB)
+        self.eventually(lambda: self.host.metric('corelane_memory_used_bytes{shard="0",kind="messaging_unread"') > 5 * MIB)
         for count, (channel, _) in enumerate(subscribers):
             self.eventually(lambda: len(received) > count, pause=channel.connection.process_data_events)
         self.assertEqual(received, [True] * len(subscribers))

@@ -108,32 +108,27 @@ class DeliveryTest(SemanticsTest):
 
 @slow
 class StoredStateTest(SemanticsTest):
-    settings = {"cluster.version.max": 14}
-
     def restart(self):
         self.ch.close()
         for node in self.broker.nodes:
             node.kill()
-            node.settings["cluster.version.max"] = None
         self.broker.start()
         self.ch = self.channel(confirm=True)
 
-    def test_upgrade_separates_stored_priorities_and_messages_keep_their_ttl(self):
+    def test_priorities_and_the_ttl_of_each_message_survive_a_crash(self):
         queue = self.declare(self.ch, max_priority=255)
         for priority in (1, 2, 3, 201, 202, 203):
             self.publish(self.ch, queue, str(priority), priority=priority)
-        self.assertEqual(self.ch.basic_get(queue, auto_ack=True)[2], b"201")
-        self.restart()
-        if len(self.broker.nodes) > 1:
-            self.broker.cli("cluster", "upgrade")
-        self.eventually(lambda: self.api("GET", f"queues/%2F/{queue}/peek?count=1")[0]["payload"] == "203")
         self.assertEqual(self.ch.basic_get(queue, auto_ack=True)[2], b"203")
+        self.restart()
+        self.eventually(lambda: self.api("GET", f"queues/%2F/{queue}/peek?count=1")[0]["payload"] == "202")
+        self.assertEqual(self.ch.basic_get(queue, auto_ack=True)[2], b"202")
 
         self.set_policy(queue, {"message-ttl": 0})
         self.publish(self.ch, queue, "expired")
         self.set_policy(queue, {"message-ttl": 600_000})
         self.publish(self.ch, queue, "alive")
         self.set_policy(queue, {"message-ttl": 1})
-        self.assertEqual(self.ch.basic_get(queue, auto_ack=True)[2], b"202")
+        self.assertEqual(self.ch.basic_get(queue, auto_ack=True)[2], b"201")
         self.restart()
         self.assertEqual(self.bodies(self.ch, queue), ["3", "2", "1", "alive"])

@@ -38,7 +38,7 @@ def matrix(*arguments):
 
 @suite("protocols/soak", "protocols", seconds=0)
 def soak(*arguments):
-    """An hour of all protocols on three nodes, with a rolling upgrade, faults and plots of resource use."""
+    """An hour of all protocols on three nodes, with rolling restarts, faults and plots of resource use."""
     use_python(*requirements.CLIENTS)
     run("python3", "soak.py", *arguments)
 
@@ -98,7 +98,7 @@ def security(*arguments):
 
 @suite("permissions")
 def permissions(*arguments):
-    """Each cell of docs/reference/permissions.md, and access rules across upgrades and backups."""
+    """Each cell of docs/reference/permissions.md, and access rules across restarts and backups."""
     use_python(*requirements.CLIENTS)
     run_unittest(*arguments)
 
