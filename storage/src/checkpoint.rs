@@ -20,13 +20,12 @@
 //! searched for frames, because clients control enough of them to forge one.
 //!
 //! ```text
-//! frame:  0 magic u64 | 8 version u32 (1, 2: see `legacy`) | 12 crc u32 (of the rest)
+//! frame:  0 magic u64 | 8 version u32 | 12 crc u32 (of the rest)
 //!        16 generation u64 | 24 sequence u64 | 32 flags u32 | 36 part u32 | 40 length u64
 //!        48 payload (rkyv, validated before use)
 //! flags:  1 full, 2 last, 4 the ring has a commit of this incarnation or a later one
 //! ```
 
-pub(crate) mod legacy;
 pub(crate) mod log_record;
 
 use std::collections::BTreeMap;
@@ -45,11 +44,10 @@ use crate::error::StorageError;
 use crate::limits::{
     CHECKPOINT_DELTA_BYTES_MIN, CHECKPOINT_FRAME_BYTES, CHECKPOINT_FRAME_BYTES_MAX, CHECKPOINT_REWRITE_BYTES,
 };
-use legacy::{LegacyFrame, LogRecordV1, LogRecordV2};
 use log_record::LogRecord;
 
 const MAGIC: u64 = u64::from_le_bytes(*b"CLcheckp");
-const VERSION: u32 = 3;
+const VERSION: u32 = 4;
 const HEADER_BYTES: usize = 48;
 const CRC_POSITION: usize = 12;
 const FLAG_FULL: u32 = 1;
@@ -85,8 +83,7 @@ pub(crate) struct Snapshot {
     pub(crate) sequence: u64,
     pub(crate) summary: RingSummary,
     pub(crate) logs: BTreeMap<u64, LogRecord>,
-    /// Whether the commit log has a commit of the summary's incarnation or a later one. Older versions never
-    /// set this.
+    /// Whether the commit log has a commit of the summary's incarnation or a later one.
     pub(crate) ring_started: bool,
     generation: u64,
     pub(crate) slot: usize,
@@ -501,9 +498,8 @@ fn next_frame(bytes: &mut Bytes) -> Option<(FrameHeader, Frame)> {
         part: u32_at(36),
         length: usize::try_from(u64_at(40)).ok()?,
     };
-    let version = u32_at(8);
     if u64_at(0) != MAGIC
-        || !(1..=VERSION).contains(&version)
+        || u32_at(8) != VERSION
         || header.length > CHECKPOINT_FRAME_BYTES_MAX
         || header.length > bytes.len() - HEADER_BYTES
     {
@@ -516,12 +512,7 @@ fn next_frame(bytes: &mut Bytes) -> Option<(FrameHeader, Frame)> {
     }
     let mut aligned = AlignedVec::<16>::with_capacity(header.length);
     aligned.extend_from_slice(&whole[HEADER_BYTES..]);
-    let frame = match version {
-        1 => rkyv::from_bytes::<LegacyFrame<LogRecordV1>, Failure>(&aligned).ok()?.into(),
-        2 => rkyv::from_bytes::<LegacyFrame<LogRecordV2>, Failure>(&aligned).ok()?.into(),
-        _ => rkyv::from_bytes::<Frame, Failure>(&aligned).ok()?,
-    };
-    Some((header, frame))
+    Some((header, rkyv::from_bytes::<Frame, Failure>(&aligned).ok()?))
 }
 
 #[cfg(test)]

@@ -33,7 +33,6 @@ pub(crate) mod bypass;
 mod cache;
 mod cache_policy;
 mod committer;
-pub(crate) mod downgrade_guard;
 pub(crate) mod format;
 mod fragments;
 pub(crate) mod reference;

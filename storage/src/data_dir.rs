@@ -4,7 +4,7 @@
 //! elsewhere ([`reactor::fs::DirLock`]). A disk mounted over it would hold unrelated data.
 //!
 //! ```text
-//! <data>/format               "corelane 2": the format version of everything below; written first
+//! <data>/format               "corelane 3": the format version of everything below; written first
 //!                             (on a node with several disks, followed by the `label`)
 //! <data>/probe                rewritten periodically on a node with several disks (`disks`)
 //! <data>/shards               the number of shards that the commit logs and checkpoints are laid out for
@@ -20,9 +20,9 @@
 //! ```
 //!
 //! For crash safety, `format` is made durable before anything else is created, so a directory with data
-//! always has a version. It is upgraded before the first byte of a newer format is written, so older versions
-//! reject the directory. `shards` is updated only after the layout for the new count is complete. Shard
-//! directories at or above that count are leftovers and are never read.
+//! always has a version. A directory with another version is refused before it is locked. `shards` is updated
+//! only after the layout for the new count is complete. Shard directories at or above that count are leftovers
+//! and are never read.
 
 pub(crate) mod age_clock;
 pub(crate) mod label;
@@ -42,13 +42,12 @@ use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::{File, OpenOptions, fs};
 
 use crate::error::StorageError;
+use crate::format::{FORMAT_VERSION, parse_version, version_line};
 use crate::limits::FILE_READ_BYTES;
 use label::Label;
 use shard_removal::{remove_shards, shard_number};
 use temp_files::{remove_temp_files, temp_path};
 
-/// The on-disk format version that this build writes. Earlier versions can also be read (decision 0020).
-pub const FORMAT_VERSION: u32 = 2;
 /// The name of the lock file in each directory that a broker writes to.
 pub(crate) const LOCK_FILE: &str = "lock";
 /// The name of the marker file that records that `topics` is on a separate disk.
@@ -80,7 +79,7 @@ pub(crate) enum Layout {
     New,
     /// The directory is laid out for this many shards.
     Stable(u32),
-    /// Logs are being moved from `before` shards (0 if unknown) to a different count.
+    /// Logs are being moved from `before` shards to a different count.
     Resharding { before: u32 },
 }
 
@@ -90,8 +89,8 @@ impl DataDir {
     /// # Errors
     /// * [`StorageError::Locked`] if another process holds the lock.
     /// * [`StorageError::ForeignDirectory`] if another broker uses a parent or child directory.
-    /// * [`StorageError::UnknownFormat`] if the version is not supported, or the directory has data but no
-    ///   version.
+    /// * [`StorageError::IncompatibleFormat`] if it has another format version. Nothing is changed then.
+    /// * [`StorageError::UnknownFormat`] if it has data but no version.
     pub async fn open(path: impl Into<PathBuf>) -> Result<Self, StorageError> {
         Self::open_or_format(path.into(), None).await
     }
@@ -101,7 +100,7 @@ impl DataDir {
         let lock = create_and_lock(&path, None).await?;
         owner::check_not_commit_log_dir(&path).await?;
         let mut dir = Self { path, label, commit_logs: None, locks: vec![lock], pinned: Vec::new() };
-        dir.check_format().await?;
+        dir.read_or_write_format().await?;
         remove_temp_files(&dir.path).await?;
         age_clock::prepare(&dir.path).await;
         make_private(&dir.path, &["topics", "metadata"]);
@@ -163,33 +162,6 @@ impl DataDir {
         Ok(())
     }
 
-    /// Durably upgrades the `format` file to the current version. Returns whether it was older.
-    ///
-    /// Call this before writing any log or metadata, but as late as possible, since older versions cannot
-    /// open the directory afterwards.
-    ///
-    /// # Errors
-    /// Fails on I/O errors.
-    pub async fn upgrade(&self) -> Result<bool, StorageError> {
-        let path = self.path.join("format");
-        if !has_older_format(&self.path).await? {
-            // The previous process may have been killed between writing and syncing the file.
-            let synced = async { File::open(&path, &OpenOptions::new().read(true)).await?.sync_data().await };
-            return synced.await.map(|()| false).map_err(StorageError::io("sync", &path));
-        }
-        let text = self.format_file();
-        match self.write_small_file("format", text.clone()).await {
-            // A full copy-on-write file system cannot even overwrite in place. Free the startup reserve,
-            // which is recreated later.
-            Err(error) if error.is_no_space() => {
-                fs::remove_file(&self.path.join("shard-0/reserve-start")).await.map_err(|_| error)?;
-                self.write_small_file("format", text).await?;
-            }
-            result => result?,
-        }
-        Ok(true)
-    }
-
     /// Returns the path of the data directory.
     pub fn path(&self) -> &Path {
         &self.path
@@ -227,17 +199,13 @@ impl DataDir {
         self.write_shards_file(&count.to_string()).await
     }
 
-    async fn write_shards_file(&self, numbers: &str) -> Result<(), StorageError> {
-        self.write_small_file("shards", format!("{numbers:<SHARDS_TEXT_BYTES$}\n")).await
-    }
-
-    /// Replaces a small file, or overwrites it in place if the disk is full.
+    /// Replaces the `shards` file, or overwrites it in place if the disk is full.
     ///
     /// Overwriting is atomic because the text has a fixed length and fits in one sector. It lets resharding
-    /// finish, and a newer version start, on a full disk.
-    async fn write_small_file(&self, name: &str, text: String) -> Result<(), StorageError> {
-        let path = self.path.join(name);
-        match replace_file(&self.path, name, |_| text.clone()).await {
+    /// finish on a full disk.
+    async fn write_shards_file(&self, numbers: &str) -> Result<(), StorageError> {
+        let (path, text) = (self.path.join("shards"), format!("{numbers:<SHARDS_TEXT_BYTES$}\n"));
+        match replace_file(&self.path, "shards", |_| text.clone()).await {
             Err(error) if error.is_no_space() => {
                 let existing = fs::metadata(&path).await.map_err(StorageError::io("stat", &path))?;
                 if existing.len != text.len() as u64 {
@@ -273,14 +241,10 @@ impl DataDir {
     }
 
     fn format_file(&self) -> String {
-        format!(
-            "{}\n{}",
-            format_text(FORMAT_VERSION),
-            self.label.as_ref().map(Label::encode).unwrap_or_default()
-        )
+        version_line() + &self.label.as_ref().map(Label::encode).unwrap_or_default()
     }
 
-    async fn check_format(&mut self) -> Result<(), StorageError> {
+    async fn read_or_write_format(&mut self) -> Result<(), StorageError> {
         if let Some(FormatFile { label }) = read_format(&self.path).await? {
             self.label = label;
             return Ok(());
@@ -299,24 +263,37 @@ pub(crate) async fn read_layout(dir: &Path) -> Result<Layout, StorageError> {
     let Some(text) = read_text(&path).await? else { return Ok(Layout::New) };
     let numbers: Result<Vec<u32>, _> = text.split_whitespace().map(str::parse).collect();
     match numbers.as_deref() {
-        Ok([0]) => Ok(Layout::Resharding { before: 0 }),
-        Ok([0, before]) => Ok(Layout::Resharding { before: *before }),
-        Ok([count]) => Ok(Layout::Stable(*count)),
+        Ok([0, before]) if *before > 0 => Ok(Layout::Resharding { before: *before }),
+        Ok([count]) if *count > 0 => Ok(Layout::Stable(*count)),
         _ => Err(StorageError::corrupt(path, format!("{text:?} is not a valid shard count"))),
     }
 }
 
-fn format_text(version: u32) -> String {
-    format!("corelane {version}")
-}
-
-/// Returns whether the directory has an older format, which starting the broker would upgrade.
+/// Fails if `dir` is a data directory or a commit log directory with another format version. Changes nothing, and
+/// leaves any other problem to the operation that opens the directory. Can run on any reactor.
 ///
 /// # Errors
-/// Fails on I/O errors.
-pub async fn has_older_format(dir: &Path) -> Result<bool, StorageError> {
-    let found = read_text(&dir.join("format")).await?.unwrap_or_default();
-    Ok((1..FORMAT_VERSION).any(|version| split_format(&found).0 == format_text(version)))
+/// [`StorageError::IncompatibleFormat`].
+pub async fn check_compatible(dir: &Path) -> Result<(), StorageError> {
+    for result in [read_format(dir).await.map(drop), owner::check_not_commit_log_dir(dir).await] {
+        if matches!(result, Err(StorageError::IncompatibleFormat { .. })) {
+            return result;
+        }
+    }
+    Ok(())
+}
+
+/// Checks the version in `text`, which is the content of the `format` file at `path`.
+///
+/// # Errors
+/// [`StorageError::IncompatibleFormat`] for another version, and [`StorageError::UnknownFormat`] if there is none.
+pub fn check_format_version(path: &Path, text: &str) -> Result<(), StorageError> {
+    let path = path.to_path_buf();
+    match parse_version(text) {
+        Some(FORMAT_VERSION) => Ok(()),
+        Some(version) => Err(StorageError::IncompatibleFormat { path, version }),
+        None => Err(StorageError::UnknownFormat { path, found: text.trim().to_owned() }),
+    }
 }
 
 /// The content of a `format` file with a supported version.
@@ -324,24 +301,15 @@ pub(crate) struct FormatFile {
     pub(crate) label: Option<Label>,
 }
 
-/// Splits the content of a `format` file into the version line and the label, if there is one.
-fn split_format(text: &str) -> (&str, Option<&str>) {
-    text.trim().split_once('\n').map_or((text.trim(), None), |(version, label)| (version, Some(label)))
-}
-
 /// Reads the `format` file. Returns `None` if the directory is new, and fails if its version is not supported.
 pub(crate) async fn read_format(dir: &Path) -> Result<Option<FormatFile>, StorageError> {
     let path = dir.join("format");
     if let Some(text) = read_text(&path).await? {
-        let (found, label) = split_format(&text);
-        return if (1..=FORMAT_VERSION).any(|version| found == format_text(version)) {
-            let parse =
-                |text| Label::parse(text).ok_or_else(|| StorageError::corrupt(&path, "invalid disk label"));
-            let label = label.map(parse).transpose()?;
-            check_topics_mounted(dir).await.map(|()| Some(FormatFile { label }))
-        } else {
-            Err(StorageError::UnknownFormat { path, found: found.to_owned() })
-        };
+        check_format_version(&path, &text)?;
+        let parse =
+            |(_, text)| Label::parse(text).ok_or_else(|| StorageError::corrupt(&path, "invalid disk label"));
+        let label = text.trim().split_once('\n').map(parse).transpose()?;
+        return check_topics_mounted(dir).await.map(|()| Some(FormatFile { label }));
     }
     for name in ["topics", "shard-0", "manifest"] {
         if path_exists(&dir.join(name)).await? {
@@ -422,6 +390,8 @@ fn check_persistent(path: &Path) -> Result<(), StorageError> {
 
 /// Creates and locks a directory. `own` is another directory of this broker, which may be nested with it.
 async fn create_and_lock(path: &Path, own: Option<&Path>) -> Result<fs::DirLock, StorageError> {
+    // Taking the lock writes to the directory.
+    check_compatible(path).await?;
     fs::create_dir_all(path).await.map_err(StorageError::io("create directory", path))?;
     owner::check_not_nested(path, own)?;
     let holder = format!("process {}", std::process::id());
@@ -444,8 +414,8 @@ fn is_in_shard(dir: &Path, parent: &Path) -> bool {
     first.and_then(|name| name.to_str()).is_some_and(|name| shard_number(name).is_some())
 }
 
-/// Restricts the permissions of the shard directories and of `names`. Older versions created them
-/// world-readable.
+/// Restricts the permissions of the shard directories and of `names`. A mount point or a copy that an operator
+/// made may be world-readable.
 fn make_private(parent: &Path, names: &[&str]) {
     let entries = fs::read_dir(parent).unwrap_or_default();
     let ours = entries.iter().filter(|entry| {
@@ -545,11 +515,15 @@ mod tests {
     }
 
     #[test]
-    fn unknown_format_version_is_rejected() {
-        let dir = tempfile::tempdir().unwrap();
-        std::fs::write(dir.path().join("format"), "corelane 3\n").unwrap();
-        let error = open(dir.path()).unwrap_err();
-        assert!(error.to_string().contains("corelane 3"), "{error}");
+    fn other_format_version_is_rejected_before_locking() {
+        let (older, newer) = (FORMAT_VERSION - 1, FORMAT_VERSION + 1);
+        for (version, origin) in [(older, "a development build"), (newer, "a newer version")] {
+            let dir = tempfile::tempdir().unwrap();
+            std::fs::write(dir.path().join("format"), format!("corelane {version}\n")).unwrap();
+            let error = open(dir.path()).unwrap_err();
+            assert!(error.to_string().contains(&format!("has format {version} from {origin}")), "{error}");
+            assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
+        }
     }
 
     #[test]

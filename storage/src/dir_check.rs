@@ -114,7 +114,7 @@ mod tests {
         assert!(error("other", "logs").contains("it holds the commit logs of data directory"));
         assert!(error("other", "data").contains("it is a broker's data directory"));
         std::fs::create_dir_all(path("strange/topics")).unwrap();
-        assert!(error("strange", "strange").contains("another version"));
+        assert!(error("strange", "strange").contains("is missing or empty"));
 
         let data = path("data");
         let held = reactor::Builder::new("test").run(|| DataDir::open(data)).unwrap().unwrap();

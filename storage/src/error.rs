@@ -8,6 +8,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use crate::format::explain_incompatible_format;
 use crate::types::{LogId, Offset, ProducerEpoch, Sequence};
 
 /// The process (`EMFILE`) or the system (`ENFILE`) is out of file descriptors. Neither has an
@@ -33,7 +34,15 @@ pub enum StorageError {
     /// cause.
     #[error("the commit log has failed and rejects writes until restart: {0}")]
     Poisoned(Arc<str>),
-    /// The data directory has a missing or unsupported format version.
+    /// A directory or a backup has an older or a newer format version.
+    #[error("{path} {}", explain_incompatible_format(*.version))]
+    IncompatibleFormat {
+        /// The file that records the version.
+        path: PathBuf,
+        /// The version that it records.
+        version: u32,
+    },
+    /// The data directory has a missing or invalid format version.
     #[error("{path} {}", explain_unknown_format(.found))]
     UnknownFormat {
         /// The path of the `format` file.
@@ -274,15 +283,12 @@ impl From<StorageError> for ReadError {
     }
 }
 
-/// Explains the contents of a format file that this version cannot read.
+/// Explains a `format` file that has no version.
 fn explain_unknown_format(found: &str) -> String {
     if found.is_empty() {
         return "is missing or empty: the directory is a backup (restore it with `corelane backup restore`), \
-                an incomplete restore or copy, or was written by another version of corelane"
+                an incomplete restore or copy, or was written by another program"
             .to_owned();
     }
-    format!(
-        "contains {found:?}: the data was written by another version of corelane and cannot be read; run \
-         that version, or restore a backup taken before it ran"
-    )
+    format!("contains {found:?}: the file is corrupt, or was written by another program")
 }

@@ -17,7 +17,6 @@ use std::rc::Rc;
 use reactor::sync::Permit;
 
 use crate::checkpoint;
-use crate::commit_log::downgrade_guard;
 use crate::commit_log::ring::{self, Ring};
 use crate::error::StorageError;
 use crate::log_state::Health;
@@ -104,13 +103,7 @@ impl FrozenStore {
             bytes,
             used_bytes,
         };
-        let guard_path = downgrade_guard::path(&dir);
-        let guard = match reactor::fs::metadata(&guard_path).await {
-            Ok(file) => Some((downgrade_guard::FILE_NUMBER, file.len, file.len)),
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
-            Err(error) => return Err(StorageError::io("stat", guard_path)(error)),
-        };
-        Ok(extents.into_iter().chain(guard).map(part).collect())
+        Ok(extents.into_iter().map(part).collect())
     }
 }
 

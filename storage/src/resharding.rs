@@ -8,7 +8,7 @@
 //! For crash safety, resharding proceeds in this order:
 //!
 //! 1. Drain every shard.
-//! 2. Write 0 to the `shards` file to mark resharding as in progress.
+//! 2. Write 0 and the old count to the `shards` file to mark resharding as in progress.
 //! 3. The caller makes the new assignment durable. This follows step 2 because after a crash the shard count
 //!    may be the old one again while the assignment is not.
 //! 4. Write checkpoints for the shards that gain logs, with both their old and their new logs.
@@ -30,8 +30,7 @@ use reactor::injected_bugs::{InjectedBug, is_injected};
 
 use crate::checkpoint::log_record::LogRecord;
 use crate::checkpoint::{CheckpointSlots, Snapshot, load, write_full};
-use crate::commit_log::ring;
-use crate::data_dir::shard_removal::{remove, shard_number};
+use crate::data_dir::shard_removal::shard_number;
 use crate::data_dir::slot_files::slot_path;
 use crate::data_dir::{DataDir, Layout};
 use crate::error::StorageError;
@@ -70,12 +69,7 @@ pub async fn begin_reshard(
         }
         // An earlier resharding was interrupted. Having had space for its shard count does not imply space
         // for this one.
-        Layout::Resharding { before: old_count } => {
-            if old_count == 0 {
-                finish_removals(options).await?;
-            }
-            old_count
-        }
+        Layout::Resharding { before } => before,
     };
     let all = involved_shards(options, old_count, shards).await?;
     let snapshots = drain_all(dir, options, catalog, all, old_count).await?;
@@ -95,8 +89,7 @@ async fn involved_shards(
     let mut all: BTreeSet<u32> = (0..shards.max(old_count)).collect();
     for shard in existing_shards(options)?.range(shards.max(old_count)..) {
         let leftover = StoreOptions { shard: *shard, ..options.clone() };
-        // If the old shard count is unknown, any shard's commit log may hold records.
-        if old_count == 0 || !is_empty_shard(&leftover).await? {
+        if !is_empty_shard(&leftover).await? {
             all.insert(*shard);
         }
     }
@@ -243,7 +236,7 @@ fn shard_count_mismatch(dir: &DataDir, old_count: u32, missing: u32) -> StorageE
     StorageError::corrupt(dir.path().join("shards"), reason)
 }
 
-/// Prepares for resharding and returns the old shard count (0 if unknown), or `None` if no logs need to move.
+/// Prepares for resharding and returns the old shard count, or `None` if no logs need to move.
 async fn prepare_reshard(
     dir: &DataDir,
     options: &StoreOptions,
@@ -265,12 +258,7 @@ async fn prepare_reshard(
             begin_reshard(dir, options, catalog, shards, shard_of).await?;
             Ok(Some(count))
         }
-        Layout::Resharding { before: old_count } => {
-            if old_count == 0 {
-                finish_removals(options).await?;
-            }
-            Ok(Some(old_count))
-        }
+        Layout::Resharding { before } => Ok(Some(before)),
     }
 }
 
@@ -303,50 +291,6 @@ async fn remove_shards(dir: &DataDir, count: u32) {
     if let Err(error) = dir.remove_shards_from(count).await {
         tracing::warn!(%error, "failed to remove the directory of an obsolete shard");
     }
-}
-
-/// Completes a removal that an older version left unfinished. Those versions deleted obsolete shard
-/// directories in place, after moving their logs but before updating `shards`.
-async fn finish_removals(options: &StoreOptions) -> Result<(), StorageError> {
-    // Shard 0 is never removed. If its commit log is missing, `commit.log.dir` has changed and nothing was
-    // half removed.
-    let first = ring::file_path(&StoreOptions { shard: 0, ..options.clone() }.ring_dir(), 0);
-    if !reactor::fs::exists(&first).await.map_err(StorageError::io("check for", &first))? {
-        return Ok(());
-    }
-    for shard in existing_shards(options)? {
-        let shard_options = StoreOptions { shard, ..options.clone() };
-        if shard == 0 || !is_half_removed(&shard_options).await? {
-            continue;
-        }
-        tracing::info!(shard, "completing the interrupted removal of a shard directory");
-        for dir in BTreeSet::from([shard_options.ring_dir(), shard_options.shard_dir()]) {
-            let parent = dir.parent().unwrap_or(&options.data_dir);
-            if reactor::fs::exists(&dir).await.map_err(StorageError::io("check for", &dir))? {
-                remove(parent, &format!("shard-{shard}")).await?;
-            }
-        }
-    }
-    Ok(())
-}
-
-/// Returns whether a shard was partly removed. Either its checkpoints are missing, since they were deleted
-/// first, or its separate commit log is missing and its checkpoint has no logs.
-async fn is_half_removed(options: &StoreOptions) -> Result<bool, StorageError> {
-    let names = |dir: &Path| match reactor::fs::read_dir(dir) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
-        entries => entries.map_err(StorageError::io("read directory", dir)),
-    };
-    let has = |entries: &[reactor::fs::DirEntry], start: &str| {
-        entries.iter().any(|entry| entry.name.to_str().is_some_and(|name| name.starts_with(start)))
-    };
-    let (shard, ring) = (names(&options.shard_dir())?, names(&options.ring_dir())?);
-    if !has(&shard, "checkpoint-") {
-        return Ok(true);
-    }
-    // Ring files were deleted in name order.
-    Ok(!has(&ring, "ring-0.log")
-        && load(&options.shard_dir()).await?.is_some_and(|snapshot| snapshot.logs.is_empty()))
 }
 
 /// Returns the shards that have a directory.

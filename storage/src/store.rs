@@ -17,7 +17,6 @@ use reactor::resource::ClientKey;
 use reactor::resource::FairSemaphore;
 use reactor::sync::{Notify, Semaphore};
 
-use crate::commit_log::downgrade_guard;
 use crate::data_dir::age_clock::AgeClock;
 use crate::deletion::DetachedLog;
 use crate::error::{StageError, StorageError};
@@ -566,12 +565,6 @@ impl Store {
                 task.await;
             }
             inner.commit.wait_stopped().await;
-            let summary = inner.summary.get();
-            let last_reference =
-                inner.commit.last_group_sequence().max(summary.incarnation_start.saturating_sub(1));
-            if result.is_ok() && last_reference <= summary.reclaimed {
-                downgrade_guard::remove(&inner.options.ring_dir()).await;
-            }
             if inner.options.shard == 0 {
                 inner.age_clock.persist(&inner.options.data_dir, Duration::ZERO).await;
             }

@@ -13,11 +13,10 @@ use broker_bucket::{Bucket, BucketError, new_key, seal, unseal};
 use broker_config::topic_config::Overrides;
 use serde::de::DeserializeOwned;
 use serde_derive::{Deserialize, Serialize};
+use storage::{FORMAT_VERSION, explain_incompatible_format};
 
 use crate::error::{Result, failed};
 
-/// The version of the format that this program writes and reads.
-pub(crate) const FORMAT: u32 = 1;
 /// The directory of the roots of all clusters.
 pub(crate) const ROOTS: &str = "backups/roots";
 
@@ -31,6 +30,7 @@ pub(crate) struct BackupId {
 /// The table of contents of a backup.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Index {
+    /// The [data format](FORMAT_VERSION), which covers this layout and the records of the internal topics.
     pub(crate) format: u32,
     /// The key of this index in the data directory.
     pub(crate) key: String,
@@ -123,8 +123,9 @@ impl BackupId {
 impl Index {
     pub(crate) async fn read(bucket: &Bucket, key: &str) -> Result<Self> {
         let index: serde_json::Value = read(bucket, key).await?;
-        if index["format"] != FORMAT {
-            return Err(failed(format!("{key} has format {}, which needs a newer broker.", index["format"])));
+        let version = index["format"].as_u64().and_then(|version| u32::try_from(version).ok());
+        if let Some(version) = version.filter(|version| *version != FORMAT_VERSION) {
+            return Err(failed(format!("{key} {}.", explain_incompatible_format(version))));
         }
         serde_json::from_value(index).map_err(|error| failed(format!("{key} is malformed: {error}")))
     }

@@ -184,6 +184,7 @@ pub fn storage_error_code(error: &StorageError) -> ErrorCode {
         StorageError::OffsetOutOfRange { .. } => ErrorCode::OffsetOutOfRange,
         StorageError::Io { .. }
         | StorageError::Poisoned(_)
+        | StorageError::IncompatibleFormat { .. }
         | StorageError::UnknownFormat { .. }
         | StorageError::Locked { .. }
         | StorageError::ForeignDirectory { .. }

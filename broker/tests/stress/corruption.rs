@@ -471,11 +471,17 @@ fn offsets_of(printed: &[u8]) -> Vec<i64> {
 #[test]
 fn unsupported_format_version_fails_with_clear_error() {
     let mut snapshots = snapshots();
-    for version in ["corelane 3", "corelane 0", "kafka", ""] {
+    let cases = [
+        ("corelane 2", "from a development build"),
+        ("corelane 99", "from a newer version"),
+        ("kafka", "written by another program"),
+        ("", "is missing or empty"),
+    ];
+    for (version, explanation) in cases {
         let outcome = snapshots
             .verify_corrupted(0, version, Path::new("format"), |path| fs::write(path, version).unwrap());
         assert_eq!(outcome, Outcome::StartupFailed, "{version:?}");
-        assert!(snapshots.broker.log().contains("written by another version of corelane"));
+        assert!(snapshots.broker.log().contains(explanation));
     }
 }
 

@@ -361,9 +361,4 @@ impl CommitLog {
         self.inner.wake.notify_one();
         saved
     }
-
-    /// Returns the sequence of the latest commit since startup that may have references, or 0.
-    pub(crate) fn last_group_sequence(&self) -> u64 {
-        self.inner.bypass.last_sequence.get()
-    }
 }

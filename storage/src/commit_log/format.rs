@@ -14,9 +14,6 @@
 //!  48 leader epoch i32 | 52 padding u16 | 54 segment generation, high 8 bits | 55 zero
 //! ```
 //!
-//! Version 1 has zeros for the generation and has only four entry kinds. It therefore parses as version
-//! 2, and a ring may mix both.
-//!
 //! An abridged commit (see `reference`) is encoded after its successor may have been sealed. The successor
 //! therefore holds the CRC of the original header, which the abridged header repeats.
 //!
@@ -118,7 +115,7 @@ impl CommitHeader {
     /// Returns `None` if the block does not start with a valid header, which is normal.
     pub(crate) fn decode(block: &[u8]) -> Option<(Self, u32)> {
         let bytes: &[u8; HEADER_BYTES] = block.first_chunk()?;
-        if u64_at(bytes, 0) != MAGIC || !(1..=VERSION).contains(&u32_at(bytes, 8)) {
+        if u64_at(bytes, 0) != MAGIC || u32_at(bytes, 8) != VERSION {
             return None;
         }
         let crc = u32_at(bytes, CRC_POSITION);

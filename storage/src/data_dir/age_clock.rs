@@ -27,8 +27,7 @@
 //! ```
 //!
 //! The CRC guards against a flipped bit expiring all data. The file is written before anything else at
-//! startup. Older versions neither write nor read it; for their directories, the time of the latest
-//! checkpoint is used.
+//! startup. If it is lost or corrupt, the time of the latest checkpoint is used.
 
 use std::cell::Cell;
 use std::path::Path;

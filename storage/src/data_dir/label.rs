@@ -1,10 +1,10 @@
 //! The identity of a data directory on a node with several disks.
 //!
-//! The label follows the version line in the `format` file. One atomic write therefore both assigns a directory
-//! to a node and locks out the versions that know only one directory, because they compare the whole file.
+//! The label follows the version line in the `format` file. One atomic write therefore both formats a directory
+//! and assigns it to a node.
 //!
 //! ```text
-//! corelane 2
+//! corelane 3
 //! node 9f3c1a7e5b2d8c40
 //! disk 51e0c6a2f7b39d18
 //! generation 0

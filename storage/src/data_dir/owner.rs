@@ -6,14 +6,15 @@
 //! (`own`). If they do not match, the commit log directory is itself a copy, which no other broker uses.
 //!
 //! ```text
-//! owner: commit logs of the data folder /var/lib/corelane
+//! owner: corelane 3
+//!        data /var/lib/corelane
 //!        id 0f1e2d3c4b5a69788796a5b4c3d2e1f0
 //!        its 1311 1700000000000000000
 //!        own 12 1700000000000000001
 //! ```
 //!
-//! Directories from older versions have no `owner` file. It is added only after a store has successfully
-//! recovered from their commit logs, so that a misconfigured broker cannot lock out the real owner.
+//! The `owner` file is missing if the disk was full, or if an operator has moved the commit logs here. It is then
+//! added only after a store has recovered from them, so that a misconfigured broker cannot lock out the real owner.
 
 use std::path::{Path, PathBuf};
 
@@ -22,10 +23,12 @@ use reactor::fs::{self, FileIdentity};
 use super::shard_removal::shard_number;
 use crate::data_dir::{LOCK_FILE, read_text, replace_file};
 use crate::error::StorageError;
+use crate::format::{FORMAT_VERSION, parse_version, version_line};
 
 const ID_FILE: &str = "id";
 const OWNER_FILE: &str = "owner";
-const FIRST_LINE_PREFIX: &str = "commit logs of the data folder ";
+/// The start of an `owner` file of format 2, which has no version line.
+const FORMAT_2_START: &str = "commit logs of ";
 
 /// The content of the `owner` file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,7 +47,6 @@ struct OwnerRecord {
 /// [`StorageError::ForeignDirectory`], naming the actual owner.
 pub(crate) async fn claim(data: &Path, dir: &Path) -> Result<(), StorageError> {
     let (id, id_file) = match load_or_create_id(data).await {
-        // The directory is from an older version, and the disk is full.
         Err(error) if error.is_no_space() && read(dir).await?.is_none() => {
             tracing::warn!(%error, "no space to record the owner of the commit log directory; will retry at the next start");
             return Ok(());
@@ -233,6 +235,10 @@ async fn identity_of(path: &Path) -> Result<Option<FileIdentity>, StorageError> 
 async fn read(dir: &Path) -> Result<Option<(OwnerRecord, FileIdentity)>, StorageError> {
     let path = dir.join(OWNER_FILE);
     let Some(text) = read_text(&path).await? else { return Ok(None) };
+    let version = if text.starts_with(FORMAT_2_START) { Some(2) } else { parse_version(&text) };
+    if let Some(version) = version.filter(|version| *version != FORMAT_VERSION) {
+        return Err(StorageError::IncompatibleFormat { path, version });
+    }
     let owner = parse(&text).ok_or_else(|| StorageError::corrupt(&path, "invalid owner file"))?;
     let actual = identity_of(&path).await?;
     Ok(actual.map(|actual| (owner, actual)))
@@ -251,7 +257,7 @@ fn format(owner: &OwnerRecord) -> String {
     let data = data.display().to_string().replace('\n', " ");
     let files = [("its", id_file), ("own", own)]
         .map(|(name, file)| format!("{name} {} {}\n", file.inode, file.created_ns));
-    format!("{FIRST_LINE_PREFIX}{data}\nid {id}\n{}", files.concat())
+    format!("{}data {data}\nid {id}\n{}", version_line(), files.concat())
 }
 
 fn parse(text: &str) -> Option<OwnerRecord> {
@@ -261,7 +267,7 @@ fn parse(text: &str) -> Option<OwnerRecord> {
         Some(FileIdentity { inode: inode.parse().ok()?, created_ns: created.trim().parse().ok()? })
     };
     Some(OwnerRecord {
-        data: PathBuf::from(after(FIRST_LINE_PREFIX)?),
+        data: PathBuf::from(after("data ")?),
         id: after("id ")?.trim().to_owned(),
         id_file: file("its ")?,
         owner_file: file("own ")?,

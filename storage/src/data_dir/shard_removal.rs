@@ -38,7 +38,7 @@ pub(crate) async fn remove_shards(parent: &Path, count: u32) -> Result<(), Stora
 }
 
 /// Removes one existing shard directory.
-pub(crate) async fn remove(parent: &Path, name: &str) -> Result<(), StorageError> {
+async fn remove(parent: &Path, name: &str) -> Result<(), StorageError> {
     let (dir, renamed_dir) = (parent.join(name), parent.join(format!("{REMOVED_PREFIX}{name}")));
     let entries = fs::read_dir(&dir).map_err(StorageError::io("read directory", &dir))?;
     check_no_subdirs(&dir, &entries)?;

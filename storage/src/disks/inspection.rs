@@ -33,7 +33,8 @@ pub enum DiskStatus {
 ///
 /// # Errors
 /// [`StorageError::ForeignDirectory`] if a directory belongs to another node, is at the wrong position or is listed
-/// twice, if the first one is missing, or if their number has changed.
+/// twice, if the first one is missing, or if their number has changed. [`StorageError::IncompatibleFormat`] if
+/// any has another format version.
 pub async fn inspect_disks(paths: &[PathBuf], timeout: Duration) -> Result<Vec<DiskStatus>, StorageError> {
     check_distinct(paths)?;
     let Some(FormatFile { label }) = read_format(&paths[0]).await? else {
@@ -62,6 +63,7 @@ pub async fn inspect_disks(paths: &[PathBuf], timeout: Duration) -> Result<Vec<D
                 "it holds no data; mount its disk, or run `corelane disks replace` if the disk is new"
                     .to_owned(),
             ),
+            Err(error @ StorageError::IncompatibleFormat { .. }) => return Err(error),
             Err(error) if is_creating => return Err(error),
             Err(error) => DiskStatus::Offline(error.to_string()),
         });

@@ -23,16 +23,10 @@ impl FlaggedBatches {
         Self { retention_limit: offsets.start, offsets }
     }
 
-    /// Encodes the range as two little-endian 8-byte integers.
-    pub(crate) fn encode(&self) -> Vec<u8> {
-        [self.offsets.start.0.to_le_bytes(), self.offsets.end.0.to_le_bytes()].concat()
-    }
-
-    /// Decodes the state. Returns `None` if it is invalid for a log that ends at `log_end`.
-    pub(crate) fn decode(bytes: &[u8], log_end: Offset) -> Option<Self> {
-        let (start, end) = bytes.split_first_chunk()?;
-        let (start, end) = (i64::from_le_bytes(*start), i64::from_le_bytes(end.try_into().ok()?));
-        (0 <= start && start < end && end <= log_end.0).then(|| Self::new(Offset(start)..Offset(end)))
+    /// Restores the state from a checkpoint. Returns `None` if it is invalid for a log that ends at `log_end`.
+    pub(crate) fn restore(offsets: Range<Offset>, log_end: Offset) -> Option<Self> {
+        let is_valid = Offset::ZERO <= offsets.start && !offsets.is_empty() && offsets.end <= log_end;
+        is_valid.then(|| Self::new(offsets))
     }
 }
 

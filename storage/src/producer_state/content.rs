@@ -14,7 +14,7 @@ use crate::crc::combine;
 pub struct ContentCrc(pub(super) u32);
 
 impl ContentCrc {
-    /// The value for a batch that was replayed, or recorded by an older version.
+    /// The value for a batch that was replayed.
     pub const UNKNOWN: ContentCrc = ContentCrc(0);
 
     /// Derives the value from a batch header. It never returns [`Self::UNKNOWN`], since a client can choose

@@ -1,4 +1,4 @@
-//! The encoding of producer snapshots: an 8-byte prefix (magic and version), followed by varints.
+//! The encoding of producer snapshots: an 8-byte prefix (magic and kind), followed by varints.
 //!
 //! ```text
 //! snapshot offset | producer count | producers, in ascending id order
@@ -14,14 +14,7 @@
 //!
 //! A large state is split into parts, so that encoding it neither blocks the core nor takes megabytes of
 //! memory. Each part is a snapshot of a range of ids, with its length (u32) after the prefix, and ids ascend
-//! across parts. The first part has version 4 and the others have version 5, so builds that do not support
-//! parts reject both.
-//!
-//! Version 2 has no content CRC, and version 1 is an rkyv archive. Both can still be read. The version is
-//! outside the archive because an archive can be read only with the types that wrote it.
-
-use rkyv::rancor::Failure;
-use rkyv::util::AlignedVec;
+//! across parts. The prefix tells an unsplit snapshot, a first part and a later part apart.
 
 use super::ContentCrc;
 use super::producer::{BATCHES_RETAINED, EarlierBatch, Producer, WrittenBatch};
@@ -32,12 +25,10 @@ use crate::types::{Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 /// The name of this structure in errors.
 const STRUCTURE: &str = "producer state";
 
-/// The magic and version at the start of an unsplit snapshot.
+/// The prefix of an unsplit snapshot.
 const PREFIX: [u8; 8] = *b"CLprod\x00\x03";
 const PREFIX_FIRST: [u8; 8] = *b"CLprod\x00\x04";
 const PREFIX_NEXT: [u8; 8] = *b"CLprod\x00\x05";
-const PREFIX_V2: [u8; 8] = *b"CLprod\x00\x02";
-const PREFIX_V1: [u8; 8] = *b"CLprod\x00\x01";
 /// The size of a part's prefix and length field.
 const PART_HEADER_BYTES: usize = PREFIX.len() + size_of::<u32>();
 
@@ -144,19 +135,15 @@ fn put_producer(
 
 /// Decodes one part, or an unsplit snapshot. See [`super::ProducerState::restore`].
 pub(super) fn decode(bytes: &[u8], at: Offset) -> Result<ProducerTable, Corrupt> {
-    if let Some(archive) = bytes.strip_prefix(&PREFIX_V1) {
-        return decode_v1(archive, at);
-    }
-    let (prefix, rest) = bytes.split_first_chunk().ok_or(corrupt(0, "unknown magic or version"))?;
-    let (rest, has_contents) = match *prefix {
-        PREFIX => (rest, true),
-        PREFIX_V2 => (rest, false),
+    let (prefix, rest) = bytes.split_first_chunk().ok_or(corrupt(0, "unknown prefix"))?;
+    let rest = match *prefix {
+        PREFIX => rest,
         PREFIX_FIRST | PREFIX_NEXT => {
-            (bytes.get(PART_HEADER_BYTES..).ok_or(corrupt(0, "part is truncated"))?, true)
+            bytes.get(PART_HEADER_BYTES..).ok_or(corrupt(0, "part is truncated"))?
         }
-        _ => return Err(corrupt(0, "unknown magic or version")),
+        _ => return Err(corrupt(0, "unknown prefix")),
     };
-    let mut numbers = VarintReader { rest, has_contents };
+    let mut numbers = VarintReader { rest };
     if numbers.take::<i64>() != Some(at.0) {
         return Err(corrupt(0, "snapshot was taken at another offset"));
     }
@@ -221,8 +208,6 @@ fn put_signed(out: &mut Vec<u8>, number: i64) {
 /// A cursor over the varints of a snapshot.
 struct VarintReader<'a> {
     rest: &'a [u8],
-    /// Whether batches have a content CRC, which was added in version 3.
-    has_contents: bool,
 }
 
 impl VarintReader<'_> {
@@ -250,99 +235,8 @@ impl VarintReader<'_> {
     }
 
     fn content(&mut self) -> Option<ContentCrc> {
-        if !self.has_contents {
-            return Some(ContentCrc::UNKNOWN);
-        }
         let (bytes, rest) = self.rest.split_first_chunk()?;
         self.rest = rest;
         Some(ContentCrc(u32::from_be_bytes(*bytes)))
     }
-}
-
-/// The rkyv types of version 1.
-pub(super) mod v1 {
-    #![allow(dead_code, reason = "only the archived forms of these types are read")]
-
-    #[derive(rkyv::Archive)]
-    #[cfg_attr(test, derive(rkyv::Serialize))]
-    pub(in super::super) struct Snapshot {
-        pub(in super::super) at: i64,
-        pub(in super::super) producers: Vec<Producer>,
-    }
-
-    #[derive(rkyv::Archive)]
-    #[cfg_attr(test, derive(rkyv::Serialize))]
-    pub(in super::super) struct Producer {
-        pub(in super::super) id: i64,
-        pub(in super::super) epoch: i16,
-        pub(in super::super) coordinator_epoch: i32,
-        pub(in super::super) current_txn_first_offset: Option<i64>,
-        pub(in super::super) seen_ms: i64,
-        pub(in super::super) batches: Vec<Batch>,
-    }
-
-    #[derive(rkyv::Archive)]
-    #[cfg_attr(test, derive(rkyv::Serialize))]
-    pub(in super::super) struct Batch {
-        pub(in super::super) last_sequence: i32,
-        pub(in super::super) last_offset_delta: i32,
-        pub(in super::super) last_offset: i64,
-        pub(in super::super) timestamp_ms: i64,
-    }
-}
-
-fn decode_v1(archive: &[u8], at: Offset) -> Result<ProducerTable, Corrupt> {
-    // An archive is read in place and must be aligned, which the caller's slice may not be.
-    let mut aligned = AlignedVec::<16>::with_capacity(archive.len());
-    aligned.extend_from_slice(archive);
-    let snapshot = rkyv::access::<v1::ArchivedSnapshot, Failure>(&aligned)
-        .map_err(|_: Failure| corrupt(0, "not a valid archive"))?;
-    if snapshot.at.to_native() != at.0 {
-        return Err(corrupt(0, "snapshot was taken at another offset"));
-    }
-    let (mut producers, mut id_before) = (ProducerTable::default(), ProducerId::NONE);
-    for (index, archived) in snapshot.producers.iter().enumerate() {
-        let id = ProducerId(archived.id.to_native());
-        if id <= id_before {
-            return Err(corrupt(index, "producer ids are not ascending"));
-        }
-        id_before = id;
-        if let Some(producer) = decode_producer_v1(archived, at).map_err(|reason| corrupt(index, reason))? {
-            producers.insert(id, producer);
-        }
-    }
-    Ok(producers)
-}
-
-/// Decodes a version 1 producer. Returns `None` if it has no batches.
-fn decode_producer_v1(archived: &v1::ArchivedProducer, at: Offset) -> Result<Option<Producer>, &'static str> {
-    let epoch = ProducerEpoch(archived.epoch.to_native());
-    let last_seen = Timestamp(archived.seen_ms.to_native());
-    if epoch <= ProducerEpoch::NONE {
-        return Err("negative epoch");
-    }
-    let mut producer: Option<Producer> = None;
-    for archived in archived.batches.iter() {
-        let batch = WrittenBatch {
-            last_offset: Offset(archived.last_offset.to_native()),
-            timestamp: Timestamp(archived.timestamp_ms.to_native()),
-            last_sequence: Sequence(archived.last_sequence.to_native()),
-            last_offset_delta: archived.last_offset_delta.to_native(),
-            content: ContentCrc::UNKNOWN,
-        };
-        if batch.last_sequence < Sequence::ZERO || batch.last_offset_delta < 0 {
-            return Err("negative sequence");
-        }
-        if batch.last_offset >= at || batch.last_offset.0 < i64::from(batch.last_offset_delta) {
-            return Err("batch is outside the log");
-        }
-        match &mut producer {
-            None => producer = Some(Producer::new(epoch, batch, last_seen)),
-            Some(known) if known.newest.last_offset < batch.base_offset() => {
-                known.record(epoch, batch, last_seen);
-            }
-            Some(_) => return Err("offsets are not ascending"),
-        }
-    }
-    Ok(producer)
 }

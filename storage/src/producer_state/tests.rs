@@ -157,21 +157,6 @@ fn producer_is_charged_to_its_latest_client() {
 }
 
 #[test]
-fn version_2_snapshot_is_readable_and_matches_retries() {
-    let mut state = state();
-    state.record(&ProducerBatch { content: ContentCrc(5), ..batch_from(7, 0) }, Offset(0), NOW);
-    let mut bytes = state.snapshot(Offset(1)).expect("one producer");
-    bytes.truncate(bytes.len() - 4);
-    bytes[7] = 2;
-    let state = ProducerState::restore(&bytes, Offset(1), Rc::default()).expect("version 2 must restore");
-    let ProducerCheck::Duplicate(found) = state.check(&batch_from(7, 0)) else {
-        panic!("expected a duplicate")
-    };
-    assert_eq!(found.content, ContentCrc::UNKNOWN);
-    assert!(found.content.may_match(ContentCrc(9)));
-}
-
-#[test]
 fn new_epoch_starts_at_zero_and_fences_old_epoch() {
     let mut state = state();
     state.record(&batch(4, 0, 9), Offset(0), NOW);
@@ -395,36 +380,6 @@ fn discontinuous_sequence_replaces_history() {
     assert!(ProducerState::restore(&bytes, Offset(12), Rc::default()).is_ok());
 }
 
-#[test]
-fn version_1_snapshot_is_readable() {
-    let batch = |last_sequence, last_offset| snapshot::v1::Batch {
-        last_sequence,
-        last_offset_delta: 4,
-        last_offset,
-        timestamp_ms: 100 + last_offset,
-    };
-    let producer = |id, batches| snapshot::v1::Producer {
-        id,
-        epoch: 3,
-        coordinator_epoch: -1,
-        current_txn_first_offset: None,
-        seen_ms: 1000,
-        batches,
-    };
-    let producers = vec![producer(7, vec![batch(4, 14), batch(9, 30)]), producer(8, vec![batch(4, 40)])];
-    let archive = snapshot::v1::Snapshot { at: 50, producers };
-    let Ok(archive) = rkyv::to_bytes::<rkyv::rancor::Panic>(&archive);
-    let bytes = [&b"CLprod\x00\x01"[..], &archive].concat();
-    let state = ProducerState::restore(&bytes, Offset(50), Rc::default()).expect("version 1 must restore");
-    assert_eq!(state.len(), 2);
-    for (first, base_offset) in [(0, 10), (5, 26)] {
-        let found = state.check(&self::batch(3, first, first + 4));
-        let ProducerCheck::Duplicate(found) = found else { panic!("{found:?}") };
-        assert_eq!((found.base_offset.0, found.timestamp.0), (base_offset, 104 + base_offset));
-    }
-    assert_eq!(state.check(&self::batch(3, 10, 10)), ProducerCheck::Ok);
-}
-
 fn header() -> BatchHeader {
     BatchHeader {
         base_offset: 0,
@@ -576,7 +531,7 @@ fn unknown_snapshot_version_is_rejected() {
     let mut bytes = state.snapshot(Offset(1)).expect("one producer");
     bytes[7] = 6;
     let rejected = ProducerState::restore(&bytes, Offset(1), Rc::new(ProducerBudget::default()));
-    assert_eq!(rejected.err().map(|e| e.reason), Some("unknown magic or version"));
+    assert_eq!(rejected.err().map(|e| e.reason), Some("unknown prefix"));
 }
 
 #[test]

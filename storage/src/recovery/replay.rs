@@ -113,7 +113,7 @@ impl<'a> Replay<'a> {
             .map_err(|error| corrupt_record(record, &error))
     }
 
-    /// Thins the indexes to fit their budget. Older versions did not limit index memory.
+    /// Thins the indexes to fit their budget. It may be smaller than when they were written.
     fn thin_indexes(&mut self) {
         while self.index_memory.is_low() && self.index_memory.widen() {
             for log in self.logs.values_mut() {

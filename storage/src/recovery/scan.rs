@@ -22,7 +22,6 @@ use reactor::File;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 
 use crate::checkpoint::RingSummary;
-use crate::commit_log::downgrade_guard;
 use crate::commit_log::format::{CommitHeader, Entry, HEADER_BYTES, decode_entries};
 use crate::commit_log::ring::{self, RingFile, file_number};
 use crate::error::StorageError;
@@ -139,7 +138,7 @@ pub(crate) async fn scan(
     };
     for entry in names {
         let name = entry.name.to_string_lossy().into_owned();
-        let Some(number) = file_number(&name).filter(|number| *number != downgrade_guard::FILE_NUMBER) else {
+        let Some(number) = file_number(&name) else {
             continue;
         };
         let path = dir.join(&name);

@@ -23,7 +23,6 @@ use super::{
     Job, SyncPolicy, WritebackExtent, open, preallocate, read_block_prefix, salvage, write_back, write_source,
 };
 use crate::commit_log::bypass::{BypassLog, Run};
-use crate::commit_log::downgrade_guard;
 use crate::error::StorageError;
 use crate::limits::{
     BLOCK, BYPASS_CATCH_UP_FACTOR, BYPASS_GATHER_BYTES, PREALLOCATE_BYTES_MAX, RETRY_INTERVAL,
@@ -50,9 +49,8 @@ pub(crate) async fn write_groups(inner: Rc<StoreInner>) {
 
 /// Prepares segments on request until the commit log has stopped.
 pub(crate) async fn prepare_segments(inner: Rc<StoreInner>) {
-    let mut has_guard = false;
     while let Some(ids) = inner.commit.next_unprepared().await {
-        if let Err(error) = prepare_all(&inner, ids, &mut has_guard).await {
+        if let Err(error) = prepare_all(&inner, ids).await {
             tracing::debug!(%error, "failed to prepare segments for the commit log bypass");
             sleep_unless_closed(&inner, RETRY_INTERVAL).await;
         }
@@ -62,17 +60,10 @@ pub(crate) async fn prepare_segments(inner: Rc<StoreInner>) {
 async fn prepare_all(
     inner: &Rc<StoreInner>,
     ids: impl IntoIterator<Item = LogId>,
-    has_guard: &mut bool,
 ) -> Result<(), StorageError> {
     let _lock = lock_maintenance(inner).await?;
     inner.check_not_closing()?;
     inner.commit.check_alive()?;
-    if !*has_guard {
-        let dir = inner.options.ring_dir();
-        downgrade_guard::create(&dir).await.map_err(StorageError::io("create a file in", &dir))?;
-        sync_dir(inner, &dir).await?;
-        *has_guard = true;
-    }
     let logs: Vec<_> =
         ids.into_iter().filter_map(|id| inner.commit.add_bypass_log(inner.logs.borrow().get(&id)?)).collect();
     let inner = Rc::clone(inner);

@@ -8,7 +8,7 @@
 //! ```text
 //!  0 magic u64 | 8 version u32 | 12 crc u32 (of the rest) | 16 log id u64 | 24 piece count u32
 //! 28 name length u32 | 32 partition name | pieces
-//! piece: segment base i64 | generation u32 (since version 2) | position u64 | length u64 | bytes
+//! piece: segment base i64 | generation u32 | position u64 | length u64 | bytes
 //! ```
 //!
 //! For crash safety, everything staged first becomes durable in the commit log. The file is then written
@@ -317,7 +317,7 @@ async fn decode(mut bytes: Bytes) -> Option<(LogId, Vec<Piece>)> {
         return None;
     }
     let (magic, version, _crc) = (bytes.get_u64_le(), bytes.get_u32_le(), bytes.get_u32_le());
-    if magic != MAGIC || !(1..=VERSION).contains(&version) {
+    if magic != MAGIC || version != VERSION {
         return None;
     }
     let log = LogId(bytes.get_u64_le());
@@ -329,7 +329,7 @@ async fn decode(mut bytes: Bytes) -> Option<(LogId, Vec<Piece>)> {
     let mut pieces = Vec::new();
     for _ in 0..count {
         let base = bytes.try_get_i64_le().ok()?;
-        let generation = if version == 1 { 0 } else { bytes.try_get_u32_le().ok()? };
+        let generation = bytes.try_get_u32_le().ok()?;
         let at =
             LogPosition { segment: SegmentId::new(base, generation), position: bytes.try_get_u64_le().ok()? };
         let length =
@@ -366,20 +366,6 @@ mod tests {
             }
         };
         reactor::Builder::new("test").run(main).unwrap();
-    }
-
-    #[test]
-    fn version_1_file_is_readable() {
-        let mut bytes = encode_header(LOG, "orders-3", 2).0.to_vec();
-        bytes[8..12].copy_from_slice(&1_u32.to_le_bytes());
-        for Piece { at, bytes: content } in sample() {
-            let piece_header = [at.segment.base.0 as u64, at.position, content.len() as u64];
-            bytes.extend(piece_header.into_iter().flat_map(u64::to_le_bytes).chain(content));
-        }
-        let crc = crc32c::crc32c(&bytes[CRC_POSITION + 4..]);
-        bytes[CRC_POSITION..CRC_POSITION + 4].copy_from_slice(&crc.to_le_bytes());
-        let decoded = reactor::Builder::new("test").run(|| decode(bytes.into())).unwrap();
-        assert_eq!(decoded, Some((LOG, sample())));
     }
 
     #[test]

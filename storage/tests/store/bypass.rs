@@ -11,7 +11,6 @@ use wire::kafka::record_batch::{BatchHeader, CRC_COVERS_FROM};
 
 use crate::support::{append, batch, open, read_all, run, run_on, spec, spec_with, stage, temp_dir, value};
 
-const GUARD: &str = "shard-0/ring-4294967295.log";
 const LARGE_BYTES: usize = 100_000;
 
 fn options(dir: impl AsRef<Path>) -> StoreOptions {
@@ -123,23 +122,6 @@ fn follower_bypasses_again_after_a_truncation() {
 }
 
 #[test]
-fn downgrade_guard_exists_until_a_clean_shutdown() {
-    let dir = temp_dir();
-    let (first, second, guard) = (options(&dir), options(&dir), dir.path().join(GUARD));
-    run(|| async move {
-        let (store, _) = open(first, &[spec(1)]).await;
-        warm_up(&store, &store.create_log(spec(1)).unwrap()).await;
-    });
-    run(|| async move {
-        let (store, _) = open(StoreOptions { bypass_bytes_min: None, ..second }, &[spec(1)]).await;
-        // Older versions reject a ring file of this size.
-        assert!(guard.metadata().unwrap().len() < storage::limits::RING_FILE_BYTES_MIN);
-        store.close().await.unwrap();
-        assert!(!guard.exists());
-    });
-}
-
-#[test]
 fn backup_is_consistent_while_batches_bypass_a_frozen_store() {
     let (dir, backup) = (temp_dir(), temp_dir());
     let (from, to) = (dir.path().to_owned(), backup.path().to_owned());
@@ -166,7 +148,6 @@ fn backup_is_consistent_while_batches_bypass_a_frozen_store() {
         }
         expected
     });
-    assert!(backup.path().join(GUARD).exists());
     assert!(run(|| recover(options(&backup))) == expected);
 }
 

@@ -116,7 +116,7 @@ fn failed_startup_does_not_claim_foreign_commit_log_directory() {
     for _ in 0..2 {
         lay_out(first.path(), commit_log_dir.path(), 1).unwrap();
     }
-    // An older version, or a full disk, leaves no owner file.
+    // A full disk leaves no owner file.
     let owner = commit_log_dir.path().join("owner");
     fs::remove_file(&owner).unwrap();
     let error = lay_out(second.path(), commit_log_dir.path(), 1).unwrap_err();
@@ -135,20 +135,4 @@ fn unknown_subdirectory_survives_shard_removal() {
     assert!(unknown.exists());
     let error = lay_out(dir.path(), commit_log_dir.path(), 2).unwrap_err();
     assert!(error.to_string().contains("unrelated-entry"), "{error}");
-}
-
-#[test]
-fn completes_shard_removal_interrupted_by_older_version() {
-    let (dir, commit_log_dir) = (temp_dir(), temp_dir());
-    lay_out(dir.path(), commit_log_dir.path(), 3).unwrap();
-    let mark_resharding = || fs::write(dir.path().join("shards"), "0\n").unwrap();
-    // With a separate commit log directory, older versions removed the commit log first.
-    mark_resharding();
-    fs::remove_file(commit_log_dir.path().join("shard-2/ring-0.log")).unwrap();
-    lay_out(dir.path(), commit_log_dir.path(), 2).unwrap();
-    mark_resharding();
-    for slot in ["checkpoint-0", "checkpoint-1"] {
-        let _ = fs::remove_file(dir.path().join("shard-1").join(slot));
-    }
-    lay_out(dir.path(), commit_log_dir.path(), 3).unwrap();
 }

@@ -252,28 +252,16 @@ fn torn_checkpoint_is_ignored() {
     check(options(dir.path()), 30);
 }
 
-/// Collects the paths of all files under `dir`, recursively.
-fn fixture_files(dir: &Path, out: &mut Vec<std::path::PathBuf>) {
-    for entry in std::fs::read_dir(dir).unwrap() {
-        let path = entry.unwrap().path();
-        if path.is_dir() { fixture_files(&path, out) } else { out.push(path) }
-    }
-}
-
-fn fixture_options(dir: &Path) -> StoreOptions {
-    StoreOptions { commit_log_bytes: 256 << 10, ..options(dir) }
-}
-
-/// Writes the same data as `fixtures/v1` holds, in the current format.
 #[test]
-fn opens_current_format_data_directory() {
+fn log_start_and_producers_are_recovered_from_checkpoint_and_commit_log() {
     let temp = temp_dir();
-    let dir = temp.path().to_path_buf();
-    let options = fixture_options(&dir);
+    let (dir, path) = (temp.path().to_path_buf(), temp.path().to_path_buf());
+    let options = StoreOptions { commit_log_bytes: 256 << 10, ..options(&dir) };
+    let first_options = options.clone();
     run(move || async move {
         let data = DataDir::open(&dir).await.unwrap();
         data.set_shards(1).await.unwrap();
-        let (store, _) = open(options, &[spec(1), spec(2)]).await;
+        let (store, _) = open(first_options, &[spec(1), spec(2)]).await;
         let (log, other) = (store.create_log(spec(1)).unwrap(), store.create_log(spec(2)).unwrap());
         for number in 0..8 {
             append(&store, &log, &batch(&value(number, 300))).await;
@@ -284,26 +272,6 @@ fn opens_current_format_data_directory() {
         }
         log.delete_records(Offset(2)).await.unwrap();
     });
-    assert_has_fixture_data(temp.path());
-}
-
-#[test]
-fn opens_format_v1_data_directory() {
-    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/v1");
-    let dir = temp_dir();
-    let mut files = Vec::new();
-    fixture_files(&fixture, &mut files);
-    for file in files {
-        let copy = dir.path().join(file.strip_prefix(&fixture).unwrap());
-        std::fs::create_dir_all(copy.parent().unwrap()).unwrap();
-        std::fs::copy(&file, copy).unwrap();
-    }
-    assert_has_fixture_data(dir.path());
-}
-
-fn assert_has_fixture_data(dir: &Path) {
-    let options = fixture_options(dir);
-    let path = dir.to_path_buf();
     run(move || async move {
         let data = DataDir::open(path).await.unwrap();
         assert_eq!(data.shards().await.unwrap(), Some(1));

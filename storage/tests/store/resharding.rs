@@ -46,7 +46,7 @@ fn interrupted_reshard_is_repeated() {
     let dir = temp_dir();
     let specs: Vec<LogSpec> = (1..=6).map(spec).collect();
     reshard_and_append(dir.path(), 3, &specs, 0);
-    std::fs::write(dir.path().join("shards"), "0\n").unwrap();
+    std::fs::write(dir.path().join("shards"), "0 3\n").unwrap();
     reshard_and_append(dir.path(), 3, &specs, 1);
 }
 

@@ -13,9 +13,10 @@ use crate::catalog;
 use crate::definitions::export::{self, Purpose};
 use crate::driver::Driver;
 use crate::error::{Result, failed};
-use crate::format::{self, BackupId, FORMAT, Index};
+use crate::format::{self, BackupId, Index};
 use crate::job::Progress;
 use crate::limits::PAGE_ITEMS;
+use crate::steps::Upload;
 
 /// Creates a backup, and deletes the backups that exceed `backup.keep`.
 pub(crate) async fn run(driver: &Driver) -> Result {
@@ -54,12 +55,13 @@ async fn allocate_id(driver: &Driver) -> Result<BackupId> {
 async fn write(driver: &Driver, backup: &BackupId) -> Result {
     let cut = cut::take(driver).await?;
     driver.enter(Phase::Copying).await?;
-    let partitions = driver.await_jobs(|| cut.shards.clone(), "upload", Progress::default()).await?;
+    let upload = Upload { token: driver.operation.token };
+    let partitions = driver.await_jobs(|| cut.shards.clone(), &upload, Progress::default()).await?;
     // The shards have skipped the topics that were deleted meanwhile. After this change, the driver knows of those.
     driver.update(|_| ()).await?;
     let (latest, progress) = (driver.context.shard.image(), driver.progress.get());
     let index = Index {
-        format: FORMAT,
+        format: storage::FORMAT_VERSION,
         key: backup.new_key("index")?,
         created_ms: cut.time_ms,
         topics: cut

@@ -30,7 +30,7 @@ pub fn rebalance(
     on_reactor(async move {
         let existing = removed.iter().filter(|dir| dir.exists()).cloned();
         let used: Vec<_> = config.data_dirs().into_iter().chain(existing).collect();
-        disk_commands::check_access(&mut config, &used)?;
+        disk_commands::check_access(&mut config, &used).await?;
         if !allows_shared_file_system {
             disk_commands::check_mounted(&config, &config.data_dirs())?;
         }
@@ -46,7 +46,7 @@ pub fn replace(
     allows_shared_file_system: bool,
 ) -> Result<(), String> {
     on_reactor(async move {
-        disk_commands::check_access(&mut config, std::slice::from_ref(&dir))?;
+        disk_commands::check_access(&mut config, std::slice::from_ref(&dir)).await?;
         if !allows_shared_file_system {
             disk_commands::check_mounted(&config, std::slice::from_ref(&dir))?;
         }

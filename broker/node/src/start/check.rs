@@ -10,10 +10,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use broker_admin::AdminPort;
 use broker_config::BrokerConfig;
 use broker_config::ids::ShardId;
 use broker_config::listener::Addresses;
-use broker_controller::admin::AdminPort;
 use broker_controller::{ControlError, ControlOptions};
 use broker_server::net::listener;
 use reactor::fs;
@@ -103,17 +103,6 @@ pub(super) async fn check_data_origin(config: &BrokerConfig) -> Result<(), Start
     Ok(())
 }
 
-/// Returns whether startup upgrades the data directory's format, which a cluster node cannot do. Can run on any reactor.
-pub(super) async fn check_format(config: &BrokerConfig) -> Result<bool, StartError> {
-    let is_older = storage::has_older_format(config.data_dir()).await?;
-    if is_older && config.cluster.is_some() {
-        let text =
-            "the data directory has an older format; start the broker once without --cluster to upgrade it";
-        return Err(ControlError::Cluster(text.to_owned()).into());
-    }
-    Ok(is_older)
-}
-
 /// The result of [`check_contents`].
 pub(super) struct Contents {
     /// A description of the process that has locked the data directory, if any.
@@ -129,13 +118,6 @@ pub(super) async fn check_contents(config: Arc<BrokerConfig>) -> Result<Contents
     let statuses =
         storage::inspect_disks(&paths, Duration::from_millis(config.store.disk_timeout_ms)).await?;
     let holder = storage::check_dirs(data, config.commit_log_dir()).await?;
-    if check_format(&config).await? {
-        let (dir, format) = (data.display(), storage::FORMAT_VERSION);
-        warnings.push(format!(
-            "starting will upgrade {dir} to data format {format}, which the previous version cannot read; make \
-             a backup first"
-        ));
-    }
     let options = ControlOptions {
         config: Arc::clone(&config),
         dir: data.join("metadata"),

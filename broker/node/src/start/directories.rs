@@ -15,9 +15,16 @@ use storage::{DiskStatus, StorageError};
 use super::error::StartError;
 use crate::machine::shard_count;
 
-/// Checks all of the node's directories as [`prepare`] does, and that `log.dirs` lists its disks. Returns warnings.
+/// Checks all of the node's directories as [`prepare`] does, that they have this build's format, and that
+/// `log.dirs` lists its disks. Returns warnings.
 pub(super) fn prepare_all(config: &mut BrokerConfig) -> Result<Vec<String>, StartError> {
     let (paths, commit_logs) = (config.data_dirs(), config.commit_log_dir().to_path_buf());
+    let (data, logs) = (paths[0].clone(), commit_logs.clone());
+    let check_formats = move || async move {
+        storage::check_compatible(&data).await?;
+        storage::check_compatible(&logs).await
+    };
+    Builder::new("check").run(check_formats).map_err(StartError::Reactor)??;
     let mut warnings = prepare(config, "log.dirs", &paths[0])?;
     if commit_logs != paths[0] {
         warnings.extend(prepare(config, "commit.log.dir", &commit_logs)?);

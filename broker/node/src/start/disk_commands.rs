@@ -13,12 +13,15 @@ use super::error::StartError;
 use super::{directories, layout};
 
 /// Checks that the node has data, and that this process may create files for it in `dirs`. Adapts `config` to
-/// their file systems.
+/// their file systems. Can run on any reactor.
 ///
 /// # Errors
-/// Fails if the process runs as another user than the node, or if a directory is unusable.
-pub fn check_access(config: &mut BrokerConfig, dirs: &[PathBuf]) -> Result<(), StartError> {
+/// Fails if the process runs as another user than the node, or if a directory is unusable or has another format.
+pub async fn check_access(config: &mut BrokerConfig, dirs: &[PathBuf]) -> Result<(), StartError> {
     let first = config.data_dir();
+    for dir in std::iter::once(first).chain(dirs.iter().map(PathBuf::as_path)) {
+        storage::check_compatible(dir).await?;
+    }
     let format = first.join("format").metadata();
     let owner =
         format.map_err(|error| rejected(first, format!("cannot find the node's data: {error}. If the first disk is lost, use `corelane cluster replace` \
@@ -53,9 +56,6 @@ pub fn check_mounted(config: &BrokerConfig, dirs: &[PathBuf]) -> Result<(), Star
 /// Fails if the node is running, and as [`storage::rebalance`] does.
 pub async fn rebalance(config: &BrokerConfig, removed: &[PathBuf]) -> Result<RebalanceReport, StartError> {
     let first = DataDir::open(config.data_dir()).await?;
-    if storage::has_older_format(first.path()).await? {
-        return Err(rejected(first.path(), "it has an older format; start this version on it once first"));
-    }
     if config.store.commit_log_dir.is_some() {
         return Err(rejected(first.path(), "move the commit logs into it and unset commit.log.dir first"));
     }

@@ -89,13 +89,6 @@ pub enum StartError {
     /// The definitions to import at startup are unreadable or invalid.
     #[error("{0}")]
     Definitions(broker_config::ConfigError),
-    /// The default durability is `async`, which this cluster version does not support.
-    #[error(
-        "durability=async requires cluster version {version}, but the cluster is at version {0}; remove the \
-         setting until all nodes are upgraded and run without cluster.version.max",
-        version = broker_metadata::version::ASYNC_DURABILITY
-    )]
-    AsyncDurability(u8),
     /// `io_uring` is required but unavailable.
     #[error("io.backend=io_uring, but {0}; with io.backend=auto, the broker falls back to epoll")]
     IoUring(#[source] io::Error),
@@ -143,7 +136,6 @@ impl StartError {
         match self {
             StartError::NoPorts { .. }
             | StartError::KafkaDataDir(_)
-            | StartError::AsyncDurability(_)
             | StartError::Security(_)
             | StartError::Definitions(_)
             | StartError::ObjectStorage(_)
@@ -158,7 +150,8 @@ impl StartError {
                     || matches!(error.kind(), ErrorKind::Unsupported | ErrorKind::InvalidInput)
             }
             StartError::Storage(error) => match error {
-                StorageError::UnknownFormat { .. }
+                StorageError::IncompatibleFormat { .. }
+                | StorageError::UnknownFormat { .. }
                 | StorageError::ForeignDirectory { .. }
                 | StorageError::Volatile { .. }
                 | StorageError::NoDirectIo(_) => true,

@@ -31,14 +31,7 @@ use crate::limits;
 /// directory for redistributing the logs. If the disk cannot take the necessary writes, the node keeps its
 /// previous shard count.
 pub(super) async fn load(options: ControlOptions, disks: &mut Disks) -> Result<LoadedMetadata, StartError> {
-    let (loaded, data_dir) = (LoadedMetadata::open(&options)?, disks.first());
-    if storage::has_older_format(data_dir.path()).await? {
-        // Check before upgrading, so that a start that fails on its settings still allows a downgrade.
-        storage::check_dirs(data_dir.path(), options.config.commit_log_dir()).await?;
-    }
-    if data_dir.upgrade().await? {
-        warn!(dir = %data_dir.path().display(), "upgraded the data directory format; earlier versions can no longer open it");
-    }
+    let loaded = LoadedMetadata::open(&options)?;
     if !loaded.is_resharding() {
         return Ok(loaded);
     }
@@ -131,9 +124,6 @@ pub(super) async fn redistribute_logs(
         let options = store_options(config, dir.path(), ShardId(0));
         let shard_for = |log: LogId| shard_of_log(image, log) / count;
         let lay_out = async {
-            if disk.index > 0 {
-                dir.upgrade().await?;
-            }
             moved += storage::reshard(dir, &options, catalog, shards / count, shard_for).await?;
             dir.pin_dirs(shards / count).await
         };

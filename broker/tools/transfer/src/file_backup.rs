@@ -17,7 +17,8 @@
 //! command therefore reads only files owned by that user, and writes from inside a directory that no other
 //! user can enter while it runs.
 //!
-//! A restore writes `format` last. No broker accepts the directory without that file.
+//! A restore refuses a backup of another data format before it writes anything. It writes `format` last.
+//! No broker accepts the directory without that file.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
@@ -89,6 +90,7 @@ pub fn create(data: &Path, backup: &Path) -> Result<Vec<ManifestEntry>, CliError
             format.display()
         ))
     })?;
+    check_format(&format, &fs::read(&format).map_err(CliError::for_file(&format))?)?;
     let (data, absolute_backup) = (&data.canonicalize()?, std::path::absolute(backup)?);
     check_outside(&absolute_backup, std::slice::from_ref(data))?;
     let _entered = enter_private_dir(backup)?;
@@ -103,8 +105,8 @@ pub fn create(data: &Path, backup: &Path) -> Result<Vec<ManifestEntry>, CliError
             .ok_or_else(|| {
                 CliError::Failed(format!(
                     "no running broker found for {}; run this command on the broker's host (in its \
-                 container, if it has one) as the broker's user or root. For a stopped broker or an \
-                 older version, see docs/operations/backup.md",
+                 container, if it has one) as the broker's user or root. For a stopped broker, see \
+                 docs/operations/backup.md",
                     data.display()
                 ))
             })?;
@@ -124,6 +126,15 @@ pub fn create(data: &Path, backup: &Path) -> Result<Vec<ManifestEntry>, CliError
     };
     // Remove a partial backup, which may have filled the broker's own disk.
     write_backup().inspect_err(|_| _ = (fs::remove_file(MANIFEST), fs::remove_dir_all(FILES)))
+}
+
+/// Fails unless `content`, from the `format` file at `path`, names the data format of this build.
+fn check_format(path: &Path, content: &[u8]) -> Result<(), CliError> {
+    match storage::check_format_version(path, &String::from_utf8_lossy(content)) {
+        // The error would quote the file, which the broker's user may have linked to one that only root can read.
+        Err(storage::StorageError::UnknownFormat { .. }) => Err(corrupt(path)),
+        checked => checked.map_err(|error| CliError::Failed(error.to_string())),
+    }
 }
 
 fn check_outside(backup: &Path, dirs: &[PathBuf]) -> Result<(), CliError> {
@@ -341,6 +352,13 @@ pub fn restore(backup: &Path, dirs: &[PathBuf]) -> Result<Vec<ManifestEntry>, Cl
     })?;
     let entries = read_manifest(&text).ok_or_else(|| corrupt(&path))?;
     let backup = backup.canonicalize()?;
+    let format = backup.join(FILES).join(FORMAT);
+    let content =
+        Copier::new(None, backup.metadata()?.uid()).read(&format).map_err(CliError::for_file(&format))?;
+    if entries.last().is_none_or(|entry| entry.crc != crc32c::crc32c(&content)) {
+        return Err(corrupt(&format));
+    }
+    check_format(&format, &content)?;
     let count = entries.iter().filter(|entry| split_disk(&entry.name).1 == Path::new(FORMAT)).count();
     if entries.iter().any(|entry| split_disk(&entry.name).0 >= count) {
         return Err(corrupt(&path));

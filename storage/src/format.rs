@@ -1,0 +1,35 @@
+//! The version of the data format.
+//!
+//! It is the first line of the `format` file of a data directory, and of the `owner` file of a separate commit log
+//! directory. A build reads exactly one version. Any change to the layout of stored data raises it.
+
+/// The version of the data format that this build reads and writes.
+pub const FORMAT_VERSION: u32 = 3;
+
+const VERSION_PREFIX: &str = "corelane ";
+
+/// Explains why data with a `version` other than [`FORMAT_VERSION`] is refused, and what to do. The text follows
+/// the name of a file or of a backup.
+pub fn explain_incompatible_format(version: u32) -> String {
+    if version > FORMAT_VERSION {
+        return format!(
+            "has format {version} from a newer version of corelane, but this one reads only format \
+             {FORMAT_VERSION}; use the newer version"
+        );
+    }
+    format!(
+        "has format {version} from a development build before 0.1.0, but this version reads only format \
+         {FORMAT_VERSION}; run the old build on the data, and copy it to a new cluster with `corelane backup \
+         export` and `import`, a link, or `corelane amqp shovel`; see docs/operations/rolling-upgrades.md"
+    )
+}
+
+/// Returns the first line of a versioned file.
+pub(crate) fn version_line() -> String {
+    format!("{VERSION_PREFIX}{FORMAT_VERSION}\n")
+}
+
+/// Returns the version in the first line of a file, if it has one.
+pub(crate) fn parse_version(text: &str) -> Option<u32> {
+    text.trim().lines().next()?.strip_prefix(VERSION_PREFIX)?.parse().ok()
+}
