@@ -57,7 +57,6 @@ pub use group::cursor::ScanCursor;
 pub use group::effects::{Caller, Now, Outputs, Reply, ReservationRequest};
 pub use group::group_coordinator::{GroupCoordinator, partition_for};
 pub use group::memory::GroupMemory;
-pub use group::misplaced::{OffsetsPartition, PartitionsAdded};
 pub use group::offset_requests::{MIRRORED_LEADER_EPOCH, commit_record_bytes, fetch_groups, fetch_response};
 pub use group::policy::GroupPolicy;
 pub use group::records::{OffsetKey, Record};

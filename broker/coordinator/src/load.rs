@@ -1,8 +1,8 @@
-//! Reads a coordinator's log during a load.
+//! Loads a coordinator's log.
 //!
 //! Unreadable data is skipped and logged, because the groups around it are still valid. This covers malformed
 //! records, batches that fail to decompress, and corrupt bytes on disk. The load fails only if the log as a
-//! whole is missing or offline.
+//! whole is missing or offline, and is then retried.
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -16,10 +16,10 @@ use tracing::error;
 use wire::kafka::record_batch::{Batch, Batches};
 
 use super::group::records::SkippedRecords;
-use crate::limits::{CORRUPT_GROUPS_FAILOVER_TIMEOUT, ISR_CHECK_INTERVAL};
+use crate::limits::{CORRUPT_GROUPS_FAILOVER_TIMEOUT, ISR_CHECK_INTERVAL, LOAD_ATTEMPTS_BEFORE_SKIP};
 
 /// The delay before a failed load is retried.
-pub(super) const LOAD_RETRY_DELAY: Duration = Duration::from_secs(10);
+const LOAD_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The initial and maximum backoff for retrying a snapshot that is needed to trim corruption from the log.
 pub(super) const REPAIR_SNAPSHOT_BACKOFF: (Duration, Duration) =
     (Duration::from_secs(2), Duration::from_secs(60));
@@ -69,6 +69,39 @@ pub enum ReadFailure {
     Io(String),
     /// The log as a whole is unavailable, possibly only for now.
     Unavailable(String),
+}
+
+/// Calls `replay` until it has loaded the log of `partition`. Returns `None` if the coordinator stops first.
+///
+/// After a failed attempt, `on_failure` receives the cause and must drop what was replayed. If the log is corrupt,
+/// this returns only once [no other replica will take over](wait_for_failover).
+pub(super) async fn with_retries(
+    partition: &Partition,
+    is_stopped: impl Fn() -> bool,
+    replay: impl AsyncFn(OnIoError) -> Result<LoadStats, String>,
+    on_failure: impl AsyncFn(String),
+) -> Option<LoadStats> {
+    let mut failures = 0;
+    while !is_stopped() {
+        let on_io_error =
+            if failures < LOAD_ATTEMPTS_BEFORE_SKIP { OnIoError::Fail } else { OnIoError::Skip };
+        match replay(on_io_error).await {
+            _ if is_stopped() => break,
+            Ok(stats) => {
+                if stats.is_corrupt {
+                    wait_for_failover(partition, &is_stopped).await;
+                }
+                return (!is_stopped()).then_some(stats);
+            }
+            Err(cause) => on_failure(cause).await,
+        }
+        failures += 1;
+        if failures > 1 && partition.log.is_replicated() {
+            partition.record_corruption();
+        }
+        reactor::sleep(LOAD_RETRY_DELAY).await;
+    }
+    None
 }
 
 /// Passes every record of `log` to `apply`, in order, up to the flushed offset.

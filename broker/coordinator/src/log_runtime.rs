@@ -25,11 +25,9 @@ use wire::kafka::record::Records;
 use wire::kafka::record_batch::{Batch, BatchError};
 
 use crate::group::records::SkippedRecords;
-use crate::limits::{
-    BATCH_OUTPUT_BYTES_MAX, LOAD_ATTEMPTS_BEFORE_SKIP, OFFSET_COMMIT_TIMEOUT, SNAPSHOT_APPENDED_MIN,
-};
+use crate::limits::{BATCH_OUTPUT_BYTES_MAX, OFFSET_COMMIT_TIMEOUT, SNAPSHOT_APPENDED_MIN};
 pub use crate::load::ReadFailure;
-use crate::load::{self, LOAD_RETRY_DELAY, LoadStats, OnIoError, REPAIR_SNAPSHOT_BACKOFF};
+use crate::load::{self, LoadStats, OnIoError, REPAIR_SNAPSHOT_BACKOFF};
 
 /// The size of the small records in which [`SNAPSHOT_APPENDED_MIN`] is measured.
 const SMALL_RECORD_BYTES: usize = 352;
@@ -264,7 +262,7 @@ impl CoordinatorLog {
 pub(crate) async fn run<C: Coordinator>(coordinator: Rc<C>, version: u64) {
     let log = coordinator.log();
     log.shard.wait_for_image(version).await;
-    if let Some(can_trim) = load(&*coordinator).await.filter(|_| !log.is_stopped()) {
+    if let Some(can_trim) = load(&*coordinator).await {
         log.can_trim.set(can_trim);
         log.partition.mark_loaded(log.epoch);
         // Uncommitted records may still be truncated, so wait before serving.
@@ -281,45 +279,30 @@ pub(crate) async fn run<C: Coordinator>(coordinator: Rc<C>, version: u64) {
 /// Returns `Some(false)` if data was skipped that may be readable later, in which case the log must not be
 /// trimmed.
 async fn load<C: Coordinator>(coordinator: &C) -> Option<bool> {
-    let (log, mut attempts) = (coordinator.log(), 0);
-    let stored = &log.partition.log;
-    while !log.is_stopped() {
-        attempts += 1;
-        let on_io_error =
-            if attempts <= LOAD_ATTEMPTS_BEFORE_SKIP { OnIoError::Fail } else { OnIoError::Skip };
-        let read = match stored.wait_flushed_above(Offset(stored.end_offset().0 - 1)).await {
-            Ok(()) => replay_log(coordinator, on_io_error).await,
-            Err(_) => Err("failed to flush the end of the log".to_owned()),
-        };
-        match read {
-            _ if log.is_stopped() => break,
-            Ok(stats) if !stats.is_corrupt => return Some(true),
-            Ok(stats) => {
-                log.wait_for_failover().await;
-                if !log.is_stopped() {
-                    coordinator.report_corrupt_load();
-                }
-                if stored.is_replicated() {
-                    // Force a snapshot: followers cannot be rebuilt until the log starts after the corruption.
-                    log.appended_bytes.set(4 * log.snapshot_threshold());
-                }
-                return Some(!stats.had_io_errors);
-            }
-            Err(cause) => coordinator.report_failed_load(&cause),
-        }
+    let log = coordinator.log();
+    let replay = async |on_io_error| replay_log(coordinator, on_io_error).await;
+    let on_failure = async |cause: String| {
+        coordinator.report_failed_load(&cause);
         log.unavailable.set(Some(ErrorCode::CoordinatorNotAvailable));
-        if attempts > 1 && stored.is_replicated() {
-            log.partition.record_corruption();
-        }
         coordinator.unload().await;
-        reactor::sleep(LOAD_RETRY_DELAY).await;
+    };
+    let stats = load::with_retries(&log.partition, || log.is_stopped(), replay, on_failure).await?;
+    if stats.is_corrupt {
+        coordinator.report_corrupt_load();
+        if log.partition.log.is_replicated() {
+            // Force a snapshot: followers cannot be rebuilt until the log starts after the corruption.
+            log.appended_bytes.set(4 * log.snapshot_threshold());
+        }
     }
-    None
+    Some(!stats.had_io_errors)
 }
 
 /// Replays the log from the first of its [starts](Coordinator::load_starts), and after corruption from the second.
 async fn replay_log<C: Coordinator>(coordinator: &C, on_io_error: OnIoError) -> Result<LoadStats, String> {
-    let stored = coordinator.log().partition.log.with_uncommitted();
+    let log = &coordinator.log().partition.log;
+    let flushed = log.wait_flushed_above(Offset(log.end_offset().0 - 1)).await;
+    flushed.map_err(|_| "failed to flush the end of the log".to_owned())?;
+    let stored = log.with_uncommitted();
     let [mut start, fallback] = coordinator.load_starts().await?;
     loop {
         let has_gap = Cell::new(false);

@@ -8,9 +8,6 @@
 //!
 //! An append of several batches can fail partway. The log then holds neither the old state nor the new one,
 //! so the coordinator is reloaded from it.
-//!
-//! Records of groups that belong to another partition are set aside until they have been
-//! [relocated](crate::group::misplaced).
 
 mod consumer_jobs;
 mod leadership;
@@ -19,7 +16,7 @@ mod transactions;
 mod trimming;
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -37,7 +34,7 @@ use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::resource::ClientKey;
 use reactor::resource::FairPermit;
 use reactor::resource::HoldClass;
-use reactor::sync::{Notify, Semaphore};
+use reactor::sync::Notify;
 use reactor::{Instant, Priority};
 use storage::types::{LeaderEpoch, Offset};
 use storage::{AppendReservation, Purpose, Weight};
@@ -48,15 +45,13 @@ use wire::kafka::{ErrorCode, Message as _};
 
 pub use self::queues::QueueJob;
 use self::trimming::{PartOutcome, Snapshot};
-use super::group::misplaced::{MisplacedRecords, OffsetsPartition};
 use super::group::records;
-use super::group::topic_id_backfill::TopicIdBackfill;
 use super::limits;
-use super::load::{self, LOAD_RETRY_DELAY, LoadStats, OnIoError};
+use super::load::{self, LoadStats, OnIoError};
 use super::runtimes::Shared;
 use super::{
     Append, AppendId, Caller, GroupCoordinator, Now, Outputs, Record, Reply, ReservationRequest, ScanCursor,
-    commit_record_bytes, partition_for,
+    commit_record_bytes,
 };
 
 /// The channel on which a request receives its reply.
@@ -105,17 +100,7 @@ pub struct GroupRuntime {
     partition: Rc<Partition>,
     /// The leader epoch that this runtime serves. Each new epoch gets a new runtime, which reloads the log.
     epoch: LeaderEpoch,
-    location: OffsetsPartition,
     shared: Rc<Shared>,
-    /// During a load, the metadata against which offsets are checked. Topics that it lacks have been deleted.
-    topics: RefCell<Option<Arc<MetadataImage>>>,
-    /// Records of groups that belong to another partition.
-    misplaced: RefCell<MisplacedRecords>,
-    /// Serializes [`Self::write_current`], so that the newest value is last in the log.
-    write_current_lock: Semaphore,
-    /// Whether the first load has finished, or startup has stopped waiting for it.
-    first_load_done: Cell<bool>,
-    first_load_notify: Notify,
     coordinator: RefCell<GroupCoordinator<Token>>,
     /// The error for requests while the runtime is loading, has failed to load, or has stopped. `None` while
     /// serving.
@@ -140,11 +125,10 @@ pub struct GroupRuntime {
 impl GroupRuntime {
     /// Starts the runtime for a partition that this shard leads.
     ///
-    /// Requests are rejected until the log is fully read and committed and misplaced groups are relocated. If
-    /// the log may predate this process, `topics` must be the metadata at startup.
+    /// Requests are rejected until the log is fully read and committed. If the log may already contain records,
+    /// `topics` must be the current metadata.
     pub fn start(
         partition: Rc<Partition>,
-        location: OffsetsPartition,
         shared: Rc<Shared>,
         topics: Option<Arc<MetadataImage>>,
     ) -> Rc<GroupRuntime> {
@@ -164,13 +148,7 @@ impl GroupRuntime {
         let runtime = Rc::new(GroupRuntime {
             epoch: partition.leadership().epoch,
             partition,
-            location,
             shared,
-            topics: RefCell::new(topics),
-            misplaced: RefCell::default(),
-            write_current_lock: Semaphore::new(1),
-            first_load_done: Cell::new(false),
-            first_load_notify: Notify::new(),
             coordinator: RefCell::new(coordinator),
             unavailable: Cell::new(Some(ErrorCode::CoordinatorLoadInProgress)),
             work: RefCell::default(),
@@ -183,7 +161,7 @@ impl GroupRuntime {
             loaded_at: Cell::new(reactor::now()),
             txn_writers: transactions::TxnWriters::default(),
         });
-        reactor::spawn(Priority::Latency, "group-load", runtime.clone().run()).detach();
+        reactor::spawn(Priority::Latency, "group-load", runtime.clone().run(topics)).detach();
         runtime
     }
 
@@ -390,9 +368,9 @@ impl GroupRuntime {
         }
     }
 
-    async fn run(self: Rc<Self>) {
+    async fn run(self: Rc<Self>, topics: Option<Arc<MetadataImage>>) {
         self.wait_for_flush().await;
-        if self.open().await {
+        if self.open(topics).await {
             reactor::spawn(Priority::Latency, "group-timers", self.clone().run_timers()).detach();
             self.run_appends().await;
         }
@@ -400,44 +378,16 @@ impl GroupRuntime {
 
     /// Loads the log, retrying as needed, and starts serving. Returns `false` if the runtime was stopped
     /// first.
-    async fn open(self: &Rc<Self>) -> bool {
-        let mut attempts = 0;
-        let (contents, corrections) = loop {
-            let on_io_error =
-                if attempts < limits::LOAD_ATTEMPTS_BEFORE_SKIP { OnIoError::Fail } else { OnIoError::Skip };
-            let loaded = self.load(on_io_error).await;
-            attempts += 1;
-            if loaded.is_err() {
-                // A partial load gives an unreliable list of misplaced records.
-                self.misplaced.take();
-            } else if !self.first_load_done.get() && !self.is_stopped() {
-                // Clear any earlier load error, so that relocation to and from this partition can proceed.
-                self.unavailable.set(Some(ErrorCode::CoordinatorLoadInProgress));
-            }
-            if loaded.is_ok() || self.is_stopped() || !self.location.blocks_startup(attempts) {
-                self.mark_first_load_done();
-            }
-            match loaded {
-                _ if self.is_stopped() => return false,
-                Ok(loaded) => break loaded,
-                Err(cause) => {
-                    error!(partition = %self.partition.log.name(), %cause, "failed to load groups; their consumers are blocked until a retry succeeds");
-                    self.unavailable.set(Some(ErrorCode::CoordinatorNotAvailable));
-                    if attempts > 1 && self.partition.log.is_replicated() {
-                        self.partition.record_corruption();
-                    }
-                    reactor::sleep(LOAD_RETRY_DELAY).await;
-                    self.unload();
-                }
-            }
+    async fn open(self: &Rc<Self>, topics: Option<Arc<MetadataImage>>) -> bool {
+        let replay = async move |on_io_error| self.replay_log(topics.as_deref(), on_io_error).await;
+        let on_failure = async |cause: String| {
+            error!(partition = %self.partition.log.name(), %cause, "failed to load groups; their consumers are blocked until a retry succeeds");
+            self.unavailable.set(Some(ErrorCode::CoordinatorNotAvailable));
+            self.unload();
         };
-        if contents.is_corrupt {
-            load::wait_for_failover(&self.partition, || self.is_stopped()).await;
-        }
-        if !self.is_stopped() {
-            self.partition.mark_loaded(self.epoch);
-        }
-        self.shared.relocation.wait().await;
+        let loaded = load::with_retries(&self.partition, || self.is_stopped(), replay, on_failure).await;
+        let Some(contents) = loaded else { return false };
+        self.partition.mark_loaded(self.epoch);
         // Uncommitted records may still be truncated, so no client may see them yet.
         let bounds = self.partition.bounds();
         let end =
@@ -446,20 +396,7 @@ impl GroupRuntime {
         if committed.is_err() || self.is_stopped() {
             return false;
         }
-        self.topics.take();
-        if let Err(code) = self.write_current(corrections).await {
-            // The next startup resolves these topic names again.
-            warn!(partition = %self.partition.log.name(), ?code, "failed to add topic IDs to old offset records");
-        }
-        if self.is_stopped() {
-            return false;
-        }
-        let misplaced = self.misplaced.take().records().len();
-        if misplaced > 0 {
-            let partition = self.partition.log.name();
-            warn!(%partition, misplaced, "failed to relocate groups that belong to another offsets partition");
-        }
-        self.trim_disabled.set(misplaced > 0 || contents.had_io_errors);
+        self.trim_disabled.set(contents.had_io_errors);
         let outputs = self.coordinator.borrow_mut().finish_load(self.now());
         self.loaded_at.set(reactor::now());
         let before = self.unavailable.replace(None);
@@ -477,83 +414,12 @@ impl GroupRuntime {
         true
     }
 
-    fn mark_first_load_done(&self) {
-        self.first_load_done.set(true);
-        self.first_load_notify.notify_all();
-    }
-
-    async fn wait_for_first_load(&self) {
-        while !self.first_load_done.get() {
-            self.first_load_notify.notified().await;
-        }
-    }
-
     fn unload(self: &Rc<Self>) {
         let outputs = self.coordinator.borrow_mut().unload(ErrorCode::NotCoordinator);
         self.process_outputs(outputs);
         self.work.borrow_mut().clear();
         self.last_snapshot.set(None);
         self.load_generation.set(self.load_generation.get() + 1);
-    }
-
-    /// Waits for the first load and returns the records of groups that belong to another partition.
-    pub(super) async fn misplaced_records(&self) -> Vec<Record> {
-        self.wait_for_first_load().await;
-        self.misplaced.borrow().records()
-    }
-
-    /// Merges and persists records that other partitions held for this one. Only valid before serving starts.
-    pub(super) async fn adopt(&self, misplaced: Vec<Record>) -> Result<(), ErrorCode> {
-        self.wait_for_first_load().await;
-        self.check_loading()?;
-        let adopted: Vec<Record> = {
-            let mut coordinator = self.coordinator.borrow_mut();
-            misplaced.into_iter().filter(|record| coordinator.adopt(record)).collect()
-        };
-        info!(partition = %self.partition.log.name(), records = adopted.len(), "adopted groups from other offsets partitions");
-        self.write_current(adopted).await
-    }
-
-    /// Appends the current in-memory value for the key of each record. Only valid before serving starts.
-    async fn write_current(&self, mut keys: Vec<Record>) -> Result<(), ErrorCode> {
-        let _guard = self.write_current_lock.acquire(1).await;
-        if self.is_stopped() {
-            // The state has been unloaded, so this would write tombstones for live keys.
-            return Err(ErrorCode::NotCoordinator);
-        }
-        for record in &mut keys {
-            *record = self.coordinator.borrow().current_record(record);
-        }
-        self.write(&keys).await
-    }
-
-    /// Checks that the runtime has not started serving and has not failed, as relocation requires.
-    fn check_loading(&self) -> Result<(), ErrorCode> {
-        match self.unavailable.get() {
-            Some(ErrorCode::CoordinatorLoadInProgress) => Ok(()),
-            other => Err(other.unwrap_or(ErrorCode::UnknownServerError)),
-        }
-    }
-
-    /// Writes tombstones for the misplaced records, except those whose home is in `unreachable_homes`.
-    pub(super) async fn delete_relocated(&self, unreachable_homes: &BTreeSet<i32>) {
-        if self.check_loading().is_err() {
-            // The log was unreadable when misplaced records were collected, so none of them have been
-            // relocated.
-            return;
-        }
-        let count = self.location.count;
-        let is_relocated = |group: &str| !unreachable_homes.contains(&(partition_for(group, count) as i32));
-        let tombstones = self.misplaced.borrow_mut().extract_groups(is_relocated).tombstones();
-        if let Err(code) = self.write(&tombstones).await {
-            // The next startup relocates them again.
-            warn!(partition = %self.partition.log.name(), ?code, "failed to delete relocated groups from their old offsets partition");
-        }
-    }
-
-    async fn write(&self, batch_records: &[Record]) -> Result<(), ErrorCode> {
-        let staged = self.stage(batch_records, Weight::Heavy).await.map_err(|error| error.code)?;
-        self.wait_for_commit(staged).await
     }
 
     /// Unloads the coordinator and loads it from the log again. Waiting requests get a retriable error.
@@ -565,34 +431,27 @@ impl GroupRuntime {
         self.unload();
         self.wait_for_flush().await;
         // The current image has every topic for which an offset was accepted, unless that topic was deleted.
-        self.topics.replace(self.shared.topics());
-        self.open().await
+        self.open(self.shared.topics()).await
     }
 
-    /// Replays the whole log. Returns load statistics and the corrected records that must be appended.
-    async fn load(&self, on_io_error: OnIoError) -> Result<(LoadStats, Vec<Record>), String> {
-        self.misplaced.take();
-        let topics = || self.topics.borrow().clone().map(TopicIdBackfill::new);
-        // Corrections to misplaced records are written by their home partition.
-        let (mut here, mut elsewhere) = (topics(), topics());
+    /// Replays the whole log, except for the offsets of topics that `topics` lacks. Those remain in the log if
+    /// a broker was killed between the deletion of a topic and the tombstones of its offsets.
+    async fn replay_log(
+        &self,
+        topics: Option<&MetadataImage>,
+        on_io_error: OnIoError,
+    ) -> Result<LoadStats, String> {
+        let topics = topics.filter(|_| !is_injected(InjectedBug::OffsetsKeyedByName));
         let apply = |record: Record| {
-            self.coordinator.borrow_mut().count_loaded_record(&record);
-            let is_home = self.location.is_home_of(record.group());
-            let topics = if is_home { &mut here } else { &mut elsewhere };
-            let resolved = match topics {
-                Some(topics) => topics.resolve(record),
-                None => Some(record),
-            };
-            let Some(record) = resolved else { return };
-            if is_home {
-                self.coordinator.borrow_mut().replay(record);
-            } else {
-                self.misplaced.borrow_mut().replay(record);
+            let mut coordinator = self.coordinator.borrow_mut();
+            coordinator.count_loaded_record(&record);
+            match (&record, topics) {
+                (Record::Offset(_, Some(value)), Some(topics)) if !topics.has_topic_id(&value.topic_id) => {}
+                _ => coordinator.replay(record),
             }
         };
         let log = self.partition.log.with_uncommitted();
-        let contents = load::read(&log, on_io_error, |batch| self.decode(batch), apply).await?;
-        Ok((contents, here.map(TopicIdBackfill::into_corrections).unwrap_or_default()))
+        load::read(&log, on_io_error, |batch| self.decode(batch), apply).await
     }
 
     async fn run_timers(self: Rc<Self>) {

@@ -1,7 +1,7 @@
 //! The group runtimes of one shard: one for each `__consumer_offsets` partition that the shard leads.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -10,19 +10,17 @@ use broker_metadata::image::MetadataImage;
 use broker_shard::partition::Partition;
 use broker_shard::shard::Shard;
 use reactor::resource::FairSemaphore;
-use wire::kafka::{ErrorCode, Uuid};
+use wire::kafka::Uuid;
 
 use super::group::consumer::Catalog;
-use super::group::misplaced::{OffsetsPartition, PartitionsAdded, RelocationBarrier};
 use super::jobs::JobScheduler;
 use super::runtime::{GroupRuntime, QueueJob};
-use super::{GroupMemory, GroupPolicy, Record, TopicSource, limits};
+use super::{GroupMemory, GroupPolicy, TopicSource, limits};
 
 /// State shared by the group runtimes of a shard.
 pub struct Shared {
     pub(super) policy: GroupPolicy,
     pub(super) memory: Rc<GroupMemory>,
-    pub(super) relocation: RelocationBarrier,
     pub(super) jobs: JobScheduler,
     /// The jobs for [`GroupRuntimes::next_queue_job`]. Each is charged to the group memory, which bounds them.
     pub(super) queue_jobs: (Sender<QueueJob>, Receiver<QueueJob>),
@@ -43,15 +41,11 @@ impl TopicSource for Shard {
 }
 
 impl Shared {
-    /// Creates the shared state for one shard of a node with `shards` shards.
-    ///
-    /// Runtimes start serving once [`GroupRuntimes::on_shard_relocated`] has been called `shards` times.
-    /// Without a `shard`, deleted topics are not detected.
-    pub fn new(policy: GroupPolicy, bytes_max: usize, shards: u32, shard: Option<Rc<Shard>>) -> Rc<Shared> {
+    /// Creates the shared state for one shard. Without a `shard`, deleted topics are not detected.
+    pub fn new(policy: GroupPolicy, bytes_max: usize, shard: Option<Rc<Shard>>) -> Rc<Shared> {
         Rc::new(Shared {
             policy,
             memory: GroupMemory::new(bytes_max),
-            relocation: RelocationBarrier::new(shards),
             jobs: JobScheduler::new(),
             queue_jobs: async_channel::unbounded(),
             heavy_commits: FairSemaphore::new(limits::HEAVY_COMMIT_BYTES_MAX),
@@ -77,21 +71,14 @@ impl GroupRuntimes {
         GroupRuntimes { shared, runtimes: RefCell::default() }
     }
 
-    /// Starts a runtime for `partition` unless one is running. `count` is the topic's partition count.
+    /// Starts a runtime for `partition` unless one is running.
     ///
     /// If the log may already contain records, `topics` must be the current metadata.
-    pub fn start(
-        &self,
-        partition: &Rc<Partition>,
-        count: u32,
-        added: PartitionsAdded,
-        topics: Option<Arc<MetadataImage>>,
-    ) {
-        let location = OffsetsPartition { index: partition.id.index, count, added };
+    pub fn start(&self, partition: &Rc<Partition>, topics: Option<Arc<MetadataImage>>) {
         self.runtimes
             .borrow_mut()
-            .entry(location.index)
-            .or_insert_with(|| GroupRuntime::start(partition.clone(), location, self.shared.clone(), topics));
+            .entry(partition.id.index)
+            .or_insert_with(|| GroupRuntime::start(partition.clone(), self.shared.clone(), topics));
     }
 
     /// Returns the runtime of a partition, if this shard leads it.
@@ -122,38 +109,6 @@ impl GroupRuntimes {
     /// Returns the group memory budget of the shard.
     pub fn memory(&self) -> &GroupMemory {
         &self.shared.memory
-    }
-
-    /// Waits for all first loads and returns the records that belong to other partitions.
-    pub async fn misplaced_records(&self) -> Vec<Record> {
-        let mut misplaced = Vec::new();
-        for runtime in self.all() {
-            misplaced.extend(runtime.misplaced_records().await);
-        }
-        misplaced
-    }
-
-    /// Merges misplaced records into their home partition, `index`, on this shard.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the records could not be made durable there.
-    pub async fn adopt(&self, index: i32, misplaced: Vec<Record>) -> Result<(), ErrorCode> {
-        let runtime = self.get(index).ok_or(ErrorCode::NotCoordinator)?;
-        runtime.adopt(misplaced).await
-    }
-
-    /// Deletes this shard's misplaced records after relocation, except those whose home is in
-    /// `unreachable_homes`.
-    pub async fn delete_relocated(&self, unreachable_homes: &BTreeSet<i32>) {
-        for runtime in self.all() {
-            runtime.delete_relocated(unreachable_homes).await;
-        }
-    }
-
-    /// Reports that one more shard has relocated all the misplaced groups that it could.
-    pub fn on_shard_relocated(&self) {
-        self.shared.relocation.arrive();
     }
 
     /// Schedules the creation of queues on partitions that were added to topics of share groups.

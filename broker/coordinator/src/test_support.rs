@@ -20,9 +20,9 @@ use wire::kafka::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 
+use crate::GroupPolicy;
 use crate::runtime::GroupRuntime;
 use crate::runtimes::Shared;
-use crate::{GroupPolicy, OffsetsPartition, PartitionsAdded};
 
 /// Creates partitions whose maximum batch size is two fifths of their commit log: 475,136 bytes.
 pub async fn partitions(dir: &std::path::Path, count: i32) -> Vec<Rc<Partition>> {
@@ -83,28 +83,18 @@ pub async fn partitions_with(options: StoreOptions, count: i32) -> Vec<Rc<Partit
 
 /// Starts a group runtime on `partition` and waits until it has loaded.
 pub async fn open(partition: &Rc<Partition>) -> Rc<GroupRuntime> {
-    open_with(partition, None).await
+    open_on(partition, None, None).await
 }
 
-/// Like [`open`], with the metadata image that topics are resolved in.
-pub async fn open_with(partition: &Rc<Partition>, topics: Option<Arc<MetadataImage>>) -> Rc<GroupRuntime> {
-    open_on(partition, topics, None).await
-}
-
-/// Like [`open_with`], on the given shard.
+/// Like [`open`], on the given shard. The load drops the offsets of topics that `topics` lacks.
 pub async fn open_on(
     partition: &Rc<Partition>,
     topics: Option<Arc<MetadataImage>>,
     shard: Option<Rc<Shard>>,
 ) -> Rc<GroupRuntime> {
     let policy = GroupPolicy { group_id_bytes_max: usize::MAX, ..GroupPolicy::default() };
-    let shared = Shared::new(policy, 1 << 30, 0, shard);
-    let runtime = GroupRuntime::start(
-        partition.clone(),
-        OffsetsPartition { index: 0, count: 1, added: PartitionsAdded::No },
-        shared,
-        topics,
-    );
+    let shared = Shared::new(policy, 1 << 30, shard);
+    let runtime = GroupRuntime::start(partition.clone(), shared, topics);
     wait_until_serving(&runtime).await;
     runtime
 }

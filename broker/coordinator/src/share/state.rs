@@ -1,5 +1,9 @@
 //! The state machine of the share coordinator: which requests it accepts, and what its records mean.
 //!
+//! The coordinator stores the queues of each partition as a *chain*: a byte string that starts with a snapshot of
+//! those queues, to which the partition's leader, the *owner*, appends each update. The coordinator does not interpret
+//! the bytes. A new snapshot starts a new chain, which replaces the previous one once the whole snapshot has arrived.
+//!
 //! Each record names its owner and the position of its bytes in a chain. Applying a record twice therefore changes
 //! nothing, and a snapshot of the log simply repeats the chains. If a record is lost, the later bytes of its chain
 //! do not fit and are dropped, which leaves an older state: records are delivered again, and none is skipped.
@@ -38,6 +42,7 @@ pub(super) struct Owner {
     pub(super) token: u64,
 }
 
+/// A snapshot of the queues of one partition, followed by the updates since.
 #[derive(Debug, PartialEq, Eq)]
 struct Chain {
     id: ChainId,

@@ -13,8 +13,7 @@ use storage::{StoreOptions, Weight};
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
 use wire::kafka::compression::Codec;
 
-use super::misplaced::{WRITER, checked};
-use super::runtime::{commit, commit_many};
+use super::runtime::{WRITER, checked, commit, commit_many};
 use super::world::{Join, World};
 use crate::test_support::{open, partitions, partitions_with};
 use crate::{Caller, Reply};

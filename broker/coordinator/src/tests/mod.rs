@@ -3,12 +3,12 @@
 mod admin;
 mod client_limits;
 mod consumers;
+mod external;
 mod failures;
 mod fairness;
 mod fake_runtime;
 mod join;
 mod members;
-mod misplaced;
 mod offsets;
 mod random;
 mod reload;

@@ -2,35 +2,56 @@
 //! trimming.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use broker_metadata::image::MetadataImage;
-use broker_shard::partition::{Leadership, Partition, Role};
+use broker_shard::Acks;
+use broker_shard::partition::{AppendOptions, Leadership, Partition, Role};
+use broker_shard::validate::PreparedBatch;
+use bytes::Bytes;
 use futures_channel::oneshot;
 use futures_util::future::join;
 use reactor::Builder;
-use reactor::resource::HoldClass;
+use reactor::resource::{ClientKey, HoldClass};
+use reactor::sim::{Fault, FaultOp, Options, Simulation};
 use storage::types::LeaderEpoch;
-use storage::{LogConfig, Replicas, StoreOptions, Weight};
+use storage::{LogConfig, Purpose, Replicas, StoreOptions, Weight};
+use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
+use wire::kafka::compression::Codec;
 use wire::kafka::consumer_offsets::{GroupMetadataValue, MemberMetadata};
 use wire::kafka::delete_groups::DeletableGroupResult;
 use wire::kafka::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic, OffsetCommitResponse,
 };
 use wire::kafka::offset_fetch::{OffsetFetchRequestGroup, OffsetFetchRequestTopics};
+use wire::kafka::record_batch::single_batch;
 use wire::kafka::{ErrorCode, Str, Uuid};
 
-use super::misplaced::append;
 use super::world::fetch;
 use crate::group::records::batch_now;
 use crate::runtime::{GroupRuntime, OffsetCommitTask};
 use crate::runtimes::Shared;
 use crate::test_support::{
-    commit_request, image, open, open_on, open_with, partitions, partitions_with, shard_with,
-    wait_until_serving, write_back,
+    commit_request, image, open, open_on, partitions, partitions_with, shard_with, wait_until_serving,
+    write_back,
 };
-use crate::{Caller, GroupPolicy, Now, OffsetsPartition, PartitionsAdded, Record, Reply, load};
+use crate::{Caller, GroupPolicy, Now, Record, Reply, load};
+
+pub(super) const WRITER: AppendOptions =
+    AppendOptions::new(ClientKey::UNKNOWN, Weight::Light, Acks::All, Purpose::Data);
+
+pub(super) fn checked(bytes: Bytes) -> PreparedBatch {
+    let header = single_batch(&bytes).unwrap().header;
+    PreparedBatch::internal(bytes, header)
+}
+
+pub(super) async fn append(partition: &Partition, bytes: Bytes) {
+    let appended = partition.append(&checked(bytes), WRITER).await.unwrap();
+    partition.wait_for_acks(appended).await.unwrap();
+}
 
 /// Pads `start` to the longest name that fits in a record key.
 fn max_length_name(start: &str) -> Str {
@@ -56,7 +77,7 @@ pub(super) async fn commit(runtime: &Rc<GroupRuntime>, group: &Str, topic: Str) 
 }
 
 /// Returns the topics in which `group` has offsets.
-pub(super) fn topics(runtime: &Rc<GroupRuntime>, group: &Str) -> Vec<Str> {
+fn topics(runtime: &Rc<GroupRuntime>, group: &Str) -> Vec<Str> {
     let request = OffsetFetchRequestGroup { group_id: group.clone(), topics: None, ..Default::default() };
     let response = runtime.with_coordinator(|coordinator, _| fetch(coordinator, &request)).unwrap();
     response.topics.into_iter().map(|topic| topic.name).collect()
@@ -110,7 +131,7 @@ fn offsets_committed_while_expiry_clock_lags_do_not_expire_early() {
     const HOUR_MS: i64 = 3_600_000;
     let dir = tempfile::tempdir().unwrap();
     // The newest checkpoint makes the data directory look last used eight days ago.
-    let last_used = std::time::SystemTime::now() - std::time::Duration::from_secs(8 * 24 * 3600);
+    let last_used = std::time::SystemTime::now() - Duration::from_secs(8 * 24 * 3600);
     std::fs::create_dir(dir.path().join("shard-1")).unwrap();
     let checkpoint = std::fs::File::create(dir.path().join("shard-1/checkpoint-0")).unwrap();
     checkpoint.set_modified(last_used).unwrap();
@@ -131,30 +152,49 @@ fn offsets_committed_while_expiry_clock_lags_do_not_expire_early() {
 }
 
 #[test]
-fn offset_without_topic_id_binds_to_topic_at_first_load() {
+fn load_skips_malformed_records() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().to_path_buf();
     let run = move || async move {
         let partition = partitions(&path, 1).await.remove(0);
-        let group = Str::from("g");
+        let (runtime, group) = (open(&partition).await, Str::from("g"));
+        commit(&runtime, &group, "before".into()).await;
+        let mut garbage = BatchBuilder::new(Codec::None);
+        garbage.push(&NewRecord { timestamp: 5, value: Some(b"garbage"), ..NewRecord::default() });
+        append(&partition, garbage.build().unwrap()).await;
+        commit(&runtime, &group, "since".into()).await;
+        runtime.stop();
         let runtime = open(&partition).await;
-        for topic in ["a", "b"] {
-            commit(&runtime, &group, topic.into()).await;
-        }
-        let topics_at = async |topics: &[(&str, u8)]| {
-            let runtime = open_with(&partition, Some(image(topics))).await;
-            let request =
-                OffsetFetchRequestGroup { group_id: "g".into(), topics: None, ..Default::default() };
-            let response = runtime.with_coordinator(|coordinator, _| fetch(coordinator, &request)).unwrap();
-            runtime.stop();
-            response.topics.into_iter().map(|topic| (topic.name, topic.topic_id.0[0])).collect::<Vec<_>>()
-        };
-        let found = vec![(Str::from("a"), 1)];
-        assert_eq!(topics_at(&[("a", 1), ("c", 3)]).await, found);
-        assert_eq!(topics_at(&[("a", 1), ("b", 2)]).await, found, "topic b was created after the first load");
-        assert!(topics_at(&[("a", 4), ("b", 2)]).await.is_empty(), "topic a was recreated");
+        assert_eq!(topics(&runtime, &group), ["before", "since"]);
+        commit(&runtime, &group, "later".into()).await;
     };
     Builder::new("test").run(run).unwrap();
+}
+
+#[test]
+fn offsets_in_unreadable_log_are_not_reported_as_missing() {
+    let (dir, simulation) = (Path::new("/data"), Simulation::new(Options::new(1)));
+    let machine = simulation.machine(u64::MAX, None);
+    let ends_within = |started, seconds| {
+        let until = reactor::now() + Duration::from_secs(seconds);
+        simulation.run_until(until, || simulation.has_exited(started))
+    };
+    let write =
+        async move { commit(&open(&partitions(dir, 1).await[0]).await, &"g".into(), "t".into()).await };
+    assert!(ends_within(simulation.start(machine, move || write), 60));
+    simulation.kill(machine);
+    assert!(ends_within(simulation.start(machine, move || write_back(dir, 1)), 60));
+    simulation.kill(machine);
+    let path = "/__consumer_offsets-0-".to_owned();
+    simulation.fail(machine, Fault { on: FaultOp::Read, path, errno: 5, after: 0, times: u64::MAX });
+    let read = async move {
+        let runtime = open(&partitions(dir, 1).await[0]).await;
+        assert_eq!(topics(&runtime, &"g".into()), ["t"]);
+    };
+    let reader = simulation.start(machine, move || read);
+    assert!(!ends_within(reader, 25), "the load finished despite the read errors");
+    simulation.heal(machine);
+    assert!(ends_within(reader, 60));
 }
 
 fn offset_in(runtime: &Rc<GroupRuntime>, topic: u8) -> i64 {
@@ -228,7 +268,7 @@ fn commit_from_disconnected_client_applies_unless_superseded() {
         let commit = async |offset: u8, is_connected: bool| {
             let (cancel, canceled) = oneshot::channel();
             let _cancel = is_connected.then_some(cancel);
-            let arrived = start + std::time::Duration::from_millis(offset.into());
+            let arrived = start + Duration::from_millis(offset.into());
             let request = commit_request(1, offset.into());
             let task = OffsetCommitTask {
                 request,
@@ -341,7 +381,7 @@ fn offsets_are_removed_when_topic_is_deleted() {
         shard.set_image(image(&[("t", 3), ("u", 2)]));
         runtime.on_topics_deleted();
         while topics(&runtime, &"g".into()).len() > 1 {
-            reactor::sleep(std::time::Duration::from_millis(1)).await;
+            reactor::sleep(Duration::from_millis(1)).await;
         }
         assert_eq!(topics(&runtime, &"g".into()), ["u"]);
     };
@@ -454,7 +494,7 @@ fn large_group_is_not_rewritten_on_every_start_and_log_is_trimmed() {
             // The snapshot condition is checked when an append becomes durable.
             commit(&runtime, &"h".into(), "t".into()).await;
             while runtime.with_coordinator(|coordinator, _| coordinator.growth.running).unwrap() {
-                reactor::sleep(std::time::Duration::from_millis(1)).await;
+                reactor::sleep(Duration::from_millis(1)).await;
             }
             runtime.stop();
         };
@@ -504,7 +544,7 @@ fn runtime_stops_on_leadership_loss_and_successor_waits_for_commit() {
             .submit(|coordinator, token, now| coordinator.commit(&caller, &request, token, now))
             .unwrap();
         while partition.bounds().flushed == partition.bounds().high_watermark {
-            reactor::sleep(std::time::Duration::from_millis(1)).await;
+            reactor::sleep(Duration::from_millis(1)).await;
         }
         assert_eq!(topics(&first, &group), ["committed"]);
         partition.set_leadership(Leadership { role: Role::Leader, epoch: LeaderEpoch(1) });
@@ -512,14 +552,9 @@ fn runtime_stops_on_leadership_loss_and_successor_waits_for_commit() {
         let Ok(Reply::OffsetCommit(rejected)) = response.await else { panic!("no OffsetCommit response") };
         assert_eq!(rejected.topics[0].partitions[0].error_code, ErrorCode::NotCoordinator.code());
 
-        let shared = Shared::new(GroupPolicy::default(), 1 << 30, 0, None);
-        let next = GroupRuntime::start(
-            partition.clone(),
-            OffsetsPartition { index: 0, count: 1, added: PartitionsAdded::No },
-            shared,
-            None,
-        );
-        let early = reactor::timeout(std::time::Duration::from_millis(200), wait_until_serving(&next)).await;
+        let shared = Shared::new(GroupPolicy::default(), 1 << 30, None);
+        let next = GroupRuntime::start(partition.clone(), shared, None);
+        let early = reactor::timeout(Duration::from_millis(200), wait_until_serving(&next)).await;
         assert!(early.is_err(), "the runtime served uncommitted state");
         partition.advance_high_watermark(partition.bounds().flushed);
         wait_until_serving(&next).await;

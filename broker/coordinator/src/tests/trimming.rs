@@ -10,7 +10,7 @@ use wire::kafka::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 
-use super::misplaced::append;
+use super::runtime::append;
 use crate::group::records::batch_now;
 use crate::runtime::GroupRuntime;
 use crate::test_support::{open, partitions_with};

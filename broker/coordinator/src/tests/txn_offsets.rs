@@ -15,7 +15,7 @@ use crate::limits::HEAVY_COMMIT_BYTES_MAX;
 use crate::runtime::GroupRuntime;
 use crate::runtimes::Shared;
 use crate::test_support::{open, partitions_with, wait_until_serving};
-use crate::{Caller, GroupPolicy, OffsetsPartition, PartitionsAdded};
+use crate::{Caller, GroupPolicy};
 
 const WRITERS: i64 = 40;
 
@@ -71,10 +71,8 @@ fn concurrent_txn_commits_keep_append_queue_bounded() {
     let dir = tempfile::tempdir().unwrap();
     let options = StoreOptions::new(dir.path(), 0);
     let run = move || async move {
-        let shared = Shared::new(GroupPolicy::default(), 1 << 30, 0, None);
-        let location = OffsetsPartition { index: 0, count: 1, added: PartitionsAdded::No };
-        let runtime =
-            GroupRuntime::start(partitions_with(options, 1).await.remove(0), location, shared.clone(), None);
+        let shared = Shared::new(GroupPolicy::default(), 1 << 30, None);
+        let runtime = GroupRuntime::start(partitions_with(options, 1).await.remove(0), shared.clone(), None);
         wait_until_serving(&runtime).await;
         let end = |id| {
             runtime

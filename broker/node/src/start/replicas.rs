@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use async_channel::Receiver;
 use broker_controller::ImageUpdate;
-use broker_coordinator::PartitionsAdded;
 use broker_coordinator::runtimes::GroupRuntimes;
 use broker_coordinator::share::runtimes::ShareRuntimes;
 use broker_coordinator::transaction::runtimes::TransactionRuntimes;
@@ -38,8 +37,6 @@ struct ShardParts<'a> {
     transactions: &'a TransactionRuntimes,
     share_coordinators: &'a ShareRuntimes,
     replica_manager: Option<&'a Rc<ReplicaManager>>,
-    /// The value of `offsets.topic.num.partitions`.
-    offsets_partitions: i32,
 }
 
 impl<'a> ShardParts<'a> {
@@ -54,14 +51,12 @@ impl<'a> ShardParts<'a> {
     }
 
     fn new(context: &'a Context) -> Self {
-        let offsets_partitions = context.config.group.offsets_topic_partitions;
         Self {
             shard: &context.shard,
             groups: &context.groups,
             transactions: &context.transactions,
             share_coordinators: &context.share_coordinators,
             replica_manager: context.replica_manager.as_ref(),
-            offsets_partitions,
         }
     }
 }
@@ -320,16 +315,6 @@ fn start_coordinators(
     if !has_coordinator(&topic.name) {
         return;
     }
-    let configured_count = usize::try_from(parts.offsets_partitions).unwrap_or(0);
-    let logs = topic.partitions.iter().map(|partition| partition.replicas[0].log);
-    // No version with cluster support lets clients add partitions to these topics, and in a cluster their log
-    // IDs change. They also do when a disk is replaced.
-    let added = if parts.replica_manager.is_some() || image.disks_of(image.local_node()).count > 1 {
-        PartitionsAdded::No
-    } else {
-        PartitionsAdded::detect(logs, configured_count)
-    };
-    let count = topic.partitions.len() as u32;
     let local =
         topic.partitions.iter().filter(|partition| image.replica_at(partition, parts.shard.index).is_some());
     let local = local.filter_map(|partition| {
@@ -337,7 +322,7 @@ fn start_coordinators(
     });
     for partition in local.filter(|partition| partition.leadership().role == Role::Leader) {
         match topic.name.as_str() {
-            OFFSETS_TOPIC => parts.groups.start(&partition, count, added, topics.cloned()),
+            OFFSETS_TOPIC => parts.groups.start(&partition, topics.cloned()),
             TRANSACTIONS_TOPIC => parts.transactions.start(&partition, image.version()),
             SHARE_TOPIC => parts.share_coordinators.start(&partition, image.version()),
             // The MQTT coordinators follow the metadata themselves.
@@ -409,7 +394,7 @@ mod tests {
         let run = move || async move {
             let shard = Rc::new(shard_with(&path, image(&[(OFFSETS_TOPIC, 1)])).await);
             let config = broker_config::BrokerConfig::new((**shard.image().settings()).clone()).unwrap();
-            let groups = GroupRuntimes::new(Shared::new(GroupPolicy::default(), 1 << 20, 0, None));
+            let groups = GroupRuntimes::new(Shared::new(GroupPolicy::default(), 1 << 20, None));
             let transactions = &TransactionRuntimes::new(Rc::clone(&shard), &config.transaction);
             let parts = ShardParts {
                 transactions,
@@ -417,7 +402,6 @@ mod tests {
                 replica_manager: None,
                 shard: &shard,
                 groups: &groups,
-                offsets_partitions: 1,
             };
             let leadership = |role, epoch| Leadership { role, epoch: LeaderEpoch(epoch) };
 

@@ -1,24 +1,24 @@
 //! The lifecycle of one shard: recover, listen, serve and shut down.
 
 use std::cell::{Cell, OnceCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
+use broker_admin::ConsoleClient;
 use broker_amqp::AmqpProtocol;
 use broker_config::BrokerConfig;
 use broker_config::ids::ShardId;
 use broker_config::listener::{ListenerId, Service};
-use broker_controller::admin::ConsoleClient;
 use broker_controller::cluster::{self, InboundConnection};
 use broker_controller::{ControlClient, ImageUpdate};
+use broker_coordinator::GroupPolicy;
 use broker_coordinator::runtimes::{self, GroupRuntimes};
 use broker_coordinator::share::runtimes::ShareRuntimes;
 use broker_coordinator::transaction::runtimes::TransactionRuntimes;
-use broker_coordinator::{GroupPolicy, Record, partition_for};
 use broker_gateway::Gateway;
 use broker_kafka::handlers::KafkaProtocol;
 use broker_kafka::handlers::brokers::Brokers;
@@ -26,9 +26,8 @@ use broker_ledger::Budget;
 use broker_management::{Management, StartupDefinitions};
 use broker_messaging::Messaging;
 use broker_metadata::access::audit;
-use broker_metadata::image::{MetadataImage, Owner};
+use broker_metadata::image::MetadataImage;
 use broker_metadata::quota_buckets::QuotaBuckets;
-use broker_metadata::topic_name::OFFSETS_TOPIC;
 use broker_metrics::SnapshotRequest;
 use broker_metrics::discards::Reason;
 use broker_mqtt::MqttProtocol;
@@ -48,7 +47,7 @@ use broker_server::queue::Queues;
 use broker_server::record_features::dedup::Deduplication;
 use broker_server::record_features::key_index::KeyIndexes;
 use broker_server::record_features::timers::Timers;
-use broker_server::rpc::ServiceSlot;
+use broker_server::rpc::Services;
 use broker_shard::PartitionId;
 use broker_shard::budgets::connection_counts::ConnectionCounts;
 use broker_shard::mesh::{Mesh, MeshEnd};
@@ -135,8 +134,6 @@ pub(super) async fn run(setup: ShardSetup) {
     let mqtt = Mqtt::start(&messaging);
     let rocketmq = RocketMq::start(&context);
     context::spawn_mesh_servers(&context);
-    reactor::spawn(Priority::Latency, "group-relocation", relocate_misplaced_groups(context.clone()))
-        .detach();
     let link_metrics = Rc::default();
     let observing =
         observe::serve_snapshots(messaging.clone(), Rc::clone(&link_metrics), snapshot_requests.clone());
@@ -351,8 +348,7 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, ShardRecovery), Sta
         deduplication: Deduplication::default(),
         key_indexes: KeyIndexes::default(),
         tiering: broker_server::tiering::Tiering::default(),
-        messaging: ServiceSlot::default(),
-        rocketmq: ServiceSlot::default(),
+        services: Services::default(),
         paused_forwards: broker_server::forwards::LocalPauses::default(),
         operations: broker_server::operations::Operations::default(),
         namespace_storage: broker_server::namespaces::StorageUsage::default(),
@@ -360,7 +356,6 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, ShardRecovery), Sta
         groups: GroupRuntimes::new(runtimes::Shared::new(
             GroupPolicy::from(&config.group),
             config.group.bytes_max as usize,
-            mesh.shards(),
             Some(Rc::clone(&shard)),
         )),
         unread: Rc::new(UnreadResponses::new(shard.ledger.pool(Budget::Unread).clone())),
@@ -385,40 +380,6 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, ShardRecovery), Sta
         replica_manager.accept_peers(inbound.clone());
     }
     Ok((context, recovery))
-}
-
-/// Moves groups that are stored in the wrong offsets partition to the one that their ID maps to, then
-/// notifies every shard.
-async fn relocate_misplaced_groups(context: Rc<Context>) {
-    let misplaced = context.groups.misplaced_records().await;
-    let topic = context.shard.image().topic(OFFSETS_TOPIC).cloned();
-    if let Some(topic) = topic.filter(|_| !misplaced.is_empty()) {
-        let mut by_partition: BTreeMap<i32, Vec<Record>> = BTreeMap::new();
-        for record in misplaced {
-            let target = partition_for(record.group(), topic.partitions.len() as u32) as i32;
-            by_partition.entry(target).or_default().push(record);
-        }
-        let mut failed = BTreeSet::new();
-        for (target, records) in by_partition {
-            let adopt = move |owner: Rc<Context>| async move { owner.groups.adopt(target, records).await };
-            let owner = topic.partition(target).map(|partition| context.shard.image().owner_of(partition));
-            let is_moved = match owner {
-                Some(Owner::Shard(shard)) => {
-                    matches!(context.on_shard_uncounted(shard, adopt).await, Ok(Ok(())))
-                }
-                _ => false,
-            };
-            if !is_moved {
-                failed.insert(target);
-            }
-        }
-        context.groups.delete_relocated(&failed).await;
-    }
-    for shard in (0..context.mesh.shards()).map(ShardId) {
-        // A shard that has exited serves no groups, so the error can be ignored.
-        let _ =
-            context.on_shard_uncounted(shard, |owner| async move { owner.groups.on_shard_relocated() }).await;
-    }
 }
 
 /// Applies retention every `log.retention.check.interval.ms`. It runs more often while the disk is full,
