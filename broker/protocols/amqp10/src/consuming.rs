@@ -7,7 +7,7 @@ use std::cell::Cell;
 use std::pin::pin;
 use std::rc::Rc;
 
-use broker_messaging::consume::{ConsumerId, Inbox};
+use broker_messaging::consume::{ConsumerId, Inbox, Receipt};
 use broker_metadata::messaging::arguments::{COUNTS, SELECTOR};
 use broker_metadata::messaging::queue::QueueType;
 use futures_util::future::{LocalBoxFuture, join, select};
@@ -15,7 +15,6 @@ use reactor::sync::Notify;
 use wire::amqp::{ReplyCode, Value};
 use wire_amqp10::{Attach, ReceiverSettleMode, condition};
 
-use crate::deliveries::{LinkState, Policy};
 use crate::failure::Result;
 use crate::limits::CREDIT_RETURN_WAIT_MAX;
 use crate::limits::SHARED_ATTACH_ATTEMPTS_MAX;
@@ -24,13 +23,14 @@ use crate::nodes::{self, Cleanup, Node};
 use crate::outcomes::{self, FAILED, Release};
 use crate::scope::Scope;
 use crate::sink::Sink;
+use crate::unsettled::{LinkState, Policy};
 use crate::{browsing, reply};
 
 struct Consuming {
     link: Rc<Link>,
     sink: Rc<Sink>,
     consumer: ConsumerId,
-    settlements: Rc<LinkState>,
+    settlements: Rc<LinkState<Receipt>>,
     cleanup: Cell<Cleanup>,
     drain_requested: Notify,
 }
@@ -99,7 +99,7 @@ async fn attach_to(
         link: Rc::clone(link),
         sink: Rc::clone(&scope.sink),
         consumer,
-        settlements: deliveries.add_link(link.handle(), policy),
+        settlements: deliveries.add_link(link.serial(), policy),
         cleanup: Cell::new(std::mem::take(cleanup)),
         drain_requested: Notify::new(),
     }))
@@ -159,7 +159,7 @@ impl Consuming {
         let (link, deliveries) = (&self.link, self.link.deliveries());
         self.inbox().set_credit(self.consumer, 0);
         self.sink.remove(self.consumer);
-        deliveries.remove_link(link.handle());
+        deliveries.remove_link(link.serial());
         link.return_waiting(0);
         // Qpid JMS closes a session without detaching. Only a cancellation returns the messages that are still on their
         // way here without counting them as delivered.

@@ -177,7 +177,7 @@ impl Coordinator {
         };
         let mut is_settled = true;
         for (deliveries, retired) in settlements {
-            is_settled &= deliveries.commit(&retired).await;
+            is_settled &= deliveries.commit(retired).await;
         }
         if !is_settled {
             return Err(

@@ -16,6 +16,8 @@
 //! | `coordinator` | declares, commits and rolls back transactions |
 //! | `management` | declares and deletes queues, exchanges and bindings, as in RabbitMQ |
 //!
+//! The protocol's state machines perform no I/O: `window`, `link::credit`, `unsettled` and `transactions`.
+//!
 //! Section numbers refer to the OASIS AMQP 1.0 standard.
 #![forbid(unsafe_code)]
 
@@ -43,7 +45,11 @@ mod scope;
 mod session;
 mod sink;
 mod subscriptions;
+#[cfg(test)]
+mod testing;
 mod transactions;
 mod transport;
+mod unsettled;
+mod window;
 
 pub use connection::serve;

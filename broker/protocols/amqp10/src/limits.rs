@@ -56,6 +56,9 @@ pub(crate) const MANAGEMENT_LISTING_BYTES_MAX: usize = 1 << 20;
 /// exceed this size.
 pub(crate) const HELD_BYTES_MAX: usize = 256 << 10;
 
+/// The size up to which debug builds check all deliveries of a session after each change.
+pub(crate) const CHECKED_ITEMS_MAX: usize = 64;
+
 /// How often a link tries to join a shared subscription that is being deleted.
 pub(crate) const SHARED_ATTACH_ATTEMPTS_MAX: u32 = 4;
 /// The time after which a shared subscription that is not durable is deleted if its first consumer never arrives.

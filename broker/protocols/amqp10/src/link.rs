@@ -3,6 +3,7 @@
 //! A link is *pending* until its handler exists. It has no credit to receive until then, and a `flow` or `detach`
 //! only changes its state, so no frame is ever buffered. The broker sends `detach` after the handler's cleanup.
 
+mod credit;
 mod receiving;
 mod sending;
 
@@ -19,10 +20,11 @@ use wire_amqp10::{
     Target, Value,
 };
 
+use self::credit::Credit;
 use self::receiving::Assembly;
 pub(crate) use self::receiving::Incoming;
 pub(crate) use self::sending::Outgoing;
-use self::sending::{Drain, Waiting};
+use self::sending::Waiting;
 use crate::deliveries::Deliveries;
 use crate::failure::{Extent, Failure, Result};
 use crate::limits;
@@ -72,7 +74,7 @@ pub(crate) struct Link {
     transport: Rc<Transport>,
     deliveries: Rc<Deliveries>,
     name: Str,
-    serial: u32,
+    serial: u64,
     /// The handle in the broker's frames.
     output_handle: u32,
     /// The broker's role.
@@ -87,11 +89,7 @@ pub(crate) struct Link {
     error: RefCell<Option<Box<Error>>>,
     /// Notified when `stage` or `ending` changes.
     changed: Notify,
-    delivery_count: Cell<u32>,
-    /// The number of deliveries that may still start.
-    credit: Cell<u32>,
-    drain: Cell<Drain>,
-    owes_echo: Cell<bool>,
+    credit: Credit,
     /// The deliveries that wait for the session window or for credit.
     waiting: RefCell<VecDeque<Waiting>>,
     /// The buffer in which the sections before a body are encoded.
@@ -104,7 +102,7 @@ impl Link {
     pub(crate) fn new(
         transport: &Rc<Transport>,
         deliveries: &Rc<Deliveries>,
-        serial: u32,
+        serial: u64,
         output_handle: u32,
         attach: &Attach,
     ) -> Rc<Self> {
@@ -129,10 +127,7 @@ impl Link {
             ending: Cell::new(None),
             error: RefCell::default(),
             changed: Notify::new(),
-            delivery_count: Cell::new(delivery_count),
-            credit: Cell::new(0),
-            drain: Cell::new(Drain::Off),
-            owes_echo: Cell::new(false),
+            credit: Credit::new(delivery_count),
             waiting: RefCell::default(),
             prefix: Cell::default(),
             assembly: RefCell::default(),
@@ -156,7 +151,7 @@ impl Link {
     }
 
     /// Returns a number that identifies the link in its session. Unlike the handles in frames, it is not reused.
-    pub(crate) fn handle(&self) -> u32 {
+    pub(crate) fn serial(&self) -> u64 {
         self.serial
     }
 
@@ -182,15 +177,14 @@ impl Link {
 
     /// Returns the number of further messages that the link's sender may send.
     pub(crate) fn credit(&self) -> u32 {
-        if self.ending().is_some() || self.drain.get() == Drain::Finishing {
-            return 0;
-        }
-        self.credit.get().saturating_sub(self.waiting.borrow().len() as u32)
+        if self.ending().is_some() { 0 } else { self.credit.available(self.waiting_messages()) }
     }
 
     /// Applies the link's fields of the client's `flow`.
     pub(crate) fn on_flow(&self, flow: &Flow) {
-        self.owes_echo.update(|owes_echo| owes_echo || flow.echo);
+        if flow.echo {
+            self.credit.request_echo();
+        }
         if self.role == Role::Sender {
             self.update_credit(flow);
         }
@@ -199,6 +193,7 @@ impl Link {
 
     /// Runs the handler of an accepted link until the link has ended.
     pub(crate) async fn run(&self, handler: Rc<dyn Handler>) -> Result {
+        assert_eq!(self.stage(), Stage::Attached, "a handler has accepted its link");
         self.handler.replace(Some(Rc::clone(&handler)));
         self.report_flow();
         handler.run().await
@@ -276,7 +271,7 @@ impl Link {
                 error: self.error.take(),
             }));
         }
-        self.stage.set(Stage::Finished);
+        assert_ne!(self.stage.replace(Stage::Finished), Stage::Finished, "a link finishes once");
         self.changed.notify_all();
     }
 
@@ -291,25 +286,12 @@ impl Link {
             self.send_waiting();
             handler.on_flow(self.is_draining());
         }
-        // The `flow` that ends a drain also serves as the echo.
-        if self.owes_echo.get() && self.drain.get() == Drain::Off {
-            self.put_flow(false);
+        if let Some(echo) = self.credit.take_echo() {
+            self.put_flow(echo);
         }
     }
 
-    fn put_flow(&self, drain: bool) {
-        self.owes_echo.set(false);
-        self.transport.put_flow(Flow {
-            handle: Some(self.output_handle),
-            delivery_count: Some(self.delivery_count.get()),
-            link_credit: Some(self.credit.get()),
-            drain,
-            ..Flow::default()
-        });
-    }
-
-    fn use_credit(&self, count: u32) {
-        self.credit.update(|credit| credit - count);
-        self.delivery_count.update(|total| total.wrapping_add(count));
+    fn put_flow(&self, flow: Flow) {
+        self.transport.put_flow(Flow { handle: Some(self.output_handle), ..flow });
     }
 }

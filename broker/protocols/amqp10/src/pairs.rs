@@ -11,9 +11,9 @@ use wire::kafka::Str;
 
 use crate::link::Link;
 
-/// The response links of one connection, by name, channel and handle.
+/// The response links of one connection, by name, channel and serial number.
 #[derive(Default)]
-pub(crate) struct Pairs(RefCell<BTreeMap<(Str, u16, u32), Weak<Link>>>);
+pub(crate) struct Pairs(RefCell<BTreeMap<(Str, u16, u64), Weak<Link>>>);
 
 impl Pairs {
     pub(crate) fn insert(&self, responses: &Rc<Link>) {
@@ -27,10 +27,10 @@ impl Pairs {
     /// Returns the newest response link that has the name and the session of a request link.
     pub(crate) fn partner_of(&self, requests: &Link) -> Option<Rc<Link>> {
         let (name, channel, _) = key(requests);
-        self.0.borrow().range((name.clone(), channel, 0)..=(name, channel, u32::MAX)).next_back()?.1.upgrade()
+        self.0.borrow().range((name.clone(), channel, 0)..=(name, channel, u64::MAX)).next_back()?.1.upgrade()
     }
 }
 
-fn key(link: &Link) -> (Str, u16, u32) {
-    (link.name().clone(), link.transport().channel, link.handle())
+fn key(link: &Link) -> (Str, u16, u64) {
+    (link.name().clone(), link.transport().channel, link.serial())
 }

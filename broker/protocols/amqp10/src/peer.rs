@@ -138,7 +138,7 @@ impl Peer {
 
     /// Reserves the memory for a session or a link that keeps `bytes` of the client's data.
     pub(crate) fn charge_endpoint(&self, bytes: usize) -> Result<Charge> {
-        let pool = self.messaging.pool(Budget::AmqpConsumers);
+        let pool = self.messaging.pool(Budget::MessagingConsumers);
         pool.try_charge(&self.client.owner, limits::ENDPOINT_BYTES + bytes).ok_or_else(|| {
             let reason = "reached the memory limit for sessions and links; close unused ones";
             Failure::link(condition::RESOURCE_LIMIT_EXCEEDED, reason)

@@ -50,7 +50,7 @@ struct Session {
     handles: Rc<RefCell<BTreeSet<u32>>>,
     handle_max: u32,
     /// The number of links that were ever attached, and the number whose task is running.
-    attached: Cell<u32>,
+    attached: Cell<u64>,
     running: Cell<usize>,
     latest: RefCell<Weak<Link>>,
     _memory: Option<Charge>,
@@ -70,7 +70,7 @@ impl Sessions {
         Self {
             peer: Rc::clone(peer),
             open: BTreeMap::new(),
-            transactions: Rc::new(Transactions::new(peer)),
+            transactions: Rc::new(Transactions::new(&peer.gateway.content_pool, &peer.client.owner)),
             pairs: Rc::default(),
             names: Rc::default(),
         }
@@ -182,6 +182,7 @@ impl Session {
             transport.changed.notified().await;
         }
         Box::pin(self.deliveries.close()).await;
+        self.scope.transactions.forget_session(&self.deliveries);
         match transport.closing() {
             Some(Closing::Requested) => transport.put(&Performative::End(End::default())),
             Some(Closing::Failed(failure)) => {
@@ -204,6 +205,10 @@ impl Session {
 
     fn on_transfer(&self, transfer: Transfer, payload: Bytes) -> Result<Option<Rc<Link>>> {
         self.transport.count_transfer();
+        if self.transport.closing().is_some() {
+            // The links see no further frames, so an incomplete message would hide the start of the next one.
+            self.end_links();
+        }
         let (link, transactions) = (self.link(transfer.handle), &self.scope.transactions);
         // A transaction must know about a message even if its link has failed, or it would commit without it.
         match (link.as_ref().ok().filter(|link| link.is_assembling()), transfer.aborted) {
@@ -218,9 +223,7 @@ impl Session {
             _ => {}
         }
         let link = link?;
-        if self.transport.closing().is_none()
-            && let Err(failure) = link.on_transfer(transfer, payload)
-        {
+        if let Err(failure) = link.on_transfer(transfer, payload) {
             link.fail(failure);
         }
         Ok(link.is_assembling().then_some(link))
@@ -290,7 +293,7 @@ impl Session {
         let handle =
             std::iter::once(attach.handle).chain(0..=self.handle_max).find(is_free).ok_or_else(too_many)?;
         let link = Link::new(&self.transport, &self.deliveries, self.attached.get(), handle, &attach);
-        self.attached.update(|count| count.wrapping_add(1));
+        self.attached.update(|count| count + 1);
         let memory = if links.len() < limits::LINKS_MAX {
             self.transport.peer.charge_endpoint(frame_bytes)
         } else {
@@ -359,6 +362,7 @@ impl Session {
         if self.names.borrow().get(&key).is_some_and(|latest| Rc::ptr_eq(latest, link)) {
             self.names.borrow_mut().remove(&key);
         }
+        assert!(self.running.get() > 0, "the task of a link is counted until it exits");
         self.running.update(|count| count - 1);
         self.transport.changed.notify_all();
     }
@@ -379,14 +383,16 @@ impl Session {
 impl Drop for Session {
     fn drop(&mut self) {
         let peer = &self.transport.peer;
-        peer.info.channels.borrow_mut().remove(&self.transport.channel);
+        let removed = peer.info.channels.borrow_mut().remove(&self.transport.channel);
+        assert!(removed.is_some(), "a channel belongs to one session");
         peer.output.notify_progress();
     }
 }
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        self.handles.borrow_mut().remove(&self.handle);
+        let was_in_use = self.handles.borrow_mut().remove(&self.handle);
+        assert!(was_in_use, "a handle belongs to one link");
     }
 }
 

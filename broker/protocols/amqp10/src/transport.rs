@@ -1,25 +1,19 @@
-//! The frames of one session: its transfer counters, the client's window, and fragmentation (section 2.5.6).
-//!
-//! The frames of different deliveries are never interleaved. If the window closes within a delivery, its remainder is
-//! sent first when the window opens again.
+//! Writes the frames of one session, and accounts for the output that waits for its [`Window`] or for credit.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::{Rc, Weak};
 
-use broker_gateway::OutputBuffer;
+use broker_gateway::{Output, OutputBuffer};
 use broker_messaging::consume::Inbox;
 use broker_messaging::stats::{ChannelInfo, Event};
 use broker_server::net::unread::UnreadGuard;
-use bytes::{Buf as _, Bytes};
+use bytes::Bytes;
 use reactor::sync::Notify;
-use wire_amqp10::{Begin, DeliveryState, Flow, Performative, Role, Transfer, condition, put_frame};
+use wire_amqp10::{Begin, DeliveryState, Flow, Performative, Role};
 
 use crate::failure::{Extent, Failure, Result};
-use crate::limits;
 use crate::peer::{Closing, Peer};
-
-/// An encoded message: the bytes before its body, the body, and the bytes after it.
-pub(crate) type Parts<'a> = [&'a [u8]; 3];
+use crate::window::{FrameOutput, Parts, Window};
 
 /// The part of a session that its links use.
 pub(crate) struct Transport {
@@ -34,24 +28,10 @@ pub(crate) struct Transport {
     closing: OnceCell<Closing>,
     /// Whether frames are discarded, because another session may have the channel.
     is_sealed: Cell<bool>,
-    next_incoming_id: Cell<u32>,
-    next_outgoing_id: Cell<u32>,
-    next_delivery_id: Cell<u32>,
-    /// The number of transfer frames that the client can still accept.
-    window: Cell<u32>,
-    /// The delivery that the window has interrupted, and its unsent bytes.
-    remainder: RefCell<Option<(Head, Bytes)>>,
+    window: Window,
     /// The size of the remainder and of the deliveries that wait in links, and the charge for it.
     waiting_bytes: Cell<usize>,
     unread: RefCell<Option<UnreadGuard>>,
-}
-
-/// The fields that every frame of a delivery repeats.
-#[derive(Clone, Copy)]
-struct Head {
-    handle: u32,
-    id: u32,
-    is_settled: bool,
 }
 
 impl Transport {
@@ -64,11 +44,7 @@ impl Transport {
             changed: Notify::new(),
             closing: OnceCell::new(),
             is_sealed: Cell::new(false),
-            next_incoming_id: Cell::new(begin.next_outgoing_id),
-            next_outgoing_id: Cell::new(0),
-            next_delivery_id: Cell::new(0),
-            window: Cell::new(begin.incoming_window),
-            remainder: RefCell::default(),
+            window: Window::new(channel, peer.frame_bytes_max(), begin),
             waiting_bytes: Cell::new(0),
             unread: RefCell::default(),
         })
@@ -92,7 +68,7 @@ impl Transport {
 
     /// Returns whether a delivery can start.
     pub(crate) fn is_window_open(&self) -> bool {
-        self.window.get() > 0
+        self.window.is_open()
             && self.closing().is_none()
             && !self.peer.is_closing()
             && !self.peer.output.is_sealed()
@@ -107,13 +83,7 @@ impl Transport {
 
     /// Writes `flow`, with the session's fields filled in.
     pub(crate) fn put_flow(&self, flow: Flow) {
-        self.put(&Performative::Flow(Flow {
-            next_incoming_id: Some(self.next_incoming_id.get()),
-            incoming_window: limits::SESSION_WINDOW,
-            next_outgoing_id: self.next_outgoing_id.get(),
-            outgoing_window: limits::SESSION_WINDOW,
-            ..flow
-        }));
+        self.put(&Performative::Flow(self.window.complete(flow)));
     }
 
     /// Settles a delivery in which the broker has `role`.
@@ -125,25 +95,13 @@ impl Transport {
 
     /// Counts a transfer frame from the client.
     pub(crate) fn count_transfer(&self) {
-        self.next_incoming_id.update(|id| id.wrapping_add(1));
+        self.window.count_transfer();
     }
 
     /// Applies the session's fields of the client's `flow`, and continues an interrupted delivery.
     pub(crate) fn update_window(&self, flow: &Flow) -> Result {
-        let (sent, received) = (self.next_outgoing_id.get(), flow.next_incoming_id.unwrap_or(0));
-        let in_flight = sent.wrapping_sub(received);
-        if in_flight.cast_signed() < 0 {
-            let reason =
-                format!("next-incoming-id {received} is ahead of the broker's next-outgoing-id {sent}");
-            return Err(Failure::session(condition::WINDOW_VIOLATION, reason));
-        }
-        self.window.set(flow.incoming_window.saturating_sub(in_flight));
-        if self.window.get() > 0
-            && let Some((head, mut rest)) = self.remainder.take()
-        {
-            let sent_bytes = rest.len() - self.put_frames(head, [&rest[..], &[], &[]])[0].len();
-            rest.advance(sent_bytes);
-            self.remainder.replace((!rest.is_empty()).then_some((head, rest)));
+        let sent_bytes = self.window.update(flow, &*self.peer.output)?;
+        if sent_bytes > 0 {
             self.subtract_waiting(sent_bytes);
         }
         Ok(())
@@ -151,26 +109,22 @@ impl Transport {
 
     /// Starts a delivery on the link for which the broker uses `handle`, and returns its ID.
     pub(crate) fn start_delivery(&self, handle: u32, is_settled: bool, parts: Parts<'_>) -> u32 {
-        assert!(self.window.get() > 0 && self.remainder.borrow().is_none(), "the window is open");
-        let head = Head { handle, id: self.next_delivery_id.get(), is_settled };
-        self.next_delivery_id.set(head.id.wrapping_add(1));
-        let rest = self.put_frames(head, parts);
-        if total_bytes(rest) > 0 {
-            self.remainder.replace(Some((head, rest.concat().into())));
-            self.add_waiting(total_bytes(rest));
+        let (id, rest_bytes) = self.window.start_delivery(handle, is_settled, parts, &*self.peer.output);
+        if rest_bytes > 0 {
+            self.add_waiting(rest_bytes);
         }
-        head.id
+        id
     }
 
     /// Returns whether the link with `handle` has an interrupted delivery.
     pub(crate) fn has_remainder(&self, handle: u32) -> bool {
-        self.remainder.borrow().as_ref().is_some_and(|(head, _)| head.handle == handle)
+        self.window.has_remainder(handle)
     }
 
     /// Abandons the interrupted delivery of a link that is being detached.
     pub(crate) fn drop_remainder(&self, handle: u32) {
-        if let Some((_, rest)) = self.remainder.borrow_mut().take_if(|(head, _)| head.handle == handle) {
-            self.subtract_waiting(rest.len());
+        if let Some(rest_bytes) = self.window.drop_remainder(handle) {
+            self.subtract_waiting(rest_bytes);
         }
     }
 
@@ -186,6 +140,7 @@ impl Transport {
     }
 
     pub(crate) fn subtract_waiting(&self, bytes: usize) {
+        assert!(bytes <= self.waiting_bytes.get(), "only output that was counted stops waiting");
         self.waiting_bytes.update(|total| total - bytes);
         if self.waiting_bytes.get() == 0 {
             self.unread.take();
@@ -214,56 +169,15 @@ impl Transport {
         self.closing.get()
     }
 
-    /// Discards all further frames.
+    /// Discards all further frames. The links must have finished.
     pub(crate) fn seal(&self) {
+        assert_eq!(self.waiting_bytes.get(), 0, "waiting output ends with its link");
         self.is_sealed.set(true);
-    }
-
-    /// Writes as many frames as the window allows, and returns the bytes that remain.
-    fn put_frames<'a>(&self, head: Head, mut parts: Parts<'a>) -> Parts<'a> {
-        let output = &self.peer.output;
-        output.put_message(parts[1], |buffer, shared| self.encode(buffer, head, &mut parts, shared.cloned()));
-        parts
-    }
-
-    /// Moves bytes from `parts` into frames. `shared` is a copy of the body to which the buffer can refer.
-    fn encode(
-        &self,
-        buffer: &mut OutputBuffer,
-        head: Head,
-        parts: &mut Parts<'_>,
-        mut shared: Option<Bytes>,
-    ) {
-        let mut unsent_bytes = total_bytes(*parts);
-        while unsent_bytes > 0 && self.window.get() > 0 {
-            let mut room = unsent_bytes.min(self.peer.frame_bytes_max() - limits::TRANSFER_OVERHEAD_BYTES);
-            unsent_bytes -= room;
-            let transfer = Transfer {
-                handle: head.handle,
-                delivery_id: Some(head.id),
-                delivery_tag: Some(Bytes::copy_from_slice(&head.id.to_be_bytes())),
-                message_format: Some(0),
-                settled: head.is_settled,
-                more: unsent_bytes > 0,
-                ..Transfer::default()
-            };
-            put_frame(&mut buffer.encoded, self.channel, &Performative::Transfer(transfer), room);
-            for (index, part) in parts.iter_mut().enumerate() {
-                let (taken, rest) = part.split_at(room.min(part.len()));
-                match &mut shared {
-                    Some(body) if index == 1 && !taken.is_empty() => {
-                        buffer.put_slice(body.split_to(taken.len()));
-                    }
-                    _ => buffer.encoded.extend_from_slice(taken),
-                }
-                (*part, room) = (rest, room - taken.len());
-            }
-            self.window.update(|frames| frames - 1);
-            self.next_outgoing_id.update(|id| id.wrapping_add(1));
-        }
     }
 }
 
-pub(crate) fn total_bytes([prefix, body, suffix]: Parts<'_>) -> usize {
-    prefix.len() + body.len() + suffix.len()
+impl FrameOutput for Output {
+    fn put_message(&self, body: &[u8], encode: impl FnOnce(&mut OutputBuffer, Option<&Bytes>)) {
+        Output::put_message(self, body, encode);
+    }
 }

@@ -3,7 +3,7 @@
 import contextlib
 
 from testkit.amqp10 import ACCEPTED, Ended, in_transaction, source, target
-from testkit.amqp10_types import Composite, message
+from testkit.amqp10_types import Composite, frame, message
 from testkit.cases import corelane_only, slow
 from testkit.cluster import leader_of
 from testkit.environment import TIMEOUT
@@ -125,6 +125,21 @@ class Failures(TransactionTest):
             relay = self.relay()
             relay.sender.transfer(message(b"lost"), state=in_transaction(relay.id), **fault)
             self.assert_commit_rolls_back(relay)
+
+    def test_send_in_a_session_that_has_just_failed_makes_the_commit_a_rollback(self):
+        relay = self.relay()
+        session = relay.session.connection.session()
+        sender = session.sender(target(f"{self.name}-out", **QUEUE))
+        session.wait(lambda: sender.credit)
+
+        def transfer(number, **fields):
+            fields |= {"handle": sender.handle, "delivery_id": number, "delivery_tag": b"%d" % number}
+            return frame("transfer", session.channel, message(b"lost"), **fields)
+
+        # The broker reads all frames before it ends the links of the session.
+        frames = transfer(0, more=True), frame("detach", session.channel, handle=99), transfer(0)
+        session.connection.socket.sendall(b"".join(frames) + transfer(1, state=in_transaction(relay.id)))
+        self.assert_commit_rolls_back(relay)
 
     @slow
     def test_commit_omits_an_aborted_send_and_creates_queues(self):

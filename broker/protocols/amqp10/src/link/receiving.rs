@@ -38,8 +38,7 @@ impl Link {
     /// Sets the number of messages that the client may send.
     pub(crate) fn grant(&self, credit: u32) {
         if self.ending().is_none() {
-            self.credit.set(credit);
-            self.put_flow(false);
+            self.put_flow(self.credit.grant(credit));
         }
     }
 
@@ -92,7 +91,7 @@ impl Link {
         }
         if aborted {
             // The handler replenishes only the credit of the messages that it sees.
-            self.grant(self.credit.get() + 1);
+            self.grant(self.credit.remaining() + 1);
             return Ok(());
         }
         if assembly.received.len() + payload.len() > limits::MESSAGE_BYTES_MAX {
@@ -155,10 +154,10 @@ impl Link {
         if transfer.resume {
             return Err(Failure::link(condition::NOT_IMPLEMENTED, "resuming a delivery is not supported"));
         }
-        if self.credit.get() == 0 || self.handler.borrow().is_none() {
+        if self.credit.remaining() == 0 || self.handler.borrow().is_none() {
             return Err(Failure::link(condition::TRANSFER_LIMIT_EXCEEDED, "the link has no credit"));
         }
-        self.use_credit(1);
+        self.credit.start_delivery();
         let transaction = transfer.state.and_then(|state| state.transaction);
         Ok(Incoming { id, is_settled: transfer.settled, transaction, payload: Bytes::new(), memory: None })
     }

@@ -9,7 +9,7 @@ use wire_amqp10::{DeliveryInfo, Flow, SenderSettleMode, condition, put_prefix};
 use super::{Link, Stage};
 use crate::failure::Failure;
 use crate::limits;
-use crate::transport::{Parts, total_bytes};
+use crate::window::{Parts, total_bytes};
 
 /// A message for the client.
 pub(crate) struct Outgoing {
@@ -17,16 +17,6 @@ pub(crate) struct Outgoing {
     pub(crate) is_redelivered: bool,
     /// `None` if the client's outcome has no effect, as for a browser.
     pub(crate) receipt: Option<Receipt>,
-}
-
-/// The state of the client's request to use up its credit.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Drain {
-    Off,
-    /// The handler is looking for messages.
-    Requested,
-    /// The response follows the waiting deliveries.
-    Finishing,
 }
 
 /// An encoded message whose delivery has not started.
@@ -77,13 +67,13 @@ impl Link {
 
     /// Returns whether the client waits for [`Self::finish_drain`].
     pub(crate) fn is_draining(&self) -> bool {
-        self.drain.get() == Drain::Requested
+        self.credit.is_draining()
     }
 
     /// Gives up the remaining credit after the messages sent so far. This does nothing unless the link is draining.
     pub(crate) fn finish_drain(&self) {
         if self.is_draining() {
-            self.drain.set(Drain::Finishing);
+            self.credit.finish_drain();
             self.send_waiting();
         }
     }
@@ -95,28 +85,24 @@ impl Link {
             self.transport.subtract_waiting(payload.len());
             self.start([&payload[..], &[], &[]], receipt);
         }
-        if self.drain.get() == Drain::Finishing
-            && self.ending().is_none()
-            && (self.credit.get() == 0 || self.waiting.borrow().is_empty())
+        if self.ending().is_none()
             && !self.transport.has_remainder(self.output_handle)
+            && let Some(response) = self.credit.take_drain_response(self.waiting_messages())
         {
-            self.drain.set(Drain::Off);
-            self.use_credit(self.credit.get());
-            self.put_flow(true);
+            self.put_flow(response);
         }
     }
 
     pub(super) fn update_credit(&self, flow: &Flow) {
-        if let Some(granted) = flow.link_credit {
-            let credit =
-                remaining_credit(granted, flow.delivery_count.unwrap_or(0), self.delivery_count.get());
-            self.credit.set(credit);
-            // No other consumer waits for the messages of a stream, and later ones may already be on their way.
-            if self.waiting_messages() > credit as usize && !self.deliveries.is_stream(self.serial) {
-                self.return_waiting(credit as usize);
-            }
+        self.credit.on_receiver_flow(flow);
+        let credit = self.credit.remaining() as usize;
+        // No other consumer waits for the messages of a stream, and later ones may already be on their way.
+        if flow.link_credit.is_some()
+            && self.waiting_messages() > credit
+            && !self.deliveries.is_stream(self.serial)
+        {
+            self.return_waiting(credit);
         }
-        self.drain.set(if flow.drain { Drain::Requested } else { Drain::Off });
     }
 
     /// Returns all but the first `keep` waiting messages to their queue, if they have one.
@@ -149,14 +135,14 @@ impl Link {
     }
 
     fn can_start(&self) -> bool {
-        self.credit.get() > 0
+        self.credit.remaining() > 0
             && self.stage() == Stage::Attached
             && self.ending().is_none()
             && self.transport.is_window_open()
     }
 
     fn start(&self, parts: Parts<'_>, receipt: Option<Receipt>) {
-        self.use_credit(1);
+        self.credit.start_delivery();
         let is_settled = self.settles(receipt);
         let id = self.transport.start_delivery(self.output_handle, is_settled, parts);
         if let Some(receipt) = receipt {
@@ -171,22 +157,5 @@ impl Link {
             SenderSettleMode::Unsettled => false,
             SenderSettleMode::Mixed => receipt.is_none(),
         }
-    }
-}
-
-/// Returns the part of `granted` that the deliveries in flight leave. The counts are serial numbers (RFC 1982).
-fn remaining_credit(granted: u32, received_count: u32, sent_count: u32) -> u32 {
-    granted.saturating_add_signed(received_count.wrapping_sub(sent_count).cast_signed())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::remaining_credit;
-
-    #[test]
-    fn deliveries_in_flight_use_up_credit_across_the_wraparound() {
-        assert_eq!(remaining_credit(10, u32::MAX - 1, 2), 6);
-        assert_eq!(remaining_credit(3, u32::MAX - 1, 2), 0);
-        assert_eq!(remaining_credit(u32::MAX, 7, 8), u32::MAX - 1);
     }
 }
