@@ -121,6 +121,7 @@ impl<T> GroupCoordinator<T> {
     /// Removes dead groups whose tombstones are durable. If the write failed, they become `Empty` again.
     pub(super) fn on_groups_deleted(&mut self, groups: &[Str], result: AppendResult) {
         for id in groups {
+            assert!(!self.external.contains_key(id), "a group that is being deleted has no external members");
             let Some(group) = self.groups.get_mut(id) else { continue };
             if result.is_ok() {
                 group.discard(&mut self.fx);

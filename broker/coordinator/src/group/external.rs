@@ -49,6 +49,7 @@ impl<T> GroupCoordinator<T> {
             ..DescribedGroup::default()
         };
         self.external.insert(id, described);
+        self.check_invariants();
         Ok(())
     }
 
@@ -57,5 +58,21 @@ impl<T> GroupCoordinator<T> {
         let Some(group) = self.external.get(id) else { return Ok(()) };
         let message = format!("Group {id} is in use by {} consumers.", group.protocol_type);
         Err(GroupError::new(ErrorCode::GroupIdNotFound, message))
+    }
+
+    /// Checks that no group has members of two protocols, in debug builds.
+    pub(crate) fn check_invariants(&self) {
+        if !cfg!(debug_assertions) {
+            return;
+        }
+        for (id, external) in &self.external {
+            assert!(!external.members.is_empty(), "a group is external only while it has members");
+            assert_eq!(
+                self.groups.get(id).map(|group| (group.state(), group.has_pending_members())),
+                Some((GroupState::Empty, false)),
+                "an external group has an empty classic group"
+            );
+            assert!(!self.consumer_groups.has_members(id), "an external group has no Kafka members");
+        }
     }
 }

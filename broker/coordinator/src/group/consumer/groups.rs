@@ -76,6 +76,10 @@ impl<T> ConsumerGroups<T> {
         })
     }
 
+    pub(crate) fn has_members(&self, id: &str) -> bool {
+        self.get(id).is_some_and(|group| !group.state.members.is_empty())
+    }
+
     /// Returns the tombstones that delete the group, if it exists. The group must not be in use.
     pub(crate) fn tombstones(&self, id: &str) -> impl Iterator<Item = Record> {
         self.get(id).into_iter().flat_map(ConsumerGroup::tombstones)

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use reactor::Instant;
 
+use super::offsets::Stored;
 use crate::calls::Queue;
 use crate::limits::LOCK_LEASE;
 
@@ -16,15 +17,13 @@ pub(super) struct Leases {
     renewed_at: BTreeMap<Queue, Instant>,
 }
 
-/// The decision on a request for one lock.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Claim {
-    /// The client is the stored owner.
-    Renew,
-    /// The client gets the lock once it is stored as the owner.
-    Acquire,
-    /// Another client holds the lock.
-    Deny,
+/// The decision on a lock request.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Decision {
+    /// The queues that the client holds once `changed` is stored.
+    pub(super) held: Vec<Queue>,
+    /// The queues for which the client must be stored as the owner or, in a release, removed.
+    pub(super) changed: Vec<Queue>,
 }
 
 impl Leases {
@@ -32,64 +31,67 @@ impl Leases {
         Self { serving_since, renewed_at: BTreeMap::new() }
     }
 
-    /// Returns whether the stored owner of `queue`, if it has one, still holds the lock.
-    pub(super) fn is_valid(&self, queue: Queue, now: Instant) -> bool {
-        now < self.renewed_at.get(&queue).copied().unwrap_or(self.serving_since) + LOCK_LEASE
+    /// Returns whether a queue has a stored owner whose lease has not expired.
+    pub(super) fn is_locked(&self, state: &Stored, now: Instant) -> bool {
+        state.owner.is_some() && now < self.last_renewal(state.queue) + LOCK_LEASE
     }
 
-    pub(super) fn claim(&self, queue: Queue, owner: Option<&str>, client_id: &str, now: Instant) -> Claim {
-        match owner {
-            Some(owner) if owner == client_id => Claim::Renew,
-            Some(_) if self.is_valid(queue, now) => Claim::Deny,
-            _ => Claim::Acquire,
+    /// Renews the locks that a client owns, and selects those that it may take. No owner may change between the read of
+    /// `states` and [`Self::on_owner_stored`].
+    pub(super) fn lock(&mut self, states: &[Stored], client_id: &str, now: Instant) -> Decision {
+        let mut decision = Decision::default();
+        for state in states {
+            if state.is_owned_by(client_id) {
+                self.renew(state.queue, now);
+            } else if self.is_locked(state, now) {
+                continue;
+            } else {
+                decision.changed.push(state.queue);
+            }
+            decision.held.push(state.queue);
         }
+        self.check_invariants(now);
+        decision
     }
 
-    pub(super) fn renew(&mut self, queue: Queue, now: Instant) {
-        self.renewed_at.insert(queue, now);
+    /// Starts the leases of a new owner. Doing so before the write would, if that fails, extend the expired lease of the
+    /// previous owner.
+    pub(super) fn on_owner_stored(&mut self, queues: &[Queue], now: Instant) {
+        for &queue in queues {
+            self.renew(queue, now);
+        }
     }
 
     /// Frees the memory of expired leases, and returns the number of remaining ones.
     pub(super) fn prune(&mut self, now: Instant) -> usize {
+        self.check_invariants(now);
         self.renewed_at.retain(|_, renewed_at| now < *renewed_at + LOCK_LEASE);
         self.renewed_at.len()
     }
+
+    fn last_renewal(&self, queue: Queue) -> Instant {
+        self.renewed_at.get(&queue).copied().unwrap_or(self.serving_since)
+    }
+
+    fn renew(&mut self, queue: Queue, now: Instant) {
+        let previous = self.renewed_at.insert(queue, now).unwrap_or(self.serving_since);
+        assert!(previous <= now, "a renewal never shortens a lease");
+    }
+
+    /// Checks the renewal times, in debug builds. Pruning an earlier one than `serving_since` could revive its lease.
+    fn check_invariants(&self, now: Instant) {
+        if cfg!(debug_assertions) {
+            let is_in_term = |renewed_at| (self.serving_since..=now).contains(renewed_at);
+            assert!(self.renewed_at.values().all(is_in_term), "a lease was renewed by this coordinator");
+        }
+    }
+}
+
+/// Selects the locks that a client may release.
+pub(super) fn unlock(states: &[Stored], client_id: &str) -> Decision {
+    let owned = states.iter().filter(|state| state.is_owned_by(client_id));
+    Decision { held: Vec::new(), changed: owned.map(|state| state.queue).collect() }
 }
 
 #[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use super::*;
-
-    const QUEUE: Queue = Queue { topic: [1; 16], index: 0 };
-    /// How long the Java and Go clients keep consuming after a grant.
-    const CLIENT_LEASE: Duration = Duration::from_secs(30);
-
-    #[test]
-    fn lock_has_one_holder_across_expiry_and_failovers() {
-        let seed = fastrand::u64(..);
-        let (mut random, mut now) = (fastrand::Rng::with_seed(seed), Instant::from_ns(0));
-        let (mut leases, mut owner, mut consumes_until, mut takeovers) =
-            (Leases::new(now), None, [now; 3], 0);
-        for _ in 0..10_000 {
-            now = now + Duration::from_secs(random.u64(..25));
-            leases.prune(now);
-            if random.u8(..10) == 0 {
-                leases = Leases::new(now);
-            }
-            let client = random.usize(..3);
-            let id = ["a", "b", "c"][client];
-            let claim = leases.claim(QUEUE, owner, id, now);
-            if claim == Claim::Deny {
-                assert!(consumes_until[client] <= now, "the holder lost its lock; seed {seed}");
-                continue;
-            }
-            takeovers += usize::from(claim == Claim::Acquire);
-            (owner, consumes_until[client]) = (Some(id), now + CLIENT_LEASE);
-            leases.renew(QUEUE, now);
-            assert_eq!(consumes_until.iter().filter(|until| now < **until).count(), 1, "seed {seed}");
-        }
-        assert!(takeovers > 10, "locks do not expire; seed {seed}");
-    }
-}
+mod tests;

@@ -17,6 +17,8 @@ mod locks;
 mod members;
 mod offsets;
 mod table;
+#[cfg(test)]
+mod testing;
 
 pub(crate) use gateway::Groups;
 pub(crate) use table::GroupTable;

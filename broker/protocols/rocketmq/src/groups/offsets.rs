@@ -41,6 +41,12 @@ pub(super) struct Store {
     pub(super) group: Str,
 }
 
+impl Stored {
+    pub(super) fn is_owned_by(&self, client_id: &str) -> bool {
+        self.owner.as_deref() == Some(client_id)
+    }
+}
+
 impl Store {
     /// Fails if this shard is not the group's coordinator.
     pub(super) fn open(context: &Rc<Context>, group: &str) -> Outcome<Self> {

@@ -14,8 +14,8 @@ use reactor::{Instant, Priority};
 use wire::kafka::{ErrorCode, Uuid};
 use wire_rocketmq::names;
 
-use super::locks::{Claim, Leases};
-use super::members::{self, Reports};
+use super::locks::{self, Decision, Leases};
+use super::members::{self, Roster};
 use super::offsets::{self, Store, Stored};
 use crate::calls::{
     Changed, Commit, DeleteGroup, GroupsOf, Lock, Member, Members, Membership, Offsets, Queue, SyncMembers,
@@ -36,10 +36,9 @@ pub(crate) struct GroupTable {
 struct Group {
     store: Store,
     serving_since: Instant,
-    /// Whether the group may have had members under a previous coordinator.
-    is_inherited: bool,
-    reports: RefCell<Reports>,
-    membership: RefCell<Membership>,
+    roster: RefCell<Roster>,
+    /// The generation of which the gateways were last notified.
+    announced: Cell<u64>,
     is_announcing: Cell<bool>,
     leases: RefCell<Leases>,
     /// Held while the owners of locks are decided or written. A renewal needs only this, so it waits for no commit.
@@ -56,19 +55,12 @@ impl GroupTable {
 
     pub(crate) async fn sync_members(self: &Rc<Self>, request: SyncMembers) -> Outcome<Membership> {
         let (group, now) = (self.group(&request.group)?, reactor::now());
-        let previous = group.reports.borrow().of(request.from).to_vec();
-        let has_changed = previous != request.members;
-        group.reserve(
-            members::memory_bytes(&request.members).saturating_sub(members::memory_bytes(&previous)),
-        )?;
-        group.reports.borrow_mut().replace(request.from, request.members, now);
-        if has_changed && let Err(failure) = group.publish_members(ClientKey::from_bits(request.key)) {
-            group.reports.borrow_mut().replace(request.from, previous, now);
-            return Err(failure);
-        }
-        // With an incomplete list, consumers would take the queues of the missing members.
-        let is_incomplete = group.is_inherited && now < group.serving_since + MEMBER_RECOVERY_TIME;
-        Ok(if is_incomplete { Membership::default() } else { group.membership.borrow().clone() })
+        let SyncMembers { from, members, key, .. } = request;
+        group.reserve(group.roster.borrow().growth_bytes(from, &members))?;
+        let publish = |members: &[&Member]| group.publish_members(members, ClientKey::from_bits(key));
+        group.roster.borrow_mut().report(from, members, now, publish)?;
+        group.announce();
+        Ok(group.roster.borrow().membership(now))
     }
 
     pub(crate) async fn commit(self: &Rc<Self>, request: Commit) -> Outcome<()> {
@@ -79,7 +71,7 @@ impl GroupTable {
         for (state, offset) in group.read(&queues).await?.into_iter().zip(offsets) {
             let mut next = Stored { offset, is_stale: false, ..state.clone() };
             // An expired owner is removed, because the next coordinator would give it a new lease.
-            if state.owner.is_some() && !group.leases.borrow().is_valid(state.queue, reactor::now()) {
+            if state.owner.is_some() && !group.leases.borrow().is_locked(&state, reactor::now()) {
                 owners = owners.or_else(|| group.owners.try_acquire(1));
                 next.owner = next.owner.filter(|_| owners.is_none());
             }
@@ -105,22 +97,13 @@ impl GroupTable {
         let group = self.group(&group)?;
         let owners = group.owners.acquire(1).await;
         let states = group.read(&queues).await?;
-        let (now, mut held, mut changed) = (reactor::now(), Vec::new(), Vec::new());
-        for Stored { queue, owner, .. } in states {
-            match (group.leases.borrow().claim(queue, owner.as_deref(), &client_id, now), is_release) {
-                (Claim::Renew, true) => changed.push(queue),
-                (Claim::Deny, _) | (Claim::Acquire, true) => {}
-                (Claim::Renew, false) => held.push(queue),
-                (Claim::Acquire, false) => {
-                    group.reserve(GROUP_ENTRY_BYTES)?;
-                    held.push(queue);
-                    changed.push(queue);
-                }
-            }
-        }
-        for &queue in &held {
-            group.leases.borrow_mut().renew(queue, now);
-        }
+        let Decision { held, changed } = if is_release {
+            locks::unlock(&states, &client_id)
+        } else {
+            let decision = group.leases.borrow_mut().lock(&states, &client_id, reactor::now());
+            group.reserve(decision.changed.len() * GROUP_ENTRY_BYTES)?;
+            decision
+        };
         if changed.is_empty() {
             drop(owners);
             return group.confirm_leadership().await.map(|()| held);
@@ -134,7 +117,10 @@ impl GroupTable {
             group.store.write(&states, ClientKey::from_bits(key)).await?;
             if is_release {
                 // The next owner would otherwise retry only at its periodic rebalance.
+                group.roster.borrow_mut().start_generation();
                 group.announce();
+            } else {
+                group.leases.borrow_mut().on_owner_stored(&changed, reactor::now());
             }
             Ok(())
         };
@@ -154,8 +140,8 @@ impl GroupTable {
         let group = self.group(&request.0)?;
         let states = group.store.read(&group.store.queues()?).await?;
         let (leases, now) = (group.leases.borrow(), reactor::now());
-        let has_lock = states.iter().any(|state| state.owner.is_some() && leases.is_valid(state.queue, now));
-        Ok((group.reports.borrow().members().into_iter().cloned().collect(), has_lock))
+        let has_lock = states.iter().any(|state| leases.is_locked(state, now));
+        Ok((group.roster.borrow().members().into_iter().cloned().collect(), has_lock))
     }
 
     pub(crate) async fn delete_group(&self, request: DeleteGroup) -> Outcome<()> {
@@ -171,7 +157,7 @@ impl GroupTable {
         let active: Vec<_> = self.groups.borrow().values().cloned().collect();
         let mut found = BTreeSet::new();
         for group in active {
-            if group.reports.borrow().members().into_iter().any(subscribes) {
+            if group.roster.borrow().members().into_iter().any(subscribes) {
                 found.insert(group.store.group.to_string());
             }
             reactor::yield_if_needed().await;
@@ -199,25 +185,23 @@ impl GroupTable {
         }
         let (store, ledger) = (Store::open(&self.context, name)?, &self.context.shard.ledger);
         let serving_since = store.runtime.serving_since()?;
+        let (generation, is_inherited) = (reactor::random_u64(), !store.queues()?.is_empty());
         let group = Rc::new(Group {
-            is_inherited: !store.queues()?.is_empty(),
             store,
             serving_since,
-            reports: RefCell::default(),
-            membership: RefCell::new(Membership {
-                generation: reactor::random_u64(),
-                client_ids: Vec::new(),
-            }),
+            roster: RefCell::new(Roster::new(generation, serving_since, is_inherited)),
+            announced: Cell::new(generation),
             is_announcing: Cell::new(false),
             leases: RefCell::new(Leases::new(serving_since)),
             owners: Semaphore::new(1),
             update: Semaphore::new(1),
             charge: RefCell::new(
-                ledger.pool(Budget::AmqpConsumers).empty_charge(&ledger.namespace_owner("")),
+                ledger.pool(Budget::MessagingConsumers).empty_charge(&ledger.namespace_owner("")),
             ),
         });
         group.reserve(GROUP_BYTES)?;
-        self.groups.borrow_mut().insert(name.to_owned(), Rc::clone(&group));
+        let replaced = self.groups.borrow_mut().insert(name.to_owned(), Rc::clone(&group));
+        assert!(replaced.is_none_or(|it| !it.is_current()), "a group has one set of leases in each load");
         reactor::spawn(Priority::Latency, "rocketmq-group", Rc::clone(self).maintain(Rc::clone(&group)))
             .detach();
         Ok(group)
@@ -227,12 +211,13 @@ impl GroupTable {
     async fn maintain(self: Rc<Self>, group: Rc<Group>) {
         reactor::sleep(MEMBER_RECOVERY_TIME).await;
         while group.is_current() {
-            if group.reports.borrow_mut().expire(reactor::now()) {
+            if group.roster.borrow_mut().expire(reactor::now()) {
                 // The coordinator always accepts fewer members.
-                let _ = group.publish_members(ClientKey::UNKNOWN);
+                let _ = group.publish_members(&group.roster.borrow().members(), ClientKey::UNKNOWN);
+                group.announce();
             }
             let lease_bytes = group.leases.borrow_mut().prune(reactor::now()) * GROUP_ENTRY_BYTES;
-            let bytes = lease_bytes + group.reports.borrow().memory_bytes();
+            let bytes = lease_bytes + group.roster.borrow().memory_bytes();
             group.charge.borrow_mut().resize(GROUP_BYTES + bytes);
             // Any reference besides the table's and this task's belongs to a running call.
             if bytes == 0 && Rc::strong_count(&group) == 2 {
@@ -262,44 +247,36 @@ impl Group {
         Ok(())
     }
 
-    /// Passes the reported members to the group coordinator, and starts a rebalance if their IDs have changed.
-    fn publish_members(self: &Rc<Self>, key: ClientKey) -> Outcome<()> {
-        let (reports, store) = (self.reports.borrow(), &self.store);
-        let (client_ids, described): (Vec<_>, Vec<_>) = reports
-            .members()
-            .into_iter()
-            .map(|member| (member.client_id.clone(), members::describe(member)))
-            .unzip();
-        let caller = offsets::caller(key);
+    /// Passes the members of all gateways to the group coordinator.
+    fn publish_members(&self, members: &[&Member], key: ClientKey) -> Outcome<()> {
+        let (store, caller) = (&self.store, offsets::caller(key));
+        let described = members.iter().copied().map(members::describe).collect();
         let outcome = store.runtime.with_coordinator(|groups, now| {
             groups.set_external_members(&caller, &store.group, PROTOCOL_TYPE, described, now)
         })?;
-        outcome.map_err(|error| store.failure(error))?;
-        if self.membership.borrow().client_ids != client_ids {
-            self.membership.borrow_mut().client_ids = client_ids;
-            self.announce();
-        }
-        Ok(())
+        outcome.map_err(|error| store.failure(error))
     }
 
-    /// Starts a new generation and notifies the gateways. A gateway that misses this learns it from its next report.
+    /// Notifies the gateways if a generation has started. A gateway that misses this learns it from its next report.
     fn announce(self: &Rc<Self>) {
-        let generation = self.membership.borrow().generation;
-        self.membership.borrow_mut().generation = generation.wrapping_add(1);
-        if self.is_announcing.replace(true) {
+        if self.is_announced() || self.is_announcing.replace(true) {
             return;
         }
         let group = Rc::clone(self);
         let notify = async move {
-            let (mut announced, changed) = (generation, Changed(group.store.group.to_string()));
-            while announced != group.membership.borrow().generation {
-                announced = group.membership.borrow().generation;
-                let calls = group.reports.borrow().gateways().map(|to| (to, changed.clone())).collect();
+            let changed = Changed(group.store.group.to_string());
+            while !group.is_announced() {
+                group.announced.set(group.roster.borrow().generation());
+                let calls = group.roster.borrow().gateways().map(|to| (to, changed.clone())).collect();
                 rpc::gather(&group.store.context, calls, GROUP_TICK).await;
             }
             group.is_announcing.set(false);
         };
         reactor::spawn(Priority::Latency, "rocketmq-announce", notify).detach();
+    }
+
+    fn is_announced(&self) -> bool {
+        self.announced.get() == self.roster.borrow().generation()
     }
 
     /// Returns the stored state of each queue, unless the coordinator was reloaded in the meantime.
