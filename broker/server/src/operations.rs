@@ -1,9 +1,8 @@
-//! Administrative operations for which Kafka has no API, such as creating a link or a namespace (decision 0070).
+//! Serves the administrative operations for which Kafka has no API, such as creating a link (decision 0070).
 //!
-//! An operation is named `feature/action`, and takes and returns a JSON document. Each feature registers one
-//! [`Feature`] on every shard. Clients reach it on any node through the `Management` API. The feature can in turn
-//! reach its instances on other shards and nodes with [`call`], [`gather_nodes`] and [`gather_shards`]. Those calls
-//! have a handler of their own, which no client can invoke.
+//! [`broker_operations`] declares the operations. A feature registers a handler for each on every shard, and clients
+//! reach it on any node through the `Management` API. A handler can in turn reach other shards and nodes with [`call`],
+//! [`gather_nodes`] and [`gather_shards`]. Those calls have handlers of their own, which no client can invoke.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -13,6 +12,7 @@ use broker_config::ids::{NodeId, ShardAddress, ShardId};
 use broker_controller::command::{Command, CommandError, Mode};
 use broker_metadata::session::Session;
 use broker_metadata::view::Access;
+use broker_operations::{Operation, from_json, to_json};
 use broker_shard::rpc::OperationRequest;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
@@ -27,51 +27,21 @@ use crate::limits::{
 use crate::rpc;
 
 /// The result of an operation.
-pub type Reply = Result<Value, CommandError>;
+pub type Reply<T> = Result<T, CommandError>;
 
-/// The operations of one feature on one shard. The [`Context`] owns it, so it must not own the context.
-pub trait Feature {
-    /// Returns the cluster permission that a client needs for `action`, or `None` if [`Self::serve`] authorizes it.
-    fn required_access(&self, action: &str) -> Option<Access> {
-        Some(if matches!(action, "list" | "status" | "describe") { Access::Describe } else { Access::Alter })
-    }
-
-    /// Serves a client's request. The future may be dropped if the client disconnects.
-    fn serve(self: Rc<Self>, request: Request) -> LocalBoxFuture<'static, Reply>;
-
-    /// Serves a [`call`] from a shard of this cluster.
-    fn serve_peer(self: Rc<Self>, request: Request) -> LocalBoxFuture<'static, Reply> {
-        Box::pin(async move { Err(request.unknown_action()) })
-    }
-}
-
-/// One invocation of an operation.
-pub struct Request {
+/// The origin of a request, and the shard that serves it.
+pub struct Caller {
     /// The shard that serves the request.
     pub context: Rc<Context>,
     /// The client's session, or the broker's own for a [`call`].
     pub session: Session,
     /// The key to which the client's work is charged, or `None` for a [`call`].
     pub client_key: Option<ClientKey>,
-    /// The part of the operation's name that follows the feature.
-    pub action: String,
-    /// The arguments.
-    pub body: Value,
 }
 
-impl Request {
-    /// Returns a required string argument.
-    pub fn text(&self, name: &str) -> Result<&str, CommandError> {
-        self.body[name].as_str().ok_or_else(|| invalid(format!("The argument '{name}' must be a string.")))
-    }
-
-    /// Returns the error for an action that the feature does not have.
-    pub fn unknown_action(&self) -> CommandError {
-        unknown(&self.action)
-    }
-
+impl Caller {
     /// Commits a metadata change on behalf of the client. This works on every node.
-    pub async fn propose<C: Command>(&self, command: C) -> Result<C::Response, CommandError> {
+    pub async fn propose<C: Command>(&self, command: C) -> Reply<C::Response> {
         let control = &self.context.control;
         let control =
             self.client_key.map_or_else(|| control.clone(), |key| control.on_behalf_of(key, &self.session));
@@ -82,20 +52,30 @@ impl Request {
     }
 }
 
-/// The features of one shard, by name.
+/// The handlers of one shard, by the name of their operation. The [`Context`] owns them, so they must not own it.
 #[derive(Default)]
-pub struct Operations(RefCell<BTreeMap<&'static str, Rc<dyn Feature>>>);
+pub struct Operations {
+    for_clients: Handlers,
+    for_peers: Handlers,
+}
 
 impl Operations {
-    /// Routes the operations `name/*` to `feature`.
-    pub fn register(&self, name: &'static str, feature: Rc<dyn Feature>) {
-        assert!(self.0.borrow_mut().insert(name, feature).is_none(), "a shard registers a feature once");
+    /// Serves the operation `O` to clients that have the cluster permission `access`. With `None`, the handler
+    /// authorizes each request itself. The handler's future is dropped if the client disconnects.
+    pub fn serve<O: Operation, F: Future<Output = Reply<O::Response>> + 'static>(
+        &self,
+        access: Option<Access>,
+        handler: impl Fn(Caller, O) -> F + 'static,
+    ) {
+        self.for_clients.insert(O::NAME, Handler::new(access, handler));
     }
 
-    fn find(&self, operation: &str) -> Result<(Rc<dyn Feature>, String), CommandError> {
-        let (name, action) = operation.split_once('/').ok_or_else(|| unknown(operation))?;
-        let feature = self.0.borrow().get(name).cloned().ok_or_else(|| unknown(operation))?;
-        Ok((feature, action.to_owned()))
+    /// Serves the operation `O` to the shards of this cluster, which invoke it with [`call`].
+    pub fn serve_peers<O: Operation, F: Future<Output = Reply<O::Response>> + 'static>(
+        &self,
+        handler: impl Fn(Caller, O) -> F + 'static,
+    ) {
+        self.for_peers.insert(O::NAME, Handler::new(None, handler));
     }
 }
 
@@ -111,49 +91,45 @@ pub async fn serve_client(
     client_key: ClientKey,
     operation: &str,
     body: &[u8],
-) -> Reply {
-    let (feature, action) = context.operations.find(operation)?;
-    let access = feature.required_access(&action);
-    if let Some(access) = access {
+) -> Reply<Value> {
+    let handler = context.operations.for_clients.get(operation).ok_or_else(|| unknown(operation))?;
+    if let Some(access) = handler.access {
         context.shard.with_view(&session, |view| view.authorize_cluster(access))?;
     }
-    let limit =
-        if access == Some(Access::Alter) { OPERATION_BYTES_MAX } else { UNPRIVILEGED_OPERATION_BYTES_MAX };
+    let limit = match handler.access {
+        Some(Access::Alter) => OPERATION_BYTES_MAX,
+        _ => UNPRIVILEGED_OPERATION_BYTES_MAX,
+    };
     if body.len() > limit {
         return Err(invalid(format!("The request has {} bytes, but the limit is {limit}.", body.len())));
     }
     let body = serde_json::from_slice(body)
         .map_err(|error| invalid(format!("The request is not JSON: {error}.")))?;
-    feature
-        .serve(Request { context: Rc::clone(context), session, client_key: Some(client_key), action, body })
-        .await
+    handler.run(Caller { context: Rc::clone(context), session, client_key: Some(client_key) }, body).await
 }
 
-/// Invokes [`Feature::serve_peer`] on a shard of any node, once that shard has this shard's metadata.
+/// Invokes an operation on a shard of any node, once that shard has this shard's metadata.
 ///
 /// # Errors
 /// Fails with `BROKER_NOT_AVAILABLE` if there is no response. The call may have been served nevertheless.
-pub async fn call(context: &Rc<Context>, to: ShardAddress, operation: &str, body: &Value) -> Reply {
-    let request = encode_request(operation, body)?;
-    decode_reply(to, rpc::call(context, to, request).await.as_deref())
+pub async fn call<O: Operation>(context: &Rc<Context>, to: ShardAddress, request: &O) -> Reply<O::Response> {
+    decode_response(to, call_json(context, to, O::NAME, &to_json(request)).await)
 }
 
 /// Makes a [`call`] to the first shard of every live node, and waits a limited time for the replies.
-pub async fn gather_nodes(
+pub async fn gather_nodes<O: Operation>(
     context: &Rc<Context>,
-    operation: &str,
-    body: &Value,
-) -> Vec<(ShardAddress, Reply)> {
-    gather(context, rpc::live_nodes(context), operation, body).await
+    request: &O,
+) -> Vec<(ShardAddress, Reply<O::Response>)> {
+    gather(context, rpc::live_nodes(context), request).await
 }
 
 /// Makes a [`call`] to every shard of every live node, and waits a limited time for the replies.
-pub async fn gather_shards(
+pub async fn gather_shards<O: Operation>(
     context: &Rc<Context>,
-    operation: &str,
-    body: &Value,
-) -> Vec<(ShardAddress, Reply)> {
-    gather(context, rpc::live_shards(context), operation, body).await
+    request: &O,
+) -> Vec<(ShardAddress, Reply<O::Response>)> {
+    gather(context, rpc::live_shards(context), request).await
 }
 
 /// Returns the shard that runs cluster-wide background work: the first shard of the live node with the lowest ID.
@@ -172,21 +148,83 @@ pub fn is_coordinator(context: &Context) -> bool {
 
 pub(crate) async fn serve_peer(context: Rc<Context>, request: OperationRequest) -> Option<Bytes> {
     let (operation, body) = serde_json::from_slice::<(String, Value)>(&request.0).ok()?;
-    // A shard that is still starting has not registered its features.
-    let (feature, action) = context.operations.find(&operation).ok()?;
-    let request = Request { context, session: Session::INTERNAL, client_key: None, action, body };
-    let reply =
-        feature.serve_peer(request).await.and_then(|body| encode(&Value::Array(vec![0.into(), body])));
+    // A shard that is still starting has not registered its handlers.
+    let handler = context.operations.for_peers.get(&operation)?;
+    let reply = handler.run(Caller { context, session: Session::INTERNAL, client_key: None }, body).await;
+    let reply = reply.and_then(|body| encode(&Value::Array(vec![0.into(), body])));
     Some(reply.unwrap_or_else(|error| json!([error.code.code(), error.message]).to_string().into()))
 }
 
+#[derive(Default)]
+struct Handlers(RefCell<BTreeMap<&'static str, Handler>>);
+
+impl Handlers {
+    fn insert(&self, name: &'static str, handler: Handler) {
+        assert!(self.0.borrow_mut().insert(name, handler).is_none(), "a shard registers {name} once");
+    }
+
+    fn get(&self, name: &str) -> Option<Handler> {
+        self.0.borrow().get(name).cloned()
+    }
+}
+
+/// A handler with its types erased.
+#[derive(Clone)]
+struct Handler {
+    access: Option<Access>,
+    start: Rc<StartHandler>,
+}
+
+type StartHandler = dyn Fn(Caller, Value) -> serde_json::Result<LocalBoxFuture<'static, Reply<Value>>>;
+
+impl Handler {
+    fn new<O: Operation, F: Future<Output = Reply<O::Response>> + 'static>(
+        access: Option<Access>,
+        handler: impl Fn(Caller, O) -> F + 'static,
+    ) -> Self {
+        let start: Rc<StartHandler> = Rc::new(move |caller, body| {
+            let response = Box::pin(handler(caller, from_json(body)?));
+            Ok(Box::pin(async move { Ok(to_json(&response.await?)) }))
+        });
+        Self { access, start }
+    }
+
+    async fn run(&self, caller: Caller, body: Value) -> Reply<Value> {
+        // A request without arguments may be `null`.
+        let body = if body.is_null() { json!({}) } else { body };
+        let response = (self.start)(caller, body)
+            .map_err(|error| invalid(format!("The request is invalid: {:.200}.", error.to_string())))?;
+        response.await
+    }
+}
+
 #[inline(never)]
-fn gather<'a>(
+fn call_json<'a>(
+    context: &'a Rc<Context>,
+    to: ShardAddress,
+    operation: &str,
+    body: &Value,
+) -> LocalBoxFuture<'a, Reply<Value>> {
+    let request = encode_request(operation, body);
+    Box::pin(async move { decode_reply(to, rpc::call(context, to, request?).await.as_ref()) })
+}
+
+async fn gather<O: Operation>(
+    context: &Rc<Context>,
+    targets: Vec<ShardAddress>,
+    request: &O,
+) -> Vec<(ShardAddress, Reply<O::Response>)> {
+    let replies = gather_json(context, targets, O::NAME, &to_json(request)).await;
+    replies.into_iter().map(|(from, reply)| (from, decode_response(from, reply))).collect()
+}
+
+#[inline(never)]
+fn gather_json<'a>(
     context: &'a Rc<Context>,
     targets: Vec<ShardAddress>,
     operation: &str,
     body: &Value,
-) -> LocalBoxFuture<'a, Vec<(ShardAddress, Reply)>> {
+) -> LocalBoxFuture<'a, Vec<(ShardAddress, Reply<Value>)>> {
     let request = encode_request(operation, body);
     Box::pin(async move {
         let requests = match request {
@@ -194,18 +232,15 @@ fn gather<'a>(
             Err(error) => return targets.into_iter().map(|to| (to, Err(error.clone()))).collect(),
         };
         let responses = rpc::gather(context, requests, GATHER_TIMEOUT).await;
-        responses
-            .into_iter()
-            .map(|(from, response)| (from, decode_reply(from, response.as_deref())))
-            .collect()
+        responses.into_iter().map(|(from, response)| (from, decode_reply(from, response.as_ref()))).collect()
     })
 }
 
-fn encode_request(operation: &str, body: &Value) -> Result<OperationRequest, CommandError> {
+fn encode_request(operation: &str, body: &Value) -> Reply<OperationRequest> {
     encode(&json!([operation, body])).map(OperationRequest)
 }
 
-fn decode_reply(from: ShardAddress, response: Option<&Bytes>) -> Reply {
+fn decode_reply(from: ShardAddress, response: Option<&Bytes>) -> Reply<Value> {
     let decoded = response.and_then(|response| serde_json::from_slice::<(i16, Value)>(response).ok());
     let (code, body) = decoded.ok_or_else(|| no_response(from.node))?;
     if code == 0 {
@@ -215,8 +250,15 @@ fn decode_reply(from: ShardAddress, response: Option<&Bytes>) -> Reply {
     Err(CommandError::new(code, body.as_str().unwrap_or_default()))
 }
 
+fn decode_response<T: serde::de::DeserializeOwned>(from: ShardAddress, reply: Reply<Value>) -> Reply<T> {
+    from_json(reply?).map_err(|error| {
+        let message = format!("The response of node {} is invalid: {error}.", from.node.0);
+        CommandError::new(ErrorCode::UnknownServerError, message)
+    })
+}
+
 /// Encodes a message to another shard.
-fn encode(message: &Value) -> Result<Bytes, CommandError> {
+fn encode(message: &Value) -> Reply<Bytes> {
     let (text, limit) = (message.to_string(), OPERATION_CALL_BYTES_MAX);
     if text.len() > limit {
         let message = format!("A message between nodes has {} bytes, but the limit is {limit}.", text.len());

@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use broker_metadata::records::link::LinkDefinition;
+use broker_operations::{Operation, access, from_json, link, to_json};
 use broker_security::transport::Transport;
 use broker_security::transport::handshake::tls_handshake;
 use broker_server::context::Context;
@@ -96,47 +97,43 @@ impl Connection {
     }
 
     /// Returns the summaries of the source's own links. Kafka has none.
-    pub(crate) async fn links(&mut self) -> Result<Vec<serde_json::Value>, LinkError> {
+    pub(crate) async fn links(&mut self) -> Result<Vec<link::Summary>, LinkError> {
+        Ok(self.invoke(&link::List {}, "list the source's links").await?.unwrap_or_default())
+    }
+
+    /// Returns the names that are disabled in the source. Kafka has none.
+    pub(crate) async fn disabled_users(&mut self) -> Result<BTreeSet<String>, LinkError> {
+        let (mut names, mut request) =
+            (BTreeSet::new(), access::List { disabled: true, ..Default::default() });
+        while let Some(page) = self.invoke(&request, "list the disabled users").await? {
+            names.extend(page.items.into_iter().filter(|user| user.disabled).map(|user| user.user));
+            request.after = page.next;
+            if request.after.is_none() {
+                break;
+            }
+        }
+        Ok(names)
+    }
+
+    /// Invokes an administrative operation, or returns `None` if the source is Kafka. `action` completes the phrase
+    /// "cannot ..." in an error.
+    async fn invoke<O: Operation>(
+        &mut self,
+        request: &O,
+        action: &str,
+    ) -> Result<Option<O::Response>, LinkError> {
         if !self.has_extension::<ManagementRequest>().await? {
-            return Ok(Vec::new());
+            return Ok(None);
         }
         let request = ManagementRequest {
             method: OPERATION_METHOD.into(),
-            path: "link/list".into(),
-            body: "{}".into(),
+            path: O::NAME.into(),
+            body: to_json(request).to_string().into(),
         };
         let response = self.exchange(&request, *ManagementRequest::VERSIONS.start()).await?;
-        check(response.error_code, || "list the source's links".to_owned())?;
-        Ok(serde_json::from_slice(&response.body).unwrap_or_default())
-    }
-
-    /// Returns the names that are disabled in the source. Kafka and older versions of Corelane have none.
-    pub(crate) async fn disabled_users(&mut self) -> Result<BTreeSet<String>, LinkError> {
-        let (mut names, mut arguments) = (BTreeSet::new(), serde_json::json!({ "disabled": true }));
-        while self.has_extension::<ManagementRequest>().await? {
-            let request = ManagementRequest {
-                method: OPERATION_METHOD.into(),
-                path: "access/list".into(),
-                body: arguments.to_string().into(),
-            };
-            let response = self.exchange(&request, *ManagementRequest::VERSIONS.start()).await?;
-            let page: serde_json::Value = serde_json::from_slice(&response.body).unwrap_or_default();
-            // Released brokers have no separate error code for an unknown operation.
-            if page["reason"]
-                .as_str()
-                .is_some_and(|it| it.starts_with("This broker does not have the operation"))
-            {
-                break;
-            }
-            check(response.error_code, || "list the disabled users".to_owned())?;
-            let users = page["items"].as_array().into_iter().flatten().filter(|it| it["disabled"] == true);
-            names.extend(users.filter_map(|it| it["user"].as_str()).map(str::to_owned));
-            if page["next"].is_null() {
-                break;
-            }
-            arguments["after"] = page["next"].clone();
-        }
-        Ok(names)
+        check(response.error_code, || action.to_owned())?;
+        let decoded = serde_json::from_slice(&response.body).and_then(from_json);
+        decoded.map(Some).map_err(|_| self.failed(format!("the response to {} is malformed", O::NAME)))
     }
 
     /// Authenticates again if that is due. No request may be in flight.

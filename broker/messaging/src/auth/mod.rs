@@ -28,7 +28,6 @@ use wire::kafka::Str;
 
 pub use self::client::{Client, SERVER_NAMED};
 pub(crate) use self::password::{PasswordCache, rabbitmq_hash};
-pub use self::subscriptions::refused_binding;
 use crate::Messaging;
 
 /// An authenticated user.

@@ -10,7 +10,6 @@ use broker_metadata::messaging::bindings::{Binding, Destination};
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
 use broker_metadata::messaging::topic_permissions::MQTT_EXCHANGE;
 use broker_metadata::messaging::vhost::Permission;
-use broker_metadata::version::UNIFIED_ACCESS;
 use wire::amqp::Exception;
 
 use super::Client;
@@ -19,11 +18,7 @@ use crate::{Messaging, Topology};
 /// Returns a binding of a temporary queue that selects messages which `actor` may not read. Nothing is audited.
 ///
 /// Another user may have bound a queue that is not exclusive, so only its MQTT topics count.
-pub fn refused_binding(
-    topology: &Topology,
-    actor: Actor<'_>,
-    queue: &QueueDefinition,
-) -> Option<Arc<Binding>> {
+fn refused_binding(topology: &Topology, actor: Actor<'_>, queue: &QueueDefinition) -> Option<Arc<Binding>> {
     let QueueStorage::Temporary { owner, .. } = queue.storage else { return None };
     let allows =
         |action: VhostAction<'_>| topology.image.allows(actor, Action::InVhost(&queue.vhost, action));
@@ -59,9 +54,7 @@ impl Client {
     pub(crate) fn authorize_reading(&self, messaging: &Messaging, name: &str) -> Result<(), Exception> {
         self.authorize_queue(messaging, QueueOperation::Consume, name)?;
         let topology = messaging.topology();
-        let queue =
-            topology.queue(&self.vhost, name).filter(|_| topology.image.cluster_version() >= UNIFIED_ACCESS);
-        let Some(queue) = queue else { return Ok(()) };
+        let Some(queue) = topology.queue(&self.vhost, name) else { return Ok(()) };
         let refused = refused_binding(&topology, self.actor(), queue);
         for binding in refused.as_deref().into_iter().chain(topology.paused_bindings(queue)) {
             // For a temporary queue this repeats the check, so that the audit log names the missing permission.

@@ -60,7 +60,7 @@ pub(crate) const LOGIN_BYTES_MAX: usize = 8 << 10;
 pub(crate) const STARTUP_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// The number of items in one page of an operation's list.
-pub(crate) const OPERATION_ITEMS_MAX: u64 = 1_000;
+pub(crate) const OPERATION_ITEMS_MAX: usize = 1_000;
 /// The maximum number of ACLs, and of rights of all kinds, that the description of one user covers.
 pub(crate) const ACCESS_RULES_MAX: usize = 2_000;
 /// The maximum number of a topic's queues that `access/can` also checks.

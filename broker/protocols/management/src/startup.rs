@@ -11,7 +11,6 @@ use broker_config::{BrokerConfig, ConfigError, files_at};
 use broker_controller::limits::QUEUE_REPLICAS_MIN;
 use broker_messaging::admin;
 use broker_messaging::auth::User;
-use broker_metadata::version::WITH_QUEUE_GUARANTEES;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use serde_json::{Value, json};
@@ -128,15 +127,8 @@ impl Management {
             let report = self.import(text.clone()).await.map_err(|failure| failure.about(&file))?;
             info!(file, report = %String::from_utf8_lossy(&report.body), "imported definitions");
         }
-        if self.messaging.topology().image.cluster_version() >= WITH_QUEUE_GUARANTEES {
-            admin::set_global_parameter(
-                &self.messaging,
-                &User::broker(),
-                DIGEST_PARAMETER,
-                Some(definitions.digest.clone()),
-            )
-            .await?;
-        }
+        let digest = Some(definitions.digest.clone());
+        admin::set_global_parameter(&self.messaging, &User::broker(), DIGEST_PARAMETER, digest).await?;
         Ok(())
     }
 

@@ -1,5 +1,5 @@
 //! Runs one web console command in a child process (decision 0030), which
-//! `broker/controller/src/admin/console.rs` starts.
+//! `broker/admin/src/console.rs` starts.
 //!
 //! The first line of standard input is a JSON object. Its `way` field comes from the broker and says how to
 //! connect to it, and for which address. Its `call` field comes from the browser and is untrusted until the broker
@@ -16,7 +16,8 @@ use broker_client::connection::{self, Connection};
 use broker_client::error::CliError;
 use broker_client::operation;
 use broker_client::output::{self, OutputFormat};
-use serde_json::{Value, json};
+use broker_operations::access::CheckCaller;
+use serde_json::Value;
 use wire::kafka::ErrorCode;
 use wire_client::properties::Login;
 use wire_client::sasl::Credentials;
@@ -32,7 +33,7 @@ pub(crate) fn run() -> Result<(), CliError> {
     // Make the OOM killer choose this process rather than the broker.
     let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
     // This fails only if the limit is already lower.
-    let _ = reactor::process::limit_memory(broker_controller::limits::CONSOLE_MEMORY_BYTES_MAX);
+    let _ = reactor::process::limit_memory(broker_admin::limits::CONSOLE_MEMORY_BYTES_MAX);
     let mut line = String::new();
     std::io::stdin().read_line(&mut line)?;
     let header: Value = serde_json::from_str(&line).map_err(|error| CliError::Usage(error.to_string()))?;
@@ -78,15 +79,16 @@ fn execute(endpoint: &Value, command: &Command, login: Option<Credentials>) -> R
 /// Runs a command, unless ACLs favor this node's address over the IP address `caller`.
 fn execute_for(caller: &str, command: &Command) -> Result<(), CliError> {
     static DENIAL: OnceLock<String> = OnceLock::new();
-    let (body, purpose) = (json!({ "host": caller }), format!("act for a client at {caller}"));
+    let (request, purpose) =
+        (CheckCaller { host: caller.to_owned() }, format!("act for a client at {caller}"));
     let check = move |connection: &mut Connection| {
-        operation::call_on(connection, "access/check-caller", &body, &purpose).inspect_err(|error| {
+        operation::call_on(connection, &request, &purpose).inspect_err(|error| {
             if error.has_code(&[ErrorCode::ClusterAuthorizationFailed]) {
                 let _ = DENIAL.set(error.to_string());
             }
         })
     };
-    if check(&mut Connection::open(client_settings::server())?)?["depends_on_host"] != false {
+    if check(&mut Connection::open(client_settings::server())?)?.depends_on_host {
         // Each node may see this process at a different address.
         connection::require(move |connection| check(connection).map(drop));
     }
@@ -160,8 +162,7 @@ fn is_allowed_in_console(command: &Command) -> bool {
             | UserCommand::Can(_)
             | UserCommand::Disable(_)
             | UserCommand::Enable { .. }
-            | UserCommand::Delete(_)
-            | UserCommand::UpgradeReport => true,
+            | UserCommand::Delete(_) => true,
         },
         C::Serve(_)
         | C::Health(_)

@@ -8,7 +8,7 @@ use std::fmt;
 
 use broker_filter::Filter;
 use broker_metadata::topic_name;
-use serde_json::{Value, json};
+use broker_operations::inventory::CompareNamespaces;
 use wire::kafka::record::Record;
 
 use crate::connection::Connection;
@@ -148,16 +148,10 @@ impl OriginReader {
     }
 }
 
-/// Returns whether two topics are in the same namespace, or both in none.
+/// Returns whether two topics are in the same namespace, or both in none. Kafka has no namespaces.
 fn share_namespace(connection: &mut Connection, topic: &str, other: &str) -> Result<bool, CliError> {
-    let mut call = |name: &str, body: &Value| {
-        operation::call_on_if_supported(connection, name, body, "check the namespace of a dead letter")
-    };
-    if let Some(reply) = call("inventory/same-namespace", &json!({ "topic": topic, "other": other }))? {
-        return Ok(reply["same"] == true);
-    }
-    // An older broker lists the namespaces that the user may see. Kafka has none.
-    let namespaces = call("namespace/list", &json!({}))?.unwrap_or_default();
-    let mut prefixes = namespaces.as_array().into_iter().flatten().filter_map(|row| row["prefix"].as_str());
-    Ok(prefixes.all(|prefix| topic.starts_with(prefix) == other.starts_with(prefix)))
+    let request = CompareNamespaces { topic: topic.to_owned(), other: other.to_owned() };
+    let comparison =
+        operation::call_on_if_supported(connection, &request, "check the namespace of a dead letter")?;
+    Ok(comparison.is_none_or(|comparison| comparison.same))
 }

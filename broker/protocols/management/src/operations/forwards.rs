@@ -1,25 +1,22 @@
 //! The operations `forwards/list`, `forwards/status` and `forwards/transfer` (decision 0107).
-//!
-//! A client without `Describe` on the cluster sees only its own forwards and those of the namespaces that it
-//! administers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use broker_controller::command::CommandError;
 use broker_controller::commands::forwards::TransferForwards;
 use broker_messaging::Messaging;
 use broker_messaging::topology::forwards::{self, Forward};
 use broker_metadata::access::ForwardId;
 use broker_metadata::access::forwards::{End, ForwardState};
 use broker_metadata::image::MetadataImage;
-use broker_metadata::version::UNIFIED_ACCESS;
 use broker_metadata::view::Access;
+use broker_operations::forwards::{Counts, Forward as Row, List, Status, Transfer, Transferred};
+use broker_operations::{Page, Reference};
 use broker_server::monitor::MONITOR_SHARD;
-use broker_server::operations::{self, Reply, invalid};
-use serde_json::{Map, Value, json};
+use broker_server::operations::{Caller, Reply, gather_shards, invalid};
+use serde_derive::{Deserialize, Serialize};
 
-use super::{Call, not_found, page, reference};
+use super::{Call, item_limit, not_found, serve};
 
 /// The number of forwards that one transfer changes, and the number of pauses that one shard reports.
 const BATCH_FORWARDS_MAX: usize = 250;
@@ -27,23 +24,26 @@ const BATCH_FORWARDS_MAX: usize = 250;
 /// The number of forwards that a note names.
 const NOTE_FORWARDS_MAX: usize = 10;
 
-pub(super) async fn serve(call: Call) -> Reply {
-    match call.request.action.as_str() {
-        "list" => Ok(list(&call).await),
-        "status" => status(&call).await,
-        "transfer" => transfer(&call).await,
-        _ => Err(call.request.unknown_action()),
-    }
+broker_operations::operations! {
+    "forwards/pauses": ListPausesOnShard => Pauses;
 }
 
-/// Returns the reasons of this shard's pauses for single targets, by ID.
-pub(super) fn local_pauses(call: &Call) -> Value {
-    let pauses = call.request.context.paused_forwards.list(BATCH_FORWARDS_MAX);
-    pauses.iter().map(|pause| (pause.forward.to_string(), pause.denial.to_string())).collect()
+/// Lists the forwards that one shard has paused for single targets.
+#[derive(Serialize, Deserialize)]
+struct ListPausesOnShard {}
+
+/// The reasons of pauses for single targets, by the ID of the forward.
+pub(super) type Pauses = BTreeMap<String, String>;
+
+pub(super) fn register(messaging: &Rc<Messaging>) {
+    serve(messaging, None, list);
+    serve(messaging, Some(Access::Describe), status);
+    serve(messaging, None, transfer);
+    messaging.context.operations.serve_peers(list_pauses_on_shard);
 }
 
 /// Returns a stored forward as an item of `forwards/list`.
-pub(super) fn row(messaging: &Messaging, id: &ForwardId) -> Value {
+pub(super) fn row(messaging: &Messaging, id: &ForwardId) -> Row {
     let image = messaging.context.shard.image();
     let state = image.forward_state(&messaging.context.config.administrators, id);
     describe(
@@ -74,80 +74,77 @@ pub(super) async fn temporary_note(call: &Call, user: &str) -> Option<String> {
     })
 }
 
-/// Lists the forwards in the order of their IDs. The arguments `owner`, `state` and `vhost` are optional filters.
-async fn list(call: &Call) -> Value {
-    let (topology, body) = (call.messaging.topology(), &call.request.body);
+async fn list(call: &Call, request: List) -> Reply<Page<Row>> {
+    let (topology, limit) = (call.messaging.topology(), item_limit(request.limit));
     let (pauses, missing_nodes) = gather_pauses(call).await;
     let (mut rows, mut has_more, sees_all) = (BTreeMap::new(), false, call.has(Access::Describe));
     forwards::visit_all(&topology, &mut |forward| {
         let id = forward.id.to_string();
-        if call.after() >= Some(id.as_str()) || !(sees_all || is_own(call, &topology.image, &forward)) {
+        if request.after.as_ref() >= Some(&id) || !(sees_all || is_own(call, &topology.image, &forward)) {
             return;
         }
-        let row = describe(&topology.image, &forward, pauses.get(&id));
-        let matches =
-            ["owner", "state", "vhost"].iter().all(|key| body[key].is_null() || body[key] == row[key]);
+        let row = describe(&topology.image, &forward, pauses.get(&id).map(String::as_str));
+        let matches = (request.owner.is_none() || request.owner == row.owner)
+            && request.state.as_ref().is_none_or(|state| *state == row.state)
+            && (request.vhost.is_none() || request.vhost == row.vhost);
         // Of several bindings with one ID, a running one must not hide another.
-        if matches && (row["state"] != "running" || !rows.contains_key(&id)) {
+        if matches && (row.state != "running" || !rows.contains_key(&id)) {
             rows.insert(id, row);
         }
-        if rows.len() > call.limit() {
+        if rows.len() > limit {
             has_more = rows.pop_last().is_some();
         }
     })
     .await;
     let next = rows.keys().next_back().filter(|_| has_more).cloned();
-    page(rows.into_values().collect(), next.as_deref(), &Vec::from_iter(missing_nodes))
+    Ok(Page { items: rows.into_values().collect(), next, missing_nodes: Vec::from_iter(missing_nodes) })
 }
 
-/// Returns `{paused, unowned}`: the counts of this node's last periodic check, and the pauses for single targets.
-async fn status(call: &Call) -> Reply {
-    call.require(Access::Describe)?;
+async fn status(call: &Call, _: Status) -> Reply<Counts> {
     let read = |messaging: Rc<Messaging>| async move {
         let metrics = forwards::metrics(&messaging);
         (metrics.paused - messaging.context.paused_forwards.count(), metrics.unowned)
     };
     let (paused, unowned) = call.messaging.on_shard(MONITOR_SHARD, read).await.unwrap_or_default();
     let (for_targets, _) = gather_pauses(call).await;
-    Ok(json!({ "paused": paused + for_targets.len(), "unowned": unowned }))
+    Ok(Counts { paused: paused + for_targets.len(), unowned })
 }
 
-/// Returns the [`local_pauses`] of all shards, and the nodes that did not respond.
-pub(super) async fn gather_pauses(call: &Call) -> (Map<String, Value>, BTreeSet<i32>) {
-    let (context, mut pauses, mut missing_nodes) = (&call.request.context, Map::new(), BTreeSet::new());
-    if context.shard.image().cluster_version() >= UNIFIED_ACCESS {
-        for (from, reply) in operations::gather_shards(context, "forwards/pauses", &Value::Null).await {
-            match reply {
-                Ok(Value::Object(reasons)) => pauses.extend(reasons),
-                _ => _ = missing_nodes.insert(from.node.0),
-            }
+/// Returns the pauses of all shards, and the nodes that did not respond.
+pub(super) async fn gather_pauses(call: &Call) -> (Pauses, BTreeSet<i32>) {
+    let (mut pauses, mut missing_nodes) = (Pauses::new(), BTreeSet::new());
+    for (from, reply) in gather_shards(&call.caller.context, &ListPausesOnShard {}).await {
+        match reply {
+            Ok(reasons) => pauses.extend(reasons),
+            Err(_) => _ = missing_nodes.insert(from.node.0),
         }
     }
     (pauses, missing_nodes)
 }
 
-/// Gives forwards to the user `to`, or else to the client. It selects them by one of `ids`, `from` and `unowned`.
-///
-/// Returns `{owner, transferred, has_more}`. With `has_more`, the client must repeat the request.
-async fn transfer(call: &Call) -> Reply {
-    let mut forwards = select(call).await?;
-    let (body, caller) = (&call.request.body, call.request.session.principal.user());
+async fn list_pauses_on_shard(caller: Caller, _: ListPausesOnShard) -> Reply<Pauses> {
+    let pauses = caller.context.paused_forwards.list(BATCH_FORWARDS_MAX);
+    Ok(pauses.iter().map(|pause| (pause.forward.to_string(), pause.denial.to_string())).collect())
+}
+
+async fn transfer(call: &Call, request: Transfer) -> Reply<Transferred> {
+    let mut forwards = select(call, &request).await?;
+    let (Transfer { ids, from, to, .. }, caller) = (request, call.caller.session.principal.user());
     let has_more = forwards.len() > BATCH_FORWARDS_MAX;
     // The repeated request would select the same forwards.
-    if has_more && (!body["ids"].is_null() || body["from"].as_str() == body["to"].as_str().or(caller)) {
+    if has_more && (ids.is_some() || from.as_deref() == to.as_deref().or(caller)) {
         return Err(invalid(format!("Name at most {BATCH_FORWARDS_MAX} forwards at a time.")));
     }
     forwards.truncate(BATCH_FORWARDS_MAX);
-    let transferred: Vec<_> = forwards.iter().map(ToString::to_string).collect();
-    let to = body["to"].as_str().map(str::to_owned);
-    let owner = call.request.propose(TransferForwards { forwards, to }).await?;
-    Ok(json!({ "owner": owner, "transferred": transferred, "has_more": has_more }))
+    let transferred = forwards.iter().map(ToString::to_string).collect();
+    let owner = call.caller.propose(TransferForwards { forwards, to }).await?;
+    Ok(Transferred { owner, transferred, has_more })
 }
 
-async fn select(call: &Call) -> Result<Vec<ForwardId>, CommandError> {
-    let (topology, body) = (call.messaging.topology(), &call.request.body);
-    let ids: BTreeSet<_> = body["ids"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
-    let (from, takes_unowned) = (body["from"].as_str(), body["unowned"] == true);
+async fn select(call: &Call, request: &Transfer) -> Reply<Vec<ForwardId>> {
+    let topology = call.messaging.topology();
+    let ids: BTreeSet<_> = request.ids.iter().flatten().map(String::as_str).collect();
+    let (from, takes_unowned) = (request.from.as_deref(), request.unowned);
     if u8::from(!ids.is_empty()) + u8::from(from.is_some()) + u8::from(takes_unowned) != 1 {
         return Err(invalid("Select the forwards with exactly one of 'ids', 'from' and 'unowned'."));
     }
@@ -175,28 +172,29 @@ async fn select(call: &Call) -> Result<Vec<ForwardId>, CommandError> {
 }
 
 fn is_own(call: &Call, image: &MetadataImage, forward: &Forward<'_>) -> bool {
-    let session = &call.request.session;
+    let session = &call.caller.session;
     forward.owner.is_some_and(|owner| Some(owner.user.as_str()) == session.principal.user())
         || image.administers_forward(session, &forward.id)
 }
 
-fn describe(image: &MetadataImage, forward: &Forward<'_>, local_pause: Option<&Value>) -> Value {
+fn describe(image: &MetadataImage, forward: &Forward<'_>, local_pause: Option<&str>) -> Row {
     let Forward { id, owner, state, temporary_ends } = forward;
     let (source, target) = temporary_ends.clone().unwrap_or_else(|| image.forward_ends(id));
-    let refer = |end: &End| reference(end.kind, id.vhost().filter(|_| end.kind != "topic"), &end.name);
+    let refer = |end: &End| Reference::new(end.kind, id.vhost().filter(|_| end.kind != "topic"), &end.name);
     let reason = match state {
-        ForwardState::Paused(denial) => Some(denial.to_string().into()),
-        _ => local_pause.cloned(),
+        ForwardState::Paused(denial) => Some(denial.to_string()),
+        _ => local_pause.map(str::to_owned),
     };
-    json!({
-        "id": id.to_string(),
-        "kind": id.kind(),
-        "vhost": id.vhost(),
-        "source": refer(&source),
-        "target": refer(&target),
-        "owner": owner.map(|owner| if owner.user.is_empty() { "(broker)" } else { owner.user.as_str() }),
-        "state": if reason.is_some() { "paused" } else { state.name() },
-        "reason": reason,
-        "temporary": temporary_ends.is_some(),
-    })
+    Row {
+        id: id.to_string(),
+        kind: id.kind().to_owned(),
+        vhost: id.vhost().map(str::to_owned),
+        source: refer(&source),
+        target: refer(&target),
+        owner: owner
+            .map(|owner| if owner.user.is_empty() { "(broker)" } else { owner.user.as_str() }.to_owned()),
+        state: if reason.is_some() { "paused" } else { state.name() }.to_owned(),
+        reason,
+        temporary: temporary_ends.is_some(),
+    }
 }

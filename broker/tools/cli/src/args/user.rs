@@ -54,8 +54,6 @@ pub enum UserCommand {
     /// Delete a user with its grants, tags and permissions, and close its connections
     #[command(visible_alias = "rm")]
     Delete(RemovalArgs),
-    /// List the access that users lose with cluster version 17, in which deny ACLs cover all protocols
-    UpgradeReport,
 }
 
 /// Arguments of `corelane user grant` and `revoke`.

@@ -1,7 +1,6 @@
 //! One view of the resources of all protocols (decision 0108).
 //!
-//! The broker's operations `inventory/*` report what the metadata contains, and [`groups`] adds Kafka's groups. A
-//! *reference* to a resource is an object with `kind`, `vhost` (or null) and `name`.
+//! The broker's operations `inventory/*` report what the metadata contains, and [`groups`] adds Kafka's groups.
 
 pub(crate) mod find;
 pub(crate) mod flow;
@@ -13,46 +12,37 @@ pub(crate) mod topic_usage;
 use broker_client::connection::Connection;
 use broker_client::error::CliError;
 use broker_client::output::sanitize;
-use serde_json::Value;
+use broker_operations::inventory::{ListQueues, Queue};
+use broker_operations::mqtt::{FindSessions, FoundSessions};
+use broker_operations::{Page, Reference};
 
 use crate::operation;
 
-/// Returns the AMQP queues that `filter` selects and that the user may see. Kafka and older brokers report none.
-/// If `filter` has a `limit`, no further page is requested after that many queues.
-pub(crate) fn amqp_queues(connection: &mut Connection, filter: &Value) -> Result<Vec<Value>, CliError> {
-    let mut left = filter["limit"].as_u64().map_or(usize::MAX, |limit| limit as usize);
-    operation::collect_pages(filter, |body| {
-        if left == 0 {
-            return Ok(Value::Null);
+/// Returns the AMQP queues that `request` selects and that the user may see. Kafka has none.
+/// If `request` has a `limit`, no further page is requested after that many queues.
+pub(crate) fn amqp_queues(connection: &mut Connection, request: ListQueues) -> Result<Vec<Queue>, CliError> {
+    let mut left = request.limit.unwrap_or(usize::MAX);
+    operation::collect_pages(request, |request| {
+        if left == 0 || !operation::is_supported(connection)? {
+            return Ok(Page::last(Vec::new()));
         }
-        let page =
-            operation::call_on_if_supported(connection, "inventory/queues", body, "list the AMQP queues")?
-                .unwrap_or_default();
-        left = left.saturating_sub(page["items"].as_array().map_or(0, Vec::len));
+        let page = operation::call_on(connection, request, "list the AMQP queues")?;
+        left = left.saturating_sub(page.items.len());
         Ok(page)
     })
 }
 
-/// Searches the MQTT sessions. Returns null if an earlier `reply` says that the user may not list them, so that the audit
-/// log gets no denial.
-fn find_sessions(connection: &mut Connection, reply: &Value, query: &Value) -> Result<Value, CliError> {
-    if reply["may_list_sessions"] != true {
-        return Ok(Value::Null);
-    }
-    operation::call_on(connection, "mqtt/find-sessions", query, "search the MQTT sessions")
+/// Searches the MQTT sessions. Callers check `may_list_sessions` first, so that the audit log gets no denial.
+fn find_sessions(connection: &mut Connection, request: &FindSessions) -> Result<FoundSessions, CliError> {
+    operation::call_on(connection, request, "search the MQTT sessions")
 }
 
 /// Names a resource in a sentence, as in `queue 'jobs' in vhost 'acme'`.
-fn phrase(reference: &Value) -> String {
-    let (kind, name) = (text(reference, "kind").replace('-', " "), text(reference, "name"));
-    sanitize(&match text(reference, "vhost") {
-        _ if kind == "hidden" => name.to_owned(),
-        "" | "/" => format!("{kind} '{name}'"),
-        vhost => format!("{kind} '{name}' in vhost '{vhost}'"),
+fn phrase(Reference { kind, vhost, name }: &Reference) -> String {
+    let kind = kind.replace('-', " ");
+    sanitize(&match vhost.as_deref() {
+        _ if kind == "hidden" => name.clone(),
+        None | Some("" | "/") => format!("{kind} '{name}'"),
+        Some(vhost) => format!("{kind} '{name}' in vhost '{vhost}'"),
     })
-}
-
-/// Returns a string member, which is empty if it is missing.
-fn text<'a>(object: &'a Value, key: &str) -> &'a str {
-    object[key].as_str().unwrap_or_default()
 }

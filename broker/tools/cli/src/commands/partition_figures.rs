@@ -70,20 +70,25 @@ impl PartitionFigures {
     }
 
     /// Adds the total size and rates of `partitions` to a row. They are null if those of a partition are unknown.
-    pub(crate) fn add_usage(
-        &self,
-        mut row: Value,
-        mut partitions: impl Iterator<Item = (Str, i32)>,
-    ) -> Value {
-        let total = partitions.try_fold(Usage::default(), |mut total, partition| {
+    pub(crate) fn add_usage(&self, mut row: Value, partitions: impl Iterator<Item = (Str, i32)>) -> Value {
+        let total = self.total(partitions);
+        row["size_bytes"] = total.as_ref().map(|total| total.size_bytes).into();
+        add_rates(&mut row, total.filter(|_| self.has_rates).map(|total| total.rates));
+        row
+    }
+
+    /// Returns the rates of some partitions together, if they are known for all.
+    pub(crate) fn total_rates(&self, partitions: impl Iterator<Item = (Str, i32)>) -> Option<Rates> {
+        self.total(partitions).filter(|_| self.has_rates).map(|total| total.rates)
+    }
+
+    fn total(&self, mut partitions: impl Iterator<Item = (Str, i32)>) -> Option<Usage> {
+        partitions.try_fold(Usage::default(), |mut total, partition| {
             let usage = self.usage.get(&partition)?;
             total.size_bytes += usage.size_bytes;
             total.rates += usage.rates;
             Some(total)
-        });
-        row["size_bytes"] = total.as_ref().map(|total| total.size_bytes).into();
-        add_rates(&mut row, total.filter(|_| self.has_rates).map(|total| total.rates));
-        row
+        })
     }
 }
 

@@ -34,6 +34,8 @@ use broker_client::output::{self, note, pluralize};
 use broker_client::queue_settings;
 use broker_client::router::Router;
 use broker_client::share_group::{self, GROUP_TYPE, ShareGroup};
+use broker_operations::inventory::ListQueues;
+use broker_operations::to_json;
 use serde_json::{Value, json};
 use wire::kafka::ErrorCode;
 use wire::kafka::describe_share_group_offsets::DescribeShareGroupOffsetsResponsePartition as Partition;
@@ -95,10 +97,9 @@ fn list(cluster: &mut Cluster, args: &QueueListArgs) -> Result<(), CliError> {
     if includes("amqp") {
         let after =
             args.after.as_ref().map(|name| format!("{}\0{name}", args.vhost.as_deref().unwrap_or("/")));
-        rows.extend(inventory::amqp_queues(
-            cluster.bootstrap(),
-            &json!({ "text": text, "vhost": args.vhost, "after": after, "limit": args.count }),
-        )?);
+        let request =
+            ListQueues { text, vhost: args.vhost.clone(), after, limit: args.count, ..ListQueues::default() };
+        rows.extend(inventory::amqp_queues(cluster.bootstrap(), request)?.iter().map(to_json));
     }
     rows.truncate(args.count.unwrap_or(usize::MAX));
     let mut columns = [&["queue", "protocol", "vhost", "topic", "consumers"][..], &FIGURES].concat();

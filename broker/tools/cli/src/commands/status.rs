@@ -11,6 +11,10 @@ use broker_client::share_group::GROUP_TYPE;
 use broker_client::{client_settings, cluster, operation};
 use broker_config::group::FUNCTION_GROUP_SUFFIX;
 use broker_metrics::activity::Rates;
+use broker_operations::forwards::{self, Counts};
+use broker_operations::inventory::ListFeatures;
+use broker_operations::to_json;
+use broker_operations::traffic::{self, ProtocolRates};
 use serde_json::{Value, json};
 use wire::kafka::describe_cluster::NodeStatus;
 use wire::kafka::describe_log_dirs::DescribeLogDirsResult;
@@ -58,7 +62,8 @@ pub(crate) fn run() -> Result<(), CliError> {
             report["protocols"] = summarize_protocols(connection, &mut out)?;
             report["forwards"] = summarize_forwards(connection, &mut out)?;
         }
-        report["features"] = optional(connection, "inventory/features")["features"].clone();
+        let used = operation::call_on(connection, &ListFeatures {}, "read the status");
+        report["features"] = used.ok().map(|used| used.features).into();
     }
     let mut brokers = Vec::new();
     for (broker, details) in state.brokers.iter().zip(&survey.details) {
@@ -143,50 +148,47 @@ fn summarize_activity(
     Ok(())
 }
 
-/// Returns the result of an operation, or null if the broker lacks it or it fails.
-fn optional(connection: &mut Connection, name: &str) -> Value {
-    operation::call_on(connection, name, &json!({}), "read the status").unwrap_or_default()
-}
-
 /// Reports the traffic and discards of each protocol. The text omits idle protocols, and a table that would only repeat
 /// Kafka's traffic.
 fn summarize_protocols(connection: &mut Connection, out: &mut impl Write) -> Result<Value, CliError> {
-    let mut reply = optional(connection, "traffic/status");
-    let mut rows = Vec::new();
-    for protocol in reply["protocols"].as_array().into_iter().flatten() {
-        let number = |name: &str| protocol[name].as_f64();
-        let rate = |name: &str| number(name).map(|rate| (rate * 10.0).round() / 10.0);
-        if ["bytes_in", "bytes_out", "discarded"].into_iter().any(|name| number(name) > Some(0.0)) {
-            rows.push(json!({
-                "protocol": protocol["protocol"],
-                "in_per_second": rate("messages_in"),
-                "out_per_second": rate("messages_out"),
-                "bytes_in_byte_rate": number("bytes_in").map(|bytes| bytes as i64),
-                "bytes_out_byte_rate": number("bytes_out").map(|bytes| bytes as i64),
-                "discards_per_second": rate("discards"),
-                "discarded": protocol["discarded"],
-            }));
-        }
-    }
-    if rows.iter().any(|row| row["protocol"] != "kafka" || row["discarded"] != 0) {
-        for line in output::table(&rows.into(), &PROTOCOL_COLUMNS).lines() {
+    let Ok(traffic) = operation::call_on(connection, &traffic::Status {}, "read the status") else {
+        return Ok(Value::Null);
+    };
+    let is_active = |it: &&ProtocolRates| it.bytes_in > 0.0 || it.bytes_out > 0.0 || it.discarded > 0;
+    let active = traffic.protocols.iter().filter(is_active);
+    if active.clone().any(|it| it.protocol != "kafka" || it.discarded > 0) {
+        let round = |rate: f64| (rate * 10.0).round() / 10.0;
+        let rows = active.map(|it| {
+            json!({
+                "protocol": it.protocol,
+                "in_per_second": round(it.messages_in),
+                "out_per_second": it.messages_out.map(round),
+                "bytes_in_byte_rate": it.bytes_in as i64,
+                "bytes_out_byte_rate": it.bytes_out as i64,
+                "discards_per_second": round(it.discards),
+                "discarded": it.discarded,
+            })
+        });
+        for line in output::table(&rows.collect(), &PROTOCOL_COLUMNS).lines() {
             writeln!(out, "  {line}")?;
         }
-        for node in reply["missing_nodes"].as_array().into_iter().flatten() {
+        for node in &traffic.missing_nodes {
             writeln!(out, "  the table lacks the figures of node {node}")?;
         }
     }
-    Ok(reply["protocols"].take())
+    Ok(to_json(&traffic.protocols))
 }
 
 /// Reports the forwards that need an operator. They do not affect the health of the cluster.
 fn summarize_forwards(connection: &mut Connection, out: &mut impl Write) -> Result<Value, CliError> {
-    let counts = optional(connection, "forwards/status");
-    let [paused, unowned] = ["paused", "unowned"].map(|state| counts[state].as_u64().unwrap_or(0));
-    if paused + unowned > 0 {
+    let Ok(counts) = operation::call_on(connection, &forwards::Status {}, "read the status") else {
+        return Ok(Value::Null);
+    };
+    let Counts { paused, unowned } = counts;
+    if paused > 0 || unowned > 0 {
         writeln!(out, "forwards: {paused} paused, {unowned} without an owner; see `corelane forward list`")?;
     }
-    Ok(counts)
+    Ok(to_json(&counts))
 }
 
 /// Reports the topics with the highest byte rates. Brokers report no rates for topics that ACLs hide.

@@ -15,6 +15,7 @@ use broker_client::output::{self, note, pluralize};
 use broker_client::position::{self, Position, Target};
 use broker_client::retry::{RETRY_TIMEOUT, RetryState};
 use broker_metadata::view_topic::{VIEW_FILTER, VIEW_SOURCE};
+use broker_operations::inventory::{ListQueues, Queue, TopicRange};
 use serde_json::{Value, json};
 use wire::kafka::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
 use wire::kafka::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
@@ -150,7 +151,7 @@ fn list(
 fn print_rows(
     cluster: &mut Cluster,
     topics: &[MetadataResponseTopic],
-    queues: &BTreeMap<String, Vec<Value>>,
+    queues: &BTreeMap<String, Vec<Queue>>,
     rows: &mut output::PagedList,
 ) -> Result<(), CliError> {
     const COLUMNS: [&str; 9] = [
@@ -257,25 +258,26 @@ fn queues_by_topic(
     cluster: &mut Cluster,
     topics: &[MetadataResponseTopic],
     text: &str,
-) -> Result<BTreeMap<String, Vec<Value>>, CliError> {
+) -> Result<BTreeMap<String, Vec<Queue>>, CliError> {
     let mut queues = BTreeMap::<_, Vec<_>>::new();
     let Some((first, last)) = topics.first().zip(topics.last()) else { return Ok(queues) };
-    let page = json!({ "first": first.name.as_deref(), "last": last.name.as_deref(), "text": text });
-    for queue in inventory::amqp_queues(cluster.bootstrap(), &json!({ "topics": page, "names_only": true }))?
-    {
-        if let Some(topic) = queue["topic"].as_str() {
-            queues.entry(topic.to_owned()).or_default().push(queue);
+    let [first, last] = [first, last].map(|topic| name_of(topic).to_string());
+    let topics = Some(TopicRange { first, last, text: text.to_owned() });
+    let request = ListQueues { topics, names_only: true, ..ListQueues::default() };
+    for queue in inventory::amqp_queues(cluster.bootstrap(), request)? {
+        if let Some(topic) = queue.topic.clone() {
+            queues.entry(topic).or_default().push(queue);
         }
     }
     Ok(queues)
 }
 
 /// Adds the names of a topic's AMQP queues to its JSON object, and the queue that owns it, if any.
-fn add_queue(row: &mut Value, queues: Option<&Vec<Value>>) {
+fn add_queue(row: &mut Value, queues: Option<&Vec<Queue>>) {
     let Some(queues) = queues else { return };
-    row["amqp_queues"] = queues.iter().map(|queue| queue["queue"].clone()).collect();
-    if let Some(owner) = queues.iter().find(|queue| queue["owns_topic"] == true) {
-        (row["amqp_queue"], row["amqp_vhost"]) = (owner["queue"].clone(), owner["vhost"].clone());
+    row["amqp_queues"] = queues.iter().map(|queue| queue.queue.as_str()).collect();
+    if let Some(owner) = queues.iter().find(|queue| queue.owns_topic) {
+        (row["amqp_queue"], row["amqp_vhost"]) = (owner.queue.as_str().into(), owner.vhost.as_str().into());
     }
 }
 
@@ -347,8 +349,9 @@ fn describe(name: &str, with_usage: bool) -> Result<(), CliError> {
     let mut description = add_view(description, &topic, &views);
     mark_async(&mut description, &topic);
     add_queue(&mut description, queues_by_topic(&mut cluster, std::slice::from_ref(&topic), "")?.get(name));
-    if with_usage {
-        topic_usage::add_to(&mut description, cluster.bootstrap(), name)?;
+    let usage = with_usage.then(|| topic_usage::fetch(cluster.bootstrap(), name)).transpose()?;
+    if let Some(usage) = &usage {
+        topic_usage::add_to(&mut description, usage);
     }
     // Kafka also has tiered topics, but does not report their size.
     let has_remote_sizes = is_enabled(&settings, "remote.storage.enable")
@@ -373,7 +376,7 @@ fn describe(name: &str, with_usage: bool) -> Result<(), CliError> {
             summary + if topic.is_async { ASYNC_NOTE } else { "" } + &explain_queue(description),
             output::table(&description["partitions"], &columns),
             output::table(&description["settings"], &["setting", "value"]),
-            topic_usage::render(description),
+            usage.as_ref().map(topic_usage::render).unwrap_or_default(),
         ])
     })
 }

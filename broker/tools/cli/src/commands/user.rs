@@ -9,8 +9,10 @@ use broker_client::client_settings;
 use broker_client::connection::Connection;
 use broker_client::error::CliError;
 use broker_client::output::{self, note};
+use broker_operations::access::{ChangeKind, List, User};
+use broker_operations::to_json;
 use reactor::blocking::random_bytes;
-use serde_json::{Value, json};
+use serde_json::json;
 use wire::kafka::ErrorCode;
 use wire::kafka::alter_user_scram_credentials::{
     AlterUserScramCredentialsRequest, ScramCredentialDeletion, ScramCredentialUpsertion,
@@ -25,23 +27,20 @@ use crate::operation;
 pub(crate) fn run(command: &UserCommand) -> Result<(), CliError> {
     let connection = &mut Connection::open(client_settings::server())?;
     match command {
-        UserCommand::List => {
-            let rows = list(connection, None)?;
-            let mut columns = vec!["user", "mechanisms", "tags", "administrator", "disabled"];
-            columns.extend(rows.iter().any(|row| row["has_access_key"] == true).then_some("has_access_key"));
-            output::list(rows, &columns)
-        }
+        UserCommand::List => print_list(connection),
         UserCommand::Create(args @ PasswordArgs { name, .. }) => {
             let current = list(connection, Some(name))?.pop().unwrap_or_default();
-            if !current["mechanisms"][0].is_null() {
+            if !current.mechanisms.is_empty() {
                 return Err(CliError::Failed(format!(
                     "user {name} already exists; use `corelane user password` to change the password"
                 )));
             }
             set_password(connection, args)?;
-            let is_disabled = current["disabled"] == true;
-            let advice =
-                if is_disabled { "; the name is disabled until you run `corelane user enable`" } else { "" };
+            let advice = if current.disabled {
+                "; the name is disabled until you run `corelane user enable`"
+            } else {
+                ""
+            };
             report(&format!("created user {name}{advice}"))
         }
         UserCommand::Password(args @ PasswordArgs { name, .. }) => {
@@ -57,39 +56,46 @@ pub(crate) fn run(command: &UserCommand) -> Result<(), CliError> {
             access::revoke(connection, grant, transfer_to.as_deref(), *dry_run)
         }
         UserCommand::Can(args) => access::can(connection, args),
-        UserCommand::Disable(args) => access::remove(connection, "disable", args)?
-            .then_some(())
-            .ok_or_else(|| unsupported("disabling a user")),
-        UserCommand::Enable { name } => access::enable(connection, name),
-        UserCommand::Delete(args) => {
-            if access::remove(connection, "delete", args)? {
-                Ok(())
-            } else {
-                delete_credentials(connection, args)
-            }
+        UserCommand::Disable(args) if operation::is_supported(connection)? => {
+            access::remove(connection, ChangeKind::Disable, args)
         }
-        UserCommand::UpgradeReport => access::upgrade_report(),
+        UserCommand::Disable(_) => Err(unsupported("disabling a user")),
+        UserCommand::Enable { name } => access::enable(connection, name),
+        UserCommand::Delete(args) if operation::is_supported(connection)? => {
+            access::remove(connection, ChangeKind::Delete, args)
+        }
+        UserCommand::Delete(args) => delete_credentials(connection, args),
     }
 }
 
-/// Returns the row of one user, if it exists, or of all users for `None`. Kafka and older brokers report only the
-/// mechanisms.
-fn list(connection: &mut Connection, name: Option<&str>) -> Result<Vec<Value>, CliError> {
-    operation::collect_pages(&json!({ "user": name }), |body| {
-        if let Some(page) =
-            operation::call_on_if_supported(connection, "access/list", body, "describe users")?
-        {
-            return Ok(page);
-        }
-        let names = |hashes: Vec<Hash>| hashes.iter().map(|hash| hash.name()).collect::<Vec<_>>();
-        let users = describe(connection, name)?.into_iter();
-        let rows: Vec<_> =
-            users.map(|(name, hashes)| json!({ "user": name, "mechanisms": names(hashes) })).collect();
-        Ok(json!({ "items": rows }))
-    })
+fn print_list(connection: &mut Connection) -> Result<(), CliError> {
+    let users = list(connection, None)?;
+    let rows = if operation::is_supported(connection)? {
+        users.iter().map(to_json).collect()
+    } else {
+        users.iter().map(|it| json!({ "user": it.user, "mechanisms": it.mechanisms })).collect()
+    };
+    let mut columns = vec!["user", "mechanisms", "tags", "administrator", "disabled"];
+    columns.extend(users.iter().any(|user| user.has_access_key).then_some("has_access_key"));
+    output::list(rows, &columns)
 }
 
-/// Deletes a user of Kafka or of an older broker.
+/// Returns one user, if it exists, or all users for `None`. Kafka reports only the names and the mechanisms.
+fn list(connection: &mut Connection, name: Option<&str>) -> Result<Vec<User>, CliError> {
+    if operation::is_supported(connection)? {
+        let request = List { user: name.map(str::to_owned), ..List::default() };
+        return operation::collect_pages(request, |request| {
+            operation::call_on(connection, request, "describe users")
+        });
+    }
+    let users = describe(connection, name)?.into_iter().map(|(user, hashes)| {
+        let mechanisms = hashes.iter().map(|hash| hash.name().to_owned()).collect();
+        User { user, mechanisms, ..User::default() }
+    });
+    Ok(users.collect())
+}
+
+/// Deletes a user of Kafka.
 fn delete_credentials(connection: &mut Connection, args: &RemovalArgs) -> Result<(), CliError> {
     let RemovalArgs { name, transfer_to: None, dry_run: false, .. } = args else {
         return Err(unsupported("--transfer-to or --dry-run"));
@@ -106,7 +112,7 @@ fn not_found(name: &str) -> CliError {
 }
 
 fn unsupported(feature: &str) -> CliError {
-    CliError::Failed(format!("{feature} requires a current version of Corelane on the broker"))
+    CliError::Failed(format!("{feature} requires a Corelane broker"))
 }
 
 /// Prints a result message. In text mode it goes to standard error, because standard output is reserved for

@@ -16,6 +16,8 @@ use broker_client::position::{Position, partition_of};
 use broker_client::record_id::RecordId;
 use broker_client::router::Router;
 use broker_client::{fetch, output};
+use broker_operations::inventory::DescribeRecord;
+use broker_operations::to_json;
 use broker_transfer::args::SearchArgs;
 use broker_transfer::search::{self, Ranges};
 use serde_json::{Value, json};
@@ -74,14 +76,12 @@ pub(crate) fn run(args: &WhereArgs) -> Result<(), CliError> {
             for delivery in &described.share_groups {
                 groups.push(share_group_row(&id, delivery, deadline)?);
             }
-            let queues = amqp_rows(&mut router, &id)?;
-            let readers = if queues.is_some() { "group or queue" } else { "group" };
-            groups.extend(queues.into_iter().flatten());
+            groups.extend(amqp_rows(&mut router, &id)?);
             if groups.is_empty() && listed.is_ok() {
                 // The brokers omit the groups that the user may not describe without saying so.
                 let limit =
                     if acl::is_disabled(router.cluster.bootstrap()) { "" } else { " that you may describe" };
-                notes.push(format!("No {readers}{limit} reads this partition."));
+                notes.push(format!("No group or queue{limit} reads this partition."));
             }
             outcome = listed;
         } else if found.state == RecordState::Delivered {
@@ -128,13 +128,12 @@ fn describe(router: &mut Router, id: &RecordId) -> Result<DescribeRecordResponse
     })
 }
 
-/// Returns the state of a record in the AMQP queues and MQTT rules that read its topic, unless the broker is too old.
-fn amqp_rows(router: &mut Router, id: &RecordId) -> Result<Option<Vec<Value>>, CliError> {
-    let body = json!({ "topic": id.topic, "partition": id.partition, "offset": id.offset });
+/// Returns the state of a record in the AMQP queues and MQTT rules that read its topic.
+fn amqp_rows(router: &mut Router, id: &RecordId) -> Result<Vec<Value>, CliError> {
+    let request = DescribeRecord { topic: id.topic.clone(), partition: id.partition, offset: id.offset };
     let purpose = format!("find {id} in the AMQP queues");
-    let rows =
-        operation::call_on_if_supported(router.cluster.bootstrap(), "inventory/record", &body, &purpose)?;
-    Ok(rows.map(|mut rows| operation::take_items(&mut rows)))
+    let states = operation::call_on(router.cluster.bootstrap(), &request, &purpose)?;
+    Ok(states.iter().map(to_json).collect())
 }
 
 /// Finds the copy of a delivered record. It is usually one of the first records after the due time, so the search starts

@@ -9,28 +9,22 @@ use broker_controller::command::CommandError;
 use broker_metadata::access::audit::{self, Subject};
 use broker_metadata::acls::host::Host;
 use broker_metadata::records::acl::{Acl, Permission, WILDCARD};
+use broker_operations::access::{CallerCheck, CheckCaller};
 use broker_server::operations::{Reply, invalid};
 use broker_server::yielding;
-use serde_json::json;
 use wire::kafka::ErrorCode;
 
 use super::describe::EVERY_USER;
 use crate::operations::Call;
 
-/// Takes `{host}`, the IP address for which this connection acts. Returns `{depends_on_host}`: whether a connection from
-/// another address needs its own check.
-///
-/// # Errors
-/// Fails with `CLUSTER_AUTHORIZATION_FAILED` if an ACL favors the address of the connection over `host`.
-pub(super) async fn serve(call: &Call) -> Reply {
-    let caller: IpAddr =
-        call.request.text("host")?.parse().map_err(|_| invalid("The host must be an IP address."))?;
-    let (session, image) = (&call.request.session, call.request.context.shard.image());
+pub(super) async fn check(call: &Call, request: CheckCaller) -> Reply<CallerCheck> {
+    let caller: IpAddr = request.host.parse().map_err(|_| invalid("The host must be an IP address."))?;
+    let (session, image) = (&call.caller.session, call.caller.context.shard.image());
     let (acls, node) = (image.acls(), session.address.ip().to_canonical());
-    let superusers = &call.request.context.config.administrators.names;
+    let superusers = &call.caller.context.config.administrators.names;
     let is_restricted = |user: &&str| acls.are_enforced() && !superusers.contains(*user);
     let Some(user) = session.principal.user().filter(is_restricted) else {
-        return Ok(json!({ "depends_on_host": false }));
+        return Ok(CallerCheck { depends_on_host: false });
     };
     let principal = format!("{USER_PREFIX}{user}");
     let (mut depends_on_host, mut bypassed) = (false, None);
@@ -49,7 +43,7 @@ pub(super) async fn serve(call: &Call) -> Reply {
     })
     .await;
     let Some((kind, named, other)) = bypassed else {
-        return Ok(json!({ "depends_on_host": depends_on_host }));
+        return Ok(CallerCheck { depends_on_host });
     };
     // The resource is omitted, because an ACL for all users can name the topics of any namespace.
     let reason = format!("{kind} ACL applies to host {named} but not to {other}");

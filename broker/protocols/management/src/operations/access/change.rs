@@ -4,8 +4,8 @@ use broker_controller::command::CommandError;
 use broker_controller::commands::access::{AccessChange, ChangeAccess};
 use broker_metadata::access::{AccessRecord, Authority, Object, Rights};
 use broker_metadata::image::MetadataImage;
+use broker_operations::access::{Change, ChangeKind, Outcome};
 use broker_server::operations::{Reply, invalid};
-use serde_json::{Value, json};
 use wire::kafka::ErrorCode;
 use wire_rocketmq::names;
 
@@ -13,30 +13,25 @@ use super::decisions::{Examined, parse_object};
 use super::describe::{forward_rows, open_kafka_note};
 use crate::operations::{Call, forwards};
 
-/// Takes `{change, user, rights, objects, transfer_to, force, dry_run}`, and returns
-/// `{changed, is_caller, paused, paused_count, transferred, transferred_count, still_allowed_by, notes}`.
-pub(super) async fn serve(call: &Call) -> Reply {
-    let request = &call.request;
-    let (body, name, context) = (&request.body, request.text("user")?, &request.context);
-    let change = match request.text("change")? {
-        "grant" => AccessChange::Grant(name.to_owned(), parse_grants(body)?),
-        "revoke" => AccessChange::Revoke(name.to_owned(), parse_grants(body)?),
-        "disable" => AccessChange::Disable(name.to_owned()),
-        "enable" => AccessChange::Enable(name.to_owned()),
-        "delete" => AccessChange::Delete(name.to_owned()),
-        other => return Err(invalid(format!("Unknown change '{other:.50}'."))),
+pub(super) async fn apply(call: &Call, request: Change) -> Reply<Outcome> {
+    let (caller, name, context) = (&call.caller, request.user.as_str(), &call.caller.context);
+    let change = match request.change {
+        ChangeKind::Grant => AccessChange::Grant(name.to_owned(), parse_grants(&request)?),
+        ChangeKind::Revoke => AccessChange::Revoke(name.to_owned(), parse_grants(&request)?),
+        ChangeKind::Disable => AccessChange::Disable(name.to_owned()),
+        ChangeKind::Enable => AccessChange::Enable(name.to_owned()),
+        ChangeKind::Delete => AccessChange::Delete(name.to_owned()),
     };
     let authority =
-        |owner| Authority::of(&context.shard.image(), &context.config, &request.session, Some(owner));
-    let (force, dry_run) = (body["force"] == true, body["dry_run"] == true);
-    let transfer_to = body["transfer_to"].as_str().map(authority);
+        |owner| Authority::of(&context.shard.image(), &context.config, &caller.session, Some(owner));
+    let (force, dry_run) = (request.force, request.dry_run);
+    let transfer_to = request.transfer_to.as_deref().map(authority);
     // The change can close the connections of the user, which removes most of its temporary queues.
     let temporary_note = match change {
         AccessChange::Grant(..) | AccessChange::Enable(_) => None,
         _ => forwards::temporary_note(call, name).await,
     };
-    let proposed =
-        request.propose(ChangeAccess { change: change.clone(), transfer_to, force, dry_run }).await;
+    let proposed = caller.propose(ChangeAccess { change: change.clone(), transfer_to, force, dry_run }).await;
     let mut user = Examined::new(call, name);
     let leaves_key = user.has_access_key && matches!(change, AccessChange::Delete(_));
     let impact = match proposed {
@@ -65,31 +60,32 @@ pub(super) async fn serve(call: &Call) -> Reply {
     notes.extend(temporary_note);
     let (paused, transferred) =
         (forward_rows(call, &impact.paused).await, forward_rows(call, &impact.transferred).await);
-    Ok(json!({
-        "changed": impact.has_changes,
-        "is_caller": request.session.principal.user() == Some(name),
-        "paused": paused,
-        "paused_count": impact.paused.len(),
-        "transferred": transferred,
-        "transferred_count": impact.transferred.len(),
-        "still_allowed_by": still_allowed_by,
-        "notes": notes,
-    }))
+    Ok(Outcome {
+        changed: impact.has_changes,
+        is_caller: caller.session.principal.user() == Some(name),
+        paused,
+        paused_count: impact.paused.len(),
+        transferred,
+        transferred_count: impact.transferred.len(),
+        still_allowed_by,
+        notes,
+    })
 }
 
-fn parse_grants(body: &Value) -> Result<Vec<(Object, Rights)>, CommandError> {
+fn parse_grants(request: &Change) -> Result<Vec<(Object, Rights)>, CommandError> {
     let mut rights = Rights::default();
-    for right in body["rights"].as_array().into_iter().flatten() {
+    for right in &request.rights {
         match right.as_str() {
-            Some("read") => rights.read = true,
-            Some("write") => rights.write = true,
-            Some("manage") => rights.manage = true,
+            "read" => rights.read = true,
+            "write" => rights.write = true,
+            "manage" => rights.manage = true,
             _ => return Err(invalid("The rights are read, write and manage.")),
         }
     }
-    let objects = body["objects"].as_array().filter(|objects| !objects.is_empty());
-    let objects = objects.ok_or_else(|| invalid("Expected at least one object."))?;
-    objects.iter().map(|object| Ok((parse_object(object)?, rights))).collect()
+    if request.objects.is_empty() {
+        return Err(invalid("Expected at least one object."));
+    }
+    request.objects.iter().map(|object| Ok((parse_object(object)?, rights))).collect()
 }
 
 /// Lists everything that the user still lacks to use its new grants.

@@ -16,8 +16,9 @@ use broker_metadata::messaging::vhost::{DEFAULT_VHOST, Permission};
 use broker_metadata::records::acl::{self, Access, CLUSTER, Resource};
 use broker_metadata::session::{ClientSoftware, Principal, Session};
 use broker_metadata::view::{Operation, TopicRef};
+use broker_operations::Reference;
+use broker_operations::access::{Can, Decision, Decisions};
 use broker_server::operations::{Reply, invalid};
-use serde_json::{Value, json};
 use wire::amqp::Table;
 use wire::kafka::Uuid;
 
@@ -55,22 +56,20 @@ pub(super) struct Verdict {
     pub(super) is_indirect: bool,
 }
 
-/// Takes `{user, operation, object, host, client_id, protocol}`, and returns
-/// `{items: [{protocol, operation, allowed, rule}], notes}`.
-pub(super) fn serve(call: &Call) -> Reply {
-    let (body, operation) = (&call.request.body, call.request.text("operation")?);
-    let mut user = Examined::requested(call)?;
-    user.client_id = body["client_id"].as_str().or(user.client_id);
-    if let Some(host) = body["host"].as_str() {
+pub(super) async fn can(call: &Call, request: Can) -> Reply<Decisions> {
+    let operation = request.operation.as_str();
+    let mut user = Examined::requested(call, &request.user)?;
+    user.client_id = request.client_id.as_deref().or(user.client_id);
+    if let Some(host) = &request.host {
         user.session.address =
             SocketAddr::new(host.parse().map_err(|_| invalid("The host must be an IP address."))?, 0);
     }
     let mut notes = Vec::new();
-    let verdicts = match body["object"]["kind"].as_str() {
-        Some("vhost") => user.login(body["object"]["name"].as_str().unwrap_or(DEFAULT_VHOST)),
-        Some("cluster") => user.on_cluster(operation),
+    let verdicts = match request.object.kind.as_str() {
+        "vhost" => user.login(&request.object.name),
+        "cluster" => user.on_cluster(operation),
         _ => {
-            let object = parse_object(&body["object"])?;
+            let object = parse_object(&request.object)?;
             notes.extend((operation == "read").then(|| user.reading_note(&object)).flatten());
             user.verdicts(&object, operation)
         }
@@ -88,11 +87,14 @@ pub(super) fn serve(call: &Call) -> Reply {
             "an administrator can show the reason".clone_into(&mut rule);
         }
         for protocol in
-            protocols.iter().filter(|it| body["protocol"].as_str().is_none_or(|only| only == **it))
+            protocols.iter().filter(|it| request.protocol.as_deref().is_none_or(|only| only == **it))
         {
-            items.push(
-                json!({ "protocol": protocol, "operation": operation, "allowed": is_allowed, "rule": rule }),
-            );
+            items.push(Decision {
+                protocol: (*protocol).to_owned(),
+                operation: operation.clone(),
+                allowed: is_allowed,
+                rule: rule.clone(),
+            });
         }
     }
     if items.is_empty() {
@@ -101,15 +103,13 @@ pub(super) fn serve(call: &Call) -> Reply {
         )));
     }
     notes.extend(user.password_note(call));
-    Ok(json!({ "items": items, "notes": notes }))
+    Ok(Decisions { items, notes })
 }
 
-/// Parses a reference: `{kind, vhost, name}`.
-pub(super) fn parse_object(reference: &Value) -> Result<Object, CommandError> {
-    let [kind, vhost, name] = ["kind", "vhost", "name"].map(|key| reference[key].as_str());
-    let object =
-        kind.zip(name).and_then(|(kind, name)| Object::new(kind, vhost.unwrap_or(DEFAULT_VHOST), name));
-    object.ok_or_else(|| invalid("An object needs a name and a kind such as topic or queue."))
+/// Converts a reference to an object on which a user can have rights.
+pub(super) fn parse_object(Reference { kind, vhost, name }: &Reference) -> Result<Object, CommandError> {
+    Object::new(kind, vhost.as_deref().unwrap_or(DEFAULT_VHOST), name)
+        .ok_or_else(|| invalid("An object needs a name and a kind such as topic or queue."))
 }
 
 /// Returns the command line's name of an enum variant, such as `describe-configs`.
@@ -125,12 +125,12 @@ pub(super) fn kebab_case(variant: impl std::fmt::Debug) -> String {
 impl<'a> Examined<'a> {
     /// Returns the user `name` as if it connected from the caller's address.
     pub(super) fn new(call: &Call, name: &'a str) -> Self {
-        let context = &call.request.context;
+        let context = &call.caller.context;
         let has_rocketmq =
             context.config.listeners.iter().any(|it| it.protocol.service() == Service::RocketMq);
         let is_superuser = context.config.administrators.names.contains(name)
             || (name == GUEST && is_guest_enabled(&call.messaging));
-        let session = Session { principal: Principal::User(name.into()), ..call.request.session.clone() };
+        let session = Session { principal: Principal::User(name.into()), ..call.caller.session.clone() };
         Self {
             name,
             topology: call.messaging.topology(),
@@ -142,22 +142,18 @@ impl<'a> Examined<'a> {
         }
     }
 
-    /// Returns the user in the argument `user`, if the caller may inspect it.
-    pub(super) fn requested(call: &'a Call) -> Result<Self, CommandError> {
-        let name = call.request.text("user")?;
-        if call.request.session.principal.user() != Some(name) {
+    /// Returns the user `name`, if the caller may inspect it.
+    pub(super) fn requested(call: &Call, name: &'a str) -> Result<Self, CommandError> {
+        if call.caller.session.principal.user() != Some(name) {
             call.require(Access::Describe)?;
         }
         Principal::from_user_name(name).map_err(invalid)?;
         Ok(Self::new(call, name))
     }
 
-    pub(super) fn actor(&self) -> Actor<'_> {
-        Actor { session: &self.session, is_superuser: self.is_superuser, client_id: None }
-    }
-
     pub(super) fn allows(&self, action: Action<'_>) -> bool {
-        self.topology.image.allows(self.actor(), action)
+        let actor = Actor { session: &self.session, is_superuser: self.is_superuser, client_id: None };
+        self.topology.image.allows(actor, action)
     }
 
     /// Decides an operation in every protocol that has it. The result is empty if none has.
@@ -232,7 +228,7 @@ impl<'a> Examined<'a> {
         self.is_superuser
             || self.has_access_key
             || self.topology.image.has_password(self.name)
-            || [call.request.session.principal.user(), Principal::Anonymous.user()].contains(&Some(self.name))
+            || [call.caller.session.principal.user(), Principal::Anonymous.user()].contains(&Some(self.name))
     }
 
     /// Returns a note if no password is stored for the name, which is often a typing error.

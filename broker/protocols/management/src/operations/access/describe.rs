@@ -7,24 +7,23 @@ use broker_metadata::image::MetadataImage;
 use broker_metadata::messaging::topic_permissions::OTHER_USERS;
 use broker_metadata::messaging::vhost::{Permission, Vhost};
 use broker_metadata::records::acl::{self, Access, CLUSTER, Pattern, Resource, WILDCARD};
-use broker_metadata::version::UNIFIED_ACCESS;
 use broker_metadata::view::{Operation, TopicRef};
+use broker_operations::access::{Describe, Description, List, Right, User};
+use broker_operations::forwards::Forward;
+use broker_operations::{Page, Reference};
 use broker_server::operations::Reply;
 use broker_server::yielding;
-use serde_json::{Value, json};
 
 use super::decisions::{Examined, KAFKA, MANAGEMENT, QUEUE_PROTOCOLS, VHOST_PROTOCOLS, kebab_case};
 use crate::limits::{ACCESS_RULES_MAX, OPERATION_ITEMS_MAX};
-use crate::operations::{Call, forwards, not_found, page, reference};
+use crate::operations::{Call, forwards, item_limit, not_found, to_strings};
 
 const ALL: &[&str] = &["all"];
 pub(super) const EVERY_USER: &str = "User:*";
 
-/// Returns a page of the names that are stored, disabled, or have a grant or an access key, or only the one in the
-/// argument `user`. The argument `disabled` selects the disabled names.
-pub(super) async fn list(call: &Call) -> Reply {
-    call.require(Access::Describe)?;
-    let (image, limit, after) = (call.request.context.shard.image(), call.limit(), call.after());
+pub(super) async fn list(call: &Call, request: List) -> Reply<Page<User>> {
+    let (image, limit, after) =
+        (call.caller.context.shard.image(), item_limit(request.limit), request.after.as_deref());
     let stored = image.users().names().chain(image.messaging().users().map(|(name, _)| name));
     let access_keys = call.access_keys();
     let all = stored
@@ -32,11 +31,10 @@ pub(super) async fn list(call: &Call) -> Reply {
         .chain(access_keys.iter().map(String::as_str))
         .chain(image.disabled_users())
         .chain(image.grants(None).map(|(user, ..)| user));
-    let (only, mut names) = (call.request.body["user"].as_str(), BTreeSet::new());
-    let includes_enabled = call.request.body["disabled"] != true;
+    let (only, mut names) = (request.user.as_deref(), BTreeSet::new());
     yielding::for_each(all, |name| {
         if Some(name) > after
-            && (includes_enabled || image.is_disabled(name))
+            && (!request.disabled || image.is_disabled(name))
             && only.is_none_or(|only| only == name)
             && names.insert(name)
             && names.len() > limit
@@ -46,13 +44,12 @@ pub(super) async fn list(call: &Call) -> Reply {
     })
     .await;
     let items = yielding::collect(names.iter().map(|name| summary(&Examined::new(call, name)))).await;
-    Ok(page(items, names.last().copied().filter(|_| names.len() == limit), &[]))
+    let next = names.last().copied().filter(|_| names.len() == limit).map(str::to_owned);
+    Ok(Page { items, next, missing_nodes: Vec::new() })
 }
 
-/// Returns the row of [`list`], with `rights: [{object, operations, effect, source, protocols}]`, `forwards`,
-/// `forwards_count` and `notes`. A name that nothing mentions needs the argument `external`.
-pub(super) async fn user(call: &Call) -> Reply {
-    let user = Examined::requested(call)?;
+pub(super) async fn user(call: &Call, request: Describe) -> Reply<Description> {
+    let user = Examined::requested(call, &request.user)?;
     let (image, sees_all) = (&user.topology.image, call.has(Access::Describe));
     let (mut rights, mut notes) = (general_rights(&user), Vec::new());
     if image.is_disabled(user.name) {
@@ -67,8 +64,8 @@ pub(super) async fn user(call: &Call) -> Reply {
             Object::Queue { .. } | Object::Exchange { .. } => QUEUE_PROTOCOLS,
             Object::MqttTopic { .. } => VHOST_PROTOCOLS,
         };
-        let named = reference(object.kind(), object.vhost(), object.name());
-        rights.push(right(&named, &granted.names().collect::<Vec<_>>(), "grant", protocols));
+        let named = Reference::new(object.kind(), object.vhost(), object.name());
+        rights.push(right(named, &granted.names().collect::<Vec<_>>(), "grant", protocols));
         if sees_all {
             notes.extend(user.ineffective(object, granted));
         }
@@ -95,25 +92,18 @@ pub(super) async fn user(call: &Call) -> Reply {
     let is_owned =
         |forward: &ForwardId| image.forward_owner(forward).is_some_and(|owner| owner.user == user.name);
     yielding::for_each(image.scan_forwards(), |forward| owned.extend(forward.filter(is_owned))).await;
-    if owned.is_empty() && call.request.body["external"] != true && !is_mentioned(call, &user) {
+    if owned.is_empty() && !request.external && !is_mentioned(call, &user) {
         return Err(not_found(
             "The user does not exist. For the name in a certificate or token, add --external.",
         ));
     }
-    let mut description = summary(&user);
-    description["forwards"] = forward_rows(call, &owned).await.into();
-    description["forwards_count"] = owned.len().into();
-    description["rights"] = rights.into();
-    description["notes"] = notes.into();
-    Ok(description)
+    let forwards = forward_rows(call, &owned).await;
+    Ok(Description { summary: summary(&user), rights, forwards, forwards_count: owned.len(), notes })
 }
 
 /// Describes as many of `ids` as fit in one page.
-pub(super) async fn forward_rows(call: &Call, ids: &[ForwardId]) -> Vec<Value> {
-    yielding::collect(
-        ids.iter().take(OPERATION_ITEMS_MAX as usize).map(|id| forwards::row(&call.messaging, id)),
-    )
-    .await
+pub(super) async fn forward_rows(call: &Call, ids: &[ForwardId]) -> Vec<Forward> {
+    yielding::collect(ids.iter().take(OPERATION_ITEMS_MAX).map(|id| forwards::row(&call.messaging, id))).await
 }
 
 pub(super) fn open_kafka_note(image: &MetadataImage) -> Option<String> {
@@ -135,22 +125,22 @@ fn is_mentioned(call: &Call, user: &Examined<'_>) -> bool {
         || image.messaging().mentions_user(name)
 }
 
-fn summary(user: &Examined<'_>) -> Value {
+fn summary(user: &Examined<'_>) -> User {
     let (image, name) = (&user.topology.image, user.name);
-    let mechanisms: Vec<_> =
-        image.users().credentials(name).map(|credential| credential.hash.name()).collect();
+    let mechanisms =
+        image.users().credentials(name).map(|credential| credential.hash.name().to_owned()).collect();
     let is_administrator = user.allows(Action::Manage(Role::Administrator))
         || (image.acls().are_enforced()
             && user.allows(Action::Kafka(Access::Alter, Resource::Cluster, CLUSTER)));
-    json!({
-        "user": name,
-        "mechanisms": mechanisms,
-        "has_password": image.has_password(name),
-        "has_access_key": user.has_access_key,
-        "tags": tags(user),
-        "administrator": is_administrator,
-        "disabled": image.is_disabled(name),
-    })
+    User {
+        user: name.to_owned(),
+        mechanisms,
+        has_password: image.has_password(name),
+        has_access_key: user.has_access_key,
+        tags: to_strings(&tags(user)),
+        administrator: is_administrator,
+        disabled: image.is_disabled(name),
+    }
 }
 
 fn tags<'a>(user: &'a Examined<'_>) -> Vec<&'a str> {
@@ -158,22 +148,29 @@ fn tags<'a>(user: &'a Examined<'_>) -> Vec<&'a str> {
     attributes.into_iter().flat_map(|attributes| &attributes.tags).map(String::as_str).collect()
 }
 
-fn right(object: &Value, operations: &[&str], source: &str, protocols: &[&str]) -> Value {
-    json!({ "object": object, "operations": operations, "effect": "allow", "source": source, "protocols": protocols })
+/// Returns a rule that allows `operations`.
+fn right(object: Reference, operations: &[&str], source: &str, protocols: &[&str]) -> Right {
+    Right {
+        object,
+        operations: to_strings(operations),
+        effect: "allow".to_owned(),
+        source: source.to_owned(),
+        protocols: to_strings(protocols),
+    }
 }
 
 /// Returns the rights that come from settings and tags.
-fn general_rights(user: &Examined<'_>) -> Vec<Value> {
+fn general_rights(user: &Examined<'_>) -> Vec<Right> {
     const OPEN_BY_DEFAULT: &str = "allow.everyone.if.no.acl.found";
     let (image, everything, mut rights) =
-        (&user.topology.image, reference("any", None, WILDCARD), Vec::new());
+        (&user.topology.image, Reference::new("any", None, WILDCARD), Vec::new());
     if user.is_superuser {
-        rights.push(right(&everything, ALL, "superuser", ALL));
+        rights.push(right(everything, ALL, "superuser", ALL));
     } else if !image.acls().are_enforced() {
-        rights.push(right(&everything, ALL, "no authorizer", user.topic_protocols));
+        rights.push(right(everything, ALL, "no authorizer", user.topic_protocols));
     } else if image.settings().text(OPEN_BY_DEFAULT).is_some_and(|value| value.eq_ignore_ascii_case("true")) {
         rights.push(right(
-            &reference("any", None, "without an ACL"),
+            Reference::new("any", None, "without an ACL"),
             ALL,
             OPEN_BY_DEFAULT,
             user.topic_protocols,
@@ -181,13 +178,14 @@ fn general_rights(user: &Examined<'_>) -> Vec<Value> {
     }
     let tags = tags(user);
     rights.extend(
-        (!tags.is_empty()).then(|| right(&reference("cluster", None, CLUSTER), &tags, "tags", MANAGEMENT)),
+        (!tags.is_empty())
+            .then(|| right(Reference::new("cluster", None, CLUSTER), &tags, "tags", MANAGEMENT)),
     );
     rights
 }
 
 /// Adds a row for each set of ACLs that differ only in their operation. Returns whether all ACLs were visited.
-async fn add_acls(user: &Examined<'_>, sees_all: bool, rights: &mut Vec<Value>) -> bool {
+async fn add_acls(user: &Examined<'_>, sees_all: bool, rights: &mut Vec<Right>) -> bool {
     let (image, principal) = (&user.topology.image, format!("User:{}", user.name));
     if user.is_superuser || !image.acls().are_enforced() {
         return true;
@@ -208,28 +206,24 @@ async fn add_acls(user: &Examined<'_>, sees_all: bool, rights: &mut Vec<Value>) 
         let source = if acl.principal == EVERY_USER { "ACL for all users" } else { "ACL" };
         let source =
             if acl.host == WILDCARD { source.to_owned() } else { format!("{source} from {}", acl.host) };
-        let is_wide = is_deny
-            && image.cluster_version() >= UNIFIED_ACCESS
-            && matches!(acl.resource, Resource::Topic | Resource::Cluster);
+        let is_wide = is_deny && matches!(acl.resource, Resource::Topic | Resource::Cluster);
         let name = [acl.name.as_str(), if is_prefix { WILDCARD } else { "" }].concat();
-        let mut row = right(
-            &reference(&kebab_case(acl.resource), None, &name),
-            &[],
-            &source,
-            if is_wide { ALL } else { user.protocols_of(acl.resource) },
-        );
-        row["operations"] = operations.into();
-        row["effect"] = kebab_case(acl.permission).into();
-        rights.push(row);
+        rights.push(Right {
+            object: Reference::new(&kebab_case(acl.resource), None, &name),
+            operations,
+            effect: kebab_case(acl.permission),
+            source,
+            protocols: to_strings(if is_wide { ALL } else { user.protocols_of(acl.resource) }),
+        });
     })
     .await;
     acls.next().is_none()
 }
 
 /// Adds the user's patterns in a virtual host, and the MQTT topics that they open.
-fn add_vhost_rights(user: &Examined<'_>, vhost: &Vhost, rights: &mut Vec<Value>) {
+fn add_vhost_rights(user: &Examined<'_>, vhost: &Vhost, rights: &mut Vec<Right>) {
     let Some(permissions) = vhost.permissions.get(user.name).filter(|_| !user.is_superuser) else { return };
-    let named = |kind, name: &str| reference(kind, Some(&vhost.name), name);
+    let named = |kind, name: &str| Reference::new(kind, Some(&vhost.name), name);
     let mut patterns = BTreeMap::<_, Vec<_>>::new();
     for (permission, name) in
         [(Permission::Configure, "configure"), (Permission::Write, "write"), (Permission::Read, "read")]
@@ -237,7 +231,7 @@ fn add_vhost_rights(user: &Examined<'_>, vhost: &Vhost, rights: &mut Vec<Value>)
         patterns.entry(permissions.pattern(permission)).or_default().push(name);
     }
     for (pattern, operations) in patterns.into_iter().filter(|(pattern, _)| !pattern.is_empty()) {
-        rights.push(right(&named("pattern", pattern), &operations, "vhost permission", QUEUE_PROTOCOLS));
+        rights.push(right(named("pattern", pattern), &operations, "vhost permission", QUEUE_PROTOCOLS));
     }
     let is_allowed = |object: &Object, operation| {
         user.verdicts(object, operation).first().is_some_and(|verdict| verdict.explanation.is_allowed)
@@ -245,7 +239,7 @@ fn add_vhost_rights(user: &Examined<'_>, vhost: &Vhost, rights: &mut Vec<Value>)
     // NUL stands for the names that no rule mentions.
     if is_allowed(&Object::Queue { vhost: vhost.name.to_string(), name: "\0".to_owned() }, "write") {
         rights.push(right(
-            &named("queue", WILDCARD),
+            named("queue", WILDCARD),
             &["write"],
             "vhost permission on amq.default",
             QUEUE_PROTOCOLS,
@@ -263,7 +257,7 @@ fn add_vhost_rights(user: &Examined<'_>, vhost: &Vhost, rights: &mut Vec<Value>)
                 &Object::MqttTopic { vhost: vhost.name.to_string(), filter: filter.clone() },
                 operation,
             ) {
-                rights.push(right(&named("mqtt-topic", filter), &[operation], source, VHOST_PROTOCOLS));
+                rights.push(right(named("mqtt-topic", filter), &[operation], source, VHOST_PROTOCOLS));
             }
         }
     }

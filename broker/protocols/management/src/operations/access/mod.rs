@@ -1,25 +1,21 @@
 //! The operations `access/*`, which change and explain the rights of users in all protocols (decision 0106).
-//!
-//! A user may inspect itself. Inspecting others requires `Describe` on the cluster. The controller authorizes changes.
 
 mod caller;
 mod change;
 mod decisions;
 mod describe;
-mod upgrade_report;
 
-use broker_server::operations::Reply;
+use std::rc::Rc;
 
-use super::Call;
+use broker_messaging::Messaging;
+use broker_metadata::view::Access;
 
-pub(super) async fn serve(call: Call) -> Reply {
-    match call.request.action.as_str() {
-        "change" => change::serve(&call).await,
-        "check-caller" => caller::serve(&call).await,
-        "list" => describe::list(&call).await,
-        "describe" => describe::user(&call).await,
-        "can" => decisions::serve(&call),
-        "upgrade-report" => upgrade_report::serve(&call).await,
-        _ => Err(call.request.unknown_action()),
-    }
+use super::serve;
+
+pub(super) fn register(messaging: &Rc<Messaging>) {
+    serve(messaging, Some(Access::Describe), describe::list);
+    serve(messaging, None, describe::user);
+    serve(messaging, None, decisions::can);
+    serve(messaging, None, change::apply);
+    serve(messaging, None, caller::check);
 }

@@ -4,21 +4,48 @@ use std::collections::BTreeMap;
 
 use broker_metadata::image::Topic;
 use broker_metadata::view::Access;
+use broker_operations::Reference;
+use broker_operations::inventory::Participant;
+use broker_server::context::Context;
 use broker_server::join::join_all;
-use broker_server::operations::{self, Reply};
+use broker_server::operations::{self, Caller, Reply};
 use broker_server::rpc;
-use serde_json::{Value, json};
+use serde_derive::{Deserialize, Serialize};
 
 use crate::limits::{TOPIC_CLIENTS_MAX, TOPIC_CLIENTS_TIMEOUT};
 use crate::operations::Call;
 
-/// Whether a client writes, and its protocol, client ID, user and host.
-type Identity = (bool, [String; 4]);
+broker_operations::operations! {
+    "inventory/clients": ListOnShard => ShardClients;
+}
+
+/// Lists the clients of a topic that are connected to one shard.
+#[derive(Serialize, Deserialize)]
+struct ListOnShard {
+    topic: String,
+}
+
+/// The [`Clients`] of one shard.
+#[derive(Serialize, Deserialize)]
+struct ShardClients {
+    connections: Vec<(Client, usize)>,
+    is_partial: bool,
+}
+
+/// A client in its role as a reader or as a writer.
+#[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+struct Client {
+    is_writer: bool,
+    protocol: String,
+    id: String,
+    user: String,
+    host: String,
+}
 
 /// The number of connections of each client.
 #[derive(Default)]
 pub(super) struct Clients {
-    connections: BTreeMap<Identity, usize>,
+    connections: BTreeMap<Client, usize>,
     /// The number of readers and of writers in `connections`.
     counts: [usize; 2],
     /// Whether there are more clients, or a shard did not respond.
@@ -26,20 +53,20 @@ pub(super) struct Clients {
 }
 
 impl Clients {
-    /// Returns a row for each client, and whether it writes.
-    pub(super) fn rows(&self) -> impl Iterator<Item = (bool, Value)> {
-        self.connections.iter().map(|((is_writer, [protocol, id, user, host]), count)| {
+    /// Describes each client, and returns whether it writes.
+    pub(super) fn participants(&self) -> impl Iterator<Item = (bool, Participant)> {
+        self.connections.iter().map(|(Client { is_writer, protocol, id, user, host }, count)| {
             let detail = format!("{user} at {host}, {}", pluralize(*count, "connection"));
-            let name = if id.is_empty() { host } else { id };
-            let row = json!({
-                "kind": "client", "vhost": null, "name": name, "protocol": protocol, "user": user, "detail": detail,
-            });
-            (*is_writer, row)
+            let client = Reference::new("client", None, if id.is_empty() { host } else { id });
+            (
+                *is_writer,
+                Participant { user: Some(user.clone()), ..Participant::new(client, protocol, &detail) },
+            )
         })
     }
 
-    fn add(&mut self, client: Identity, connections: usize) {
-        let count = &mut self.counts[usize::from(client.0)];
+    fn add(&mut self, client: Client, connections: usize) {
+        let count = &mut self.counts[usize::from(client.is_writer)];
         if let Some(known) = self.connections.get_mut(&client) {
             *known += connections;
         } else if *count < TOPIC_CLIENTS_MAX {
@@ -51,21 +78,25 @@ impl Clients {
     }
 }
 
+pub(super) fn register(context: &Context) {
+    context.operations.serve_peers(list_on_shard);
+}
+
 /// Asks all shards for the clients of a topic. Like the list of connections, this needs `Describe` on the cluster.
 pub(super) async fn of_topic(call: &Call, topic: &Topic) -> Clients {
-    let (context, mut clients) = (&call.request.context, Clients::default());
+    let (context, mut clients) = (&call.caller.context, Clients::default());
     if !call.has(Access::Describe) {
         return clients;
     }
-    let body = json!({ "topic": topic.name.as_str() });
-    let ask = |shard| {
-        reactor::timeout(TOPIC_CLIENTS_TIMEOUT, operations::call(context, shard, "inventory/clients", &body))
-    };
+    let request = ListOnShard { topic: topic.name.to_string() };
+    let ask = |shard| reactor::timeout(TOPIC_CLIENTS_TIMEOUT, operations::call(context, shard, &request));
     for reply in join_all(rpc::live_shards(context).into_iter().map(ask)).await {
-        let reply = reply.ok().and_then(|reply| serde_json::from_value(reply.ok()?).ok());
-        let (found, is_partial): (Vec<(Identity, usize)>, bool) = reply.unwrap_or((Vec::new(), true));
+        let Ok(Ok(ShardClients { connections, is_partial })) = reply else {
+            clients.is_partial = true;
+            continue;
+        };
         clients.is_partial |= is_partial;
-        for (client, connections) in found {
+        for (client, connections) in connections {
             clients.add(client, connections);
         }
         reactor::yield_if_needed().await;
@@ -73,10 +104,9 @@ pub(super) async fn of_topic(call: &Call, topic: &Topic) -> Clients {
     clients
 }
 
-/// Returns this shard's part of [`of_topic`].
-pub(super) async fn on_shard(Call { request, .. }: &Call) -> Reply {
-    let (context, mut clients, mut next) = (&request.context, Clients::default(), 0);
-    let topic = context.shard.image().topic(request.text("topic")?).map(|topic| topic.id);
+async fn list_on_shard(Caller { context, .. }: Caller, request: ListOnShard) -> Reply<ShardClients> {
+    let (mut clients, mut next) = (Clients::default(), 0);
+    let topic = context.shard.image().topic(&request.topic).map(|topic| topic.id);
     while let Some((topic, connection)) = topic.zip(context.connections.describe_from(next)) {
         let peer = connection.peer;
         next = peer.connection + 1;
@@ -84,15 +114,19 @@ pub(super) async fn on_shard(Call { request, .. }: &Call) -> Reply {
             if used.contains(topic) {
                 let session = peer.session.borrow();
                 let protocol = context.config.listeners[session.listener.0].protocol.service().name();
-                let (id, user) =
-                    (peer.client_id.get().map_or("", |id| id), session.principal.user().unwrap_or_default());
-                let host = session.address.ip().to_canonical().to_string();
-                clients.add((is_writer, [protocol.to_owned(), id.to_owned(), user.to_owned(), host]), 1);
+                let client = Client {
+                    is_writer,
+                    protocol: protocol.to_owned(),
+                    id: peer.client_id.get().map_or("", |id| id).to_owned(),
+                    user: session.principal.user().unwrap_or_default().to_owned(),
+                    host: session.address.ip().to_canonical().to_string(),
+                };
+                clients.add(client, 1);
             }
         }
         reactor::yield_if_needed().await;
     }
-    Ok(json!([Vec::from_iter(clients.connections), clients.is_partial]))
+    Ok(ShardClients { connections: Vec::from_iter(clients.connections), is_partial: clients.is_partial })
 }
 
 /// Formats a count with its noun, such as "1 queue" or "2 queues".

@@ -24,18 +24,19 @@ use broker_metadata::messaging::vhost::{DEFAULT_VHOST, Permission, Vhost};
 use broker_metadata::records::link::{LinkState, Mirror};
 use broker_metadata::view::{Access, Operation, View};
 use broker_metadata::view_topic::VIEW_FILTER;
-use serde_json::Value;
+use broker_operations::Reference;
+use broker_operations::inventory::Participant;
 use wire::kafka::Uuid;
 
-use crate::operations::{Call, not_found, reference};
+use crate::operations::{Call, not_found};
 
 /// The name that stands for the default exchange, whose real name is empty.
 const DEFAULT_EXCHANGE: &str = "amq.default";
 
 /// The graph, with the permissions of one caller.
 pub(in crate::operations) struct Graph<'a> {
-    pub(super) call: &'a Call,
-    pub(super) topology: &'a Topology,
+    pub(in crate::operations) call: &'a Call,
+    pub(in crate::operations) topology: &'a Topology,
     user: User,
 }
 
@@ -83,26 +84,23 @@ impl<'a> Node<'a> {
         }
     }
 
-    pub(super) fn reference(self) -> Value {
+    pub(super) fn reference(self) -> Reference {
         let (kind, vhost, name) = self.identity();
-        reference(kind, vhost, name)
+        Reference::new(kind, vhost, name)
     }
 
-    /// Returns the reference, with `protocol` and `detail`.
-    pub(in crate::operations) fn row(self, detail: &str) -> Value {
+    pub(in crate::operations) fn participant(self, detail: &str) -> Participant {
         let protocol = match self {
             Self::Topic(_) | Self::ShareGroup(_) | Self::Link(_) => "kafka",
             Self::Queue(_) | Self::Exchange(..) => "amqp",
             Self::Rule(_) | Self::MqttTopic(_) => "mqtt",
         };
-        let mut row = self.reference();
-        (row["protocol"], row["detail"]) = (protocol.into(), detail.into());
-        row
+        Participant::new(self.reference(), protocol, detail)
     }
 }
 
 impl<'a> Graph<'a> {
-    pub(in crate::operations) fn new(call: &'a Call, topology: &'a Topology) -> Result<Self, CommandError> {
+    pub(super) fn new(call: &'a Call, topology: &'a Topology) -> Result<Self, CommandError> {
         Ok(Self { call, topology, user: call.user()? })
     }
 
@@ -143,12 +141,11 @@ impl<'a> Graph<'a> {
         self.has_role(Role::Management) && self.may_enter(vhost)
     }
 
-    /// Returns the virtual host that the argument `vhost` names, or else all that the caller may see.
+    /// Returns the `selected` virtual host, or else all that the caller may see.
     ///
     /// # Errors
     /// Fails in the same way for an unknown virtual host as for a forbidden one.
-    pub(super) fn vhosts(&self) -> Result<Vec<&'a Vhost>, CommandError> {
-        let selected = self.call.request.body["vhost"].as_str();
+    pub(super) fn vhosts(&self, selected: Option<&str>) -> Result<Vec<&'a Vhost>, CommandError> {
         let is_listed = |vhost: &&Vhost| {
             selected.is_none_or(|name| vhost.name == name)
                 && (self.call.has(Access::Describe) || self.may_enter(&vhost.name))
@@ -172,10 +169,9 @@ impl<'a> Graph<'a> {
     }
 
     /// Returns the visible resource that a reference names.
-    pub(in crate::operations) fn find(&self, reference: &'a Value) -> Option<Node<'a>> {
-        let (vhost, name) =
-            (reference["vhost"].as_str().unwrap_or(DEFAULT_VHOST), reference["name"].as_str()?);
-        let node = match reference["kind"].as_str()? {
+    pub(in crate::operations) fn find(&self, reference: &'a Reference) -> Option<Node<'a>> {
+        let (vhost, name) = (reference.vhost.as_deref().unwrap_or(DEFAULT_VHOST), reference.name.as_str());
+        let node = match reference.kind.as_str() {
             "topic" | "view" => self.of_topic(self.topology.image.topic(name)?),
             "queue" => Node::Queue(self.topology.queue(vhost, name)?),
             "exchange" => self.exchange(vhost, if name == DEFAULT_EXCHANGE { "" } else { name })?,

@@ -1,7 +1,4 @@
 //! The operations `inventory/*`: one view of the resources of all protocols (decision 0108).
-//!
-//! They need no permission on the cluster, and omit the resources that the caller may not see. Consumer groups are
-//! not in the metadata, so the CLI adds them through Kafka's APIs.
 
 mod clients;
 mod flow;
@@ -11,44 +8,47 @@ mod record;
 mod search;
 mod topic;
 
-use broker_metadata::view::Operation;
+use std::rc::Rc;
+
+use broker_messaging::Messaging;
+use broker_metadata::view::{self, Access};
+use broker_operations::Operation;
+use broker_operations::inventory::{CompareNamespaces, NamespaceComparison};
 use broker_server::operations::Reply;
-use serde_json::json;
 
 use self::graph::Graph;
-use super::Call;
+use super::{Call, serve};
 
-pub(super) async fn serve(call: Call) -> Reply {
-    let topology = call.messaging.topology();
-    let graph = &Graph::new(&call, &topology)?;
-    match call.request.action.as_str() {
-        "topic" => topic::usage(graph).await,
-        "dependents" => topic::dependents(graph).await,
-        "queues" => queues::list(graph).await,
-        "record" => record::describe(graph).await,
-        "find" => search::find(graph).await,
-        "features" => Ok(search::features(graph).await),
-        "overview" => flow::overview(graph).await,
-        "edges" => Ok(flow::edges(graph).await),
-        "sessions" => Ok(flow::sessions(graph).await),
-        "nodes" => Ok(flow::nodes(graph).await),
-        "same-namespace" => same_namespace(&call),
-        _ => Err(call.request.unknown_action()),
-    }
+pub(super) fn register(messaging: &Rc<Messaging>) {
+    serve_with_graph(messaging, None, search::find);
+    serve_with_graph(messaging, None, search::features);
+    serve_with_graph(messaging, None, queues::list);
+    serve_with_graph(messaging, None, topic::usage);
+    serve_with_graph(messaging, None, topic::dependents);
+    serve_with_graph(messaging, Some(Access::Describe), record::describe);
+    serve_with_graph(messaging, None, flow::overview);
+    serve_with_graph(messaging, None, flow::edges);
+    serve_with_graph(messaging, None, flow::nodes);
+    serve_with_graph(messaging, None, flow::sessions);
+    serve(messaging, None, compare_namespaces);
+    clients::register(&messaging.context);
+    record::register(&messaging.context);
 }
 
-pub(super) async fn serve_peer(call: Call) -> Reply {
-    match call.request.action.as_str() {
-        "clients" => clients::on_shard(&call).await,
-        "record" => record::on_leader(&call).await,
-        _ => Err(call.request.unknown_action()),
-    }
+/// Like [`serve`], for a handler that reads the graph of the resources that the caller may see.
+pub(super) fn serve_with_graph<O: Operation>(
+    messaging: &Rc<Messaging>,
+    access: Option<Access>,
+    handler: impl AsyncFn(&Graph<'_>, O) -> Reply<O::Response> + Copy + 'static,
+) {
+    serve(messaging, access, async move |call: &Call, request: O| {
+        let topology = call.messaging.topology();
+        handler(&Graph::new(call, &topology)?, request).await
+    });
 }
 
-/// Returns whether the topics `topic` and `other` have the same owner. The caller must be able to read the first.
-fn same_namespace(Call { request, .. }: &Call) -> Reply {
-    let (topic, other) = (request.text("topic")?, request.text("other")?);
-    let image = request.context.shard.image();
-    image.view_for(&request.session).authorize_topic(topic, Operation::Read)?;
-    Ok(json!({ "same": image.namespaces().have_same_owner(topic, other) }))
+async fn compare_namespaces(call: &Call, request: CompareNamespaces) -> Reply<NamespaceComparison> {
+    let image = call.caller.context.shard.image();
+    image.view_for(&call.caller.session).authorize_topic(&request.topic, view::Operation::Read)?;
+    Ok(NamespaceComparison { same: image.namespaces().have_same_owner(&request.topic, &request.other) })
 }

@@ -6,31 +6,29 @@ use std::sync::Arc;
 use broker_messaging::stats::report::QueueReport;
 use broker_messaging::stats::{Count, gather};
 use broker_metadata::messaging::queue::QueueDefinition;
+use broker_operations::Page;
+use broker_operations::inventory::{ListQueues, Queue, QueueFigures, TopicRange};
 use broker_server::operations::Reply;
 use broker_server::yielding;
-use serde_json::{Value, json};
 
 use super::graph::{Graph, Node};
-use crate::operations::page;
+use crate::operations::item_limit;
 
-/// Returns a page of the queues that the optional `text` and `vhost` select, ordered by virtual host and name.
-/// `topics` selects the queues of the topics from `first` to `last` whose names contain its `text`.
-/// The figures are omitted if `names_only` is set.
-pub(super) async fn list(graph: &Graph<'_>) -> Reply {
-    let (call, limit, mut first) = (graph.call, graph.call.limit(), BTreeMap::new());
-    let text = call.request.body["text"].as_str().unwrap_or_default().to_lowercase();
-    let after = call.after().and_then(|after| after.split_once('\0'));
-    let topics = &call.request.body["topics"];
-    let [from, to, part] = ["first", "last", "text"].map(|key| topics[key].as_str().unwrap_or_default());
-    let is_listed = |name: &str| from <= name && name <= to && name.contains(part);
+pub(super) async fn list(graph: &Graph<'_>, request: ListQueues) -> Reply<Page<Queue>> {
+    let (call, limit, mut first) = (graph.call, item_limit(request.limit), BTreeMap::new());
+    let (vhosts, text) = (graph.vhosts(request.vhost.as_deref())?, request.text.to_lowercase());
+    let after = request.after.as_deref().and_then(|after| after.split_once('\0'));
     let is_selected = |queue: &Arc<QueueDefinition>| {
-        (topics.is_null() || visible_topic(graph, queue).is_some_and(is_listed))
+        request
+            .topics
+            .as_ref()
+            .is_none_or(|range| visible_topic(graph, queue).is_some_and(|it| covers(range, it)))
             && queue.name.to_lowercase().contains(&text)
             && graph.is_visible(Node::Queue(queue))
     };
     let mut has_more = false;
     // Stored and temporary queues are ordered separately, so the page is selected from all of them.
-    yielding::for_each(graph.vhosts()?.into_iter().flat_map(|vhost| graph.topology.queues(vhost)), |queue| {
+    yielding::for_each(vhosts.into_iter().flat_map(|vhost| graph.topology.queues(vhost)), |queue| {
         let key = (queue.vhost.as_str(), queue.name.as_str());
         let is_later = has_more && first.last_key_value().is_some_and(|(last, _)| key > *last);
         if Some(key) > after && !is_later && is_selected(queue) {
@@ -40,22 +38,27 @@ pub(super) async fn list(graph: &Graph<'_>) -> Reply {
     })
     .await;
     let queues: Vec<_> = first.into_values().collect();
-    let rows = if call.request.body["names_only"] == true {
+    let items = if request.names_only {
         yielding::collect(queues.iter().map(|queue| names(graph, queue))).await
     } else {
         let reports = gather::queues(&call.messaging, &queues).await;
-        yielding::collect(
-            queues.iter().zip(&reports).map(|(queue, report)| row(graph, queue, report.as_ref())),
-        )
-        .await
+        let rows = queues.iter().zip(&reports).map(|(queue, report)| Queue {
+            figures: Some(figures(graph, queue, report.as_ref())),
+            ..names(graph, queue)
+        });
+        yielding::collect(rows).await
     };
     let next = queues.last().filter(|_| has_more).map(|last| format!("{}\0{}", last.vhost, last.name));
-    Ok(page(rows, next.as_deref(), &[]))
+    Ok(Page { items, next, missing_nodes: Vec::new() })
 }
 
 /// Returns the rate of a count per second, rounded to one decimal.
-pub(super) fn rate(count: Count) -> Value {
-    ((f64::from(count.rate) * 10.0).round() / 10.0).into()
+pub(super) fn rate(count: Count) -> f64 {
+    (f64::from(count.rate) * 10.0).round() / 10.0
+}
+
+fn covers(range: &TopicRange, topic: &str) -> bool {
+    (range.first.as_str()..=range.last.as_str()).contains(&topic) && topic.contains(&range.text)
 }
 
 fn visible_topic<'a>(graph: &Graph<'a>, queue: &QueueDefinition) -> Option<&'a str> {
@@ -63,27 +66,32 @@ fn visible_topic<'a>(graph: &Graph<'a>, queue: &QueueDefinition) -> Option<&'a s
     (graph.manages(&queue.vhost) || graph.is_visible(Node::Topic(topic))).then_some(topic.name.as_str())
 }
 
-fn names(graph: &Graph<'_>, queue: &Arc<QueueDefinition>) -> Value {
+fn names(graph: &Graph<'_>, queue: &Arc<QueueDefinition>) -> Queue {
     let unrelated =
         graph.topology.unrelated_topic(queue).filter(|topic| graph.is_visible(Node::Topic(topic)));
-    json!({
-        "queue": queue.name.as_str(), "protocol": "amqp", "vhost": queue.vhost.as_str(), "type": queue.kind.name(),
-        "topic": visible_topic(graph, queue), "owns_topic": graph.topic_of(Node::Queue(queue)).is_some(),
-        "unrelated_topic": unrelated.map(|topic| topic.name.as_str()),
-    })
+    Queue {
+        queue: queue.name.to_string(),
+        protocol: "amqp".to_owned(),
+        vhost: queue.vhost.to_string(),
+        kind: queue.kind.name().to_owned(),
+        topic: visible_topic(graph, queue).map(str::to_owned),
+        owns_topic: graph.topic_of(Node::Queue(queue)).is_some(),
+        unrelated_topic: unrelated.map(|topic| topic.name.to_string()),
+        figures: None,
+    }
 }
 
-fn row(graph: &Graph<'_>, queue: &Arc<QueueDefinition>, report: Option<&QueueReport>) -> Value {
-    let mut row = names(graph, queue);
-    row["state"] = if report.is_some() { "running" } else { "down" }.into();
-    row["durability"] = graph.topology.durability(queue).into();
-    row["consumers"] = report.map(|it| it.consumers.len()).into();
-    row["lag"] = report.map(|it| it.ready.total + it.unacknowledged.total).into();
-    row["ready"] = report.map(|it| it.ready.total).into();
-    row["in_flight"] = report.map(|it| it.unacknowledged.total).into();
-    row["dead"] = report.map(|it| it.dead_lettered.total).into();
-    row["dead_letters_waiting"] = report.map(|it| it.dead_letters_waiting).into();
-    row["publish_per_second"] = report.map(|it| rate(it.published)).into();
-    row["deliver_per_second"] = report.map(|it| rate(it.delivered)).into();
-    row
+fn figures(graph: &Graph<'_>, queue: &QueueDefinition, report: Option<&QueueReport>) -> QueueFigures {
+    QueueFigures {
+        state: if report.is_some() { "running" } else { "down" }.to_owned(),
+        durability: graph.topology.durability(queue).to_owned(),
+        consumers: report.map(|it| it.consumers.len()),
+        lag: report.map(|it| it.ready.total + it.unacknowledged.total),
+        ready: report.map(|it| it.ready.total),
+        in_flight: report.map(|it| it.unacknowledged.total),
+        dead: report.map(|it| it.dead_lettered.total),
+        dead_letters_waiting: report.map(|it| it.dead_letters_waiting),
+        publish_per_second: report.map(|it| rate(it.published)),
+        deliver_per_second: report.map(|it| rate(it.delivered)),
+    }
 }

@@ -7,12 +7,14 @@ use broker_controller::command::CommandError;
 use broker_filter::Filter;
 use broker_messaging::stats::gather;
 use broker_metadata::messaging::queue::{QueueDefinition, QueueType};
-use broker_metadata::view::{Access, Operation, PartitionAccess, TopicRef};
-use broker_server::operations::{self, Reply, Request, invalid};
+use broker_metadata::view::{Operation, PartitionAccess, TopicRef};
+use broker_operations::inventory::{DescribeRecord, RecordState};
+use broker_server::context::Context;
+use broker_server::operations::{self, Caller, Reply};
 use broker_server::record_features::query;
 use broker_server::yielding;
 use broker_shard::PartitionId;
-use serde_json::{Value, json};
+use serde_derive::{Deserialize, Serialize};
 use wire::kafka::ErrorCode;
 use wire::kafka::describe_record::DeliveryState;
 
@@ -20,15 +22,24 @@ use super::graph::Graph;
 use crate::limits::RECORD_STATE_TIMEOUT;
 use crate::operations::Call;
 
+broker_operations::operations! {
+    "inventory/record": DescribeOnLeader => States;
+}
+
+/// Asks the shard that leads the partition for the [`States`] of a record.
+#[derive(Serialize, Deserialize)]
+struct DescribeOnLeader(DescribeRecord);
+
 /// The code of the [`DeliveryState`] and the delivery count, by the group of each queue.
 type States = BTreeMap<String, (i8, i16)>;
 
-/// Returns the rows of `corelane where` for the record at `topic`, `partition` and `offset`. The caller must be able to
-/// read the topic and to describe the cluster, as for `DescribeRecord`.
-pub(super) async fn describe(graph: &Graph<'_>) -> Reply {
-    graph.call.require(Access::Describe)?;
-    let (Call { messaging, request }, image) = (graph.call, &graph.topology.image);
-    let (topic, partition) = image.view_for(&request.session).find_partition(requested(request)?)?;
+pub(super) fn register(context: &Context) {
+    context.operations.serve_peers(describe_on_leader);
+}
+
+pub(super) async fn describe(graph: &Graph<'_>, request: DescribeRecord) -> Reply<Vec<RecordState>> {
+    let (Call { messaging, caller }, image) = (graph.call, &graph.topology.image);
+    let (topic, partition) = image.view_for(&caller.session).find_partition(read_access(&request))?;
     let mut queues = Vec::new();
     yielding::for_each(image.messaging().queues_of_topic(&topic.id), |queue| {
         if queue.rule.as_ref().is_none_or(|rule| !rule.is_to_kafka())
@@ -39,42 +50,43 @@ pub(super) async fn describe(graph: &Graph<'_>) -> Reply {
     })
     .await;
     if queues.is_empty() {
-        return Ok(json!([]));
+        return Ok(Vec::new());
     }
     // A queue has no state until its host has opened it, which a report does.
     gather::queues(messaging, &queues).await;
     let mut states = States::new();
-    if let Some(leader) = image.leader_address(partition)
-        && let Ok(reply) = operations::call(&request.context, leader, "inventory/record", &request.body).await
-    {
-        states = serde_json::from_value(reply).unwrap_or_default();
+    if let Some(leader) = image.leader_address(partition) {
+        states =
+            operations::call(&caller.context, leader, &DescribeOnLeader(request)).await.unwrap_or_default();
     }
     let rows = queues.iter().map(|queue| {
         let (code, deliveries) = states.get(queue.group().as_str()).copied().unwrap_or((-1, -1));
         let (state, detail) = explain(queue, DeliveryState::from_code(code));
         let (_, vhost, name) = graph.of_queue(queue).identity();
-        json!({
-            "group": name, "vhost": vhost, "type": if queue.rule.is_some() { "rule" } else { "amqp" },
-            "topic": topic.name.as_str(), "state": state, "detail": detail,
-            "deliveries": (deliveries >= 0).then_some(deliveries),
-        })
+        RecordState {
+            group: name.to_owned(),
+            vhost: vhost.map(str::to_owned),
+            kind: if queue.rule.is_some() { "rule" } else { "amqp" }.to_owned(),
+            topic: topic.name.to_string(),
+            state: state.to_owned(),
+            detail,
+            deliveries: (deliveries >= 0).then_some(deliveries),
+        }
     });
-    Ok(Value::Array(yielding::collect(rows).await))
+    Ok(yielding::collect(rows).await)
 }
 
-/// Returns the [`States`] of a record of a partition that this shard leads.
-pub(super) async fn on_leader(Call { request, .. }: &Call) -> Reply {
-    let (image, access) = (request.context.shard.image(), requested(request)?);
+async fn describe_on_leader(caller: Caller, DescribeOnLeader(request): DescribeOnLeader) -> Reply<States> {
+    let (image, access) = (caller.context.shard.image(), read_access(&request));
     let (topic, _) = image.operator_view().find_partition(access)?;
     let mut filters = Vec::new();
     yielding::for_each(image.messaging().queues_of_topic(&topic.id), |queue| {
-        let filter = queue.settings.filter.as_deref().and_then(|filter| Filter::parse_stored(filter).ok());
+        let filter = queue.settings.filter.as_deref().and_then(|filter| Filter::parse(filter).ok());
         filters.extend(filter.map(|filter| (queue.group(), filter)));
     })
     .await;
     let id = PartitionId { topic: topic.id, index: access.index };
-    let describing =
-        query::describe(&request.context, id, request.body["offset"].as_i64().unwrap_or(-1), filters);
+    let describing = query::describe(&caller.context, id, request.offset, filters);
     let described = (reactor::timeout(RECORD_STATE_TIMEOUT, Box::pin(describing)).await)
         .unwrap_or(Err(ErrorCode::RequestTimedOut))
         .map_err(|code| CommandError::new(code, "The state of the record is unavailable."))?;
@@ -84,13 +96,15 @@ pub(super) async fn on_leader(Call { request, .. }: &Call) -> Reply {
     let rejected = rejected.map(|filter| (filter.name.to_string(), (DeliveryState::FilteredOut.code(), -1)));
     let mut states: States = states.collect();
     states.extend(rejected);
-    Ok(json!(states))
+    Ok(states)
 }
 
-fn requested(request: &Request) -> Result<PartitionAccess<'_>, CommandError> {
-    let index = request.body["partition"].as_i64().and_then(|index| i32::try_from(index).ok());
-    let index = index.ok_or_else(|| invalid("The argument 'partition' must be a partition index."))?;
-    Ok(PartitionAccess { topic: TopicRef::Name(request.text("topic")?), index, operation: Operation::Read })
+fn read_access(request: &DescribeRecord) -> PartitionAccess<'_> {
+    PartitionAccess {
+        topic: TopicRef::Name(&request.topic),
+        index: request.partition,
+        operation: Operation::Read,
+    }
 }
 
 /// Returns the name of a state, and its meaning for this queue.

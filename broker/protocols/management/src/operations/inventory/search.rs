@@ -5,18 +5,17 @@ use std::collections::BTreeSet;
 use broker_config::listener::Service;
 use broker_metadata::topic_name::MQTT_SESSIONS_TOPIC;
 use broker_metadata::view::Access;
+use broker_operations::Reference;
+use broker_operations::inventory::{Features, Find, Found, ListFeatures};
 use broker_server::operations::Reply;
 use broker_server::yielding;
-use serde_json::{Value, json};
 
 use super::graph::{Graph, Node};
-use crate::operations::reference;
+use crate::operations::item_limit;
 
-/// Returns as `items` the resources whose names contain `text`, ignoring case. The shortest names come first,
-/// so that an exact match is never cut off by `limit`.
-pub(super) async fn find(graph: &Graph<'_>) -> Reply {
-    let (image, vhosts) = (&graph.topology.image, graph.vhosts()?);
-    let (text, limit) = (graph.call.request.text("text")?.to_lowercase(), graph.call.limit());
+pub(super) async fn find(graph: &Graph<'_>, request: Find) -> Reply<Found> {
+    let (image, vhosts) = (&graph.topology.image, graph.vhosts(request.vhost.as_deref())?);
+    let (text, limit) = (request.text.to_lowercase(), item_limit(request.limit));
     let nodes = (vhosts.iter().flat_map(|vhost| graph.nodes_in(vhost)))
         .chain(image.links().all().map(Node::Link))
         .chain(image.topics().filter(|topic| !topic.internal).map(|topic| Node::Topic(topic)));
@@ -49,13 +48,13 @@ pub(super) async fn find(graph: &Graph<'_>) -> Reply {
     })
     .await;
     let items =
-        yielding::collect(best.into_iter().map(|(_, name, kind, vhost)| reference(kind, vhost, name))).await;
-    Ok(json!({ "items": items, "may_list_sessions": is_operator }))
+        yielding::collect(best.into_iter().map(|(_, name, kind, vhost)| Reference::new(kind, vhost, name)))
+            .await;
+    Ok(Found { items, may_list_sessions: is_operator })
 }
 
-/// Returns `{features}`, the names of the optional features in use. Functions are not in the metadata.
-pub(super) async fn features(graph: &Graph<'_>) -> Value {
-    let (image, config) = (&graph.topology.image, &graph.call.request.context.config);
+pub(super) async fn features(graph: &Graph<'_>, _: ListFeatures) -> Reply<Features> {
+    let (image, config) = (&graph.topology.image, &graph.call.caller.context.config);
     let serves = |service| config.listeners.iter().any(|listener| listener.protocol.service() == service);
     let has_queues = image.messaging().vhosts().any(|vhost| graph.topology.queues(vhost).next().is_some());
     let is_operator = graph.call.has(Access::Describe);
@@ -82,6 +81,6 @@ pub(super) async fn features(graph: &Graph<'_>) -> Value {
         ("tiering", is_operator && config.remote_storage.enable),
         ("backups", is_operator && image.backups().last_backup_id > 0),
     ];
-    let used: Vec<_> = features.into_iter().filter_map(|(name, is_used)| is_used.then_some(name)).collect();
-    json!({ "features": used })
+    let used = features.into_iter().filter(|(_, is_used)| *is_used).map(|(name, _)| name.to_owned());
+    Ok(Features { features: used.collect() })
 }

@@ -5,69 +5,67 @@ use std::sync::Arc;
 use broker_messaging::stats::gather;
 use broker_metadata::messaging::queue::QueueStorage;
 use broker_metadata::view::{Operation, TopicRef};
+use broker_operations::inventory::{Dependent, DescribeUsage, ListDependents, TopicUsage};
 use broker_server::operations::Reply;
 use broker_server::yielding;
 use futures_util::future::join;
-use serde_json::{Value, json};
 
 use super::clients;
 use super::graph::{Edge, Graph, Node};
-use crate::operations::Capped;
+use crate::operations::{Capped, item_limit};
 
-/// Returns `{readers, writers, dependents, complete}` for the topic `topic`. Each list has [rows](Node::row).
-pub(super) async fn usage(graph: &Graph<'_>) -> Reply {
-    let (call, view) = (graph.call, graph.topology.image.view_for(&graph.call.request.session));
-    let topic = view.find(TopicRef::Name(call.request.text("topic")?), Operation::Describe)?;
-    let (mut readers, mut writers) = (Capped::new(call.limit()), Capped::new(call.limit()));
+pub(super) async fn usage(graph: &Graph<'_>, request: DescribeUsage) -> Reply<TopicUsage> {
+    let (call, view) = (graph.call, graph.topology.image.view_for(&graph.call.caller.session));
+    let topic = view.find(TopicRef::Name(&request.topic), Operation::Describe)?;
+    let limit = item_limit(request.limit);
+    let (mut readers, mut writers) = (Capped::new(limit), Capped::new(limit));
     let mut queues = Vec::new();
     match graph.of_topic(topic) {
         Node::Queue(owner) => queues.push(Arc::clone(owner)),
         Node::Topic(_) => {}
-        owner => readers.push(|| owner.row("delayed messages")),
+        owner => readers.push(|| owner.participant("delayed messages")),
     }
     yielding::for_each(graph.outgoing(Node::Topic(topic)), |edge| {
         match edge.filter(|it| graph.is_visible(it.to)) {
             Some(Edge { to: Node::Queue(queue), .. }) => queues.push(Arc::clone(queue)),
-            Some(edge) => readers.push(|| edge.to.row(&detail(&edge))),
+            Some(edge) => readers.push(|| edge.to.participant(&detail(&edge))),
             None => {}
         }
     })
     .await;
     yielding::for_each(graph.incoming(Node::Topic(topic)), |edge| {
         if let Some(edge) = edge.filter(|it| graph.is_visible(it.from)) {
-            writers.push(|| edge.from.row(&detail(&edge)));
+            writers.push(|| edge.from.participant(&detail(&edge)));
         }
     })
     .await;
-    queues.truncate(call.limit() + 1);
+    queues.truncate(limit + 1);
     let (reports, clients) =
         join(gather::queues(&call.messaging, &queues), clients::of_topic(call, topic)).await;
     yielding::for_each(queues.iter().zip(reports), |(queue, report)| {
         let detail = report.map(|it| {
             format!("{}, {} ready", clients::pluralize(it.consumers.len(), "consumer"), it.ready.total)
         });
-        readers.push(|| Node::Queue(queue).row(detail.as_deref().unwrap_or("unavailable")));
+        readers.push(|| Node::Queue(queue).participant(detail.as_deref().unwrap_or("unavailable")));
     })
     .await;
-    for (is_writer, row) in clients.rows() {
-        if is_writer { &mut writers } else { &mut readers }.push(|| row);
+    for (is_writer, client) in clients.participants() {
+        if is_writer { &mut writers } else { &mut readers }.push(|| client);
     }
-    let mut reply =
-        json!({ "complete": !(clients.is_partial || readers.is_truncated || writers.is_truncated) });
-    (reply["readers"], reply["writers"]) = (readers.items.into(), writers.items.into());
-    reply["dependents"] = dependents(graph).await?;
-    Ok(reply)
+    Ok(TopicUsage {
+        complete: !(clients.is_partial || readers.is_truncated || writers.is_truncated),
+        readers: readers.items,
+        writers: writers.items,
+        dependents: dependents(graph, ListDependents { topic: request.topic.clone(), limit: request.limit })
+            .await?,
+    })
 }
 
-/// Returns the resources that the deletion of `topic` would affect, as rows with `effect` and `needs_force`. The latter
-/// is set if the broker would accept the deletion, and a queue would lose messages or stall.
-///
-/// One row of the kind `hidden` counts the remaining resources that need force.
-pub(super) async fn dependents(graph: &Graph<'_>) -> Reply {
-    let (image, name) = (&graph.topology.image, graph.call.request.text("topic")?);
+pub(super) async fn dependents(graph: &Graph<'_>, request: ListDependents) -> Reply<Vec<Dependent>> {
+    let (image, limit) = (&graph.topology.image, item_limit(request.limit));
     // The deletion itself reports and audits an unknown or forbidden topic.
-    let Ok(topic) = graph.view().find(TopicRef::Name(name), Operation::Describe) else {
-        return Ok(json!([]));
+    let Ok(topic) = graph.view().find(TopicRef::Name(&request.topic), Operation::Describe) else {
+        return Ok(Vec::new());
     };
     let (mut rows, mut hidden) = (Vec::new(), 0);
     let blocks = ("must be deleted first", false);
@@ -87,23 +85,25 @@ pub(super) async fn dependents(graph: &Graph<'_>) -> Reply {
     });
     yielding::for_each(queues.chain(views).chain(writers), |dependent| {
         let Some((node, (effect, needs_force))) = dependent else { return };
-        if rows.len() < graph.call.limit() && graph.is_visible(node) {
-            let mut row = node.row("");
-            (row["effect"], row["needs_force"]) = (effect.into(), needs_force.into());
-            rows.push(row);
+        if rows.len() < limit && graph.is_visible(node) {
+            rows.push(Dependent::new(node.participant(""), effect, needs_force));
         } else {
             hidden += usize::from(needs_force);
         }
     })
     .await;
     if hidden > 0 {
-        let (name, effect) =
-            (clients::pluralize(hidden, "unlisted queue"), "would lose messages or dead letters");
-        rows.push(
-            json!({ "kind": "hidden", "vhost": null, "name": name, "effect": effect, "needs_force": true }),
-        );
+        rows.push(Dependent {
+            kind: "hidden".to_owned(),
+            vhost: None,
+            name: clients::pluralize(hidden, "unlisted queue"),
+            protocol: None,
+            detail: None,
+            effect: "would lose messages or dead letters".to_owned(),
+            needs_force: true,
+        });
     }
-    Ok(Value::Array(rows))
+    Ok(rows)
 }
 
 fn detail(edge: &Edge<'_>) -> String {

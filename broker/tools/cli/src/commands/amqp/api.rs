@@ -96,7 +96,7 @@ impl<'a> Api<'a> {
         }
         if !connection.supports_extension::<ManagementRequest>()? {
             return Err(CliError::Failed(format!(
-                "the broker at {} does not support AMQP; these commands need a current version of Corelane",
+                "the broker at {} does not support AMQP; these commands need Corelane",
                 connection.address()
             )));
         }

@@ -2,6 +2,7 @@
 
 use broker_client::error::CliError;
 use broker_client::output;
+use broker_operations::inventory::ListQueues;
 use serde_json::{Value, json};
 
 use super::api::{Api, Target, exchange_name};
@@ -113,11 +114,10 @@ fn declare(api: &mut Api<'_>, kind: &Kind, args: &DeclareArgs, mut body: Value, 
 
 /// Warns if a topic has the name of the queue, but is not the topic that stores its messages.
 fn warn_of_unrelated_topic(api: &mut Api<'_>, name: &str) {
-    let filter = json!({ "vhost": api.vhost(), "text": name, "names_only": true });
-    let queues = inventory::amqp_queues(api.connection, &filter).unwrap_or_default();
-    if let Some(topic) =
-        queues.iter().find(|queue| queue["queue"] == name).and_then(|it| it["unrelated_topic"].as_str())
-    {
+    let vhost = Some(api.vhost().to_owned());
+    let request = ListQueues { vhost, text: name.to_owned(), names_only: true, ..ListQueues::default() };
+    let queues = inventory::amqp_queues(api.connection, request).unwrap_or_default();
+    if let Some(topic) = queues.into_iter().find(|it| it.queue == name).and_then(|it| it.unrelated_topic) {
         output::note(&format!(
             "warning: the queue does not receive the records of the existing topic {topic}; to consume them, delete the \
              queue and declare it with --source {topic} (x-source)"

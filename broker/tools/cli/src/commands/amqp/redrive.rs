@@ -11,6 +11,7 @@ use broker_client::connection::Connection;
 use broker_client::error::CliError;
 use broker_client::output::{self, note, pluralize, sanitize};
 use broker_client::{client_settings, interrupt, progress};
+use broker_operations::inventory::ListQueues;
 use broker_transfer::args::RedriveArgs;
 use serde_json::{Value, json};
 
@@ -56,10 +57,11 @@ pub(crate) fn run(args: &RedriveArgs) -> Result {
 fn with_queues_for_topics(args: &RedriveArgs) -> Result<Option<RedriveArgs>> {
     let Some(from) = &args.from else { return Ok(None) };
     let mut connection = Connection::open(client_settings::server())?;
-    let queues = inventory::amqp_queues(&mut connection, &json!({ "names_only": true }))?;
+    let queues =
+        inventory::amqp_queues(&mut connection, ListQueues { names_only: true, ..ListQueues::default() })?;
     let queue_of = |topic: &str| {
-        let queue = queues.iter().find(|queue| queue["topic"] == topic && queue["owns_topic"] == true)?;
-        Some((queue["vhost"].as_str()?, queue["queue"].as_str()?))
+        let queue = queues.iter().find(|queue| queue.topic.as_deref() == Some(topic) && queue.owns_topic)?;
+        Some((queue.vhost.as_str(), queue.queue.as_str()))
     };
     let Some((vhost, queue)) = queue_of(from) else { return Ok(None) };
     if super::queue_definition(&mut connection, Some(vhost), queue)?["type"] == "stream" {

@@ -4,29 +4,36 @@ use broker_client::client_settings;
 use broker_client::connection::Connection;
 use broker_client::error::CliError;
 use broker_client::output::{self, note};
-use serde_json::json;
+use broker_operations::inventory::Find;
+use broker_operations::mqtt::FindSessions;
+use broker_operations::to_json;
 
-use super::{find_sessions, groups, text};
+use super::{find_sessions, groups};
 use crate::args::inventory::FindArgs;
-use crate::operation::{self, take_items};
+use crate::operation;
 
 pub(crate) fn run(args: &FindArgs) -> Result<(), CliError> {
     let connection = &mut Connection::open(client_settings::server())?;
     let (wanted, count) = (args.text.to_lowercase(), usize::from(args.count));
-    let query = json!({ "text": wanted, "limit": count + 1 });
-    let mut reply = operation::call_on(connection, "inventory/find", &query, "search the resources")?;
-    let mut found = take_items(&mut reply["items"]);
-    let mut sessions = find_sessions(connection, &reply, &query)?;
-    found.extend(take_items(&mut sessions["sessions"]));
+    let request = Find { text: wanted.clone(), vhost: None, limit: Some(count + 1) };
+    let found = operation::call_on(connection, &request, "search the resources")?;
+    let mut rows: Vec<_> = found.items.iter().map(|it| (it.name.clone(), to_json(it))).collect();
+    let (mut has_all_sessions, mut is_truncated) = (true, false);
+    if found.may_list_sessions {
+        let request = FindSessions { text: Some(wanted.clone()), ..FindSessions::default() };
+        let found = find_sessions(connection, &request)?;
+        rows.extend(found.sessions.iter().map(|it| (it.name.clone(), to_json(it))));
+        (has_all_sessions, is_truncated) = (found.complete, found.truncated);
+    }
     let (groups, has_all_groups) = groups::references();
-    found.extend(groups.into_iter().filter(|group| text(group, "name").to_lowercase().contains(&wanted)));
-    found.sort_by_cached_key(|it| (text(it, "name").len(), text(it, "name").to_owned()));
-    if !has_all_groups || sessions["complete"] == false {
+    let groups = groups.iter().filter(|group| group.name.to_lowercase().contains(&wanted));
+    rows.extend(groups.map(|it| (it.name.clone(), to_json(it))));
+    rows.sort_by(|(a, _), (b, _)| (a.len(), a).cmp(&(b.len(), b)));
+    if !has_all_groups || !has_all_sessions {
         note("a coordinator did not respond, so groups or MQTT sessions may be missing");
     }
-    if (found.len() > count || sessions["truncated"] == true) && !output::is_json() {
+    if (rows.len() > count || is_truncated) && !output::is_json() {
         note(&format!("showing the {count} shortest names; use a longer text to see others"));
     }
-    found.truncate(count);
-    output::list(found, &["kind", "vhost", "name"])
+    output::list(rows.into_iter().take(count).map(|(_, row)| row).collect(), &["kind", "vhost", "name"])
 }

@@ -14,7 +14,9 @@ use broker_client::offsets::Offsets;
 use broker_client::output::pluralize;
 use broker_client::share_group::{GROUP_TYPE, ShareGroup};
 use broker_config::group::FUNCTION_GROUP_SUFFIX;
-use serde_json::{Value, json};
+use broker_operations::Reference;
+use broker_operations::inventory::Participant;
+use serde_json::Value;
 use wire::kafka::list_groups::{ListGroupsRequest, ListedGroup};
 
 use crate::commands::group::GROUPS_PER_REQUEST;
@@ -24,8 +26,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A group with its topics.
 pub(super) struct GroupUsage {
-    /// The reference, with `protocol` and `detail`.
-    pub(super) row: Value,
+    pub(super) participant: Participant,
     pub(super) reads: BTreeSet<String>,
     /// The topics that a function writes, each with the kind of its edge.
     pub(super) writes: BTreeSet<(String, &'static str)>,
@@ -35,7 +36,7 @@ pub(super) struct GroupUsage {
 }
 
 /// Returns the references of all groups, and whether every broker has responded.
-pub(super) fn references() -> (Vec<Value>, bool) {
+pub(super) fn references() -> (Vec<Reference>, bool) {
     collect(|_, listed| Ok(listed.iter().map(|group| reference(&group.group_id, is_shared(group))).collect()))
 }
 
@@ -54,7 +55,7 @@ pub(super) fn usage() -> (Vec<GroupUsage>, bool) {
         let groups = groups.iter().map(|group| {
             let mut usage = GroupUsage::new(reference(&group.id, false), group.members.len(), group.topics());
             if group.protocol == ROCKETMQ {
-                usage.row["protocol"] = ROCKETMQ.into();
+                ROCKETMQ.clone_into(&mut usage.participant.protocol);
             }
             GroupUsage { writes: outputs(group), positions: group.committed.clone(), ..usage }
         });
@@ -67,10 +68,9 @@ pub(super) fn usage() -> (Vec<GroupUsage>, bool) {
 }
 
 impl GroupUsage {
-    fn new(mut row: Value, members: usize, topics: BTreeSet<&str>) -> Self {
-        (row["protocol"], row["detail"]) = ("kafka".into(), pluralize(members, "member").into());
+    fn new(group: Reference, members: usize, topics: BTreeSet<&str>) -> Self {
         Self {
-            row,
+            participant: Participant::new(group, "kafka", &pluralize(members, "member")),
             reads: topics.into_iter().map(str::to_owned).collect(),
             writes: BTreeSet::new(),
             has_members: members > 0,
@@ -117,11 +117,11 @@ fn is_shared(group: &ListedGroup) -> bool {
     group.group_type.eq_ignore_ascii_case(GROUP_TYPE)
 }
 
-fn reference(id: &str, is_shared: bool) -> Value {
+fn reference(id: &str, is_shared: bool) -> Reference {
     let (kind, name) = match id.strip_suffix(FUNCTION_GROUP_SUFFIX) {
         _ if is_shared => ("share-group", id),
         Some(name) => ("function", name),
         None => ("group", id),
     };
-    json!({ "kind": kind, "vhost": null, "name": name })
+    Reference::new(kind, None, name)
 }

@@ -7,37 +7,42 @@ use broker_client::connection::Connection;
 use broker_client::error::CliError;
 use broker_client::{client_settings, output};
 use broker_metadata::messaging::topic_permissions::MQTT_EXCHANGE;
+use broker_operations::mqtt::{FindSessions, FoundSession};
+use broker_operations::route::{Route, Test};
+use broker_operations::to_json;
 use serde_json::{Value, json};
 
-use super::{find_sessions, phrase, text};
+use super::{find_sessions, phrase};
 use crate::args::inventory::RouteArgs;
-use crate::operation::{self, take_items};
+use crate::operation;
 
 pub(crate) fn run(args: &RouteArgs) -> Result<(), CliError> {
     let connection = &mut Connection::open(client_settings::server())?;
-    let message = json!({
-        "vhost": args.vhost, "exchange": args.exchange.as_deref().unwrap_or(MQTT_EXCHANGE),
-        "key": args.key.as_deref().unwrap_or_default(), "mqtt_topic": args.mqtt_topic,
-        "headers": args.headers.iter().cloned().collect::<Value>(),
+    let request = Test {
+        vhost: args.vhost.clone(),
+        exchange: args.exchange.as_deref().unwrap_or(MQTT_EXCHANGE).to_owned(),
+        key: Some(args.key.clone().unwrap_or_default()),
+        mqtt_topic: args.mqtt_topic.clone(),
+        headers: args.headers.iter().cloned().collect(),
+        limit: None,
+    };
+    let Route { queues, topics, truncated: mut is_truncated, mqtt_topic, may_list_sessions, mut notes } =
+        operation::call_on(connection, &request, "test the route")?;
+    let [queues, topics] = [queues, topics].map(|mut destinations| {
+        destinations.sort_by_cached_key(|it| phrase(&it.reference()));
+        destinations.iter().map(to_json).collect::<Vec<_>>()
     });
-    let mut route = operation::call_on(connection, "route/test", &message, "test the route")?;
-    let [mut queues, mut topics, mut notes] =
-        ["queues", "topics", "notes"].map(|key| take_items(&mut route[key]));
-    queues.sort_by_cached_key(phrase);
-    topics.sort_by_cached_key(phrase);
-    let (mut sessions, mut is_truncated) = (Vec::new(), route["truncated"] == true);
-    if let Some(topic) = route["mqtt_topic"].as_str() {
-        let mut found = find_sessions(connection, &route, &json!({ "vhost": args.vhost, "topic": topic }))?;
-        if found.is_null() {
-            notes.push("Listing the MQTT sessions requires the permission to describe the cluster.".into());
-        } else if found["complete"] == false {
+    let mut sessions = Vec::new();
+    if mqtt_topic.is_some() && may_list_sessions {
+        let request = FindSessions { text: None, vhost: Some(args.vhost.clone()), topic: mqtt_topic };
+        let found = find_sessions(connection, &request)?;
+        if !found.complete {
             notes.push("A session coordinator did not respond, so MQTT sessions may be missing.".into());
         }
-        is_truncated |= found["truncated"] == true;
-        sessions = take_items(&mut found["sessions"]);
-        for session in &mut sessions {
-            session["detail"] = detail(session).into();
-        }
+        is_truncated |= found.truncated;
+        sessions.extend(found.sessions.iter().map(session_row));
+    } else if mqtt_topic.is_some() {
+        notes.push("Listing the MQTT sessions requires the permission to describe the cluster.".into());
     }
     let rows = [&queues[..], &topics, &sessions].concat();
     if is_truncated {
@@ -49,14 +54,16 @@ pub(crate) fn run(args: &RouteArgs) -> Result<(), CliError> {
     output::print(&report, |_| {
         output::sections([
             output::table(&rows.into(), &["kind", "vhost", "name", "detail"]),
-            notes.iter().filter_map(Value::as_str).flat_map(|note| [note, "\n"]).collect(),
+            notes.iter().flat_map(|note| [note.as_str(), "\n"]).collect(),
         ])
     })
 }
 
-fn detail(session: &Value) -> String {
-    let (user, filter) = (text(session, "user"), text(session, "filter"));
-    let state = if session["connected"] == true { "connected" } else { "offline" };
+fn session_row(session: &FoundSession) -> Value {
+    let (user, filter) = (&session.user, session.filter.as_deref().unwrap_or_default());
+    let state = if session.connected { "connected" } else { "offline" };
     let sharing = if filter.starts_with("$share/") { " (one member gets each message)" } else { "" };
-    format!("{user}, {state}, subscribed to {filter}{sharing}")
+    let mut row = to_json(session);
+    row["detail"] = format!("{user}, {state}, subscribed to {filter}{sharing}").into();
+    row
 }

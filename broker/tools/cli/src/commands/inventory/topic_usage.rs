@@ -3,53 +3,59 @@
 use broker_client::connection::Connection;
 use broker_client::error::CliError;
 use broker_client::output::{self, note};
-use serde_json::{Value, json};
+use broker_operations::inventory::{Dependent, DescribeUsage, ListDependents, TopicUsage};
+use broker_operations::to_json;
+use serde_json::Value;
 
 use super::groups::{self, GroupUsage};
-use super::{phrase, text};
-use crate::operation::{self, take_items};
+use super::phrase;
+use crate::operation;
 
-/// Adds `readers`, `writers`, `dependents` and `usage_complete` to the description of a topic.
-///
-/// Each entry is a reference with `protocol` and `detail`. A dependent also has `effect` and `needs_force`.
-pub(crate) fn add_to(
-    description: &mut Value,
-    connection: &mut Connection,
-    topic: &str,
-) -> Result<(), CliError> {
-    let mut usage = call(connection, "inventory/topic", topic)?;
-    let [mut readers, mut writers, mut dependents] =
-        ["readers", "writers", "dependents"].map(|key| take_items(&mut usage[key]));
+/// Returns the broker's resources, the clients and the groups that use a topic. Kafka has only groups.
+pub(crate) fn fetch(connection: &mut Connection, topic: &str) -> Result<TopicUsage, CliError> {
+    let request = DescribeUsage { topic: topic.to_owned(), limit: None };
+    let mut usage = operation::call_on_if_supported(connection, &request, &purpose(topic))?
+        .unwrap_or(TopicUsage { complete: true, ..TopicUsage::default() });
     let (groups, has_all_groups) = groups::usage();
+    usage.complete &= has_all_groups;
     for group in &groups {
-        readers.extend(group.reads.contains(topic).then(|| group.row.clone()));
-        writers.extend(writes(group, topic).then(|| group.row.clone()));
-        dependents.extend(as_dependent(group, topic));
+        usage.readers.extend(group.reads.contains(topic).then(|| group.participant.clone()));
+        usage.writers.extend(writes(group, topic).then(|| group.participant.clone()));
+        usage.dependents.extend(as_dependent(group, topic));
     }
-    for (key, mut rows) in [("readers", readers), ("writers", writers), ("dependents", dependents)] {
-        rows.sort_by_cached_key(|row| (row["kind"] == "client", phrase(row), row["detail"].to_string()));
-        rows.dedup();
-        description[key] = rows.into();
+    for users in [&mut usage.readers, &mut usage.writers] {
+        users.sort_by_cached_key(|it| {
+            (it.kind == "client", phrase(&it.reference()), to_json(&it.detail).to_string())
+        });
+        users.dedup();
     }
-    description["usage_complete"] = (has_all_groups && usage["complete"] != false).into();
-    Ok(())
+    usage.dependents.sort_by_cached_key(|it| (phrase(&it.reference()), it.detail.clone()));
+    usage.dependents.dedup();
+    Ok(usage)
 }
 
-/// Renders the readers and writers that [`add_to`] has added.
-pub(crate) fn render(description: &Value) -> String {
+/// Adds `readers`, `writers`, `dependents` and `usage_complete` to the description of a topic.
+pub(crate) fn add_to(description: &mut Value, usage: &TopicUsage) {
+    description["readers"] = to_json(&usage.readers);
+    description["writers"] = to_json(&usage.writers);
+    description["dependents"] = to_json(&usage.dependents);
+    description["usage_complete"] = usage.complete.into();
+}
+
+/// Renders the readers and writers.
+pub(crate) fn render(usage: &TopicUsage) -> String {
     let mut rows = Vec::new();
-    for (role, key) in [("writer", "writers"), ("reader", "readers")] {
-        for mut row in take_items(&mut description[key].clone()) {
+    for (role, users) in [("writer", &usage.writers), ("reader", &usage.readers)] {
+        for mut row in users.iter().map(to_json) {
             row["role"] = role.into();
             rows.push(row);
         }
     }
     let table = output::table(&rows.into(), &["role", "protocol", "kind", "vhost", "name", "detail"]);
-    if description["usage_complete"] == false {
-        return table
-            + "There may be more readers and writers: there are too many, or a node did not respond.\n";
+    if usage.complete {
+        return table;
     }
-    table
+    table + "There may be more readers and writers: there are too many, or a node did not respond.\n"
 }
 
 /// Names the resources that depend on the topics.
@@ -66,12 +72,14 @@ pub(crate) fn check_deletion(
         note("a coordinator did not respond, so more groups may depend on the topic");
     }
     for topic in topics {
-        let mut dependents = take_items(&mut call(connection, "inventory/dependents", topic)?);
+        let request = ListDependents { topic: topic.clone(), limit: None };
+        let mut dependents =
+            operation::call_on_if_supported(connection, &request, &purpose(topic))?.unwrap_or_default();
         dependents.extend(groups.iter().filter_map(|group| as_dependent(group, topic)));
-        dependents.retain(|it| it["kind"] != "view" || !topics.iter().any(|name| it["name"] == *name));
+        dependents.retain(|it| it.kind != "view" || !topics.contains(&it.name));
         for dependent in &dependents {
-            effects.push(format!("{topic}: {} {}", phrase(dependent), text(dependent, "effect")));
-            needs_force |= dependent["needs_force"] == true;
+            effects.push(format!("{topic}: {} {}", phrase(&dependent.reference()), dependent.effect));
+            needs_force |= dependent.needs_force;
         }
     }
     if force || !needs_force {
@@ -86,21 +94,16 @@ pub(crate) fn check_deletion(
     )))
 }
 
-fn as_dependent(group: &GroupUsage, topic: &str) -> Option<Value> {
+fn as_dependent(group: &GroupUsage, topic: &str) -> Option<Dependent> {
     let output = writes(group, topic).then_some("loses its output");
     let effect = group.reads.contains(topic).then_some("loses its offsets and unread records").or(output)?;
-    let mut row = group.row.clone();
-    (row["effect"], row["needs_force"]) = (effect.into(), false.into());
-    Some(row)
+    Some(Dependent::new(group.participant.clone(), effect, false))
 }
 
 fn writes(group: &GroupUsage, topic: &str) -> bool {
     group.writes.iter().any(|(name, _)| name == topic)
 }
 
-/// Invokes an operation on a topic. The reply of a broker that lacks the operation is null.
-fn call(connection: &mut Connection, name: &str, topic: &str) -> Result<Value, CliError> {
-    let purpose = format!("find the users of topic {topic}");
-    operation::call_on_if_supported(connection, name, &json!({ "topic": topic }), &purpose)
-        .map(Option::unwrap_or_default)
+fn purpose(topic: &str) -> String {
+    format!("find the users of topic {topic}")
 }

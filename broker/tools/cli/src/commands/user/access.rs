@@ -3,20 +3,23 @@
 use broker_client::connection::Connection;
 use broker_client::error::CliError;
 use broker_client::output::{self, pluralize, sanitize};
-use serde_json::{Value, json};
+use broker_operations::access::{Can, Change, ChangeKind, Decision, Describe, Outcome, Right};
+use broker_operations::forwards::Forward;
+use broker_operations::{Reference, to_json};
+use serde_json::Value;
 use wire::kafka::ErrorCode;
 
 use crate::args::user::{CanArgs, GrantArgs, ObjectArgs, RemovalArgs};
 use crate::operation;
 
-const CHANGE: &str = "access/change";
 const DEFAULT_VHOST: &str = "/";
 
 type Result<T = ()> = std::result::Result<T, CliError>;
 
 pub(super) fn grant(connection: &mut Connection, args: &GrantArgs) -> Result {
-    let result = operation::call_on(connection, CHANGE, &rights_change("grant", args)?, "grant the rights")?;
-    print_change(result, &args.name, &format!("granted {} to user {}", rights_text(args), args.name), false)
+    let request = rights_change(ChangeKind::Grant, args)?;
+    let outcome = operation::call_on(connection, &request, "grant the rights")?;
+    print_change(&outcome, &request, &format!("granted {} to user {}", rights_text(&request), args.name))
 }
 
 pub(super) fn revoke(
@@ -25,64 +28,62 @@ pub(super) fn revoke(
     transfer_to: Option<&str>,
     dry_run: bool,
 ) -> Result {
-    let mut body = rights_change("revoke", args)?;
-    body["transfer_to"] = transfer_to.into();
-    body["dry_run"] = dry_run.into();
-    let result = operation::call_on(connection, CHANGE, &body, "revoke the rights")?;
-    let (rights, user) = (rights_text(args), &args.name);
-    let message = if result["changed"] == true {
+    let transfer_to = transfer_to.map(str::to_owned);
+    let request = Change { transfer_to, dry_run, ..rights_change(ChangeKind::Revoke, args)? };
+    let outcome = operation::call_on(connection, &request, "revoke the rights")?;
+    let (rights, user) = (rights_text(&request), &args.name);
+    let message = if outcome.changed {
         format!("{} {rights} from user {user}", if dry_run { "would revoke" } else { "revoked" })
     } else {
         format!("user {user} has no grant of {rights}")
     };
-    print_change(result, user, &message, dry_run)
+    print_change(&outcome, &request, &message)
 }
 
 pub(super) fn enable(connection: &mut Connection, user: &str) -> Result {
-    let body = json!({ "change": "enable", "user": user });
-    let result = operation::call_on(connection, CHANGE, &body, &format!("enable user {user}"))?;
-    let message = if result["changed"] == true {
-        format!("enabled user {user}")
-    } else {
-        format!("user {user} is not disabled")
-    };
-    print_change(result, user, &message, false)
+    let request = Change::new(ChangeKind::Enable, user);
+    let outcome = operation::call_on(connection, &request, &format!("enable user {user}"))?;
+    let message =
+        if outcome.changed { format!("enabled user {user}") } else { format!("user {user} is not disabled") };
+    print_change(&outcome, &request, &message)
 }
 
-/// Makes the change `disable` or `delete`. Returns `false` if the broker lacks the operation.
-pub(super) fn remove(connection: &mut Connection, change: &str, args: &RemovalArgs) -> Result<bool> {
+/// Disables or deletes a user.
+pub(super) fn remove(connection: &mut Connection, kind: ChangeKind, args: &RemovalArgs) -> Result {
     let RemovalArgs { name: user, transfer_to, force, dry_run } = args;
-    let purpose = format!("{change} user {user}");
-    let mut body = json!({ "change": change, "user": user, "transfer_to": transfer_to, "force": force, "dry_run": true });
-    let Some(preview) = operation::call_on_if_supported(connection, CHANGE, &body, &purpose)? else {
-        return Ok(false);
+    let (verb, scope) = match kind {
+        ChangeKind::Delete => ("delete", "the connections that used its password"),
+        _ => ("disable", "its connections"),
     };
+    let purpose = format!("{verb} user {user}");
+    let mut request =
+        Change { transfer_to: transfer_to.clone(), force: *force, dry_run: true, ..Change::new(kind, user) };
+    let preview = operation::call_on(connection, &request, &purpose)?;
     if *dry_run {
-        return print_change(preview, user, &format!("would {purpose}"), true).map(|()| true);
+        return print_change(&preview, &request, &format!("would {purpose}"));
     }
     // The broker is about to refuse the deletion, and its error names only the first forward.
-    if change == "delete" && !force && !output::is_json() {
-        output::write(forwards_text(&preview, "paused", "would pause").as_bytes())?;
+    if kind == ChangeKind::Delete && !force && !output::is_json() {
+        output::write(forwards_text("would pause", &preview.paused, preview.paused_count).as_bytes())?;
     }
-    body["dry_run"] = false.into();
+    request.dry_run = false;
     let address = connection.address().to_owned();
     let is_locked_out = || {
         Connection::open(&address).is_err_and(|error| error.has_code(&[ErrorCode::SaslAuthenticationFailed]))
     };
-    let result = match operation::call_on(connection, CHANGE, &body, &purpose) {
+    let outcome = match operation::call_on(connection, &request, &purpose) {
         // A user that removes itself loses its connection before the response is sent.
-        Err(CliError::Unreachable { .. }) if preview["is_caller"] == true && is_locked_out() => preview,
-        result => result?,
+        Err(CliError::Unreachable { .. }) if preview.is_caller && is_locked_out() => preview,
+        outcome => outcome?,
     };
-    let scope = if change == "delete" { "the connections that used its password" } else { "its connections" };
-    print_change(result, user, &format!("{change}d user {user} and closed {scope}"), false).map(|()| true)
+    print_change(&outcome, &request, &format!("{verb}d user {user} and closed {scope}"))
 }
 
 /// Fails if deleting `user` would pause forwards. It passes for a caller that may not preview the deletion.
 pub(crate) fn check_pauses_nothing(user: &str) -> Result {
-    let body = json!({ "change": "delete", "user": user, "dry_run": true });
-    let preview = operation::call(CHANGE, &body, "preview the deletion").unwrap_or_default();
-    let paused = forwards_text(&preview, "paused", "would pause");
+    let request = Change { dry_run: true, ..Change::new(ChangeKind::Delete, user) };
+    let Ok(preview) = operation::call(&request, "preview the deletion") else { return Ok(()) };
+    let paused = forwards_text("would pause", &preview.paused, preview.paused_count);
     if paused.is_empty() {
         return Ok(());
     }
@@ -92,88 +93,68 @@ pub(crate) fn check_pauses_nothing(user: &str) -> Result {
 }
 
 pub(super) fn describe(connection: &mut Connection, user: &str, external: bool) -> Result {
-    let purpose = format!("describe user {user}");
-    let description = operation::call_on(
-        connection,
-        "access/describe",
-        &json!({ "user": user, "external": external }),
-        &purpose,
-    )?;
-    output::print(&description, |description| {
+    let request = Describe { user: user.to_owned(), external };
+    let description = operation::call_on(connection, &request, &format!("describe user {user}"))?;
+    output::print(&to_json(&description), |json| {
         let columns = ["effect", "operations", "kind", "vhost", "name", "protocols", "source"];
         let mut fields = vec!["user", "disabled", "administrator", "mechanisms", "tags"];
-        fields.extend((description["has_access_key"] == true).then_some("has_access_key"));
+        fields.extend(description.summary.has_access_key.then_some("has_access_key"));
         output::sections([
-            output::fields(description, &fields),
-            object_table(&description["rights"], &columns),
-            forwards_text(description, "forwards", "owns"),
-            lines("note", &description["notes"]),
+            output::fields(json, &fields),
+            output::table(&description.rights.iter().map(right_row).collect(), &columns),
+            forwards_text("owns", &description.forwards, description.forwards_count),
+            lines("note", &description.notes),
         ])
     })
 }
 
 pub(super) fn can(connection: &mut Connection, args: &CanArgs) -> Result {
     let mut objects = objects(&args.objects);
-    objects.extend(args.cluster.then(|| json!({ "kind": "cluster", "name": "" })));
+    objects.extend(args.cluster.then(|| Reference::new("cluster", None, "")));
     if args.operation == "login" {
-        objects
-            .push(json!({ "kind": "vhost", "name": args.objects.vhost.as_deref().unwrap_or(DEFAULT_VHOST) }));
+        objects.push(Reference::new("vhost", None, args.objects.vhost.as_deref().unwrap_or(DEFAULT_VHOST)));
     }
     let [object] = &objects[..] else {
         return Err(CliError::Usage(
             "name one object, such as --topic T or --queue Q, or none for login".to_owned(),
         ));
     };
-    let body = json!({
-        "user": args.name,
-        "operation": args.operation,
-        "object": object,
-        "host": args.host.map(|host| host.to_string()),
-        "client_id": args.client_id,
-        "protocol": args.protocol,
-    });
-    let result = operation::call_on(connection, "access/can", &body, "check the operation")?;
-    // A table would truncate the rule to the width of the terminal.
-    let line = |row: &Value| {
-        let [protocol, operation, rule] =
-            ["protocol", "operation", "rule"].map(|key| sanitize(row[key].as_str().unwrap_or_default()));
-        let operation = if operation == "login" { "log in" } else { &*operation };
-        format!(
-            "{protocol}: {} to {operation} ({rule})\n",
-            if row["allowed"] == true { "allowed" } else { "not allowed" }
-        )
+    let request = Can {
+        user: args.name.clone(),
+        operation: args.operation.clone(),
+        object: object.clone(),
+        host: args.host.map(|host| host.to_string()),
+        client_id: args.client_id.clone(),
+        protocol: args.protocol.clone(),
     };
-    output::print(&result["items"], |rows| {
-        rows.as_array().into_iter().flatten().map(line).chain([lines("note", &result["notes"])]).collect()
+    let decisions = operation::call_on(connection, &request, "check the operation")?;
+    // A table would truncate the rule to the width of the terminal.
+    let line = |Decision { protocol, operation, allowed, rule }: &Decision| {
+        let operation = if operation == "login" { "log in" } else { operation.as_str() };
+        let verdict = if *allowed { "allowed" } else { "not allowed" };
+        sanitize(&format!("{protocol}: {verdict} to {operation} ({rule})")) + "\n"
+    };
+    output::print(&to_json(&decisions.items), |_| {
+        decisions.items.iter().map(line).chain([lines("note", &decisions.notes)]).collect()
     })
 }
 
-pub(super) fn upgrade_report() -> Result {
-    let losses = operation::list("access/upgrade-report", &json!({}), "create the report")?;
-    if losses.is_empty() && !output::is_json() {
-        return output::print_message("no user loses access in cluster version 17");
-    }
-    output::print(&losses.into(), |rows| {
-        object_table(rows, &["user", "operation", "kind", "vhost", "name", "rule"])
-    })
-}
-
-fn rights_change(change: &str, args: &GrantArgs) -> Result<Value> {
+fn rights_change(kind: ChangeKind, args: &GrantArgs) -> Result<Change> {
     let objects = objects(&args.objects);
     if objects.is_empty() {
         let flags = "--topic, --queue, --exchange, --mqtt-topic, --group or --transactional-id";
         return Err(CliError::Usage(format!("name an object with {flags}")));
     }
-    if args.objects.vhost.is_some() && objects.iter().all(|object| object["vhost"].is_null()) {
+    if args.objects.vhost.is_some() && objects.iter().all(|object| object.vhost.is_none()) {
         return Err(CliError::Usage(
             "--vhost applies to queues, exchanges and MQTT topics; give a topic or group its full name"
                 .to_owned(),
         ));
     }
-    Ok(json!({ "change": change, "user": args.name, "rights": args.rights, "objects": objects }))
+    Ok(Change { rights: args.rights.clone(), objects, ..Change::new(kind, &args.name) })
 }
 
-fn objects(args: &ObjectArgs) -> Vec<Value> {
+fn objects(args: &ObjectArgs) -> Vec<Reference> {
     let vhost = Some(args.vhost.as_deref().unwrap_or(DEFAULT_VHOST));
     let kinds = [
         ("topic", None, &args.topic),
@@ -185,23 +166,25 @@ fn objects(args: &ObjectArgs) -> Vec<Value> {
     ];
     let mut objects = Vec::new();
     for (kind, vhost, names) in kinds {
-        objects.extend(names.iter().map(|name| json!({ "kind": kind, "vhost": vhost, "name": name })));
+        objects.extend(names.iter().map(|name| Reference::new(kind, vhost, name)));
     }
     objects
 }
 
 /// Returns a phrase such as "read on topic orders and group billing".
-fn rights_text(args: &GrantArgs) -> String {
-    let name =
-        |object: &Value| ["kind", "name"].map(|key| object[key].as_str().unwrap_or_default()).join(" ");
-    let names: Vec<_> = objects(&args.objects).iter().map(name).collect();
-    format!("{} on {}", args.rights.join(","), names.join(" and "))
+fn rights_text(request: &Change) -> String {
+    let names: Vec<_> =
+        request.objects.iter().map(|object| format!("{} {}", object.kind, object.name)).collect();
+    format!("{} on {}", request.rights.join(","), names.join(" and "))
 }
 
-fn print_change(mut result: Value, user: &str, message: &str, dry_run: bool) -> Result {
-    result["message"] = message.into();
-    output::print(&result, |result| {
-        let paused = forwards_text(result, "paused", if dry_run { "would pause" } else { "paused" });
+fn print_change(outcome: &Outcome, request: &Change, message: &str) -> Result {
+    let (user, dry_run, mut json) = (&request.user, request.dry_run, to_json(outcome));
+    json["message"] = message.into();
+    output::print(&json, |_| {
+        let (pause, transfer) =
+            if dry_run { ("would pause", "would transfer") } else { ("paused", "transferred") };
+        let paused = forwards_text(pause, &outcome.paused, outcome.paused_count);
         let offer = match (paused.is_empty(), dry_run) {
             (true, _) => String::new(),
             (false, true) => "to keep them running, add --transfer-to USER\n".to_owned(),
@@ -211,41 +194,33 @@ fn print_change(mut result: Value, user: &str, message: &str, dry_run: bool) -> 
         };
         [
             format!("{message}\n"),
-            forwards_text(result, "transferred", if dry_run { "would transfer" } else { "transferred" }),
+            forwards_text(transfer, &outcome.transferred, outcome.transferred_count),
             paused,
             offer,
-            lines("still allowed", &result["still_allowed_by"]),
-            lines("note", &result["notes"]),
+            lines("still allowed", &outcome.still_allowed_by),
+            lines("note", &outcome.notes),
         ]
         .concat()
     })
 }
 
-/// Renders the forwards in the member `key`, if there are any.
-fn forwards_text(result: &Value, key: &str, verb: &str) -> String {
-    match result[format!("{key}_count")].as_u64().unwrap_or(0) as usize {
-        0 => String::new(),
-        count => {
-            let rows = result[key].as_array().into_iter().flatten();
-            let ids: Vec<_> = rows.map(|row| sanitize(row["id"].as_str().unwrap_or_default())).collect();
-            let rest = if ids.len() < count { "  ...\n" } else { "" };
-            format!("{verb} {}:\n  {}\n{rest}", pluralize(count, "forward"), ids.join("\n  "))
-        }
+/// Renders the IDs of `listed`, which are the first of `count` forwards. The text is empty if there are none.
+fn forwards_text(verb: &str, listed: &[Forward], count: usize) -> String {
+    if count == 0 {
+        return String::new();
     }
+    let ids: Vec<_> = listed.iter().map(|forward| sanitize(&forward.id)).collect();
+    let rest = if ids.len() < count { "  ...\n" } else { "" };
+    format!("{verb} {}:\n  {}\n{rest}", pluralize(count, "forward"), ids.join("\n  "))
 }
 
-/// Renders rows with the members of their `object` as columns.
-fn object_table(rows: &Value, columns: &[&str]) -> String {
-    let mut rows = rows.clone();
-    for row in rows.as_array_mut().into_iter().flatten() {
-        for key in ["kind", "vhost", "name"] {
-            row[key] = row["object"][key].take();
-        }
-    }
-    output::table(&rows, columns)
+/// Returns a table row in which the parts of the right's object are columns.
+fn right_row(right: &Right) -> Value {
+    let (mut row, Reference { kind, vhost, name }) = (to_json(right), right.object.clone());
+    (row["kind"], row["vhost"], row["name"]) = (kind.into(), vhost.into(), name.into());
+    row
 }
 
-fn lines(label: &str, texts: &Value) -> String {
-    let texts = texts.as_array().into_iter().flatten().filter_map(Value::as_str);
-    texts.map(|text| [label, ": ", &sanitize(text), "\n"].concat()).collect()
+fn lines(label: &str, texts: &[String]) -> String {
+    texts.iter().map(|text| [label, ": ", &sanitize(text), "\n"].concat()).collect()
 }

@@ -1,0 +1,228 @@
+//! Cluster backups, and the export and import of definitions (decision 0069).
+//!
+//! [`Create`], [`Check`], [`Delete`] and [`Restore`] only start their work. [`Status`] reports its progress.
+
+use std::collections::BTreeMap;
+
+use serde_derive::{Deserialize, Serialize};
+use serde_json::Value;
+
+crate::operations! {
+    "backup/status": Status => Overview;
+    "backup/list": List => Vec<Backup>;
+    "backup/browse": Browse => Vec<Backup>;
+    "backup/create": Create => Started;
+    "backup/check": Check => Started;
+    "backup/delete": Delete => Started;
+    "backup/restore": Restore => Started;
+    "backup/cancel": Cancel => Canceled;
+    "backup/export": Export => Vec<String>;
+    "backup/import": Import => Option<Imported>;
+}
+
+/// Describes the schedule and the latest operations.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Status {}
+
+/// Lists the backups in the cluster's own bucket.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct List {}
+
+/// Lists the backups in another bucket.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Browse {
+    /// The URL of the bucket.
+    pub url: String,
+}
+
+/// Starts a backup.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Create {
+    /// Whether the backup must not reuse the objects of an earlier one.
+    #[serde(default)]
+    pub full: bool,
+}
+
+/// Starts to read all of a backup and to verify its checksums.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Check {
+    /// The URL of the bucket, or `None` for the cluster's own.
+    pub url: Option<String>,
+    /// The ID of the cluster that made the backup, which is required only if it is ambiguous.
+    pub cluster: Option<String>,
+    /// The ID of the backup, or `None` for the latest.
+    pub id: Option<u64>,
+}
+
+/// Starts to delete one of the cluster's own backups.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Delete {
+    /// The ID of the backup.
+    pub id: u64,
+}
+
+/// Starts to restore a backup.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Restore {
+    /// The URL of the bucket, or `None` for the cluster's own.
+    pub url: Option<String>,
+    /// The ID of the cluster that made the backup, which is required only if it is ambiguous.
+    pub cluster: Option<String>,
+    /// The ID of the backup, or `None` for the latest.
+    pub id: Option<u64>,
+    /// A regular expression for the names of the topics, or `None` for all.
+    pub topics: Option<String>,
+    /// The replication factor that replaces that of the restored topics.
+    pub replication_factor: Option<i16>,
+    /// Settings that replace those of the restored topics.
+    #[serde(default)]
+    pub configs: BTreeMap<String, String>,
+}
+
+/// Cancels the running operation.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Cancel {}
+
+/// Returns the JSON text of each of the cluster's definitions.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Export {}
+
+/// Adds the definitions that do not exist yet. There is no result if they are only parsed, or if there are none.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Import {
+    /// Definitions from a file, which the tools pass on without interpreting them.
+    pub definitions: Vec<Value>,
+    /// Whether to change nothing, and only fail if a definition is malformed.
+    #[serde(default)]
+    pub parse_only: bool,
+}
+
+/// The schedule of backups and the latest operations.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Overview {
+    /// The URL of the cluster's bucket.
+    pub url: Option<String>,
+    /// The ID of the cluster.
+    pub cluster: String,
+    /// The time between scheduled backups.
+    pub interval_ms: Option<i64>,
+    /// The number of backups that are kept.
+    pub keep: i32,
+    /// The time of the last successful backup, in milliseconds since the Unix epoch.
+    pub last_backup: Option<i64>,
+    /// The time of the next scheduled backup, in milliseconds since the Unix epoch.
+    pub next_backup: Option<i64>,
+    /// The operations, latest first.
+    pub operations: Vec<OperationStatus>,
+}
+
+/// A running or finished operation.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct OperationStatus {
+    /// The number that identifies the operation.
+    pub number: u64,
+    /// The name of the command that started it: `create`, `check`, `delete` or `restore`.
+    pub operation: String,
+    /// The ID of its backup, once that is known.
+    pub backup: Option<u64>,
+    /// The state.
+    pub state: State,
+    /// When it was requested, in milliseconds since the Unix epoch.
+    pub started: i64,
+    /// The size of the records that it has processed.
+    pub done_bytes: u64,
+    /// The size of the records that it is expected to process.
+    pub total_bytes: u64,
+    /// Why it failed, or why it is being retried.
+    pub error: Option<String>,
+}
+
+/// The state of an operation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum State {
+    /// It has not begun to copy records.
+    Preparing,
+    /// It is copying records.
+    Running,
+    /// It has copied all records.
+    Finishing,
+    /// Its last attempt has failed.
+    Retrying,
+    /// It has ended with success.
+    Succeeded,
+    /// It has ended with an error.
+    Failed,
+    /// It has ended at an operator's request.
+    Canceled,
+}
+
+impl State {
+    /// Returns the name in JSON documents.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Preparing => "preparing",
+            Self::Running => "running",
+            Self::Finishing => "finishing",
+            Self::Retrying => "retrying",
+            Self::Succeeded => "succeeded",
+            Self::Failed => "failed",
+            Self::Canceled => "canceled",
+        }
+    }
+}
+
+/// A backup in a bucket. It has either an `error` or all the other optional fields.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Backup {
+    /// The ID of the cluster that made it.
+    pub cluster: String,
+    /// Whether that is the cluster that responds.
+    pub own: bool,
+    /// The ID of the backup.
+    pub id: u64,
+    /// The time of its cut, in milliseconds since the Unix epoch.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub created: Option<i64>,
+    /// The number of topics.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub topics: Option<usize>,
+    /// The size of all objects of records that it refers to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub size_bytes: Option<u64>,
+    /// The part of `size_bytes` that no earlier backup had.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub added_bytes: Option<u64>,
+    /// Why its index cannot be read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
+/// An operation that has been accepted.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Started {
+    /// Its [`OperationStatus::number`].
+    pub number: u64,
+    /// The ID of the cluster to which its backup belongs.
+    pub cluster: Option<String>,
+    /// Whether a restore adds only topics, because the cluster is in use.
+    pub topics_only: bool,
+}
+
+/// The result of a [`Cancel`].
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Canceled {
+    /// The [`OperationStatus::number`] of the operation, which may take a while to end.
+    pub number: u64,
+}
+
+/// The result of an [`Import`].
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Imported {
+    /// The number of definitions that were added.
+    pub created: usize,
+    /// The number of definitions that already existed, and were not changed.
+    pub existing: usize,
+    /// Why each of the others was rejected.
+    pub rejected: Vec<String>,
+}
