@@ -1,30 +1,23 @@
-//! Serves the `backup/*` operations of clients, and the driver's calls to the shards.
-
-use std::rc::Rc;
+//! Serves the `backup/*` operations of clients.
 
 use broker_bucket::Bucket;
 use broker_config::topic_config::Overrides;
-use broker_metadata::image::MetadataImage;
 use broker_metadata::records::backup::{Operation, OperationKind, Phase};
+use broker_metadata::view::Access;
+use broker_operations::backup::{
+    Backup, Browse, Cancel, Canceled, Check, Create, Delete, Export, List, OperationStatus, Overview,
+    Restore, Started, State, Status,
+};
+use broker_operations::to_json;
 use broker_server::context::Context;
-use broker_server::operations::{Feature, Reply, Request};
-use futures_util::future::LocalBoxFuture;
+use broker_server::operations::{Caller, Reply};
 use serde_derive::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
-use crate::create::{cut, upload};
 use crate::error::{Result, failed};
 use crate::format::BackupId;
-use crate::job::{Job, JobSlot};
 use crate::limits::ARGUMENTS_BYTES_MAX;
 use crate::state::{self, Decide};
 use crate::{catalog, definitions, driver, restore};
-
-/// The backup feature on one shard.
-#[derive(Default)]
-pub(crate) struct Backups {
-    job: JobSlot,
-}
 
 /// The arguments of a request. They are stored with its operation.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -53,7 +46,7 @@ impl Arguments {
 
     /// Returns the command that starts an operation with these arguments.
     pub(crate) fn request(&self, kind: OperationKind) -> Result<Decide<u64>> {
-        let (arguments, started_ms) = (json!(self).to_string(), reactor::wall_clock_ms());
+        let (arguments, started_ms) = (to_json(self).to_string(), reactor::wall_clock_ms());
         if arguments.len() > ARGUMENTS_BYTES_MAX {
             return Err(failed(format!("The arguments are longer than {ARGUMENTS_BYTES_MAX} bytes.")));
         }
@@ -63,14 +56,20 @@ impl Arguments {
     }
 }
 
-impl Feature for Backups {
-    fn serve(self: Rc<Self>, request: Request) -> LocalBoxFuture<'static, Reply> {
-        Box::pin(async move { Ok(serve_client(request).await?) })
-    }
-
-    fn serve_peer(self: Rc<Self>, request: Request) -> LocalBoxFuture<'static, Reply> {
-        Box::pin(async move { Ok(serve_driver(&self.job, request).await?) })
-    }
+/// Registers the operations on a shard.
+pub(crate) fn register(context: &Context) {
+    let operations = &context.operations;
+    operations.serve(Some(Access::Describe), status);
+    operations.serve(Some(Access::Describe), list);
+    // This uses the broker's credentials elsewhere, so it needs more permissions than `list`.
+    operations.serve(Some(Access::Alter), browse);
+    operations.serve(Some(Access::Alter), create);
+    operations.serve(Some(Access::Alter), check);
+    operations.serve(Some(Access::Alter), delete);
+    operations.serve(Some(Access::Alter), restore);
+    operations.serve(Some(Access::Alter), cancel);
+    operations.serve(Some(Access::Alter), export);
+    operations.serve(Some(Access::Alter), definitions::import::serve);
 }
 
 /// Returns the bucket at `url`, or the cluster's own.
@@ -84,33 +83,48 @@ pub(crate) fn open_bucket(context: &Context, url: Option<&str>) -> Result<Bucket
     Ok(own.open_other(url.unwrap_or(own.url()))?)
 }
 
-async fn serve_client(request: Request) -> Result<Value> {
-    let context = &request.context;
-    let kind = match request.action.as_str() {
-        "status" => return Ok(status(context, &context.shard.image())),
-        "list" => return catalog::describe(context, &open_bucket(context, None)?).await,
-        // This uses the broker's credentials elsewhere, so it needs more permissions than `list`.
-        "browse" => {
-            return catalog::describe(context, &open_bucket(context, Some(request.text("url")?))?).await;
-        }
-        "export" => return definitions::export::to_lines(&context.shard.image()).await,
-        "import" => return definitions::import::serve(request).await,
-        "cancel" => return Ok(json!({ "number": request.propose(Decide::update(state::cancel)).await? })),
-        "create" => OperationKind::Create,
-        "check" => OperationKind::Check,
-        "delete" => OperationKind::Delete,
-        "restore" => OperationKind::Restore,
-        _ => return Err(request.unknown_action().into()),
-    };
-    let mut arguments: Arguments = serde_json::from_value(request.body.clone()).map_err(failed)?;
-    let image = context.shard.image();
+async fn list(Caller { context, .. }: Caller, _: List) -> Reply<Vec<Backup>> {
+    Ok(catalog::describe(&context, &open_bucket(&context, None)?).await?)
+}
+
+async fn browse(Caller { context, .. }: Caller, Browse { url }: Browse) -> Reply<Vec<Backup>> {
+    Ok(catalog::describe(&context, &open_bucket(&context, Some(&url))?).await?)
+}
+
+async fn export(caller: Caller, _: Export) -> Reply<Vec<String>> {
+    Ok(definitions::export::to_lines(&caller.context.shard.image()).await?)
+}
+
+async fn cancel(caller: Caller, _: Cancel) -> Reply<Canceled> {
+    Ok(Canceled { number: caller.propose(Decide::update(state::cancel)).await? })
+}
+
+async fn create(caller: Caller, Create { full }: Create) -> Reply<Started> {
+    start(caller, OperationKind::Create, Arguments { full, ..Arguments::default() }).await
+}
+
+async fn check(caller: Caller, Check { url, cluster, id }: Check) -> Reply<Started> {
+    start(caller, OperationKind::Check, Arguments { url, cluster, id, ..Arguments::default() }).await
+}
+
+async fn delete(caller: Caller, Delete { id }: Delete) -> Reply<Started> {
+    start(caller, OperationKind::Delete, Arguments { id: Some(id), ..Arguments::default() }).await
+}
+
+async fn restore(caller: Caller, request: Restore) -> Reply<Started> {
+    let Restore { url, cluster, id, topics, replication_factor, configs } = request;
+    let arguments =
+        Arguments { url, cluster, id, topics, replication_factor, configs, ..Arguments::default() };
+    start(caller, OperationKind::Restore, arguments).await
+}
+
+/// Completes and validates the arguments of an operation, and writes it to the metadata for the driver.
+async fn start(caller: Caller, kind: OperationKind, mut arguments: Arguments) -> Reply<Started> {
+    let (context, image) = (&caller.context, caller.context.shard.image());
     // Report a running operation rather than its effects, such as the topics that a restore has created.
     state::begin(&mut image.backups().clone(), Operation::default())?;
     if matches!(kind, OperationKind::Create | OperationKind::Delete) {
-        (arguments.url, arguments.cluster) = (None, Some(image.cluster_id().to_string()));
-    }
-    if kind == OperationKind::Delete && arguments.id.is_none() {
-        return Err(failed("The id of the backup to delete is missing."));
+        arguments.cluster = Some(image.cluster_id().to_string());
     }
     let bucket = open_bucket(context, arguments.url.as_deref())?;
     if kind != OperationKind::Create {
@@ -121,69 +135,45 @@ async fn serve_client(request: Request) -> Result<Value> {
     if kind == OperationKind::Restore {
         restore::plan::validate(context, &bucket, &mut arguments).await?;
     }
-    let number = request.propose(arguments.request(kind)?).await?;
-    Ok(json!({ "number": number, "cluster": arguments.cluster, "topics_only": arguments.topics_only }))
+    let number = caller.propose(arguments.request(kind)?).await?;
+    Ok(Started { number, cluster: arguments.cluster, topics_only: arguments.topics_only })
 }
 
-async fn serve_driver(slot: &JobSlot, mut request: Request) -> Result<Value> {
-    let (context, argument) = (Rc::clone(&request.context), request.body["argument"].take());
-    let running = context.shard.image().backups().running.clone();
-    let running =
-        running.filter(|running| request.body["token"] == running.token).ok_or_else(state::superseded)?;
-    let node = context.shard.image().local_node();
-    let job = Job::find(slot, &running)
-        .ok_or_else(|| failed(format!("Node {node} has restarted during the backup.")));
-    match request.action.as_str() {
-        "defer" if running.phase == Phase::Preparing => {
-            Job::begin(&context, slot, running).check(&context)?;
-            cut::defer_commits(&context).await
-        }
-        "cut" => cut::record_offsets(&context, &*job?, argument).await,
-        "resume" => Ok(context.transactions.deferral().end().into()),
-        "upload" => job.and_then(|job| job.poll(upload::run(context, Rc::clone(&job)))),
-        "fill" => {
-            let job = job.unwrap_or_else(|_| Job::begin(&context, slot, running));
-            // After a failure, the next call starts a new job.
-            job.poll(restore::fill::run(context, Rc::clone(&job))).inspect_err(|_| drop(slot.take()))
-        }
-        _ => Err(request.unknown_action().into()),
-    }
-}
-
-fn status(context: &Context, image: &MetadataImage) -> Value {
+async fn status(Caller { context, .. }: Caller, _: Status) -> Reply<Overview> {
+    let image = context.shard.image();
     let (state, settings) = (image.backups(), &image.running().backup);
     let running = state.running.iter().map(|operation| {
         let phase = match operation.phase {
-            Phase::Preparing => "preparing",
-            Phase::Copying => "running",
-            Phase::Finishing => "finishing",
+            Phase::Preparing => State::Preparing,
+            Phase::Copying => State::Running,
+            Phase::Finishing => State::Finishing,
         };
-        describe(operation, if operation.error.is_some() { "retrying" } else { phase })
+        describe(operation, if operation.error.is_some() { State::Retrying } else { phase })
     });
     let finished = state.finished.iter().map(|operation| {
-        let outcome = if operation.error.is_some() { "failed" } else { "succeeded" };
-        describe(operation, if operation.is_canceled { "canceled" } else { outcome })
+        let outcome = if operation.error.is_some() { State::Failed } else { State::Succeeded };
+        describe(operation, if operation.is_canceled { State::Canceled } else { outcome })
     });
-    json!({
-        "url": context.shard.bucket().map(|bucket| bucket.url().to_owned()),
-        "cluster": image.cluster_id().as_str(),
-        "interval_ms": (settings.interval_ms > 0).then_some(settings.interval_ms),
-        "keep": settings.keep,
-        "last_backup": (state.last_success_ms > 0).then_some(state.last_success_ms),
-        "next_backup": driver::next_backup_ms(image),
-        "operations": running.chain(finished).collect::<Vec<_>>(),
+    Ok(Overview {
+        url: context.shard.bucket().map(|bucket| bucket.url().to_owned()),
+        cluster: image.cluster_id().to_string(),
+        interval_ms: (settings.interval_ms > 0).then_some(settings.interval_ms),
+        keep: settings.keep,
+        last_backup: (state.last_success_ms > 0).then_some(state.last_success_ms),
+        next_backup: driver::next_backup_ms(&image),
+        operations: running.chain(finished).collect(),
     })
 }
 
-fn describe(operation: &Operation, state: &str) -> Value {
-    json!({
-        "number": operation.number,
-        "operation": operation.kind.name(),
-        "backup": (operation.backup_id > 0).then_some(operation.backup_id),
-        "state": state,
-        "started": operation.started_ms,
-        "done_bytes": operation.done_bytes,
-        "total_bytes": if state == "succeeded" { operation.done_bytes } else { operation.total_bytes },
-        "error": operation.error,
-    })
+fn describe(operation: &Operation, state: State) -> OperationStatus {
+    OperationStatus {
+        number: operation.number,
+        operation: operation.kind.name().to_owned(),
+        backup: (operation.backup_id > 0).then_some(operation.backup_id),
+        state,
+        started: operation.started_ms,
+        done_bytes: operation.done_bytes,
+        total_bytes: if state == State::Succeeded { operation.done_bytes } else { operation.total_bytes },
+        error: operation.error.clone(),
+    }
 }

@@ -9,9 +9,9 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
 use broker_bucket::{Bucket, Manifest, sequence_of};
 use broker_metadata::records::backup::Phase;
+use broker_operations::backup::Backup;
 use broker_server::context::Context;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use serde_json::{Value, json};
 
 use crate::admin::{self, Arguments};
 use crate::definitions::Definition;
@@ -35,22 +35,28 @@ pub(crate) async fn list(bucket: &Bucket, cluster: Option<&str>) -> Result<Vec<B
 }
 
 /// Describes all backups to a client.
-pub(crate) async fn describe(context: &Context, bucket: &Bucket) -> Result<Value> {
+pub(crate) async fn describe(context: &Context, bucket: &Bucket) -> Result<Vec<Backup>> {
     let own = context.shard.image().cluster_id().to_string();
     let describe = async |backup: BackupId| {
-        let mut row = match Index::read(bucket, &backup.root_key()).await {
-            Ok(Index { created_ms, topics, bytes, added_bytes, .. }) => {
-                json!({ "created": created_ms, "topics": topics, "size_bytes": bytes, "added_bytes": added_bytes })
-            }
-            Err(error) => json!({ "error": error.to_string() }),
+        let index = Index::read(bucket, &backup.root_key()).await;
+        let row = Backup {
+            own: backup.cluster == own,
+            cluster: backup.cluster,
+            id: backup.id,
+            ..Backup::default()
         };
-        row["own"] = (backup.cluster == own).into();
-        (row["id"], row["cluster"]) = (backup.id.into(), backup.cluster.into());
-        row
+        match index {
+            Ok(index) => Backup {
+                created: Some(index.created_ms),
+                topics: Some(index.topics),
+                size_bytes: Some(index.bytes),
+                added_bytes: Some(index.added_bytes),
+                ..row
+            },
+            Err(error) => Backup { error: Some(error.to_string()), ..row },
+        }
     };
-    Ok(Value::Array(
-        stream::iter(list(bucket, None).await?).map(describe).buffered(CALLS_IN_FLIGHT).collect().await,
-    ))
+    Ok(stream::iter(list(bucket, None).await?).map(describe).buffered(CALLS_IN_FLIGHT).collect().await)
 }
 
 /// Returns the latest backup that matches a request. Unless the request names a cluster, `prefers_own` chooses between

@@ -3,6 +3,8 @@
 //! Two nodes can both believe that they are the driver. Each therefore writes a random token to the operation, and
 //! its later metadata changes succeed only while the token is still there.
 
+pub(crate) mod steps;
+
 use std::cell::Cell;
 use std::pin::pin;
 use std::rc::Rc;
@@ -14,7 +16,6 @@ use broker_metadata::records::backup::{BackupState, Operation, OperationKind, Ph
 use broker_server::context::Context;
 use broker_server::operations;
 use futures_util::future::{Either, select, try_join_all};
-use serde_json::{Value, json};
 use tracing::{info, warn};
 use wire::kafka::ErrorCode;
 
@@ -221,12 +222,14 @@ impl Driver {
     }
 
     /// Calls a shard, and repeats the call for a while if its node is live but does not respond.
-    pub(crate) async fn call(&self, target: ShardAddress, action: &str, argument: &Value) -> Result<Value> {
-        let (name, body) =
-            (format!("backup/{action}"), json!({ "token": self.operation.token, "argument": argument }));
+    pub(crate) async fn call<O: broker_operations::Operation>(
+        &self,
+        target: ShardAddress,
+        request: &O,
+    ) -> Result<O::Response> {
         let call = async {
             loop {
-                match operations::call(&self.context, target, &name, &body).await {
+                match operations::call(&self.context, target, request).await {
                     Err(error)
                         if error.code == ErrorCode::BrokerNotAvailable
                             && self.context.shard.image().is_live(target.node) =>
@@ -241,13 +244,12 @@ impl Driver {
         Ok(reply.map_err(|_| failed(format!("Node {} did not respond.", target.node)))??)
     }
 
-    pub(crate) async fn call_all(
+    pub(crate) async fn call_all<O: broker_operations::Operation>(
         &self,
         targets: &[ShardAddress],
-        action: &str,
-        argument: &Value,
-    ) -> Result<Vec<Value>> {
-        try_join_all(targets.iter().map(|target| self.call(*target, action, argument))).await
+        request: &O,
+    ) -> Result<Vec<O::Response>> {
+        try_join_all(targets.iter().map(|target| self.call(*target, request))).await
     }
 
     /// Polls the jobs of the shards until all are done, and returns the pages that they have written. Their progress
@@ -255,12 +257,11 @@ impl Driver {
     pub(crate) async fn await_jobs(
         &self,
         targets: impl Fn() -> Vec<ShardAddress>,
-        action: &str,
+        poll: &impl broker_operations::Operation<Response = Report>,
         earlier: Progress,
     ) -> Result<Vec<String>> {
         loop {
-            let replies = self.call_all(&targets(), action, &Value::Null).await?;
-            let reports: Vec<Report> = serde_json::from_value(replies.into()).map_err(failed)?;
+            let reports = self.call_all(&targets(), poll).await?;
             self.progress.set(reports.iter().fold(earlier, |sum, report| sum + report.progress));
             if let Some(pages) = reports.into_iter().map(|report| report.pages).collect::<Option<Vec<_>>>() {
                 return Ok(pages.concat());

@@ -14,7 +14,6 @@ use futures_util::{StreamExt as _, stream};
 use reactor::resource::{ClientKey, Reservation};
 use reactor::{Instant, Priority, SchedulingGroup};
 use serde_derive::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use crate::create::cut::CutPartition;
 use crate::error::{Result, failed};
@@ -133,7 +132,7 @@ impl Job {
     pub(crate) fn poll(
         self: &Rc<Self>,
         work: impl Future<Output = Result<Vec<String>>> + 'static,
-    ) -> Result<Value> {
+    ) -> Result<Report> {
         if !self.is_started.replace(true) {
             let job = Rc::clone(self);
             let task = async move {
@@ -143,7 +142,7 @@ impl Job {
             reactor::spawn_in_group(SchedulingGroup::SYSTEM, Priority::Background, "backup-job", task)
                 .detach();
         }
-        Ok(json!(Report { progress: self.progress.get(), pages: self.outcome.borrow().clone().transpose()? }))
+        Ok(Report { progress: self.progress.get(), pages: self.outcome.borrow().clone().transpose()? })
     }
 
     pub(crate) fn advance(&self, step: Progress) {

@@ -29,7 +29,8 @@ use reactor::Priority;
 
 /// Registers the backup operations on a shard. The first shard of each node also stands by to drive them.
 pub fn start(context: &Rc<Context>) {
-    context.operations.register("backup", Rc::new(admin::Backups::default()));
+    admin::register(context);
+    driver::steps::register(context);
     if context.shard.index == ShardId(0) {
         reactor::spawn(Priority::Latency, "backup-driver", driver::run(Rc::clone(context))).detach();
     }

@@ -6,20 +6,36 @@ use broker_config::ids::ShardAddress;
 use broker_controller::command::CommandError;
 use broker_metadata::records::link::{LinkDefinition, LinkState};
 use broker_metadata::topic_name;
-use broker_server::operations::{
-    Feature, Reply, Request, call, coordinator, gather_nodes, gather_shards, invalid,
+use broker_metadata::view::Access;
+use broker_operations::link::{
+    Changed, Create, Delete, FailOver, Link, List, Mirrors, Pause, Probed, Promote, Promotion, Resume, State,
+    Status, Summary,
 };
-use futures_util::future::LocalBoxFuture;
-use serde_json::{Value, json};
+use broker_server::context::Context;
+use broker_server::operations::{Caller, Reply, call, coordinator, gather_nodes, gather_shards, invalid};
+use serde_derive::{Deserialize, Serialize};
 
 use crate::changes::{Change, find};
 use crate::control::topics::is_eligible;
-use crate::control::{Controllers, acls, groups, timers};
-use crate::copy::Copiers;
+use crate::control::{Controllers, acls, groups, state_of, timers};
+use crate::copy::{ConfirmApplied, Copiers, ListProgress, PartitionProgress};
 use crate::error::LinkError;
 use crate::limits::{BOOTSTRAP_BYTES_MAX, NAME_BYTES_MAX, STATUS_WAIT};
 use crate::selector::{Selection, Selector};
 use crate::source::Source;
+
+broker_operations::operations! {
+    "link/last-status": LastStatus => Link;
+    "link/probe": Probe => Probed;
+}
+
+/// Asks the coordinator for the status of a link, without waiting for its source.
+#[derive(Serialize, Deserialize)]
+struct LastStatus(Mirrors);
+
+/// Connects a node to the source of a new link.
+#[derive(Serialize, Deserialize)]
+struct Probe(Create);
 
 /// The links' state on one shard.
 #[derive(Default)]
@@ -28,113 +44,150 @@ pub(crate) struct Links {
     pub(crate) controllers: Controllers,
 }
 
-impl Feature for Links {
-    fn serve(self: Rc<Self>, request: Request) -> LocalBoxFuture<'static, Reply> {
-        Box::pin(async move {
-            let change = match request.action.as_str() {
-                "list" if request.context.shard.image().links().all().next().is_none() => {
-                    return Ok(json!([]));
-                }
-                action @ ("list" | "status" | "promote") => return ask_coordinator(&request, action).await,
-                "failover" => return self.fail_over(&request).await,
-                "create" => return create(&request).await,
-                "delete" => Change::delete(request.text("name")?, selector(&request)?),
-                "pause" => transition(&request, LinkState::Paused)?,
-                "resume" => transition(&request, LinkState::Active)?,
-                _ => return Err(request.unknown_action()),
-            };
-            let topics = request.propose(change).await?;
-            wait_for_shards(&request).await;
-            Ok(json!({ "topics": topics }))
-        })
-    }
-
-    fn serve_peer(self: Rc<Self>, request: Request) -> LocalBoxFuture<'static, Reply> {
-        Box::pin(async move {
-            let (context, name) = (&request.context, request.text("name").unwrap_or_default());
-            if matches!(request.action.as_str(), "status" | "promote") {
-                find(&context.shard.image(), name)?;
-            }
-            match request.action.as_str() {
-                "list" => Ok(self.controllers.list(context)),
-                "status" => {
-                    self.controllers.refresh(name).await;
-                    self.controllers.status(context, name, &selector(&request)?)
-                }
-                "last-status" => self.controllers.status(context, name, &selector(&request)?),
-                "promote" => self.controllers.promote(name, selector(&request)?).await,
-                "probe" => Box::pin(probe(&request)).await.map_err(|error| invalid(error.to_string())),
-                "progress" => Ok(self.copiers.progress(context, name).await),
-                "hidden" => Ok(timers::serve_first_hidden(context, name).await),
-                "commit" => groups::serve_commit(&request).await.map(Value::from),
-                "applied" => {
-                    self.copiers.cancel_if_outdated(context, name).await;
-                    Ok(Value::Null)
-                }
-                _ => Err(request.unknown_action()),
-            }
-        })
-    }
+/// Registers the operations `link/*` on a shard.
+pub(crate) fn register(context: &Context, links: &Rc<Links>) {
+    let operations = &context.operations;
+    operations.serve(Some(Access::Describe), list);
+    operations.serve(Some(Access::Describe), status);
+    operations.serve(Some(Access::Alter), create);
+    operations.serve(Some(Access::Alter), pause);
+    operations.serve(Some(Access::Alter), resume);
+    operations.serve(Some(Access::Alter), promote);
+    operations.serve(Some(Access::Alter), bind(links, Links::fail_over));
+    operations.serve(Some(Access::Alter), delete);
+    operations.serve_peers(bind(links, Links::list));
+    operations.serve_peers(bind(links, Links::status));
+    operations.serve_peers(bind(links, Links::last_status));
+    operations.serve_peers(bind(links, Links::promote));
+    operations.serve_peers(bind(links, Links::list_progress));
+    operations.serve_peers(bind(links, Links::confirm_applied));
+    operations.serve_peers(serve_probe);
+    operations.serve_peers(timers::serve_first_hidden);
+    operations.serve_peers(groups::serve_commit);
 }
 
 impl Links {
-    /// Makes mirrors writable, and returns their last known status. It needs neither the source nor the control loop.
-    async fn fail_over(&self, request: &Request) -> Reply {
-        let mut status = match reactor::timeout(STATUS_WAIT, ask_coordinator(request, "last-status")).await {
-            Ok(Ok(status)) => status,
-            _ => self.controllers.status(&request.context, request.text("name")?, &selector(request)?)?,
-        };
-        let changed = request.propose(transition(request, LinkState::FailedOver)?).await?;
-        wait_for_shards(request).await;
-        if let Some(topics) = status["topics"].as_array_mut() {
-            for topic in topics {
-                let source = topic["source_topic"].as_str().unwrap_or_default();
-                if changed.binary_search_by(|name| name.as_str().cmp(source)).is_ok() {
-                    topic["state"] = LinkState::FailedOver.name().into();
-                }
+    async fn list(self: Rc<Self>, caller: Caller, _: List) -> Reply<Vec<Summary>> {
+        Ok(self.controllers.list(&caller.context))
+    }
+
+    async fn status(self: Rc<Self>, caller: Caller, Status(mirrors): Status) -> Reply<Link> {
+        find(&caller.context.shard.image(), &mirrors.name)?;
+        self.controllers.refresh(&mirrors.name).await;
+        self.controllers.status(&caller.context, &mirrors.name, &selector(&mirrors)?)
+    }
+
+    async fn last_status(self: Rc<Self>, caller: Caller, LastStatus(mirrors): LastStatus) -> Reply<Link> {
+        self.controllers.status(&caller.context, &mirrors.name, &selector(&mirrors)?)
+    }
+
+    async fn promote(self: Rc<Self>, caller: Caller, Promote(mirrors): Promote) -> Reply<Promotion> {
+        find(&caller.context.shard.image(), &mirrors.name)?;
+        self.controllers.promote(&mirrors.name, selector(&mirrors)?).await
+    }
+
+    /// Needs neither the source nor the control loop.
+    async fn fail_over(self: Rc<Self>, caller: Caller, FailOver(mirrors): FailOver) -> Reply<Link> {
+        let (context, request) = (&caller.context, LastStatus(mirrors.clone()));
+        let mut status =
+            match reactor::timeout(STATUS_WAIT, call(context, coordinator(context), &request)).await {
+                Ok(Ok(status)) => status,
+                _ => self.controllers.status(context, &mirrors.name, &selector(&mirrors)?)?,
+            };
+        let changed = transition(&caller, &mirrors, LinkState::FailedOver, false).await?;
+        for topic in &mut status.topics {
+            if changed.topics.binary_search(&topic.source_topic).is_ok() {
+                topic.state = State::FailedOver;
             }
         }
-        status["state"] =
-            find(&request.context.shard.image(), request.text("name")?)?.definition.state.name().into();
+        status.summary.state = state_of(find(&context.shard.image(), &mirrors.name)?.definition.state);
         Ok(status)
+    }
+
+    async fn list_progress(
+        self: Rc<Self>,
+        caller: Caller,
+        request: ListProgress,
+    ) -> Reply<Vec<PartitionProgress>> {
+        Ok(self.copiers.progress(&caller.context, &request.link).await)
+    }
+
+    async fn confirm_applied(self: Rc<Self>, caller: Caller, request: ConfirmApplied) -> Reply<()> {
+        self.copiers.cancel_if_outdated(&caller.context, &request.link).await;
+        Ok(())
     }
 }
 
-/// Waits until every live shard has applied this shard's metadata, so that a change is in effect when it is reported.
-async fn wait_for_shards(request: &Request) {
-    gather_shards(&request.context, "link/applied", &json!({ "name": request.body["name"] })).await;
+/// Turns a method of `links` into a handler.
+fn bind<O, F>(
+    links: &Rc<Links>,
+    method: fn(Rc<Links>, Caller, O) -> F,
+) -> impl Fn(Caller, O) -> F + use<O, F> {
+    let links = Rc::clone(links);
+    move |caller, request| method(Rc::clone(&links), caller, request)
 }
 
-async fn ask_coordinator(request: &Request, action: &str) -> Reply {
-    call(&request.context, coordinator(&request.context), &format!("link/{action}"), &request.body).await
+async fn list(Caller { context, .. }: Caller, request: List) -> Reply<Vec<Summary>> {
+    if context.shard.image().links().all().next().is_none() {
+        return Ok(Vec::new());
+    }
+    call(&context, coordinator(&context), &request).await
 }
 
-fn selector(request: &Request) -> Result<Selector, CommandError> {
-    Selector::new(request.body["topics"].as_str())
+async fn status(Caller { context, .. }: Caller, request: Status) -> Reply<Link> {
+    call(&context, coordinator(&context), &request).await
 }
 
-fn transition(request: &Request, state: LinkState) -> Result<Change, CommandError> {
-    let skips_gaps = request.body["skip_gap"] == true;
-    Ok(Change::transition(request.text("name")?, selector(request)?, state, move |_, mirror| {
+async fn promote(Caller { context, .. }: Caller, request: Promote) -> Reply<Promotion> {
+    call(&context, coordinator(&context), &request).await
+}
+
+async fn pause(caller: Caller, Pause(mirrors): Pause) -> Reply<Changed> {
+    transition(&caller, &mirrors, LinkState::Paused, false).await
+}
+
+async fn resume(caller: Caller, Resume { name, topics, skip_gap }: Resume) -> Reply<Changed> {
+    transition(&caller, &Mirrors { name, topics }, LinkState::Active, skip_gap).await
+}
+
+async fn delete(caller: Caller, Delete(mirrors): Delete) -> Reply<Changed> {
+    apply(&caller, &mirrors.name, Change::delete(&mirrors.name, selector(&mirrors)?)).await
+}
+
+async fn transition(
+    caller: &Caller,
+    mirrors: &Mirrors,
+    state: LinkState,
+    skips_gaps: bool,
+) -> Reply<Changed> {
+    let change = Change::transition(&mirrors.name, selector(mirrors)?, state, move |_, mirror| {
         mirror.skips_gaps = skips_gaps;
         Ok(())
-    }))
+    });
+    apply(caller, &mirrors.name, change).await
 }
 
-/// Creates a link, provided that every live node can connect to its source.
-async fn create(request: &Request) -> Reply {
-    let (name, mut link, image) =
-        (request.text("name")?, definition(request)?, request.context.shard.image());
-    check_name("The name of a link", name)?;
+/// Commits a change and waits until every live shard has applied it, so that it is in effect when it is reported.
+async fn apply(caller: &Caller, link: &str, change: Change) -> Reply<Changed> {
+    let topics = caller.propose(change).await?;
+    gather_shards(&caller.context, &ConfirmApplied { link: link.to_owned() }).await;
+    Ok(Changed { topics })
+}
+
+fn selector(mirrors: &Mirrors) -> Reply<Selector> {
+    Selector::new(mirrors.topics.as_deref())
+}
+
+async fn create(caller: Caller, request: Create) -> Reply<Probed> {
+    let (name, mut link, image) = (request.name.clone(), definition(&request)?, caller.context.shard.image());
+    check_name("The name of a link", &name)?;
     if link.copies_acls && !image.acls().are_enforced() {
         return Err(invalid(
             "--acls requires authorizer.class.name in this cluster, or the ACLs would have no effect.",
         ));
     }
-    let mut probed = Value::Null;
-    for (ShardAddress { node, .. }, reply) in
-        gather_nodes(&request.context, "link/probe", &request.body).await
-    {
+    let mut probed = Probed::default();
+    for (ShardAddress { node, .. }, reply) in gather_nodes(&caller.context, &Probe(request)).await {
         let failed = |error: CommandError| {
             let hint = if error.code == wire::kafka::ErrorCode::BrokerNotAvailable {
                 " The source may be unresponsive."
@@ -145,51 +198,49 @@ async fn create(request: &Request) -> Reply {
         };
         probed = reply.map_err(failed)?;
     }
-    link.cluster_id =
-        probed["cluster_id"].as_str().unwrap_or_default().chars().take(BOOTSTRAP_BYTES_MAX).collect();
+    link.cluster_id = probed.cluster_id.chars().take(BOOTSTRAP_BYTES_MAX).collect();
     if link.cluster_id == image.cluster_id().as_str() && link.prefix.is_empty() {
         return Err(invalid(
             "--from names this cluster. Send the command to the cluster that is to receive the topics.",
         ));
     }
-    request.propose(Change::create(name.to_owned(), link)).await?;
-    wait_for_shards(request).await;
+    apply(&caller, &name, Change::create(name.clone(), link)).await?;
     Ok(probed)
 }
 
-/// Connects to the source of a new link, and returns its cluster ID and the number of matching topics.
-async fn probe(request: &Request) -> Result<Value, LinkError> {
-    let mut source = Source::new(&request.context, &definition(request)?);
+async fn serve_probe(caller: Caller, Probe(request): Probe) -> Reply<Probed> {
+    Box::pin(probe(&caller.context, &request)).await.map_err(|error| invalid(error.to_string()))
+}
+
+async fn probe(context: &Rc<Context>, request: &Create) -> Result<Probed, LinkError> {
+    let mut source = Source::new(context, &definition(request)?);
     let (selection, mut topics) = (Selection::of(&source.link)?, source.metadata(None).await?);
     topics.retain(|name, topic| is_eligible(name, topic) && selection.topics.matches(name));
     if source.link.copies_acls {
         acls::read(&mut source).await?;
         let address = source.brokers.addresses().next().unwrap_or_default().to_owned();
         let links = source.acquire(&address).await?.links().await?;
-        let own_id = request.context.shard.image().cluster_id().to_string();
-        let is_copying = |link: &Value| {
-            link["acls"] == true && matches!(link["state"].as_str(), Some("active" | "paused"))
-        };
-        if links.iter().any(|link| link["source_cluster_id"] == own_id && is_copying(link)) {
+        let own_id = context.shard.image().cluster_id().to_string();
+        let is_copying = |link: &Summary| link.acls && matches!(link.state, State::Active | State::Paused);
+        if links.iter().any(|link| link.source_cluster_id == own_id && is_copying(link)) {
             let reason = "The source already copies the ACLs of this cluster. Use --acls in one direction only, \
                           or each link would bring back the ACLs that were deleted.";
             return Err(invalid(reason).into());
         }
     }
-    Ok(json!({ "cluster_id": source.link.cluster_id, "matching": topics.len() }))
+    Ok(Probed { cluster_id: source.link.cluster_id.clone(), matching: topics.len() })
 }
 
-fn definition(request: &Request) -> Result<LinkDefinition, CommandError> {
-    let text = |name: &str| request.body[name].as_str().map(str::to_owned);
+fn definition(request: &Create) -> Reply<LinkDefinition> {
     let link = LinkDefinition {
-        bootstrap: request.text("from")?.replace(' ', ""),
-        config: text("config"),
+        bootstrap: request.from.replace(' ', ""),
+        config: request.config.clone(),
         cluster_id: String::new(),
-        topics: text("topics").unwrap_or_else(|| ".*".to_owned()),
-        groups: text("groups").unwrap_or_else(|| ".*".to_owned()),
-        prefix: text("prefix").unwrap_or_default(),
-        byte_rate: request.body["rate"].as_u64(),
-        copies_acls: request.body["acls"] == true,
+        topics: request.topics.as_deref().unwrap_or(".*").to_owned(),
+        groups: request.groups.as_deref().unwrap_or(".*").to_owned(),
+        prefix: request.prefix.clone().unwrap_or_default(),
+        byte_rate: request.rate,
+        copies_acls: request.acls,
         state: LinkState::Active,
     };
     let is_host = |host: &str| {

@@ -27,7 +27,7 @@ use reactor::Priority;
 /// Registers the link operations on a shard, and keeps its tasks in line with the metadata until it stops.
 pub fn start(context: &Rc<Context>, metrics: Rc<metrics::LinkMetrics>) {
     let (context, links) = (Rc::clone(context), Rc::new(admin::Links::default()));
-    context.operations.register("link", links.clone());
+    admin::register(&context, &links);
     let task = async move {
         let supervise = async {
             loop {

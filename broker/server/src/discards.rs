@@ -1,83 +1,69 @@
 //! Serves `corelane discards`, which adds up the [discards](broker_metrics::discards) of all shards of the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::rc::Rc;
 
+use broker_metadata::view::Access;
 use broker_metrics::discards::Entry;
-use futures_util::future::LocalBoxFuture;
-use serde_json::{Value, json};
+use broker_operations::discards::{Discard, Discards, List};
+use serde_derive::{Deserialize, Serialize};
 
 use crate::context::Context;
-use crate::operations::{Feature, Reply, Request, gather_shards};
+use crate::operations::{Caller, Reply, gather_shards};
 
-struct Admin;
+broker_operations::operations! {
+    "discards/shard": ListOnShard => Vec<Discard>;
+}
+
+/// Lists the discards of one shard.
+#[derive(Serialize, Deserialize)]
+struct ListOnShard {}
 
 /// Registers the operation `discards/list`.
 pub fn start(context: &Context) {
-    context.operations.register("discards", Rc::new(Admin));
+    context.operations.serve(Some(Access::Describe), list);
+    context.operations.serve_peers(list_on_shard);
 }
 
-impl Feature for Admin {
-    fn serve(self: Rc<Self>, request: Request) -> LocalBoxFuture<'static, Reply> {
-        Box::pin(async move {
-            if request.action == "list" {
-                Ok(list(&request.context).await)
-            } else {
-                Err(request.unknown_action())
-            }
-        })
-    }
-
-    fn serve_peer(self: Rc<Self>, request: Request) -> LocalBoxFuture<'static, Reply> {
-        Box::pin(async move {
-            let mut rows = Vec::new();
-            for entry in request.context.shard.discards.snapshot().entries {
-                rows.push(describe(&entry));
-                reactor::yield_if_needed().await;
-            }
-            Ok(rows.into())
-        })
-    }
-}
-
-/// Returns one row for each reason and resource, and the nodes whose counts are missing.
-async fn list(context: &Rc<Context>) -> Value {
-    let mut rows = BTreeMap::<String, Value>::new();
+async fn list(Caller { context, .. }: Caller, _: List) -> Reply<Discards> {
+    let mut rows = BTreeMap::<String, Discard>::new();
     let mut missing: BTreeSet<_> =
         context.shard.image().nodes().filter(|node| node.is_fenced).map(|node| node.id.0).collect();
-    for (from, reply) in gather_shards(context, "discards/list", &Value::Null).await {
-        let Ok(Value::Array(of_shard)) = reply else {
+    for (from, reply) in gather_shards(&context, &ListOnShard {}).await {
+        let Ok(of_shard) = reply else {
             missing.insert(from.node.0);
             continue;
         };
         for mut row in of_shard {
-            let key = format!("{}{}", row["reason"], row["resource"]);
+            let key = format!("{} {}", row.reason, row.resource);
             if let Some(other) = rows.get(&key) {
-                let numbers = |name: &str| [&row, other].map(|it| it[name].as_u64().unwrap_or(0));
-                let (messages, ages_ms) = (numbers("messages"), numbers("age_ms"));
-                row["messages"] = messages[0].saturating_add(messages[1]).into();
-                row["age_ms"] = ages_ms[0].min(ages_ms[1]).into();
+                row.messages = row.messages.saturating_add(other.messages);
+                row.age_ms = row.age_ms.min(other.age_ms);
             }
             rows.insert(key, row);
             reactor::yield_if_needed().await;
         }
     }
-    let mut reply = json!({ "missing_nodes": missing });
-    reply["discards"] = rows.into_values().collect();
-    reply
+    Ok(Discards { discards: rows.into_values().collect(), missing_nodes: missing.into_iter().collect() })
 }
 
-fn describe(entry: &Entry) -> Value {
-    let mut row = json!({
-        "resource": entry.resource().to_string(),
-        "reason": entry.reason.name(),
-        "cause": entry.reason.cause(),
-        "needs_attention": entry.needs_attention(),
-        "messages": entry.messages,
-        "age_ms": (reactor::wall_clock_ms() - entry.latest_ms).max(0),
-    });
-    for (label, value) in entry.resource().labels() {
-        row[label] = value.into();
+async fn list_on_shard(caller: Caller, _: ListOnShard) -> Reply<Vec<Discard>> {
+    let mut rows = Vec::new();
+    for entry in caller.context.shard.discards.snapshot().entries {
+        rows.push(describe(&entry));
+        reactor::yield_if_needed().await;
     }
-    row
+    Ok(rows)
+}
+
+fn describe(entry: &Entry) -> Discard {
+    let resource = entry.resource();
+    Discard {
+        resource: resource.to_string(),
+        reason: entry.reason.name().to_owned(),
+        cause: entry.reason.cause().to_owned(),
+        needs_attention: entry.needs_attention(),
+        messages: entry.messages,
+        age_ms: (reactor::wall_clock_ms() - entry.latest_ms).max(0) as u64,
+        labels: resource.labels().map(|(name, value)| (name.into(), value.into())).collect(),
+    }
 }

@@ -36,12 +36,6 @@ use local::LocalReporter;
 /// The shard that publishes the reports.
 pub const MONITOR_SHARD: ShardId = ShardId(0);
 
-/// The entry in [`NodeReport::settings`] of a node that cannot use the bucket. A new field would break rolling
-/// upgrades. The value is always empty, so the entry never counts as configuration drift.
-const BUCKET_FAULT_MARKER: &str = "bucket.fault";
-/// Like [`BUCKET_FAULT_MARKER`], for a node that controls a stalled link.
-const STALLED_LINK_MARKER: &str = "link.stalled";
-
 /// The latest results of a shard's monitoring tasks.
 #[derive(Debug, Default)]
 pub struct Monitor {
@@ -73,7 +67,7 @@ impl Monitor {
 
 /// Starts the monitoring tasks of a shard, and registers the operation `traffic/status`.
 pub fn spawn(context: &Rc<Context>) {
-    context.operations.register("traffic", Rc::new(traffic::Admin));
+    traffic::register(context);
     reactor::spawn(Priority::Background, "partition-scan", scan_partitions(Rc::clone(context))).detach();
     if context.shard.index == MONITOR_SHARD {
         reactor::spawn(Priority::Background, "health", watch_cluster(Rc::clone(context))).detach();
@@ -163,6 +157,7 @@ impl ClusterWatcher {
             quorum.is_none_or(|quorum| quorum.nodes.iter().any(|node| node.id == id && node.recently_heard))
         };
         let (mut nodes, mut accepts_writes) = (Vec::new(), BTreeMap::new());
+        let (mut has_bucket_fault, mut has_stalled_link) = (false, false);
         for node in image.nodes() {
             let is_up = has_controller && !node.is_fenced;
             if !is_up && !is_running(node.id) {
@@ -175,8 +170,10 @@ impl ClusterWatcher {
                 Some((at, _)) if at.elapsed() >= NODE_REPORT_AGE_MAX => NodeState::Unresponsive,
                 _ => NodeState::Up,
             };
-            let NodeReport { storage, settings, .. } =
-                report.map(|(_, report)| report.clone()).unwrap_or_default();
+            let report = report.map(|(_, report)| report.clone()).unwrap_or_default();
+            has_bucket_fault |= report.has_bucket_fault;
+            has_stalled_link |= report.has_stalled_link;
+            let NodeReport { storage, settings, .. } = report;
             accepts_writes.extend(is_up.then_some((node.id, storage.rejects_writes.is_none())));
             let offline = (0..node.disks.count).filter(|disk| is_up && node.disks.offline.contains(*disk));
             let offline_disks = offline.map(|disk| disk.to_string()).collect();
@@ -194,8 +191,6 @@ impl ClusterWatcher {
             }
         };
         self.tallies = Some((inputs, partitions.clone()));
-        let [has_bucket_fault, has_stalled_link] = [BUCKET_FAULT_MARKER, STALLED_LINK_MARKER]
-            .map(|marker| nodes.iter().flat_map(|node| &node.settings).any(|(name, _)| name == marker));
         Facts {
             has_controller,
             nodes,
@@ -204,7 +199,6 @@ impl ClusterWatcher {
             has_stalled_link,
             is_restoring: image.backups().is_restoring(),
             loss_reports: image.losses().count(),
-            refused_patterns: image.messaging().refused_patterns(),
             election_waits: None,
         }
     }

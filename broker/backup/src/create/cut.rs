@@ -19,11 +19,12 @@ use broker_server::join::join_all;
 use broker_shard::PartitionId;
 use broker_shard::partition::Partition;
 use futures_util::future::try_join_all;
-use serde_json::{Value, json};
+use serde_derive::{Deserialize, Serialize};
 use storage::Log;
 use storage::types::{LeaderEpoch, Offset};
 use wire::kafka::{ErrorCode, Uuid};
 
+use crate::driver::steps::{DeferCommits, RecordOffsets, ResumeCommits};
 use crate::driver::{self, Driver};
 use crate::error::{Result, failed};
 use crate::format::StoredPartition;
@@ -50,7 +51,15 @@ pub(crate) struct CutPartition {
 }
 
 /// The topic id, index and leader epoch of a partition.
-type Wanted = ([u8; 16], i32, i32);
+pub(crate) type Wanted = ([u8; 16], i32, i32);
+
+/// The state of a shard after step 1.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Deferring {
+    /// The number of the shard's transaction coordinators.
+    coordinators: usize,
+    image_version: u64,
+}
 
 /// Takes a cut, with several attempts.
 pub(super) async fn take(driver: &Driver) -> Result<Cut> {
@@ -71,12 +80,13 @@ async fn attempt(driver: &Driver) -> Result<Cut> {
     let shards = driver::shards_of(&before, |node| before.is_live(node));
     let recorded = reactor::timeout(time_limit(&before), record(driver, &before, &shards)).await;
     let time_ms = reactor::wall_clock_ms();
-    let resumed = join_all(shards.iter().map(|shard| driver.call(*shard, "resume", &Value::Null))).await;
+    let resume = ResumeCommits { token: driver.operation.token };
+    let resumed = join_all(shards.iter().map(|shard| driver.call(*shard, &resume))).await;
     let too_slow =
         || failed("The nodes did not agree on the offsets of the backup in time. See `corelane status`.");
     let image = recorded.map_err(|_| too_slow())??;
     for was_deferring in resumed {
-        if was_deferring?.as_bool() != Some(true) {
+        if !was_deferring? {
             return Err(too_slow());
         }
     }
@@ -100,20 +110,19 @@ async fn record(
     before: &MetadataImage,
     shards: &[ShardAddress],
 ) -> Result<Arc<MetadataImage>> {
-    let shard = &driver.context.shard;
-    let replies = driver.call_all(shards, "defer", &Value::Null).await?;
-    let replies: Vec<(usize, u64)> = serde_json::from_value(replies.into()).map_err(failed)?;
+    let (shard, token) = (&driver.context.shard, driver.operation.token);
+    let replies = driver.call_all(shards, &DeferCommits { token }).await?;
     let coordinators = before.transactions_topic().map_or(0, |topic| topic.partitions.len());
-    if replies.iter().map(|(coordinators, _)| coordinators).sum::<usize>() != coordinators {
+    if replies.iter().map(|reply| reply.coordinators).sum::<usize>() != coordinators {
         return Err(failed("A transaction coordinator is not available."));
     }
     // The cut must include every partition to which a committed transaction has written.
-    shard.wait_for_image(replies.iter().map(|(_, version)| *version).max().unwrap_or(0)).await;
+    shard.wait_for_image(replies.iter().map(|reply| reply.image_version).max().unwrap_or(0)).await;
     let image = shard.image();
     for stage in group_by_leader(&image).await? {
         let calls = stage.into_iter().map(async |(leader, partitions)| -> Result {
             for page in partitions.chunks(PAGE_ITEMS) {
-                driver.call(leader, "cut", &json!(page)).await?;
+                driver.call(leader, &RecordOffsets { token, partitions: page.to_vec() }).await?;
             }
             Ok(())
         });
@@ -154,8 +163,8 @@ fn time_limit(image: &MetadataImage) -> Duration {
     CUT_TIMEOUT + CUT_TIME_PER_PARTITION * image.partition_count() as u32
 }
 
-/// Performs step 1 on a shard. Returns the number of its transaction coordinators and the version of its metadata.
-pub(crate) async fn defer_commits(context: &Context) -> Result<Value> {
+/// Performs step 1 on a shard.
+pub(crate) async fn defer_commits(context: &Context) -> Result<Deferring> {
     let (limit, runtimes) = (time_limit(&context.shard.image()), context.transactions.leaders.all());
     context.transactions.deferral().begin(reactor::now() + limit);
     let markers = try_join_all(runtimes.iter().map(|runtime| runtime.wait_for_commit_markers()));
@@ -163,12 +172,11 @@ pub(crate) async fn defer_commits(context: &Context) -> Result<Value> {
         .await
         .unwrap_or(Err(ErrorCode::RequestTimedOut))
         .map_err(|code| failed(format!("A transaction coordinator cannot complete its commits: {code}")))?;
-    Ok(json!([runtimes.len(), context.shard.image_version()]))
+    Ok(Deferring { coordinators: runtimes.len(), image_version: context.shard.image_version() })
 }
 
 /// Performs step 2 for some partitions that this shard leads.
-pub(crate) async fn record_offsets(context: &Context, job: &Job, wanted: Value) -> Result<Value> {
-    let wanted = serde_json::from_value::<Vec<Wanted>>(wanted).map_err(failed)?;
+pub(crate) async fn record_offsets(context: &Context, job: &Job, wanted: Vec<Wanted>) -> Result {
     let ids = wanted.iter().map(|&(topic, index, _)| PartitionId { topic: Uuid(topic), index });
     if !context.shard.settle_early_acks(ids).await.is_empty() {
         return Err(failed("Acknowledged records were not synced in time. See `corelane status`."));
@@ -187,7 +195,7 @@ pub(crate) async fn record_offsets(context: &Context, job: &Job, wanted: Value) 
         }
         reactor::yield_if_needed().await;
     }
-    Ok(Value::Null)
+    Ok(())
 }
 
 fn cut_partition(topic: &Topic, partition: &Partition, leader_epoch: i32) -> Result<CutPartition, ErrorCode> {

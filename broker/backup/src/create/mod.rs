@@ -12,11 +12,11 @@ use broker_metadata::records::backup::Phase;
 use crate::catalog;
 use crate::definitions::export::{self, Purpose};
 use crate::driver::Driver;
+use crate::driver::steps::Upload;
 use crate::error::{Result, failed};
 use crate::format::{self, BackupId, Index};
 use crate::job::Progress;
 use crate::limits::PAGE_ITEMS;
-use crate::steps::Upload;
 
 /// Creates a backup, and deletes the backups that exceed `backup.keep`.
 pub(crate) async fn run(driver: &Driver) -> Result {

@@ -9,7 +9,6 @@ use broker_metadata::messaging::exchange::SYSTEM_DELAYS;
 use broker_metadata::records::acl::Acl;
 use broker_metadata::records::messaging::MessagingRecord;
 use broker_metadata::topic_name::TRANSACTIONS_TOPIC;
-use serde_json::Value;
 use wire::kafka::Str;
 
 use super::access::{GrantDefinition, Owner};
@@ -83,8 +82,8 @@ pub(crate) fn all<'a>(
         })
 }
 
-/// Returns the definitions for a file, as an array of their JSON texts.
-pub(crate) async fn to_lines(image: &MetadataImage) -> Result<Value> {
+/// Returns the JSON text of each definition for a file.
+pub(crate) async fn to_lines(image: &MetadataImage) -> Result<Vec<String>> {
     let (mut lines, mut bytes) = (Vec::new(), 0);
     for definition in all(image, Purpose::File) {
         let line = serde_json::to_string(&definition).map_err(failed)?;
@@ -94,10 +93,10 @@ pub(crate) async fn to_lines(image: &MetadataImage) -> Result<Value> {
                 "The definitions exceed {EXPORT_BYTES_MAX} bytes. Create a cluster backup instead."
             )));
         }
-        lines.push(Value::String(line));
+        lines.push(line);
         reactor::yield_if_needed().await;
     }
-    Ok(lines.into())
+    Ok(lines)
 }
 
 /// Returns the values of [`PRESERVED_DEFAULTS`] for a topic without overrides.

@@ -27,9 +27,10 @@ use broker_metadata::records::Record;
 use broker_metadata::records::acl::{Access, Pattern, Permission, Resource};
 use broker_metadata::records::messaging::{ExchangeRecord, MessagingRecord, QueueRecord};
 use broker_metadata::topic_name;
-use broker_server::operations::Request;
+use broker_operations::backup::{Import, Imported};
+use broker_server::operations::{Caller, Reply};
 use reactor::resource::ClientKey;
-use serde_json::{Value, json};
+use serde_json::Value;
 use wire::amqp::Table;
 use wire::kafka::create_acls::AclCreation;
 use wire::kafka::{Str, Uuid};
@@ -60,17 +61,15 @@ pub(crate) enum Outcome {
     Rejected(String),
 }
 
-/// Imports the definitions in a client's request, or only parses them if it says `parse_only`.
-pub(crate) async fn serve(request: Request) -> Result<Value> {
-    let definitions: Vec<Definition> = serde::Deserialize::deserialize(&request.body["definitions"])
+/// Imports the definitions in a client's request.
+pub(crate) async fn serve(caller: Caller, request: Import) -> Reply<Option<Imported>> {
+    let definitions: Vec<Definition> = serde::Deserialize::deserialize(&Value::Array(request.definitions))
         .map_err(|error| failed(format!("A definition is malformed: {error}.")))?;
-    if definitions.is_empty() || request.body["parse_only"] == true {
-        return Ok(Value::Null);
+    if definitions.is_empty() || request.parse_only {
+        return Ok(None);
     }
-    let control = request
-        .context
-        .control
-        .on_behalf_of(request.client_key.unwrap_or(ClientKey::UNKNOWN), &request.session);
+    let control =
+        caller.context.control.on_behalf_of(caller.client_key.unwrap_or(ClientKey::UNKNOWN), &caller.session);
     let commands = definitions.into_iter().map(|definition| command(definition, Origin::File)).collect();
     let (mut created, mut existing, mut rejected) = (0, 0, Vec::new());
     for outcome in control.propose(commands, Mode::Apply).await? {
@@ -80,7 +79,7 @@ pub(crate) async fn serve(request: Request) -> Result<Value> {
             Outcome::Rejected(reason) => rejected.push(reason),
         }
     }
-    Ok(json!({ "created": created, "existing": existing, "rejected": rejected }))
+    Ok(Some(Imported { created, existing, rejected }))
 }
 
 /// Returns the command that adds a definition.
@@ -96,8 +95,7 @@ pub(crate) fn command(mut definition: Definition, origin: Origin) -> Decide<Outc
             }
             if !records.is_empty() {
                 records.extend(owner.clone().map(Record::from));
-                context.require_regex_version(&records)?;
-context.require_settings_version(&records)?;
+                context.require_version(&records)?;
                 context.image.apply(&records).map_err(|inconsistency| failed(inconsistency.0))?;
             }
             Ok(records)

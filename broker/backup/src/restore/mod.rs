@@ -23,6 +23,7 @@ use tracing::warn;
 use crate::admin;
 use crate::definitions::Definition;
 use crate::definitions::import::{self, Origin, Outcome};
+use crate::driver::steps::Fill;
 use crate::driver::{self, Driver};
 use crate::error::{Result, failed};
 use crate::format::Index;
@@ -101,7 +102,8 @@ async fn fill_replicas(driver: &Driver) -> Result {
         reactor::yield_if_needed().await;
     }
     let shards = || driver::shards_of(&shard.image(), |node| nodes.contains(&node));
-    driver.await_jobs(shards, "fill", driver.tier_copied.get().unwrap_or_default()).await.map(drop)
+    let fill = Fill { token: driver.operation.token };
+    driver.await_jobs(shards, &fill, driver.tier_copied.get().unwrap_or_default()).await.map(drop)
 }
 
 async fn add_definitions(driver: &Driver, source: &Bucket, plan: &Plan) -> Result<Rejections> {

@@ -10,12 +10,11 @@ use broker_controller::command::{CommandError, Mode};
 use broker_controller::commands::ensure_topic::EnsureTopic;
 use broker_coordinator::{Caller, MIRRORED_LEADER_EPOCH, Reply, partition_for};
 use broker_metadata::topic_name::OFFSETS_TOPIC;
-use broker_metadata::version::WITH_QUEUE_GUARANTEES;
 use broker_server::context::Context;
 use broker_server::join::join_all;
-use broker_server::operations::{self, Request, invalid};
+use broker_server::operations;
 use reactor::resource::ClientKey;
-use serde_json::json;
+use serde_derive::{Deserialize, Serialize};
 use wire::kafka::describe_groups::DescribeGroupsRequest;
 use wire::kafka::describe_share_group_offsets::DescribeShareGroupOffsetsRequest;
 use wire::kafka::list_groups::ListGroupsRequest;
@@ -34,6 +33,23 @@ use crate::limits::{
 };
 use crate::selector::Selection;
 use crate::source::{Source, no_leader};
+
+broker_operations::operations! {
+    "link/commit": Commit => Option<bool>;
+}
+
+/// Commits copied offsets on the group's coordinator. If the group is used locally, it commits nothing and
+/// returns whether the group is behind those offsets.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Commit {
+    link: String,
+    group: String,
+    is_share_group: bool,
+    /// The group's partition of `__consumer_offsets`.
+    partition: i32,
+    /// The offsets by source topic.
+    offsets: Vec<(String, Positions)>,
+}
 
 /// The groups of the source, by ID.
 pub(super) type Groups = BTreeMap<Str, Group>;
@@ -163,9 +179,8 @@ pub(super) async fn commit(context: &Rc<Context>, link: &str, groups: &Groups) -
     for chunk in groups.iter().collect::<Vec<_>>().chunks(GROUPS_IN_FLIGHT) {
         let sending = chunk.iter().map(|&(id, group)| async move {
             let outcome = match send(context, link, id, group).await {
-                Ok(reply) => {
-                    reply.as_bool().map_or(Outcome::Synced, |is_behind| Outcome::UsedLocally { is_behind })
-                }
+                Ok(None) => Outcome::Synced,
+                Ok(Some(is_behind)) => Outcome::UsedLocally { is_behind },
                 Err(error) => Outcome::Failed(error.message),
             };
             (id.clone(), outcome)
@@ -175,47 +190,50 @@ pub(super) async fn commit(context: &Rc<Context>, link: &str, groups: &Groups) -
     outcomes
 }
 
-async fn send(context: &Rc<Context>, link: &str, id: &str, group: &Group) -> operations::Reply {
+async fn send(
+    context: &Rc<Context>,
+    link: &str,
+    id: &str,
+    group: &Group,
+) -> Result<Option<bool>, CommandError> {
     let image = context.shard.image();
-    // An older coordinator would create a consumer group.
-    if group.is_share_group && image.cluster_version() < WITH_QUEUE_GUARANTEES {
-        return Err(invalid("share groups are copied once the rolling upgrade has finished"));
-    }
     let unavailable = || failed(ErrorCode::CoordinatorNotAvailable);
     let topic = image.offsets_topic().ok_or_else(unavailable)?;
     let index = partition_for(id, topic.partitions.len() as u32) as i32;
     let leader =
         topic.partition(index).and_then(|partition| image.live_leader(partition)).ok_or_else(unavailable)?;
-    let offsets: Vec<_> = group.offsets.iter().map(|(topic, offsets)| (topic.as_str(), offsets)).collect();
-    let mut body = json!({ "name": link, "group": id, "partition": index, "offsets": offsets });
-    body["is_share_group"] = group.is_share_group.into();
-    let call = operations::call(context, image.address_of(leader), "link/commit", &body);
+    let request = Commit {
+        link: link.to_owned(),
+        group: id.to_owned(),
+        is_share_group: group.is_share_group,
+        partition: index,
+        offsets: group.offsets.iter().map(|(topic, offsets)| (topic.to_string(), offsets.clone())).collect(),
+    };
+    let call = operations::call(context, image.address_of(leader), &request);
     reactor::timeout(RESPONSE_TIMEOUT, call).await.map_err(|_| unavailable())?
 }
 
-/// Commits copied offsets on the group's coordinator. If the group is used locally, it commits nothing and
-/// returns whether the group is behind those offsets.
-pub(crate) async fn serve_commit(request: &Request) -> Result<Option<bool>, CommandError> {
-    type Offsets = Vec<(String, Positions)>;
-    let (context, group) = (&request.context, request.text("group")?);
-    let offsets: Offsets = serde_json::from_value(request.body["offsets"].clone())
-        .map_err(|error| invalid(error.to_string()))?;
-    let runtime = request.body["partition"].as_i64().and_then(|index| context.groups.get(index as i32));
-    let runtime = runtime.ok_or_else(|| failed(ErrorCode::NotCoordinator))?;
+/// Serves [`Commit`].
+pub(crate) async fn serve_commit(
+    peer: operations::Caller,
+    request: Commit,
+) -> Result<Option<bool>, CommandError> {
+    let (context, group) = (&peer.context, request.group.as_str());
+    let runtime = context.groups.get(request.partition).ok_or_else(|| failed(ErrorCode::NotCoordinator))?;
     runtime.confirm_leadership(reactor::now()).await.map_err(failed)?;
     let (image, mut changed) = (context.shard.image(), Vec::new());
-    let link = find(&image, request.text("name")?)?;
+    let link = find(&image, &request.link)?;
     let caller = Caller {
         api_version: 9,
         client_id: Str::default(),
         client_host: Str::default(),
         client_key: ClientKey::UNKNOWN,
     };
-    let mirrors = offsets.into_iter().filter_map(|(source, partitions)| {
+    let mirrors = request.offsets.into_iter().filter_map(|(source, partitions)| {
         let topic = image.topic_by_id(&Uuid(link.mirrors.get(&source)?.topic))?;
         topic.config.is_mirror().then_some((&**topic, partitions))
     });
-    if request.body["is_share_group"] == true {
+    if request.is_share_group {
         return share_groups::commit(context, &runtime, &caller, &group.into(), mirrors.collect())
             .await
             .map_err(failed);

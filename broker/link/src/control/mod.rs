@@ -15,18 +15,19 @@ use std::rc::Rc;
 
 use broker_metadata::links::Link;
 use broker_metadata::records::link::{LinkDefinition, LinkState};
+use broker_operations::link::{self as api, Promotion, Summary};
 use broker_server::context::Context;
 use broker_server::operations::{Reply, coordinator};
 use futures_util::lock::Mutex;
 use reactor::sync::Notify;
 use reactor::{Priority, Task};
-use serde_json::{Value, json};
 use tracing::warn;
 
 use crate::changes::find;
 use crate::limits::{RECONCILE_DELAY, STATUS_WAIT, sync_interval};
 use crate::metrics::LinkMetrics;
 use crate::selector::Selector;
+pub(crate) use report::state_of;
 use report::{Report, Totals};
 use synchronizer::Synchronizer;
 
@@ -77,7 +78,7 @@ impl Controllers {
     }
 
     /// Returns the summaries of all links.
-    pub(crate) fn list(&self, context: &Context) -> Value {
+    pub(crate) fn list(&self, context: &Context) -> Vec<Summary> {
         let image = context.shard.image();
         image.links().all().map(|link| self.report(&link.name).borrow().summary(&image, link)).collect()
     }
@@ -97,14 +98,14 @@ impl Controllers {
     }
 
     /// Returns the last known status of a link.
-    pub(crate) fn status(&self, context: &Context, name: &str, selector: &Selector) -> Reply {
+    pub(crate) fn status(&self, context: &Context, name: &str, selector: &Selector) -> Reply<api::Link> {
         let (image, report) = (context.shard.image(), self.report(name));
         Ok(report.borrow().status(&image, find(&image, name)?, |topic| selector.matches(topic)))
     }
 
     /// Makes one attempt at a promotion.
-    pub(crate) async fn promote(&self, name: &str, selector: Selector) -> Reply {
-        let blocked = |reason: &str| Ok(json!({ "blockers": [reason] }));
+    pub(crate) async fn promote(&self, name: &str, selector: Selector) -> Reply<Promotion> {
+        let blocked = |reason: &str| Ok(Promotion::Blocked { blockers: vec![reason.to_owned()] });
         let Some(controller) = self.get(name) else { return blocked("the link is starting") };
         // The attempt has its own task, so that a client that disconnects leaves no mirror paused.
         let attempt = async move {

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use broker_metadata::image::{MetadataImage, Topic};
 use broker_metadata::links::Link;
 use broker_metadata::records::link::{LinkState, Mirror};
+use broker_operations::link::{self as api, Group, GroupState, State, Summary};
 use reactor::Instant;
-use serde_json::{Value, json};
 use wire::kafka::Str;
 
 use super::groups::Outcome;
@@ -170,30 +170,34 @@ impl Report {
     }
 
     /// Returns the link's row in `corelane link list`.
-    pub(super) fn summary(&self, image: &MetadataImage, link: &Link) -> Value {
+    pub(super) fn summary(&self, image: &MetadataImage, link: &Link) -> Summary {
         let age_ms = |time: Option<Instant>| time.map(|time| time.elapsed().as_millis() as u64);
         let lag = read_only(image, link)
             .try_fold(0_i64, |sum, (source, ..)| Some(sum.saturating_add(self.lag(source)?)));
         let (definition, is_copying) = (&link.definition, link.definition.state.is_read_only());
-        json!({
-            "link": link.name,
-            "source": definition.bootstrap,
-            "source_cluster_id": definition.cluster_id,
-            "state": definition.state.name(),
-            "config": definition.config,
-            "topic_pattern": definition.topics,
-            "group_pattern": definition.groups,
-            "prefix": definition.prefix,
-            "limit_byte_rate": definition.byte_rate,
-            "acls": definition.copies_acls,
-            "mirrors": read_only(image, link).count(),
-            "skipped": self.topic_problems.keys().filter(|name| !link.mirrors.contains_key(name.as_str())).count(),
-            "stopped": read_only(image, link).filter(|(_, mirror, _)| !mirror.stopped.is_empty()).count(),
-            "lag": lag.filter(|_| self.contacted_at.is_some() && is_copying),
-            "last_contact_ms": age_ms(self.contacted_at),
-            "offsets_age_ms": age_ms(self.offsets_read_at.filter(|_| is_copying)),
-            "error": self.error,
-        })
+        Summary {
+            link: link.name.clone(),
+            source: definition.bootstrap.clone(),
+            source_cluster_id: definition.cluster_id.clone(),
+            state: state_of(definition.state),
+            config: definition.config.clone(),
+            topic_pattern: definition.topics.clone(),
+            group_pattern: definition.groups.clone(),
+            prefix: definition.prefix.clone(),
+            limit_byte_rate: definition.byte_rate,
+            acls: definition.copies_acls,
+            mirrors: read_only(image, link).count(),
+            skipped: self
+                .topic_problems
+                .keys()
+                .filter(|name| !link.mirrors.contains_key(name.as_str()))
+                .count(),
+            stopped: read_only(image, link).filter(|(_, mirror, _)| !mirror.stopped.is_empty()).count(),
+            lag: lag.filter(|_| self.contacted_at.is_some() && is_copying),
+            last_contact_ms: age_ms(self.contacted_at),
+            offsets_age_ms: age_ms(self.offsets_read_at.filter(|_| is_copying)),
+            error: self.error.clone(),
+        }
     }
 
     /// Returns the summary together with the link's groups and the selected topics.
@@ -202,7 +206,7 @@ impl Report {
         image: &MetadataImage,
         link: &Link,
         is_selected: impl Fn(&str) -> bool,
-    ) -> Value {
+    ) -> api::Link {
         let mirrored =
             mirrors(image, link).filter(|entry| is_selected(entry.0)).map(|(source, mirror, topic)| {
                 let growth = self.growth(link, source, mirror);
@@ -210,42 +214,49 @@ impl Report {
                     format!("the source's end offsets have advanced by {growth} since the promotion")
                 });
                 let timers_error = self.timers_error.as_deref().filter(|_| topic.config.delay_enable);
-                json!({
-                    "topic": topic.name.as_str(),
-                    "source_topic": source,
-                    "state": if mirror.stopped.is_empty() { mirror.state.name() } else { "stopped" },
-                    "partitions": topic.partitions.len(),
-                    "note": timers_error.or(topic.config.retention_consumed.then_some(NOT_COPIED)),
-                    "lag": self.lag(source).filter(|_| mirror.state.is_read_only()),
-                    "reason": written.or_else(|| self.problem(source, mirror, topic)),
-                })
+                let note = timers_error.or(topic.config.retention_consumed.then_some(NOT_COPIED));
+                api::Topic {
+                    topic: topic.name.to_string(),
+                    source_topic: source.to_owned(),
+                    state: if mirror.stopped.is_empty() { state_of(mirror.state) } else { State::Stopped },
+                    reason: written.or_else(|| self.problem(source, mirror, topic)),
+                    mirror: Some(api::Mirror {
+                        partitions: topic.partitions.len(),
+                        lag: self.lag(source).filter(|_| mirror.state.is_read_only()),
+                        note: note.map(str::to_owned),
+                    }),
+                }
             });
         let skipped = self
             .topic_problems
             .iter()
             .filter(|(source, _)| is_selected(source) && !link.mirrors.contains_key(source.as_str()));
-        let skipped = skipped.map(|(source, reason)| {
-            let topic = format!("{}{source}", link.definition.prefix);
-            json!({ "topic": topic, "source_topic": source.as_str(), "state": "skipped", "reason": reason })
+        let skipped = skipped.map(|(source, reason)| api::Topic {
+            topic: format!("{}{source}", link.definition.prefix),
+            source_topic: source.to_string(),
+            state: State::Skipped,
+            reason: Some(reason.clone()),
+            mirror: None,
         });
         let groups = self.groups.iter().map(|(id, outcome)| {
             let (state, reason) = match outcome {
-                None => ("waiting", Some("no offsets are copied until all mirrors have caught up")),
+                None => (GroupState::Waiting, Some("no offsets are copied until all mirrors have caught up")),
                 Some(Outcome::Synced) if self.has_stale_offsets => {
-                    ("stale", Some("newer offsets wait for a mirror that lags"))
+                    (GroupState::Stale, Some("newer offsets wait for a mirror that lags"))
                 }
-                Some(Outcome::Synced) => ("synced", None),
+                Some(Outcome::Synced) => (GroupState::Synced, None),
                 Some(Outcome::UsedLocally { .. }) => {
-                    ("local", Some("the group is used in this cluster, and keeps its own offsets"))
+                    (GroupState::Local, Some("the group is used in this cluster, and keeps its own offsets"))
                 }
-                Some(Outcome::Failed(reason)) => ("failed", Some(reason.as_str())),
+                Some(Outcome::Failed(reason)) => (GroupState::Failed, Some(reason.as_str())),
             };
-            json!({ "group": id.as_str(), "state": state, "reason": reason })
+            Group { group: id.to_string(), state, reason: reason.map(str::to_owned) }
         });
-        let mut status = self.summary(image, link);
-        status["topics"] = mirrored.chain(skipped).collect();
-        status["groups"] = groups.collect();
-        status
+        api::Link {
+            summary: self.summary(image, link),
+            topics: mirrored.chain(skipped).collect(),
+            groups: groups.collect(),
+        }
     }
 
     /// Returns the number of offsets that were written to a source topic after its promotion.
@@ -255,5 +266,16 @@ impl Report {
         } else {
             0
         }
+    }
+}
+
+/// Returns a stored state as clients see it.
+pub(crate) fn state_of(state: LinkState) -> State {
+    match state {
+        LinkState::Active => State::Active,
+        LinkState::Paused => State::Paused,
+        LinkState::Promoted => State::Promoted,
+        LinkState::FailedOver => State::FailedOver,
+        LinkState::Detached => State::Detached,
     }
 }

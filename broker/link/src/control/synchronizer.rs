@@ -13,16 +13,17 @@ use broker_controller::command::CommandError;
 use broker_metadata::links::Link;
 use broker_metadata::records::link::{LinkState, Mirror};
 use broker_metadata::topic_name::PARKING_SUFFIX;
+use broker_operations::link::{self as api, Promotion};
 use broker_server::context::Context;
 use broker_server::operations::{Reply, gather_shards, invalid};
 use reactor::Instant;
-use serde_json::json;
 use wire::kafka::Str;
 
 use super::groups::{self, Groups, Outcome};
 use super::report::Report;
 use super::{acls, timers, topics};
 use crate::changes::{Change, commit_all, find, has_source, mirrors, read_only};
+use crate::copy::{ConfirmApplied, ListProgress};
 use crate::error::LinkError;
 use crate::limits::{
     DELIVERIES_WAIT, QUIET_PERIOD, RECONCILE_DELAY, STALE_OFFSETS_ROUNDS, sync_interval, tombstone_window_ms,
@@ -110,12 +111,12 @@ impl Synchronizer {
         (report.attempted_at, report.error) = (Some(started_at), error.map(|error| error.to_string()));
     }
 
-    /// Promotes the selected mirrors if that loses nothing. Otherwise the reply lists the `blockers`.
-    pub(super) async fn promote(&mut self, selector: Selector) -> Reply {
+    /// Promotes the selected mirrors if that loses nothing.
+    pub(super) async fn promote(&mut self, selector: Selector) -> Reply<Promotion> {
         let blockers =
             Box::pin(self.prepare_promotion(&selector)).await.unwrap_or_else(|error| vec![error.to_string()]);
         if !blockers.is_empty() {
-            return Ok(json!({ "blockers": blockers }));
+            return Ok(Promotion::Blocked { blockers });
         }
         // The source can park a half message at any time, which writes to two topics. Their mirrors are paused for the
         // last check, so that neither gets its part without the other.
@@ -130,10 +131,10 @@ impl Synchronizer {
             .collect();
         let blocker = Box::pin(self.pause_and_check_parking(&paused)).await;
         let reply = match blocker.unwrap_or_else(|error| Some(error.to_string())) {
-            Some(blocker) => Ok(json!({ "blockers": [blocker] })),
-            None => self.commit_promotion(selector).await,
+            Some(blocker) => Ok(Promotion::Blocked { blockers: vec![blocker] }),
+            None => self.commit_promotion(selector).await.map(|link| Promotion::Done(Box::new(link))),
         };
-        if !reply.as_ref().is_ok_and(|reply| reply["blockers"].is_null()) {
+        if !matches!(reply, Ok(Promotion::Done(_))) {
             self.set_state(&paused, LinkState::Active).await?;
         }
         reply
@@ -148,7 +149,7 @@ impl Synchronizer {
             return Ok(None);
         }
         self.set_state(mirrors, LinkState::Paused).await?;
-        for (_, reply) in gather_shards(&self.context, "link/applied", &json!({ "name": self.name })).await {
+        for (_, reply) in gather_shards(&self.context, &ConfirmApplied { link: self.name.clone() }).await {
             reply?;
         }
         let image = self.context.shard.image();
@@ -182,7 +183,7 @@ impl Synchronizer {
         commit_all(&self.context, changes).await?.into_iter().find_map(Result::err).map_or(Ok(()), Err)
     }
 
-    async fn commit_promotion(&self, selector: Selector) -> Reply {
+    async fn commit_promotion(&self, selector: Selector) -> Reply<api::Link> {
         let (context, image) = (&self.context, self.context.shard.image());
         let ends: BTreeMap<_, _> = {
             let report = self.report.borrow();
@@ -312,7 +313,7 @@ impl Synchronizer {
             {
                 blockers.push(format!(
                     "topic '{topic}': partition {index} was copied without some pending delayed records or half \
-                     messages; wait for their delivery, or upgrade both clusters and delete the mirror to copy it again"
+                     messages; wait for their delivery, or allow the link to describe the source cluster and delete the mirror to copy it again"
                 ));
             }
         }
@@ -403,10 +404,8 @@ impl Synchronizer {
 
     /// Asks every shard how far its mirror partitions have come.
     async fn read_progress(&self) {
-        type Row = (String, i32, i64, Option<String>);
-        let replies = gather_shards(&self.context, "link/progress", &json!({ "name": self.name })).await;
-        let rows =
-            replies.into_iter().filter_map(|(_, reply)| serde_json::from_value::<Vec<Row>>(reply.ok()?).ok());
+        let replies = gather_shards(&self.context, &ListProgress { link: self.name.clone() }).await;
+        let rows = replies.into_iter().filter_map(|(_, reply)| reply.ok());
         let progress =
             rows.flatten().map(|(topic, index, end, problem)| ((Str::from(topic), index), (end, problem)));
         self.report.borrow_mut().progress = progress.collect();

@@ -10,17 +10,27 @@ use std::rc::Rc;
 use broker_metadata::links::Link;
 use broker_metadata::topic_name::PARKING_SUFFIX;
 use broker_server::context::Context;
-use broker_server::operations::gather_shards;
+use broker_server::operations::{Caller, Reply, gather_shards};
 use broker_shard::PartitionId;
 use broker_shard::partition::Role;
 use reactor::Instant;
-use serde_json::{Value, json};
+use serde_derive::{Deserialize, Serialize};
 use wire::kafka::query_records::{QueryPartition, QueryRecordsRequest, QueryScope, TimerSummary};
 use wire::kafka::{ErrorCode, Str};
 
 use crate::changes::read_only;
 use crate::error::{LinkError, check};
 use crate::source::{PartitionKey, Source, Topics, no_leader};
+
+broker_operations::operations! {
+    "link/hidden": ListFirstHidden => Vec<(String, i32, i64)>;
+}
+
+/// Lists the source topic, index and first hidden offset of the mirror partitions that a shard leads.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ListFirstHidden {
+    link: String,
+}
 
 /// The timers of a partition of the source.
 #[derive(Clone, Copy)]
@@ -101,26 +111,29 @@ pub(super) async fn read(
 
 /// Returns the offset from which each mirror partition has the hidden records of its source, if it has any.
 pub(super) async fn first_hidden(context: &Rc<Context>, link: &str) -> BTreeMap<PartitionKey, i64> {
-    let replies = gather_shards(context, "link/hidden", &json!({ "name": link })).await;
-    let rows = replies
-        .into_iter()
-        .filter_map(|(_, reply)| serde_json::from_value::<Vec<(String, i32, i64)>>(reply.ok()?).ok());
+    let replies = gather_shards(context, &ListFirstHidden { link: link.to_owned() }).await;
+    let rows = replies.into_iter().filter_map(|(_, reply)| reply.ok());
     rows.flatten().map(|(topic, index, offset)| ((Str::from(topic), index), offset)).collect()
 }
 
 /// Serves [`first_hidden`] for the partitions that this shard leads.
-pub(crate) async fn serve_first_hidden(context: &Context, name: &str) -> Value {
+pub(crate) async fn serve_first_hidden(
+    Caller { context, .. }: Caller,
+    request: ListFirstHidden,
+) -> Reply<Vec<(String, i32, i64)>> {
     let (image, mut rows) = (context.shard.image(), Vec::new());
-    for (source, _, topic) in image.links().get(name).into_iter().flat_map(|link| read_only(&image, link)) {
+    for (source, _, topic) in
+        image.links().get(&request.link).into_iter().flat_map(|link| read_only(&image, link))
+    {
         for index in 0..topic.partitions.len() as i32 {
             let partition = context.shard.partition_if_open(PartitionId { topic: topic.id, index });
             let leader = partition.filter(|partition| partition.leadership().role == Role::Leader);
             let flagged = leader.and_then(|leader| leader.log.flagged_offsets());
-            rows.extend(flagged.map(|offsets| json!([source, index, offsets.start.0])));
+            rows.extend(flagged.map(|offsets| (source.to_owned(), index, offsets.start.0)));
         }
         reactor::yield_if_needed().await;
     }
-    rows.into()
+    Ok(rows)
 }
 
 /// Returns whether `source` is the parking topic of a topic whose mirror has become writable. The source then parks

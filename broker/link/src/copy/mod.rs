@@ -20,7 +20,7 @@ use broker_shard::partition::{Leadership, Role};
 use reactor::resource::TokenBucket;
 use reactor::sync::Semaphore;
 use reactor::{Priority, Task};
-use serde_json::{Value, json};
+use serde_derive::{Deserialize, Serialize};
 
 use crate::changes::read_only;
 use crate::limits::{FETCH_BYTES_MAX, FETCH_BYTES_MIN, FETCHED_BYTES_MAX};
@@ -30,6 +30,26 @@ use cursor::{Assignment, Cursor};
 
 /// The problem of a partition that has not been compared with its source yet.
 pub(crate) const CONNECTING: &str = "connecting";
+
+broker_operations::operations! {
+    "link/progress": ListProgress => Vec<PartitionProgress>;
+    "link/applied": ConfirmApplied => ();
+}
+
+/// Lists how far the mirror partitions that a shard leads have come.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ListProgress {
+    pub(crate) link: String,
+}
+
+/// Returns once a shard has the caller's metadata, and has stopped copying what it no longer should.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ConfirmApplied {
+    pub(crate) link: String,
+}
+
+/// The source topic, index, high watermark and problem of a mirror partition.
+pub(crate) type PartitionProgress = (String, i32, i64, Option<String>);
 
 /// The copying tasks of one shard, by link.
 pub(crate) struct Copiers {
@@ -110,8 +130,8 @@ impl Copiers {
         self.running.take().into_values().for_each(|running| running.task.cancel());
     }
 
-    /// Returns the source topic, index, high watermark and problem of each mirror partition that this shard leads.
-    pub(crate) async fn progress(&self, context: &Context, name: &str) -> Value {
+    /// Returns the progress of each mirror partition that this shard leads.
+    pub(crate) async fn progress(&self, context: &Context, name: &str) -> Vec<PartitionProgress> {
         let (image, mut rows) = (context.shard.image(), Vec::new());
         for (source, _, topic) in image.links().get(name).into_iter().flat_map(|link| read_only(&image, link))
         {
@@ -124,12 +144,12 @@ impl Copiers {
                     let assignment = running.get(name).and_then(|running| running.assignments.get(&id));
                     let problem = assignment
                         .map_or(Some(CONNECTING.to_owned()), |found| found.problem.borrow().clone());
-                    rows.push(json!([source, id.index, partition.high_watermark(), problem]));
+                    rows.push((source.to_owned(), id.index, partition.high_watermark(), problem));
                 }
             }
             reactor::yield_if_needed().await;
         }
-        rows.into()
+        rows
     }
 
     fn cancel(&self, name: &str) {

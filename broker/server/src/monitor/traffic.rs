@@ -1,22 +1,27 @@
 //! Serves `traffic/status`, the traffic and discards of each protocol in the whole cluster (decision 0108).
 //!
-//! The figures are gathered separately, because a new field in a node's report would break rolling upgrades.
+//! The figures are gathered on demand, because the health checks that poll each node's report do not need them.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
 use broker_config::listener::Service;
+use broker_metadata::view::Access;
 use broker_metrics::activity::Rates;
 use broker_metrics::protocols::{ByProtocol, ClientProtocol, ProtocolTraffic};
-use futures_util::future::LocalBoxFuture;
-use serde_json::{Value, json};
+use broker_operations::traffic::{ProtocolRates, Status, Traffic};
+use serde_derive::{Deserialize, Serialize};
 
 use crate::context::Context;
 use crate::join::join_all;
 use crate::limits::NODE_REPORT_TIMEOUT;
-use crate::operations::{self, Feature, Reply, Request};
+use crate::operations::{self, Caller, Reply};
 use crate::rpc;
+
+broker_operations::operations! {
+    "traffic/node": StatusOfNode => Vec<ProtocolRates>;
+}
 
 /// The counters of one protocol on one shard since startup.
 #[derive(Debug, Clone, Copy)]
@@ -35,8 +40,9 @@ pub(super) struct ProtocolActivity {
     discarded: u64,
 }
 
-/// The operations `traffic/*`.
-pub(super) struct Admin;
+/// Returns the rates of one node.
+#[derive(Serialize, Deserialize)]
+struct StatusOfNode {}
 
 impl ProtocolActivity {
     /// Adds the growth of one shard's counters during an interval of length `elapsed`.
@@ -64,32 +70,19 @@ impl ProtocolActivity {
     }
 
     /// Adds a row that [`describe`] has returned on any node.
-    fn add_node(&mut self, row: &Value) {
-        let rate = |name: &str| row[name].as_f64().unwrap_or(0.0);
-        self.per_second.messages_in += rate("messages_in");
-        self.per_second.messages_out += rate("messages_out");
-        self.per_second.bytes_in += rate("bytes_in");
-        self.per_second.bytes_out += rate("bytes_out");
-        self.discards_per_second += rate("discards");
-        self.discarded = self.discarded.saturating_add(row["discarded"].as_u64().unwrap_or(0));
+    fn add_node(&mut self, row: &ProtocolRates) {
+        self.per_second.messages_in += row.messages_in;
+        self.per_second.messages_out += row.messages_out.unwrap_or(0.0);
+        self.per_second.bytes_in += row.bytes_in;
+        self.per_second.bytes_out += row.bytes_out;
+        self.discards_per_second += row.discards;
+        self.discarded = self.discarded.saturating_add(row.discarded);
     }
 }
 
-impl Feature for Admin {
-    fn serve(self: Rc<Self>, request: Request) -> LocalBoxFuture<'static, Reply> {
-        Box::pin(async move {
-            if request.action == "status" {
-                let (sums, missing) = gather(&request.context).await;
-                Ok(json!({ "protocols": describe(&sums), "missing_nodes": missing }))
-            } else {
-                Err(request.unknown_action())
-            }
-        })
-    }
-
-    fn serve_peer(self: Rc<Self>, request: Request) -> LocalBoxFuture<'static, Reply> {
-        Box::pin(async move { Ok(describe(&request.context.monitor.protocols.get())) })
-    }
+pub(super) fn register(context: &Context) {
+    context.operations.serve(Some(Access::Describe), status);
+    context.operations.serve_peers(status_of_node);
 }
 
 /// Returns the messages per second that the clients of all nodes publish and receive, for the console's history.
@@ -102,17 +95,24 @@ pub(super) async fn message_rates(context: &Rc<Context>) -> Option<ByProtocol<[f
     Some(sums.map(|sum| [sum.per_second.messages_in as f32, sum.per_second.messages_out as f32]))
 }
 
+async fn status(caller: Caller, _: Status) -> Reply<Traffic> {
+    let (sums, missing) = gather(&caller.context).await;
+    Ok(Traffic { protocols: describe(&sums), missing_nodes: missing.into_iter().collect() })
+}
+
+async fn status_of_node(caller: Caller, _: StatusOfNode) -> Reply<Vec<ProtocolRates>> {
+    Ok(describe(&caller.context.monitor.protocols.get()))
+}
+
 /// Returns the sums of all live nodes, and the live nodes whose figures are missing.
 async fn gather(context: &Rc<Context>) -> (ByProtocol<ProtocolActivity>, BTreeSet<i32>) {
     let (mut sums, mut missing) = (ByProtocol::<ProtocolActivity>::default(), BTreeSet::new());
     // A node that hangs must not delay `corelane status` for the usual timeout of operations.
     let calls = rpc::live_nodes(context).into_iter().map(|to| async move {
-        let body = Value::Null;
-        let call = operations::call(context, to, "traffic/status", &body);
-        (to, reactor::timeout(NODE_REPORT_TIMEOUT, call).await)
+        (to, reactor::timeout(NODE_REPORT_TIMEOUT, operations::call(context, to, &StatusOfNode {})).await)
     });
     for (from, reply) in join_all(calls).await {
-        let Ok(Ok(Value::Array(rows))) = reply else {
+        let Ok(Ok(rows)) = reply else {
             missing.insert(from.node.0);
             continue;
         };
@@ -123,17 +123,15 @@ async fn gather(context: &Rc<Context>) -> (ByProtocol<ProtocolActivity>, BTreeSe
     (sums, missing)
 }
 
-fn describe(protocols: &ByProtocol<ProtocolActivity>) -> Value {
-    let rows = ClientProtocol::ALL.into_iter().zip(protocols).map(|(protocol, activity)| {
-        json!({
-            "protocol": protocol.name(),
-            "messages_in": activity.per_second.messages_in,
-            "messages_out": protocol.counts_deliveries().then_some(activity.per_second.messages_out),
-            "bytes_in": activity.per_second.bytes_in,
-            "bytes_out": activity.per_second.bytes_out,
-            "discards": activity.discards_per_second,
-            "discarded": activity.discarded,
-        })
+fn describe(protocols: &ByProtocol<ProtocolActivity>) -> Vec<ProtocolRates> {
+    let rows = ClientProtocol::ALL.into_iter().zip(protocols).map(|(protocol, activity)| ProtocolRates {
+        protocol: protocol.name().to_owned(),
+        messages_in: activity.per_second.messages_in,
+        messages_out: protocol.counts_deliveries().then_some(activity.per_second.messages_out),
+        bytes_in: activity.per_second.bytes_in,
+        bytes_out: activity.per_second.bytes_out,
+        discards: activity.discards_per_second,
+        discarded: activity.discarded,
     });
     rows.collect()
 }

@@ -26,7 +26,8 @@ pub enum Subject<'a> {
 
 /// Registers the operations `namespace/*`. The first shard also starts to measure storage.
 pub fn start(context: &Rc<Context>) {
-    context.operations.register("namespace", Rc::new(admin::Admin));
+    admin::register(context);
+    context.operations.serve_peers(usage::report);
     if context.shard.index.index() == 0 {
         reactor::spawn(Priority::Background, "namespace-usage", usage::run(Rc::clone(context))).detach();
     }

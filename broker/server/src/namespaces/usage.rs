@@ -12,7 +12,7 @@ use broker_config::ids::{NodeId, ShardAddress, ShardId};
 use broker_metadata::namespaces::NamespaceQuota;
 use broker_shard::partition::Role;
 use reactor::YieldBudget;
-use serde_json::Value;
+use serde_derive::{Deserialize, Serialize};
 use storage::types::Offset;
 
 use super::{Subject, exist, for_each};
@@ -21,7 +21,15 @@ use crate::join::join_all;
 use crate::limits::{
     NAMESPACE_SCAN_IDLE_FACTOR, NAMESPACE_USAGE_INTERVAL, NAMESPACE_USAGE_INTERVAL_MAX, PARTITIONS_PER_YIELD,
 };
-use crate::operations;
+use crate::operations::{Caller, Reply, gather_nodes};
+
+broker_operations::operations! {
+    "namespace/usage": ReportUsage => Sizes;
+}
+
+/// Returns the sizes of the partitions that one node leads.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ReportUsage {}
 
 /// Sizes in bytes, by the prefix of their namespace.
 type Sizes = BTreeMap<String, u64>;
@@ -34,7 +42,7 @@ type MeasureBacklogs = Box<dyn Fn() -> Vec<(String, u64)>>;
 pub struct StorageUsage {
     totals: RefCell<Arc<Sizes>>,
     /// The sizes of the partitions that this node leads. Only the first shard has them.
-    pub(super) local: RefCell<Sizes>,
+    local: RefCell<Sizes>,
     backlogs: OnceCell<MeasureBacklogs>,
 }
 
@@ -80,12 +88,9 @@ pub(super) async fn run(context: Rc<Context>) {
         let pause = started.elapsed() * NAMESPACE_SCAN_IDLE_FACTOR;
 
         let mut previous = std::mem::take(&mut reports);
-        for (ShardAddress { node, .. }, reply) in
-            operations::gather_nodes(&context, "namespace/usage", &Value::Null).await
-        {
+        for (ShardAddress { node, .. }, reply) in gather_nodes(&context, &ReportUsage {}).await {
             // A node that does not respond keeps its last report until it is fenced and its partitions move.
-            let sizes = reply.ok().and_then(|sizes| serde_json::from_value(sizes).ok());
-            reports.extend(sizes.or_else(|| previous.remove(&node)).map(|sizes| (node, sizes)));
+            reports.extend(reply.ok().or_else(|| previous.remove(&node)).map(|sizes| (node, sizes)));
         }
         let totals = Arc::new(sum(reports.values()).await);
         for shard in shards() {
@@ -97,6 +102,10 @@ pub(super) async fn run(context: Rc<Context>) {
         }
         reactor::sleep(pause.clamp(NAMESPACE_USAGE_INTERVAL, NAMESPACE_USAGE_INTERVAL_MAX)).await;
     }
+}
+
+pub(super) async fn report(caller: Caller, _: ReportUsage) -> Reply<Sizes> {
+    Ok(caller.context.namespace_storage.local.borrow().clone())
 }
 
 /// Sums the partitions that one shard leads. Records that are both local and tiered count once.

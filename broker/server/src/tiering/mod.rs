@@ -91,7 +91,7 @@ impl Tiering {
 
 /// Registers `corelane remote`, and starts the node's tasks if it has a bucket.
 pub fn start(context: &Rc<Context>) {
-    context.operations.register("remote", Rc::new(admin::RemoteAdmin));
+    admin::register(context);
     if context.shard.index.0 == 0 && context.shard.bucket().is_some() {
         spawn(context, "remote-claims", claims::run(Rc::clone(context)));
         spawn(context, "remote-garbage", garbage::run(Rc::clone(context)));

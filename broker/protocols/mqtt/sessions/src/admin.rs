@@ -6,18 +6,21 @@
 mod rules;
 mod search;
 
-use std::rc::{Rc, Weak};
+use std::rc::Rc;
 
 use broker_controller::command::CommandError;
 use broker_metadata::access::audit::{self, Subject};
 use broker_metadata::topic_name::MQTT_RETAINED_TOPIC;
 use broker_metadata::view::Access;
 use broker_metrics::discards::{self, Reason};
+use broker_operations::mqtt::{
+    self as api, ClearRetained, Cleared, DeleteSession, DescribeSession, ListRetained, ListSessions,
+    RetainedMessage, RetainedMessages, RetainedSelector, Session, SessionSelector, SessionState, Sessions,
+};
 use broker_server::join::join_all;
-use broker_server::operations::{Feature, Reply, Request, invalid};
+use broker_server::operations::{Caller, Reply, invalid};
 use futures_channel::oneshot;
 use futures_util::future::LocalBoxFuture;
-use serde_json::{Value, json};
 use wire::kafka::ErrorCode;
 
 use crate::limits::queue_limit;
@@ -26,58 +29,38 @@ use crate::retained::{self, Page};
 use crate::{Mqtt, Publication, SessionError, SessionSummary, Subscription};
 
 /// The number of sessions in one response.
-const LISTED_SESSIONS_MAX: u64 = 20_000;
+const LISTED_SESSIONS_MAX: usize = 20_000;
 /// The number of users that the error for an ambiguous client identifier names.
 const NAMED_USERS_MAX: usize = 10;
 /// The length to which a listing shortens payloads.
 const PREVIEW_BYTES_MAX: usize = 256;
 
-struct Admin(Weak<Mqtt>);
-
 /// Registers the operations `mqtt/*` on this shard.
 pub(crate) fn register(mqtt: &Rc<Mqtt>) {
     rules::register(&mqtt.messaging);
-    mqtt.messaging.context.operations.register("mqtt", Rc::new(Admin(Rc::downgrade(mqtt))));
+    let operations = &mqtt.messaging.context.operations;
+    operations.serve(Some(Access::Describe), bind(mqtt, list_sessions));
+    operations.serve(Some(Access::Describe), bind(mqtt, describe_session));
+    operations.serve(Some(Access::Describe), bind(mqtt, search::find));
+    operations.serve(Some(Access::Alter), bind(mqtt, delete_session));
+    operations.serve(Some(Access::Alter), bind(mqtt, list_retained));
+    operations.serve(Some(Access::Alter), bind(mqtt, clear_retained));
+    operations.serve_peers(bind(mqtt, search::find_on_shard));
+    operations.serve_peers(bind(mqtt, search::list_vhosts_on_shard));
 }
 
-impl Feature for Admin {
-    fn required_access(&self, action: &str) -> Option<Access> {
-        Some(if matches!(action, "list-sessions" | "find-sessions" | "describe-session") {
-            Access::Describe
-        } else {
-            Access::Alter
-        })
-    }
-
-    fn serve(self: Rc<Self>, request: Request) -> LocalBoxFuture<'static, Reply> {
-        Box::pin(async move {
-            let mqtt = self.0.upgrade().ok_or(SessionError::Unavailable)?;
-            if let Some(vhost) = request.body["vhost"].as_str()
-                && mqtt.messaging.topology().vhost(vhost).is_none()
-            {
-                return Err(not_found(format!("The virtual host '{vhost}' does not exist.")));
-            }
-            match request.action.as_str() {
-                "list-sessions" => list_sessions(&mqtt, &request).await,
-                "find-sessions" => Ok(search::find(&mqtt, &request).await),
-                "describe-session" => describe_session(&mqtt, &request).await,
-                "delete-session" => delete_session(&mqtt, &request).await,
-                "list-retained" => list_retained(&mqtt, &request).await,
-                "clear-retained" => clear_retained(&mqtt, &request).await,
-                _ => Err(request.unknown_action()),
-            }
-        })
-    }
-
-    fn serve_peer(self: Rc<Self>, request: Request) -> LocalBoxFuture<'static, Reply> {
-        Box::pin(async move {
-            let mqtt = self.0.upgrade().ok_or(SessionError::Unavailable)?;
-            match request.action.as_str() {
-                "find-sessions" => search::on_shard(&mqtt, &request).await,
-                "vhosts" => Ok(search::vhosts_on_shard(&mqtt).await),
-                _ => Err(request.unknown_action()),
-            }
-        })
+/// Passes `state` to a handler without keeping it alive, because it owns the context that owns the handler.
+fn bind<S: 'static, O: 'static, R: 'static, H>(
+    state: &Rc<S>,
+    handler: H,
+) -> impl Fn(Caller, O) -> LocalBoxFuture<'static, Reply<R>> + use<S, O, R, H>
+where
+    H: AsyncFn(&Rc<S>, Caller, O) -> Reply<R> + Copy + 'static,
+{
+    let state = Rc::downgrade(state);
+    move |caller, request| {
+        let state = state.upgrade().ok_or(SessionError::Unavailable);
+        Box::pin(async move { handler(&state?, caller, request).await })
     }
 }
 
@@ -87,39 +70,45 @@ impl From<SessionError> for CommandError {
     }
 }
 
-async fn list_sessions(mqtt: &Rc<Mqtt>, request: &Request) -> Reply {
-    let count = request.body["count"].as_u64().unwrap_or(u64::MAX).min(LISTED_SESSIONS_MAX) as usize;
-    let sessions = mqtt.list_sessions(listing_of(request), count + 1).await?;
-    let (mut reply, mut rows) = (json!({ "has_more": sessions.len() > count }), Vec::new());
+async fn list_sessions(mqtt: &Rc<Mqtt>, _: Caller, request: ListSessions) -> Reply<Sessions> {
+    let ListSessions { vhost, client_id, user, count } = request;
+    check_vhost(mqtt, vhost.as_deref())?;
+    let count = count.unwrap_or(usize::MAX).min(LISTED_SESSIONS_MAX);
+    let sessions = mqtt.list_sessions(Listing { vhost, client_id, user, after: None }, count + 1).await?;
+    let (has_more, mut rows) = (sessions.len() > count, Vec::new());
     for session in sessions.into_iter().take(count) {
         rows.push(session_row(mqtt, &session));
         reactor::yield_if_needed().await;
     }
-    reply["rows"] = rows.into();
-    Ok(reply)
+    Ok(Sessions { rows, has_more })
 }
 
-async fn describe_session(mqtt: &Rc<Mqtt>, request: &Request) -> Reply {
-    let session = find_session(mqtt, request).await?;
-    let mut row = session_row(mqtt, &session);
-    row["filters"] = session.subscriptions.iter().map(subscription_row).collect();
-    Ok(row)
+async fn describe_session(mqtt: &Rc<Mqtt>, _: Caller, request: DescribeSession) -> Reply<Session> {
+    let session = find_session(mqtt, &request.0).await?;
+    let filters = Some(session.subscriptions.iter().map(subscription_row).collect());
+    Ok(Session { filters, ..session_row(mqtt, &session) })
 }
 
-async fn delete_session(mqtt: &Rc<Mqtt>, request: &Request) -> Reply {
-    let SessionSummary { key, user, .. } = find_session(mqtt, request).await?;
-    let (vhost, client_id) = (request.text("vhost")?, request.text("client_id")?);
+async fn delete_session(mqtt: &Rc<Mqtt>, caller: Caller, request: DeleteSession) -> Reply<()> {
+    let SessionSummary { key, user, .. } = find_session(mqtt, &request.0).await?;
+    let SessionSelector { vhost, client_id, .. } = &request.0;
     if !mqtt.delete_session(SessionName { key: key.into(), user }).await? {
         return Err(no_session(vhost));
     }
-    audit::done(&request.session, "deleted", Subject::MqttClientId, &audit::qualified(vhost, client_id));
-    Ok(Value::Null)
+    audit::done(&caller.session, "deleted", Subject::MqttClientId, &audit::qualified(vhost, client_id));
+    Ok(())
 }
 
-/// Returns the session that a request names. It can omit the user unless several users have the client identifier.
-async fn find_session(mqtt: &Rc<Mqtt>, request: &Request) -> Result<SessionSummary, CommandError> {
-    let (vhost, client_id) = (request.text("vhost")?, request.text("client_id")?);
-    let mut sessions = mqtt.list_sessions(listing_of(request), NAMED_USERS_MAX).await?;
+async fn find_session(mqtt: &Rc<Mqtt>, selector: &SessionSelector) -> Reply<SessionSummary> {
+    let SessionSelector { vhost, client_id, user } = selector;
+    check_vhost(mqtt, Some(vhost))?;
+    let listing = Listing {
+        vhost: Some(vhost.clone()),
+        client_id: Some(client_id.clone()),
+        user: user.clone(),
+        after: None,
+    };
+    let mut sessions = mqtt.list_sessions(listing, NAMED_USERS_MAX).await?;
     if sessions.len() > 1 {
         let users = sessions.iter().map(|session| session.user.as_str()).collect::<Vec<_>>().join(", ");
         return Err(invalid(format!(
@@ -129,22 +118,14 @@ async fn find_session(mqtt: &Rc<Mqtt>, request: &Request) -> Result<SessionSumma
     sessions.pop().ok_or_else(|| no_session(vhost))
 }
 
-fn listing_of(request: &Request) -> Listing {
-    let [vhost, client_id, user] =
-        ["vhost", "client_id", "user"].map(|field| request.body[field].as_str().map(str::to_owned));
-    Listing { vhost, client_id, user, after: None }
+async fn list_retained(mqtt: &Rc<Mqtt>, _: Caller, request: ListRetained) -> Reply<RetainedMessages> {
+    let page = read_page(mqtt, &request.0).await?;
+    let rows = page.publications.iter().map(|publication| retained_row(publication)).collect();
+    Ok(RetainedMessages { rows, next: page.next })
 }
 
-async fn list_retained(mqtt: &Rc<Mqtt>, request: &Request) -> Reply {
-    let page = read_page(mqtt, request).await?;
-    let mut reply = json!({ "next": page.next });
-    reply["rows"] = page.publications.iter().map(|publication| retained_row(publication)).collect();
-    Ok(reply)
-}
-
-/// Deletes one page of retained messages, without notifying subscribers.
-async fn clear_retained(mqtt: &Rc<Mqtt>, request: &Request) -> Reply {
-    let page = read_page(mqtt, request).await?;
+async fn clear_retained(mqtt: &Rc<Mqtt>, caller: Caller, request: ClearRetained) -> Reply<Cleared> {
+    let page = read_page(mqtt, &request.0).await?;
     let deletions = page.publications.iter().map(|publication| {
         let (sender, receiver) = oneshot::channel();
         retained::store(
@@ -159,77 +140,85 @@ async fn clear_retained(mqtt: &Rc<Mqtt>, request: &Request) -> Reply {
     if join_all(deletions).await.iter().any(|result| *result != Ok(true)) {
         return Err(retained_unavailable());
     }
-    let filter = audit::qualified(request.text("vhost")?, request.text("filter")?);
-    audit::done(&request.session, "purged", Subject::MqttTopic, &filter);
+    let filter = audit::qualified(&request.0.vhost, &request.0.filter);
+    audit::done(&caller.session, "purged", Subject::MqttTopic, &filter);
     for cleared in &page.publications {
-        request.context.shard.discards.count(
+        caller.context.shard.discards.count(
             Reason::Purged,
             discards::Resource::mqtt(&cleared.origin.vhost),
             1,
         );
     }
-    Ok(json!({ "cleared": page.publications.len(), "next": page.next }))
+    Ok(Cleared { cleared: page.publications.len(), next: page.next })
 }
 
-async fn read_page(mqtt: &Rc<Mqtt>, request: &Request) -> Result<Page, CommandError> {
-    let filter = request.text("filter")?;
+async fn read_page(mqtt: &Rc<Mqtt>, selector: &RetainedSelector) -> Reply<Page> {
+    let RetainedSelector { vhost, filter, after } = selector;
+    check_vhost(mqtt, Some(vhost))?;
     if !wire_mqtt::topic::is_valid_filter(filter) {
         return Err(invalid(
             "The filter is invalid: + and # must be whole levels, and # must be the last one.",
         ));
     }
     // The first MQTT connection creates the topic.
-    if request.context.shard.image().topic(MQTT_RETAINED_TOPIC).is_none() {
+    if mqtt.messaging.context.shard.image().topic(MQTT_RETAINED_TOPIC).is_none() {
         return Ok(Page::default());
     }
-    let after = request.body["after"].as_str().map(str::to_owned);
-    retained::read(mqtt, request.text("vhost")?, filter, after).await.ok_or_else(retained_unavailable)
+    retained::read(mqtt, vhost, filter, after.clone()).await.ok_or_else(retained_unavailable)
 }
 
-fn session_row(mqtt: &Mqtt, session: &SessionSummary) -> Value {
+/// Fails if a request names a virtual host that does not exist.
+fn check_vhost(mqtt: &Mqtt, vhost: Option<&str>) -> Reply<()> {
+    let missing = vhost.filter(|vhost| mqtt.messaging.topology().vhost(vhost).is_none());
+    missing.map_or(Ok(()), |vhost| Err(not_found(format!("The virtual host '{vhost}' does not exist."))))
+}
+
+fn session_row(mqtt: &Mqtt, session: &SessionSummary) -> Session {
     let settings = &mqtt.messaging.context.shard.dynamic_settings().mqtt;
     let limits = [settings.session_queued_messages_max, settings.session_queued_bytes_max];
     let [messages_max, bytes_max] = limits.map(queue_limit);
     let percent = |used: u64, limit: Option<u64>| Some(100 * used / limit?);
-    json!({
-        "vhost": session.key.vhost,
-        "client_id": session.key.client_id,
-        "user": session.user,
-        "state": if session.node.is_some() { "connected" } else { "offline" },
-        "node": session.node,
-        "persistent": session.expiry_s > 0,
-        "expires_in_ms": remaining_ms(session.expires_at_ms),
-        "subscriptions": session.subscriptions.len(),
-        "queued": session.queued_messages,
-        "size_bytes": session.queued_bytes,
-        "queued_limit": messages_max,
-        "size_limit_bytes": bytes_max,
-        "percent_full": percent(session.queued_messages, messages_max).max(percent(session.queued_bytes, bytes_max)),
-        "in_flight": session.in_flight_messages,
-        "will": session.has_will,
-    })
+    Session {
+        vhost: session.key.vhost.clone(),
+        client_id: session.key.client_id.clone(),
+        user: session.user.clone(),
+        state: if session.node.is_some() { SessionState::Connected } else { SessionState::Offline },
+        node: session.node,
+        persistent: session.expiry_s > 0,
+        expires_in_ms: remaining_ms(session.expires_at_ms),
+        subscriptions: session.subscriptions.len(),
+        queued: session.queued_messages,
+        size_bytes: session.queued_bytes,
+        queued_limit: messages_max,
+        size_limit_bytes: bytes_max,
+        percent_full: percent(session.queued_messages, messages_max)
+            .max(percent(session.queued_bytes, bytes_max)),
+        in_flight: session.in_flight_messages,
+        will: session.has_will,
+        filters: None,
+    }
 }
 
-fn subscription_row(subscription: &Subscription) -> Value {
-    json!({
-        "filter": subscription.filter,
-        "qos": subscription.qos as u8,
-        "no_local": subscription.no_local,
-        "retain_as_published": subscription.retain_as_published,
-        "identifier": subscription.id,
-    })
+fn subscription_row(subscription: &Subscription) -> api::Subscription {
+    api::Subscription {
+        filter: subscription.filter.clone(),
+        qos: subscription.qos as u8,
+        no_local: subscription.no_local,
+        retain_as_published: subscription.retain_as_published,
+        identifier: subscription.id,
+    }
 }
 
-fn retained_row(publication: &Publication) -> Value {
+fn retained_row(publication: &Publication) -> RetainedMessage {
     let payload = &publication.payload;
-    json!({
-        "topic": publication.topic,
-        "qos": publication.qos as u8,
-        "size_bytes": payload.len(),
-        "expires_in_ms": remaining_ms(publication.expires_at_ms),
-        "client_id": publication.origin.client_id,
-        "preview": String::from_utf8_lossy(&payload[..payload.len().min(PREVIEW_BYTES_MAX)]),
-    })
+    RetainedMessage {
+        topic: publication.topic.clone(),
+        qos: publication.qos as u8,
+        size_bytes: payload.len(),
+        expires_in_ms: remaining_ms(publication.expires_at_ms),
+        client_id: publication.origin.client_id.clone(),
+        preview: String::from_utf8_lossy(&payload[..payload.len().min(PREVIEW_BYTES_MAX)]).into_owned(),
+    }
 }
 
 fn remaining_ms(deadline_ms: Option<i64>) -> Option<i64> {

@@ -2,16 +2,17 @@
 
 use broker_client::error::CliError;
 use broker_client::output::{self, note};
-use serde_json::Value;
+use broker_operations::discards::List;
+use broker_operations::to_json;
 
 use crate::operation;
 
 pub(crate) fn run() -> Result<(), CliError> {
-    let reply = operation::call("discards/list", &Value::Null, "list discards")?;
-    for node in reply["missing_nodes"].as_array().into_iter().flatten() {
+    let mut reply = operation::call(&List {}, "list discards")?;
+    for node in reply.missing_nodes {
         note(&format!("the counts of node {node} are missing, because it did not respond"));
     }
-    let mut rows = reply["discards"].as_array().cloned().unwrap_or_default();
-    rows.sort_by_key(|row| (row["needs_attention"] != true, row["age_ms"].as_u64()));
+    reply.discards.sort_by_key(|row| (!row.needs_attention, row.age_ms));
+    let rows = reply.discards.iter().map(to_json).collect();
     output::list(rows, &["resource", "reason", "messages", "age_ms", "needs_attention"])
 }

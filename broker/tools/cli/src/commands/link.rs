@@ -4,7 +4,10 @@ use std::time::{Duration, Instant};
 
 use broker_client::error::CliError;
 use broker_client::output::{self, note, pluralize};
-use serde_json::{Value, json};
+use broker_operations::link::{
+    Changed, Create, Delete, FailOver, Link, List, Mirrors, Pause, Promote, Promotion, Resume, Status,
+};
+use broker_operations::{Operation, to_json};
 
 use crate::args::link::{CreateLinkArgs, LinkCommand, MirrorArgs};
 use crate::operation;
@@ -18,22 +21,23 @@ pub(crate) fn run(command: &LinkCommand) -> Result<(), CliError> {
     match command {
         LinkCommand::Create(args) => create(args),
         LinkCommand::List => {
-            let links = operation::call("link/list", &json!({}), "list links")?;
+            let links = operation::call(&List {}, "list links")?;
             let columns = ["link", "source", "state", "mirrors", "stopped", "skipped", "lag", "error"];
-            output::list(links.as_array().cloned().unwrap_or_default(), &columns)
+            output::list(links.iter().map(to_json).collect(), &columns)
         }
-        LinkCommand::Status(mirrors) => output::print(&call("status", "describe", mirrors, false)?, render),
-        LinkCommand::Pause(mirrors) => print_count("paused", &call("pause", "pause", mirrors, false)?),
+        LinkCommand::Status(mirrors) => print(&call("describe", mirrors, Status)?),
+        LinkCommand::Pause(mirrors) => print_count("paused", &call("pause", mirrors, Pause)?),
         LinkCommand::Resume { mirrors, skip_gap } => {
-            print_count("resumed", &call("resume", "resume", mirrors, *skip_gap)?)
+            let resume = |Mirrors { name, topics }| Resume { name, topics, skip_gap: *skip_gap };
+            print_count("resumed", &call("resume", mirrors, resume)?)
         }
         LinkCommand::Promote { mirrors, wait } => promote(mirrors, Duration::from_secs(*wait)),
         LinkCommand::Failover { mirrors, yes } => {
             output::confirm(*yes, "Stop copying for good, and give up the records that are not copied yet?")?;
-            output::print(&call("failover", "fail over", mirrors, false)?, render)
+            print(&call("fail over", mirrors, FailOver)?)
         }
         LinkCommand::Delete(mirrors) => {
-            let reply = call("delete", "delete", mirrors, false)?;
+            let reply = call("delete", mirrors, Delete)?;
             match mirrors.topics {
                 Some(_) => print_count("detached", &reply),
                 None => output::print_message(&format!("deleted link {}", mirrors.name)),
@@ -44,12 +48,17 @@ pub(crate) fn run(command: &LinkCommand) -> Result<(), CliError> {
 
 fn create(args: &CreateLinkArgs) -> Result<(), CliError> {
     let CreateLinkArgs { name, from, config, topics, groups, prefix, rate, acls } = args;
-    let body = json!({
-        "name": name, "from": from, "config": config, "topics": topics, "groups": groups, "prefix": prefix,
-        "rate": rate.map(|rate| rate as u64), "acls": acls,
-    });
-    let reply = operation::call("link/create", &body, &format!("create link '{name}'"))?;
-    if reply["matching"] == 0 {
+    let request = Create {
+        name: name.clone(),
+        from: from.clone(),
+        config: config.clone(),
+        topics: Some(topics.clone()),
+        groups: Some(groups.clone()),
+        prefix: prefix.clone(),
+        rate: rate.map(|rate| rate as u64),
+        acls: *acls,
+    };
+    if operation::call(&request, &format!("create link '{name}'"))?.matching == 0 {
         note(
             "no topic of the source matches yet; check --topics (a regular expression such as 'a|b') and the ACLs",
         );
@@ -60,14 +69,11 @@ fn create(args: &CreateLinkArgs) -> Result<(), CliError> {
 fn promote(mirrors: &MirrorArgs, wait: Duration) -> Result<(), CliError> {
     let (started, mut noted) = (Instant::now(), None);
     loop {
-        let reply = call("promote", "promote", mirrors, false)?;
-        let Some(blockers) = reply["blockers"].as_array() else { return output::print(&reply, render) };
-        let shown: Vec<_> = blockers
-            .iter()
-            .take(BLOCKERS_SHOWN_MAX)
-            .filter_map(Value::as_str)
-            .map(output::sanitize)
-            .collect();
+        let blockers = match call("promote", mirrors, Promote)? {
+            Promotion::Done(link) => return print(&link),
+            Promotion::Blocked { blockers } => blockers,
+        };
+        let shown: Vec<_> = blockers.iter().take(BLOCKERS_SHOWN_MAX).map(|it| output::sanitize(it)).collect();
         if started.elapsed() >= wait {
             return Err(CliError::Failed(format!(
                 "cannot promote link '{}' yet: {}",
@@ -85,17 +91,22 @@ fn promote(mirrors: &MirrorArgs, wait: Duration) -> Result<(), CliError> {
     }
 }
 
-fn call(action: &str, verb: &str, mirrors: &MirrorArgs, skip_gap: bool) -> Result<Value, CliError> {
-    let body = json!({ "name": mirrors.name, "topics": mirrors.topics, "skip_gap": skip_gap });
-    operation::call(&format!("link/{action}"), &body, &format!("{verb} link '{}'", mirrors.name))
+/// Invokes the operation that `request` builds for the selected mirrors.
+fn call<O: Operation>(
+    verb: &str,
+    args: &MirrorArgs,
+    request: impl FnOnce(Mirrors) -> O,
+) -> Result<O::Response, CliError> {
+    let mirrors = Mirrors { name: args.name.clone(), topics: args.topics.clone() };
+    operation::call(&request(mirrors), &format!("{verb} link '{}'", args.name))
 }
 
-fn print_count(verb: &str, reply: &Value) -> Result<(), CliError> {
-    let count = reply["topics"].as_array().map_or(0, Vec::len);
-    output::print_message(&format!("{verb} {}", pluralize(count, "topic")))
+fn print_count(verb: &str, changed: &Changed) -> Result<(), CliError> {
+    output::print_message(&format!("{verb} {}", pluralize(changed.topics.len(), "topic")))
 }
 
-fn render(status: &Value) -> String {
+fn print(link: &Link) -> Result<(), CliError> {
+    let json = to_json(link);
     let mut keys = vec![
         "link",
         "source",
@@ -106,23 +117,22 @@ fn render(status: &Value) -> String {
         "offsets_age_ms",
         "error",
     ];
-    keys.retain(|key| !status[*key].is_null());
+    keys.retain(|key| !json[*key].is_null());
     // The reasons follow the table, because it would truncate them.
-    let reasons = |list: &str, key: &str| -> String {
-        let rows = status[list].as_array().into_iter().flatten();
-        let lines = rows.filter_map(|row| {
-            Some(format!(
-                "{key} {}: {}",
-                row[key].as_str()?,
-                row["reason"].as_str().or(row["note"].as_str())?
-            ))
-        });
-        lines.map(|line| output::sanitize(&line) + "\n").collect()
-    };
-    output::sections([
-        output::fields(status, &keys),
-        output::table(&status["topics"], &["topic", "state", "partitions", "lag"]),
-        output::table(&status["groups"], &["group", "state"]),
-        reasons("topics", "topic") + &reasons("groups", "group"),
-    ])
+    let of_topics = link.topics.iter().filter_map(|topic| {
+        let reason = topic.reason.as_ref().or_else(|| topic.mirror.as_ref()?.note.as_ref())?;
+        Some(format!("topic {}: {reason}", topic.topic))
+    });
+    let of_groups = link
+        .groups
+        .iter()
+        .filter_map(|group| Some(format!("group {}: {}", group.group, group.reason.as_ref()?)));
+    output::print(&json, |json| {
+        output::sections([
+            output::fields(json, &keys),
+            output::table(&to_json(&link.topics), &["topic", "state", "partitions", "lag"]),
+            output::table(&to_json(&link.groups), &["group", "state"]),
+            of_topics.chain(of_groups).map(|line| output::sanitize(&line) + "\n").collect(),
+        ])
+    })
 }

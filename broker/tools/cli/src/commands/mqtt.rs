@@ -4,12 +4,15 @@
 
 mod rule;
 
-use std::ops::ControlFlow;
-
 use broker_client::client_settings;
 use broker_client::connection::Connection;
 use broker_client::error::CliError;
 use broker_client::output::{self, PagedList, note};
+use broker_operations::mqtt::{
+    ClearRetained, DeleteSession, DescribeSession, ListRetained, ListSessions, RetainedSelector,
+    SessionSelector,
+};
+use broker_operations::to_json;
 use serde_json::{Value, json};
 
 use super::amqp::api::{Api, Target};
@@ -73,83 +76,78 @@ fn list_clients(connection: &mut Connection, vhost: Option<&str>, count: Option<
 }
 
 fn session(connection: &mut Connection, vhost: Option<&str>, command: &SessionCommand) -> Result {
-    let mut call = |verb: &str, SessionArgs { client_id, user }: &SessionArgs| {
-        let body = json!({ "vhost": vhost.unwrap_or(DEFAULT_VHOST), "client_id": client_id, "user": user });
-        let purpose = format!("{verb} session '{client_id}'");
-        operation::call_on(connection, &format!("mqtt/{verb}-session"), &body, &purpose)
+    let select = |SessionArgs { client_id, user }: &SessionArgs| SessionSelector {
+        vhost: vhost.unwrap_or(DEFAULT_VHOST).to_owned(),
+        client_id: client_id.clone(),
+        user: user.clone(),
     };
     match command {
         SessionCommand::List(limit) => {
-            let body = json!({ "vhost": vhost, "count": limit.count });
-            let mut reply = operation::call_on(connection, "mqtt/list-sessions", &body, "list sessions")?;
-            let rows = into_rows(reply["rows"].take());
-            if reply["has_more"] == true && limit.count != Some(rows.len()) {
-                note(&format!("only the first {} sessions are listed", rows.len()));
+            let request =
+                ListSessions { vhost: vhost.map(str::to_owned), count: limit.count, ..Default::default() };
+            let sessions = operation::call_on(connection, &request, "list sessions")?;
+            if sessions.has_more && limit.count != Some(sessions.rows.len()) {
+                note(&format!("only the first {} sessions are listed", sessions.rows.len()));
             }
-            output::list(rows, &SESSION_COLUMNS)
+            output::list(sessions.rows.iter().map(to_json).collect(), &SESSION_COLUMNS)
         }
-        SessionCommand::Describe(session) => output::print(&call("describe", session)?, |session| {
+        SessionCommand::Describe(session) => {
+            let purpose = format!("describe session '{}'", session.client_id);
+            let session = operation::call_on(connection, &DescribeSession(select(session)), &purpose)?;
             let keys =
                 [&SESSION_COLUMNS[..], &["queued_limit", "size_limit_bytes", "in_flight", "node", "will"]]
                     .concat();
-            output::sections([
-                output::fields(session, &keys),
-                output::table(&session["filters"], &SUBSCRIPTION_COLUMNS),
-            ])
-        }),
+            output::print(&to_json(&session), |json| {
+                output::sections([
+                    output::fields(json, &keys),
+                    output::table(&to_json(&session.filters), &SUBSCRIPTION_COLUMNS),
+                ])
+            })
+        }
         SessionCommand::Delete { session, yes } => {
             let client_id = &session.client_id;
             output::confirm(*yes, &format!("Delete session '{client_id}' with its queued messages?"))?;
-            call("delete", session)?;
+            let purpose = format!("delete session '{client_id}'");
+            operation::call_on(connection, &DeleteSession(select(session)), &purpose)?;
             output::print_message(&format!("deleted session '{client_id}'"))
         }
     }
 }
 
 fn retained(connection: &mut Connection, vhost: &str, command: &RetainedCommand) -> Result {
+    let first_page =
+        |filter: &str| RetainedSelector { vhost: vhost.to_owned(), filter: filter.to_owned(), after: None };
     match command {
         RetainedCommand::List { filter, limit } => {
             let (mut list, mut remaining) = (PagedList::default(), limit.count.unwrap_or(usize::MAX));
-            for_each_page(connection, "list", vhost, filter, |mut page| {
-                let mut rows = into_rows(page["rows"].take());
-                rows.truncate(remaining);
-                remaining -= rows.len();
-                list.add(rows, &RETAINED_COLUMNS)?;
-                Ok(if remaining == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
-            })?;
-            list.finish()
+            let mut request = ListRetained(first_page(filter));
+            loop {
+                let mut page = operation::call_on(connection, &request, "list retained messages")?;
+                page.rows.truncate(remaining);
+                remaining -= page.rows.len();
+                list.add(page.rows.iter().map(to_json).collect(), &RETAINED_COLUMNS)?;
+                if remaining == 0 || page.next.is_none() {
+                    return list.finish();
+                }
+                request.0.after = page.next;
+            }
         }
         RetainedCommand::Clear { filter, yes } => {
             output::confirm(
                 *yes,
                 &format!("Delete the retained messages that match '{filter}' in vhost '{vhost}'?"),
             )?;
-            let mut cleared = 0;
-            for_each_page(connection, "clear", vhost, filter, |page| {
-                cleared += page["cleared"].as_u64().unwrap_or(0);
-                Ok(ControlFlow::Continue(()))
-            })?;
+            let (mut request, mut cleared) = (ClearRetained(first_page(filter)), 0);
+            loop {
+                let page = operation::call_on(connection, &request, "clear retained messages")?;
+                cleared += page.cleared;
+                if page.next.is_none() {
+                    break;
+                }
+                request.0.after = page.next;
+            }
             let noun = if cleared == 1 { "message" } else { "messages" };
             output::print_message(&format!("cleared {cleared} retained {noun}"))
-        }
-    }
-}
-
-/// Invokes `mqtt/VERB-retained` for each page of the matching messages, and passes its replies to `visit`.
-fn for_each_page(
-    connection: &mut Connection,
-    verb: &str,
-    vhost: &str,
-    filter: &str,
-    mut visit: impl FnMut(Value) -> Result<ControlFlow<()>>,
-) -> Result {
-    let (name, purpose) = (format!("mqtt/{verb}-retained"), format!("{verb} retained messages"));
-    let mut body = json!({ "vhost": vhost, "filter": filter });
-    loop {
-        let mut page = operation::call_on(connection, &name, &body, &purpose)?;
-        body["after"] = page["next"].take();
-        if visit(page)?.is_break() || body["after"].is_null() {
-            return Ok(());
         }
     }
 }

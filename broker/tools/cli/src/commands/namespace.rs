@@ -3,7 +3,10 @@
 use broker_client::error::CliError;
 use broker_client::{output, units};
 use broker_metadata::namespaces::NamespaceQuota;
-use serde_json::{Map, Value, json};
+use broker_operations::namespace::{
+    Alter, Create, DefaultChanges, Delete, Describe, Grant, List, Namespace, QuotaChanges, Revoke,
+};
+use broker_operations::to_json;
 
 use crate::args::namespaces::{NamespaceCommand, NamespaceSettingArgs};
 use crate::operation;
@@ -22,50 +25,49 @@ const COLUMNS: [&str; 8] = [
 pub(crate) fn run(command: &NamespaceCommand) -> Result<(), CliError> {
     match command {
         NamespaceCommand::List => {
-            let rows = operation::call("namespace/list", &Value::Null, "list namespaces")?;
-            output::list(rows.as_array().cloned().unwrap_or_default(), &COLUMNS)
+            let namespaces = operation::call(&List {}, "list namespaces")?;
+            output::list(namespaces.iter().map(to_json).collect(), &COLUMNS)
         }
-        NamespaceCommand::Describe { name } => output::print(&call("describe", name, json!({}))?, render),
+        NamespaceCommand::Describe { name } => {
+            print(&operation::call(&Describe { name: name.clone() }, &format!("describe namespace {name}"))?)
+        }
         NamespaceCommand::Create { name, settings, adopt } => {
-            call(
-                "create",
-                name,
-                json!({ "quotas": quotas(settings), "defaults": defaults(settings)?, "adopt": adopt }),
-            )?;
+            let (quotas, defaults) = (quotas(settings), defaults(settings)?);
+            let request = Create { name: name.clone(), quotas, defaults, adopt: *adopt };
+            operation::call(&request, &format!("create namespace {name}"))?;
             output::print_message(&format!("created namespace {name}"))
         }
         NamespaceCommand::Alter { name, settings, unset_default } => {
             let (quotas, mut defaults) = (quotas(settings), defaults(settings)?);
-            defaults.extend(unset_default.iter().map(|key| (key.clone(), Value::Null)));
+            defaults.extend(unset_default.iter().map(|key| (key.clone(), None)));
             if quotas.is_empty() && defaults.is_empty() {
                 return Err(CliError::Usage("nothing to change; specify a quota or a default".to_owned()));
             }
-            call("alter", name, json!({ "quotas": quotas, "defaults": defaults }))?;
+            operation::call(
+                &Alter { name: name.clone(), quotas, defaults },
+                &format!("alter namespace {name}"),
+            )?;
             output::print_message(&format!("changed namespace {name}"))
         }
         NamespaceCommand::Grant { name, user, role } => {
-            call("grant", name, json!({ "user": user, "role": role }))?;
+            let request = Grant { name: name.clone(), user: user.clone(), role: role.clone() };
+            operation::call(&request, &format!("grant a role in namespace {name}"))?;
             output::print_message(&format!("granted {user} the role {role} in namespace {name}"))
         }
         NamespaceCommand::Revoke { name, user } => {
-            call("revoke", name, json!({ "user": user }))?;
+            let request = Revoke { name: name.clone(), user: user.clone() };
+            operation::call(&request, &format!("revoke a role in namespace {name}"))?;
             output::print_message(&format!("revoked the role of {user} in namespace {name}"))
         }
         NamespaceCommand::Delete { name, yes } => {
             output::confirm(*yes, &format!("Delete namespace {name} with its roles and its virtual host?"))?;
-            call("delete", name, json!({}))?;
+            operation::call(&Delete { name: name.clone() }, &format!("delete namespace {name}"))?;
             output::print_message(&format!("deleted namespace {name}"))
         }
     }
 }
 
-fn call(action: &str, name: &str, mut body: Value) -> Result<Value, CliError> {
-    let object = if body.get("user").is_some() { "a role in namespace" } else { "namespace" };
-    body["name"] = name.into();
-    operation::call(&format!("namespace/{action}"), &body, &format!("{action} {object} {name}"))
-}
-
-fn quotas(settings: &NamespaceSettingArgs) -> Map<String, Value> {
+fn quotas(settings: &NamespaceSettingArgs) -> QuotaChanges {
     let limits = [
         (NamespaceQuota::Partitions, settings.partitions),
         (NamespaceQuota::StorageBytes, settings.storage),
@@ -73,23 +75,26 @@ fn quotas(settings: &NamespaceSettingArgs) -> Map<String, Value> {
         (NamespaceQuota::ProducerByteRate, settings.produce),
         (NamespaceQuota::ConsumerByteRate, settings.consume),
     ];
-    limits.into_iter().filter_map(|(quota, limit)| Some((quota.name().to_owned(), limit?.0.into()))).collect()
+    limits.into_iter().filter_map(|(quota, limit)| Some((quota.name().to_owned(), limit?.0))).collect()
 }
 
-fn defaults(settings: &NamespaceSettingArgs) -> Result<Map<String, Value>, CliError> {
+fn defaults(settings: &NamespaceSettingArgs) -> Result<DefaultChanges, CliError> {
     let parse = |pair: &String| {
         let invalid = || CliError::Usage(format!("invalid value '{pair}' for --default: expected KEY=VALUE"));
         let (key, value) = pair.split_once('=').ok_or_else(invalid)?;
         let value =
             units::convert_unit(key, value).map_or_else(|| value.to_owned(), |number| number.to_string());
-        Ok((key.to_owned(), Value::String(value)))
+        Ok((key.to_owned(), Some(value)))
     };
     settings.defaults.iter().map(parse).collect()
 }
 
-fn render(namespace: &Value) -> String {
+fn print(namespace: &Namespace) -> Result<(), CliError> {
     let keys = [&COLUMNS[..], &["metadata_bytes", "max_metadata_bytes", "prefix", "defaults"]].concat();
-    let has_users = namespace["users"].get(0).is_some();
-    let users = if has_users { output::table(&namespace["users"], &["user", "role"]) } else { String::new() };
-    output::sections([output::fields(namespace, &keys), users])
+    output::print(&to_json(namespace), |json| {
+        output::sections([
+            output::fields(json, &keys),
+            output::table(&to_json(&namespace.users), &["user", "role"]),
+        ])
+    })
 }

@@ -3,9 +3,11 @@
 //! Each shard searches the coordinators that it leads, so only the matches cross the network.
 
 use std::collections::BTreeSet;
+use std::rc::Rc;
 
-use broker_server::operations::{self, Reply, Request};
-use serde_json::{Value, json};
+use broker_operations::mqtt::{FindSessions, FoundSession, FoundSessions, ListVhostsOnShard};
+use broker_server::operations::{Caller, Reply, gather_shards, invalid};
+use serde_derive::{Deserialize, Serialize};
 
 use crate::Mqtt;
 use crate::state::SessionQuery;
@@ -13,17 +15,29 @@ use crate::state::SessionQuery;
 /// The number of sessions in one response.
 const FOUND_SESSIONS_MAX: usize = 200;
 
-/// Returns `{sessions, truncated, complete}`. The sessions have `text` in their client identifier or, with `vhost` and
-/// `topic`, would receive that topic. `complete` is false if a coordinator did not respond.
-pub(super) async fn find(mqtt: &Mqtt, request: &Request) -> Value {
+broker_operations::operations! {
+    "mqtt/find-on-shard": FindOnShard => FoundOnShard;
+}
+
+/// Searches the coordinators that one shard leads.
+#[derive(Serialize, Deserialize)]
+pub(super) struct FindOnShard(FindSessions);
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct FoundOnShard {
+    sessions: Vec<FoundSession>,
+    /// The number of coordinators that were searched completely.
+    coordinators: i64,
+}
+
+pub(super) async fn find(mqtt: &Rc<Mqtt>, caller: Caller, request: FindSessions) -> Reply<FoundSessions> {
+    super::check_vhost(mqtt, request.vhost.as_deref())?;
     let (mut sessions, mut coordinators) = (Vec::new(), 0);
     if mqtt.partition_count() > 0 {
-        for (_, reply) in
-            operations::gather_shards(&request.context, "mqtt/find-sessions", &request.body).await
-        {
-            let Ok(mut reply) = reply else { continue };
-            coordinators += reply["coordinators"].as_i64().unwrap_or(0);
-            sessions.extend(reply["sessions"].as_array_mut().map(std::mem::take).unwrap_or_default());
+        for (_, reply) in gather_shards(&caller.context, &FindOnShard(request)).await {
+            let Ok(found) = reply else { continue };
+            coordinators += found.coordinators;
+            sessions.extend(found.sessions);
             keep_best(&mut sessions);
             reactor::yield_if_needed().await;
         }
@@ -31,16 +45,18 @@ pub(super) async fn find(mqtt: &Mqtt, request: &Request) -> Value {
     let is_truncated = sessions.len() > FOUND_SESSIONS_MAX;
     sessions.truncate(FOUND_SESSIONS_MAX);
     let is_complete = coordinators >= i64::from(mqtt.partition_count());
-    json!({ "sessions": sessions, "truncated": is_truncated, "complete": is_complete })
+    Ok(FoundSessions { sessions, truncated: is_truncated, complete: is_complete })
 }
 
-/// Returns this shard's part of [`find`].
-pub(super) async fn on_shard(mqtt: &Mqtt, request: &Request) -> Reply {
-    let query = match request.body["topic"].as_str() {
-        Some(topic) => SessionQuery::Receives { vhost: request.text("vhost")?, topic },
-        None => SessionQuery::Contains(request.text("text")?.to_lowercase()),
+pub(super) async fn find_on_shard(mqtt: &Rc<Mqtt>, _: Caller, request: FindOnShard) -> Reply<FoundOnShard> {
+    let query = match &request.0 {
+        FindSessions { vhost: Some(vhost), topic: Some(topic), .. } => {
+            SessionQuery::Receives { vhost, topic }
+        }
+        FindSessions { text: Some(text), topic: None, .. } => SessionQuery::Contains(text.to_lowercase()),
+        _ => return Err(invalid("A search needs a text, or a virtual host and a topic.")),
     };
-    let (mut sessions, mut coordinators) = (Vec::new(), 0);
+    let (mut sessions, mut coordinators) = (Vec::<FoundSession>::new(), 0);
     for coordinator in mqtt.coordinators.all() {
         let mut after = None;
         while let Some((matches, next)) = coordinator.search(&query, after.as_ref()).await {
@@ -48,12 +64,17 @@ pub(super) async fn on_shard(mqtt: &Mqtt, request: &Request) -> Reply {
                 let name = &found.name;
                 if sessions
                     .get(FOUND_SESSIONS_MAX)
-                    .is_none_or(|last| rank(&name.key.client_id) < rank(name_of(last)))
+                    .is_none_or(|last| rank(&name.key.client_id) < rank(&last.name))
                 {
-                    sessions.push(json!({
-                        "kind": "session", "protocol": "mqtt", "vhost": name.key.vhost, "name": name.key.client_id,
-                        "user": name.user, "connected": found.is_connected, "filter": found.filter,
-                    }));
+                    sessions.push(FoundSession {
+                        kind: "session".to_owned(),
+                        protocol: "mqtt".to_owned(),
+                        vhost: name.key.vhost.clone(),
+                        name: name.key.client_id.clone(),
+                        user: name.user.clone(),
+                        connected: found.is_connected,
+                        filter: found.filter,
+                    });
                     reactor::yield_if_needed().await;
                 }
             }
@@ -65,11 +86,14 @@ pub(super) async fn on_shard(mqtt: &Mqtt, request: &Request) -> Reply {
             after = next;
         }
     }
-    Ok(json!({ "sessions": sessions, "coordinators": coordinators }))
+    Ok(FoundOnShard { sessions, coordinators })
 }
 
-/// Returns the names of the virtual hosts that have sessions on this shard, for `corelane flow`.
-pub(super) async fn vhosts_on_shard(mqtt: &Mqtt) -> Value {
+pub(super) async fn list_vhosts_on_shard(
+    mqtt: &Rc<Mqtt>,
+    _: Caller,
+    _: ListVhostsOnShard,
+) -> Reply<Vec<String>> {
     let mut vhosts = BTreeSet::new();
     for coordinator in mqtt.coordinators.all() {
         let mut after = None;
@@ -80,17 +104,13 @@ pub(super) async fn vhosts_on_shard(mqtt: &Mqtt) -> Value {
             after = Some(next);
         }
     }
-    json!(vhosts)
+    Ok(vhosts.into_iter().collect())
 }
 
 /// Keeps the shortest client identifiers, and so any exact match. One extra session shows that the result is truncated.
-fn keep_best(sessions: &mut Vec<Value>) {
-    sessions.sort_by(|a, b| rank(name_of(a)).cmp(&rank(name_of(b))));
+fn keep_best(sessions: &mut Vec<FoundSession>) {
+    sessions.sort_by(|a, b| rank(&a.name).cmp(&rank(&b.name)));
     sessions.truncate(FOUND_SESSIONS_MAX + 1);
-}
-
-fn name_of(session: &Value) -> &str {
-    session["name"].as_str().unwrap_or_default()
 }
 
 fn rank(client_id: &str) -> (usize, &str) {

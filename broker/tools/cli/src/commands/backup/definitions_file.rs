@@ -9,7 +9,9 @@ use broker_client::client_settings;
 use broker_client::connection::Connection;
 use broker_client::error::CliError;
 use broker_client::output::{self, pluralize};
-use serde_json::{Value, json};
+use broker_operations::backup::{Export, Import, Imported};
+use broker_operations::to_json;
+use serde_json::Value;
 
 use crate::operation;
 
@@ -20,8 +22,7 @@ const FORMAT: u32 = 1;
 const PAGE_DEFINITIONS: usize = 100;
 
 pub(crate) fn export(path: Option<&Path>) -> Result<(), CliError> {
-    let reply = operation::call("backup/export", &json!({}), "export the definitions")?;
-    let lines: Vec<_> = reply.as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+    let lines = operation::call(&Export {}, "export the definitions")?;
     let text = format!("{{\"{FORMAT_KEY}\":{FORMAT},\"definitions\":[\n{}\n]}}\n", lines.join(",\n"));
     let Some(path) = path.filter(|path| *path != Path::new("-")) else {
         return output::write(text.as_bytes());
@@ -46,32 +47,25 @@ pub(crate) fn import(path: &Path) -> Result<(), CliError> {
         ))
     })?;
     let mut connection = Connection::open(client_settings::server())?;
-    let (mut created, mut existing, mut rejected) = (0, 0, Vec::new());
+    let mut total = Imported::default();
     // The first pass keeps a malformed file from being imported in part.
     for parse_only in [true, false] {
         for page in definitions.chunks(PAGE_DEFINITIONS) {
-            let body = json!({ "definitions": page, "parse_only": parse_only });
-            let reply =
-                operation::call_on(&mut connection, "backup/import", &body, "import the definitions")?;
-            created += reply["created"].as_u64().unwrap_or(0);
-            existing += reply["existing"].as_u64().unwrap_or(0);
-            rejected.extend(
-                reply["rejected"]
-                    .as_array()
-                    .into_iter()
-                    .flatten()
-                    .filter_map(Value::as_str)
-                    .map(output::sanitize),
-            );
+            let request = Import { definitions: page.to_vec(), parse_only };
+            if let Some(imported) = operation::call_on(&mut connection, &request, "import the definitions")? {
+                total.created += imported.created;
+                total.existing += imported.existing;
+                total.rejected.extend(imported.rejected.iter().map(|reason| output::sanitize(reason)));
+            }
         }
     }
-    output::print(&json!({ "created": created, "existing": existing, "rejected": rejected }), |_| {
-        let (created, verb) =
-            (pluralize(created as usize, "definition"), if existing == 1 { "was" } else { "were" });
+    output::print(&to_json(&total), |_| {
+        let (created, existing) = (pluralize(total.created, "definition"), total.existing);
+        let verb = if existing == 1 { "was" } else { "were" };
         format!("created {created}; {existing} already existed and {verb} not changed\n")
     })?;
-    if rejected.is_empty() {
+    if total.rejected.is_empty() {
         return Ok(());
     }
-    Err(CliError::Failed(format!("these definitions were rejected:\n{}", rejected.join("\n"))))
+    Err(CliError::Failed(format!("these definitions were rejected:\n{}", total.rejected.join("\n"))))
 }

@@ -6,44 +6,45 @@ use std::collections::BTreeMap;
 use broker_client::connection::Connection;
 use broker_client::error::CliError;
 use broker_client::output::{self, note, pluralize};
-use serde_json::{Value, json};
+use broker_operations::replication::{
+    ClearLosses, Elections, ListElections, ListLosses, Losses, NodeStatus, Status,
+};
+use broker_operations::to_json;
 
 use crate::operation;
 
 const LOSS_COLUMNS: [&str; 8] =
     ["topic", "partition", "first_offset", "last_offset", "known_committed", "timestamp", "node", "saved"];
 
-/// The nodes' responses to `replication/*`. Kafka and older versions of Corelane give none.
+/// The nodes' responses to `replication/*`. Kafka gives none.
 #[derive(Debug, Default)]
 pub(crate) struct ReplicationStatus {
     /// The response of each node that is up to [`fetch_node_status`].
-    pub(crate) nodes: BTreeMap<i32, Value>,
-    elections: Vec<Value>,
+    pub(crate) nodes: BTreeMap<i32, NodeStatus>,
+    elections: Vec<Elections>,
 }
 
 impl ReplicationStatus {
     /// Asks a node what the pending elections wait for.
     pub(crate) fn fetch_elections(&mut self, connection: &mut Connection) {
-        if let Ok(Value::Array(rows)) =
-            operation::call_on(connection, "replication/elections", &Value::Null, "list elections")
-        {
+        if let Ok(rows) = operation::call_on(connection, &ListElections {}, "list elections") {
             self.elections = rows;
         }
     }
 
     /// Returns the number of loss reports, or `None` if no node has told it.
     pub(crate) fn loss_reports(&self) -> Option<u64> {
-        self.nodes.values().filter_map(|status| status["loss_reports"].as_u64()).max()
+        self.nodes.values().map(|status| status.loss_reports).max()
     }
 
     /// Returns how many of a node's replicas are catching up, or `None` if that is unknown.
     pub(crate) fn catching_up(&self, node: i32) -> Option<usize> {
-        self.nodes.get(&node).map(|status| count(&status["catching_up"]))
+        self.nodes.get(&node).map(|status| status.catching_up)
     }
 
     /// Returns the number of elections that wait for a node.
     pub(crate) fn waiting_elections(&self, node: i32) -> usize {
-        self.elections.iter().filter(|row| row["node"] == node).map(|row| count(&row["partitions"])).sum()
+        self.elections.iter().filter(|row| row.node == Some(node)).map(|row| row.partitions).sum()
     }
 
     /// Returns the remarks for a node's line in a status, each preceded by a comma.
@@ -66,13 +67,13 @@ impl ReplicationStatus {
 
     /// Describes what the pending elections wait for, if that is known.
     pub(crate) fn describe_elections(&self) -> Option<String> {
-        let describe = |row: &Value| {
-            let subject = match count(&row["partitions"]) {
+        let describe = |row: &Elections| {
+            let subject = match row.partitions {
                 1 => "1 election waits".to_owned(),
                 elections => format!("{elections} elections wait"),
             };
-            match row["limit"].as_str() {
-                Some(limit) => format!("{subject} for node {} {limit}", row["node"]),
+            match row.node.zip(row.limit.as_ref()) {
+                Some((node, limit)) => format!("{subject} for node {node} {limit}"),
                 None => format!("{subject} for replicas that are up, but still loading or unable to lead"),
             }
         };
@@ -82,30 +83,33 @@ impl ReplicationStatus {
 }
 
 /// Asks a node for the state of its replicas. Returns `None` if it does not tell.
-pub(crate) fn fetch_node_status(connection: &mut Connection) -> Option<Value> {
-    operation::call_on(connection, "replication/status", &Value::Null, "describe replication").ok()
+pub(crate) fn fetch_node_status(connection: &mut Connection) -> Option<NodeStatus> {
+    operation::call_on(connection, &Status {}, "describe replication").ok()
 }
 
 /// Runs `corelane cluster losses`.
 pub(crate) fn list_losses() -> Result<(), CliError> {
     let losses = fetch_losses()?;
-    let (total, listed) =
-        (count(&losses["count"]), losses["reports"].as_array().map_or(&[][..], Vec::as_slice));
+    let (total, listed) = (losses.count as usize, &losses.reports);
     // A table would shorten the paths.
-    output::print(&losses, |_| match total {
+    output::print(&to_json(&losses), |_| match total {
         0 => "no loss reports\n".to_owned(),
-        _ => listed.iter().map(|report| output::fields(report, &LOSS_COLUMNS)).collect::<Vec<_>>().join("\n"),
+        _ => listed
+            .iter()
+            .map(|report| output::fields(&to_json(report), &LOSS_COLUMNS))
+            .collect::<Vec<_>>()
+            .join("\n"),
     })?;
     if total > listed.len() {
         note(&format!("{} not listed; see the nodes' logs", pluralize(total - listed.len(), "report")));
     }
     if total > 0 && !output::is_json() {
-        if listed.iter().any(|report| report["last_offset"].is_null()) {
+        if listed.iter().any(|report| report.last_offset.is_none()) {
             note(
                 "a report without a last offset is a timed election with durability=async: acknowledged records \
                  from its first offset on may be lost, but no consumer had read them",
             );
-        } else if listed.iter().any(|report| count(&report["known_committed"]) == 0) {
+        } else if listed.iter().any(|report| report.known_committed == 0) {
             note(
                 "a report without known committed records is normal after a power cut: unless a disk lost \
                  data or an election was unclean, it contains no write that was acknowledged with acks=all",
@@ -120,19 +124,15 @@ pub(crate) fn list_losses() -> Result<(), CliError> {
 
 /// Runs `corelane cluster clear-losses`, and returns the message to print.
 pub(crate) fn clear_losses(yes: bool) -> Result<String, CliError> {
-    let total = count(&fetch_losses()?["count"]);
-    let reports = pluralize(total, "loss report");
-    if total > 0 {
+    let count = fetch_losses()?.count;
+    let reports = pluralize(count as usize, "loss report");
+    if count > 0 {
         output::confirm(yes, &format!("Clear {reports}?"))?;
     }
-    operation::call("replication/clear-losses", &json!({ "count": total }), "clear the loss reports")?;
+    operation::call(&ClearLosses { count }, "clear the loss reports")?;
     Ok(format!("cleared {reports}"))
 }
 
-fn fetch_losses() -> Result<Value, CliError> {
-    operation::call("replication/losses", &Value::Null, "list the loss reports")
-}
-
-fn count(value: &Value) -> usize {
-    value.as_u64().unwrap_or(0) as usize
+fn fetch_losses() -> Result<Losses, CliError> {
+    operation::call(&ListLosses {}, "list the loss reports")
 }

@@ -14,7 +14,6 @@ use broker_client::error::CliError;
 use broker_client::output::pluralize;
 use broker_config::broker_ids::IDS_PER_NODE;
 use broker_config::topic_config::{self, DURABILITY, Overrides};
-use broker_metadata::version;
 use broker_metrics::health::{Facts, NodeFacts, NodeState, PartitionFacts, PartitionTallies, StorageFaults};
 use serde_json::{Value, json};
 use wire::kafka::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
@@ -42,7 +41,7 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub(crate) struct ClusterState {
     pub(crate) id: String,
-    /// The cluster version.
+    /// The cluster version, or 0 for a standalone node and for Kafka.
     pub(crate) version: i16,
     /// The first broker ID of each node that runs with `listen=direct`.
     direct: BTreeSet<i32>,
@@ -76,7 +75,7 @@ struct Probe {
     quorum: Option<QuorumPartitionResult>,
     has_controller: bool,
     rejects_writes: bool,
-    replication: Option<Value>,
+    replication: Option<broker_operations::replication::NodeStatus>,
 }
 
 #[derive(Debug, Default)]
@@ -155,13 +154,9 @@ impl Probe {
         Ok(Self { quorum, has_controller, rejects_writes, replication })
     }
 
-    /// Orders nodes by how current their metadata is. Older binaries report fewer fields, so the cluster version
-    /// breaks ties.
+    /// Orders nodes by how current their metadata is.
     fn rank(&self) -> impl Ord + use<> {
-        (
-            self.has_controller,
-            self.quorum.as_ref().map(|quorum| (quorum.high_watermark, quorum.cluster_version)),
-        )
+        (self.has_controller, self.quorum.as_ref().map(|quorum| quorum.high_watermark))
     }
 }
 
@@ -195,7 +190,7 @@ impl ClusterState {
             let node = self.nodes.entry(id).or_default();
             (node.is_reachable, node.is_up, node.rejects_writes) =
                 (true, probe.has_controller, probe.rejects_writes);
-            self.replication.nodes.extend(probe.replication.clone().map(|status| (id, status)));
+            self.replication.nodes.extend(probe.replication.map(|status| (id, status)));
             if newest.as_ref().is_none_or(|(_, known)| known.rank() < probe.rank()) {
                 newest = Some((address, probe));
             }
@@ -387,7 +382,7 @@ impl ClusterState {
                 .map(|member| (member, true))
                 .chain(quorum.observers.iter().map(|member| (member, false)))
         };
-        self.version = quorum.cluster_version.max(version::IMPLIED.into());
+        self.version = quorum.cluster_version;
         let known: Vec<i32> = members().map(|(member, _)| self.node(member.replica_id)).collect();
         for ((member, is_voter), id) in members().zip(&known) {
             // The quorum of a Kafka cluster includes controllers that are not brokers.
@@ -591,8 +586,11 @@ impl ClusterState {
     }
 
     pub(crate) fn print(&self, out: &mut impl Write) -> Result<(), CliError> {
-        let version =
-            if self.nodes.len() > 1 { format!(", cluster version {}", self.version) } else { String::new() };
+        let version = if self.nodes.len() > 1 && self.version > 0 {
+            format!(", cluster version {}", self.version)
+        } else {
+            String::new()
+        };
         writeln!(out, "cluster {}, {}{version}", self.id, pluralize(self.nodes.len(), "node"))?;
         for (id, node) in &self.nodes {
             let role = self.role(*id);

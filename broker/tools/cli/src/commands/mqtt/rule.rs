@@ -2,67 +2,65 @@
 
 use broker_client::connection::Connection;
 use broker_client::output;
-use serde_json::{Value, json};
+use broker_operations::mqtt_rule::{Changed, CreateFromKafka, CreateToKafka, Delete, List, Transfer};
+use broker_operations::{Operation, to_json};
 
-use super::{DEFAULT_VHOST, Result, into_rows};
+use super::{DEFAULT_VHOST, Result};
 use crate::args::mqtt::RuleCommand;
 use crate::operation;
 
 const COLUMNS: [&str; 9] =
     ["vhost", "name", "direction", "mqtt_topic", "kafka_topic", "key", "owner", "state", "lag"];
 
-pub(super) fn run(connection: &mut Connection, vhost: Option<&str>, command: &RuleCommand) -> Result {
-    let mut call = |action: &str, verb: &str, name: &str, mut body: Value| {
-        body["vhost"] = vhost.unwrap_or(DEFAULT_VHOST).into();
-        body["name"] = name.into();
-        operation::call_on(
-            connection,
-            &format!("mqtt-rule/{action}"),
-            &body,
-            &format!("{verb} rule '{name}'"),
-        )
-    };
+pub(super) fn run(connection: &mut Connection, selected: Option<&str>, command: &RuleCommand) -> Result {
+    let vhost = selected.unwrap_or(DEFAULT_VHOST).to_owned();
     match command {
-        RuleCommand::List => list(connection, vhost),
+        RuleCommand::List => list(connection, selected),
         RuleCommand::ToKafka { name, filter, topic, key_level, owner } => {
-            let body = json!({ "mqtt_topic": filter, "kafka_topic": topic, "key_level": key_level, "owner": owner.owner });
-            print_creation(name, &call("to-kafka", "create", name, body)?)
+            let request = CreateToKafka {
+                vhost,
+                name: name.clone(),
+                mqtt_topic: filter.clone(),
+                kafka_topic: topic.clone(),
+                key_level: *key_level,
+                owner: owner.owner.clone(),
+            };
+            create(connection, name, &request)
         }
         RuleCommand::FromKafka { name, topic, template, from_beginning, owner } => {
-            let body = json!({
-                "mqtt_topic": template,
-                "kafka_topic": topic,
-                "from_beginning": from_beginning,
-                "owner": owner.owner,
-            });
-            print_creation(name, &call("from-kafka", "create", name, body)?)
+            let request = CreateFromKafka {
+                vhost,
+                name: name.clone(),
+                mqtt_topic: template.clone(),
+                kafka_topic: topic.clone(),
+                from_beginning: *from_beginning,
+                owner: owner.owner.clone(),
+            };
+            create(connection, name, &request)
         }
         RuleCommand::Transfer { name, owner } => {
-            call("transfer", "transfer", name, json!({ "owner": owner.owner }))?;
+            let request = Transfer { vhost, name: name.clone(), owner: owner.owner.clone() };
+            operation::call_on(connection, &request, &format!("transfer rule '{name}'"))?;
             output::print_message(&format!("transferred rule '{name}'"))
         }
         RuleCommand::Delete { name, yes } => {
             output::confirm(*yes, &format!("Delete rule '{name}'? Its messages are no longer passed on."))?;
-            call("delete", "delete", name, json!({}))?;
+            let request = Delete { vhost, name: name.clone() };
+            operation::call_on(connection, &request, &format!("delete rule '{name}'"))?;
             output::print_message(&format!("deleted rule '{name}'"))
         }
     }
 }
 
 fn list(connection: &mut Connection, vhost: Option<&str>) -> Result {
-    let rows = into_rows(operation::call_on(
-        connection,
-        "mqtt-rule/list",
-        &json!({ "vhost": vhost }),
-        "list rules",
-    )?);
-    let reason = rows.iter().any(|row| !row["reason"].is_null()).then_some("reason");
-    output::list(rows, &[&COLUMNS[..], reason.as_slice()].concat())
+    let rules = operation::call_on(connection, &List { vhost: vhost.map(str::to_owned) }, "list rules")?;
+    let reason = rules.iter().any(|rule| rule.reason.is_some()).then_some("reason");
+    output::list(rules.iter().map(to_json).collect(), &[&COLUMNS[..], reason.as_slice()].concat())
 }
 
-fn print_creation(name: &str, reply: &Value) -> Result {
-    let is_new = reply["created"] == true;
-    output::print_message(&if is_new {
+fn create(connection: &mut Connection, name: &str, request: &impl Operation<Response = Changed>) -> Result {
+    let reply = operation::call_on(connection, request, &format!("create rule '{name}'"))?;
+    output::print_message(&if reply.created {
         format!("created rule '{name}'")
     } else {
         format!("rule '{name}' already exists")
