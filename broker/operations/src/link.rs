@@ -233,3 +233,32 @@ pub enum GroupState {
     /// The commit failed.
     Failed,
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::{from_json, to_json};
+
+    #[test]
+    fn promotion_keeps_null_and_absent_fields() {
+        let done = json!({
+            "link": "west", "source": "west:9092", "source_cluster_id": "id", "state": "failed-over", "config": null,
+            "topic_pattern": ".*", "group_pattern": ".*", "prefix": "", "limit_byte_rate": null, "acls": false,
+            "mirrors": 0, "skipped": 1, "stopped": 0, "lag": null, "last_contact_ms": 5, "offsets_age_ms": null,
+            "error": null,
+            "topics": [
+                {
+                    "topic": "a", "source_topic": "a", "state": "promoted", "reason": null, "partitions": 1,
+                    "lag": null, "note": null,
+                },
+                { "topic": "b", "source_topic": "b", "state": "skipped", "reason": "it exists" },
+            ],
+            "groups": [{ "group": "billing", "state": "synced", "reason": null }],
+        });
+        for json in [done, json!({ "blockers": ["the link is starting"] })] {
+            assert_eq!(to_json(&from_json::<Promotion>(json.clone()).unwrap()), json);
+        }
+    }
+}
