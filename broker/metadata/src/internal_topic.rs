@@ -20,7 +20,6 @@ use crate::topic_name::{
     self, HALF_CHECKS_TOPIC, MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC, OFFSETS_TOPIC, SHARE_TOPIC,
     TRANSACTIONS_TOPIC,
 };
-use crate::version;
 use crate::view::Operation;
 
 /// Checks whether clients may perform `operation` on `topic`.
@@ -89,10 +88,6 @@ pub fn configured_layout(topic: &str, config: &BrokerConfig, image: &MetadataIma
     }
 }
 
-/// The first bytes of the ID of a restored `__mqtt_sessions`. A log from before cluster version 16 does not name its
-/// topic, so its coordinator has no other way to tell a restore from an upgrade.
-pub const RESTORED_ID_PREFIX: &[u8] = b"backup";
-
 /// The lowest default partition count of `__mqtt_sessions`.
 const MQTT_SESSION_PARTITIONS_MIN: i32 = 4;
 /// The highest partition count of `__mqtt_sessions`. Routes have one bit for each partition.
@@ -100,9 +95,7 @@ const MQTT_SESSION_PARTITIONS_MAX: i32 = 64;
 
 /// Returns the partition count for a new `__mqtt_sessions`, by default one for each shard of the cluster.
 fn mqtt_session_partitions(config: &BrokerConfig, image: &MetadataImage) -> i32 {
-    // Older nodes send every publication to every partition.
-    let nodes = image.assignable_nodes().filter(|_| image.cluster_version() >= version::MQTT_ON_THE_LOG);
-    let shards: i32 = nodes.map(|node| node.shards as i32).sum();
+    let shards: i32 = image.assignable_nodes().map(|node| node.shards as i32).sum();
     config
         .mqtt
         .session_partitions

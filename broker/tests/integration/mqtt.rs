@@ -101,16 +101,3 @@ fn restore_recovers_sessions_and_retained_messages_but_never_replaces_them() {
     empty.connect("meter", true).call(&Packet::publish(QOS_2 | DUP, 7, "meter", "new"), PUBREC);
     assert_eq!(empty.cli.json("mqtt session describe billing")["queued"], 2);
 }
-
-#[test]
-fn restore_releases_the_packet_ids_in_a_backup_of_cluster_version_15() {
-    let bucket = Bucket::new();
-    let [old, new] = ["cluster.version.max=15", "cluster.version.max=16"]
-        .map(|version| Node::start(&[&bucket.settings()[1], "cores=1", version]));
-    old.connect("billing", false).call(&Packet::subscribe("meter"), SUBACK);
-    old.connect("meter", false).call(&Packet::publish(QOS_2, 7, "meter", "old"), PUBREC);
-    old.cli.ok("backup create --cluster");
-    new.cli.ok("backup restore --cluster");
-    new.connect("meter", true).call(&Packet::publish(QOS_2, 7, "meter", "new"), PUBREC);
-    assert_eq!(new.cli.json("mqtt session describe billing")["queued"], 2);
-}

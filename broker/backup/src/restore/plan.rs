@@ -5,11 +5,9 @@ use broker_config::topic_config::{self, MIRROR_SOURCE};
 use broker_controller::command::{CommandContext, Decision, Mode};
 use broker_filter::regex::NameRegex;
 use broker_metadata::image::MetadataImage;
-use broker_metadata::internal_topic::RESTORED_ID_PREFIX;
 use broker_metadata::records::Record;
 use broker_metadata::session::Session;
 use broker_metadata::topic_name;
-use broker_metadata::version::MQTT_ON_THE_LOG;
 use broker_server::context::Context;
 use wire::kafka::Uuid;
 
@@ -134,14 +132,11 @@ impl Plan {
         let created =
             created.map_err(|error| failed(format!("Cannot create topic '{}': {error}", topic.name)))?;
         context.work += inner.work;
-        let mut id = self
+        let id = self
             .original_id(topic)
             .filter(|id| !context.image.has_topic_id(id))
             .unwrap_or(created.response)
             .0;
-        if topic.name == topic_name::MQTT_SESSIONS_TOPIC && image.cluster_version() >= MQTT_ON_THE_LOG {
-            id[..RESTORED_ID_PREFIX.len()].copy_from_slice(RESTORED_ID_PREFIX);
-        }
         let leader_epoch = topic.stored.map_or(0, |stored| stored.leader_epoch.saturating_add(1));
         records.extend(created.records.into_iter().map(|record| match record {
             Record::Topic { name, .. } => Record::Topic { topic: id, name },

@@ -57,13 +57,13 @@ pub async fn send(
     target: CopyTarget,
     mut message: Message,
     shorten: fn(&mut Message),
-    stamp: Option<Stamp>,
+    stamp: Stamp,
 ) -> CopyResult {
     let owner = messaging.context.shard.ledger.namespace_owner(vhost);
     let mut sender = Sender::new(messaging, &owner, Origin::Client, Rc::new(NoSink));
     sender.is_mqtt = true;
     sender.confirms.ignores_temporary_queues.set(true);
-    sender.confirms.stamp.set(stamp);
+    sender.confirms.stamp.set(Some(stamp));
     sender.ready().await;
     let routes = {
         let (topology, id) = (messaging.topology(), Uuid(target.queue));

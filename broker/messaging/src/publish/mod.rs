@@ -25,7 +25,7 @@ pub(crate) mod forwarder;
 mod namespace_rate;
 mod outbox;
 mod pending_copy;
-mod receiver;
+pub(crate) mod receiver;
 pub mod route_test;
 pub(crate) mod routing;
 pub mod rules;
@@ -143,9 +143,9 @@ impl Publisher {
     }
 
     /// Sets the fencing token of an MQTT connection. Its unfinished messages fail at every queue that has a message
-    /// of a successor. A stamp needs cluster version 16, and a publisher [without MQTT](Self::without_mqtt).
-    pub fn set_stamp(&self, stamp: Option<fences::Stamp>) {
-        self.sender.confirms.stamp.set(stamp);
+    /// of a successor. A stamp needs a publisher [without MQTT](Self::without_mqtt).
+    pub fn set_stamp(&self, stamp: fences::Stamp) {
+        self.sender.confirms.stamp.set(Some(stamp));
     }
 
     /// Sets whether queues with `durability=async` may confirm the following messages before they are synced. By default

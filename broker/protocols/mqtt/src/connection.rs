@@ -161,7 +161,6 @@ pub(crate) fn session_failure(error: SessionError) -> Failure {
         SessionError::TakenOver => ReasonCode::SessionTakenOver,
         SessionError::Deleted => ReasonCode::AdministrativeAction,
         SessionError::QuotaExceeded => ReasonCode::QuotaExceeded,
-        SessionError::OwnedByOtherUser => ReasonCode::NotAuthorized,
         SessionError::Unavailable => ReasonCode::ServerBusy,
     };
     code.because(error.to_string())

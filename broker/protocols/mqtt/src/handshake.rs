@@ -129,7 +129,7 @@ impl Handshake<'_> {
         let connecting =
             Session::connect(mqtt, &access.client, session_options(&connect, &key, self.encoder.version));
         let (session, is_present) = connecting.await.map_err(|error| match error {
-            SessionError::QuotaExceeded | SessionError::OwnedByOtherUser => session_failure(error),
+            SessionError::QuotaExceeded => session_failure(error),
             _ => ReasonCode::ServerUnavailable.because(error.to_string()),
         })?;
 

@@ -9,7 +9,7 @@ use testkit::{Broker, SetOnDrop, eventually, free_port};
 
 /// The offline subscribers of all readings. There are enough for several coordinators.
 const READERS: [&str; 4] = ["reader-0", "reader-1", "reader-2", "reader-3"];
-/// The images fit in the memory of the old version, and the new version spills them.
+/// The images are large enough to be spilled to the log.
 const IMAGES: usize = 56;
 const IMAGE_BYTES: usize = 256 << 10;
 

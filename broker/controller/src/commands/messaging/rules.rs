@@ -5,7 +5,6 @@ use broker_metadata::messaging::arguments::{check_name, precondition_failed};
 use broker_metadata::messaging::rule::{Authority, Direction, Rule};
 use broker_metadata::messaging::vhost::Vhost;
 use broker_metadata::records::messaging::MessagingRecord;
-use broker_metadata::version::MQTT_ON_THE_LOG;
 use broker_metadata::view::{Operation, TopicRef};
 use wire::amqp::{Exception, ReplyCode};
 use wire::kafka::ErrorCode;
@@ -28,7 +27,6 @@ pub(in crate::commands) fn check_unused(image: &MetadataImage, topic: &Topic) ->
 }
 
 pub(super) fn create(context: &CommandContext<'_>, vhost: &Vhost, wanted: &Rule) -> Planned {
-    context.require_version(MQTT_ON_THE_LOG, "An MQTT rule")?;
     wanted.validate().map_err(precondition_failed)?;
     check_owner(&wanted.owner)?;
     if let Some(current) = vhost.rules.get(wanted.name.as_str()) {

@@ -12,7 +12,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 use storage::types::Offset;
 use storage::{CleaningStatus, LiveRecords, LiveWord, Log};
 
-/// A request from a coordinator to a replica of its partition. It needs cluster version 16.
+/// A request from a coordinator to a replica of its partition.
 #[derive(Archive, Serialize, Deserialize, Clone)]
 pub(crate) struct Request {
     pub(crate) partition: i32,

@@ -25,8 +25,6 @@ mod capacity;
 mod cleaning;
 mod coordinator;
 mod filter;
-#[cfg(test)]
-mod format_tests;
 mod gateway;
 pub mod limits;
 pub mod mapping;
@@ -47,7 +45,6 @@ use broker_coordinator::leaders::Leaders;
 use broker_ledger::{Budget, Plan, Report};
 use broker_messaging::Messaging;
 use broker_metadata::topic_name::MQTT_SESSIONS_TOPIC;
-use broker_metadata::version::MQTT_ON_THE_LOG;
 use reactor::{Priority, SchedulingGroup};
 use wire::kafka::Str;
 
@@ -97,7 +94,8 @@ impl Mqtt {
             coordinators: Leaders::default(),
             promises: cleaning::Promises::default(),
         });
-        broker_messaging::mqtt::register::<service::MqttService>(messaging, &mqtt);
+        messaging.context.services.register::<service::MqttService, _>(&mqtt);
+        broker_messaging::mqtt::register(messaging, &mqtt);
         admin::register(&mqtt);
         let this = Rc::downgrade(&mqtt);
         messaging.context.namespace_storage.count_backlogs(move || {
@@ -110,7 +108,7 @@ impl Mqtt {
 
     /// Returns the state that [`Self::start`] has created, unless the shard has stopped.
     pub fn of(messaging: &Messaging) -> Option<Rc<Self>> {
-        broker_messaging::mqtt::get(messaging)
+        messaging.context.services.get()
     }
 
     /// Stops the coordinators of this shard, before its store is closed.
@@ -135,7 +133,7 @@ impl Mqtt {
     /// Returns the counts of a virtual host on this node. They can be a second old.
     pub async fn node_traffic(&self, vhost: &Str) -> Traffic {
         let total = self.traffic.node_total(&self.messaging.context, vhost, |context, vhost| {
-            let messaging = context.messaging.get::<Messaging>()?;
+            let messaging = context.services.get::<Messaging>()?;
             Some(Self::of(&messaging)?.traffic.of(vhost))
         });
         total.await
@@ -183,11 +181,6 @@ impl Mqtt {
     fn partition_count(&self) -> i32 {
         let image = self.messaging.context.shard.image();
         image.topic(MQTT_SESSIONS_TOPIC).map_or(0, |topic| topic.partitions.len() as i32)
-    }
-
-    /// Returns whether the cluster version allows the formats of [`MQTT_ON_THE_LOG`].
-    fn is_upgraded(&self) -> bool {
-        self.messaging.context.shard.image().cluster_version() >= MQTT_ON_THE_LOG
     }
 
     async fn follow_leadership(self: Rc<Self>) {

@@ -10,7 +10,10 @@
 //! Coordinators send each other [`Relay`]s, which are stored by the sender and numbered like commands.
 //!
 //! The rkyv layouts are peer and disk formats. A variant can be appended if it keeps the size and the alignment of its
-//! enum. `format_tests.rs` has the variants that exist below cluster version 16.
+//! enum, which a boxed one does.
+
+#[cfg(test)]
+pub(crate) mod tests;
 
 use std::hash::Hasher;
 use std::net::SocketAddr;
@@ -54,36 +57,15 @@ pub(crate) struct Sequence(pub(crate) u64);
 
 #[derive(Archive, Serialize, Deserialize, Debug)]
 pub(crate) enum Request {
-    /// Applies commands. `first_epoch` is the leader epoch in which they were first sent.
+    /// Applies commands. `first_epoch` is the leader epoch in which they were first sent. The response does not wait for
+    /// other partitions.
     Submit {
         batch: Arc<CommandBatch>,
         first_epoch: Option<i32>,
     },
-    /// Waits for notices. `position` is from the previous response.
-    Poll {
-        gateway: ChannelId,
-        position: Option<u64>,
-    },
+    Poll(Box<Poll>),
     /// Applies numbered relays from the coordinator of the partition `source`.
     Relay {
-        source: i32,
-        relays: Vec<(u64, Relay)>,
-    },
-    /// Describes the sessions that follow `after`, in the order of their keys.
-    List {
-        vhost: Option<String>,
-        client_id: Option<String>,
-        after: Option<SessionKey>,
-    },
-    Delete(SessionKey),
-    /// Replaces `Submit` from cluster version 16. The response does not wait for other partitions.
-    SubmitV2 {
-        batch: Arc<CommandBatch>,
-        first_epoch: Option<i32>,
-    },
-    /// Replaces `Relay` from cluster version 16. A sender that does not know of that version yet would acknowledge a
-    /// shared subscription before its routes exist.
-    RelayV2 {
         source: i32,
         relays: Vec<(u64, Relay)>,
     },
@@ -92,15 +74,23 @@ pub(crate) enum Request {
         barrier: Barrier,
         min_epoch: i32,
     },
-    ListV2(Box<Listing>),
-    DeleteV2(SessionName),
-    /// Like `Poll`, from a gateway that is short of memory for deliveries.
-    PollUnderPressure(Box<(ChannelId, Option<u64>)>, Room),
+    List(Box<Listing>),
+    Delete(SessionName),
     /// Asks whether the publishers of a virtual host may continue after a [`Reply::StoredButFull`].
     HasRoom(Box<str>),
     ReadPayload(Arc<PayloadRead>),
     /// Asks for the waiting wills of the client with this hash.
     WaitingWills(u64),
+}
+
+/// Waits for the notices of a gateway.
+#[derive(Archive, Serialize, Deserialize, Debug)]
+pub(crate) struct Poll {
+    pub(crate) gateway: ChannelId,
+    /// The position in the previous response.
+    pub(crate) position: Option<u64>,
+    /// The memory that the gateway has left for deliveries.
+    pub(crate) room: Room,
 }
 
 /// Selects the bytes `start..end` of the payload of an unacknowledged delivery.
@@ -137,38 +127,31 @@ pub(crate) struct Listing {
 
 #[derive(Archive, Serialize, Deserialize, Debug)]
 pub(crate) enum Response {
-    /// The replies other than [`Reply::Done`], with the numbers of their commands.
-    Replies(Vec<(u64, Reply)>),
+    Submitted(Box<Submitted>),
     Notices {
         position: u64,
         notices: Vec<Notice>,
     },
-    Relayed,
+    /// The relays are committed. With a shortage, the publishers that cause such relays must wait.
+    Relayed(Option<Shortage>),
+    Passed,
     Sessions {
         sessions: Vec<SessionSummary>,
-        next: Option<SessionKey>,
+        next: Option<SessionName>,
     },
     Deleted {
         existed: bool,
     },
-    Submitted(Box<Submitted>),
-    Passed,
-    SessionsV2 {
-        sessions: Vec<SessionSummary>,
-        next: Option<SessionName>,
-    },
     HasRoom(bool),
-    /// Like `Relayed`, but the publishers that cause such relays must wait.
-    RelayedButFull(Shortage),
     /// The requested part of a payload. It is empty if the connection has no such delivery, or if the body is corrupt.
     Payload(Vec<u8>),
     WaitingWills(Vec<WillTopic>),
 }
 
-/// The response to [`Request::SubmitV2`].
+/// The response to [`Request::Submit`].
 #[derive(Archive, Serialize, Deserialize, Debug)]
 pub(crate) struct Submitted {
-    /// See [`Response::Replies`].
+    /// The replies other than [`Reply::Done`], with the numbers of their commands.
     pub(crate) replies: Vec<(u64, Reply)>,
     pub(crate) outstanding: Outstanding,
     /// The stamps of the batch's new connections, except those that have already lost their sessions.
@@ -230,15 +213,14 @@ pub(crate) struct CommandBatch {
 /// A message from a gateway to a coordinator.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
 pub(crate) enum Command {
-    /// Delivers a publication to the subscribers of this coordinator, with [`Assigns::Hashed`].
-    Publish(Arc<Publication>),
+    /// Delivers a publication to the subscribers of this coordinator, and to the groups that it assigns. It
+    /// fails if the stamp's connection is known to have been replaced.
+    Publish(Arc<Publication>, Option<Arc<Stamp>>, Assigns),
     Connect(Box<Connect>),
     Session(ConnectionId, Operation),
     /// A placeholder that always fails. It replaces a publication that was cancelled because an earlier one of the
     /// same connection failed, so that later commands keep their numbers.
     Withdrawn,
-    /// Replaces `Publish` from cluster version 16. It fails if the stamp's connection is known to have been replaced.
-    Routed(Arc<Publication>, Option<Arc<Stamp>>, Assigns),
     /// Reports the revocation of a connection's predecessor, without a publication.
     Fence(Arc<Stamp>),
 }
@@ -271,8 +253,8 @@ pub(crate) enum Operation {
     Acknowledge(Sequence),
     /// Records the PUBREC of a delivery. A [`Notice::Release`] follows.
     Received(Sequence),
-    /// Relays a publication to all coordinators, and atomically reserves its QoS 2 packet identifier.
-    Publish(Arc<Publication>, u16),
+    /// Relays a publication to these coordinators, and atomically reserves its QoS 2 packet identifier.
+    Publish(Arc<Publication>, u16, PartitionSet),
     /// Frees the packet identifier that [`Self::Publish`] has reserved, after the client's PUBREL.
     Release(u16),
     /// Announces that the gateway is reading retained messages. Until `EndRetained`, a publication with the RETAIN
@@ -285,11 +267,9 @@ pub(crate) enum Operation {
         sent_below: Sequence,
         publish_will: bool,
         expiry_s: Option<u32>,
+        /// Whether its stamp is revoked, because a publication has failed and may still arrive somewhere.
+        revoke: bool,
     },
-    /// Like `Publish`, but only for these coordinators.
-    PublishTo(Arc<Publication>, u16, PartitionSet),
-    /// Precedes `Disconnect` if a publication of the connection has failed, because it may still arrive somewhere.
-    Revoke,
 }
 
 /// The result of a [`Command`].
@@ -317,8 +297,7 @@ pub(crate) enum Reply {
     Assigned {
         /// Whether [`Self::StoredButFull`] also applies.
         is_full: bool,
-        /// The box preserves the archived size of a reply.
-        lanes: Box<PartitionSet>,
+        lanes: PartitionSet,
     },
 }
 
@@ -366,8 +345,6 @@ pub(crate) enum Assigns {
     All,
     /// All groups, and the publication is not for the receiver's ordinary subscriptions.
     Only,
-    /// The groups whose names hash to the receiver, as below cluster version 16.
-    Hashed,
 }
 
 /// The name of a shared subscription.
@@ -395,26 +372,20 @@ pub(crate) enum MemberStatus {
 /// A message from one session coordinator to another.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Relay {
-    /// A publication for the subscribers of all coordinators.
-    Publish(Arc<Publication>),
+    /// A publication for the subscribers of the receiver. Only the sender assigns it to groups, when it receives its own
+    /// relay. It is never rejected, because the sender committed it while the stamp was valid.
+    Publish(Arc<Publication>, Arc<Stamp>),
     /// A change of membership.
     Member(Arc<GroupKey>, Member, MemberStatus),
+    /// Like `Member`, for a member of which the receiver may not know.
+    Join(Arc<GroupKey>, Member, MemberStatus),
     /// A publication for the chosen member of a group.
-    Assign(Arc<GroupKey>, Member, Arc<Publication>),
+    Assign(Arc<GroupKey>, Assignment, Arc<Publication>),
     /// A publication that the receiver must reassign, because the chosen member has left or is no
     /// longer authorized to read it.
     Return(Arc<GroupKey>, Arc<Publication>),
-    /// Like `Routed`, but with [`Assigns::Hashed`]. Only older versions write it.
-    Stamped(Arc<Publication>, Arc<Stamp>),
     /// Like `Return`, because these members are at their limit.
     Overflow(Arc<GroupKey>, Vec<Member>, Arc<Publication>),
-    /// Like `Assign`, after a `Return` or an `Overflow`.
-    Reassign(Arc<GroupKey>, Box<Assignment>, Arc<Publication>),
-    /// Like `Publish`, but only the sender assigns it to groups, when it receives its own relay. It is never rejected,
-    /// because the sender committed it while the stamp was valid.
-    Routed(Arc<Publication>, Arc<Stamp>),
-    /// Like `Member`, for a member of which the receiver may not know.
-    Join(Arc<GroupKey>, Member, MemberStatus),
     /// A publication for groups of which the sender may not know yet.
     Offer(Box<Offer>, Arc<Publication>),
 }
@@ -446,8 +417,15 @@ pub(crate) struct Assignment {
 }
 
 impl Assigns {
-    pub(crate) fn is_all(self) -> bool {
-        matches!(self, Self::All | Self::Only)
+    pub(crate) fn has_groups(self) -> bool {
+        self != Self::None
+    }
+}
+
+impl Assignment {
+    /// Returns the first choice for a new publication.
+    pub(crate) fn first(member: Member) -> Self {
+        Self { member, full: Vec::new(), is_returned: false }
     }
 }
 
@@ -503,7 +481,7 @@ impl Command {
 
     /// Returns whether this makes its receiver the assigner of a message of another protocol, which has no client ID.
     pub(crate) fn assigns_without_session(&self) -> bool {
-        matches!(self, Self::Routed(it, _, assigns) if assigns.is_all() && it.origin.client_id.is_empty())
+        matches!(self, Self::Publish(it, _, assigns) if assigns.has_groups() && it.origin.client_id.is_empty())
     }
 
     pub(crate) fn is_publication(&self) -> bool {
@@ -512,9 +490,7 @@ impl Command {
 
     pub(crate) fn publication(&self) -> Option<&Arc<Publication>> {
         match self {
-            Self::Publish(publication)
-            | Self::Routed(publication, ..)
-            | Self::Session(_, Operation::Publish(publication, _) | Operation::PublishTo(publication, ..)) => {
+            Self::Publish(publication, ..) | Self::Session(_, Operation::Publish(publication, ..)) => {
                 Some(publication)
             }
             _ => None,
@@ -551,42 +527,21 @@ impl Notice {
 impl Relay {
     pub(crate) fn vhost(&self) -> &str {
         match self {
-            Self::Publish(publication)
-            | Self::Stamped(publication, _)
-            | Self::Routed(publication, _)
-            | Self::Offer(_, publication) => &publication.origin.vhost,
+            Self::Publish(publication, _) | Self::Offer(_, publication) => &publication.origin.vhost,
             Self::Member(group, ..)
             | Self::Join(group, ..)
             | Self::Assign(group, ..)
             | Self::Return(group, _)
-            | Self::Overflow(group, ..)
-            | Self::Reassign(group, ..) => &group.vhost,
-        }
-    }
-
-    /// Returns the partitions that receive this relay unless its record names them, out of `count` partitions.
-    pub(crate) fn receivers(&self, count: i32) -> PartitionSet {
-        match self {
-            Self::Publish(_) | Self::Stamped(..) | Self::Routed(..) | Self::Join(..) | Self::Offer(..) => {
-                PartitionSet::all(count)
-            }
-            Self::Assign(_, member, _) => PartitionSet::only(member.partition),
-            Self::Reassign(_, assignment, _) => PartitionSet::only(assignment.member.partition),
-            Self::Member(group, ..) | Self::Return(group, _) | Self::Overflow(group, ..) => {
-                PartitionSet::only(partition_for(&group.vhost, &group.filter, count))
-            }
+            | Self::Overflow(group, ..) => &group.vhost,
         }
     }
 
     /// Returns the estimated memory.
     pub(crate) fn bytes(&self) -> usize {
         match self {
-            Self::Publish(publication)
-            | Self::Stamped(publication, _)
-            | Self::Routed(publication, _)
+            Self::Publish(publication, _)
             | Self::Assign(_, _, publication)
             | Self::Overflow(_, _, publication)
-            | Self::Reassign(_, _, publication)
             | Self::Return(_, publication) => publication.bytes(),
             Self::Offer(offer, publication) => match &offer.groups {
                 OfferedTo::AllExcept(served) => publication.bytes() + served.len() * ITEM_BYTES,
@@ -597,9 +552,8 @@ impl Relay {
     }
 }
 
-/// Returns the partition that coordinates a session, out of `count` partitions. Below cluster version 16, a shared
-/// subscription has one too.
-pub(crate) fn partition_for(vhost: &str, name: &str, count: i32) -> i32 {
+/// Returns the partition that coordinates a session, out of `count` partitions.
+pub(crate) fn partition_for(vhost: &str, client_id: &str, count: i32) -> i32 {
     let hash = |text: &str| wire::kafka::partitioner::partition_of(text.as_bytes(), count as usize) as i32;
-    (hash(vhost) + hash(name)) % count
+    (hash(vhost) + hash(client_id)) % count
 }

@@ -1,6 +1,6 @@
 //! The values that sessions exchange with their connections.
 //!
-//! The rkyv layout is stored in the internal topics and sent between nodes, so it is part of cluster version 13.
+//! The rkyv layout is a disk and peer format: it is stored in the internal topics and sent between nodes.
 #![allow(missing_docs, reason = "the rkyv derives generate undocumented types")]
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -72,8 +72,6 @@ pub enum SessionError {
     QuotaExceeded,
     #[error("the session coordinator is unavailable")]
     Unavailable,
-    #[error("the client ID belongs to the session of another user")]
-    OwnedByOtherUser,
 }
 
 /// A description of a session for administrators.

@@ -38,12 +38,8 @@ pub(super) struct Advertising {
 }
 
 impl SessionCoordinator {
-    /// Maintains the routes and their summary, once the cluster version allows them.
+    /// Maintains the routes and their summary.
     pub(super) async fn run_advertising(self: &Rc<Self>) -> Option<()> {
-        let shard = &self.log.shard;
-        while !self.mqtt.is_upgraded() {
-            shard.wait_for_image(shard.image_version() + 1).await;
-        }
         // The step first announces the members of shared subscriptions, which adds keys.
         self.step(|state| state.track_routes(true)).await?;
         let (advertised, summarized) = join(self.follow_peers(), self.run_summarizing()).await;

@@ -72,21 +72,14 @@ impl SessionCoordinator {
         }
         let relays = self.state.borrow().next_relays(target);
         self.commit().await?;
-        let request = || {
-            let (source, relays) = (self.log.partition.id.index, relays.clone());
-            if self.mqtt.is_upgraded() {
-                Request::RelayV2 { source, relays }
-            } else {
-                Request::Relay { source, relays }
-            }
-        };
+        let request = || Request::Relay { source: self.log.partition.id.index, relays: relays.clone() };
         let response = self.mqtt.call_coordinator(target, request).await;
         self.step(|state| {
             // Announcements go to all partitions, so they must not make publishers wait for an unrelated one.
             let is_affected = state.backlog.shortages.contains_key(&target)
                 || relays.iter().any(|(_, relay)| !matches!(relay, Relay::Member(..) | Relay::Join(..)));
             match response {
-                Some(Response::RelayedButFull(shortage)) if is_affected => {
+                Some(Response::Relayed(Some(shortage))) if is_affected => {
                     state.backlog.shortages.insert(target, shortage)
                 }
                 _ => state.backlog.shortages.remove(&target),

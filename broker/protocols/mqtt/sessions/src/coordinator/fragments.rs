@@ -4,8 +4,7 @@
 //! write is the rkyv archive of a list of records, and each of its fragments is a batch. Integers are big-endian.
 //!
 //! ```text
-//! key of a fragment:       version 3 | replay from 8 | kept from 8 | position in the write 4 | size of the write 4
-//!   below cluster version 16: version 2 | position in the write 8 | size of the write 8
+//! key of a fragment:       version 5 | replay from 8 | kept from 8 | position in the write 4 | size of the write 4
 //! key of an item:          version 4 | replay from 8 | kept from 8
 //!   after a batch's first:    version 4
 //! ```
@@ -26,9 +25,8 @@ use crate::limits::ITEM_BYTES;
 /// The approximate size of an item's record without its value.
 pub(super) const ITEM_RECORD_BYTES: usize = 12;
 
-const LEGACY_VERSION: u16 = 2;
-const FRAGMENT_VERSION: u16 = 3;
 const ITEM_VERSION: u16 = 4;
+const FRAGMENT_VERSION: u16 = 5;
 const KEY_BYTES_MAX: usize = 26;
 
 /// The offsets from which a log can be loaded. One that is below the log start offset stands for that.
@@ -50,8 +48,8 @@ pub(crate) enum LogRecord {
 /// A part of a write.
 #[derive(Clone)]
 pub(crate) struct Fragment {
-    position: u64,
-    write_bytes: u64,
+    position: u32,
+    write_bytes: u32,
     bytes: Bytes,
 }
 
@@ -62,25 +60,18 @@ pub(super) struct Assembler(AlignedVec);
 impl Fragment {
     /// Splits a write into fragments of at most `bytes_max`.
     pub(super) fn split(write: &Bytes, bytes_max: usize) -> impl Iterator<Item = Self> {
+        assert!(u32::try_from(write.len()).is_ok(), "an archive has 32-bit offsets");
         write.chunks(bytes_max).enumerate().map(move |(index, chunk)| Self {
-            position: (index * bytes_max) as u64,
-            write_bytes: write.len() as u64,
+            position: (index * bytes_max) as u32,
+            write_bytes: write.len() as u32,
             bytes: write.slice_ref(chunk),
         })
     }
 
-    /// Encodes the fragment, in the format from before cluster version 16 if there are no `starts`.
-    pub(super) fn encode_batch(&self, starts: Option<Starts>, timestamp: i64) -> Result<Bytes, BatchError> {
-        let key = if let Some(starts) = starts {
-            assert!(u32::try_from(self.write_bytes).is_ok(), "an archive has 32-bit offsets");
-            let mut key = starts.begin_key(FRAGMENT_VERSION);
-            key.put_u32(self.position as u32);
-            key.put_u32(self.write_bytes as u32);
-            key
-        } else {
-            [&LEGACY_VERSION.to_be_bytes()[..], &self.position.to_be_bytes(), &self.write_bytes.to_be_bytes()]
-                .concat()
-        };
+    pub(super) fn encode_batch(&self, starts: Starts, timestamp: i64) -> Result<Bytes, BatchError> {
+        let mut key = starts.begin_key(FRAGMENT_VERSION);
+        key.put_u32(self.position);
+        key.put_u32(self.write_bytes);
         let buffer = Vec::with_capacity(HEADER_LEN + ITEM_BYTES + self.bytes.len());
         let mut builder = BatchBuilder::new_in(buffer, Codec::None);
         builder.push(&NewRecord { timestamp, key: Some(&key), value: Some(&self.bytes), headers: &[] });
@@ -91,16 +82,15 @@ impl Fragment {
 impl LogRecord {
     /// Decodes a record, or returns `None` if it is malformed or has an unknown version.
     pub(super) fn decode(mut key: Bytes, bytes: Bytes) -> Option<Self> {
-        let (position, write_bytes) = match key.try_get_u16().ok()? {
-            LEGACY_VERSION => (key.try_get_u64().ok()?, key.try_get_u64().ok()?),
+        match key.try_get_u16().ok()? {
             FRAGMENT_VERSION => {
                 Starts::take(&mut key)?;
-                (key.try_get_u32().ok()?.into(), key.try_get_u32().ok()?.into())
+                let (position, write_bytes) = (key.try_get_u32().ok()?, key.try_get_u32().ok()?);
+                Some(Self::Fragment(Fragment { position, write_bytes, bytes }))
             }
-            ITEM_VERSION => return Some(Self::Item(bytes.len())),
-            _ => return None,
-        };
-        Some(Self::Fragment(Fragment { position, write_bytes, bytes }))
+            ITEM_VERSION => Some(Self::Item(bytes.len())),
+            _ => None,
+        }
     }
 }
 
@@ -109,7 +99,6 @@ impl Starts {
     pub(super) fn of(batch: &Batch) -> Option<Self> {
         let mut key = RecordViews::new(&batch.header, &batch.bytes[HEADER_LEN..]).next()?.ok()?.key?;
         match key.try_get_u16().ok()? {
-            LEGACY_VERSION => Some(Self::default()),
             FRAGMENT_VERSION | ITEM_VERSION => Self::take(&mut key),
             _ => None,
         }
@@ -138,11 +127,11 @@ impl Assembler {
         if fragment.position == 0 {
             self.0.clear();
         }
-        if fragment.position != self.0.len() as u64 {
+        if fragment.position as usize != self.0.len() {
             return None;
         }
         self.0.extend_from_slice(&fragment.bytes);
-        (self.0.len() as u64 == fragment.write_bytes).then(|| std::mem::take(&mut self.0))
+        (self.0.len() == fragment.write_bytes as usize).then(|| std::mem::take(&mut self.0))
     }
 }
 
@@ -170,13 +159,9 @@ mod tests {
     fn every_kind_of_batch_says_where_a_load_begins() {
         let (starts, value) = (Starts { replay_from: Offset(9), kept_from: Offset(4) }, Bytes::from("value"));
         let fragment = Fragment::split(&value, 3).last().unwrap();
-        for (batch, expected) in [
-            (fragment.encode_batch(None, 0), Starts::default()),
-            (fragment.encode_batch(Some(starts), 0), starts),
-            (encode_items(&[value.clone(), value], starts, 0), starts),
-        ] {
+        for batch in [fragment.encode_batch(starts, 0), encode_items(&[value.clone(), value], starts, 0)] {
             let batch = wire::kafka::record_batch::single_batch(&batch.unwrap()).unwrap();
-            assert_eq!(Starts::of(&batch), Some(expected));
+            assert_eq!(Starts::of(&batch), Some(starts));
             for record in wire::kafka::record::Records::new(&batch, usize::MAX).unwrap().map(Result::unwrap) {
                 match LogRecord::decode(record.key.unwrap(), record.value.unwrap()).unwrap() {
                     LogRecord::Fragment(read) => assert_eq!((read.position, read.write_bytes), (3, 5)),

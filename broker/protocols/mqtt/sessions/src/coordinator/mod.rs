@@ -99,7 +99,6 @@ impl SessionCoordinator {
         reactor::yield_if_needed().await;
         self.wait_until(|state| !state.journal.is_full()).await?;
         let mut state = self.state.borrow_mut();
-        state.is_upgraded = self.mqtt.is_upgraded();
         state.backlog.limits = self.backlog_limits();
         state.begin_step(reactor::wall_clock_ms(), self.disk_room());
         state.expiry_max_s = self.log.shard.dynamic_settings().mqtt.session_expiry_max_s;
@@ -150,7 +149,7 @@ impl SessionCoordinator {
     async fn stage(&self, records: Vec<Record>) -> Option<()> {
         let write = Bytes::from_owner(rkyv::to_bytes::<Panic>(&records).always_ok());
         let _staging = self.staging.acquire(1).await;
-        let starts = self.has_item_format().then(|| self.starts.get());
+        let starts = self.starts.get();
         for fragment in Fragment::split(&write, self.fragment_bytes_max()) {
             self.stage_batch(|| fragment.encode_batch(starts, self.log.now_ms())).await?;
         }
@@ -173,11 +172,6 @@ impl SessionCoordinator {
 
     fn fragment_bytes_max(&self) -> usize {
         (self.log.shard.store.append_bytes_max() / 2).clamp(1, FRAGMENT_BYTES_MAX)
-    }
-
-    /// Returns whether the log may have items, so that its batches must say where a load begins.
-    fn has_item_format(&self) -> bool {
-        self.starts.get() != Starts::default() || self.mqtt.is_upgraded() || self.state.borrow().has_items()
     }
 }
 
@@ -219,12 +213,8 @@ impl Coordinator for SessionCoordinator {
         self.space.is_snapshotting.set(self.log.can_trim() && self.has_space_for_snapshot());
     }
 
-    async fn trim(&self, previous: Option<Offset>, latest: Offset) -> Result<(), ErrorCode> {
-        let result = if self.has_item_format() {
-            self.release_journal(latest).await.ok_or(ErrorCode::NotCoordinator)
-        } else {
-            self.log.trim_to(previous).await
-        };
+    async fn trim(&self, _previous: Option<Offset>, latest: Offset) -> Result<(), ErrorCode> {
+        let result = self.release_journal(latest).await.ok_or(ErrorCode::NotCoordinator);
         self.space.is_snapshotting.set(false);
         self.changed.notify_all();
         result
@@ -266,7 +256,6 @@ impl Coordinator for SessionCoordinator {
     async fn resume(self: &Rc<Self>) {
         self.assembler.take();
         let mut state = self.state.borrow_mut();
-        state.is_upgraded = self.mqtt.is_upgraded();
         state.backlog.limits = self.backlog_limits();
         state.begin_step(reactor::wall_clock_ms(), self.disk_room());
         state.begin_epoch(self.log.epoch.0);

@@ -73,8 +73,7 @@ impl SessionCoordinator {
     /// Returns the current limits. The coordinators of a shard get equal parts of its memory.
     pub(super) fn backlog_limits(&self) -> BacklogLimits {
         let shard = &self.log.shard;
-        // Before cluster version 16, memory holds the whole backlog, so its limit must not depend on the leader.
-        let parts = if self.mqtt.is_upgraded() { self.mqtt.coordinators.all().len().max(1) } else { 2 };
+        let parts = self.mqtt.coordinators.all().len().max(1);
         let settings = shard.dynamic_settings();
         let limit = |setting: i64| queue_limit(setting).map_or(usize::MAX, |limit| limit as usize);
         BacklogLimits {

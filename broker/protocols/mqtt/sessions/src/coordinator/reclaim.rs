@@ -115,7 +115,7 @@ impl SessionCoordinator {
 
     fn next_reclaim_job(&self) -> Option<Job> {
         let reclaimer = &self.reclaimer;
-        if !self.has_item_format() || !self.log.can_trim() {
+        if !self.log.can_trim() {
             return None;
         }
         let needed = self.needed_disk_bytes();

@@ -1,15 +1,12 @@
 //! Serves the requests of gateways, other coordinators and administrators. Each is cancel safe.
 
-use broker_messaging::publish::fences::Stamp;
-
 use super::SessionCoordinator;
+use crate::Qos;
 use crate::limits::POLL_WAIT;
 use crate::protocol::{
-    Barrier, ChannelId, Command, CommandBatch, ConnectionId, Listing, Outstanding, Relay, Reply, Request,
-    Response, Room, SessionName, Submitted,
+    Barrier, Command, CommandBatch, Outstanding, Poll, Relay, Request, Response, SessionName, Submitted,
 };
 use crate::state::{FoundSession, SessionQuery};
-use crate::{Qos, SessionKey};
 
 impl SessionCoordinator {
     /// Serves a request. Returns `None` if the caller must repeat it, possibly to another coordinator.
@@ -19,62 +16,22 @@ impl SessionCoordinator {
         }
         self.log.check_serving().ok()?;
         match request {
-            Request::SubmitV2 { .. } | Request::RelayV2 { .. } if !self.mqtt.is_upgraded() => None,
-            Request::SubmitV2 { batch, first_epoch } => {
-                let (replies, stamps) = self.submit(&batch, first_epoch).await?;
-                let topics_of = |client| self.state.borrow().will_copies.topics_of(client);
-                let mut waiting_wills: Vec<_> =
-                    stamps.iter().map(|(id, stamp)| (*id, topics_of(stamp.client))).collect();
-                waiting_wills.retain(|(_, topics)| !topics.is_empty());
-                if !stamps.is_empty() {
-                    self.commit_will_removals().await?;
-                }
-                let busy_lanes = self.state.borrow().busy_lanes();
-                let has_unconfirmed_routes = self.has_unconfirmed_routes();
-                let outstanding = Outstanding { epoch: self.log.epoch.0, busy_lanes, has_unconfirmed_routes };
-                Some(Response::Submitted(Box::new(Submitted { replies, outstanding, stamps, waiting_wills })))
-            }
-            Request::Poll { gateway, position } => self.poll(gateway, position, Room::Free).await,
-            Request::PollUnderPressure(poll, room) => self.poll(poll.0, poll.1, room).await,
+            Request::Submit { batch, first_epoch } => self.submit(&batch, first_epoch).await,
+            Request::Poll(poll) => self.poll(*poll).await,
             Request::ReadPayload(read) => self.read_payload(&read).await,
             Request::HasRoom(vhost) => self.step(|state| state.has_room(&vhost)).await.map(Response::HasRoom),
             Request::WaitingWills(client) => {
                 let topics = self.state.borrow().will_copies.topics_of(client);
                 self.commit_will_removals().await.map(|()| Response::WaitingWills(topics))
             }
-            Request::RelayV2 { source, relays } => self.accept(source, &relays).await,
+            Request::Relay { source, relays } => self.accept(source, &relays).await,
             Request::Await { min_epoch, .. } if self.log.epoch.0 < min_epoch => None,
             Request::Await { barrier, .. } => self.pass(barrier).await.map(|()| Response::Passed),
-            Request::ListV2(listing) => {
+            Request::List(listing) => {
                 let (sessions, next) = self.step(|state| state.list(&listing)).await?;
-                Some(Response::SessionsV2 { sessions, next })
+                Some(Response::Sessions { sessions, next })
             }
-            Request::DeleteV2(name) => self.delete(&name).await,
-            // The caller repeats these in their new form. `Submit` and `Relay` check again before they respond, so that
-            // no subscription is acknowledged without its routes once gateways may rely on routes.
-            Request::Submit { .. } | Request::Relay { .. } | Request::List { .. } | Request::Delete(_)
-                if self.mqtt.is_upgraded() =>
-            {
-                None
-            }
-            Request::Submit { batch, first_epoch } => {
-                let (replies, _) = self.submit(&batch, first_epoch).await?;
-                self.wait_until(|state| state.has_relayed_for(batch.gateway)).await?;
-                (!self.mqtt.is_upgraded()).then_some(Response::Replies(replies))
-            }
-            Request::Relay { source, relays } => {
-                self.accept(source, &relays).await.filter(|_| !self.mqtt.is_upgraded())
-            }
-            Request::List { vhost, client_id, after } => {
-                let after = after.map(|key| SessionName::before(&key.vhost, &format!("{}\0", key.client_id)));
-                let listing = Listing { vhost, client_id, user: None, after };
-                let (sessions, next) = self.step(|state| state.list(&listing)).await?;
-                Some(Response::Sessions { sessions, next: next.map(|name| SessionKey::clone(&name.key)) })
-            }
-            Request::Delete(key) => {
-                let name = self.state.borrow().names_with(&key).next().cloned();
-                self.delete(&name.unwrap_or_default()).await
-            }
+            Request::Delete(name) => self.delete(&name).await,
         }
     }
 
@@ -109,12 +66,8 @@ impl SessionCoordinator {
         }
     }
 
-    /// Commits a batch, and returns its replies and the stamps of its new connections.
-    async fn submit(
-        &self,
-        batch: &CommandBatch,
-        first_epoch: Option<i32>,
-    ) -> Option<(Vec<(u64, Reply)>, Vec<(ConnectionId, Stamp)>)> {
+    /// Commits a batch, and responds with its replies and the stamps of its new connections.
+    async fn submit(&self, batch: &CommandBatch, first_epoch: Option<i32>) -> Option<Response> {
         self.state.borrow_mut().heard_from(batch.gateway);
         let (follows_failover, writes_before) =
             (first_epoch != Some(self.log.epoch.0), self.started_writes.get());
@@ -138,10 +91,20 @@ impl SessionCoordinator {
         if self.committed_writes.get() <= writes_before && batch.commands.iter().any(is_confirmed) {
             self.log.confirm_leadership().await.ok()?;
         }
-        Some((replies, stamps))
+        let topics_of = |client| self.state.borrow().will_copies.topics_of(client);
+        let mut waiting_wills: Vec<_> =
+            stamps.iter().map(|(id, stamp)| (*id, topics_of(stamp.client))).collect();
+        waiting_wills.retain(|(_, topics)| !topics.is_empty());
+        if !stamps.is_empty() {
+            self.commit_will_removals().await?;
+        }
+        let busy_lanes = self.state.borrow().busy_lanes();
+        let has_unconfirmed_routes = self.has_unconfirmed_routes();
+        let outstanding = Outstanding { epoch: self.log.epoch.0, busy_lanes, has_unconfirmed_routes };
+        Some(Response::Submitted(Box::new(Submitted { replies, outstanding, stamps, waiting_wills })))
     }
 
-    async fn poll(&self, gateway: ChannelId, position: Option<u64>, room: Room) -> Option<Response> {
+    async fn poll(&self, Poll { gateway, position, room }: Poll) -> Option<Response> {
         self.state.borrow_mut().heard_from(gateway);
         self.state.borrow_mut().set_room(gateway, room);
         let position = self.step(|state| state.open_stream(gateway, position, reactor::random_u64())).await?;
@@ -162,12 +125,6 @@ impl SessionCoordinator {
             is_applied = self.step(|state| state.accept(source, relays)).await?;
         }
         self.commit().await?;
-        let state = self.state.borrow();
-        Some(
-            state
-                .shortage()
-                .filter(|_| state.is_upgraded)
-                .map_or(Response::Relayed, Response::RelayedButFull),
-        )
+        Some(Response::Relayed(self.state.borrow().shortage()))
     }
 }

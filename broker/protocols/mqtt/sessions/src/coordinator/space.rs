@@ -78,7 +78,7 @@ impl SessionCoordinator {
 
     /// Starts the work that frees disk space. It runs on every tick, because publishers may be waiting for it.
     pub(super) fn check_space(&self) {
-        if self.disk_room() != Room::Free && self.has_item_format() {
+        if self.disk_room() != Room::Free {
             self.reclaim_disk();
         }
         self.wake_reclaimer_if_due();
@@ -91,8 +91,7 @@ impl SessionCoordinator {
         let free_bytes = || reactor::fs::free_space(&self.log.partition.log.dir()).unwrap_or(0);
         !self.log.shard.store.is_full()
             || bytes <= FULL_DISK_SNAPSHOT_BYTES_MAX
-            || (self.has_item_format()
-                && free_bytes() >= self.reserve_bytes() / 8 * SNAPSHOT_FLOOR_EIGHTHS + bytes as u64)
+            || free_bytes() >= self.reserve_bytes() / 8 * SNAPSHOT_FLOOR_EIGHTHS + bytes as u64
     }
 
     /// Returns the disk space, beyond the reserve, that each replica needs so that the backlogs can be delivered.

@@ -99,12 +99,7 @@ impl SessionCoordinator {
             destination,
         });
         join_all(copies.map(|copy| self.start_copy(copy, is_inherited))).await;
-        let mut is_late = false;
-        if stamp.is_some() {
-            is_late = reactor::timeout(STALL_TIMEOUT, publisher.flush()).await.is_err();
-        } else {
-            publisher.flush().await;
-        }
+        let is_late = reactor::timeout(STALL_TIMEOUT, publisher.flush()).await.is_err();
         self.mqtt.counters.wills.add(1);
         self.step(|state| {
             // An attempt without a result can still arrive.
@@ -116,19 +111,8 @@ impl SessionCoordinator {
         .await
     }
 
-    /// Logs a copy, and waits until it is stored or its destination has stalled. Below cluster version 16, a copy cannot
-    /// be logged, and gets one attempt.
+    /// Logs a copy, and waits until it is stored or its destination has stalled.
     async fn start_copy(&self, copy: WillCopy, is_inherited: bool) -> Option<()> {
-        if !self.state.borrow().is_upgraded {
-            if send_copy(&self.mqtt, &copy, None).await != CopyResult::Stored {
-                self.discard_will(
-                    &copy.publication,
-                    Reason::ForwardRefused,
-                    "a destination did not store it",
-                );
-            }
-            return Some(());
-        }
         let is_logged = is_inherited && self.state.borrow().will_copies.ends_with(&copy);
         if !is_logged && self.step(|state| state.add_will_copy(copy.clone())).await? {
             self.discard_will(
@@ -165,9 +149,9 @@ impl SessionCoordinator {
 
     /// Sends a copy and removes it. Returns `None` if it must be repeated.
     async fn attempt_copy(&self, number: u64, copy: &WillCopy) -> Option<()> {
-        let stamp = self.state.borrow().stamp(copy.client_hash())?;
+        let stamp = self.state.borrow().stamp(copy.client_hash());
         self.commit().await?;
-        let loss = match send_copy(&self.mqtt, copy, Some(stamp)).await {
+        let loss = match send_copy(&self.mqtt, copy, stamp).await {
             CopyResult::Stored => None,
             CopyResult::Deleted => Some((Reason::Deleted, "a destination was deleted while it waited")),
             CopyResult::Invalid if !self.state.borrow().is_revoked(&stamp) => {
@@ -209,7 +193,7 @@ async fn route(
     mqtt: &Mqtt,
     owner: &Owner,
     publication: &Publication,
-    stamp: Option<Stamp>,
+    stamp: Stamp,
 ) -> Result<(Publisher, Vec<CopyTarget>), Exception> {
     let messaging = &mqtt.messaging;
     let user = User::of_absent_client(messaging, &owner.name, owner.address, owner.is_superuser)
@@ -230,7 +214,7 @@ async fn route(
     Ok((publisher, targets))
 }
 
-async fn send_copy(mqtt: &Rc<Mqtt>, copy: &WillCopy, stamp: Option<Stamp>) -> CopyResult {
+async fn send_copy(mqtt: &Rc<Mqtt>, copy: &WillCopy, stamp: Stamp) -> CopyResult {
     let (publication, vhost) = (&copy.publication, &copy.publication.origin.vhost);
     if let Destination::Queue(target) = copy.destination {
         let message = mapping::to_message(publication);
@@ -246,13 +230,13 @@ async fn send_copy(mqtt: &Rc<Mqtt>, copy: &WillCopy, stamp: Option<Stamp>) -> Co
     }
 }
 
-async fn retain(mqtt: &Rc<Mqtt>, publication: &Arc<Publication>, user: &str, stamp: Option<Stamp>) -> bool {
+async fn retain(mqtt: &Rc<Mqtt>, publication: &Arc<Publication>, user: &str, stamp: Stamp) -> bool {
     let (sender, receiver) = oneshot::channel();
     retained::store(
         mqtt,
         Arc::clone(publication),
         user,
-        stamp.map(Arc::new),
+        Some(Arc::new(stamp)),
         Box::new(move |is_stored| _ = sender.send(is_stored)),
     );
     receiver.await.unwrap_or(false)

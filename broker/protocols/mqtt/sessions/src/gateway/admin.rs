@@ -42,14 +42,7 @@ impl Mqtt {
     /// Fails with [`SessionError::Unavailable`] if its coordinator does not respond.
     pub(crate) async fn delete_session(&self, name: SessionName) -> Result<bool, SessionError> {
         let index = partition_for(&name.key.vhost, &name.key.client_id, self.partition_count());
-        let request = || {
-            if self.is_upgraded() {
-                Request::DeleteV2(name.clone())
-            } else {
-                Request::Delete(SessionKey::clone(&name.key))
-            }
-        };
-        match self.call_coordinator(index, request).await {
+        match self.call_coordinator(index, || Request::Delete(name.clone())).await {
             Some(Response::Deleted { existed }) => Ok(existed),
             _ => Err(SessionError::Unavailable),
         }
@@ -61,21 +54,10 @@ impl Mqtt {
         index: i32,
         listing: &mut Listing,
     ) -> Result<Vec<SessionSummary>, SessionError> {
-        let request = || {
-            if self.is_upgraded() {
-                return Request::ListV2(Box::new(listing.clone()));
-            }
-            let Listing { vhost, client_id, after, .. } = listing.clone();
-            Request::List { vhost, client_id, after: after.map(|name| SessionKey::clone(&name.key)) }
+        let response = self.call_coordinator(index, || Request::List(Box::new(listing.clone()))).await;
+        let Some(Response::Sessions { sessions, next }) = response else {
+            return Err(SessionError::Unavailable);
         };
-        let (mut sessions, next) = match self.call_coordinator(index, request).await {
-            Some(Response::SessionsV2 { sessions, next }) => (sessions, next),
-            Some(Response::Sessions { sessions, next }) => {
-                (sessions, next.map(|key| SessionName::before(&key.vhost, &key.client_id)))
-            }
-            _ => return Err(SessionError::Unavailable),
-        };
-        sessions.retain(|session| listing.user.as_ref().is_none_or(|user| *user == session.user));
         listing.after = next;
         Ok(sessions)
     }

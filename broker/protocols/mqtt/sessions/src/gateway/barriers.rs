@@ -94,7 +94,7 @@ impl Channel {
     async fn run_barrier(self: Rc<Self>, mqtt: Rc<Mqtt>, barrier: Barrier) {
         let mut budget = YieldBudget::every(ITEMS_PER_YIELD);
         while let Some(waiters) = self.barriers.next_round(barrier) {
-            let min_epoch = self.outstanding.get().unwrap_or_default().epoch;
+            let min_epoch = self.outstanding.get().epoch;
             let reply =
                 match mqtt.call_coordinator(self.partition, || Request::Await { barrier, min_epoch }).await {
                     Some(Response::Passed) => Reply::Done,
@@ -111,11 +111,10 @@ impl Channel {
 impl Connection {
     /// Waits until a committed subscription receives the publications of all nodes.
     pub(super) async fn await_routes(&self, filter: &str) -> Result<(), SessionError> {
-        let (mqtt, Some(outstanding)) = (&self.mqtt, self.channel.outstanding.get()) else { return Ok(()) };
         if split_shared(filter).is_some() {
-            self.channel.pass(mqtt, Barrier::GroupRoutes).await?;
-        } else if outstanding.has_unconfirmed_routes {
-            self.channel.pass(mqtt, Barrier::Routes).await?;
+            self.channel.pass(&self.mqtt, Barrier::GroupRoutes).await?;
+        } else if self.channel.outstanding.get().has_unconfirmed_routes {
+            self.channel.pass(&self.mqtt, Barrier::Routes).await?;
         }
         Ok(())
     }

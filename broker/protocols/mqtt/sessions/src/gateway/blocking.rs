@@ -53,7 +53,7 @@ impl Mqtt {
                 }
                 Reply::Assigned { is_full: true, .. } => sender,
                 // If another limit was the cause, the first probe ends the block.
-                Reply::Failed(SessionError::QuotaExceeded) if self.is_upgraded() => sender,
+                Reply::Failed(SessionError::QuotaExceeded) => sender,
                 _ => continue,
             };
             if let Some(publication) = batch.publication(*number) {

@@ -27,14 +27,14 @@ use crate::limits::{
 };
 use crate::protocol::{
     Barrier, ChannelId, Command, CommandBatch, ConnectionId, Notice, Outstanding, PartitionSet, PayloadRead,
-    Reply, Request, Response, Room,
+    Poll, Reply, Request, Response, Room,
 };
 use crate::{Mqtt, SessionError, SessionKey};
 
 pub(super) struct Channel {
     pub(super) partition: i32,
-    /// What the coordinator reported with its latest replies. It is `None` below cluster version 16.
-    pub(super) outstanding: Cell<Option<Outstanding>>,
+    /// What the coordinator reported with its latest replies.
+    pub(super) outstanding: Cell<Outstanding>,
     /// The latest generation in which all connections without a close reason are known to have had their sessions.
     pub(super) generation: Cell<Option<Generation>>,
     pub(super) barriers: Barriers,
@@ -116,7 +116,7 @@ impl Channel {
     pub(super) fn start(mqtt: &Rc<Mqtt>, partition: i32) -> Rc<Self> {
         let channel = Rc::new(Self {
             partition,
-            outstanding: Cell::new(None),
+            outstanding: Cell::default(),
             generation: Cell::new(None),
             barriers: Barriers::default(),
             unanswered_since: Cell::new(None),
@@ -178,7 +178,7 @@ impl Channel {
 
     /// Returns the partitions for which the coordinator had pending relays at its latest replies.
     pub(super) fn busy_lanes(&self) -> PartitionSet {
-        self.outstanding.get().unwrap_or_default().busy_lanes
+        self.outstanding.get().busy_lanes
     }
 
     /// Returns the partitions for which this channel is waiting in vain: its own, and the targets of its lanes.
@@ -238,8 +238,8 @@ impl Channel {
                             .publication(self.resolved.get())
                             .map(|it| mqtt.targets(&it.origin.vhost, &it.topic));
                         let members = targets.unwrap_or_default().members;
-                        self.await_lanes(&mqtt, *lanes & members, &completion);
-                        self.await_lanes_briefly(&mqtt, *lanes - members, &completion);
+                        self.await_lanes(&mqtt, lanes & members, &completion);
+                        self.await_lanes_briefly(&mqtt, lanes - members, &completion);
                         Waiter::Shared(completion).resolve(Reply::Done);
                     }
                     (reply, waiter) => waiter.resolve(reply),
@@ -306,32 +306,20 @@ impl Channel {
             first_epoch = first_epoch.or_else(|| {
                 Some((MQTT_SESSIONS_TOPIC, self.partition).leader(&mqtt.messaging.context)?.epoch.0)
             });
-            let batch = Arc::clone(batch);
-            if mqtt.is_upgraded() {
-                Request::SubmitV2 { batch, first_epoch }
-            } else {
-                Request::Submit { batch, first_epoch }
-            }
+            Request::Submit { batch: Arc::clone(batch), first_epoch }
         };
         self.unanswered_since.set(Some(reactor::now()));
         let response = mqtt.call_coordinator(self.partition, request).await;
         self.unanswered_since.set(None);
-        match response? {
-            Response::Submitted(submitted) => {
-                self.outstanding.set(Some(submitted.outstanding));
-                for (id, stamp) in submitted.stamps {
-                    self.with_connection(id, |connection| {
-                        *connection.stamp.borrow_mut() = Some(Arc::new(stamp));
-                    });
-                }
-                for (id, topics) in submitted.waiting_wills {
-                    self.with_connection(id, |connection| connection.set_earlier_wills(topics));
-                }
-                Some(submitted.replies)
-            }
-            Response::Replies(replies) => Some(replies),
-            _ => None,
+        let Response::Submitted(submitted) = response? else { return None };
+        self.outstanding.set(submitted.outstanding);
+        for (id, stamp) in submitted.stamps {
+            self.with_connection(id, |connection| *connection.stamp.borrow_mut() = Some(Arc::new(stamp)));
         }
+        for (id, topics) in submitted.waiting_wills {
+            self.with_connection(id, |connection| connection.set_earlier_wills(topics));
+        }
+        Some(submitted.replies)
     }
 
     fn next_batch(&self) -> (Arc<CommandBatch>, Vec<Waiter>) {
@@ -355,11 +343,7 @@ impl Channel {
             while self.connections.borrow().is_empty() {
                 self.has_connections.notified().await;
             }
-            let room = if mqtt.is_upgraded() {
-                room_in(mqtt.messaging.pool(Budget::MqttInboxes))
-            } else {
-                Room::Free
-            };
+            let room = room_in(mqtt.messaging.pool(Budget::MqttInboxes));
             if room == Room::Exhausted && checked_at.elapsed() >= STALLED_INBOX_TIMEOUT {
                 checked_at = reactor::now();
                 self.close_stalled();
@@ -367,12 +351,7 @@ impl Channel {
             let (mut gateway, resolved) = (self.id.get(), ConnectionId(self.resolved.get()));
             let request = || {
                 gateway = self.id.get();
-                match room {
-                    Room::Free => Request::Poll { gateway, position },
-                    Room::Low | Room::Exhausted => {
-                        Request::PollUnderPressure(Box::new((gateway, position)), room)
-                    }
-                }
+                Request::Poll(Box::new(Poll { gateway, position, room }))
             };
             let response = mqtt.call_coordinator(self.partition, request).await;
             let Some(Response::Notices { position: next, notices }) = response else {
@@ -396,11 +375,12 @@ impl Channel {
             Notice::Deliver(publication, recipients) => {
                 let ledger = &mqtt.messaging.context.shard.ledger;
                 let publication = mqtt.gateway.large_messages.share(publication, ledger);
-                let may_evict = publication.is_excess && mqtt.is_upgraded();
                 for recipient in recipients {
                     self.with_connection(recipient.connection, |connection| {
                         connection.receive(|inbox| {
-                            if may_evict && !inbox.keeps_excess(&publication, recipient.options.qos) {
+                            if publication.is_excess
+                                && !inbox.keeps_excess(&publication, recipient.options.qos)
+                            {
                                 mqtt.counters.evicted_payloads.add(1);
                                 inbox.deliver(&publication.evict(recipient.sequence, ledger), recipient)
                             } else {

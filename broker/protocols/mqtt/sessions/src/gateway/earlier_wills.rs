@@ -62,9 +62,9 @@ impl Connection {
 
     /// Asks the coordinator for the remaining wills. The first check of a connection also waits for them.
     async fn check_wills(self: Rc<Self>) {
-        let (started, mut delay) = (reactor::now(), RETRY_DELAY);
+        let (client, started, mut delay) = (self.current_stamp().client, reactor::now(), RETRY_DELAY);
         loop {
-            let request = || Request::WaitingWills(self.client_hash);
+            let request = || Request::WaitingWills(client);
             let response = self.mqtt.call_coordinator(self.channel.partition, request).await;
             if let Some(wills) = self.earlier_wills.borrow_mut().as_mut() {
                 if let Some(Response::WaitingWills(topics)) = response {

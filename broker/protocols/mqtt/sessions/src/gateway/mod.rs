@@ -107,18 +107,13 @@ impl Mqtt {
         completion: &Rc<Completion>,
     ) {
         assert!(!targets.is_empty() || assigner.is_some(), "a completion needs a waiter");
-        let is_upgraded = self.is_upgraded();
         for target in targets.iter().chain(assigner.filter(|assigner| !targets.contains(*assigner))) {
             let assigns = match (assigner == Some(target), targets.contains(target)) {
                 (false, _) => Assigns::None,
                 (true, true) => Assigns::All,
                 (true, false) => Assigns::Only,
             };
-            let command = if is_upgraded {
-                Command::Routed(Arc::clone(publication), stamp.cloned(), assigns)
-            } else {
-                Command::Publish(Arc::clone(publication))
-            };
+            let command = Command::Publish(Arc::clone(publication), stamp.cloned(), assigns);
             self.channel(target).submit(command, Waiter::Shared(Rc::clone(completion)));
         }
     }
@@ -205,10 +200,10 @@ impl Subscribers for Mqtt {
         let stamp = copy.stamp();
         let completion = Completion::new(copy.fence(), Box::new(|is_stored| copy.finish(is_stored)));
         let publication = Arc::new(publication);
-        if let Some(assigner) = assigner.filter(|_| self.is_upgraded()) {
+        if let Some(assigner) = assigner {
             self.dispatch_in_order(Unassigned { publication, stamp, completion }, targets, assigner);
         } else {
-            self.dispatch(&publication, stamp.as_ref(), targets, assigner, &completion);
+            self.dispatch(&publication, stamp.as_ref(), targets, None, &completion);
         }
     }
 }

@@ -83,7 +83,7 @@ impl Session {
         let number =
             connection.update_pipeline(|pipeline| pipeline.publish(Arc::clone(&publication), packet_id));
         let stamp = connection.current_stamp();
-        self.publisher().set_stamp(stamp.as_deref().copied());
+        self.publisher().set_stamp(*stamp);
         self.publisher().send(&routes, &message);
         if publication.retain {
             let user = &self.publisher().client().user.name;
@@ -91,7 +91,7 @@ impl Session {
                 &connection.mqtt,
                 publication,
                 user,
-                stamp,
+                Some(stamp),
                 connection.resolver(number, FailedTarget::Retained),
             );
         }
@@ -200,7 +200,7 @@ impl Connection {
             self.pipeline.borrow_mut().resolve(number, true);
         } else {
             let completion = self.completion(number, self.resolver(number, FailedTarget::Sessions));
-            self.mqtt.dispatch(publication, self.current_stamp().as_ref(), targets, assigner, &completion);
+            self.mqtt.dispatch(publication, Some(&self.current_stamp()), targets, assigner, &completion);
         }
     }
 
@@ -212,11 +212,7 @@ impl Connection {
         targets: PartitionSet,
     ) {
         self.spread_fence(&publication, targets);
-        let operation = if self.mqtt.is_upgraded() {
-            Operation::PublishTo(publication, packet_id, targets)
-        } else {
-            Operation::Publish(publication, packet_id)
-        };
+        let operation = Operation::Publish(publication, packet_id, targets);
         let connection = Rc::clone(self);
         let done = Box::new(move |is_stored| {
             let lanes = targets & connection.channel.busy_lanes();
@@ -248,10 +244,8 @@ impl Connection {
     /// With the first retained publication, reports a revoked predecessor to the coordinators without subscribers. A
     /// later subscriber could otherwise read the new retained message, and then receive an older one live.
     fn spread_fence(&self, publication: &Publication, targets: PartitionSet) {
-        if publication.retain
-            && self.has_fence_to_spread.replace(false)
-            && let Some(stamp) = self.current_stamp()
-        {
+        if publication.retain && self.has_fence_to_spread.replace(false) {
+            let stamp = self.current_stamp();
             for other in
                 (PartitionSet::all(self.mqtt.partition_count()) - targets - self.mqtt.stalled()).iter()
             {

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use broker_config::ids::{ShardAddress, ShardId};
 use broker_metadata::image::{MetadataImage, Topic};
 use broker_metadata::topic_name::MQTT_SESSIONS_TOPIC;
-use broker_metadata::version::MQTT_ON_THE_LOG;
 use broker_server::join::join_all;
 use broker_server::rpc;
 use reactor::injected_bugs::{InjectedBug, is_injected};
@@ -257,6 +256,6 @@ fn match_summaries(
 /// Returns the term of this node, or `None` if coordinators do not advertise to it.
 fn local_term(image: &MetadataImage, sessions: &Topic) -> Option<Term> {
     let node = image.node(image.local_node())?;
-    let is_peer = image.cluster_version() >= MQTT_ON_THE_LOG && !node.is_fenced && !node.roles.is_voter_only;
+    let is_peer = !node.is_fenced && !node.roles.is_voter_only;
     is_peer.then(|| Term { topic: sessions.id.0, number: image.term_of(node.id) })
 }

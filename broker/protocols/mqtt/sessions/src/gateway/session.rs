@@ -46,10 +46,8 @@ pub(super) struct Connection {
     pub(super) channel: Rc<Channel>,
     pub(super) id: ConnectionId,
     pub(super) key: Arc<SessionKey>,
-    /// See [`Self::current_stamp`].
+    /// See [`Self::current_stamp`]. It is `None` until the coordinator has accepted the connection.
     pub(super) stamp: RefCell<Option<Arc<Stamp>>>,
-    /// [`Stamp::client`], for a connection that is older than cluster version 16.
-    pub(super) client_hash: u64,
     pub(super) earlier_wills: RefCell<Option<Box<EarlierWills>>>,
     pub(super) inbox: RefCell<Inbox>,
     pub(super) pipeline: RefCell<Pipeline>,
@@ -86,8 +84,7 @@ impl Session {
     /// was resumed. The sessions of other users with the same client identifier are not affected.
     ///
     /// # Errors
-    /// Fails if the coordinator is unavailable or has no memory for the session, or, below cluster version 16, if
-    /// another user has the client identifier.
+    /// Fails if the coordinator is unavailable or has no memory for the session.
     pub async fn connect(
         mqtt: &Rc<Mqtt>,
         client: &Rc<Client>,
@@ -106,7 +103,7 @@ impl Session {
         let mut connect = Box::new(Connect { key, owner, clean_start, expiry_s, will, is_forced: false });
         let (mut busy_since, mut delay) = (None, TAKEOVER_DELAY_MIN);
         loop {
-            let session = Self::new(mqtt, client, &connect, receive_maximum);
+            let session = Self::new(mqtt, client, &connect.key, receive_maximum);
             let connection = &session.connection;
             connection.pipeline.borrow_mut().is_resumable = expiry_s > 0;
             connection.pipeline.borrow_mut().fence = stops_at_failure.then(Rc::default);
@@ -342,8 +339,7 @@ impl Session {
         self.connection.leave(publish_will, expiry_s);
     }
 
-    fn new(mqtt: &Rc<Mqtt>, client: &Rc<Client>, connect: &Connect, receive_maximum: u16) -> Self {
-        let key = &connect.key;
+    fn new(mqtt: &Rc<Mqtt>, client: &Rc<Client>, key: &Arc<SessionKey>, receive_maximum: u16) -> Self {
         let channel = mqtt.channel(partition_for(&key.vhost, &key.client_id, mqtt.partition_count()));
         let empty_charge = |budget| mqtt.messaging.pool(budget).empty_charge(&client.owner);
         let connection = Rc::new_cyclic(|connection| Connection {
@@ -353,7 +349,6 @@ impl Session {
             key: Arc::clone(key),
             stamp: RefCell::new(None),
             earlier_wills: RefCell::new(None),
-            client_hash: connect.owner.client_hash(key),
             inbox: RefCell::new(Inbox::new(receive_maximum, empty_charge(Budget::MqttInboxes))),
             pipeline: RefCell::default(),
             pipeline_memory: RefCell::new(empty_charge(Budget::MqttPublishing)),
@@ -386,28 +381,29 @@ impl Connection {
         self.phase.get() == Phase::Open
     }
 
-    /// Returns the stamp for the next publication, or `None` below cluster version 16. It follows the generation of the
-    /// coordinator for as long as the connection has its session.
-    pub(super) fn current_stamp(&self) -> Option<Arc<Stamp>> {
+    /// Returns the stamp for the next publication. It follows the generation of the coordinator for as long as the
+    /// connection has its session.
+    pub(super) fn current_stamp(&self) -> Arc<Stamp> {
         let mut stamp = self.stamp.borrow_mut();
+        let Some(stamp) = stamp.as_mut() else {
+            unreachable!("a connection publishes only after it has begun")
+        };
         if let Some(generation) = self.channel.generation.get()
             && self.close_reason.get().is_none()
-            && stamp.as_ref().is_none_or(|stamp| stamp.owned_at < generation)
+            && stamp.owned_at < generation
         {
-            let first = Stamp { home: self.channel.partition, client: self.client_hash, ..Stamp::default() };
-            Arc::make_mut(stamp.get_or_insert_with(|| Arc::new(first))).owned_at = generation;
+            Arc::make_mut(stamp).owned_at = generation;
         }
-        stamp.clone()
+        Arc::clone(stamp)
     }
 
-    /// Prepares a connection for publishing, once its coordinator has accepted it.
+    /// Prepares a connection for publishing, once its coordinator has accepted it. Fails if it has no stamp, because
+    /// it has already lost its session.
     fn begin(&self) -> Result<(), SessionError> {
-        let (stamp, mut pipeline) = (self.stamp.borrow(), self.pipeline.borrow_mut());
-        if stamp.is_none() && self.channel.outstanding.get().is_some() {
-            return Err(self.close_reason.get().unwrap_or(SessionError::TakenOver));
-        }
-        pipeline.inherited = self.channel.busy_lanes();
-        self.has_fence_to_spread.set(stamp.as_ref().is_some_and(|stamp| stamp.fence > stamp.floor));
+        let stamp = self.stamp.borrow();
+        let stamp = stamp.as_ref().ok_or(self.close_reason.get().unwrap_or(SessionError::TakenOver))?;
+        self.pipeline.borrow_mut().inherited = self.channel.busy_lanes();
+        self.has_fence_to_spread.set(stamp.fence > stamp.floor);
         Ok(())
     }
 
@@ -448,11 +444,9 @@ impl Connection {
             && self.pipeline.borrow().is_empty()
         {
             self.phase.set(Phase::Left);
-            if self.pipeline.borrow().has_had_failure && self.stamp.borrow().is_some() {
-                self.submit(Operation::Revoke);
-            }
+            let revoke = self.pipeline.borrow().has_had_failure;
             let sent_below = self.inbox.borrow().sent_below;
-            self.submit(Operation::Disconnect { sent_below, publish_will, expiry_s });
+            self.submit(Operation::Disconnect { sent_below, publish_will, expiry_s, revoke });
             self.channel.unregister(self.id);
         }
     }

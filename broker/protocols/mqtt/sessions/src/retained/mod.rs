@@ -57,20 +57,8 @@ pub(crate) struct Request {
 
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
 enum Action {
-    Store {
-        batch: BatchId,
-        publications: Vec<Arc<Publication>>,
-    },
-    Read {
-        vhost: String,
-        filter: String,
-        after: Option<String>,
-    },
-    /// Replaces `Store` from cluster version 16.
-    StoreStamped {
-        batch: BatchId,
-        changes: Vec<Change>,
-    },
+    Store { batch: BatchId, changes: Vec<Change> },
+    Read { vhost: String, filter: String, after: Option<String> },
 }
 
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
@@ -189,15 +177,7 @@ pub(crate) async fn serve(mqtt: Rc<Mqtt>, request: Request) -> Response {
         Action::Read { vhost, filter, after } => {
             runtime.read(&vhost, &filter, after).await.map(Response::Page)
         }
-        Action::Store { batch, publications } => {
-            let changes = publications.into_iter().map(|publication| Change {
-                publication,
-                user: String::new(),
-                stamp: None,
-            });
-            runtime.store(batch, changes.collect(), &mqtt.counters).await.map(Response::Stored)
-        }
-        Action::StoreStamped { batch, changes } => {
+        Action::Store { batch, changes } => {
             runtime.store(batch, changes, &mqtt.counters).await.map(Response::Stored)
         }
     };
@@ -223,16 +203,7 @@ async fn send_pending(mqtt: Rc<Mqtt>) {
             sequence: retained.next_sequence.replace(retained.next_sequence.get() + 1),
         };
         let count = changes.len();
-        // A stamp proves the cluster version, even if the metadata of this shard is behind.
-        let action = if mqtt.is_upgraded() || changes.iter().any(|change| change.stamp.is_some()) {
-            Action::StoreStamped { batch, changes }
-        } else {
-            Action::Store {
-                batch,
-                publications: changes.into_iter().map(|change| change.publication).collect(),
-            }
-        };
-        let results = match call(&mqtt, action, deadline).await {
+        let results = match call(&mqtt, Action::Store { batch, changes }, deadline).await {
             Response::Stored(results) => results,
             Response::Page(_) | Response::Unavailable => vec![false; count],
         };
@@ -263,4 +234,34 @@ async fn call(mqtt: &Rc<Mqtt>, action: Action, deadline: Instant) -> Response {
         reactor::sleep(RETRY_DELAY).await;
     }
     Response::Unavailable
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use golden::assert_variants;
+
+    use super::*;
+    use crate::protocol::tests::{GATEWAY, publication, stamp};
+
+    pub(crate) fn request() -> Request {
+        let action =
+            Action::Read { vhost: "/".to_owned(), filter: "#".to_owned(), after: Some("a".to_owned()) };
+        Request { leader_epoch: 1, action }
+    }
+
+    #[test]
+    fn messages_keep_their_format() {
+        let batch = BatchId { gateway: GATEWAY.address, incarnation: 3, sequence: 4 };
+        let change =
+            Change { publication: publication(), user: "alice".to_owned(), stamp: Some(Arc::new(stamp())) };
+        assert_variants!(
+            "retained-action",
+            [Action::Store { batch, changes: vec![change] }, request().action]
+        );
+        let page = Page { publications: vec![publication()], next: Some("a".to_owned()) };
+        assert_variants!(
+            "retained-response",
+            [Response::Stored(vec![true]), Response::Page(page), Response::Unavailable]
+        );
+    }
 }

@@ -30,8 +30,6 @@ use super::table::{Message, Table};
 use super::{BatchId, Change, Page};
 use crate::{Counters, Publication};
 
-/// Publications without users. The other record types need cluster version 16.
-const PUBLICATIONS_KEY: &[u8] = &[0];
 const FENCES_KEY: &[u8] = &[1];
 const MESSAGES_KEY: &[u8] = &[2];
 
@@ -180,14 +178,8 @@ impl RetainedRuntime {
 
     async fn stage(&self, record: &Record) -> Result<(), ErrorCode> {
         let (key, value) = match record {
-            // Gateways send users only from cluster version 16.
-            Record::Messages(changes) if changes.iter().any(|change| !change.user.is_empty()) => {
-                (MESSAGES_KEY, rkyv::to_bytes::<Error>(changes))
-            }
             Record::Messages(changes) if !changes.is_empty() => {
-                let publications: Vec<_> =
-                    changes.iter().map(|change| Arc::clone(&change.publication)).collect();
-                (PUBLICATIONS_KEY, rkyv::to_bytes::<Error>(&publications))
+                (MESSAGES_KEY, rkyv::to_bytes::<Error>(changes))
             }
             Record::Fences(changes) if !changes.is_empty() => (FENCES_KEY, rkyv::to_bytes::<Error>(changes)),
             _ => return self.log.check_serving(),
@@ -241,10 +233,6 @@ impl Coordinator for RetainedRuntime {
         let mut aligned: AlignedVec = AlignedVec::new();
         aligned.extend_from_slice(&value?);
         match &key[..] {
-            PUBLICATIONS_KEY => {
-                let publications = rkyv::from_bytes::<Vec<Arc<Publication>>, Error>(&aligned).ok()?;
-                Some(Record::Messages(publications.into_iter().map(Message::without_user).collect()))
-            }
             MESSAGES_KEY => rkyv::from_bytes::<_, Error>(&aligned).ok().map(Record::Messages),
             FENCES_KEY => rkyv::from_bytes::<_, Error>(&aligned).ok().map(Record::Fences),
             _ => None,

@@ -29,17 +29,13 @@ type Topics = BTreeMap<String, (Message, Tally)>;
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
 pub(super) struct Message {
     pub(super) publication: Arc<Publication>,
-    /// The publisher, against whose share the message counts. It is empty if the message is older than cluster version 16.
+    /// The publisher, against whose share the message counts.
     pub(super) user: String,
 }
 
 impl Message {
-    pub(super) fn without_user(publication: Arc<Publication>) -> Self {
-        Self { publication, user: String::new() }
-    }
-
     pub(super) fn deletion(&self) -> Self {
-        Self::without_user(deletion_of(&self.publication))
+        Self { publication: deletion_of(&self.publication), user: String::new() }
     }
 
     /// Returns the memory that the topic occupies after this change, including the copy of its name in the key.
@@ -189,12 +185,13 @@ mod tests {
     use crate::SessionKey;
 
     fn message(vhost: &str, topic: &str, payload_bytes: usize) -> Message {
-        Message::without_user(Arc::new(Publication {
+        let publication = Arc::new(Publication {
             origin: Arc::new(SessionKey { vhost: vhost.to_owned(), client_id: String::new() }),
             topic: topic.to_owned(),
             payload: vec![0; payload_bytes].into(),
             ..Publication::default()
-        }))
+        });
+        Message { publication, user: String::new() }
     }
 
     #[test]

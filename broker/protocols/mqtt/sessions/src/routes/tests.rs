@@ -176,3 +176,28 @@ fn partition_whose_keys_do_not_fit_gets_everything_until_they_do() {
     successor.send_all(&mut registry);
     assert!(successor.is_known_to(&registry));
 }
+
+#[test]
+fn messages_keep_their_format() {
+    let update = Update {
+        partition: 1,
+        position: Position { leader_epoch: 2, image_version: 3, number: 4 },
+        token: Some(5),
+        changes: vec![(RouteKey(6), true)],
+        page: Some(Page { first: RouteKey(7), last: RouteKey(9), keys: vec![RouteKey(8)] }),
+    };
+    let partitions = PartitionSet::only(1);
+    golden::assert_variants!(
+        "routes-request",
+        [Request::Update(Arc::new(update)), Request::Copy(partitions, RouteKey(1))]
+    );
+    let page = CopiedPage {
+        complete: partitions,
+        entries: vec![(RouteKey(1), partitions)],
+        next: Some(RouteKey(3)),
+    };
+    golden::assert_variants!(
+        "routes-response",
+        [Response::Updated(Receipt { is_applied: true, token: 2, image_version: 3 }), Response::Copied(page)]
+    );
+}

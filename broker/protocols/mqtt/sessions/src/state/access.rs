@@ -7,7 +7,6 @@
 //! A disabled user may be enabled again, so its sessions are treated like the ones of any offline client.
 
 use broker_ledger::{Accounts, Budget, Owner};
-use broker_messaging::auth::GUEST;
 use broker_metadata::access::{Action, Actor, VhostAction};
 use broker_metadata::image::MetadataImage;
 use broker_metadata::session::{Principal, Session};
@@ -19,9 +18,6 @@ use super::records::SessionMetadata;
 pub(crate) trait Access {
     /// Returns whether the owner of a session may receive the messages of a topic.
     fn may_read(&self, session: &SessionMetadata, topic: &str) -> bool;
-
-    /// Returns whether other users, except superusers, are forbidden to take over the session's client identifier.
-    fn is_protected(&self, session: &SessionMetadata) -> bool;
 }
 
 /// The estimated memory of sessions, their subscriptions and due wills, in bytes.
@@ -33,15 +29,13 @@ pub(super) struct SessionMemory {
 }
 
 impl Access for MetadataImage {
-    fn may_read(&self, session: &SessionMetadata, topic: &str) -> bool {
-        allows(self, session, session.owner.is_superuser, VhostAction::MqttReadAll(topic))
-    }
-
-    /// Superuser status does not protect the sessions of the development user [`GUEST`], so that its devices can
-    /// reconnect as real users with the same client identifiers.
-    fn is_protected(&self, session: &SessionMetadata) -> bool {
-        let owner = &session.owner;
-        owner.name != GUEST && owner.is_superuser || allows(self, session, false, VhostAction::Open)
+    fn may_read(&self, SessionMetadata { key, owner, .. }: &SessionMetadata, topic: &str) -> bool {
+        let principal = Principal::User(owner.name.as_str().into());
+        let session = &Session { principal, address: owner.address, ..Session::INTERNAL };
+        self.allows_when_enabled(
+            Actor { session, is_superuser: owner.is_superuser, client_id: Some(&key.client_id) },
+            Action::InVhost(&key.vhost, VhostAction::MqttReadAll(topic)),
+        )
     }
 }
 
@@ -54,18 +48,4 @@ impl SessionMemory {
     pub(super) fn has_room(&self, owner: &Owner, bytes_max: usize) -> bool {
         owner.room(Budget::MqttSessions, self.total, bytes_max) > 0
     }
-}
-
-fn allows(
-    image: &MetadataImage,
-    SessionMetadata { key, owner, .. }: &SessionMetadata,
-    is_superuser: bool,
-    action: VhostAction<'_>,
-) -> bool {
-    let principal = Principal::User(owner.name.as_str().into());
-    let session = &Session { principal, address: owner.address, ..Session::INTERNAL };
-    image.allows_when_enabled(
-        Actor { session, is_superuser, client_id: Some(&key.client_id) },
-        Action::InVhost(&key.vhost, action),
-    )
 }

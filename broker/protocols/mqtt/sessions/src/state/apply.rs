@@ -23,14 +23,13 @@ impl State {
     pub(crate) fn apply(&mut self, record: &Record) {
         match record {
             Record::Session(id, metadata, end) => self.set_metadata(*id, metadata, *end),
-            Record::Topic(topic) => self.apply_topic(**topic),
+            Record::Topic(topic) => self.apply_topic(*topic),
             Record::End(id) => self.remove_session(*id),
             Record::Subscribe(id, subscription) => self.add_subscription(*id, subscription),
             Record::Unsubscribe(id, filter) => self.remove_subscription(*id, filter),
             Record::Enqueue(id, ..)
             | Record::Received(id, _)
             | Record::Dequeue(id, _)
-            | Record::Truncate(id, _)
             | Record::Splice(id, _)
             | Record::Reserve(id, _)
             | Record::Release(id, _) => self.apply_to_messages(*id, record),
@@ -47,10 +46,7 @@ impl State {
             Record::Gateway(id, None) => drop(self.gateways.remove(id)),
             Record::Member(group, member, status) => self.groups.set_status(group, *member, *status),
             Record::MembersAnnounced => self.groups.is_announced = true,
-            Record::Relay(number, relay) => {
-                self.relays.insert(*number, relay, relay.receivers(self.partition_count), &self.ledger);
-            }
-            Record::RelayTo(number, targets, relay) => {
+            Record::Relay(number, targets, relay) => {
                 self.relays.insert(*number, relay, *targets, &self.ledger);
             }
             Record::LaneCommitted(target, end) => self.relays.advance(*target, *end),
@@ -93,7 +89,6 @@ impl State {
             Record::Received(_, sequence) => queue.mark_received(*sequence),
             Record::Splice(_, splice) => queue.splice(splice, &mut self.messages),
             Record::Dequeue(_, sequence) => queue.remove(*sequence, &mut self.messages),
-            Record::Truncate(_, start) => queue.truncate(*start, &mut self.messages),
             Record::Reserve(_, packet_id) => _ = reserved.insert(*packet_id),
             Record::Release(_, packet_id) => _ = reserved.remove(packet_id),
             _ => unreachable!("the record concerns the messages of a session"),
@@ -168,7 +163,7 @@ impl State {
         }
         self.subscription_count -= session.subscriptions.len();
         self.backlog.near_limit.remove(&id);
-        session.queue.truncate(Sequence::default(), &mut self.messages);
+        session.queue.clear(&mut self.messages);
     }
 
     fn add_subscription(&mut self, id: SessionId, subscription: &Subscription) {

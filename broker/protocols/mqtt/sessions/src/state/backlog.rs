@@ -221,11 +221,7 @@ impl State {
 
     /// Returns whether publications that must be stored have to be rejected.
     pub(super) fn is_out_of_room(&self, disk: Room) -> bool {
-        if self.is_upgraded {
-            disk == Room::Exhausted || self.messages.index_bytes() >= self.index_bytes_max()
-        } else {
-            disk != Room::Free || self.messages.resident_bytes() >= self.backlog.limits.memory_bytes
-        }
+        disk == Room::Exhausted || self.messages.index_bytes() >= self.index_bytes_max()
     }
 
     /// Returns whether the disk and the index of pages have room. One virtual host may use seven times as much of the

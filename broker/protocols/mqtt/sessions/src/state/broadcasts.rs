@@ -54,9 +54,9 @@ impl Broadcasts {
 impl State {
     /// Decides whether the next command of a batch is postponed.
     pub(super) fn postpones(&self, broadcasts: &mut Broadcasts, command: &Command) -> bool {
-        let Some(publication) = command.publication().filter(|_| self.is_upgraded) else { return false };
+        let Some(publication) = command.publication() else { return false };
         let is_busy = match command {
-            Command::Session(_, Operation::PublishTo(_, _, targets)) => self.is_relaying_full_round(*targets),
+            Command::Session(_, Operation::Publish(_, _, targets)) => self.is_relaying_full_round(*targets),
             _ => {
                 broadcasts.records >= BROADCAST_RECORDS_PER_BATCH.count()
                     || self.lacks_memory_for(publication)
@@ -70,7 +70,7 @@ impl State {
 
     /// Returns whether an incoming relay is a broadcast that must wait for a spill.
     pub(super) fn holds_back(&self, relay: &Relay) -> bool {
-        matches!(relay, Relay::Publish(publication) | Relay::Stamped(publication, _) | Relay::Routed(publication, _)
+        matches!(relay, Relay::Publish(publication, _)
             if self.lacks_memory_for(publication) && self.is_broadcast(publication))
     }
 

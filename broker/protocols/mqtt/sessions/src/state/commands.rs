@@ -7,8 +7,8 @@ use super::records::{Presence, Record};
 use super::{Session, State};
 use crate::limits::SUBSCRIPTIONS_MAX;
 use crate::protocol::{
-    Assigns, ChannelId, Command, CommandBatch, ConnectionId, MemberStatus, Notice, Operation, PartitionSet,
-    Reply, Sequence, SessionId,
+    ChannelId, Command, CommandBatch, ConnectionId, MemberStatus, Notice, Operation, PartitionSet, Reply,
+    Sequence, SessionId,
 };
 use crate::{Publication, Qos, SessionError, Subscription};
 
@@ -44,7 +44,7 @@ impl State {
             .filter(|(_, reply)| *reply == UNAVAILABLE)
             .filter_map(|(number, _)| flow(*number))
             .collect();
-        let (records_before, relays_before) = (self.journal.records.len(), self.relays.end);
+        let records_before = self.journal.records.len();
         while let Some(command) = batch.commands.get((progress.next - batch.first) as usize)
             && !self.is_step_over()
         {
@@ -66,7 +66,7 @@ impl State {
                 || (self.relays.end > relay_end && !self.has_room_to_relay());
             if reply == UNAVAILABLE {
                 broken_flows.extend(flow(progress.next));
-            } else if self.is_upgraded && reply == Reply::Done && command.is_publication() {
+            } else if reply == Reply::Done && command.is_publication() {
                 if must_wait {
                     self.backlog.intake_bytes += self.journal.bytes - bytes;
                     reply = Reply::StoredButFull(self.partition);
@@ -76,7 +76,7 @@ impl State {
                 if command.assigns_without_session() {
                     let lanes = self.relays.lanes_since(relay_end);
                     if !lanes.is_empty() {
-                        reply = Reply::Assigned { is_full: must_wait, lanes: Box::new(lanes) };
+                        reply = Reply::Assigned { is_full: must_wait, lanes };
                     }
                 }
             }
@@ -93,9 +93,6 @@ impl State {
             self.journal.push(Record::Gateway(batch.gateway, Some(progress.clone())));
         }
         let gateway = self.gateways.entry(batch.gateway).or_default();
-        if self.relays.end > relays_before {
-            gateway.relay_end = self.relays.end;
-        }
         (gateway.progress, gateway.broadcasts) = (progress, broadcasts);
         (gateway.progress.next - batch.first >= batch.commands.len() as u64)
             .then(|| gateway.progress.replies.clone())
@@ -107,9 +104,8 @@ impl State {
 
     fn execute(&mut self, gateway: ChannelId, number: u64, command: &Command) -> Reply {
         match command {
-            Command::Publish(publication) => self.publish(publication, Assigns::Hashed),
-            Command::Routed(publication, None, assigns) => self.publish(publication, *assigns),
-            Command::Routed(publication, Some(stamp), assigns) => {
+            Command::Publish(publication, None, assigns) => self.publish(publication, *assigns),
+            Command::Publish(publication, Some(stamp), assigns) => {
                 self.publish_stamped(publication, stamp, *assigns)
             }
             Command::Fence(stamp) => {
@@ -128,18 +124,9 @@ impl State {
         match operation {
             Operation::Subscribe(subscription) => return self.subscribe(id, subscription),
             Operation::Unsubscribe(filter) => return self.unsubscribe(id, filter),
-            Operation::Publish(publication, packet_id) => {
-                return self.publish_once(
-                    id,
-                    publication,
-                    *packet_id,
-                    PartitionSet::all(self.partition_count),
-                );
-            }
-            Operation::PublishTo(publication, packet_id, targets) => {
+            Operation::Publish(publication, packet_id, targets) => {
                 return self.publish_once(id, publication, *packet_id, *targets);
             }
-            Operation::Revoke => self.revoke(id),
             Operation::Release(packet_id) => self.record(Record::Release(id, *packet_id)),
             Operation::Acknowledge(sequence) => {
                 if let Some(session) = self.sessions.get_mut(&id) {
@@ -157,7 +144,10 @@ impl State {
             }
             Operation::Retained(page, subscription) => self.deliver_retained(id, page, subscription),
             Operation::EndRetained => self.count_retained_reads(id, -1),
-            Operation::Disconnect { sent_below, publish_will, expiry_s } => {
+            Operation::Disconnect { sent_below, publish_will, expiry_s, revoke } => {
+                if *revoke {
+                    self.revoke(id);
+                }
                 if let Some(session) = self.sessions.get_mut(&id) {
                     session.queue.sent_below = session.metadata.sent_below.max(*sent_below);
                 }

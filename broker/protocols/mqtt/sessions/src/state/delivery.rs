@@ -163,12 +163,7 @@ impl State {
                 self.count_discards(id, Reason::LengthLimit, 1);
             } else {
                 let entry = Entry { message, bytes, options, group: group.cloned(), is_received: false };
-                // An older coordinator would send such distant entries one at a time.
-                let sequence = if self.is_upgraded {
-                    Sequence(queue.end.0.next_multiple_of(SEQUENCE_STRIDE))
-                } else {
-                    queue.end
-                };
+                let sequence = Sequence(queue.end.0.next_multiple_of(SEQUENCE_STRIDE));
                 self.step.has_used_reserve |= queued.is_empty() && !self.has_room_for(Some(&queue.vhost));
                 self.record(Record::Enqueue(id, sequence, entry));
                 queued.push(id);

@@ -27,14 +27,14 @@ impl State {
             .filter(|(_, command)| matches!(command, Command::Connect(_)))
             .filter_map(|(connection, _)| {
                 let id = self.session_of(batch.gateway, connection)?;
-                Some((connection, self.stamp(self.sessions[&id].metadata.client_hash())?))
+                Some((connection, self.stamp(self.sessions[&id].metadata.client_hash())))
             })
             .collect()
     }
 
-    /// Returns the current stamp of a client of this coordinator, or `None` below cluster version 16.
-    pub(crate) fn stamp(&self, client: u64) -> Option<Stamp> {
-        self.is_upgraded.then(|| self.fences.stamp(self.partition, client, self.generation))
+    /// Returns the current stamp of a client of this coordinator.
+    pub(crate) fn stamp(&self, client: u64) -> Stamp {
+        self.fences.stamp(self.partition, client, self.generation)
     }
 
     /// Returns whether a stamp of this coordinator has been invalidated.
@@ -44,14 +44,8 @@ impl State {
 
     /// Invalidates all stamps that a client has had so far.
     pub(crate) fn revoke_client(&mut self, client: u64) {
-        if self.is_upgraded {
-            self.generation.count += 1;
-            self.record(Record::Fence(Box::new(FenceChange::Client(
-                self.partition,
-                client,
-                self.generation,
-            ))));
-        }
+        self.generation.count += 1;
+        self.record(Record::Fence(Box::new(FenceChange::Client(self.partition, client, self.generation))));
     }
 
     /// Invalidates the stamp of a connection that loses its session while it may have publications in flight.

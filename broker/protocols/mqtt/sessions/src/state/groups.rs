@@ -17,7 +17,7 @@ use super::delivery::SubscriptionOptions;
 use super::membership::Group;
 use crate::limits::FULL_MEMBERS_MAX;
 use crate::protocol::{
-    Assignment, Assigns, GroupKey, Member, MemberStatus, Offer, OfferedTo, PartitionSet, Relay, partition_for,
+    Assignment, Assigns, GroupKey, Member, MemberStatus, Offer, OfferedTo, PartitionSet, Relay,
 };
 use crate::{Publication, Qos};
 
@@ -27,7 +27,7 @@ impl State {
         let groups = self.groups_to_assign(publication, assigns);
         let members =
             groups.iter().filter_map(|group| self.groups.by_key[group].next_member(self.relays.stalled));
-        let offer = self.next_to_offer(PartitionSet::EMPTY, publication).filter(|_| assigns.is_all());
+        let offer = self.next_to_offer(PartitionSet::EMPTY, publication).filter(|_| assigns.has_groups());
         members.map(|member| member.partition).chain(offer).collect()
     }
 
@@ -36,10 +36,10 @@ impl State {
         let mut groups = self.groups_to_assign(publication, assigns);
         for group in &groups {
             if let Some(member) = self.take_turn(group) {
-                self.relay(Relay::Assign(Arc::clone(group), member, Arc::clone(publication)));
+                self.relay_assignment(group, Assignment::first(member), publication);
             }
         }
-        if assigns.is_all() {
+        if assigns.has_groups() {
             groups.sort_unstable();
             self.offer(OfferedTo::AllExcept(groups), PartitionSet::EMPTY, publication);
         }
@@ -57,10 +57,9 @@ impl State {
             {
                 if member.partition == self.partition {
                     // The assigner's next publication could overtake a relay.
-                    let assignment = Assignment { member, full: Vec::new(), is_returned: false };
-                    self.deliver_assigned(self.partition, &group, &assignment, publication);
+                    self.deliver_assigned(self.partition, &group, &Assignment::first(member), publication);
                 } else {
-                    self.relay(Relay::Assign(Arc::clone(&group), member, Arc::clone(publication)));
+                    self.relay_assignment(&group, Assignment::first(member), publication);
                 }
                 served.insert(position, group);
             }
@@ -68,14 +67,9 @@ impl State {
         self.offer(OfferedTo::AllExcept(served), offer.visited, publication);
     }
 
-    /// Returns a member's publication to its group.
+    /// Returns a member's publication to its group. The member's own coordinator reassigns it.
     pub(super) fn give_back(&mut self, group: Arc<GroupKey>, publication: Arc<Publication>) {
-        self.relay_to(PartitionSet::only(self.reassigner_of(&group)), Relay::Return(group, publication));
-    }
-
-    /// Returns the partition that reassigns the publications that members in this partition return.
-    pub(super) fn reassigner_of(&self, group: &GroupKey) -> i32 {
-        if self.is_upgraded { self.partition } else { self.hashed_partition(group) }
+        self.relay_to(PartitionSet::only(self.partition), Relay::Return(group, publication));
     }
 
     /// Passes on a publication that a member has returned, unless that was the last member. The coordinators in
@@ -87,11 +81,10 @@ impl State {
         publication: &Arc<Publication>,
     ) {
         match self.take_turn(group) {
-            Some(member) if self.is_upgraded => {
-                let assignment = Box::new(Assignment { member, full: Vec::new(), is_returned: true });
-                self.relay(Relay::Reassign(Arc::clone(group), assignment, Arc::clone(publication)));
+            Some(member) => {
+                let assignment = Assignment { member, full: Vec::new(), is_returned: true };
+                self.relay_assignment(group, assignment, publication);
             }
-            Some(member) => self.relay(Relay::Assign(Arc::clone(group), member, Arc::clone(publication))),
             None if publication.qos == Qos::AtMostOnce => {}
             None if self.next_to_offer(visited, publication).is_some() => {
                 self.offer(OfferedTo::Only(Arc::clone(group)), visited, publication);
@@ -107,28 +100,31 @@ impl State {
             online.range(*last_chosen..).chain(online).find(|member| !full.contains(member)).copied()
         });
         if let Some(member) = candidate {
-            let assignment = Box::new(Assignment { member, full: full.to_vec(), is_returned: false });
-            self.relay(Relay::Reassign(Arc::clone(group), assignment, Arc::clone(publication)));
+            let assignment = Assignment { member, full: full.to_vec(), is_returned: false };
+            self.relay_assignment(group, assignment, publication);
         } else {
             self.counters.dropped_messages.add(1);
             self.backlog.discarded.push((Reason::LengthLimit, Arc::clone(&publication.origin), 1));
         }
     }
 
-    fn hashed_partition(&self, group: &GroupKey) -> i32 {
-        partition_for(&group.vhost, &group.filter, self.partition_count)
+    fn relay_assignment(
+        &mut self,
+        group: &Arc<GroupKey>,
+        assignment: Assignment,
+        publication: &Arc<Publication>,
+    ) {
+        let target = PartitionSet::only(assignment.member.partition);
+        self.relay_to(target, Relay::Assign(Arc::clone(group), assignment, Arc::clone(publication)));
     }
 
     fn groups_to_assign(&self, publication: &Publication, assigns: Assigns) -> Vec<Arc<GroupKey>> {
-        let mut groups =
-            if assigns == Assigns::None { Vec::new() } else { self.groups.matching(publication) };
-        groups.retain(|group| assigns.is_all() || self.hashed_partition(group) == self.partition);
-        groups
+        if assigns.has_groups() { self.groups.matching(publication) } else { Vec::new() }
     }
 
     /// Returns a partition that may have unannounced members for a publication. QoS 0 is not worth the write.
     fn next_to_offer(&self, visited: PartitionSet, publication: &Publication) -> Option<i32> {
-        if !self.is_upgraded || publication.qos == Qos::AtMostOnce {
+        if publication.qos == Qos::AtMostOnce {
             return None;
         }
         let candidates = (self.find_unannounced)(publication) & (self.other_partitions() - visited);
@@ -171,18 +167,17 @@ impl State {
             if !is_limited || !self.backlog.has_reached(&self.sessions[&member.session].queue, 100) {
                 self.backlog.heirs.extend(assignment.is_returned.then_some(member.session));
                 self.deliver(publication, Some(group), [(member.session, options)]);
-            } else if self.is_upgraded {
+            } else {
                 let full = [&assignment.full[..], &[member]].concat();
                 let overflow = Relay::Overflow(Arc::clone(group), full, Arc::clone(publication));
                 self.relay_to(PartitionSet::only(self.partition), overflow);
-            } else {
-                self.count_discards(member.session, Reason::LengthLimit, 1);
             }
         } else {
             // The departure comes first, so that the member is not chosen again.
             if self.groups.has_member(group, member) {
                 self.announce_member(Arc::clone(group), member, MemberStatus::Left);
-            } else {
+            } else if assigner != self.partition {
+                // This coordinator knows its own members. A relay to itself could remove one that has joined again.
                 let departure = Relay::Member(Arc::clone(group), member, MemberStatus::Left);
                 self.relay_to(PartitionSet::only(assigner), departure);
             }

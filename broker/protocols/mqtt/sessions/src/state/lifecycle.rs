@@ -15,7 +15,7 @@ use crate::protocol::{
     ChannelId, Connect, ConnectionId, MemberStatus, Notice, PartitionSet, Reply, Sequence, SessionId,
     SessionName,
 };
-use crate::{Publication, SessionError, SessionKey};
+use crate::{Publication, SessionError};
 
 impl State {
     /// Ends a session for an administrator. Returns whether it existed.
@@ -23,12 +23,6 @@ impl State {
         let Some(&id) = self.by_key.get(name) else { return false };
         self.terminate(id, SessionError::Deleted);
         true
-    }
-
-    /// Returns the sessions of all users with a key.
-    pub(crate) fn names_with(&self, key: &SessionKey) -> impl Iterator<Item = &SessionName> {
-        let following = self.by_key.range(SessionName::before(&key.vhost, &key.client_id)..);
-        following.map(|(name, _)| name).take_while(move |name| *name.key == *key)
     }
 
     /// Records that a request of a gateway has arrived.
@@ -122,7 +116,6 @@ impl State {
     ) {
         if let (Some(publication), Some((due, _))) = (publication, self.wills.get(&number)) {
             self.relay_publication(publication, due.client_hash(), targets);
-            self.relays.wills_end = self.relays.end;
         }
         self.record(Record::Will(number, None));
     }
@@ -133,23 +126,13 @@ impl State {
         connection: ConnectionId,
         connect: &Connect,
     ) -> Reply {
-        // Below cluster version 16, a key has one session for all users, because an older node may become the leader.
-        let shared = if self.is_upgraded { None } else { self.names_with(&connect.key).next().cloned() };
-        let name = shared.unwrap_or_else(|| connect.owner.session_name(&connect.key));
-        if let Some(metadata) = self.by_key.get(&name).map(|id| &self.sessions[id].metadata)
-            && metadata.owner.name != connect.owner.name
-            && !connect.owner.is_superuser
-            && self.access.is_protected(metadata)
-        {
-            return Reply::Failed(SessionError::OwnedByOtherUser);
-        }
+        let name = connect.owner.session_name(&connect.key);
         if !self.take_over(&name, gateway, connect) {
             return Reply::Busy;
         }
         if let Some(&id) = self.by_key.get(&name) {
             let metadata = self.sessions[&id].metadata.clone();
-            if connect.clean_start || metadata.owner.name != connect.owner.name || self.has_expired(&metadata)
-            {
+            if connect.clean_start || self.has_expired(&metadata) {
                 self.end(id, metadata);
             } else if metadata.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= self.step.now_ms) {
                 self.update_offline(id, metadata);
@@ -157,11 +140,9 @@ impl State {
         }
         // The previous connection's will must be published before any message of the new connection. Otherwise an
         // "offline" status in the will could overwrite the client's new "online" status.
-        if self.has_due_will(&name) {
+        if self.keys_with_due_will.contains(&name) {
             return Reply::Busy;
         }
-        let relay_end = &mut self.gateways.entry(gateway).or_default().relay_end;
-        *relay_end = self.relays.wills_end.max(*relay_end);
         let resumed = self.by_key.get(&name).copied();
         if let Some(id) = resumed
             && self.sessions[&id].subscriptions.keys().any(|filter| self.lacks_room_to_announce(filter))
@@ -219,14 +200,6 @@ impl State {
             self.revoke(id);
         }
         self.end(id, metadata);
-    }
-
-    fn has_due_will(&self, name: &SessionName) -> bool {
-        if self.is_upgraded {
-            return self.keys_with_due_will.contains(name);
-        }
-        let first = SessionName::before(&name.key.vhost, &name.key.client_id);
-        self.keys_with_due_will.range(first..).next().is_some_and(|due| due.key == name.key)
     }
 
     /// Closes the previous connection of a session. Returns `false` if the new connection must wait for that.

@@ -3,8 +3,6 @@
 //! A session's coordinator relays its status to all others. A SUBACK does not wait for a stalled lane. Instead, a route
 //! key marks each lane that holds a [`Relay::Join`], so **a coordinator either knows an acknowledged member, or finds
 //! its partition in the routes**.
-//!
-//! Below cluster version 16, only the coordinator that a group hashes to learns of its members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
@@ -107,9 +105,9 @@ impl Group {
 }
 
 impl State {
-    /// Announces all members once, after an upgrade or a restore. This must precede commands, relays and routes.
+    /// Announces all members again, once after a restore. This must precede commands, relays and routes.
     pub(crate) fn announce_members(&mut self) {
-        if !self.is_upgraded || self.groups.is_announced {
+        if self.groups.is_announced {
             return;
         }
         let mut members = Vec::new();
@@ -146,9 +144,6 @@ impl State {
     }
 
     pub(super) fn announce_member(&mut self, group: Arc<GroupKey>, member: Member, status: MemberStatus) {
-        if !self.is_upgraded {
-            return self.relay(Relay::Member(group, member, status));
-        }
         let is_new = status != MemberStatus::Left && !self.groups.has_member(&group, member);
         self.record(Record::Member(Arc::clone(&group), member, status));
         let relay =

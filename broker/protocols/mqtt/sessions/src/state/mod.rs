@@ -86,7 +86,7 @@ pub(crate) struct State {
     partition: i32,
     /// The number of partitions of the topic, which the caller sets before it applies a record.
     pub(crate) partition_count: i32,
-    /// The ID of the topic in which the log was written. It is unknown before cluster version 16.
+    /// The ID of the topic in which the log was written. It is `None` while the log is empty.
     topic: Option<[u8; 16]>,
     /// The limits, which the caller keeps current.
     pub(crate) budgets: Budgets,
@@ -116,8 +116,6 @@ pub(crate) struct State {
     pub(crate) will_copies: WillCopies,
     /// The permissions, which the caller keeps current.
     pub(crate) access: Arc<dyn Access>,
-    /// Whether the records of cluster version 16 may be written, which the caller keeps current.
-    pub(crate) is_upgraded: bool,
     /// The value of `mqtt.session.expiry.max.seconds`, which the caller keeps current.
     pub(crate) expiry_max_s: Option<u32>,
     /// The offline sessions by [`SessionMetadata::deadline_ms`].
@@ -176,8 +174,6 @@ struct Session {
 struct GatewayState {
     progress: Progress,
     connections: BTreeMap<ConnectionId, SessionId>,
-    /// Below cluster version 16, replies to this gateway wait until all relays below this number are finished.
-    relay_end: u64,
     silent_ticks: u32,
     broadcasts: Broadcasts,
     stream: Stream,
@@ -205,7 +201,6 @@ impl State {
             subscription_count: 0,
             memory: SessionMemory::default(),
             access,
-            is_upgraded: false,
             keys_with_due_will: BTreeSet::new(),
             messages: Messages::default(),
             backlog: Backlog::default(),
@@ -233,8 +228,7 @@ impl State {
     }
 
     /// Prepares a replayed state for requests. Sends are not logged, so this assumes that the previous coordinator
-    /// sent each connected session as many messages as it could, and that any pending relay may carry a will or
-    /// belong to any gateway's commands.
+    /// sent each connected session as many messages as it could.
     pub(crate) fn finish_load(&mut self) {
         for Session { metadata, queue, .. } in self.sessions.values_mut().map(Box::as_mut) {
             if let Presence::Online { .. } = metadata.presence {
@@ -242,10 +236,6 @@ impl State {
             }
         }
         self.relays.end = self.relays.end.max(self.first_unused_number());
-        self.relays.wills_end = self.relays.end;
-        for gateway in self.gateways.values_mut() {
-            gateway.relay_end = self.relays.end;
-        }
     }
 
     /// Returns whether urgent records, notices or paging are waiting. New relays and wills come with urgent records.

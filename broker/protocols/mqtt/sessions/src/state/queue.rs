@@ -178,12 +178,12 @@ impl Queue {
         self.shrink(IDLE_SLOTS);
     }
 
-    /// Removes the entries and pages from `start` on.
-    pub(super) fn truncate(&mut self, start: Sequence, messages: &mut Messages) {
-        while let Some(&(last, _)) = self.entries.back().filter(|(last, _)| *last >= start) {
+    /// Removes all entries and pages.
+    pub(super) fn clear(&mut self, messages: &mut Messages) {
+        while let Some(&(last, _)) = self.entries.back() {
             self.remove(last, messages);
         }
-        self.splice(&Splice::removal(start..self.end.max(start)), messages);
+        self.splice(&Splice::removal(Sequence::default()..self.end), messages);
     }
 
     /// Replaces the entries and pages within a range.
@@ -246,8 +246,8 @@ impl Queue {
         free_ids > 0
     }
 
-    /// Returns a sequence number for the next entry that keeps its position and has a free packet identifier. Entries
-    /// from before cluster version 16 have no gaps, and therefore no such number.
+    /// Returns a sequence number for the next entry that keeps its position and has a free packet identifier, if the
+    /// gap that follows the entry has one.
     pub(super) fn renumbered(&self, sequence: Sequence) -> Option<Sequence> {
         let held: BTreeSet<_> =
             self.entries.range(..self.in_flight.count).map(|(held, _)| held.packet_id()).collect();

@@ -38,8 +38,6 @@ pub(crate) enum Record {
     /// Sets [`Entry::is_received`].
     Received(SessionId, Sequence),
     Dequeue(SessionId, Sequence),
-    /// Removes an entry and all later ones. Only older versions write it.
-    Truncate(SessionId, Sequence),
     /// Reserves the packet identifier of a QoS 2 publication from the client.
     Reserve(SessionId, u16),
     Release(SessionId, u16),
@@ -47,17 +45,16 @@ pub(crate) enum Record {
     Gateway(ChannelId, Option<Progress>),
     /// Sets the status of a member of a shared subscription.
     Member(Arc<GroupKey>, Member, MemberStatus),
-    Relay(u64, Relay),
+    /// Adds a relay for these partitions.
+    Relay(u64, PartitionSet, Box<Relay>),
+    /// Notes that a partition has committed its relays before this number.
+    LaneCommitted(i32, u64),
     /// Removes the relays before this number, which their receivers have committed.
     RelaysCommitted(u64),
     /// Notes that the relays of a partition have been applied, up to but excluding this number.
     RelaysApplied(i32, u64),
     /// Adds or removes a will that is due.
     Will(u64, Option<Box<DueWill>>),
-    /// Like `Relay`, but only for these partitions. This and all later variants need cluster version 16.
-    RelayTo(u64, PartitionSet, Box<Relay>),
-    /// Notes that a partition has committed its relays before this number.
-    LaneCommitted(i32, u64),
     Fence(Box<FenceChange>),
     /// Replaces the contents of messages by their locations in the log.
     Stored(Vec<(MessageId, StoredBody)>),
@@ -65,7 +62,7 @@ pub(crate) enum Record {
     /// Notes that the IDs before this one may be in use, even if no resident entry has them.
     NextMessage(MessageId),
     /// The ID of the topic in which the following records were written. A change releases all packet identifiers.
-    Topic(Box<[u8; 16]>),
+    Topic([u8; 16]),
     /// Notes that the members of shared subscriptions have been relayed to all partitions of this topic.
     MembersAnnounced,
     /// Adds or removes a copy of a will.
@@ -208,8 +205,7 @@ impl Record {
             Self::Session(_, metadata, _) => ITEM_BYTES + metadata.bytes() - SESSION_OVERHEAD_BYTES,
             Self::Subscribe(_, Subscription { filter, .. }) | Self::Unsubscribe(_, filter) => filter.len(),
             Self::Message(_, publication) => publication.bytes(),
-            Self::Relay(_, relay) => relay.bytes(),
-            Self::RelayTo(.., relay) => relay.bytes(),
+            Self::Relay(.., relay) => relay.bytes(),
             Self::Member(group, ..) => group.filter.len(),
             Self::Will(_, Some(due)) => due.will.publication.bytes(),
             Self::WillCopy(_, Some(copy)) => copy.publication.bytes(),

@@ -18,7 +18,7 @@ use super::records::Record;
 use crate::Publication;
 use crate::filter::KeyChanges;
 use crate::limits::{BATCH_BYTES, LANE_CONGESTED_BYTES, LANE_STALLED_TICKS};
-use crate::protocol::{Assignment, Assigns, ChannelId, PartitionSet, Relay};
+use crate::protocol::{Assigns, PartitionSet, Relay};
 use crate::routes::RouteKey;
 
 /// An upper bound on the number of relays or revocations that a coordinator creates in a millisecond.
@@ -38,8 +38,6 @@ pub(super) struct Relays {
     pub(super) bytes: usize,
     /// The number of the next outgoing relay.
     pub(super) end: u64,
-    /// One past the number of the last outgoing relay that may carry a will.
-    pub(super) wills_end: u64,
     /// For each source partition, one past the number of the last relay that was applied.
     pub(super) accepted: BTreeMap<i32, u64>,
     pub(super) broadcasts: RelayedBroadcasts,
@@ -227,21 +225,11 @@ impl State {
 
     /// Removes the relays of a lane up to and including `last`, which its receiver has committed.
     pub(crate) fn finish_relays(&mut self, target: i32, last: u64) {
-        if self.is_upgraded {
-            self.record_deferred(Record::LaneCommitted(target, last + 1));
-            // A retired session may be waiting for the lane. Any further ones continue on the next tick.
-            if let Some(&id) = self.backlog.retired.first() {
-                self.send_queued(id);
-            }
-        } else {
-            self.relays.advance(target, last + 1);
-            self.record_deferred(Record::RelaysCommitted(self.relays.start()));
+        self.record_deferred(Record::LaneCommitted(target, last + 1));
+        // A retired session may be waiting for the lane. Any further ones continue on the next tick.
+        if let Some(&id) = self.backlog.retired.first() {
+            self.send_queued(id);
         }
-    }
-
-    /// Returns whether the relays that a gateway's commands have caused are finished.
-    pub(crate) fn has_relayed_for(&self, gateway: ChannelId) -> bool {
-        self.gateways.get(&gateway).is_none_or(|gateway| gateway.relay_end <= self.relays.start())
     }
 
     /// Returns the relays from the partition `source` that are not duplicates.
@@ -259,25 +247,15 @@ impl State {
             && let Some((number, relay)) = new.next_if(|(_, relay)| !self.holds_back(relay))
         {
             match relay {
-                Relay::Publish(publication) => self.route(publication, Assigns::Hashed),
-                Relay::Stamped(publication, stamp) => {
-                    self.on_behalf_of(stamp, |state| state.route(publication, Assigns::Hashed));
-                }
-                Relay::Routed(publication, stamp) => {
+                Relay::Publish(publication, stamp) => {
                     let assigns = if source == self.partition { Assigns::All } else { Assigns::None };
                     self.on_behalf_of(stamp, |state| state.route(publication, assigns));
                 }
                 Relay::Offer(offer, publication) => self.take_offer(offer, publication),
-                // This is from before the upgrade, and `announce_members` has recorded a later status.
-                Relay::Member(..) if self.is_upgraded && source == self.partition => {}
                 Relay::Member(group, member, status) | Relay::Join(group, member, status) => {
                     self.record(Record::Member(Arc::clone(group), *member, *status));
                 }
-                Relay::Assign(group, member, publication) => {
-                    let assignment = Assignment { member: *member, full: Vec::new(), is_returned: false };
-                    self.deliver_assigned(source, group, &assignment, publication);
-                }
-                Relay::Reassign(group, assignment, publication) => {
+                Relay::Assign(group, assignment, publication) => {
                     self.deliver_assigned(source, group, assignment, publication);
                 }
                 Relay::Return(group, publication) => self.reassign(group, PartitionSet::EMPTY, publication),
@@ -290,14 +268,10 @@ impl State {
         new.len() == 0
     }
 
-    pub(super) fn relay(&mut self, relay: Relay) {
-        self.record(Record::Relay(self.relays.end, relay));
-    }
-
-    /// Relays to `targets`, or to [`Relay::receivers`] below cluster version 16.
+    /// Adds a relay for `targets`, unless there are none.
     pub(super) fn relay_to(&mut self, targets: PartitionSet, relay: Relay) {
         if !targets.is_empty() {
-            self.record(self.relay_record(self.relays.end, relay, targets));
+            self.record(Record::Relay(self.relays.end, targets, Box::new(relay)));
         }
     }
 
@@ -308,18 +282,6 @@ impl State {
         client: u64,
         targets: PartitionSet,
     ) {
-        let relay = match self.stamp(client) {
-            Some(stamp) => Relay::Routed(publication, Arc::new(stamp)),
-            None => Relay::Publish(publication),
-        };
-        self.relay_to(targets, relay);
-    }
-
-    pub(super) fn relay_record(&self, number: u64, relay: Relay, targets: PartitionSet) -> Record {
-        if self.is_upgraded {
-            Record::RelayTo(number, targets, Box::new(relay))
-        } else {
-            Record::Relay(number, relay)
-        }
+        self.relay_to(targets, Relay::Publish(publication, Arc::new(self.stamp(client))));
     }
 }

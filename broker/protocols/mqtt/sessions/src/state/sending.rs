@@ -14,7 +14,7 @@ use super::records::{Entry, Presence, RETIRED_PREFIX, Record, SessionMetadata};
 use super::{Session, State};
 use crate::SessionKey;
 use crate::limits::{LANE_CONGESTED_BYTES, PAGING_BATCH_BYTES};
-use crate::protocol::{GroupKey, Notice, Recipient, Room, Sequence, SessionId, Shortage};
+use crate::protocol::{Notice, Recipient, Room, Sequence, SessionId, Shortage};
 
 /// A change to the next entry of a queue, after which sending continues.
 enum Obstacle {
@@ -94,7 +94,7 @@ impl State {
             };
             if !queue.has_free_id(sequence) {
                 if !queue.find_free_ids(sequence) {
-                    let renumbered = queue.renumbered(sequence).filter(|_| self.is_upgraded)?;
+                    let renumbered = queue.renumbered(sequence)?;
                     return Some((sequence, Obstacle::Renumber(renumbered, queue.get(sequence)?.clone())));
                 }
                 self.journal.flush();
@@ -142,15 +142,14 @@ impl State {
                     if has_time || self.backlog.fetched.contains_key(&entry.message) =>
                 {
                     let content = self.backlog.content(entry.message, self.messages.body(entry.message));
-                    match entry
-                        .group
-                        .as_ref()
-                        .filter(|_| entry.is_returnable(sequence < session.queue.sent_below))
-                    {
-                        None => self.discard_entry(id, sequence, Reason::Deleted),
-                        Some(group) if !self.can_return_to(group) => return,
-                        Some(_) if matches!(content, Content::OnDisk) => break,
-                        Some(_) => self.return_entry(id, sequence),
+                    if !entry.is_returnable(sequence < session.queue.sent_below) {
+                        self.discard_entry(id, sequence, Reason::Deleted);
+                    } else if !self.has_room_to_return() {
+                        return;
+                    } else if matches!(content, Content::OnDisk) {
+                        break;
+                    } else {
+                        self.return_entry(id, sequence);
                     }
                 }
                 Some(_) => break,
@@ -162,10 +161,9 @@ impl State {
     /// Returns whether a group can take back a message, and still leave relay memory to publishers. If this partition's
     /// disk is full too, waiting would be a deadlock, because only returning the messages frees it. They then
     /// return only as fast as the other members receive them.
-    fn can_return_to(&self, group: &GroupKey) -> bool {
-        let lane = self.reassigner_of(group);
-        let (lane_bytes, is_full) = (self.relays.lane_bytes(lane), self.step.disk != Room::Free);
-        let is_accepted = match self.backlog.shortages.get(&lane) {
+    fn has_room_to_return(&self) -> bool {
+        let (lane_bytes, is_full) = (self.relays.lane_bytes(self.partition), self.step.disk != Room::Free);
+        let is_accepted = match self.backlog.shortages.get(&self.partition) {
             None => true,
             Some(Shortage::AtReceiver | Shortage::BeyondReceiver) => is_full,
             Some(Shortage::ReturnsQueued | Shortage::ReturnsInTransit) => false,

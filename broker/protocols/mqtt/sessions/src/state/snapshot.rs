@@ -51,7 +51,7 @@ impl State {
         match cursor {
             Cursor::Start => {
                 if let Some(topic) = self.topic {
-                    self.journal.push(Record::Topic(Box::new(topic)));
+                    self.journal.push(Record::Topic(topic));
                 }
                 if self.groups.is_announced {
                     self.journal.push(Record::MembersAnnounced);
@@ -63,6 +63,8 @@ impl State {
                     self.journal.push(Record::RelaysApplied(*source, *end));
                 }
                 self.journal.push(Record::RelaysCommitted(self.relays.start()));
+                // A snapshot does not list the paged messages, whose IDs are in use too.
+                self.journal.push(Record::NextMessage(self.messages.next_id));
                 Cursor::Session(SessionId::default())
             }
             Cursor::Session(from) => self
@@ -84,8 +86,7 @@ impl State {
                 let Some((number, pending)) = self.relays.pending.range(from..end).next() else {
                     return Cursor::Wills(0);
                 };
-                let record = self.relay_record(*number, pending.relay.clone(), pending.remaining);
-                self.journal.push(record);
+                self.journal.push(Record::Relay(*number, pending.remaining, Box::new(pending.relay.clone())));
                 Cursor::Relays(number + 1, end)
             }
             Cursor::Wills(from) => {
@@ -108,21 +109,12 @@ impl State {
                 Cursor::Groups(Arc::clone(key))
             }
             Cursor::Fences(after) => {
-                let Some(change) = self.fences.next_after(after) else { return self.finish_snapshot() };
+                let Some(change) = self.fences.next_after(after) else { return Cursor::Done };
                 self.journal.push(Record::Fence(Box::new(change)));
                 Cursor::Fences(Some(change))
             }
             Cursor::Done => Cursor::Done,
         }
-    }
-
-    /// Reserves the IDs of paged messages, which a snapshot does not list. This comes last because the cluster can be
-    /// upgraded, and paging can begin, during the snapshot.
-    fn finish_snapshot(&mut self) -> Cursor {
-        if self.is_upgraded || self.has_items() {
-            self.journal.push(Record::NextMessage(self.messages.next_id));
-        }
-        Cursor::Done
     }
 
     fn snapshot_session(&mut self, from: SessionId) -> Option<Cursor> {

@@ -60,7 +60,7 @@ pub(crate) type Bodies = Vec<(MessageId, Arc<Publication>)>;
 
 impl State {
     pub(crate) fn needs_spill(&self) -> bool {
-        self.is_upgraded && self.spillable_bytes() > self.backlog.limits.memory_bytes / 4
+        self.spillable_bytes() > self.backlog.limits.memory_bytes / 4
     }
 
     /// Returns whether commands must wait for a spill.
@@ -86,11 +86,9 @@ impl State {
         self.backlog.overdraft = Overdraft { level_bytes: self.spillable_bytes(), spills_left: 2 };
     }
 
-    /// Returns whether relays, which cannot be rejected, must wait for memory. Before cluster version 16, only
-    /// acknowledgements free it.
+    /// Returns whether relays, which cannot be rejected, must wait for memory.
     pub(crate) fn delays_relays(&self, source: i32, relays: &[(u64, Relay)]) -> bool {
         self.awaits_spill()
-            || (!self.is_upgraded && self.spillable_bytes() / 2 > self.backlog.limits.memory_bytes)
             || self.unapplied(source, relays).first().is_some_and(|(_, relay)| self.holds_back(relay))
     }
 

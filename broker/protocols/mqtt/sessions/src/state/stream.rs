@@ -102,7 +102,7 @@ impl State {
     /// every connection that has been revoked.
     pub(crate) fn announce_generation(&mut self, id: ChannelId) {
         let stream = &mut self.gateways.entry(id).or_default().stream;
-        if self.is_upgraded && stream.is_open() && stream.generation != Some(self.generation) {
+        if stream.is_open() && stream.generation != Some(self.generation) {
             stream.generation = Some(self.generation);
             stream.push(Notice::Generation(self.generation));
         }

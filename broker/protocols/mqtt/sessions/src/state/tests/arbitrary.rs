@@ -52,7 +52,7 @@ fn any_operation(random: &mut Rng) -> Operation {
         4 => Operation::Unsubscribe(filter.to_owned()),
         5 | 6 => Operation::Acknowledge(sequence),
         7 => Operation::Received(sequence),
-        8 => Operation::Publish(Arc::new(any_message(random)), random.u16(..3)),
+        8 => Operation::Publish(Arc::new(any_message(random)), random.u16(..3), ALL),
         9 => Operation::Release(random.u16(..3)),
         10 => Operation::BeginRetained,
         11 => {
@@ -64,6 +64,7 @@ fn any_operation(random: &mut Rng) -> Operation {
             sent_below: sequence,
             publish_will: random.bool(),
             expiry_s: random.bool().then(|| random.u32(..3)),
+            revoke: random.bool(),
         },
     }
 }
@@ -73,7 +74,7 @@ fn any_command(random: &mut Rng, state: &State) -> Command {
         state.gateways.values().flat_map(|gateway| gateway.connections.keys().copied()).collect();
     match random.u8(..10) {
         0 => Command::Connect(Box::new(any_connect(random))),
-        1..4 => Command::Publish(Arc::new(any_message(random))),
+        1..4 => publish(any_message(random)),
         _ => Command::Session(random.choice(open).unwrap_or(ConnectionId(0)), any_operation(random)),
     }
 }
@@ -94,10 +95,7 @@ fn run(seed: u64) {
                 harness.items.is_corrupt = true;
                 harness.log.remove(random.usize(..harness.log.len()));
             }
-            2 => {
-                harness.state.is_upgraded = true;
-                harness.shrink_memory(&mut random);
-            }
+            2 => harness.shrink_memory(&mut random),
             50..65 => _ = harness.advance_spill(),
             65..72 => _ = harness.advance_fetch(),
             72..78 => _ = harness.advance_mark(),

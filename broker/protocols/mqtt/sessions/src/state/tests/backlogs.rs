@@ -3,7 +3,6 @@
 use broker_metrics::discards::Reason;
 
 use super::*;
-use crate::SessionError;
 use crate::limits::{BacklogLimits, PAGE_REF_BYTES, PREFETCH_BYTES_MAX};
 use crate::protocol::{Recipient, Relay};
 
@@ -11,7 +10,7 @@ const MEMORY_BYTES: usize = 64 << 10;
 
 impl Harness {
     fn with_little_memory() -> Self {
-        let mut harness = Self::upgraded();
+        let mut harness = Self::new();
         harness.state.backlog.limits = BacklogLimits::with_memory(MEMORY_BYTES);
         harness
     }
@@ -110,7 +109,7 @@ fn session_at_its_own_limit_misses_new_messages_alone() {
     for limits in
         [BacklogLimits { session_messages: 10, ..base }, BacklogLimits { session_bytes: 100_000, ..base }]
     {
-        let mut harness = Harness::upgraded();
+        let mut harness = Harness::new();
         harness.state.backlog.limits = limits;
         harness.sleeper("full", "#");
         harness.sleeper("other", "new/#");
@@ -129,26 +128,11 @@ fn session_at_its_own_limit_misses_new_messages_alone() {
 }
 
 #[test]
-fn full_memory_rejects_publications_until_the_upgrade() {
-    let mut harness = Harness::new();
-    harness.state.backlog.limits = BacklogLimits::with_memory(MEMORY_BYTES);
-    harness.sleeper("a", "#");
-    harness.queue_copies(4, &sized("old", MEMORY_BYTES / 4));
-    assert_eq!(harness.publish(message("t")), Reply::Failed(SessionError::QuotaExceeded));
-    assert!(!harness.state.has_items());
-    harness.state.is_upgraded = true;
-    harness.queue_copies(9, &sized("new", MEMORY_BYTES / 4));
-    harness.connect(client("a"));
-    assert_eq!(harness.drain(), [numbered("old", 4), numbered("new", 9)].concat());
-}
-
-#[test]
-fn upgrade_during_a_snapshot_does_not_reuse_the_ids_of_paged_messages() {
+fn paging_during_a_snapshot_does_not_free_the_ids_of_paged_messages() {
     let mut harness = Harness::new();
     harness.sleeper("a", "#");
     harness.queue_copies(500, &sized("old", MEMORY_BYTES / 100));
     harness.advance_snapshot();
-    harness.state.is_upgraded = true;
     harness.state.backlog.limits = BacklogLimits::with_memory(MEMORY_BYTES);
     harness.page();
     assert!(harness.state.messages.pages > 0);
@@ -186,13 +170,13 @@ fn short_backlogs_of_a_large_fleet_do_not_fill_the_index() {
 
 #[test]
 fn burst_of_broadcasts_lets_other_publishers_go_first() {
-    let mut harness = Harness::upgraded();
+    let mut harness = Harness::new();
     for number in 0..255 {
         harness.sleeper(&number.to_string(), "all");
     }
-    let mut commands = vec![Command::Publish(Arc::new(message("all"))); 130];
-    commands.push(Command::Publish(Arc::new(Publication { origin: key("other"), ..message("one") })));
-    commands.push(Command::Publish(Arc::new(message("one"))));
+    let mut commands = vec![publish(message("all")); 130];
+    commands.push(publish(Publication { origin: key("other"), ..message("one") }));
+    commands.push(publish(message("one")));
     let batch = harness.batch(commands);
     assert_eq!(harness.submit(&batch), [128, 129, 131].map(|index| (batch.first + index, Reply::Postponed)));
     assert_eq!(harness.publish(message("all")), Reply::Done);
@@ -210,14 +194,13 @@ fn only_broadcasts_wait_for_the_spill_of_a_broadcast() {
     assert_eq!(harness.publish(message("all")), Reply::Done);
     assert!(!harness.state.awaits_spill());
 
-    let commands = [("a", "all"), ("b", "all"), ("c", "one"), ("a", "one")].map(|(origin, topic)| {
-        Command::Publish(Arc::new(Publication { origin: key(origin), ..message(topic) }))
-    });
+    let commands = [("a", "all"), ("b", "all"), ("c", "one"), ("a", "one")]
+        .map(|(origin, topic)| publish(Publication { origin: key(origin), ..message(topic) }));
     let batch = harness.batch(commands.to_vec());
     let postponed = [0, 1, 3].map(|index| (batch.first + index, Reply::Postponed));
     assert_eq!(harness.submit(&batch), postponed);
-    let relays =
-        [(0, "one"), (1, "all")].map(|(number, topic)| (number, Relay::Publish(Arc::new(message(topic)))));
+    let relays = [(0, "one"), (1, "all")]
+        .map(|(number, topic)| (number, Relay::Publish(Arc::new(message(topic)), Arc::default())));
     assert!(!harness.state.delays_relays(1, &relays));
     assert!(!harness.step(|state| state.accept(1, &relays)));
     assert!(harness.state.delays_relays(1, &relays));
@@ -232,12 +215,12 @@ fn only_broadcasts_wait_for_the_spill_of_a_broadcast() {
 
 #[test]
 fn lanes_take_one_round_of_broadcasts_at_a_time() {
-    let mut harness = Harness::upgraded();
+    let mut harness = Harness::new();
     for number in 0..256 {
         harness.sleeper(&number.to_string(), "all");
     }
     let (connection, _) = harness.connect(client("publisher"));
-    let publish = |id| Command::Session(connection, Operation::PublishTo(Arc::new(message("all")), id, ALL));
+    let publish = |id| Command::Session(connection, Operation::Publish(Arc::new(message("all")), id, ALL));
     let batch = harness.batch((1..=129).map(publish).collect());
     for _ in 0..2 {
         assert_eq!(harness.submit(&batch), [(batch.first + 128, Reply::Postponed)]);
@@ -249,7 +232,7 @@ fn lanes_take_one_round_of_broadcasts_at_a_time() {
 
 #[test]
 fn stalled_subscribers_do_not_shrink_the_window_of_a_prompt_one() {
-    let mut harness = Harness::upgraded();
+    let mut harness = Harness::new();
     harness.state.backlog.limits = BacklogLimits::with_memory(1 << 20);
     harness.poll();
     for number in 0..10 {
@@ -379,7 +362,7 @@ fn gateway_without_memory_still_gets_large_messages() {
 
 #[test]
 fn unacknowledged_large_message_does_not_stop_the_delivery() {
-    let mut harness = Harness::upgraded();
+    let mut harness = Harness::new();
     harness.subscriber("a", "#");
     harness.publish(sized("large", PREFETCH_BYTES_MAX));
     assert_eq!(harness.topics(), ["large"]);
@@ -396,8 +379,7 @@ fn unacknowledged_message_keeps_its_packet_identifier_when_the_others_wrap_aroun
         deliveries.iter().map(|(topic, to)| (topic.clone(), to.sequence.packet_id())).collect()
     };
     let mut unacknowledged = identify(&harness.deliveries());
-    harness.state.is_upgraded = true;
-    let batch = harness.batch(vec![Command::Publish(Arc::new(message("bulk"))); 65_530]);
+    let batch = harness.batch(vec![publish(message("bulk")); 65_530]);
     harness.submit(&batch);
     harness.queue_copies(10, &message("t"));
     while let deliveries = harness.deliveries()

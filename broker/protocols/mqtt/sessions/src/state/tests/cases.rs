@@ -4,14 +4,14 @@ use broker_ledger::Budget;
 use reactor::resource::ClientKey;
 
 use super::*;
-use crate::limits::{GATEWAY_LOST_TICKS, WAITING_WILLS_MAX, WORK_PER_STEP};
+use crate::limits::{GATEWAY_LOST_TICKS, SEQUENCE_STRIDE, WAITING_WILLS_MAX, WORK_PER_STEP};
 use crate::protocol::Recipient;
 use crate::state::records::{Destination, WillCopy};
 use crate::{SessionError, Will};
 
 impl Harness {
     pub(super) fn publish(&mut self, publication: Publication) -> Reply {
-        self.run(Command::Publish(Arc::new(publication)))
+        self.run(publish(publication))
     }
 
     pub(super) fn deliveries(&mut self) -> Vec<(String, Recipient)> {
@@ -52,23 +52,8 @@ fn takeover_waits_for_the_previous_connection_and_for_its_will() {
     assert_eq!(harness.wait(0), 1);
     harness.step(|state| state.finish_will(0, None, ALL));
     assert_eq!(harness.connect(client("a")).1, Reply::Resumed(Vec::new()));
-    let late = Command::Session(first, Operation::Publish(Arc::new(message("t")), 1));
+    let late = Command::Session(first, Operation::Publish(Arc::new(message("t")), 1, ALL));
     assert_eq!(harness.run(late), Reply::Failed(SessionError::Unavailable));
-}
-
-#[test]
-fn another_user_replaces_a_session_only_as_a_superuser_and_inherits_nothing() {
-    let mut harness = Harness::new();
-    let connection = harness.subscriber("a", "#");
-    harness.lose(connection);
-    harness.publish(message("secret"));
-    let mut intruder = client("a");
-    "mallory".clone_into(&mut intruder.owner.name);
-    assert_eq!(harness.connect(intruder.clone()).1, Reply::Failed(SessionError::OwnedByOtherUser));
-    intruder.owner.is_superuser = true;
-    assert_eq!(harness.connect(intruder).1, Reply::Done);
-    harness.publish(message("secret"));
-    assert!(harness.topics().is_empty());
 }
 
 #[test]
@@ -136,8 +121,7 @@ fn only_unsent_messages_expire() {
     harness.publish(Publication { expires_at_ms: Some(500), ..message("sent") });
     harness.publish(Publication { expires_at_ms: Some(500), ..message("prefetched") });
     harness.poll();
-    let disconnect = Operation::Disconnect { sent_below: Sequence(1), publish_will: false, expiry_s: None };
-    harness.run(Command::Session(connection, disconnect));
+    harness.run(Command::Session(connection, disconnect(Sequence(1), false)));
     harness.publish(message("kept"));
     harness.wait(1);
     harness.connect(client("a"));
@@ -159,7 +143,7 @@ fn large_messages_that_are_resent_after_a_failover_are_marked_as_duplicates() {
     for acknowledged in 0..50 {
         let (mut harness, connection) = slow_subscriber_of_large_messages();
         let mut sent = 0;
-        for sequence in (0..=acknowledged).map(Sequence) {
+        for sequence in (0..=acknowledged).map(|index| Sequence(index * SEQUENCE_STRIDE)) {
             harness.run(Command::Session(connection, Operation::Acknowledge(sequence)));
             while let Some((_, recipient)) = harness.deliveries().pop() {
                 sent = recipient.sequence.0;
@@ -222,7 +206,7 @@ fn retained_message_does_not_follow_its_successor() {
 fn rest_of_a_batch_does_not_overtake_a_rejected_publication() {
     let mut harness = Harness::new();
     harness.subscriber("a", "t");
-    let batch = harness.batch(vec![Command::Publish(Arc::new(message("t"))); WORK_PER_STEP + 1]);
+    let batch = harness.batch(vec![publish(message("t")); WORK_PER_STEP + 1]);
     harness.is_disk_full = true;
     assert_eq!(harness.step(|state| state.submit(&batch, false)), None);
     harness.is_disk_full = false;
@@ -283,16 +267,16 @@ fn many_matching_subscriptions_cost_bounded_memory() {
     harness.publish(message(&topic));
     assert_eq!(harness.deliveries()[0].1.options.subscription_ids.len(), crate::limits::SUBSCRIPTION_IDS_MAX);
     let large = Arc::new(Publication { payload: vec![0; BUDGETS.relays / 4].into(), ..message("large") });
-    harness.step(|state| state.publish(&large, crate::protocol::Assigns::Hashed));
+    harness.step(|state| state.publish(&large, Assigns::All));
     assert!(harness.state.waits_for_relays());
     assert_eq!(
-        harness.step(|state| state.publish(&large, crate::protocol::Assigns::Hashed)),
+        harness.step(|state| state.publish(&large, Assigns::All)),
         Reply::Failed(SessionError::Unavailable)
     );
 }
 
 #[test]
-fn will_reaches_subscribers_on_a_full_disk_and_before_the_next_connack() {
+fn will_reaches_subscribers_on_a_full_disk_and_the_next_connection_inherits_its_lane() {
     let mut harness = Harness::new();
     harness.subscriber("watcher", "#");
     let (connection, _) = harness.connect(with_will(0));
@@ -300,8 +284,8 @@ fn will_reaches_subscribers_on_a_full_disk_and_before_the_next_connack() {
     harness.lose(connection);
     harness.step(|state| state.finish_will(0, Some(Arc::new(message("offline"))), ALL));
     let batch = harness.batch(vec![Command::Connect(Box::new(client("a")))]);
-    harness.submit(&batch);
-    assert!(!harness.state.has_relayed_for(GATEWAY));
+    assert_eq!(harness.submit(&batch), [(batch.first, Reply::Resumed(Vec::new()))]);
+    assert_eq!(harness.state.busy_lanes(), ALL);
     harness.relay();
     assert_eq!(harness.topics(), ["offline"]);
 }
@@ -335,7 +319,7 @@ fn replicated_state_counts_for_its_owners_also_after_a_failover() {
     let connection = harness.subscriber("a", "t");
     harness.lose(connection);
     harness.publish(message("t"));
-    harness.step(|state| state.relay(crate::protocol::Relay::Publish(Arc::new(message("u")))));
+    harness.step(|state| state.relay_publication(Arc::new(message("u")), 0, ALL));
     let (session_bytes, message_bytes) = (harness.state.memory.total, message("t").bytes());
     for _ in 0..2 {
         assert_eq!(budgets.map(|budget| alice.held(budget)), [message_bytes, 0]);

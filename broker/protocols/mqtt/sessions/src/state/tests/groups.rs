@@ -1,7 +1,6 @@
 //! Checks shared subscriptions across several coordinators, of which some are unavailable.
 
 use super::*;
-use crate::protocol::{Assigns, partition_for};
 use crate::routes::RouteKey;
 
 const COUNT: i32 = 4;
@@ -10,11 +9,10 @@ const GROUP: &str = "$share/g/t";
 struct Cluster(Vec<Harness>);
 
 impl Cluster {
-    fn new(is_upgraded: bool) -> Self {
+    fn new() -> Self {
         let start = |partition| {
             let mut harness = Harness::new();
-            let state = &mut harness.state;
-            (state.partition, state.partition_count, state.is_upgraded) = (partition, COUNT, is_upgraded);
+            (harness.state.partition, harness.state.partition_count) = (partition, COUNT);
             harness.fail_over();
             harness
         };
@@ -50,8 +48,7 @@ impl Cluster {
     }
 
     fn publish(&mut self, assigner: i32) {
-        let command = Command::Routed(Arc::new(message("t")), None, Assigns::All);
-        assert_eq!(self.at(assigner).run(command), Reply::Done);
+        assert_eq!(self.at(assigner).publish(message("t")), Reply::Done);
     }
 
     fn queued(&self) -> Vec<usize> {
@@ -62,7 +59,7 @@ impl Cluster {
 #[test]
 fn group_needs_no_coordinator_without_members() {
     for down in 0..COUNT {
-        let (mut cluster, up) = (Cluster::new(true), PartitionSet::all(COUNT) - PartitionSet::only(down));
+        let (mut cluster, up) = (Cluster::new(), PartitionSet::all(COUNT) - PartitionSet::only(down));
         let [leaver, stayer, publisher] = [1, 2, 3].map(|distance| (down + distance) % COUNT);
         cluster.at(leaver).subscriber("a", GROUP);
         cluster.at(stayer).subscriber("b", GROUP);
@@ -78,21 +75,21 @@ fn group_needs_no_coordinator_without_members() {
 
 #[test]
 fn message_of_another_protocol_waits_only_for_the_lanes_of_its_members() {
-    let mut cluster = Cluster::new(true);
+    let mut cluster = Cluster::new();
     cluster.at(1).subscriber("a", GROUP);
     cluster.at(2).subscriber("b", "$share/h/t");
     cluster.settle(PartitionSet::all(3));
     assert!(cluster.at(1).state.busy_lanes().contains(3));
     let mut publication = message("t");
     Arc::make_mut(&mut publication.origin).client_id.clear();
-    let reply = cluster.at(1).run(Command::Routed(Arc::new(publication), None, Assigns::Only));
-    assert_eq!(reply, Reply::Assigned { is_full: false, lanes: Box::new([1, 2].into_iter().collect()) });
+    let reply = cluster.at(1).run(Command::Publish(Arc::new(publication), None, Assigns::Only));
+    assert_eq!(reply, Reply::Assigned { is_full: false, lanes: [1, 2].into_iter().collect() });
 }
 
 #[test]
 fn each_group_gets_a_publication_once_however_late_its_members_are_announced() {
     for seed in 0..300 {
-        let (mut cluster, mut random) = (Cluster::new(true), fastrand::Rng::with_seed(seed));
+        let (mut cluster, mut random) = (Cluster::new(), fastrand::Rng::with_seed(seed));
         for (partition, filter) in [(0, GROUP), (1, GROUP), (2, "$share/h/#"), (3, "$share/h/#")] {
             cluster.at(partition).subscriber("a", filter);
         }
@@ -118,25 +115,42 @@ fn each_group_gets_a_publication_once_however_late_its_members_are_announced() {
 }
 
 #[test]
-fn upgrade_announces_existing_members_once() {
-    let (mut cluster, all) = (Cluster::new(false), PartitionSet::all(COUNT));
-    let member = (partition_for("/", GROUP, COUNT) + 1) % COUNT;
-    cluster.at(member).subscriber("a", GROUP);
-    cluster.settle(all);
-    for harness in &mut cluster.0 {
-        harness.state.is_upgraded = true;
+fn restore_announces_members_once_to_coordinators_with_older_backups() {
+    let (mut cluster, all) = (Cluster::new(), PartitionSet::all(COUNT));
+    let start_in = |harness: &mut Harness, topic: u8| {
+        harness.step(|state| state.set_topic([topic; 16]));
         harness.step(State::announce_members);
+    };
+    start_in(cluster.at(0), 1);
+    cluster.at(0).subscriber("a", GROUP);
+    cluster.settle(all);
+    for harness in &mut cluster.0[1..] {
+        harness.log.clear();
+        harness.fail_over();
+    }
+    for harness in &mut cluster.0 {
+        start_in(harness, 2);
     }
     cluster.settle(all);
-    for partition in 0..COUNT {
-        cluster.publish(partition);
-        // A gateway that has yet to see the upgrade sends one publication to all coordinators.
-        cluster.at(partition).run(Command::Publish(Arc::new(message("t"))));
-    }
+    (0..COUNT).for_each(|partition| cluster.publish(partition));
     cluster.settle(all);
-    assert_eq!(cluster.queued()[member as usize], COUNT as usize + 1);
+    assert_eq!(cluster.queued()[0], COUNT as usize);
 
-    cluster.at(member).load_from_snapshot();
-    cluster.at(member).step(State::announce_members);
-    assert!(cluster.at(member).state.busy_lanes().is_empty());
+    cluster.at(0).load_from_snapshot();
+    start_in(cluster.at(0), 2);
+    assert!(cluster.at(0).state.busy_lanes().is_empty());
+}
+
+#[test]
+fn member_that_joins_again_stays_although_it_has_returned_a_publication() {
+    let mut harness = Harness::new();
+    let connection = harness.subscriber("a", GROUP);
+    let leave = Command::Session(connection, Operation::Unsubscribe(GROUP.to_owned()));
+    let batch = harness.batch(vec![publish(message("t")), leave]);
+    harness.submit(&batch);
+    let assignments = harness.state.next_relays(0);
+    assert!(harness.step(|state| state.accept(0, &assignments)));
+    harness.subscribe(connection, subscription(GROUP));
+    harness.publish(message("t"));
+    assert_eq!(harness.topics(), ["t", "t"]);
 }

@@ -5,7 +5,7 @@ use broker_messaging::publish::fences::Stamp;
 use super::*;
 use crate::SessionError;
 use crate::limits::{GATEWAY_LOST_TICKS, LANE_STALLED_TICKS};
-use crate::protocol::{Assigns, GroupKey, Listing, Member, MemberStatus, Relay, SessionId};
+use crate::protocol::{GroupKey, Listing, Member, MemberStatus, Relay, SessionId};
 use crate::state::Cursor;
 
 const REJECTED: Reply = Reply::Failed(SessionError::TakenOver);
@@ -18,7 +18,7 @@ impl Harness {
     }
 
     fn publish_with(&mut self, stamp: Stamp) -> Reply {
-        self.run(Command::Routed(
+        self.run(Command::Publish(
             Arc::new(Publication { origin: key("a"), ..message("t") }),
             Some(Arc::new(stamp)),
             Assigns::All,
@@ -28,7 +28,7 @@ impl Harness {
     fn relay_to(&mut self, connection: ConnectionId, targets: &[i32], payload_bytes: usize) -> Reply {
         let publication = Arc::new(Publication { payload: vec![0; payload_bytes].into(), ..message("t") });
         let operation =
-            Operation::PublishTo(publication, self.next_command as u16, targets.iter().copied().collect());
+            Operation::Publish(publication, self.next_command as u16, targets.iter().copied().collect());
         self.run(Command::Session(connection, operation))
     }
 
@@ -65,7 +65,7 @@ fn superuser(client_id: &str) -> Connect {
 
 #[test]
 fn another_user_neither_inherits_nor_discards_a_session() {
-    let mut harness = Harness::upgraded();
+    let mut harness = Harness::new();
     let (connection, stamp) = harness.connect_stamped(client("a"));
     harness.subscribe(connection, subscription("t"));
     harness.publish_with(stamp);
@@ -83,7 +83,7 @@ fn another_user_neither_inherits_nor_discards_a_session() {
 
 #[test]
 fn no_local_applies_only_to_the_user_that_publishes() {
-    let mut harness = Harness::upgraded();
+    let mut harness = Harness::new();
     let [own, other] = [client("a"), superuser("a")].map(|connect| harness.connect_stamped(connect));
     for (connection, _) in [own, other] {
         harness.subscribe(connection, Subscription { no_local: true, ..subscription("t") });
@@ -102,12 +102,17 @@ fn connection_that_did_not_drain_is_rejected_once_its_successor_has_published() 
             home.step(State::expire);
         },
         |home, connection| {
-            home.run(Command::Session(connection, Operation::Revoke));
-            home.lose(connection);
+            let disconnect = Operation::Disconnect {
+                sent_below: Sequence(0),
+                publish_will: true,
+                expiry_s: None,
+                revoke: true,
+            };
+            home.run(Command::Session(connection, disconnect));
         },
     ];
     for end in endings {
-        let (mut home, mut receiver) = (Harness::upgraded(), Harness::upgraded());
+        let (mut home, mut receiver) = (Harness::new(), Harness::new());
         let (connection, old) = home.connect_stamped(Connect { expiry_s: 0, ..client("a") });
         let (_, unrelated) = home.connect_stamped(superuser("a"));
         end(&mut home, connection);
@@ -126,7 +131,7 @@ fn connection_that_did_not_drain_is_rejected_once_its_successor_has_published() 
 
 #[test]
 fn expired_fence_frees_its_memory_and_still_rejects_the_predecessor() {
-    let (mut home, mut receiver) = (Harness::upgraded(), Harness::upgraded());
+    let (mut home, mut receiver) = (Harness::new(), Harness::new());
     let (_, old) = home.connect_stamped(client("a"));
     let (second, _) = home.connect_stamped(Connect { is_forced: true, ..client("a") });
     for _ in 0..2 {
@@ -143,7 +148,7 @@ fn expired_fence_frees_its_memory_and_still_rejects_the_predecessor() {
 
 #[test]
 fn gateway_learns_of_a_generation_after_the_connections_that_it_revokes() {
-    let mut home = Harness::upgraded();
+    let mut home = Harness::new();
     let (old, _) = home.connect_stamped(client("a"));
     home.poll();
     let (_, new) = home.connect_stamped(Connect { is_forced: true, ..client("a") });
@@ -155,7 +160,7 @@ fn gateway_learns_of_a_generation_after_the_connections_that_it_revokes() {
 
 #[test]
 fn lanes_advance_independently_across_failovers() {
-    let mut harness = Harness::upgraded();
+    let mut harness = Harness::new();
     let connection = harness.subscriber("a", "t");
     for targets in [&[0, 1, 2][..], &[], &[2]] {
         harness.relay_to(connection, targets, 0);
@@ -174,7 +179,7 @@ fn lanes_advance_independently_across_failovers() {
 
 #[test]
 fn stalled_lane_rejects_only_its_own_publications() {
-    let mut harness = Harness::upgraded();
+    let mut harness = Harness::new();
     let (connection, _) = harness.connect(client("a"));
     assert_eq!(harness.relay_to(connection, &[1], BUDGETS.relays / 2), Reply::Done);
     assert!(harness.state.waits_for_relays());
@@ -186,11 +191,11 @@ fn stalled_lane_rejects_only_its_own_publications() {
 
 #[test]
 fn group_skips_the_members_of_a_stalled_partition() {
-    let mut harness = Harness::upgraded();
+    let mut harness = Harness::new();
     harness.subscriber("a", "$share/g/t");
     harness.add_remote_member();
     for _ in 0..2 {
-        (0..4).for_each(|_| _ = harness.run(Command::Publish(Arc::new(message("t")))));
+        (0..4).for_each(|_| _ = harness.publish(message("t")));
         harness.tick_times(LANE_STALLED_TICKS);
     }
     assert_eq!(harness.state.next_relays(1).len(), 2);
@@ -199,14 +204,12 @@ fn group_skips_the_members_of_a_stalled_partition() {
 
 #[test]
 fn group_behind_a_stalled_lane_slows_and_then_rejects_only_its_own_publishers() {
-    let mut harness = Harness::upgraded();
+    let mut harness = Harness::new();
     harness.subscriber("a", "other");
     harness.add_remote_member();
-    let publish = |(topic, bytes)| {
-        Command::Publish(Arc::new(Publication { payload: vec![0; bytes].into(), ..message(topic) }))
-    };
+    let sized = |(topic, bytes)| publish(Publication { payload: vec![0; bytes].into(), ..message(topic) });
     let batch =
-        harness.batch([("t", 0), ("t", BUDGETS.relays / 2), ("t", 0), ("other", 0)].map(publish).to_vec());
+        harness.batch([("t", 0), ("t", BUDGETS.relays / 2), ("t", 0), ("other", 0)].map(sized).to_vec());
     let expected =
         [(batch.first + 1, Reply::Queued(1)), (batch.first + 2, Reply::Failed(SessionError::Unavailable))];
     assert_eq!(harness.submit(&batch), expected);

@@ -4,6 +4,7 @@ mod arbitrary;
 mod backlogs;
 mod cases;
 mod fleets;
+mod formats;
 mod groups;
 mod isolation;
 mod pager;
@@ -21,8 +22,8 @@ use super::access::Access;
 use super::records::{Record, SessionMetadata};
 use crate::limits::Budgets;
 use crate::protocol::{
-    ChannelId, Command, CommandBatch, Connect, ConnectionId, Notice, Operation, Owner, PartitionSet, Reply,
-    Room, Sequence, SessionName,
+    Assigns, ChannelId, Command, CommandBatch, Connect, ConnectionId, Notice, Operation, Owner, PartitionSet,
+    Reply, Room, Sequence, SessionName,
 };
 use crate::{Publication, Qos, SessionKey, Subscription};
 
@@ -49,10 +50,6 @@ struct Revoked(&'static str);
 
 impl Access for Revoked {
     fn may_read(&self, session: &SessionMetadata, _topic: &str) -> bool {
-        self.is_protected(session)
-    }
-
-    fn is_protected(&self, session: &SessionMetadata) -> bool {
         session.key.client_id != self.0
     }
 }
@@ -61,7 +58,7 @@ impl Harness {
     fn new() -> Self {
         let ledger = Rc::new(Ledger::new(MemoryScale::STANDARD));
         let state = State::new(0, BUDGETS, ledger, Rc::default(), Arc::new(Revoked("")));
-        Self {
+        let mut harness = Self {
             state,
             log: Vec::new(),
             items: pager::Items::default(),
@@ -72,12 +69,7 @@ impl Harness {
             position: None,
             polls: 0,
             epoch: 0,
-        }
-    }
-
-    fn upgraded() -> Self {
-        let mut harness = Self::new();
-        harness.state.is_upgraded = true;
+        };
         harness.fail_over();
         harness
     }
@@ -101,7 +93,7 @@ impl Harness {
             Rc::default(),
             Arc::new(Revoked("")),
         );
-        (state.is_upgraded, state.partition_count) = (self.state.is_upgraded, self.state.partition_count);
+        state.partition_count = self.state.partition_count;
         state.backlog.limits = self.state.backlog.limits;
         for record in &self.log {
             state.apply(record);
@@ -166,10 +158,7 @@ impl Harness {
     }
 
     fn lose(&mut self, connection: ConnectionId) {
-        self.run(Command::Session(
-            connection,
-            Operation::Disconnect { sent_below: Sequence(0), publish_will: true, expiry_s: None },
-        ));
+        self.run(Command::Session(connection, disconnect(Sequence(0), true)));
     }
 
     fn poll(&mut self) -> Vec<Notice> {
@@ -212,6 +201,15 @@ fn message(topic: &str) -> Publication {
         qos: Qos::AtLeastOnce,
         ..Publication::default()
     }
+}
+
+/// Returns the command that publishes a message without a stamp, also to shared subscriptions.
+fn publish(publication: Publication) -> Command {
+    Command::Publish(Arc::new(publication), None, Assigns::All)
+}
+
+fn disconnect(sent_below: Sequence, publish_will: bool) -> Operation {
+    Operation::Disconnect { sent_below, publish_will, expiry_s: None, revoke: false }
 }
 
 /// Returns `SEEDS` seeds from `SEED` on. The default starts with one that has found a bug, and `.ci/long` tries new ones.

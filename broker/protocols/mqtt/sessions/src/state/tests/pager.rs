@@ -188,5 +188,5 @@ fn assert_same_queues(replayed: &State, live: &State) {
         assert!(!matches!(message.body, Body::Missing));
         assert_eq!(message.body.stored(), live.messages.body(*id).stored());
     }
-    assert!(replayed.messages.next_id == live.messages.next_id || !live.has_items());
+    assert_eq!(replayed.messages.next_id, live.messages.next_id);
 }

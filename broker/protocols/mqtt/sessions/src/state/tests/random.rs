@@ -105,10 +105,7 @@ impl World {
         let subscriber = &mut self.subscribers[index];
         let sent_below = std::mem::replace(&mut subscriber.inbox, new_inbox(1)).sent_below;
         let connection = std::mem::replace(&mut subscriber.connection, ConnectionId(u64::MAX));
-        self.commands.push(Command::Session(
-            connection,
-            Operation::Disconnect { sent_below, publish_will: false, expiry_s: None },
-        ));
+        self.commands.push(Command::Session(connection, disconnect(sent_below, false)));
     }
 
     fn reconnect(&mut self, index: usize) {
@@ -125,15 +122,14 @@ fn run(seed: u64) {
     let publish = |number: u16| {
         let publication = Arc::new(Publication { qos: Qos::ExactlyOnce, ..message(&number.to_string()) });
         if is_relayed {
-            Command::Session(publisher, Operation::Publish(publication, number))
+            Command::Session(publisher, Operation::Publish(publication, number, ALL))
         } else {
-            Command::Publish(publication)
+            Command::Publish(publication, None, Assigns::All)
         }
     };
-    let upgrade_at = random.u32(..800);
+    let shrink_at = random.u32(..800);
     for step in 0..2_000 {
-        if step == upgrade_at {
-            world.harness.state.is_upgraded = true;
+        if step == shrink_at {
             world.harness.shrink_memory(&mut random);
         }
         match random.u8(..55) {
