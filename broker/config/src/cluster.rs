@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::cluster_timeouts::ClusterTimeouts;
 use crate::limits::AUTO_UPGRADE_DELAY;
 use crate::listener::{Listener, ListenerId, Protocol};
-use crate::node_roles::{NEWEST, NodeRoles};
+use crate::node_roles::NodeRoles;
 use crate::security_transition::SecurityTransition;
 use crate::server::{ListenMode, ReplicaHosting, ServerSettings};
 
@@ -121,7 +121,7 @@ impl ClusterConfig {
             voters: server.cluster_voters as usize,
             repair_delay: Duration::from_secs(server.repair_after_seconds),
             timeouts: ClusterTimeouts::new(server),
-            version: server.cluster_version_max.map_or(NEWEST, |version| version as u8),
+            version: server.supported_version(),
             upgrade_delay: AUTO_UPGRADE_DELAY,
             traits: NodeRoles {
                 is_voter_only: server.replicas == ReplicaHosting::None,

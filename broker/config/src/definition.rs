@@ -362,7 +362,7 @@ impl Setting for String {
 impl Setting for Filter {
     const KIND: Kind = Kind::String;
     fn read(text: Option<&str>) -> Result<Self, String> {
-        Self::parse_stored(text.ok_or("a value is required")?.trim())
+        Self::parse(text.ok_or("a value is required")?.trim())
             .map_err(|error| format!("The filter is invalid {error}"))
     }
 }

@@ -241,7 +241,7 @@ impl SettingsCollector {
                 ("security.inter.broker.protocol", _) if value == "PLAINTEXT" => {}
                 (_, None) => self.settings.set_entry(name, &entry)?,
                 (_, Some(winner)) if winner == value => {}
-                // Earlier versions used whichever of the two came last.
+                // The node would start empty, and seem to have lost its data.
                 ("log.dir", Some(winner)) if has_data(value) && !has_data(winner) => {
                     return Err(entry.error(
                         "this directory contains data, but log.dirs takes precedence; remove one of the two",

@@ -150,7 +150,7 @@ settings! {
         /// The minimum number of replicas that must have synced a record to disk before an acks=all write is
         /// acknowledged, capped at the topic's replication factor. A majority of the ISR is always required
         /// as well. Unlike Kafka, the leader does not wait for the entire ISR. If not set at any level, it is
-        /// 2 for topics with three or more replicas, unless the cluster was created before cluster version 7.
+        /// 2 for topics with three or more replicas.
         "min.insync.replicas" => min_insync_replicas: i32 = Some("1"), check: Check::AtLeast(1),
             scope: Scope::ClusterWide;
         /// Whether an out-of-sync replica may become leader after too few ISR members have been available for

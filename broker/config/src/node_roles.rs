@@ -4,10 +4,20 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// The oldest cluster version at which this binary serves. It raises older metadata to this version at startup.
-pub const OLDEST: u8 = 13;
-/// The newest cluster version that this binary supports.
-pub const NEWEST: u8 = 20;
+/// The oldest cluster version at which this release serves.
+pub const OLDEST: u8 = 21;
+/// The cluster version of this release. A release adds at most one.
+pub const NEWEST: u8 = 21;
+/// A version with which tests rehearse a rolling upgrade. A node supports it only if `cluster.version.max` asks for it.
+#[cfg(feature = "test-support")]
+pub const NEXT: u8 = NEWEST + 1;
+
+/// The highest cluster version that this binary can apply.
+#[cfg(not(feature = "test-support"))]
+pub const HIGHEST: u8 = NEWEST;
+/// The highest cluster version that this binary can apply.
+#[cfg(feature = "test-support")]
+pub const HIGHEST: u8 = NEXT;
 
 /// The roles of a node in its cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]

@@ -2,7 +2,7 @@
 
 use crate::cpu_list::CpuList;
 use crate::definition::{Check, choice, settings};
-use crate::node_roles::{NEWEST, OLDEST};
+use crate::node_roles::{HIGHEST, NEWEST, OLDEST};
 
 choice! {
     /// How clients reach the shards of a node.
@@ -71,7 +71,7 @@ settings! {
         "cluster.voters" => cluster_voters: u32 = Some("3"), check: Check::Between(3, 5);
         /// The highest cluster version that this node advertises; defaults to the highest that the binary
         /// supports. Set it to keep a cluster or a standalone node from upgrading further.
-        "cluster.version.max" => cluster_version_max: Option<u32> = None, check: Check::Between(OLDEST as i64, NEWEST as i64);
+        "cluster.version.max" => cluster_version_max: Option<u32> = None, check: Check::AtLeast(OLDEST as i64);
         /// Whether this cluster node hosts replicas: any or none. With none, it only votes in the metadata
         /// quorum, so a small third node can provide failover for two data nodes.
         "replicas" => replicas: ReplicaHosting = Some("any");
@@ -101,7 +101,6 @@ settings! {
         /// How long a partition's leader election waits for an absent in-sync replica after other replicas
         /// have restarted, once a majority of the replicas is up. Ending the wait loses no records unless a
         /// running replica has lost data, for example by a restore from a snapshot. -1 means no time limit.
-        /// Below cluster version 14, there is no time limit.
         "leader.election.wait.ms" => leader_election_wait_ms: i64 = Some("30000"), check: Check::AtLeast(-1);
         /// How long a node must be back online before it regains leadership of its preferred partitions.
         "leader.imbalance.check.interval.seconds" => preferred_leader_delay_seconds: u64 = Some("300"), check: Check::AtLeast(1);
@@ -171,6 +170,11 @@ settings! {
 }
 
 impl ServerSettings {
+    /// Returns the highest cluster version that this node supports.
+    pub fn supported_version(&self) -> u8 {
+        self.cluster_version_max.map_or(NEWEST, |version| version.min(HIGHEST.into()) as u8)
+    }
+
     /// Returns `leader.election.wait.ms`, or `None` if the wait has no time limit.
     pub fn leader_election_wait(&self) -> Option<std::time::Duration> {
         u64::try_from(self.leader_election_wait_ms).ok().map(std::time::Duration::from_millis)

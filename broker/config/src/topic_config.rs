@@ -78,7 +78,7 @@ settings! {
         /// The minimum number of replicas that must have synced a record to disk before an acks=all write is
         /// acknowledged, capped at the topic's replication factor. A majority of the ISR is always required
         /// as well. Unlike Kafka, the leader does not wait for the entire ISR. If not set at any level, it is
-        /// 2 for topics with three or more replicas, unless the cluster was created before cluster version 7.
+        /// 2 for topics with three or more replicas.
         "min.insync.replicas" => min_insync_replicas: i32 = Some("1"), scope: Scope::Topic,
             check: Check::AtLeast(1), synonyms: &[Synonym::same("min.insync.replicas")];
         /// The compression for stored batches. producer keeps batches as they were sent, unless some
@@ -386,11 +386,6 @@ pub fn is_in_memory(overrides: &Overrides) -> bool {
 /// Returns whether a setting is `durability=memory`.
 pub fn selects_memory(name: &str, value: Option<&str>) -> bool {
     name == DURABILITY && value.map(str::trim) == Some("memory")
-}
-
-/// Returns whether a setting is `durability=async`.
-pub fn selects_async(name: &str, value: &str) -> bool {
-    name == DURABILITY && value.trim() == "async"
 }
 
 /// Returns whether a topic's overrides enable `retention.consumed`.

@@ -66,15 +66,12 @@ fn describe_record(image: &MetadataImage, record: &Record) -> Option<String> {
             verb(value.is_some()),
             or_default(&node.map(|node| node.to_string()))
         ),
-        Record::ClientQuota { client_id, name, value_bits } => {
-            format!("{} {name} of client {}", verb(value_bits.is_some()), or_default(client_id))
+        Record::Quota(quota) => {
+            let (kind, entity) =
+                if quota.user.is_some() { ("user", &quota.user) } else { ("client", &quota.client_id) };
+            let entity = entity.as_ref().and_then(|entity| entity.0.clone());
+            format!("{} {} of {kind} {}", verb(quota.value_bits.is_some()), quota.name, or_default(&entity))
         }
-        Record::UserQuota(quota) => format!(
-            "{} {} of user {}",
-            verb(quota.value_bits.is_some()),
-            quota.name,
-            or_default(&quota.user.0)
-        ),
         Record::Version { version } => format!("raised the cluster version to {version}"),
         Record::Roles { node, .. } => format!("changed the vote of node {node}"),
         Record::Registration(registration) => {
@@ -94,12 +91,10 @@ fn describe_record(image: &MetadataImage, record: &Record) -> Option<String> {
             format!("cleared the loss reports ({})", image.losses().count())
         }
         Record::Cluster { .. }
-        | Record::InitialVersion { .. }
         | Record::Node { .. }
         | Record::Shards { .. }
         | Record::NextLogId { .. }
         | Record::Slot { .. }
-        | Record::ProducerIds { .. }
         | Record::Liveness { .. }
         | Record::LogStart { .. }
         | Record::UnprovenElection { .. }

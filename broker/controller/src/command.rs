@@ -14,7 +14,6 @@ use broker_config::BrokerConfig;
 use broker_metadata::image::MetadataImage;
 use broker_metadata::records::Record;
 use broker_metadata::session::Session;
-use broker_metadata::version::{AMQP_1_0, ASYNC_DURABILITY, ROCKETMQ, WITH_SELF_RECOVERY};
 use broker_metadata::view::{AccessError, View};
 use wire::kafka::{ErrorCode, Str};
 
@@ -98,47 +97,20 @@ impl<'a> CommandContext<'a> {
         self.work += values.map(work).sum::<u64>();
     }
 
-    /// Checks that the cluster version is at least `version`. `feature` starts the sentence of the error message.
+    /// Checks that the cluster version allows `records`. The controller calls this for every decision.
     ///
     /// # Errors
     /// Fails with `UNSUPPORTED_VERSION` if the cluster must be upgraded first.
-    pub fn require_version(&self, version: u8, feature: &str) -> Result<(), CommandError> {
-        if self.image.cluster_version() >= version {
+    pub fn require_version(&self, records: &[Record]) -> Result<(), CommandError> {
+        let Some(gate) = records.iter().find_map(|record| self.image.closed_gate(record)) else {
             return Ok(());
-        }
+        };
         let remedy = match self.config.cluster {
             Some(_) => "Upgrade all nodes and run `corelane cluster upgrade` first.",
             None => "Restart the node without `cluster.version.max` first.",
         };
-        let message = format!("{feature} requires cluster version {version}. {remedy}");
+        let message = format!("{} requires cluster version {}. {remedy}", gate.feature, gate.version);
         Err(CommandError::new(ErrorCode::UnsupportedVersion, message))
-    }
-
-    /// Checks that the cluster version supports the settings in `records`.
-    ///
-    /// # Errors
-    /// As for [`Self::require_version`].
-    pub fn require_settings_version(&self, records: &[Record]) -> Result<(), CommandError> {
-        let check = |version: u8, feature: &str, needs: fn(&Record) -> bool| match self
-            .require_version(version, feature)
-        {
-            Err(error) if records.iter().any(needs) => Err(error),
-            _ => Ok(()),
-        };
-        check(ASYNC_DURABILITY, "This durability setting", Record::needs_async_durability)?;
-        check(ROCKETMQ, "The setting rocketmq.group", Record::needs_rocketmq)?;
-        check(AMQP_1_0, "A selector, JMS queue or delivery delay", Record::needs_amqp_1_0)
-    }
-
-    /// Checks that the cluster version supports the regular expressions in `records`.
-    ///
-    /// # Errors
-    /// As for [`Self::require_version`].
-    pub fn require_regex_version(&self, records: &[Record]) -> Result<(), CommandError> {
-        match self.require_version(WITH_SELF_RECOVERY, "This regular expression") {
-            Err(error) if records.iter().any(Record::has_newer_regex) => Err(error),
-            _ => Ok(()),
-        }
     }
 }
 

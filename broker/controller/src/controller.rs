@@ -30,7 +30,6 @@ use tokio::sync::watch;
 use tracing::{error, info};
 use wire::kafka::ErrorCode;
 
-use crate::admin::PublishedState;
 use crate::command::{Command, CommandContext, CommandError, Decision, Mode, Outcomes};
 use crate::commands::namespaces;
 use crate::jobs::{Job, Jobs, find_duplicates};
@@ -40,6 +39,7 @@ use crate::limits::{
 };
 use crate::metadata_log::{Capacity, MetadataBatch, MetadataLog, MetadataLogError, encode_batches};
 use crate::mutation_quota::MutationQuota;
+use crate::published::PublishedState;
 use crate::{ImageUpdate, audit_summary, capacity};
 pub(super) use in_cluster::{ClusterState, RecoveredState};
 
@@ -87,7 +87,7 @@ impl Proposal {
             };
             let decision = command
                 .decide(&mut context)
-                .and_then(|decision| context.require_settings_version(&decision.records).map(|()| decision));
+                .and_then(|decision| context.require_version(&decision.records).map(|()| decision));
             request.partitions_left = context.partitions_left;
             round.work += context.work;
             let (Decision { records, response }, mutated) = (decision?, context.mutated_partitions);
@@ -394,7 +394,6 @@ impl Controller {
     }
 
     fn replace_image(&mut self, image: Arc<MetadataImage>) -> Arc<MetadataImage> {
-        image.warn_of_upgrade_losses(self.image.cluster_version());
         self.published.send_modify(|published| published.image = Arc::clone(&image));
         std::mem::replace(&mut self.image, image)
     }

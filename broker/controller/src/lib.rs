@@ -10,7 +10,6 @@
 //! command, and `controller` orders them and makes them durable.
 #![forbid(unsafe_code)]
 
-pub mod admin;
 mod audit_summary;
 pub mod backup_socket;
 mod bootstrap_user;
@@ -27,6 +26,7 @@ pub mod membership;
 pub mod metadata_log;
 pub mod mutation_quota;
 pub mod placement;
+mod published;
 mod random;
 mod reconciler;
 pub mod recovery;
@@ -48,20 +48,18 @@ use broker_metadata::apply::Replay;
 use broker_metadata::image::{InconsistentMetadata, LocalContext, MetadataImage, TopicChange};
 use broker_metadata::records::{EndpointRecord, Record};
 use broker_metadata::session::Session;
-use broker_metadata::version::NEWEST;
-use broker_metrics::SnapshotRequest;
 use futures_util::future::Either;
 use reactor::resource::ClientKey;
 use tokio::sync::watch;
 use tracing::{info, warn};
 use wire::kafka::{ErrorCode, Str};
 
-use admin::{AdminPort, PhaseCell, PublishedState};
 use command::{Command, CommandError, Mode, Outcomes};
 use controller::{ClusterState, Controller, PendingResponses, Proposal};
-use limits::{ADMIN_SCRAPES_QUEUED_MAX, REQUESTS_MAX, UPDATES_MAX};
+use limits::{REQUESTS_MAX, UPDATES_MAX};
 use metadata_log::{LogItem, MetadataLog, MetadataLogError};
 use mutation_quota::MutationQuota;
+pub use published::PublishedState;
 
 /// Options for starting the control plane.
 #[derive(Debug, Clone)]
@@ -232,12 +230,9 @@ pub struct ControlPlane {
     image: Arc<MetadataImage>,
     previous_shards: u32,
     updates: Vec<Option<Receiver<ImageUpdate>>>,
-    scrape_receivers: Vec<Option<Receiver<SnapshotRequest>>>,
     controller: Controller,
     in_cluster: Option<Box<ClusterState>>,
     requests: Receiver<Proposal>,
-    /// The admin port's channels to the shards.
-    scrape_senders: Vec<Sender<SnapshotRequest>>,
     publications: watch::Receiver<PublishedState>,
 }
 
@@ -278,8 +273,6 @@ impl ControlPlane {
         let (shards, updates): (Vec<_>, Vec<_>) =
             (0..shard_count).map(|_| async_channel::bounded(UPDATES_MAX.count())).unzip();
         let (client, requests) = async_channel::bounded(REQUESTS_MAX);
-        let (scrape_senders, scrape_receivers): (Vec<_>, Vec<_>) =
-            (0..shard_count).map(|_| async_channel::bounded(ADMIN_SCRAPES_QUEUED_MAX)).unzip();
         let (published, publications) = watch::channel(PublishedState {
             config: Arc::clone(&config),
             image: Arc::clone(&image),
@@ -304,10 +297,8 @@ impl ControlPlane {
             image,
             previous_shards: shard_count,
             updates: updates.into_iter().map(Some).collect(),
-            scrape_receivers: scrape_receivers.into_iter().map(Some).collect(),
             controller,
             requests,
-            scrape_senders,
             publications,
         }
     }
@@ -339,10 +330,9 @@ impl ControlPlane {
         self.updates.get_mut(shard.index()).and_then(Option::take)
     }
 
-    /// Takes the receiver of the admin port's requests to a shard. Returns `None` if it was already taken or
-    /// the shard does not exist.
-    pub fn take_scrape_receiver(&mut self, shard: ShardId) -> Option<Receiver<SnapshotRequest>> {
-        self.scrape_receivers.get_mut(shard.index()).and_then(Option::take)
+    /// Returns a receiver of the controller's latest state. It is closed when the control plane stops.
+    pub fn published_state(&self) -> watch::Receiver<PublishedState> {
+        self.publications.clone()
     }
 
     /// Serves requests until [`ControlClient::close`], then waits until the shards have applied their images
@@ -361,23 +351,16 @@ impl ControlPlane {
 #[derive(Debug)]
 pub struct ControlThread {
     client: ControlClient,
-    phase: PhaseCell,
     thread: JoinHandle<()>,
-    admin: Option<JoinHandle<()>>,
 }
 
 impl ControlThread {
-    /// Starts the control thread and, if `admin` is given, the admin port's thread.
+    /// Starts the control thread.
     ///
     /// # Errors
-    /// Fails if a thread or runtime cannot be created.
-    pub fn start(mut control: ControlPlane, admin: Option<AdminPort>) -> Result<Self, ControlError> {
+    /// Fails if the thread or its runtime cannot be created.
+    pub fn start(control: ControlPlane) -> Result<Self, ControlError> {
         let client = control.client();
-        let phase = PhaseCell::default();
-        let (scrape_senders, publications) =
-            (std::mem::take(&mut control.scrape_senders), control.publications.clone());
-        let admin = admin.map(|port| port.start(phase.clone(), scrape_senders, publications)).transpose();
-        let admin = admin.map_err(ControlError::Io)?;
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(ControlError::Io)?;
         let thread = std::thread::Builder::new()
@@ -392,17 +375,12 @@ impl ControlThread {
                 runtime.block_on(audit::flush_period(tokio::task::yield_now));
             })
             .map_err(ControlError::Io)?;
-        Ok(Self { client, phase, thread, admin })
+        Ok(Self { client, thread })
     }
 
     /// Returns a client, which can be cloned and used on any thread.
     pub fn client(&self) -> ControlClient {
         self.client.clone()
-    }
-
-    /// Returns the cell through which the broker reports its lifecycle phase to the admin port.
-    pub fn phase(&self) -> &PhaseCell {
-        &self.phase
     }
 
     /// Completes the pending requests and joins the thread. Shards must keep applying images or drop their
@@ -412,8 +390,6 @@ impl ControlThread {
         if self.thread.join().is_err() {
             warn!(thread = "control", "the control thread panicked");
         }
-        // The admin thread exits with the control thread and has no work to finish.
-        let _ = self.admin.map(JoinHandle::join);
     }
 }
 
@@ -506,9 +482,7 @@ fn initial_image(
     }
     startup_records.extend(commands::messaging::transient_removals(&image));
     if !startup_records.is_empty() {
-        let previous_version = image.cluster_version();
         image = image.apply(&startup_records).map_err(ControlError::Inconsistent)?.image;
-        image.warn_of_upgrade_losses(previous_version);
     }
     // Refresh the topics once, however often the broker configuration changed during replay.
     let image = image.refresh_topic_configs(usize::MAX).image;
@@ -518,7 +492,7 @@ fn initial_image(
 /// Returns the records that bring the image up to date with the node's startup configuration.
 fn node_records(config: &BrokerConfig, image: &MetadataImage) -> Result<Vec<Record>, ControlError> {
     // A standalone node has no peers to wait for.
-    let version = config.server.cluster_version_max.map_or(NEWEST, |version| version as u8);
+    let version = config.server.supported_version();
     let mut startup_records =
         Vec::from_iter((image.cluster_version() < version).then_some(Record::Version { version }));
     if image.cluster_id().is_empty() {

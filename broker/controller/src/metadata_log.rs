@@ -145,12 +145,12 @@ impl MetadataLog {
         if let Err(error) = self.write(&bytes) {
             // The rollback has also released the preallocated space.
             self.allocated_to = 0;
-            self.replenish_reserve(ReservePolicy::IfSpaceIsPlentiful);
+            self.replenish_reserve();
             return Err(error);
         }
         self.advance(&bytes);
         self.has_unsynced_seal = self.seal();
-        self.replenish_reserve(ReservePolicy::IfSpaceIsPlentiful);
+        self.replenish_reserve();
         Ok(())
     }
 
@@ -176,7 +176,7 @@ impl MetadataLog {
             || reactor::fs::free_space(&self.dir).is_ok_and(|free| free >= 2 * wanted)
         {
             self.reserve_bytes = wanted;
-            self.replenish_reserve(ReservePolicy::IfSpaceIsPlentiful);
+            self.replenish_reserve();
         }
     }
 
@@ -241,13 +241,11 @@ impl MetadataLog {
         is_written
     }
 
-    /// Tops up the preallocated reserve once part of it is used. Best effort.
-    fn replenish_reserve(&mut self, policy: ReservePolicy) {
+    /// Tops up the preallocated reserve once part of it is used, if space is plentiful. Best effort.
+    fn replenish_reserve(&mut self) {
         let is_plenty =
             || reactor::fs::free_space(&self.dir).is_ok_and(|free| free >= 2 * self.reserve_bytes);
-        if self.allocated_to >= self.log_bytes + self.reserve_bytes - RESERVE_BYTES / 2
-            || policy == ReservePolicy::IfSpaceIsPlentiful && !is_plenty()
-        {
+        if self.allocated_to >= self.log_bytes + self.reserve_bytes - RESERVE_BYTES / 2 || !is_plenty() {
             return;
         }
         match reserve::allocate(&self.file, self.log_bytes, self.reserve_bytes) {
@@ -361,11 +359,7 @@ impl MetadataLog {
             self.file = copy;
             old
         });
-        self.replenish_reserve(if remove_legacy_reserve(&self.dir) {
-            ReservePolicy::Always
-        } else {
-            ReservePolicy::IfSpaceIsPlentiful
-        });
+        self.replenish_reserve();
         self.file.write_all_at(&unsealed.bytes, unsealed.position).map_err(io_error_at(&path))?;
         self.file.write_all_at(&vec![0; unsealed.torn_bytes], self.log_bytes).map_err(io_error_at(&path))?;
         self.file.sync_all().map_err(io_error_at(&path))?;
@@ -697,11 +691,6 @@ fn path_of(dir: &Path, base: u64, extension: &str) -> PathBuf {
 
 fn is_no_space(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
-}
-
-/// Removes the reserve file that older versions kept for a full disk. Returns whether there was one.
-fn remove_legacy_reserve(dir: &Path) -> bool {
-    blocking::remove_file(&dir.join("reserve")).is_ok() && blocking::sync_dir(dir).is_ok()
 }
 
 fn open_dir(dir: &Path) -> Result<File, MetadataLogError> {

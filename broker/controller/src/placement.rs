@@ -129,7 +129,7 @@ pub(crate) fn rebalance_records(image: &MetadataImage, disks: u32) -> Vec<Record
     let to_first_disk = |(topic, index, _): (Uuid, i32, ShardSlot)| Record::Slot {
         topic: topic.0,
         index,
-        node: Some(local.0),
+        node: local.0,
         slot: index as u64 * u64::from(disks),
     };
     unreplicated_internal_partitions(image).map(to_first_disk).collect()
@@ -137,8 +137,8 @@ pub(crate) fn rebalance_records(image: &MetadataImage, disks: u32) -> Vec<Record
 
 /// Returns the records that change the local node's shard count.
 ///
-/// Usually that is a single record. The slots are also renumbered if some are shared, as in format version 1
-/// where they were shard numbers, or if the shards would be unbalanced, which deletions can cause.
+/// Usually that is a single record. The slots are also renumbered if some are shared, as after a rebalance
+/// of the disks, or if the shards would be unbalanced, which deletions can cause.
 pub fn reshard_records(image: &MetadataImage, shards: u32) -> Vec<Record> {
     let local = image.local_node();
     let local_replicas = || {
@@ -161,7 +161,7 @@ pub fn reshard_records(image: &MetadataImage, shards: u32) -> Vec<Record> {
         records.extend(moved.map(|((topic, index, _), slot)| Record::Slot {
             topic: topic.id.0,
             index,
-            node: Some(local.0),
+            node: local.0,
             slot,
         }));
     }
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn legacy_slots_are_renumbered_once() {
+    fn shared_slots_are_renumbered_once() {
         let old = with_topic(&node_with_shards(2), 1, &[0, 1].repeat(12));
         let image = old.apply(&reshard_records(&old, 4)).unwrap().image;
         assert_eq!(image.shard_loads(), [6; 4]);

@@ -10,7 +10,7 @@ use broker_metadata::records::Record;
 use broker_metadata::records::registration::{
     DiskProgress, NodeJoinRequest, NodeRegistration, Registrations,
 };
-use broker_metadata::version::{NEWEST, NodeRoles};
+use broker_metadata::version::{HIGHEST, NodeRoles};
 use reactor::Instant;
 use tracing::{info, warn};
 
@@ -151,7 +151,7 @@ fn admission_records(image: &MetadataImage, request: &NodeJoinRequest) -> Result
         registration.node = image.next_unreserved_id(registration.node);
     }
     if image.node(registration.node).is_none()
-        && let Some(conflict) = image.registration_error(registration.node, NodeRoles::default(), NEWEST)
+        && let Some(conflict) = image.registration_error(registration.node, NodeRoles::default(), HIGHEST)
     {
         return Err(conflict);
     }

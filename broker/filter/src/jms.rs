@@ -17,7 +17,6 @@ use crate::jms_message::{JmsMessage, field_value};
 use crate::lexer::Dialect;
 use crate::parser::{self, COMPARISONS, PRODUCT_OPERATORS, SUM_OPERATORS};
 use crate::pattern::Pattern;
-use crate::regex::budget::Budget;
 use crate::value::{Comparison, Number, Value};
 use crate::{JMS_BYTES_MAX, ParseError, check_length};
 
@@ -42,7 +41,7 @@ impl JmsSelector {
         let converting = source.strip_prefix(Self::CONVERT_STRINGS);
         let text = converting.unwrap_or(source);
         check_length(text)?;
-        let (condition, _) = parser::parse(text, Dialect::Jms, Budget::DEFAULT)?;
+        let condition = parser::parse(text, Dialect::Jms)?;
         Ok(Self { condition, converts_strings: converting.is_some() })
     }
 

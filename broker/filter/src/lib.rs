@@ -42,8 +42,6 @@ use wire::kafka::record_view::RecordView;
 use crate::expression::Condition;
 pub use crate::jms::JmsSelector;
 use crate::lexer::Dialect;
-use crate::regex::LinearRegex;
-use crate::regex::budget::Budget;
 pub use crate::rocketmq::RocketMqSelector;
 
 /// The length of the longest filter.
@@ -65,8 +63,6 @@ struct Parsed {
     source: Box<str>,
     fingerprint: u64,
     condition: Condition,
-    /// The text of each regular expression in the condition.
-    regexes: Vec<String>,
 }
 
 /// The reason why a text is not a filter.
@@ -85,32 +81,16 @@ impl Filter {
     /// # Errors
     /// Fails if the text is empty or malformed, exceeds a limit, or compares values that can never be compared.
     pub fn parse(source: &str) -> Result<Self, ParseError> {
-        Self::parse_within(source, Budget::DEFAULT)
-    }
-
-    /// Parses a filter that was validated when it was stored, possibly by a version with wider limits. It must keep
-    /// working, because a queue discards the records that its filter does not select.
-    pub fn parse_stored(source: &str) -> Result<Self, ParseError> {
-        Self::parse_within(source, Budget::STORED)
-    }
-
-    /// Returns whether `source` is a filter that a node before cluster version 14 cannot parse.
-    pub fn needs_upgrade(source: &str) -> bool {
-        Self::parse(source)
-            .is_ok_and(|filter| !filter.0.regexes.iter().all(|regex| LinearRegex::suits_older_nodes(regex)))
-    }
-
-    fn parse_within(source: &str, budget: Budget) -> Result<Self, ParseError> {
         check_length(source)?;
         if source.trim().is_empty() {
             return Err(ParseError::new(source, 0, "the filter is empty; use * to select all records"));
         }
-        let (condition, regexes) = match tags::parse(source) {
-            Some(tags) => (tags?, Vec::new()),
-            None => parser::parse(source, Dialect::Filter, budget)?,
+        let condition = match tags::parse(source) {
+            Some(tags) => tags?,
+            None => parser::parse(source, Dialect::Filter)?,
         };
         let fingerprint = SipHasher13::new().hash(source.as_bytes());
-        Ok(Self(Arc::new(Parsed { source: source.into(), fingerprint, condition, regexes })))
+        Ok(Self(Arc::new(Parsed { source: source.into(), fingerprint, condition })))
     }
 
     /// Returns whether the filter is true for `record`. A filter whose value is unknown does not match.

@@ -52,8 +52,8 @@ const UNSELECTABLE_JMS_HEADERS: [&str; 5] =
 
 type Result<T> = std::result::Result<T, ParseError>;
 
-/// Parses a whole selector. Also returns the text of its regular expressions.
-pub(crate) fn parse(source: &str, dialect: Dialect, budget: Budget) -> Result<(Condition, Vec<String>)> {
+/// Parses a whole selector.
+pub(crate) fn parse(source: &str, dialect: Dialect) -> Result<Condition> {
     let mut parser = Parser {
         source,
         dialect,
@@ -61,15 +61,14 @@ pub(crate) fn parse(source: &str, dialect: Dialect, budget: Budget) -> Result<(C
         next: 0,
         terms: 0,
         depth: 0,
-        budget,
-        regexes: Vec::new(),
+        budget: Budget::DEFAULT,
     };
     let node = parser.or()?;
     let condition = parser.condition(node)?;
     if parser.peek().kind != Kind::End {
         return Err(parser.expected("AND, OR or the end of the filter"));
     }
-    Ok((condition, parser.regexes))
+    Ok(condition)
 }
 
 struct Parser<'a> {
@@ -81,7 +80,6 @@ struct Parser<'a> {
     terms: usize,
     depth: usize,
     budget: Budget,
-    regexes: Vec<String>,
 }
 
 /// A parsed expression. Whether a parenthesis opens a condition or an operand is known only at its end.
@@ -169,7 +167,6 @@ impl<'a> Parser<'a> {
             let regex = self.string()?;
             let pattern =
                 Pattern::regex(&regex, &mut self.budget).map_err(|error| self.error(start, error))?;
-            self.regexes.push(regex);
             negate_if(is_negated, Condition::Matches(self.typed(left, Type::Text)?, pattern))
         } else {
             let is_negated = self.accept("NOT");

@@ -9,7 +9,6 @@ use wire::kafka::record_view::RecordView;
 use crate::expression::{Condition, Subject};
 use crate::lexer::Dialect;
 use crate::parser;
-use crate::regex::budget::Budget;
 use crate::value::Value;
 use crate::{ParseError, check_length};
 
@@ -24,7 +23,7 @@ impl RocketMqSelector {
     /// Fails if the text is empty or malformed, or exceeds a limit.
     pub fn parse(source: &str) -> Result<Self, ParseError> {
         check_length(source)?;
-        Ok(Self(parser::parse(source, Dialect::RocketMq, Budget::DEFAULT)?.0))
+        Ok(Self(parser::parse(source, Dialect::RocketMq)?))
     }
 
     /// Returns whether the selector is true for a message. `property` returns the value of a property by its name.

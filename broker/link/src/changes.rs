@@ -49,9 +49,7 @@ impl Change {
             if context.image.links().all().count() >= LINKS_MAX {
                 return Err(invalid(format!("A cluster can have at most {LINKS_MAX} links.")));
             }
-            let records = [LinkChange::Define(definition.clone()).into_record(&name)];
-            context.require_regex_version(&records)?;
-            Ok(records.into())
+            Ok(vec![LinkChange::Define(definition.clone()).into_record(&name)])
         }))
     }
 

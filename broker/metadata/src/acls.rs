@@ -49,7 +49,7 @@ pub struct AclGeneration(u64);
 #[derive(Debug, Clone)]
 struct Rule {
     acl: Arc<Acl>,
-    /// The ACL's host. Earlier versions stored invalid hosts, which match no client.
+    /// The ACL's host, or `None` if it is not an address or a subnet and so matches no client.
     host: Option<Host>,
 }
 
@@ -123,11 +123,6 @@ impl Acls {
                 }
             });
         }
-    }
-
-    /// Returns the ACLs of a user and of `User:*`.
-    pub(crate) fn of_user(&self, user: &str) -> impl Iterator<Item = &Acl> {
-        self.user_patterns(user).flat_map(PatternMap::values).flatten().map(|rule| &*rule.acl)
     }
 
     /// Yields a topic name that no ACL names, and then one that matches each of the user's resource patterns. A

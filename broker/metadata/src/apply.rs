@@ -21,13 +21,13 @@ use broker_config::topic_config::{self, Overrides, TopicConfig};
 use storage::types::{LeaderEpoch, LogId, Offset};
 use wire::kafka::{Str, Uuid};
 
-use crate::client_quotas::{EntityPart, Quota, QuotaEntity};
+use crate::client_quotas::{Quota, QuotaEntity};
 use crate::image::{InconsistentMetadata, MetadataImage, Topic, TopicChange};
 use crate::min_isr::REPLICATED_MIN_ISR;
 use crate::partition::{Partition, Replica};
-use crate::records::Record;
 use crate::records::access::ForwardId;
 use crate::records::user::UserRecord;
+use crate::records::{QuotaRecord, Record};
 use crate::{accounting, topic_name};
 
 /// The maximum number of shards per node, which is the upper bound of the `cores` setting.
@@ -253,7 +253,7 @@ impl<'a> ImageBuilder<'a> {
     }
 
     fn apply_record(&mut self, record: &Record) -> Result<(), InconsistentMetadata> {
-        if record.min_cluster_version() > self.image.cluster_version {
+        if self.image.closed_gate(record).is_some() {
             return Err(inconsistent("a record requires a newer cluster version"));
         }
         match record {
@@ -271,7 +271,7 @@ impl<'a> ImageBuilder<'a> {
                 self.apply_partition(Uuid(*topic), partition)?;
             }
             Record::Slot { topic, index, node, slot } => {
-                self.set_slot(Uuid(*topic), *index, node.map(NodeId), ShardSlot(*slot))?;
+                self.set_slot(Uuid(*topic), *index, NodeId(*node), ShardSlot(*slot))?;
             }
             Record::RemoveTopic { topic } => self.remove_topic(Uuid(*topic))?,
             Record::TopicConfig { topic, name, value } => {
@@ -286,19 +286,7 @@ impl<'a> ImageBuilder<'a> {
                 self.image.override_sets.invalidate_configs();
                 self.defaults_changed = true;
             }
-            Record::ProducerIds { next } => {
-                self.image.next_producer_id = self.image.next_producer_id.max(*next);
-            }
-            Record::ClientQuota { client_id, name, value_bits } => {
-                let entity = QuotaEntity {
-                    user: EntityPart::Absent,
-                    client_id: EntityPart::from_name(client_id.as_deref()),
-                };
-                self.apply_quota(entity, name, *value_bits)?;
-            }
-            Record::UserQuota(quota) => {
-                self.apply_quota(QuotaEntity::from_record(quota), &quota.name, quota.value_bits)?;
-            }
+            Record::Quota(quota) => self.apply_quota(quota)?,
             Record::GroupConfig { group, name, value } => {
                 self.apply_group_config(group, name, value.as_deref());
             }
@@ -318,7 +306,6 @@ impl<'a> ImageBuilder<'a> {
                 self.set_reassignment(Uuid(*topic), *index, from, to)?;
             }
             Record::Version { version } => self.set_cluster_version(*version)?,
-            Record::InitialVersion { version } => self.image.initial_version = Some(*version),
             Record::Roles { node, roles } => self.set_roles(NodeId(*node), *roles)?,
             Record::Link(link) => self.image.links.apply(link),
             Record::User(user) => self.apply_user(user)?,
@@ -363,16 +350,15 @@ impl<'a> ImageBuilder<'a> {
         Ok(())
     }
 
-    fn apply_quota(
-        &mut self,
-        entity: QuotaEntity<'_>,
-        name: &str,
-        value_bits: Option<u64>,
-    ) -> Result<(), InconsistentMetadata> {
-        let quota = Quota::from_name(name).ok_or_else(|| inconsistent("unknown quota name"))?;
+    fn apply_quota(&mut self, record: &QuotaRecord) -> Result<(), InconsistentMetadata> {
+        if record.user.is_none() && record.client_id.is_none() {
+            return Err(inconsistent("quota for neither a user nor a client id"));
+        }
+        let entity = QuotaEntity::from_record(record);
+        let quota = Quota::from_name(&record.name).ok_or_else(|| inconsistent("unknown quota name"))?;
         let quotas = Arc::make_mut(&mut self.image.client_quotas);
         self.image.accounted_bytes -= accounting::quota_bytes(entity, quotas.entity(entity));
-        quotas.set(entity, quota, value_bits.map(f64::from_bits));
+        quotas.set(entity, quota, record.value_bits.map(f64::from_bits));
         self.image.accounted_bytes += accounting::quota_bytes(entity, quotas.entity(entity));
         Ok(())
     }
@@ -478,12 +464,11 @@ impl<'a> ImageBuilder<'a> {
         &mut self,
         id: Uuid,
         index: i32,
-        node: Option<NodeId>,
+        node: NodeId,
         slot: ShardSlot,
     ) -> Result<(), InconsistentMetadata> {
         let before = self.touch(id)?.partition(index).filter(|_| slot <= ShardSlot::MAX);
         let before = before.ok_or_else(|| inconsistent("slot assignment for an unknown partition"))?;
-        let node = node.unwrap_or(before.replicas[0].node);
         before.replica_on(node).ok_or_else(|| inconsistent("slot assignment for an unknown replica"))?;
         let with_slot = |replica: &Replica| Replica {
             slot: if replica.node == node { slot } else { replica.slot },
@@ -638,8 +623,7 @@ impl<'a> ImageBuilder<'a> {
     }
 }
 
-/// Sets or removes an override. Values are stored in canonical form, because older versions logged needlessly
-/// long forms.
+/// Sets or removes an override. Values are stored in canonical form, so that equal ones can be shared.
 fn set_override(overrides: &mut Overrides, definition: Option<&Definition>, name: &str, value: Option<&str>) {
     match value {
         Some(value) => {

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use rpds::RedBlackTreeMapSync;
 
-use crate::records::{QuotaName, Record, UserQuotaRecord};
+use crate::records::{QuotaName, QuotaRecord, Record};
 
 /// A type of client quota.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -95,13 +95,12 @@ pub struct QuotaEntity<'a> {
 }
 
 impl<'a> QuotaEntity<'a> {
-    /// Returns the entity of a user quota record.
-    pub fn from_record(record: &'a UserQuotaRecord) -> Self {
-        let part = |name: &'a QuotaName| EntityPart::from_name(name.0.as_deref());
-        Self {
-            user: part(&record.user),
-            client_id: record.client_id.as_ref().map_or(EntityPart::Absent, part),
-        }
+    /// Returns the entity of a quota record.
+    pub fn from_record(record: &'a QuotaRecord) -> Self {
+        let part = |name: &'a Option<QuotaName>| {
+            name.as_ref().map_or(EntityPart::Absent, |name| EntityPart::from_name(name.0.as_deref()))
+        };
+        Self { user: part(&record.user), client_id: part(&record.client_id) }
     }
 
     /// Returns the record that sets `quota` on this entity, or removes it if `value` is `None`.
@@ -110,14 +109,8 @@ impl<'a> QuotaEntity<'a> {
         let owned = |part: EntityPart<'_>| {
             (part != EntityPart::Absent).then(|| QuotaName(part.name().map(str::to_owned)))
         };
-        match (owned(self.user), owned(self.client_id)) {
-            (Some(user), client_id) => {
-                Record::UserQuota(Box::new(UserQuotaRecord { user, client_id, name, value_bits }))
-            }
-            (None, client_id) => {
-                Record::ClientQuota { client_id: client_id.and_then(|id| id.0), name, value_bits }
-            }
-        }
+        let (user, client_id) = (owned(self.user), owned(self.client_id));
+        Record::Quota(Box::new(QuotaRecord { user, client_id, name, value_bits }))
     }
 
     /// Returns the total length of the entity's names in bytes.

@@ -143,7 +143,7 @@ fn effective_value(
     };
     let default_min_isr = |factor_setting| {
         let replicas = capped(image.settings().text(factor_setting)?);
-        image.derived_min_isr("", replicas, &Overrides::new())
+        image.derived_min_isr(replicas, &Overrides::new())
     };
     match (name, source) {
         (_, _) if name.ends_with(".replication.factor") => text.map(|text| capped(&text).to_string()),

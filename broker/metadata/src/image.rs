@@ -36,7 +36,7 @@ use crate::topic_name;
 use crate::topic_table::TopicTable;
 use crate::users::Users;
 use crate::users::grants::Grants;
-use crate::version::{self, NodeRoles};
+use crate::version::NodeRoles;
 use crate::view_topic::ViewIndex;
 
 /// The metadata of a topic.
@@ -158,8 +158,6 @@ pub struct MetadataImage {
     listen_mode: Option<ListenMode>,
     pub(crate) cluster_id: Str,
     pub(crate) cluster_version: u8,
-    /// See [`Record::InitialVersion`](crate::records::Record::InitialVersion).
-    pub(crate) initial_version: Option<u8>,
     pub(crate) nodes: BTreeMap<NodeId, Node>,
     /// See [`Self::term_of`].
     pub(crate) terms: BTreeMap<NodeId, u64>,
@@ -189,8 +187,6 @@ pub struct MetadataImage {
     /// The first topic, in name order, that may not reflect the latest broker configuration change yet.
     pub(crate) stale_from: Option<Str>,
     pub(crate) next_log: LogId,
-    /// The next producer id for older versions, which allocate ids sequentially. Kept in case of a downgrade.
-    pub(crate) next_producer_id: i64,
     pub(crate) partition_count: usize,
     pub(crate) accounted_bytes: u64,
     /// The number of replicas on each shard of the local node.
@@ -227,8 +223,7 @@ impl MetadataImage {
             listen_mode: ListenMode::read(local.settings.text("listen")).ok(),
             local,
             cluster_id: Str::default(),
-            cluster_version: version::IMPLIED,
-            initial_version: None,
+            cluster_version: 0,
             nodes: BTreeMap::new(),
             terms: BTreeMap::new(),
             topics: TopicTable::new(),
@@ -252,7 +247,6 @@ impl MetadataImage {
             default_config: Arc::new(default_config),
             stale_from: None,
             next_log: LogId(1),
-            next_producer_id: 0,
             partition_count: 0,
             accounted_bytes: 0,
             shard_loads: Vec::new(),
@@ -270,7 +264,7 @@ impl MetadataImage {
         &self.cluster_id
     }
 
-    /// Returns the cluster [`version`].
+    /// Returns the cluster [version](crate::version), which is 0 until the first startup completes.
     pub fn cluster_version(&self) -> u8 {
         self.cluster_version
     }

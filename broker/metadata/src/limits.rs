@@ -35,6 +35,3 @@ pub const PATTERN_BYTES_MAX: usize = 4 << 10;
 pub const TOPIC_PERMISSION_FILTERS_MAX: usize = 128;
 /// The number of loss reports whose details the metadata keeps. Further ones are only counted.
 pub const LOSS_REPORTS_MAX: usize = 100;
-/// The number of comparisons behind the log line about access that an upgrade ends. The control thread does not yield
-/// between them.
-pub const UPGRADE_SUMMARY_CHECKS_MAX: usize = 20_000;

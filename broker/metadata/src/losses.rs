@@ -62,13 +62,12 @@ mod tests {
     use super::*;
     use crate::image::LocalContext;
     use crate::records::{decode, encode};
-    use crate::version::WITH_SELF_RECOVERY;
     use broker_config::ids::NodeId;
 
     #[test]
     fn loss_reports_are_deduplicated_bounded_and_kept_by_snapshots() {
         let empty = MetadataImage::empty(LocalContext { node: NodeId(1), settings: Arc::default() }).unwrap();
-        let mut image = empty.apply(&[Record::Version { version: WITH_SELF_RECOVERY }]).unwrap().image;
+        let mut image = empty.clone();
         let report = |partition| {
             let (topic, saved) = ("t".to_owned(), "file".to_owned());
             LossReport { topic, partition, node: 1, from: 3, to: 9, committed: 0, time_ms: 1, saved }

@@ -1,12 +1,9 @@
-//! The cases in which a topic's `min.insync.replicas` does not follow from its configuration layers
-//! (decision 0039). They depend on the cluster version at which the cluster was created, so that an upgrade
-//! does not change when an existing cluster accepts writes.
+//! The default of `min.insync.replicas`, which depends on a topic's replication factor (decision 0039).
 
 use broker_config::ids::NodeId;
 use broker_config::topic_config::Overrides;
 
 use crate::image::{MetadataImage, Topic};
-use crate::topic_name::OFFSETS_TOPIC;
 
 /// The name of the setting, for both topics and brokers.
 pub const MIN_ISR: &str = "min.insync.replicas";
@@ -19,20 +16,14 @@ pub(crate) const REPLICATED_MIN_ISR: i32 = 2;
 impl MetadataImage {
     /// Returns the `min.insync.replicas` of a topic with `replicas` replicas, if it differs from the value in
     /// the topic's configuration layers.
-    pub fn derived_min_isr(&self, topic: &str, replicas: usize, overrides: &Overrides) -> Option<i32> {
+    pub fn derived_min_isr(&self, replicas: usize, overrides: &Overrides) -> Option<i32> {
         if overrides.contains_key(MIN_ISR) {
             return None;
         }
         let dynamic = |node: Option<NodeId>| self.broker_overrides(node)?.get(MIN_ISR).map(String::as_str);
         let configured =
             dynamic(Some(self.local_node())).or(dynamic(None)).or(self.settings().explicit(MIN_ISR));
-        // Clusters have recorded their initial version since version 7, which introduced the default.
-        if self.initial_version.is_some() {
-            (configured.is_none() && replicas >= REPLICAS_MIN).then_some(REPLICATED_MIN_ISR)
-        } else {
-            // In older clusters, the offsets topic ignores the broker's setting.
-            (topic == OFFSETS_TOPIC && configured.is_some_and(|value| value != "1")).then_some(1)
-        }
+        (configured.is_none() && replicas >= REPLICAS_MIN).then_some(REPLICATED_MIN_ISR)
     }
 
     /// Like [`Self::derived_min_isr`], for an existing topic.
@@ -40,7 +31,7 @@ impl MetadataImage {
         // The value is capped for each partition, so the most replicated one decides.
         let mut counts = topic.partitions.iter().map(super::partition::Partition::effective_replica_count);
         let replicas = counts.find(|count| *count >= REPLICAS_MIN).unwrap_or(1);
-        self.derived_min_isr(&topic.name, replicas, &topic.overrides)
+        self.derived_min_isr(replicas, &topic.overrides)
     }
 }
 
@@ -52,19 +43,17 @@ mod tests {
     use crate::describe;
     use crate::image::LocalContext;
     use crate::records::{PartitionRecord, Record};
-    use crate::topic_name::TRANSACTIONS_TOPIC;
+    use crate::topic_name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
     use broker_config::Settings;
 
     const TOPICS: [(&str, i32); 6] =
         [("one", 1), ("two", 2), ("three", 3), ("tuned", 3), (OFFSETS_TOPIC, 3), (TRANSACTIONS_TOPIC, 3)];
 
     /// Returns a cluster with [`TOPICS`], whose topic `tuned` overrides an unrelated setting.
-    fn cluster(is_new: bool, configured: Option<&str>) -> MetadataImage {
+    fn cluster(configured: Option<&str>) -> MetadataImage {
         let mut settings = Settings::default();
         configured.map_or(Ok(()), |value| settings.set(MIN_ISR, value, None)).unwrap();
-        let version = 7;
-        let mut records = vec![Record::Version { version }];
-        records.extend(is_new.then_some(Record::InitialVersion { version }));
+        let mut records = Vec::new();
         for (number, (name, replicas)) in (0_u8..).zip(TOPICS) {
             let (topic, first_log) = ([number + 1; 16], u64::from(number) * 10);
             let state = PartitionRecord::new((1..=replicas).map(|node| (node, first_log + node as u64)), 0);
@@ -78,8 +67,7 @@ mod tests {
         });
         let empty =
             MetadataImage::empty(LocalContext { node: NodeId(1), settings: Arc::new(settings) }).unwrap();
-        // Go through a snapshot, which must preserve the initial version.
-        empty.replay(&[empty.replay(&[records]).unwrap().snapshot_records()]).unwrap()
+        empty.replay(&[records]).unwrap()
     }
 
     /// Returns the value in effect for each topic, after checking that it is also the described one.
@@ -94,25 +82,17 @@ mod tests {
     }
 
     #[test]
-    fn new_cluster_defaults_to_two_for_three_replicas() {
-        assert_eq!(min_isr(&cluster(true, None)), [1, 1, 2, 2, 2, 2]);
-        assert_eq!(min_isr(&cluster(true, Some("1"))), [1; 6]);
-        assert_eq!(min_isr(&cluster(true, Some("3"))), [3; 6]);
-    }
-
-    #[test]
-    fn older_cluster_keeps_its_defaults() {
-        assert_eq!(min_isr(&cluster(false, None)), [1; 6]);
-        assert_eq!(min_isr(&cluster(false, Some("2"))), [2, 2, 2, 2, 1, 2]);
+    fn default_is_two_for_three_replicas() {
+        assert_eq!(min_isr(&cluster(None)), [1, 1, 2, 2, 2, 2]);
+        assert_eq!(min_isr(&cluster(Some("1"))), [1; 6]);
+        assert_eq!(min_isr(&cluster(Some("3"))), [3; 6]);
     }
 
     #[test]
     fn dynamic_settings_override_the_default() {
         let (name, value) = (|| MIN_ISR.to_owned(), || Some("1".to_owned()));
         let after = |record| {
-            min_isr(
-                &cluster(true, None).apply(&[record]).unwrap().image.refresh_topic_configs(usize::MAX).image,
-            )
+            min_isr(&cluster(None).apply(&[record]).unwrap().image.refresh_topic_configs(usize::MAX).image)
         };
         assert_eq!(after(Record::BrokerConfig { node: None, name: name(), value: value() }), [1; 6]);
         assert_eq!(

@@ -158,7 +158,6 @@ impl Partition {
             node: replica.node.0,
             slot: replica.slot.0,
             log: replica.log.0,
-            reserved_logs: Vec::new(),
             in_sync: replica.in_sync,
             is_adding: replica.is_adding,
         };
@@ -170,7 +169,6 @@ impl Partition {
             leader: self.leader.map(|log| log.0),
             leader_epoch: self.leader_epoch.0,
             epoch_bump_version: self.epoch_bump_version,
-            reserved_producer_id: None,
         }
     }
 

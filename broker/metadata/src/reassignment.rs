@@ -17,7 +17,6 @@ use wire::kafka::Uuid;
 use crate::image::MetadataImage;
 use crate::partition::{LostReplica, Partition, Reassignment, Replica};
 use crate::records::Record;
-use crate::version::WITH_SELF_RECOVERY;
 
 /// Collects partition changes into one batch of records.
 #[derive(Debug)]
@@ -240,8 +239,7 @@ impl<'a> PartitionChanges<'a> {
         if after.reassignment != before.reassignment {
             self.records.push(after.reassignment_record(topic));
         }
-        if after.unproven_epoch != before.unproven_epoch && self.image.cluster_version() >= WITH_SELF_RECOVERY
-        {
+        if after.unproven_epoch != before.unproven_epoch {
             self.records.push(Record::UnprovenElection {
                 topic: topic.0,
                 index,

@@ -3,9 +3,9 @@
 //! A batch of records holds one decision, and is written, synced and applied atomically. It is encoded as a
 //! format version byte followed by an rkyv archive, which is validated with bytecheck before it is read.
 //!
-//! A new record type can be appended to [`Record`] without changing the format version if it is no larger
-//! than the largest existing variant, which determines the layout of all. Any other change needs a new format
-//! version, and this module must then read both. The fixtures of each version enforce this.
+//! A new record type can be appended to [`Record`], behind a [gate](crate::version::Gate), if it is no larger than the
+//! largest existing variant, which determines the layout of all. Any other change needs a new format version. The
+//! fixtures enforce this.
 // rkyv's derive macros generate undocumented types.
 #![allow(missing_docs)]
 
@@ -21,15 +21,14 @@ pub mod remote;
 pub mod route_summary;
 pub mod rule;
 pub mod user;
-mod v1;
 
 use rkyv::rancor;
 use rkyv::util::AlignedVec;
 use rkyv::with::{AsVec, With};
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// The format version that this program writes.
-pub const FORMAT_VERSION: u8 = 2;
+/// The format version that this program reads and writes.
+pub const FORMAT_VERSION: u8 = 3;
 
 /// A topic id: the 16 bytes of a random UUID. Ids are never reused.
 pub type TopicIdBytes = [u8; 16];
@@ -90,8 +89,8 @@ pub enum Record {
         topic: TopicIdBytes,
         /// The partition index.
         index: i32,
-        /// The replica's node. `None` in format version 1, which had only one replica.
-        node: Option<i32>,
+        /// The replica's node.
+        node: i32,
         /// The new slot.
         slot: u64,
     },
@@ -118,23 +117,8 @@ pub enum Record {
         /// The value, or `None` to remove the override.
         value: Option<String>,
     },
-    /// Marks all producer ids below `next` as allocated. Used by older versions, which allocated ids
-    /// sequentially.
-    ProducerIds {
-        /// The next producer id to allocate.
-        next: i64,
-    },
-    /// Sets or removes a quota on a client id.
-    ClientQuota {
-        /// The client id, or `None` for the default that applies to ids without their own quota.
-        client_id: Option<String>,
-        /// Kafka's name for the quota, such as `producer_byte_rate`.
-        name: String,
-        /// The bits of the `f64` value, or `None` to remove the quota.
-        value_bits: Option<u64>,
-    },
-    /// Sets or removes a quota on a user or a pair of user and client id. Boxed to keep records small.
-    UserQuota(Box<UserQuotaRecord>),
+    /// Sets or removes a quota.
+    Quota(Box<QuotaRecord>),
     /// Sets or removes a configuration override of a group, which need not exist.
     GroupConfig {
         /// The group id.
@@ -190,8 +174,8 @@ pub enum Record {
         /// The target nodes, or empty if the reassignment has ended.
         to: Vec<i32>,
     },
-    /// Raises the cluster [version](crate::version) once all nodes support it. Records of that version may
-    /// follow.
+    /// Sets the cluster [version](crate::version) of a new cluster, or raises it once all nodes support the next one.
+    /// Records of that version may follow.
     Version {
         /// The new version, which never decreases.
         version: u8,
@@ -209,12 +193,6 @@ pub enum Record {
     Acl(Box<acl::Acl>),
     /// Removes an existing ACL.
     RemoveAcl(Box<acl::Acl>),
-    /// Records the cluster version at which the cluster was created, which determines its defaults. Clusters
-    /// that were created before version 7 have no such record.
-    InitialVersion {
-        /// The version, which never changes.
-        version: u8,
-    },
     /// Changes a namespace, or one of the AMQP definitions.
     Messaging(Box<messaging::MessagingRecord>),
     /// Sets the state of a node's [disks](crate::disks), and ends the leaderships of the replicated partitions on
@@ -266,11 +244,9 @@ impl Record {
             Self::TopicConfig { name, value, .. } | Self::BrokerConfig { name, value, .. } => {
                 name.len() + bytes(value)
             }
-            Self::ClientQuota { client_id, name, .. } => bytes(client_id) + name.len(),
-            Self::UserQuota(quota) => {
-                bytes(&quota.user.0)
-                    + quota.client_id.as_ref().map_or(0, |id| bytes(&id.0))
-                    + quota.name.len()
+            Self::Quota(quota) => {
+                let names = quota.user.iter().chain(&quota.client_id);
+                names.map(|name| bytes(&name.0)).sum::<usize>() + quota.name.len()
             }
             Self::GroupConfig { group, name, value } => group.len() + name.len() + bytes(value),
             Self::Shards { .. }
@@ -286,9 +262,7 @@ impl Record {
             | Self::RemoveNode { .. }
             | Self::Reassignment { .. }
             | Self::Version { .. }
-            | Self::InitialVersion { .. }
-            | Self::Roles { .. }
-            | Self::ProducerIds { .. } => 0,
+            | Self::Roles { .. } => 0,
             Self::Messaging(record) => record.bytes(),
             Self::Remote(record) => record.text_bytes(),
             Self::Backup(state) => state.bytes(),
@@ -303,13 +277,16 @@ impl Record {
     }
 }
 
-/// Like [`Record::ClientQuota`], but for an entity that includes a user.
+/// A quota on a user, a client id or a pair of both.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct UserQuotaRecord {
-    pub user: QuotaName,
+pub struct QuotaRecord {
+    /// The user, or `None` if all users of the client id share the quota.
+    pub user: Option<QuotaName>,
     /// The client id, or `None` if all clients of the user share the quota.
     pub client_id: Option<QuotaName>,
+    /// Kafka's name for the quota, such as `producer_byte_rate`.
     pub name: String,
+    /// The bits of the `f64` value, or `None` to remove the quota.
     pub value_bits: Option<u64>,
 }
 
@@ -326,22 +303,13 @@ pub struct PartitionRecord {
     pub leader: Option<u64>,
     pub leader_epoch: i32,
     pub epoch_bump_version: u64,
-    /// Reserved by the disk format: written as `None` and ignored when read.
-    pub reserved_producer_id: Option<i64>,
 }
 
 impl PartitionRecord {
     /// Creates a new partition from pairs of node id and log id. All replicas are in sync and use `slot`, and
     /// the first is the leader.
     pub fn new(logs: impl IntoIterator<Item = (i32, u64)>, slot: u64) -> Self {
-        let replica = |(node, log)| ReplicaRecord {
-            node,
-            slot,
-            log,
-            reserved_logs: Vec::new(),
-            in_sync: true,
-            is_adding: false,
-        };
+        let replica = |(node, log)| ReplicaRecord { node, slot, log, in_sync: true, is_adding: false };
         let replicas: Vec<ReplicaRecord> = logs.into_iter().map(replica).collect();
         Self {
             leader: replicas.first().map(|first| first.log),
@@ -350,7 +318,6 @@ impl PartitionRecord {
             isr_version: 0,
             leader_epoch: 0,
             epoch_bump_version: 0,
-            reserved_producer_id: None,
         }
     }
 }
@@ -361,25 +328,8 @@ pub struct ReplicaRecord {
     pub node: i32,
     pub slot: u64,
     pub log: u64,
-    /// Reserved by the disk format: written empty and ignored when read.
-    pub reserved_logs: Vec<ReservedLogRecord>,
     pub in_sync: bool,
     pub is_adding: bool,
-}
-
-/// The element type of [`ReplicaRecord::reserved_logs`]. It is part of the disk format but is never written.
-#[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct ReservedLogRecord {
-    pub kind: ReservedLogKind,
-    pub log: u64,
-}
-
-/// The kind of a [`ReservedLogRecord`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub enum ReservedLogKind {
-    Cursors,
-    Delays,
-    DueTimes,
 }
 
 /// The stored form of a [`LostReplica`](crate::partition::LostReplica).
@@ -404,7 +354,7 @@ pub struct EndpointRecord {
 #[derive(Debug, thiserror::Error)]
 pub enum RecordCodecError {
     /// The batch has a format version that this program does not support.
-    #[error("unsupported metadata record format version {0}; this program supports up to {FORMAT_VERSION}")]
+    #[error("unsupported metadata record format version {0}; this program supports {FORMAT_VERSION}")]
     Version(u8),
     /// The bytes are not valid for their format version.
     #[error("malformed metadata records: {0}")]
@@ -430,21 +380,12 @@ pub fn encode(batch: &[Record]) -> Result<Vec<u8>, RecordCodecError> {
 pub fn decode(bytes: &[u8]) -> Result<Vec<Record>, RecordCodecError> {
     let (version, archive) =
         bytes.split_first().ok_or_else(|| RecordCodecError::Malformed("empty".to_owned()))?;
+    if *version != FORMAT_VERSION {
+        return Err(RecordCodecError::Version(*version));
+    }
     let mut aligned = AlignedVec::<16>::with_capacity(archive.len());
     aligned.extend_from_slice(archive);
-    match *version {
-        1 => {
-            let old = rkyv::from_bytes::<Vec<v1::RecordV1>, rancor::Error>(&aligned).map_err(malformed)?;
-            let batch: Option<Vec<Record>> = old.into_iter().map(v1::RecordV1::into_record).collect();
-            batch.ok_or_else(|| {
-                RecordCodecError::Malformed(
-                    "a version 1 partition does not have exactly one replica".to_owned(),
-                )
-            })
-        }
-        FORMAT_VERSION => rkyv::from_bytes::<Vec<Record>, rancor::Error>(&aligned).map_err(malformed),
-        other => Err(RecordCodecError::Version(other)),
-    }
+    rkyv::from_bytes::<Vec<Record>, rancor::Error>(&aligned).map_err(malformed)
 }
 
 #[allow(clippy::needless_pass_by_value)] // `map_err` passes the error by value.
@@ -453,135 +394,4 @@ fn malformed(error: rancor::Error) -> RecordCodecError {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
-    use super::*;
-
-    /// Returns one record of each original type.
-    pub(crate) fn samples() -> Vec<Record> {
-        let (topic, name) = ([7; 16], "retention.ms".to_owned());
-        vec![
-            Record::Cluster { id: "cluster".to_owned() },
-            Record::Node {
-                node: 1,
-                rack: Some("a".to_owned()),
-                endpoints: vec![EndpointRecord {
-                    listener: "PLAINTEXT".to_owned(),
-                    host: "127.0.0.1".to_owned(),
-                    port: 9092,
-                }],
-            },
-            Record::Shards { node: 1, count: 2 },
-            Record::NextLogId { next: 5 },
-            Record::Topic { topic, name: "orders".to_owned() },
-            Record::Partition { topic, index: 0, state: Box::new(PartitionRecord::new([(1, 5)], 1)) },
-            Record::Slot { topic, index: 0, node: None, slot: 0 },
-            Record::TopicConfig { topic, name: name.clone(), value: Some("1".to_owned()) },
-            Record::BrokerConfig { node: None, name, value: None },
-            Record::ProducerIds { next: 1000 },
-            Record::RemoveTopic { topic },
-        ]
-    }
-
-    /// Returns a partition record with every field populated, except for the reserved ones.
-    pub(crate) fn replicated() -> PartitionRecord {
-        let mut record = PartitionRecord::new([(1, 20), (2, 23), (3, 24)], 1 << 40);
-        (record.replicas[2].in_sync, record.replicas[2].is_adding) = (false, true);
-        PartitionRecord {
-            lost_replicas: vec![LostReplicaRecord { log: 19, in_sync: true }],
-            isr_version: 3,
-            leader: Some(23),
-            leader_epoch: 7,
-            epoch_bump_version: 1234,
-            ..record
-        }
-    }
-
-    #[test]
-    fn batch_round_trips() {
-        for batch in [vec![], samples()] {
-            assert_eq!(decode(&encode(&batch).unwrap()).unwrap(), batch);
-        }
-    }
-
-    #[test]
-    fn unknown_version_and_corrupt_bytes_are_errors() {
-        let good = encode(&samples()).unwrap();
-        assert!(matches!(decode(&[]), Err(RecordCodecError::Malformed(_))));
-        assert!(matches!(decode(&[3, 0, 0]), Err(RecordCodecError::Version(3))));
-        for len in 1..good.len() {
-            // The archive's root is at the end, so a truncated batch may happen to decode. It must never
-            // panic.
-            let _ = decode(&good[..len]);
-        }
-        let mut rng = fastrand::Rng::with_seed(1);
-        for _ in 0..2000 {
-            let mut bad = good.clone();
-            bad[rng.usize(1..good.len())] ^= rng.u8(1..);
-            let _ = decode(&bad);
-        }
-    }
-
-    #[test]
-    fn quotas_round_trip() {
-        let quota = |client_id: Option<&str>, value: Option<f64>| Record::ClientQuota {
-            client_id: client_id.map(str::to_owned),
-            name: "producer_byte_rate".to_owned(),
-            value_bits: value.map(f64::to_bits),
-        };
-        let batch = [quota(None, Some(1e6)), quota(Some("x"), Some(0.5)), quota(Some("x"), None)];
-        assert_eq!(decode(&encode(&batch).unwrap()).unwrap(), batch);
-    }
-
-    #[test]
-    fn version_1_fixture_decodes() {
-        let bytes = include_bytes!("fixtures/records.v1");
-        assert_eq!(decode(bytes).unwrap(), samples());
-    }
-
-    #[test]
-    fn version_2_fixture_decodes() {
-        let mut batch = samples();
-        // The fixture populates the reserved fields, which pins their layout.
-        let mut state = PartitionRecord { reserved_producer_id: Some(1 << 61), ..replicated() };
-        let logs = [(ReservedLogKind::Cursors, 21), (ReservedLogKind::DueTimes, 22)];
-        state.replicas[0].reserved_logs = logs.map(|(kind, log)| ReservedLogRecord { kind, log }).to_vec();
-        batch.push(Record::Partition { topic: [7; 16], index: 1, state: Box::new(state) });
-        batch.push(Record::Slot { topic: [7; 16], index: 1, node: Some(2), slot: 9 });
-        let fixture = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/fixtures/records.v2");
-        let Ok(bytes) = std::fs::read(&fixture) else {
-            std::fs::write(&fixture, encode(&batch).unwrap()).unwrap();
-            panic!(
-                "{} was missing and has been regenerated; only an unreleased format version may \
-                 change its fixture",
-                fixture.display()
-            );
-        };
-        assert_eq!(decode(&bytes).unwrap(), batch);
-    }
-
-    /// Returns the record types that were added after the first version 2 fixture.
-    pub(crate) fn user_and_group_samples() -> Vec<Record> {
-        let named = |name: Option<&str>| QuotaName(name.map(str::to_owned));
-        let quota = |user, client_id| {
-            let (name, value_bits) = ("consumer_byte_rate".to_owned(), Some(2e6_f64.to_bits()));
-            Record::UserQuota(Box::new(UserQuotaRecord { user: named(user), client_id, name, value_bits }))
-        };
-        let (name, value) = ("share.isolation.level".to_owned(), Some("read_committed".to_owned()));
-        vec![
-            quota(None, None),
-            quota(Some("u"), Some(named(None))),
-            quota(Some("u"), Some(named(Some("c")))),
-            Record::GroupConfig { group: "g".to_owned(), name, value },
-        ]
-    }
-
-    #[test]
-    fn user_quota_and_group_config_fixture_decodes() {
-        assert_eq!(decode(include_bytes!("fixtures/users-and-groups.v2")).unwrap(), user_and_group_samples());
-    }
-
-    #[test]
-    fn archived_record_is_no_larger_than_in_version_1() {
-        assert!(size_of::<ArchivedRecord>() <= size_of::<rkyv::Archived<v1::RecordV1>>());
-    }
-}
+pub(crate) mod tests;

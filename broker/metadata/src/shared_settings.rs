@@ -56,7 +56,7 @@ pub fn shared_settings(config: &BrokerConfig, image: &MetadataImage) -> Vec<(Str
     }
     // An unset `min.insync.replicas` differs from 1 only for replicated topics, so describe one of those.
     let no_overrides = Overrides::new();
-    let min_isr = image.derived_min_isr("", REPLICAS_MIN, &no_overrides);
+    let min_isr = image.derived_min_isr(REPLICAS_MIN, &no_overrides);
     for default in describe::topic(image, &no_overrides, min_isr) {
         if let Some(definition) =
             topic_config::find(default.name).filter(|_| TOPIC_DEFAULTS.contains(&default.name))

@@ -3,7 +3,7 @@
 
 use crate::image::{MetadataImage, Topic};
 use crate::records::Record;
-use crate::version::{self, NodeRoles};
+use crate::version::NodeRoles;
 
 impl MetadataImage {
     /// Returns the records that rebuild this image, except for its version, from an empty one.
@@ -13,10 +13,10 @@ impl MetadataImage {
 
     /// Like [`Self::snapshot_records`], but creates the records of each topic only when they are needed.
     pub fn snapshot_iter(&self) -> impl Iterator<Item = Record> {
-        let mut records = vec![Record::Cluster { id: self.cluster_id.as_str().to_owned() }];
-        let version = self.cluster_version;
-        records.extend((version > version::IMPLIED).then_some(Record::Version { version }));
-        records.extend(self.initial_version.map(|version| Record::InitialVersion { version }));
+        let mut records = vec![
+            Record::Version { version: self.cluster_version },
+            Record::Cluster { id: self.cluster_id.as_str().to_owned() },
+        ];
         for node in self.nodes.values() {
             records.extend(node.registration.clone().map(Box::new).map(Record::Registration));
             let rack = node.rack.as_ref().map(|rack| rack.as_str().to_owned());
@@ -67,10 +67,7 @@ impl MetadataImage {
             .chain(self.messaging.snapshot_records().map(Record::from))
             .chain(self.access_records().map(Record::from))
             .chain(self.remote.snapshot_records().map(Record::from))
-            .chain([
-                Record::NextLogId { next: self.next_log.0 },
-                Record::ProducerIds { next: self.next_producer_id },
-            ])
+            .chain([Record::NextLogId { next: self.next_log.0 }])
     }
 }
 
@@ -116,7 +113,7 @@ mod tests {
 
     use super::*;
     use crate::image::LocalContext;
-    use crate::records::tests::{samples, user_and_group_samples};
+    use crate::records::tests::{quota_and_group_samples, samples};
     use broker_config::Settings;
     use broker_config::ids::NodeId;
 
@@ -131,12 +128,7 @@ mod tests {
             name: "log.segment.bytes".to_owned(),
             value: Some("1048576".to_owned()),
         });
-        samples.extend([None, Some("a".to_owned())].map(|client_id| Record::ClientQuota {
-            client_id,
-            name: "producer_byte_rate".to_owned(),
-            value_bits: Some(1e6_f64.to_bits()),
-        }));
-        samples.extend(user_and_group_samples());
+        samples.extend(quota_and_group_samples());
         let image = empty.apply(&samples).unwrap().image;
         let rebuilt = empty.apply(&image.snapshot_records()).unwrap().image;
         assert_eq!(rebuilt.snapshot_records(), image.snapshot_records());

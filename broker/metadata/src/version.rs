@@ -1,141 +1,66 @@
-//! The cluster version, which determines the record types that nodes may write (decision 0025).
+//! The cluster version, which determines what nodes may write and send to each other (decisions 0025 and 0118).
 //!
-//! A node exits when it meets an unknown record type, so the version is raised only once all nodes support
-//! the next one.
+//! A node exits when it meets an unknown record type, so the version is raised only once all nodes support the next
+//! one. A cluster or a standalone node writes its first version when it is created.
 //!
-//! A node serves only at [`OLDEST`] or later (decision 0086). It replays metadata of any earlier version, and
-//! raises the version before its shards start, so only the features of later versions need a check.
-//!
-//! | version | adds |
-//! |---|---|
-//! | 14 | timed elections, loss reports and reports of write faults; PCRE's syntax in regular expressions |
-//! | 15 | consistent hash exchanges; global parameters; resource reports; TTL history and 256 priorities |
-//! | 16 | MQTT backlogs on the log; MQTT routes, fencing and sessions per user |
-//! | 17 | grants, disabled users and owners of forwards; a DENY covers all protocols; a dynamic `log.level` |
-//! | 18 | `durability=async` for topics and queues; receipts from followers |
-//! | 19 | the calls of the RocketMQ front end; the topic setting `rocketmq.group` |
+//! Compatibility is owed to releases, and a release adds at most one cluster version. Whatever the previous release
+//! cannot handle gets a [`Gate`]. No other code may depend on the version, which the `tidy` test checks.
 
 use broker_config::broker_ids::{DIRECT_NODE_MAX, IDS_PER_NODE};
 use broker_config::ids::NodeId;
-pub use broker_config::node_roles::{NEWEST, NodeRoles, OLDEST};
-use broker_config::topic_config::ROCKETMQ_GROUP;
-use broker_filter::Filter;
-use broker_filter::regex::NameRegex;
-use wire::amqp::{Table, Value};
+#[cfg(any(test, feature = "test-support"))]
+pub use broker_config::node_roles::NEXT;
+pub use broker_config::node_roles::{HIGHEST, NEWEST, NodeRoles, OLDEST};
 
 use crate::image::{MetadataImage, Node};
-use crate::messaging::arguments::{FILTER, is_jms};
-use crate::messaging::bindings::Binding;
-use crate::messaging::exchange::{ExchangeKind, SYSTEM_DELAYS};
-use crate::namespaces::DEFAULT_PREFIX;
 use crate::records::Record;
-use crate::records::link::LinkChange;
-use crate::records::messaging::MessagingRecord;
 
 /// The feature name of the cluster version in `ApiVersions` and `UpdateFeatures` (KIP-584).
 pub const FEATURE: &str = "corelane.version";
-/// The version of metadata that has no [`Record::Version`].
-pub const IMPLIED: u8 = 2;
-/// The first version with timed elections and [loss reports](crate::losses) (decision 0081).
-pub const WITH_SELF_RECOVERY: u8 = 14;
-/// The first version with the records and calls that keep queues from losing or repeating messages.
-pub const WITH_QUEUE_GUARANTEES: u8 = 15;
-/// The first version with MQTT backlogs on the log, routes, fencing and sessions per user (decisions 0099 to 0105).
-pub const MQTT_ON_THE_LOG: u8 = 16;
-/// The first version with grants, disabled users, owners of forwards and a DENY that covers all protocols (decision
-/// 0106).
-pub const UNIFIED_ACCESS: u8 = 17;
-/// The first version with `durability=async` (decision 0111).
-pub const ASYNC_DURABILITY: u8 = 18;
-/// The first version that serves RocketMQ clients (decision 0114).
-pub const ROCKETMQ: u8 = 19;
-/// The first version that serves AMQP 1.0 clients and evaluates their selectors (decisions 0116 and 0117).
-pub const AMQP_1_0: u8 = 20;
+/// The topic that only a cluster at version [`NEXT`] can create.
+#[cfg(any(test, feature = "test-support"))]
+pub const NEXT_TOPIC: &str = "needs-the-next-cluster-version";
 
-impl Record {
-    /// Returns whether the record has a regular expression that requires [`WITH_SELF_RECOVERY`]. An older node would
-    /// exit when it applies the record, or ignore the filter. This compiles the expression.
-    pub fn has_newer_regex(&self) -> bool {
-        match self {
-            Self::TopicConfig { name, value: Some(value), .. }
-            | Self::GroupConfig { name, value: Some(value), .. } => {
-                matches!(name.as_str(), "view.filter" | "share.filter") && Filter::needs_upgrade(value.trim())
-            }
-            Self::Link(link) => {
-                let LinkChange::Define(link) = &link.change else { return false };
-                [&link.topics, &link.groups].iter().any(|pattern| NameRegex::needs_upgrade(pattern))
-            }
-            Self::Messaging(record) => match &**record {
-                MessagingRecord::Policy { pattern, .. } => NameRegex::needs_upgrade(pattern),
-                MessagingRecord::Permissions { patterns, .. } => {
-                    patterns.iter().any(|pattern| NameRegex::needs_upgrade(pattern))
-                }
-                MessagingRecord::Queue(queue) => Table::decode(&queue.arguments).is_ok_and(|arguments| {
-                    arguments.get(FILTER).and_then(Value::as_str).is_some_and(Filter::needs_upgrade)
-                }),
-                _ => false,
-            },
-            _ => false,
-        }
+/// A feature that a cluster may use only once it has reached a version.
+#[derive(Debug)]
+pub struct Gate {
+    /// The first cluster version with the feature.
+    pub version: u8,
+    /// The name of the feature, which starts the sentence of an error message.
+    pub feature: &'static str,
+    /// Returns whether a record uses the feature.
+    is_used_by: fn(&Record) -> bool,
+}
+
+/// The features that are newer than [`OLDEST`].
+const GATES: &[Gate] = &[
+    #[cfg(any(test, feature = "test-support"))]
+    Gate {
+        version: NEXT,
+        feature: "This topic",
+        is_used_by: |record| matches!(record, Record::Topic { name, .. } if name == NEXT_TOPIC),
+    },
+];
+
+const _: () = {
+    let mut gates = GATES;
+    while let [gate, rest @ ..] = gates {
+        assert!(OLDEST < gate.version && gate.version <= HIGHEST, "no supported version needs this gate");
+        gates = rest;
     }
+};
 
-    /// Returns whether the record requires [`ROCKETMQ`].
-    pub fn needs_rocketmq(&self) -> bool {
-        match self {
-            Self::TopicConfig { name, .. } => name == ROCKETMQ_GROUP,
-            Self::Messaging(record) => {
-                let MessagingRecord::Namespace { settings, .. } = &**record else { return false };
-                settings.iter().any(|(name, _)| name.strip_prefix(DEFAULT_PREFIX) == Some(ROCKETMQ_GROUP))
-            }
-            _ => false,
-        }
-    }
-
-    /// Returns whether writing the record requires [`AMQP_1_0`]. An older node would apply it, but would ignore the
-    /// selector of a binding or the default priority of a queue, and drop the messages of [`SYSTEM_DELAYS`].
-    pub fn needs_amqp_1_0(&self) -> bool {
-        let Self::Messaging(record) = self else { return false };
-        match &**record {
-            MessagingRecord::Exchange(exchange) => exchange.name == SYSTEM_DELAYS,
-            MessagingRecord::Queue(queue) => Table::decode(&queue.arguments).is_ok_and(|it| is_jms(&it)),
-            MessagingRecord::Binding(binding) => {
-                Binding::from_record(binding).is_ok_and(|it| it.is_selective())
-            }
-            _ => false,
-        }
-    }
-
-    /// Returns the cluster version below which this record is invalid. Versions up to [`OLDEST`] are not
-    /// distinguished.
-    pub fn min_cluster_version(&self) -> u8 {
-        match self {
-            _ if self.needs_rocketmq() => ROCKETMQ,
-            _ if self.needs_async_durability() => ASYNC_DURABILITY,
-            Self::UnprovenElection { .. } | Self::Loss(_) => WITH_SELF_RECOVERY,
-            Self::Access(_) => UNIFIED_ACCESS,
-            Self::Messaging(record) => match &**record {
-                MessagingRecord::GlobalParameter { .. } | MessagingRecord::RemoveGlobalParameter { .. } => {
-                    WITH_QUEUE_GUARANTEES
-                }
-                MessagingRecord::Rule(_)
-                | MessagingRecord::RemoveRule { .. }
-                | MessagingRecord::RouteSummary { .. } => MQTT_ON_THE_LOG,
-                MessagingRecord::Exchange(exchange)
-                    if exchange.kind == ExchangeKind::ConsistentHash.name() =>
-                {
-                    WITH_QUEUE_GUARANTEES
-                }
-                _ => IMPLIED,
-            },
-            _ => IMPLIED,
-        }
+impl Gate {
+    /// Returns whether the cluster may use the feature. The sender of a new message between nodes must check this.
+    pub fn is_open(&self, image: &MetadataImage) -> bool {
+        image.cluster_version >= self.version
     }
 }
 
 impl MetadataImage {
-    /// Returns the record that raises the cluster version to [`OLDEST`], if it is lower.
-    pub fn version_floor_record(&self) -> Option<Record> {
-        (self.cluster_version() < OLDEST).then_some(Record::Version { version: OLDEST })
+    /// Returns the gate of a feature that `record` uses, if the cluster has not reached its version.
+    pub fn closed_gate(&self, record: &Record) -> Option<&'static Gate> {
+        GATES.iter().find(|gate| !gate.is_open(self) && (gate.is_used_by)(record))
     }
 
     /// Returns the first node id at or above `node` that is not reserved as a broker id for another node's
@@ -184,8 +109,9 @@ impl MetadataImage {
 pub fn unsupported_version_message(cluster: u8, newest: u8) -> String {
     if newest < OLDEST {
         return format!(
-            "the node supports only up to version {newest}, and cannot run next to nodes that require cluster \
-             version {OLDEST}: upgrade the node and unset cluster.version.max"
+            "a node with cluster version {newest} is a development build before 0.1.0, and cannot share a cluster with \
+             a release; with that build running, move its data with `corelane backup export` and `import`, a link, or \
+             `corelane amqp shovel`; see docs/operations/rolling-upgrades.md"
         );
     }
     format!(
@@ -212,42 +138,42 @@ mod tests {
                 Record::Shards { node: *node, count: 2 },
             ]
         };
-        let records: Vec<Record> = nodes.iter().flat_map(node).collect();
+        let mut records = vec![Record::Version { version: NEWEST }];
+        records.extend(nodes.iter().flat_map(node));
         let empty = MetadataImage::empty(LocalContext { node: NodeId(1), settings: Arc::default() }).unwrap();
         empty.apply(&records).unwrap().image
     }
 
     #[test]
-    fn records_require_their_version_and_version_never_decreases() {
-        let (old, roles) = (cluster(&[1, 2]), Record::Roles { node: 2, roles: DIRECT });
-        let newer = Record::UnprovenElection { topic: [1; 16], index: 0, epoch: 0 };
-        let oldest = old.apply(old.version_floor_record().as_slice()).unwrap().image;
-        assert_eq!((oldest.cluster_version(), oldest.version_floor_record()), (OLDEST, None));
-        assert!(oldest.apply(&[newer]).is_err_and(|error| error.0.contains("newer cluster version")));
-        assert!(
-            old.snapshot_records()
-                .iter()
-                .all(|record| !matches!(record, Record::Version { .. } | Record::Roles { .. }))
-        );
-        let new = old.apply(&[Record::Version { version: NEWEST }, roles]).unwrap().image;
-        assert!(
-            [OLDEST, NEWEST + 1]
-                .iter()
-                .all(|version| new.apply(&[Record::Version { version: *version }]).is_err())
-        );
-        assert!(
-            new.registration_error(NodeId(1), NodeRoles::default(), OLDEST)
-                .unwrap()
-                .contains("upgrade the node")
-        );
-        let built = cluster(&[]).apply(&new.snapshot_records()).unwrap().image;
-        assert_eq!((built.cluster_version(), built.node(NodeId(2)).unwrap().roles), (NEWEST, DIRECT));
+    fn gated_record_is_invalid_until_the_version_is_raised() {
+        let (old, gated) =
+            (cluster(&[1, 2]), [Record::Topic { topic: [1; 16], name: NEXT_TOPIC.to_owned() }]);
+        assert!(old.apply(&gated).is_err_and(|error| error.0.contains("newer cluster version")));
+        let new = old.apply(&[Record::Version { version: NEXT }]).unwrap().image.apply(&gated).unwrap().image;
+        let rebuilt = cluster(&[]).apply(&new.snapshot_records()).unwrap().image;
+        assert!(rebuilt.cluster_version() == NEXT && rebuilt.has_topic(NEXT_TOPIC));
+    }
+
+    #[test]
+    fn version_neither_decreases_nor_exceeds_that_of_the_binary() {
+        let image = cluster(&[1]).apply(&[Record::Version { version: NEXT }]).unwrap().image;
+        for version in [NEWEST, NEXT + 1] {
+            assert!(image.apply(&[Record::Version { version }]).is_err(), "{version}");
+        }
+    }
+
+    #[test]
+    fn node_without_the_cluster_version_cannot_register() {
+        let image = cluster(&[1]).apply(&[Record::Version { version: NEXT }]).unwrap().image;
+        let error = |supported| image.registration_error(NodeId(1), NodeRoles::default(), supported);
+        assert!(error(NEWEST).unwrap().contains("upgrade the node"));
+        assert_eq!(error(NEXT), None);
     }
 
     #[test]
     fn listen_modes_can_be_mixed_unless_broker_ids_conflict() {
-        let records = [Record::Version { version: NEWEST }, Record::Roles { node: 2, roles: DIRECT }];
-        let image = cluster(&[1, 2, 3001]).apply(&records).unwrap().image;
+        let image = cluster(&[1, 2, 3001]).apply(&[Record::Roles { node: 2, roles: DIRECT }]).unwrap().image;
+        let image = cluster(&[]).apply(&image.snapshot_records()).unwrap().image;
         assert_eq!(
             [1, 2, 2001, 2002, 3001].map(|id| image.locate_broker(id)),
             [

@@ -20,8 +20,6 @@ pub const RESTORE_REASON: &str =
 /// The text of [`ProblemKind::RecordsLost`]. Like [`BUCKET_REASON`], it must not change.
 pub const LOSS_REASON: &str =
     "acknowledged records may have been lost in a leader election; run `corelane cluster losses`";
-/// The text of [`ProblemKind::UnsupportedPattern`]. Like [`BUCKET_REASON`], it must not change.
-pub const PATTERN_REASON: &str = "a policy or permission has a pattern that is no longer supported; replace the one that the broker's log names";
 /// The text of [`ProblemKind::LinkStalled`]. Like [`BUCKET_REASON`], it must not change.
 pub const LINK_REASON: &str = "a link has stopped copying records or group offsets; run `corelane link list`";
 
@@ -56,7 +54,6 @@ pub enum ProblemKind {
     UnderReplicated,
     ConfigDrift,
     SecurityTransition,
-    UnsupportedPattern,
     LinkStalled,
 }
 
@@ -92,8 +89,6 @@ pub struct Facts {
     pub is_restoring: bool,
     /// The number of loss reports (decision 0081).
     pub loss_reports: u64,
-    /// The number of stored patterns that this version refuses.
-    pub refused_patterns: usize,
     /// Whether an active link has a stopped mirror, or has been unable to copy offsets for a long time.
     pub has_stalled_link: bool,
     /// Describes what the pending elections wait for, if the observer has asked.
@@ -190,7 +185,7 @@ impl Verdict {
 }
 
 impl ProblemKind {
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 14] = [
         Self::NoController,
         Self::Leaderless,
         Self::BelowMinIsr,
@@ -204,7 +199,6 @@ impl ProblemKind {
         Self::UnderReplicated,
         Self::ConfigDrift,
         Self::SecurityTransition,
-        Self::UnsupportedPattern,
         Self::LinkStalled,
     ];
 
@@ -224,7 +218,6 @@ impl ProblemKind {
             Self::UnderReplicated => "under_replicated",
             Self::ConfigDrift => "config_drift",
             Self::SecurityTransition => "security_transition",
-            Self::UnsupportedPattern => "unsupported_pattern",
             Self::LinkStalled => "link_stalled",
         }
     }
@@ -249,7 +242,6 @@ impl Health {
                 ProblemKind::BucketUnavailable => BUCKET_REASON,
                 ProblemKind::Restoring => RESTORE_REASON,
                 ProblemKind::RecordsLost => LOSS_REASON,
-                ProblemKind::UnsupportedPattern => PATTERN_REASON,
                 ProblemKind::LinkStalled => LINK_REASON,
                 ProblemKind::UnderReplicated => "some partitions are under-replicated",
                 ProblemKind::ConfigDrift => "the configuration differs between nodes",
@@ -295,9 +287,6 @@ impl Facts {
         if self.has_stalled_link {
             report(ProblemKind::LinkStalled, Verdict::Degraded, LINK_REASON.to_owned());
         }
-        if self.refused_patterns > 0 {
-            report(ProblemKind::UnsupportedPattern, Verdict::Degraded, PATTERN_REASON.to_owned());
-        }
         for drift in self.drift() {
             report(ProblemKind::ConfigDrift, Verdict::Degraded, drift.to_string());
         }
@@ -306,8 +295,8 @@ impl Facts {
         Health { problems }
     }
 
-    /// Returns the settings that differ between nodes. A node that does not report a setting, because it has
-    /// an older version or lacks that listener, is not compared.
+    /// Returns the settings that differ between nodes. A node that does not report a setting, because it
+    /// lacks that listener, is not compared.
     pub fn drift(&self) -> Vec<Drift<'_>> {
         let mut settings = BTreeMap::<&str, BTreeMap<&str, Vec<i32>>>::new();
         for node in &self.nodes {
@@ -576,12 +565,5 @@ mod tests {
         facts.nodes[0].settings.push(("newer.setting".to_owned(), "1".to_owned()));
         let texts: Vec<String> = facts.assess().problems.into_iter().map(|problem| problem.text).collect();
         assert_eq!(texts, ["configuration drift: super.users is not set on node 3 but User:a on nodes 1, 2"]);
-    }
-
-    #[test]
-    fn refused_pattern_is_degraded() {
-        let facts = Facts { refused_patterns: 1, ..all_up(IN_SYNC) };
-        assert_eq!(summary(&facts), (Verdict::Degraded, vec!["unsupported_pattern"]));
-        assert_eq!(facts.assess().public_reasons(), [PATTERN_REASON]);
     }
 }

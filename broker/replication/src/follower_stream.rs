@@ -12,7 +12,6 @@ use std::rc::Rc;
 use async_channel::Receiver;
 use broker_controller::cluster::messages::ConnectionKind;
 use broker_controller::cluster::{InboundConnection, frame};
-use broker_metadata::version::WITH_SELF_RECOVERY;
 use broker_security::transport::Transport;
 use broker_shard::partition::{Partition, Role};
 use broker_shard::shard::Shard;
@@ -453,7 +452,6 @@ impl FollowerStream {
     fn report_write_fault(&self) {
         let mut unsolicited = self.unsolicited.borrow_mut();
         if self.manager.has_write_fault()
-            && self.manager.shard.image().cluster_version() >= WITH_SELF_RECOVERY
             && !unsolicited.iter().any(|item| matches!(item.body, ReplicaResponse::WriteFault))
         {
             unsolicited.push(Item { log: 0, session_id: 0, body: ReplicaResponse::WriteFault });

@@ -59,8 +59,7 @@ pub(crate) enum ReplicaRequest {
     Cleaned(i64),
     /// The session has sent the marker and every record that the follower has acknowledged to this leader.
     CaughtUp,
-    /// Asks the follower to confirm, before its sync, that it has staged the records below this offset. Requires
-    /// cluster version 18, as `durability=async` does.
+    /// Asks the follower to confirm, before its sync, that it has staged the records below this offset.
     RequestReceipt(i64),
 }
 
@@ -90,7 +89,7 @@ pub(crate) enum ReplicaResponse {
     /// The replica has corrupt records but keeps following, because too few others are in sync to discard it.
     Corrupt,
     /// The follower's shard cannot store records, so none of its replicas should lead. This belongs to no session,
-    /// and is repeated while the fault lasts. Requires cluster version 14.
+    /// and is repeated while the fault lasts.
     WriteFault,
     /// The response to `RequestReceipt`, with its offset. A follower with too much unsynced data sends none.
     Received(i64),
@@ -99,3 +98,63 @@ pub(crate) enum ReplicaResponse {
 // Nodes of different releases must agree on these sizes, so a new variant must not be the largest.
 const _: () =
     assert!(size_of::<ArchivedReplicaRequest>() == 16 && size_of::<ArchivedReplicaResponse>() == 32);
+
+#[cfg(test)]
+mod tests {
+    use rkyv::rancor::Error;
+
+    use super::*;
+
+    /// Returns an archive as 32-bit words.
+    fn words(archive: &[u8]) -> Vec<i32> {
+        archive.chunks(4).map(|word| i32::from_le_bytes(word.try_into().unwrap())).collect()
+    }
+
+    #[test]
+    fn requests_keep_their_peer_format() {
+        for (body, expected) in [
+            (ReplicaRequest::Open(7), [0, 7, 0, 0]),
+            (ReplicaRequest::Truncate(7), [1, 0, 7, 0]),
+            (ReplicaRequest::Reset(7), [2, 0, 7, 0]),
+            (ReplicaRequest::WriteMarker, [3, 0, 0, 0]),
+            (ReplicaRequest::Batches(7), [4, 7, 0, 0]),
+            (ReplicaRequest::LogStart(7), [5, 0, 7, 0]),
+            (ReplicaRequest::HighWatermark(7), [6, 0, 7, 0]),
+            (ReplicaRequest::ConfirmLeader(7), [7, 0, 7, 0]),
+            (ReplicaRequest::ProducerState(7, 8), [8, 7, 8, 0]),
+            (ReplicaRequest::Checkpoint, [9, 0, 0, 0]),
+            (ReplicaRequest::Cleaned(7), [10, 0, 7, 0]),
+            (ReplicaRequest::CaughtUp, [11, 0, 0, 0]),
+            (ReplicaRequest::RequestReceipt(7), [12, 0, 7, 0]),
+        ] {
+            let frame = LeaderFrame { image_version: 3, items: vec![Item { log: 1, session_id: 2, body }] };
+            let expected = [&[1, 0, 2, 0], &expected[..], &[3, 0, -40, 1]].concat();
+            assert_eq!(words(&rkyv::to_bytes::<Error>(&frame).unwrap()), expected, "{frame:?}");
+        }
+    }
+
+    #[test]
+    fn responses_keep_their_peer_format() {
+        for (body, start) in [
+            (ReplicaResponse::Truncated { start: 7, end: 8 }, &[1, 0, 7, 0, 8][..]),
+            (ReplicaResponse::MarkerWritten(7), &[2, 0, 7]),
+            (ReplicaResponse::Synced(7), &[3, 0, 7]),
+            (ReplicaResponse::LogStart(7), &[4, 0, 7]),
+            (ReplicaResponse::Confirmed(7), &[5, 0, 7]),
+            (ReplicaResponse::Checkpointed, &[6]),
+            (ReplicaResponse::Cleaned(7), &[7, 0, 7]),
+            (ReplicaResponse::Rejected, &[8]),
+            (ReplicaResponse::Offline, &[9]),
+            (ReplicaResponse::Corrupt, &[10]),
+            (ReplicaResponse::WriteFault, &[11]),
+            (ReplicaResponse::Received(7), &[12, 0, 7]),
+        ] {
+            let frame =
+                FollowerFrame { completed_frames: 3, items: vec![Item { log: 1, session_id: 2, body }] };
+            let expected = [&[1, 0, 2, 0], start, &[0; 8][start.len()..], &[3, -52, 1]].concat();
+            assert_eq!(words(&rkyv::to_bytes::<Error>(&frame).unwrap()), expected, "{frame:?}");
+        }
+        let state = ReplicaResponse::LogState { start: 7, end: 8, epochs: vec![(5, 6)] };
+        assert_eq!(words(&rkyv::to_bytes::<Error>(&state).unwrap()), [5, 0, 6, 0, 0, 0, 7, 0, 8, 0, -40, 1]);
+    }
+}

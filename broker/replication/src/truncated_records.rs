@@ -27,7 +27,6 @@ use broker_consensus::isr::election::may_be_lost;
 use broker_controller::command::Mode;
 use broker_controller::commands::losses::ReportLoss;
 use broker_metadata::records::loss::LossReport;
-use broker_metadata::version::WITH_SELF_RECOVERY;
 use broker_metrics::discards::{Reason, Resource};
 use reactor::sync::Semaphore;
 use reactor::{File, Instant, OpenOptions, Priority, fs};
@@ -128,8 +127,7 @@ async fn save_and_report(
         warn!(%partition, %from, %to, saved, "truncating records from before a restart that the leader lacks");
     }
     let image = manager.shard.image();
-    let is_reported = is_loss && image.cluster_version() >= WITH_SELF_RECOVERY;
-    let report = image.partition_of(log.id()).filter(|_| is_reported).map(|(topic, partition)| LossReport {
+    let report = image.partition_of(log.id()).filter(|_| is_loss).map(|(topic, partition)| LossReport {
         topic: topic.name.to_string(),
         partition: partition.index,
         node: image.local_node().0,

@@ -122,32 +122,3 @@ fn restore_keeps_the_durability_that_topics_have_inherited() {
     assert_eq!(contents(&new, "t"), "0:record");
     assert_eq!(new.json("status")["async_topics"], 0);
 }
-
-#[test]
-fn setting_is_rejected_below_cluster_version_18() {
-    let mut broker = Broker::spawn(&[SMALL[0], SMALL[1], "cluster.version.max=17"]);
-    let cli = broker.cli();
-    cli.ok("topic create old");
-    let commands = [
-        "topic create t -c durability=async",
-        "topic alter old -c durability=async",
-        "config set durability=async",
-        "namespace create acme --default durability=async",
-        "amqp policy set fast . durability=async",
-    ];
-    for command in commands {
-        let error = cli.fails(command);
-        assert!(error.contains("requires cluster version 18"), "{command}: {error}");
-    }
-    broker.stop();
-    broker.set("durability=async");
-    assert!(
-        broker.try_restart().is_err()
-            && broker.log().contains("durability=async requires cluster version 18")
-    );
-    broker.unset("cluster.version.max");
-    broker.restart();
-    for command in commands {
-        cli.ok(command);
-    }
-}

@@ -84,12 +84,18 @@ fn mirror_advances_past_aborted_batches_at_the_last_stable_offset() {
 #[test]
 fn fetch_returns_a_marker_for_a_hole_at_the_high_watermark() {
     let pair = Pair::start(
-        &["commit.log.bytes=33554432", "message.max.bytes=8000000", "cluster.version.max=14"],
+        &[
+            "commit.log.bytes=33554432",
+            "message.max.bytes=8000000",
+            "authorizer.class.name=StandardAuthorizer",
+            "allow.everyone.if.no.acl.found=true",
+        ],
         &[],
     );
     pair.old.ok("topic create t -c delay.enable=true");
     pair.old.ok_with_input("produce t --delay 1d", "hidden");
-    // At that version, the source omits the hidden record. The mirror stores the hole, and then rejects this batch.
+    pair.old.ok("acl deny ANONYMOUS describe --cluster");
+    // The source now omits the hidden record. The mirror stores the hole, and then rejects this batch.
     records::send_all(&pair.source.bootstrap(), "t", &[], &mut [Record::new(0, vec![7; 5_000_000])]);
     pair.link("");
     pair.await_status(|status| status["stopped"] == 1 && status["lag"] == 1);

@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 
 use broker_config::ids::NodeId;
-use bytes::{Buf as _, Bytes};
 
 use crate::limits::{CLOCK_SKEW_MAX_MS, CLOCK_SKEW_WARNING_MS};
 
@@ -31,15 +30,10 @@ fn wall_offset_ms() -> i64 {
 }
 
 impl ClockSkew {
-    /// Encodes the local wall clock as a frame body, which older programs ignore.
-    pub(super) fn encode_now() -> Vec<u8> {
-        reactor::wall_clock_ms().to_le_bytes().to_vec()
-    }
-
     /// Records a peer's clock. Returns how far the local clock is ahead if the last two samples both exceed
     /// the warning threshold.
-    pub(super) fn record(&mut self, node: NodeId, body: &mut Bytes) -> Option<i64> {
-        let ahead_ms = reactor::wall_clock_ms().saturating_sub(body.try_get_i64_le().ok()?);
+    pub(super) fn record(&mut self, node: NodeId, peer_clock_ms: i64) -> Option<i64> {
+        let ahead_ms = reactor::wall_clock_ms().saturating_sub(peer_clock_ms);
         let sample = self.0.entry(node).or_default();
         *sample = SkewSample { ahead_ms: [ahead_ms, sample.ahead_ms[0]], wall_offset_ms: wall_offset_ms() };
         sample.ahead_ms.iter().all(|ms| ms.saturating_abs() > CLOCK_SKEW_WARNING_MS).then_some(ahead_ms)

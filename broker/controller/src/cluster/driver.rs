@@ -16,7 +16,6 @@ use broker_config::cluster_timeouts::ClusterTimeouts;
 use broker_config::ids::{NodeId, ShardAddress};
 use broker_consensus::quorum::{self, Index, LogPosition, Member, Message, Raft, Term, TimedRaft};
 use broker_metadata::records::registration::{DiskProgress, Registrations};
-use broker_metadata::version::OLDEST;
 use broker_security::transport::Transport;
 use bytes::Bytes;
 use reactor::{Instant, TcpListener};
@@ -27,7 +26,7 @@ use super::handshake::LocalNode;
 use super::links::PeerLinks;
 use super::messages::{
     ClusterEvent, ClusterRequest, ControllerState, DeferredResponse, NodeStatus, NodeSummary, PeerMessage,
-    QuorumInit, QuorumStatus,
+    PeerStatus, QuorumInit, QuorumStatus,
 };
 use super::slow_disks::DiskLatencies;
 use super::{ClusterClient, voters};
@@ -244,7 +243,7 @@ impl QuorumDriver {
                 }
             }
             ClusterRequest::UpdateNodes(nodes) => {
-                self.local.version.set(nodes.version.max(OLDEST));
+                self.local.version.set(nodes.version);
                 self.nodes = nodes;
             }
             ClusterRequest::ImageApplied { version, response } => {
@@ -285,7 +284,7 @@ impl QuorumDriver {
         }
     }
 
-    fn handle_peer_message(&mut self, from: Member, payload: PeerMessage, mut body: Bytes) {
+    fn handle_peer_message(&mut self, from: Member, payload: PeerMessage, body: Bytes) {
         let now = reactor::now();
         match payload {
             PeerMessage::Raft(message) if message.is_valid() => {
@@ -304,16 +303,16 @@ impl QuorumDriver {
                 self.wants_lease = false;
                 self.emit(ClusterEvent::LeaseGranted { after, controller_state: None });
             }
-            PeerMessage::Status(version, progress) => {
-                self.applied_versions.insert(from.node, version);
+            PeerMessage::Status(PeerStatus { applied_version, progress, wall_clock_ms, disk_latency_ms }) => {
+                self.applied_versions.insert(from.node, applied_version);
                 self.peer_progress.insert(from.node, (now, progress.index));
                 self.local.record_progress(from, progress);
                 if let Some(ahead_ms) =
-                    self.clocks.record(from.node, &mut body).filter(|_| self.local.should_log("clocks"))
+                    self.clocks.record(from.node, wall_clock_ms).filter(|_| self.local.should_log("clocks"))
                 {
                     warn!(node = %from.node, ahead_ms, "clock skew detected between this node and a peer");
                 }
-                self.disks.record_peer(from.node, &mut body, now);
+                self.disks.record_peer(from.node, disk_latency_ms, now);
             }
             PeerMessage::Registrations(registrations) => self.local.merge_registrations(&registrations),
             _ if !self.timed.raft.is_leader() => {}
@@ -328,7 +327,6 @@ impl QuorumDriver {
             }
             PeerMessage::ElectionReports(_) if self.events.len() >= ELECTION_EVENTS_MAX => {}
             PeerMessage::ElectionReports(reports) => self.emit(ClusterEvent::ElectionReports(reports)),
-            PeerMessage::Reserved => {}
         }
     }
 
@@ -621,13 +619,13 @@ impl QuorumDriver {
             index: self.delivered_index,
             incarnation: self.local.identity.borrow().incarnation,
         };
-        let mut body = ClockSkew::encode_now();
-        self.disks.encode(&mut body, reactor::now());
-        self.links.send(
-            node,
-            PeerMessage::Status(self.applied_versions.get(&self.node_id).copied().unwrap_or(0), progress),
-            body.into(),
-        );
+        let status = PeerStatus {
+            applied_version: self.applied_versions.get(&self.node_id).copied().unwrap_or(0),
+            progress,
+            wall_clock_ms: reactor::wall_clock_ms(),
+            disk_latency_ms: self.disks.local_ms(reactor::now()),
+        };
+        self.links.send(node, PeerMessage::Status(status), Bytes::new());
     }
 
     fn emit(&self, event: ClusterEvent) {

@@ -52,8 +52,8 @@ use crate::limits::{HANDSHAKE_BYTES_MAX, HANDSHAKES_MAX, LOOKUP_INTERVAL, PEER_E
 
 /// Sent in place of the length of a Kafka frame, which is never negative.
 pub const MAGIC: i32 = i32::from_be_bytes(*b"\xc0\x1aPR");
-/// The version of the handshake and framing, sent outside any archive. The cluster [`version`] is exchanged
-/// in [`Capabilities`].
+/// The version of the handshake and framing, sent outside any archive. It does not change with the cluster [`version`],
+/// so that nodes of any two builds can exchange their [`Capabilities`] and tell each other why they are refused.
 const PROTOCOL_VERSION: u8 = 2;
 
 type Challenge = [u8; 16];
@@ -72,8 +72,7 @@ pub(super) struct Identity {
     pub(super) capabilities: Capabilities,
 }
 
-/// The part of a node's identity that travels in the frame body, which newer programs can extend and older
-/// ones ignore.
+/// The part of a node's identity that travels in the frame body, to which a release can append bytes.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Capabilities {
     /// The highest cluster version that the node supports.
@@ -86,11 +85,20 @@ impl Capabilities {
         vec![vec![self.version, self.is_vote_only.into()].into()]
     }
 
-    fn decode(body: &[u8]) -> Self {
-        Self {
-            version: body.first().copied().unwrap_or(version::IMPLIED),
-            is_vote_only: body.get(1) == Some(&1),
+    fn decode(body: &[u8]) -> io::Result<Self> {
+        let [version, is_vote_only, ..] = *body else {
+            return Err(frame::malformed("the peer's capabilities are incomplete"));
+        };
+        Ok(Self { version, is_vote_only: is_vote_only == 1 })
+    }
+
+    /// Checks that the node can serve in a cluster at version `cluster`, which is 0 before the cluster exists.
+    fn check_version(self, cluster: u8) -> Result<(), String> {
+        let required = cluster.max(version::OLDEST);
+        if self.version < required {
+            return Err(version::unsupported_version_message(required, self.version));
         }
+        Ok(())
     }
 }
 
@@ -180,7 +188,7 @@ pub(super) struct LocalNode {
     /// Set when the registrations change, and cleared by the quorum driver.
     pub(super) registrations_changed: Cell<bool>,
     is_exiting: Cell<bool>,
-    /// The cluster version that peers must support: that of this node's image, but at least [`version::OLDEST`].
+    /// The cluster version of this node's image, which peers must support.
     pub(super) version: Cell<u8>,
     /// The addresses of the seeds and of the registered nodes.
     pub(super) resolver: Resolver,
@@ -205,7 +213,7 @@ impl LocalNode {
             last_index,
             registrations_changed: Cell::new(true),
             is_exiting: Cell::new(false),
-            version: Cell::new(version::OLDEST),
+            version: Cell::new(0),
             resolver,
             last_logged: RefCell::default(),
         }
@@ -378,19 +386,11 @@ impl LocalNode {
         };
         frame::send(stream, &hello, hello.identity.capabilities.encode()).await?;
         let (welcome, body) = frame::receive::<Welcome>(stream, HANDSHAKE_BYTES_MAX).await?;
-        let ((other, proof), capabilities) = (welcome.map_err(denied)?, Capabilities::decode(&body));
+        let ((other, proof), capabilities) = (welcome.map_err(denied)?, Capabilities::decode(&body)?);
         verify_proof(secret, b"welcome", &challenges, &proof)
-            .and_then(|()| self.check_version(capabilities))
+            .and_then(|()| capabilities.check_version(self.version.get()))
             .map_err(denied)?;
         Ok(Identity { capabilities, ..other })
-    }
-
-    fn check_version(&self, capabilities: Capabilities) -> Result<(), String> {
-        if capabilities.version < self.version.get() {
-            Err(version::unsupported_version_message(self.version.get(), capabilities.version))
-        } else {
-            Ok(())
-        }
     }
 
     /// Performs the acceptor's side of the handshake after [`MAGIC`] was read. If the initiator is
@@ -403,11 +403,11 @@ impl LocalNode {
         let challenge: Challenge = reactor::blocking::random_bytes()?;
         stream.send(vec![[&[PROTOCOL_VERSION], &challenge[..]].concat().into()]).await?;
         let (mut hello, body) = frame::receive::<Hello>(stream, HANDSHAKE_BYTES_MAX).await?;
-        hello.identity.capabilities = Capabilities::decode(&body);
+        hello.identity.capabilities = Capabilities::decode(&body)?;
         let from = stream.socket().peer_addr()?.ip().to_canonical();
         let challenges = [&challenge[..], &stream.channel_binding()?[..], &hello.challenge[..]].concat();
         let verdict = self.authenticate(from, &challenges, &hello.proof).and_then(|secret| {
-            self.check_version(hello.identity.capabilities)?;
+            hello.identity.capabilities.check_version(self.version.get())?;
             Ok((secret, authorize(&hello.identity, hello.purpose)?))
         });
         let welcome: Welcome = match &verdict {
@@ -470,4 +470,50 @@ fn verify_proof(secret: Option<&Secret>, role: &[u8], challenges: &[u8], proof: 
 fn denied(reason: String) -> io::Error {
     let sanitized: String = reason.chars().filter(|char| !char.is_control()).take(300).collect();
     io::Error::new(io::ErrorKind::PermissionDenied, sanitized)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::frame::assert_archive;
+
+    fn check(supported: u8, cluster: u8) -> Result<(), String> {
+        let capabilities = Capabilities::decode(&[supported, 0]).unwrap();
+        capabilities.check_version(cluster).map_err(|reason| denied(reason).to_string())
+    }
+
+    #[test]
+    fn peer_must_support_the_cluster_version() {
+        assert_eq!(
+            [check(version::NEWEST, version::NEWEST), check(version::NEXT, version::NEWEST)],
+            [Ok(()), Ok(())]
+        );
+        assert!(check(version::NEWEST, version::NEXT).unwrap_err().contains("upgrade the node"));
+    }
+
+    #[test]
+    fn development_build_is_refused_with_the_way_out_even_before_bootstrap() {
+        let reason = check(20, 0).unwrap_err();
+        assert!(reason.contains("development build") && reason.ends_with("rolling-upgrades.md"), "{reason}");
+    }
+
+    #[test]
+    fn handshake_keeps_its_peer_format() {
+        let identity = Identity {
+            disk: DiskInfo { id: 1, shards: 2 },
+            incarnation: 3,
+            node: Some(NodeId(4)),
+            seeds: Vec::new(),
+            origin: DataDirOrigin::Empty,
+            capabilities: Capabilities { version: 21, is_vote_only: true },
+        };
+        assert_eq!(identity.capabilities.encode().concat(), [21, 1]);
+        let identity_words = [1, 0, 2, 0, 3, 0, 1, 4, -32, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+        let welcome: Welcome = Ok((identity.clone(), Vec::new()));
+        let welcome_words = [&[0, 0], &identity_words[..8], &[-40], &identity_words[9..], &[-88, 0]].concat();
+        assert_archive(&welcome, &[], &welcome_words);
+        let purpose = Purpose::Rpc { from: 5, to: 6 };
+        let hello = Hello { identity, purpose, challenge: [0; 16], proof: Vec::new() };
+        assert_archive(&hello, &[], &[&identity_words[..], &[4, 5, 6, 0, 0, 0, 0, -108, 0]].concat());
+    }
 }

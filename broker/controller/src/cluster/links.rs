@@ -608,8 +608,8 @@ async fn send_all(stream: &Transport, queue: &Receiver<(PeerMessage, Bytes)>) {
     static PADDING: [u8; LINK_PADDING_BYTES] = [0; LINK_PADDING_BYTES];
     let mut pad_at = reactor::now();
     while let Ok((message, body)) = queue.recv().await {
-        // Receivers of every version ignore a body that they do not expect, and whatever follows a clock.
-        let may_pad = body.is_empty() || matches!(message, PeerMessage::Status(..));
+        // Receivers ignore a body that they do not expect.
+        let may_pad = body.is_empty();
         let mut parts = Vec::from_iter((!body.is_empty()).then_some(body));
         if may_pad && reactor::now() >= pad_at {
             pad_at = reactor::now() + LINK_PADDING_INTERVAL;

@@ -192,12 +192,24 @@ pub struct ReplicaReport {
     /// Whether the replica is able to lead.
     pub is_candidate: bool,
     /// Whether the replica's shard cannot store records, so that an equally complete replica should win.
-    ///
-    /// To releases before cluster version 14, this byte is padding, which they zero and ignore.
     pub has_write_fault: bool,
 }
 
+/// The state that a node reports to all of its peers.
+#[derive(Debug, Clone, Copy, Archive, Serialize, Deserialize)]
+pub struct PeerStatus {
+    /// The version of the image that the node's shards have applied.
+    pub applied_version: u64,
+    pub progress: DiskProgress,
+    /// The node's wall clock, in milliseconds since the Unix epoch.
+    pub wall_clock_ms: i64,
+    /// How long the node's durable writes have recently been pending, or `None` if its disks have been idle.
+    pub disk_latency_ms: Option<u32>,
+}
+
 /// A message between nodes. Any message may be lost.
+///
+/// A release can append a variant that is no larger than the largest one, and send it once the cluster version allows.
 #[derive(Debug, Archive, Serialize, Deserialize)]
 pub enum PeerMessage {
     /// A Raft message. For a snapshot, the frame body carries the state.
@@ -208,11 +220,8 @@ pub enum PeerMessage {
     LeaseGranted(LogPosition),
     /// Forwards [`ClusterRequest::Propose`] to the controller.
     Propose { after: LogPosition, batches: Option<Bytes> },
-    /// No node sends this variant. It keeps the tags of the following ones.
-    Reserved,
-    /// The image version that the sender's shards have applied, and the progress of its disk. The frame body
-    /// carries its wall clock and its disk latency.
-    Status(u64, DiskProgress),
+    /// Reports the sender's state, periodically and whenever it applies an image.
+    Status(PeerStatus),
     /// Announces changed registrations.
     Registrations(Registrations),
     /// Forwards election reports to the controller.
@@ -221,23 +230,57 @@ pub enum PeerMessage {
 
 #[cfg(test)]
 mod tests {
-    use rkyv::rancor::Error;
+    use broker_consensus::quorum::{EntryBody, MessageBody, SnapshotMeta, Voters};
+    use broker_metadata::records::registration::NodeRegistration;
 
     use super::*;
+    use crate::cluster::frame::assert_archive;
 
-    /// A [`ReplicaReport`] as releases before cluster version 14 define it.
-    #[derive(Debug, Clone, PartialEq, Archive, Serialize, Deserialize)]
-    struct OldReport(u64, u64, Option<(i32, i64, i64)>, bool, bool);
+    const POSITION: LogPosition = LogPosition { term: 2, index: 2 };
 
     #[test]
-    fn reports_are_compatible_with_releases_that_know_no_write_faults() {
-        let old = vec![OldReport(1, 2, Some((3, 4, 5)), true, true); 2];
-        let bytes = rkyv::to_bytes::<Error>(&old).unwrap();
-        let mut new = rkyv::from_bytes::<Vec<ReplicaReport>, Error>(&bytes).unwrap();
-        assert!(new.iter().all(|report| report.is_candidate && !report.has_write_fault));
+    fn raft_messages_keep_their_peer_format() {
+        let check = |body, data: &[i32], root: &[i32]| {
+            let message = PeerMessage::Raft(Message { term: 9, body });
+            assert_archive(&message, data, &[&[0, 0, 9, 0], root].concat());
+        };
+        check(MessageBody::PreVoteRequest { last: POSITION }, &[], &[0, 0, 2, 0, 2]);
+        check(MessageBody::PreVoteResponse { granted: true }, &[], &[0x101]);
+        check(MessageBody::VoteRequest { last: POSITION }, &[], &[2, 0, 2, 0, 2]);
+        check(MessageBody::VoteResponse { granted: true }, &[], &[0x103]);
+        let entries = vec![Entry { term: 3, body: EntryBody::Records(Bytes::from_static(&[8])) }];
+        let append = MessageBody::Append { prev: POSITION, entries, commit: 4 };
+        check(append, &[8, 0, 3, 0, 1, -20, 1, 0], &[4, 0, 2, 0, 2, 0, -64, 1, 4]);
+        let voters = Voters::new([Member { node: NodeId(3), disk: 4 }]).unwrap();
+        let snapshot = MessageBody::Snapshot(SnapshotMeta { last: POSITION, voters });
+        check(snapshot, &[3, 0, 4, 0], &[5, 0, 2, 0, 2, 0, -56, 1]);
+        check(MessageBody::AppendAck { synced: 3 }, &[], &[6, 0, 3]);
+        check(MessageBody::AppendRejected { index: 3, retry_index: 4 }, &[], &[7, 0, 3, 0, 4]);
+        check(MessageBody::TimeoutNow, &[], &[8]);
+    }
 
-        new[0].has_write_fault = true;
-        let bytes = rkyv::to_bytes::<Error>(&new).unwrap();
-        assert_eq!(rkyv::from_bytes::<Vec<OldReport>, Error>(&bytes).unwrap(), old);
+    #[test]
+    fn other_messages_keep_their_peer_format() {
+        assert_eq!(size_of::<ArchivedPeerMessage>(), 56);
+        assert_archive(&PeerMessage::RequestLease, &[], &[1]);
+        assert_archive(&PeerMessage::LeaseGranted(POSITION), &[], &[2, 0, 2, 0, 2]);
+        let propose = PeerMessage::Propose { after: POSITION, batches: Some(Bytes::from_static(&[8])) };
+        assert_archive(&propose, &[8, 0], &[3, 0, 2, 0, 2, 0, 1, -36, 1]);
+        let progress = DiskProgress { index: 2, incarnation: 3 };
+        let status = PeerStatus { applied_version: 1, progress, wall_clock_ms: 4, disk_latency_ms: Some(5) };
+        assert_archive(&PeerMessage::Status(status), &[], &[4, 0, 1, 0, 2, 0, 3, 0, 4, 0, 1, 5]);
+        let nodes = vec![NodeRegistration { progress, ..NodeRegistration::new(NodeId(6), 7) }];
+        let registrations = PeerMessage::Registrations(Registrations { version: 9, nodes });
+        assert_archive(&registrations, &[6, 0, 1, 0, 7, 0, -1, -1, 0, 0, 2, 0, 3, 0], &[5, 0, 9, 0, -72, 1]);
+        let report = ReplicaReport {
+            log: 1,
+            epoch_bump_version: 2,
+            log_state: Some((3, 4, 5)),
+            is_confirmed: true,
+            is_candidate: false,
+            has_write_fault: true,
+        };
+        let data = [1, 0, 2, 0, 1, 0, 3, 0, 4, 0, 5, 0, 0x1_0001, 0];
+        assert_archive(&PeerMessage::ElectionReports(vec![report]), &data, &[6, -60, 1]);
     }
 }

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use broker_config::ids::NodeId;
-use bytes::{Buf as _, Bytes};
 use reactor::Instant;
 
 use crate::limits::{
@@ -34,18 +33,10 @@ impl DiskLatencies {
         self.local.insert(latency_ms, now + DISK_LATENCY_TTL + 2 * latency);
     }
 
-    /// Appends the local latency to the body of a status message, unless the disks have been idle. Older programs
-    /// neither read nor send it.
-    ///
-    /// The value is never zero, so that it differs from the padding that a link may append to the body.
-    pub(super) fn encode(&self, body: &mut Vec<u8>, now: Instant) {
-        body.extend(self.local_ms(now).into_iter().flat_map(|latency_ms| latency_ms.max(1).to_le_bytes()));
-    }
-
-    /// Records what [`Self::encode`] has appended on `node`.
-    pub(super) fn record_peer(&mut self, node: NodeId, body: &mut Bytes, now: Instant) {
+    /// Records the [`Self::local_ms`] that `node` has reported.
+    pub(super) fn record_peer(&mut self, node: NodeId, latency_ms: Option<u32>, now: Instant) {
         self.peers.retain(|peer, (_, expires_at)| *peer != node && now < *expires_at);
-        if let Ok(latency_ms @ 1..) = body.try_get_u32_le() {
+        if let Some(latency_ms) = latency_ms {
             self.peers.insert(node, (latency_ms, now + DISK_LATENCY_TTL));
         }
     }
@@ -67,7 +58,8 @@ impl DiskLatencies {
         if latency < SLOW_DISK_LATENCY { Duration::ZERO } else { DISK_ALLOWANCE_SYNCS * latency }
     }
 
-    fn local_ms(&self, now: Instant) -> Option<u32> {
+    /// Returns the highest recent latency of this node, or `None` if its disks have been idle.
+    pub(super) fn local_ms(&self, now: Instant) -> Option<u32> {
         self.local.iter().rfind(|(_, expires_at)| now < **expires_at).map(|(latency_ms, _)| *latency_ms)
     }
 }
@@ -83,14 +75,11 @@ mod tests {
         let (mut observer, now) = (DiskLatencies::default(), Instant::default());
         let nodes: Vec<NodeId> = (1..).map(NodeId).take(latencies_secs.len()).collect();
         for (node, secs) in nodes.iter().zip(latencies_secs) {
-            let (mut peer, mut body) = (DiskLatencies::default(), Vec::new());
+            let mut peer = DiskLatencies::default();
             if let Some(secs) = secs {
                 peer.record_local(*secs * SECOND, now);
             }
-            peer.encode(&mut body, now);
-            // Padding must not make an idle node count as a fast one.
-            body.extend_from_slice(&[0; 8]);
-            observer.record_peer(*node, &mut body.into(), now);
+            observer.record_peer(*node, peer.local_ms(now), now);
         }
         assert!(observer.allowance(NodeId(0), &nodes, now + DISK_LATENCY_TTL).is_zero(), "reports expire");
         (observer.allowance(NodeId(0), &nodes, now) / DISK_ALLOWANCE_SYNCS).as_secs()

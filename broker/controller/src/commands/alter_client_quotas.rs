@@ -58,7 +58,6 @@ impl Command for AlterClientQuotas {
             records.push(entity.to_record(quota, *value));
         }
         let is_new = image.client_quotas().entity(entity).is_none() && !records.is_empty();
-        // Older versions accepted longer names. Such existing entities can still be changed and removed.
         for (kind, part) in [(USER, entity.user), (CLIENT_ID, entity.client_id)] {
             if is_new && part.name().is_some_and(|name| name.len() > CLIENT_ID_BYTES_MAX) {
                 return Err(invalid(format!(

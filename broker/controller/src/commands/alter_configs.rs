@@ -13,7 +13,6 @@ use broker_metadata::describe;
 use broker_metadata::image::{MetadataImage, Topic};
 use broker_metadata::records::Record;
 use broker_metadata::records::access::ForwardId;
-use broker_metadata::version::{MQTT_ON_THE_LOG, UNIFIED_ACCESS};
 use broker_metadata::view::{Access, AccessError, Operation, TopicRef};
 use broker_metadata::{internal_topic, topic_name};
 use wire::kafka::{ErrorCode, Str};
@@ -143,7 +142,7 @@ impl Command for AlterConfigs {
                 .map_err(|text| CommandError::new(ErrorCode::InvalidConfig, text))?;
         }
         let check = |overrides| context.image.with_layers(overrides, |layers| layers.check_consistency());
-        // An invalid combination that an earlier version accepted must not block unrelated changes.
+        // A combination that a changed broker default has made invalid must not block unrelated changes.
         if matches!(resource, Resource::Topic(_))
             && let Err(text) = check(&updated)
             && check(&current).err().as_ref() != Some(&text)
@@ -157,7 +156,6 @@ impl Command for AlterConfigs {
         let set = updated.iter().filter(|(name, value)| current.get(*name) != Some(*value));
         let set = set.map(|(name, value)| resource.record(name, Some(value)));
         let mut records: Vec<_> = removed.chain(set).collect();
-        context.require_regex_version(&records)?;
         if let Some(forward) = resource.changed_forward(&current, &updated) {
             super::forwards::claim(context, forward, &mut records)?;
         }
@@ -229,15 +227,9 @@ fn find_resource<'a>(
 
 /// Rejects a valid value that could not take effect.
 fn check_takes_effect(context: &CommandContext<'_>, name: &str, value: &str) -> Result<(), CommandError> {
-    // An older node would ignore these settings.
-    if name.starts_with("mqtt.") {
-        context.require_version(MQTT_ON_THE_LOG, name)?;
-    } else if name == log_level::NAME {
-        context.require_version(UNIFIED_ACCESS, "Changing log.level")?;
-        if log_level::silences_audit(value) {
-            let text = "The audit log cannot be disabled at run time. Set log.level at startup instead.";
-            return Err(CommandError::new(ErrorCode::InvalidConfig, text));
-        }
+    if name == log_level::NAME && log_level::silences_audit(value) {
+        let text = "The audit log cannot be disabled at run time. Set log.level at startup instead.";
+        return Err(CommandError::new(ErrorCode::InvalidConfig, text));
     }
     if broker_config::backup::enables_schedule(name, value) && context.config.remote_storage.url().is_none() {
         let text = format!("{name} requires an object store. Set remote.log.storage.url on all nodes first.");

@@ -141,7 +141,6 @@ pub(super) fn create_near(
         name: name.clone(),
         value: Some(value.clone()),
     }));
-    context.require_regex_version(&records)?;
     if is_view {
         super::forwards::claim(context, ForwardId::View(name.to_owned()), &mut records)?;
     }

@@ -4,7 +4,6 @@ use broker_metadata::access::audit::{self, Subject};
 use broker_metadata::records::Record;
 use broker_metadata::records::access::{AccessRecord, Authority, ForwardId};
 use broker_metadata::session::Principal;
-use broker_metadata::version::UNIFIED_ACCESS;
 use broker_metadata::view::Access;
 use wire::kafka::ErrorCode;
 
@@ -50,9 +49,6 @@ pub(super) fn transfer_records(
     let (image, mut records) = (context.image, Vec::new());
     for forward in forwards {
         context.work += OWNER_WORK;
-        if !matches!(forward, ForwardId::Rule { .. }) {
-            context.require_version(UNIFIED_ACCESS, "Transferring a forward")?;
-        }
         let missing =
             || CommandError::new(ErrorCode::ResourceNotFound, format!("There is no forward {forward}."));
         let record = image.transfer_record(forward, owner).ok_or_else(missing)?;
@@ -89,7 +85,7 @@ pub(super) fn claim(
     forward: ForwardId,
     records: &mut Vec<Record>,
 ) -> Result<(), CommandError> {
-    if records.is_empty() || context.image.cluster_version() < UNIFIED_ACCESS {
+    if records.is_empty() {
         return Ok(());
     }
     context.work += OWNER_WORK;

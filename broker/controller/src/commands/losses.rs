@@ -6,7 +6,7 @@ use wire::kafka::ErrorCode;
 
 use crate::command::{Command, CommandContext, CommandError, Decision, DecisionResult};
 
-/// Adds the report of a replica that is about to truncate. Requires cluster version 14.
+/// Adds the report of a replica that is about to truncate.
 #[derive(Debug, Clone)]
 pub struct ReportLoss(pub LossReport);
 

@@ -374,7 +374,7 @@ impl ClusterController {
         }
         let (configured, version) = self.configured_roles_and_version();
         if image.registrations().is_none() {
-            records.extend([Record::Version { version }, Record::InitialVersion { version }]);
+            records.push(Record::Version { version });
             records
                 .extend(bootstrap.registrations().nodes.into_iter().map(Box::new).map(Record::Registration));
             let unknown = bootstrap.initial_nodes.iter().filter(|initial| image.node(initial.node).is_none());
@@ -383,9 +383,6 @@ impl ClusterController {
                 records.push(Record::Shards { node: *node, count: disk.shards.max(1) });
                 records.extend((disk.shards == 0).then_some(Record::Roles { node: *node, roles }));
             }
-        } else {
-            // The shards start after this registration, so they never see an older version.
-            records.extend(image.version_floor_record());
         }
         records.push(self.state.registrar.registration_record(image, after.index));
         // Another node may have created the bootstrap user since this node prepared its records.

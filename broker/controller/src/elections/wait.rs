@@ -9,7 +9,6 @@ use std::time::Duration;
 use broker_config::ids::NodeId;
 use broker_metadata::image::MetadataImage;
 use broker_metadata::partition::{Partition, Replica};
-use broker_metadata::version::WITH_SELF_RECOVERY;
 use reactor::Instant;
 
 use crate::limits::ELECTION_WAIT_STEPS;
@@ -50,7 +49,6 @@ impl WaitClock {
     /// Returns whether the partition's election has waited for the whole limit with a majority of its replicas up.
     pub(super) fn is_overdue(&self, image: &MetadataImage, partition: &Partition) -> bool {
         Some(partition.epoch_bump_version) <= self.overdue_version
-            && image.cluster_version() >= WITH_SELF_RECOVERY
             && partition.has_majority(|replica| self.has_been_live(image, replica))
     }
 

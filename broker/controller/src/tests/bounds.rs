@@ -4,7 +4,6 @@ use std::cell::Cell;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use broker_metadata::records::Record;
 use broker_metadata::session::Session;
 use futures_util::future::{Either, join, join_all, select};
 use reactor::resource::ClientKey;
@@ -272,13 +271,6 @@ fn names_colliding_with_internal_topics_are_rejected() {
     let control = start(dir.path(), 1, &[]);
     let error = create(&control, topic("__consumer.offsets", 1, 1)).unwrap_err();
     assert_eq!(error.message, "Topic '__consumer.offsets' collides with existing topic: __consumer_offsets");
-    // An older data directory may already contain the colliding topic.
-    let records = [Record::Topic { topic: [1; 16], name: "__consumer.offsets".to_owned() }];
-    let image = control.image().apply(&records).unwrap().image;
-    let config = options(dir.path(), 1, &[]).config;
-    EnsureTopic(Str::from_static("__consumer_offsets"))
-        .decide(&mut CommandContext::new(&image, &config, &Session::INTERNAL, Mode::Apply))
-        .unwrap();
     control.stop();
 }
 

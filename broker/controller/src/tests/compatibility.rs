@@ -2,7 +2,7 @@
 //! could never take effect.
 
 use broker_metadata::records::acl::{Access, Pattern, Permission, Resource};
-use broker_metadata::version::{NEWEST, OLDEST};
+use broker_metadata::version::{NEWEST, NEXT, NEXT_TOPIC};
 use bytes::Bytes;
 use wire::kafka::create_acls::AclCreation;
 
@@ -67,10 +67,13 @@ fn acl_that_can_never_apply_is_rejected() {
 }
 
 #[test]
-fn standalone_node_adopts_the_newest_version_that_it_is_allowed() {
-    let dir = tempfile::tempdir().unwrap();
-    for (settings, version) in [(&[("cluster.version.max", "13")][..], OLDEST), (&[], NEWEST)] {
-        start(dir.path(), 1, settings).stop();
+fn standalone_node_adopts_its_supported_version_and_only_then_allows_gated_changes() {
+    let (dir, next) = (tempfile::tempdir().unwrap(), NEXT.to_string());
+    for (settings, version) in [(&[][..], NEWEST), (&[("cluster.version.max", next.as_str())], NEXT)] {
+        let control = start(dir.path(), 1, settings);
+        let error = create(&control, topic(NEXT_TOPIC, 1, 1)).err().map(|error| error.code);
+        assert_eq!(error, (version < NEXT).then_some(ErrorCode::UnsupportedVersion));
+        control.stop();
         let reopened = LoadedMetadata::open(&options(dir.path(), 1, settings)).unwrap();
         assert_eq!((reopened.image().cluster_version(), reopened.startup_records.len()), (version, 0));
     }

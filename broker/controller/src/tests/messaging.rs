@@ -157,26 +157,3 @@ fn deleting_the_last_credential_revokes_permissions() {
     };
     assert!(has_permissions_after(&[1]) && !has_permissions_after(&[1, 2]));
 }
-
-#[test]
-fn only_patterns_that_older_nodes_refuse_require_a_newer_version() {
-    let dir = tempfile::tempdir().unwrap();
-    let control = start(dir.path(), 1, &[("cluster.version.max", "13")]);
-    for (pattern, is_newer) in [(r"^(?!amq\.)\w+$", false), (r"^\w{32}$", true), (r"[\w-.]", true)] {
-        let definition = Table::default().with("max-length", 1);
-        let policy = Policy {
-            name: "p".into(),
-            pattern: pattern.into(),
-            apply_to: "all".into(),
-            priority: 0,
-            definition,
-        };
-        let result = submit(&control, ChangeDefinitions::InVhost("/".into(), VhostChange::PutPolicy(policy)));
-        assert_eq!(result.is_err(), is_newer, "{pattern}");
-    }
-    for (filter, is_newer) in [(r"a ~ '\w{32}'", false), (r"a ~ '[\w-.]'", true)] {
-        let result = alter(&control, 32, "g", &[("share.filter", 0, Some(filter))]);
-        assert_eq!(result.is_err(), is_newer, "{filter}");
-    }
-    control.stop();
-}

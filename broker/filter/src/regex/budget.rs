@@ -18,8 +18,6 @@ pub(super) const STEPS_MAX: usize = 500_000;
 const SOURCE_BYTES_MAX: usize = 8 << 10;
 /// The depth of the syntax tree, which the compiler of automata follows recursively.
 const DEPTH_MAX: u32 = 50;
-/// The depth that filters could have before cluster version 14.
-const STORED_DEPTH_MAX: u32 = 250;
 /// The number of Unicode classes whose case is folded. Folding visits every code point of a class.
 const FOLDS_MAX: usize = 256;
 /// The folds that are charged for a class which may span most of Unicode.
@@ -60,18 +58,15 @@ pub(super) struct Flags {
 /// The work that remains for compiling one expression, or all expressions of a filter.
 pub(crate) struct Budget {
     folds: usize,
-    depth_max: u32,
 }
 
 impl Budget {
-    /// The budget for what a client sends.
-    pub(crate) const DEFAULT: Self = Self { folds: FOLDS_MAX, depth_max: DEPTH_MAX };
-    /// The budget for a filter that was accepted earlier. Only its length bounds the folds.
-    pub(crate) const STORED: Self = Self { folds: usize::MAX, depth_max: STORED_DEPTH_MAX };
+    /// The full budget.
+    pub(crate) const DEFAULT: Self = Self { folds: FOLDS_MAX };
 
     /// Parses an expression in the syntax of the `regex` crate.
     pub(super) fn parse(&mut self, source: &str, flags: Flags) -> Result<Hir, RegexError> {
-        let parsed = ast::parse::ParserBuilder::new().nest_limit(self.depth_max).build().parse(source);
+        let parsed = ast::parse::ParserBuilder::new().nest_limit(DEPTH_MAX).build().parse(source);
         let tree = parsed.map_err(|error| RegexError::Syntax(error.kind().to_string()))?;
         ast::visit(&tree, FoldCounter { budget: self, flags, classes: 0, is_wide: false })?;
         let mut builder = TranslatorBuilder::new();

@@ -16,8 +16,7 @@ pub(super) enum Dialect {
     Re2,
 }
 
-/// Compiles `source`, or its translation from PCRE if it is malformed as it stands. In this order, an expression
-/// that was stored before cluster version 14 keeps its meaning.
+/// Compiles `source`, or its translation from PCRE if it is malformed as it stands.
 pub(super) fn or_as_pcre<T>(
     source: &str,
     mut compile: impl FnMut(&str) -> Result<T, RegexError>,

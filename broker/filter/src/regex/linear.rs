@@ -50,15 +50,6 @@ impl LinearRegex {
         Self::build(&tree, FILTER_COMPILED_BYTES_MAX)
     }
 
-    /// Returns whether a node before cluster version 14 accepts an expression that [`Self::filter`] has accepted.
-    pub(crate) fn suits_older_nodes(source: &str) -> bool {
-        regex::bytes::RegexBuilder::new(source)
-            .unicode(false)
-            .size_limit(FILTER_COMPILED_BYTES_MAX)
-            .build()
-            .is_ok()
-    }
-
     /// Returns whether `text` matches.
     pub fn is_match(&self, text: &[u8]) -> bool {
         self.0.is_match(text)

@@ -5,12 +5,6 @@ use super::budget::RegexError;
 use super::dialect::{self, Dialect};
 use super::program::Program;
 
-/// The limits of a node before cluster version 14: the length of an expression, and the size of each automaton.
-const OLD_SOURCE_BYTES_MAX: usize = 4 << 10;
-const OLD_AUTOMATON_BYTES_MAX: usize = 1 << 20;
-/// The character ranges up to which such a node compiles an expression quickly. `\w` has about 800.
-const OLD_RANGES_MAX: usize = 32_000;
-
 /// A regular expression that may use lookaround, backreferences and atomic groups. Its classes are Unicode.
 ///
 /// A search that exceeds its limit of steps counts as no match, even if that happens in a negative lookaround. A
@@ -35,20 +29,6 @@ impl NameRegex {
             Err(RegexError::Syntax(_)) => Ok(()),
             _ => Err(RegexError::Ambiguous),
         }
-    }
-
-    /// Returns whether `source` is valid, but a node before cluster version 14 may refuse it or compile it slowly.
-    pub fn needs_upgrade(source: &str) -> bool {
-        Self::new(source).is_ok_and(|Self(program)| {
-            source.len() > OLD_SOURCE_BYTES_MAX
-                || program.has_backreferences
-                || program.ranges() > OLD_RANGES_MAX
-                || Program::compile(source).ok() != Some(program)
-                || fancy_regex::RegexBuilder::new(source)
-                    .delegate_size_limit(OLD_AUTOMATON_BYTES_MAX)
-                    .build()
-                    .is_err()
-        })
     }
 
     /// Returns whether the expression matches anywhere in `name`.

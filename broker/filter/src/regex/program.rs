@@ -81,15 +81,6 @@ impl Program {
         compiler.program.instructions.shrink_to_fit();
         Ok(compiler.program)
     }
-
-    /// Returns the number of character ranges that the program would have if it shared no classes.
-    pub(super) fn ranges(&self) -> usize {
-        let ranges = |instruction: &Instruction| match instruction {
-            Instruction::Class(index) => self.classes[*index as usize].len(),
-            _ => 1,
-        };
-        self.instructions.iter().map(ranges).sum()
-    }
 }
 
 struct Compiler<'a> {

@@ -82,7 +82,7 @@ fn whole_match_tries_every_branch() {
 }
 
 #[test]
-fn ambiguous_syntax_keeps_its_stored_meaning_but_is_not_stored_again() {
+fn syntax_with_another_meaning_in_pcre_compiles_but_cannot_be_stored() {
     for (source, matching, other) in [(r"^\h$", "f", " "), ("^[a-z&&b]$", "b", "a"), (r"^\<a", "a", "<a")] {
         let regex = NameRegex::new(source).unwrap();
         assert!(regex.is_match(matching) && !regex.is_match(other), "{source}");
@@ -91,9 +91,8 @@ fn ambiguous_syntax_keeps_its_stored_meaning_but_is_not_stored_again() {
 }
 
 #[test]
-fn stored_filter_is_exempt_from_newer_limits() {
-    let source = format!("a ~ '{}b{}'", "(".repeat(60), ")".repeat(60));
-    assert!(Filter::parse(&source).is_err() && Filter::parse_stored(&source).is_ok());
+fn deeply_nested_expression_is_refused_in_a_filter() {
+    assert!(Filter::parse(&format!("a ~ '{}b{}'", "(".repeat(60), ")".repeat(60))).is_err());
 }
 
 #[allow(clippy::unwrap_used, reason = "the lists of choices are not empty")]
@@ -111,14 +110,13 @@ fn random_expression(rng: &mut fastrand::Rng, depth: u32) -> String {
     expression
 }
 
-/// Earlier versions matched with `fancy-regex`, so a difference would change someone's access.
 #[test]
-fn names_match_as_before_the_upgrade() {
+fn names_match_as_in_fancy_regex() {
     let seed = std::env::var("SEED").map_or(1, |seed| seed.parse().unwrap());
     let (mut rng, mut compared) = (fastrand::Rng::with_seed(seed), 0);
     for _ in 0..300 {
         let source = random_expression(&mut rng, 2);
-        let (Ok(old), Ok(new)) = (fancy_regex::Regex::new(&source), NameRegex::new(&source)) else {
+        let (Ok(reference), Ok(regex)) = (fancy_regex::Regex::new(&source), NameRegex::new(&source)) else {
             continue;
         };
         compared += 1;
@@ -126,8 +124,8 @@ fn names_match_as_before_the_upgrade() {
             let name: String =
                 (0..length).filter_map(|_| rng.choice(['a', 'b', 'É', 'é', '٣', '\n'])).collect();
             assert_eq!(
-                new.is_match(&name),
-                old.is_match(&name).unwrap(),
+                regex.is_match(&name),
+                reference.is_match(&name).unwrap(),
                 "SEED={seed}: {source} on {name:?}"
             );
         }

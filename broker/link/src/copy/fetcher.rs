@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker_metadata::version::WITH_QUEUE_GUARANTEES;
 use wire::kafka::fetch::{FetchRequest, FetchResponse, FetchTopic};
 use wire::kafka::{Str, Uuid};
 
@@ -114,8 +113,7 @@ impl Fetcher<'_> {
             min_bytes: 1,
             max_bytes,
             isolation_level: 1,
-            // An older node would act on the timers of a mirror.
-            include_hidden: self.copier.context.shard.image().cluster_version() >= WITH_QUEUE_GUARANTEES,
+            include_hidden: true,
             topics: topics.collect(),
             ..Default::default()
         };

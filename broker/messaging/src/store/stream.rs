@@ -95,7 +95,7 @@ pub(super) async fn open(
     };
     reactor::timeout(STREAM_OPEN_TIMEOUT, established).await.map_err(|_| StoreError::Unavailable)?;
     partition.check_epoch(-1)?;
-    let filter = queue.settings.filter.as_deref().map(Filter::parse_stored).transpose();
+    let filter = queue.settings.filter.as_deref().map(Filter::parse).transpose();
     let watch = Watch::new(1);
     partition.watch(&watch, 0);
     let store = Rc::new(StreamStore {
@@ -256,7 +256,9 @@ impl Store for StreamStore {
     fn append(&self, batch: Bytes, client: ClientKey, may_ack_early: bool) -> StoreFuture<'_, ()> {
         Box::pin(async move {
             self.check_open()?;
-            append::append(&self.context, &self.partition, batch, client, may_ack_early).await.map(drop)
+            append::append_to_partition(&self.context, &self.partition, batch, client, may_ack_early)
+                .await
+                .map(drop)
         })
     }
 
@@ -268,7 +270,7 @@ impl Store for StreamStore {
         Box::pin(async move {
             let queue = Arc::clone(&self.queue.borrow());
             let start = Start::parse(arguments, &queue, reactor::wall_clock_ms())?;
-            let selector = parse_selector(&self.context, arguments)?.map(|(_, selector)| selector);
+            let selector = parse_selector(arguments)?.map(|(_, selector)| selector);
             let next = self.resolve(start).await.map_err(|code| {
                 let reason =
                     format!("cannot read stream '{}' in vhost '{}': {code:?}", queue.name, queue.vhost);

@@ -6,7 +6,6 @@ use crate::image::MetadataImage;
 use crate::records::access::Rights;
 use crate::records::acl::{Access, Acl, CLUSTER, Resource};
 use crate::users::grants::{Grant, GrantsByName, Kind};
-use crate::version::UNIFIED_ACCESS;
 
 /// Decides the actions of one actor against one image.
 #[derive(Clone, Copy)]
@@ -15,8 +14,6 @@ pub(super) struct Evaluator<'a> {
     pub(super) actor: Actor<'a>,
     /// The actor's name, which is empty for the broker.
     pub(super) user: &'a str,
-    /// Whether the rules of [`UNIFIED_ACCESS`] apply: grants, and a DENY that reaches beyond its own resource.
-    pub(super) is_unified: bool,
     /// Whether to decide for a disabled user as if it were enabled.
     pub(super) assumes_enabled: bool,
 }
@@ -24,13 +21,7 @@ pub(super) struct Evaluator<'a> {
 impl<'a> Evaluator<'a> {
     pub(super) fn new(image: &'a MetadataImage, actor: Actor<'a>) -> Self {
         let user = actor.session.principal.user().unwrap_or_default();
-        Self {
-            image,
-            actor,
-            user,
-            is_unified: image.cluster_version() >= UNIFIED_ACCESS,
-            assumes_enabled: false,
-        }
+        Self { image, actor, user, assumes_enabled: false }
     }
 
     pub(super) fn decide(&self, action: Action<'a>) -> Verdict<'a> {
@@ -66,7 +57,7 @@ impl<'a> Evaluator<'a> {
 
     /// Returns whether [`Self::check_deny`] can fail for any name.
     pub(super) fn may_be_denied(&self) -> bool {
-        self.is_unified && self.image.acls.has_enforced_denials()
+        self.image.acls.has_enforced_denials()
     }
 
     /// Fails if a DENY on a Kafka resource applies to the actor. The caller extends it to a related object.
@@ -98,7 +89,7 @@ impl<'a> Evaluator<'a> {
 
     /// Returns the actor's grants on one kind of object. `vhost` is empty for Kafka's objects.
     pub(super) fn grants(&self, vhost: &str, kind: Kind) -> Option<&'a GrantsByName> {
-        self.image.grants.of_kind(self.user, vhost, kind).filter(|_| self.is_unified)
+        self.image.grants.of_kind(self.user, vhost, kind)
     }
 
     /// Returns the actor's grant on an object, if it has one of `any_of`.

@@ -29,7 +29,7 @@ use crate::records::rule::Rule;
 pub enum ForwardState {
     /// The owner has the permissions.
     Running,
-    /// The forward runs without an owner, usually because it is older than cluster version 17.
+    /// The forward runs without an owner, such as a binding whose user was deleted.
     Unowned,
     /// The owner lacks a permission.
     Paused(Denial),

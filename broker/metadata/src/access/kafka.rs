@@ -15,7 +15,7 @@ use crate::topic_name::{MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC, PARKING_SUFFIX
 use crate::users::grants::Kind;
 
 /// The internal topics that hold the MQTT messages of all virtual hosts. Reading them bypasses MQTT's permissions.
-pub(super) const MQTT_STORES: [&str; 2] = [MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC];
+const MQTT_STORES: [&str; 2] = [MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC];
 
 impl MetadataImage {
     /// Yields a sequence of checks, at least one of which is `true` if the client may write to some topic
@@ -62,7 +62,7 @@ impl<'a> Evaluator<'a> {
             if let Some(source) = name.strip_suffix(PARKING_SUFFIX) {
                 self.by_name(access, resource, source)?;
             }
-            if self.is_unified && (access == Access::Read || self.may_be_denied()) {
+            if access == Access::Read || self.may_be_denied() {
                 self.check_view(access, name)?;
             }
             if access == Access::Read {
@@ -100,8 +100,7 @@ impl<'a> Evaluator<'a> {
     fn by_name(&self, access: Access, resource: Resource, name: &'a str) -> Verdict<'a> {
         let acls = &self.image.acls;
         let Some(authorizer) = acls.authorizer() else { return Ok(Allowed::NoAuthorizer) };
-        let needs_own_rule = self.is_unified
-            && (access, resource) == (Access::Read, Resource::Topic)
+        let needs_own_rule = (access, resource) == (Access::Read, Resource::Topic)
             && (MQTT_STORES.contains(&name)
                 || self.image.topic(name).is_some_and(|topic| self.image.holds_system_delays(topic)))
             && self.by_name(Access::Alter, Resource::Cluster, CLUSTER).is_err();

@@ -23,11 +23,9 @@ mod mqtt;
 mod reason;
 #[cfg(test)]
 mod tests;
-mod upgrade;
 mod vhost;
 
 pub use self::action::{Action, Actor, QueueOperation, Role, SERVER_NAMED_QUEUES, VhostAction};
 pub use self::decision::{Denial, Explanation};
 pub use self::mqtt::{MqttRights, filter_of_key, topic_of_key};
-pub use self::upgrade::Loss;
 pub use crate::records::access::{AccessRecord, Authority, ForwardId, Object, Rights};

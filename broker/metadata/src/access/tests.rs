@@ -17,19 +17,17 @@ use crate::records::acl::{self, Access, Acl, CLUSTER, Pattern, Resource};
 use crate::records::messaging::{BindingRecord, MessagingRecord, QueueRecord};
 use crate::records::{self, PartitionRecord, Record};
 use crate::session::{ClientSoftware, Session};
-use crate::version::UNIFIED_ACCESS;
 use crate::view::{Operation, TopicRef};
 
-const UPGRADE: Record = Record::Version { version: UNIFIED_ACCESS };
 const TOPICS: [&str; 4] = ["orders", "jobs", "__amqp.1", "paid"];
 const QUEUES: [&str; 3] = ["feed", "jobs", "mail"];
 
-/// Returns an image at the previous version. `paid` is a view of `orders`, which is the `x-source` of `feed`.
-fn old_image() -> MetadataImage {
+/// Returns an image without any rules. `paid` is a view of `orders`, which is the `x-source` of `feed`.
+fn base_image() -> MetadataImage {
     let mut settings = Settings::default();
     settings.set("authorizer.class.name", "StandardAuthorizer", None).unwrap();
     settings.set("super.users", "User:root", None).unwrap();
-    let mut records = vec![Record::Version { version: UNIFIED_ACCESS - 1 }];
+    let mut records = Vec::new();
     records.extend((1..).zip(TOPICS).map(|(id, name)| Record::Topic { topic: [id; 16], name: name.into() }));
     records.push(Record::TopicConfig {
         topic: [4; 16],
@@ -61,7 +59,7 @@ fn old_image() -> MetadataImage {
 }
 
 fn image_with(records: &[Record]) -> MetadataImage {
-    apply(&apply(&old_image(), &[UPGRADE]), records)
+    apply(&base_image(), records)
 }
 
 fn apply(image: &MetadataImage, records: &[Record]) -> MetadataImage {
@@ -114,7 +112,7 @@ fn choose<T: Copy>(rng: &mut Rng, options: &[T]) -> T {
     options[rng.usize(..options.len())]
 }
 
-/// Returns every kind of action on the objects of [`old_image`].
+/// Returns every kind of action on the objects of [`base_image`].
 fn actions(image: &MetadataImage) -> Vec<Action<'_>> {
     let mut inner = vec![VhostAction::Open, VhostAction::MqttPublish("a/b"), VhostAction::MqttReadAll("a/b")];
     for queue in image.messaging().vhost("/").unwrap().queues.values() {
@@ -141,8 +139,8 @@ fn actions(image: &MetadataImage) -> Vec<Action<'_>> {
         .collect()
 }
 
-/// Adds random rules of the kinds that exist before the upgrade.
-fn random_old_image(base: &MetadataImage, rng: &mut Rng) -> MetadataImage {
+/// Adds random permissions, tags and ACLs.
+fn with_random_rules(base: &MetadataImage, rng: &mut Rng) -> MetadataImage {
     let tags = vec![choose(rng, &Role::TAGGED).tag().to_owned()];
     let mut records = vec![
         patterns([(); 3].map(|()| choose(rng, &["", ".*", "^jobs$", "^amq"]))),
@@ -168,36 +166,13 @@ fn random_old_image(base: &MetadataImage, rng: &mut Rng) -> MetadataImage {
 }
 
 #[test]
-fn upgrade_widens_no_access_and_reports_every_loss() {
-    let (base, mut lost) = (old_image(), 0);
-    for seed in 0..100 {
-        let before = random_old_image(&base, &mut Rng::with_seed(seed));
-        let after = apply(&before, &[UPGRADE]);
-        let report: Vec<Loss> = before.upgrade_losses().flatten().collect();
-        assert_eq!(report, after.upgrade_losses().flatten().collect::<Vec<_>>(), "seed {seed}");
-        for action in
-            actions(&before).into_iter().filter(|action| allows(&before, *action) != allows(&after, *action))
-        {
-            assert!(allows(&before, action), "seed {seed}: the upgrade gives {action}");
-            let name = action.target().2.replace("a/b", "#");
-            assert!(
-                report.iter().any(|loss| loss.user == "ann" && loss.name == name),
-                "seed {seed}: {action}"
-            );
-            lost += 1;
-        }
-    }
-    assert!(lost > 100, "{lost}");
-}
-
-#[test]
 fn cached_mqtt_rights_agree_with_the_evaluator() {
     let (base, session) = (image_with(&[]), authority("ann").session());
     for seed in 0..100 {
         let mut rng = Rng::with_seed(seed);
         let granted =
             grant("ann", "mqtt-topic", "c/{client_id}", choose(&mut rng, &[Rights::READ, Rights::WRITE]));
-        let image = apply(&random_old_image(&base, &mut rng), &[granted, disable("ann", seed % 10 == 0)]);
+        let image = apply(&with_random_rules(&base, &mut rng), &[granted, disable("ann", seed % 10 == 0)]);
         let actor = Actor { session: &session, is_superuser: seed % 7 == 0, client_id: Some("x") };
         let (rights, ann) =
             (image.mqtt_rights(actor, "/"), Identity { user: "ann", client_id: actor.client_id });
@@ -280,10 +255,10 @@ fn cached_read_of_a_view_follows_every_change() {
     let (ann, denial) = (authority("ann").session(), acl(Deny, Access::Read, "orders"));
     let owner = Authority { has_password: true, ..authority("bob") };
     let password_hash = Some(("md5".to_owned(), vec![1]));
-    let mut image = apply(&old_image(), &[add(denial.clone())]);
+    let mut image = base_image();
     for (record, expected) in [
         (add(acl(Allow, Access::Read, "paid")), true),
-        (UPGRADE, false),
+        (add(denial.clone()), false),
         (Record::RemoveAcl(Box::new(denial)), true),
         (MessagingRecord::User { name: "bob".into(), tags: Vec::new(), password_hash }.into(), true),
         (AccessRecord::Owner { forward: ForwardId::View("paid".into()), owner }.into(), false),
@@ -324,7 +299,6 @@ fn records_survive_a_snapshot_and_end_with_their_objects() {
     added.extend(
         forwards.map(|forward| Record::from(AccessRecord::Owner { forward, owner: authority("ann") })),
     );
-    assert!(old_image().apply(&added).is_err());
     let image = image_with(&added);
     let snapshot = records::decode(&records::encode(&image.snapshot_records()).unwrap()).unwrap();
     let rebuilt = apply(&MetadataImage::empty(image.local.clone()).unwrap(), &snapshot);
@@ -367,10 +341,8 @@ fn group_covers_its_dead_letter_topic_only_while_that_is_marked() {
         grant("ann", "group", "billing", Rights::READ),
     ]);
     assert!(!may(&unmarked, "billing.DLQ", Operation::Fetch));
-    assert!(unmarked.apply(&[mark(9, Some("billing"))]).is_err());
 
-    let upgrade = Record::Version { version: crate::version::ROCKETMQ };
-    let marked = apply(&unmarked, &[upgrade, mark(9, Some("billing")), mark(1, Some("billing"))]);
+    let marked = apply(&unmarked, &[mark(9, Some("billing")), mark(1, Some("billing"))]);
     let operations = [Operation::Fetch, Operation::Write, Operation::Delete, Operation::AlterConfigs];
     assert_eq!(operations.map(|it| may(&marked, "billing.DLQ", it)), [true, true, false, false]);
     for operation in operations {

@@ -13,8 +13,8 @@ use wire::kafka::Uuid;
 use super::*;
 use crate::access::{Action, Actor};
 use crate::image::{LocalContext, MetadataImage};
+use crate::records::Record;
 use crate::records::acl::Access;
-use crate::records::{self, Record};
 use crate::session::Principal;
 
 fn session(user: &str, address: &str) -> Session {
@@ -215,7 +215,7 @@ fn parking_topic_also_requires_the_permission_on_its_source() {
 }
 
 #[test]
-fn acls_require_their_version_and_are_snapshotted_even_if_not_enforced() {
+fn acls_are_snapshotted_even_if_not_enforced() {
     let empty =
         MetadataImage::empty(LocalContext { node: NodeId(1), settings: Arc::new(Settings::default()) })
             .unwrap();
@@ -224,13 +224,7 @@ fn acls_require_their_version_and_are_snapshotted_even_if_not_enforced() {
         write_acl(Permission::Allow, Pattern::Literal, "b"),
     ]
     .map(Box::new);
-    let batch = [
-        Record::Version { version: 5 },
-        Record::Acl(kept.clone()),
-        Record::Acl(removed.clone()),
-        Record::RemoveAcl(removed),
-    ];
-    assert_eq!(records::decode(include_bytes!("../fixtures/acls.v2")).unwrap(), batch);
+    let batch = [Record::Acl(kept.clone()), Record::Acl(removed.clone()), Record::RemoveAcl(removed)];
     let rebuilt = empty.replay(&[empty.replay(&[batch]).unwrap().snapshot_records()]).unwrap();
     assert!(rebuilt.acls().list(None).map(Arc::as_ref).eq([&*kept]));
 }

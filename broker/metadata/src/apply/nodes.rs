@@ -31,13 +31,15 @@ impl ImageBuilder<'_> {
     }
 
     pub(super) fn set_cluster_version(&mut self, version: u8) -> Result<(), InconsistentMetadata> {
-        if version > version::NEWEST {
-            return Err(InconsistentMetadata(version::unsupported_version_message(version, version::NEWEST)));
+        if version > version::HIGHEST {
+            return Err(InconsistentMetadata(version::unsupported_version_message(
+                version,
+                version::HIGHEST,
+            )));
         }
         if version < std::mem::replace(&mut self.image.cluster_version, version) {
             return Err(inconsistent("the cluster version decreases"));
         }
-        self.image.renew_access();
         Ok(())
     }
 
@@ -156,14 +158,9 @@ impl ImageBuilder<'_> {
                 let before = self.partition_mut(id, index)?.clone();
                 if before.replica_on(node).is_some_and(&is_lost) {
                     let image = &self.image;
-                    let mut after =
-                        before.with_rebuilt_replica(node, image.next_log, image.version, |other| {
-                            image.has_disk(other)
-                        });
-                    // Older nodes must derive the same image from this record.
-                    if image.cluster_version < version::WITH_SELF_RECOVERY {
-                        after.unproven_epoch = before.unproven_epoch;
-                    }
+                    let after = before.with_rebuilt_replica(node, image.next_log, image.version, |other| {
+                        image.has_disk(other)
+                    });
                     self.replace_partition(id, &after)?;
                 }
             }

@@ -216,7 +216,7 @@ fn inconsistent_records_are_rejected() {
         topic(2, "b/", 1, 2),
         topic(3, "c", 1, 0),
         vec![Record::RemoveTopic { topic: [9; 16] }],
-        vec![Record::Slot { topic: [1; 16], index: 1, node: None, slot: 0 }],
+        vec![Record::Slot { topic: [1; 16], index: 1, node: 1, slot: 0 }],
         vec![Record::TopicConfig { topic: [9; 16], name: "x".into(), value: None }],
         vec![Record::Shards { node: 9, count: 1 }],
         vec![Record::TopicConfig { topic: [1; 16], name: "retention.ms".into(), value: Some("x".into()) }],

@@ -55,11 +55,7 @@ impl Definitions {
             }
             MessagingRecord::RemovePolicy { vhost, name } => self.set_policy(vhost, name, None)?,
             MessagingRecord::Permissions { vhost, user, patterns } => {
-                let permissions = Permissions::stored(patterns);
-                for pattern in &permissions.0 {
-                    pattern.warn_if_refused(vhost, "user", user);
-                }
-                self.set_permissions(vhost, user, Some(permissions))?;
+                self.set_permissions(vhost, user, Some(Permissions::compile(patterns)?))?;
             }
             MessagingRecord::RemovePermissions { vhost, user } => self.set_permissions(vhost, user, None)?,
             MessagingRecord::TopicPermissions { vhost, user, write, read } => {
@@ -133,16 +129,6 @@ impl Definitions {
         self.bytes = self.bytes.saturating_sub(definition_bytes(record));
     }
 
-    fn add_pattern(&mut self, pattern: &Pattern) {
-        self.bytes += pattern.compiled_bytes();
-        self.refused_patterns += usize::from(pattern.is_refused());
-    }
-
-    fn release_pattern(&mut self, pattern: &Pattern) {
-        self.bytes -= pattern.compiled_bytes();
-        self.refused_patterns -= usize::from(pattern.is_refused());
-    }
-
     fn put_vhost(&mut self, name: &str, prefix: &str, settings: &[(String, String)]) -> Applied {
         let key = topic_name::normalized(prefix);
         match self.vhost(name) {
@@ -179,7 +165,7 @@ impl Definitions {
         self.prefixes.remove_mut(&topic_name::normalized(&vhost.prefix));
         let of_permissions = vhost.permissions.values().flat_map(|permissions| &permissions.0);
         for pattern in vhost.policy_patterns.values().map(AsRef::as_ref).chain(of_permissions) {
-            self.release_pattern(pattern);
+            self.bytes -= pattern.compiled_bytes();
         }
         vhost.records().for_each(|record| self.release(&record));
         Ok(())
@@ -311,13 +297,12 @@ impl Definitions {
         let host = self.vhost_mut(vhost)?;
         let before = host.policies.get(name).cloned();
         let replaced = host.policy_patterns.get(name).cloned();
-        let queues = host.set_policy(name, policy);
+        let queues = host.set_policy(name, policy)?;
         if let Some(pattern) = host.policy_patterns.get(name).cloned() {
-            pattern.warn_if_refused(vhost, "policy", name);
-            self.add_pattern(&pattern);
+            self.bytes += pattern.compiled_bytes();
         }
         if let Some(pattern) = replaced {
-            self.release_pattern(&pattern);
+            self.bytes -= pattern.compiled_bytes();
         }
         for queue in queues {
             self.index_queue(queue);
@@ -330,11 +315,11 @@ impl Definitions {
 
     fn set_permissions(&mut self, vhost: &str, user: &str, permissions: Option<Permissions>) -> Applied {
         for pattern in permissions.iter().flat_map(|permissions| &permissions.0) {
-            self.add_pattern(pattern);
+            self.bytes += pattern.compiled_bytes();
         }
         if let Some(before) = replace(&mut self.vhost_mut(vhost)?.permissions, user, permissions) {
             for pattern in &before.0 {
-                self.release_pattern(pattern);
+                self.bytes -= pattern.compiled_bytes();
             }
             self.release(&before.to_record(vhost, user));
         }
@@ -385,12 +370,19 @@ impl Definitions {
 
 impl Vhost {
     /// Replaces or removes a policy, and updates the queues and exchanges. Returns the queues that have changed.
-    pub fn set_policy(&mut self, name: &str, policy: Option<Policy>) -> Vec<Arc<QueueDefinition>> {
-        let pattern = policy.as_ref().map(|policy| Pattern::new(&policy.pattern));
+    ///
+    /// # Errors
+    /// Fails if the policy's pattern is invalid.
+    pub fn set_policy(
+        &mut self,
+        name: &str,
+        policy: Option<Policy>,
+    ) -> Result<Vec<Arc<QueueDefinition>>, String> {
+        let pattern = policy.as_ref().map(|policy| Pattern::new(&policy.pattern)).transpose()?;
         replace(&mut self.policies, name, policy);
         let replaced = replace(&mut self.policy_patterns, name, pattern.clone());
         let is_selected =
-            |name: &str| pattern.iter().chain(replaced.as_deref()).any(|pattern| pattern.may_match(name));
+            |name: &str| pattern.iter().chain(replaced.as_deref()).any(|pattern| pattern.matches(name));
         for exchange in self.exchanges.clone().values().filter(|exchange| is_selected(&exchange.name)) {
             let alternate = self.alternate_exchange(&exchange.name, &exchange.arguments);
             if alternate != exchange.alternate {
@@ -400,8 +392,7 @@ impl Vhost {
         }
         let may_change = |queue: &&Arc<QueueDefinition>| {
             queue.settings.policy.as_deref() == Some(name)
-                || queue.settings.is_provisional
-                || pattern.as_ref().is_some_and(|pattern| pattern.may_match(&queue.name))
+                || pattern.as_ref().is_some_and(|pattern| pattern.matches(&queue.name))
         };
         let mut changed = Vec::new();
         for queue in self.queues.clone().values().filter(may_change) {
@@ -412,7 +403,7 @@ impl Vhost {
                 changed.push(queue);
             }
         }
-        changed
+        Ok(changed)
     }
 
     /// Returns the record that gives the namespace these attributes, and keeps its other settings.

@@ -97,9 +97,6 @@ pub enum Overflow {
 pub struct QueueSettings {
     /// The name of the policy that applies.
     pub policy: Option<Str>,
-    /// Whether a policy whose pattern is no longer supported may apply instead. The settings are then the most lenient
-    /// of all that are possible.
-    pub is_provisional: bool,
     /// Whether the policy has `durability=async`. There is no such argument.
     pub is_async: bool,
     /// `x-message-ttl`.

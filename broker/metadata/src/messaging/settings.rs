@@ -30,52 +30,7 @@ impl QueueSettings {
 
     /// Like [`Self::resolve`], for arguments that were accepted earlier.
     pub fn of_valid(vhost: &Vhost, name: &str, kind: QueueType, arguments: &Table) -> Self {
-        let known = vhost.queue_policy(name, kind).map(AsRef::as_ref);
-        let under = |policy| Self::under_policy(policy, kind, arguments);
-        let possible = vhost.undecidable_policies(Some(kind), known).into_iter().rev();
-        possible.fold(under(known), |settings, policy| settings.or_possibly(under(Some(policy))))
-    }
-
-    /// Returns settings that discard a message only if both `self` and `other` would, for a queue that could have
-    /// either. `other` results from the policy with the higher precedence.
-    fn or_possibly(self, other: Self) -> Self {
-        fn laxer<T: Ord>(one: Option<T>, other: Option<T>) -> Option<T> {
-            Some(one?.max(other?))
-        }
-        let route = |settings: &Self| {
-            Some((settings.dead_letter_exchange.clone()?, settings.dead_letter_routing_key.clone()))
-        };
-        let (own_route, other_route) = (route(&self), route(&other));
-        // A message could be unroutable in the wrong dead-letter exchange, so the queue keeps it if it can.
-        let has_one_route = own_route.is_none() || other_route.is_none() || own_route == other_route;
-        let (dead_letter_exchange, routing_key) = other_route.or(own_route).unzip();
-        Self {
-            is_provisional: true,
-            is_async: self.is_async && other.is_async,
-            message_ttl_ms: laxer(self.message_ttl_ms, other.message_ttl_ms).filter(|_| has_one_route),
-            delivery_limit: laxer(self.delivery_limit, other.delivery_limit).filter(|_| has_one_route),
-            expires_ms: laxer(self.expires_ms, other.expires_ms),
-            length_max: laxer(self.length_max, other.length_max),
-            bytes_max: laxer(self.bytes_max, other.bytes_max),
-            consumer_timeout_ms: laxer(self.consumer_timeout_ms, other.consumer_timeout_ms),
-            overflow: if has_one_route && self.overflow == other.overflow {
-                self.overflow
-            } else {
-                Overflow::RejectPublish
-            },
-            dead_letter_exchange,
-            dead_letter_routing_key: routing_key.flatten(),
-            dead_letters_at_least_once: self.dead_letters_at_least_once || other.dead_letters_at_least_once,
-            retention: StreamRetention {
-                age_ms: laxer(self.retention.age_ms, other.retention.age_ms),
-                bytes: laxer(self.retention.bytes, other.retention.bytes),
-                ..self.retention
-            },
-            ..self
-        }
-    }
-
-    fn under_policy(policy: Option<&Policy>, kind: QueueType, arguments: &Table) -> Self {
+        let policy = vhost.queue_policy(name, kind).map(AsRef::as_ref);
         let sources = Sources { arguments, policy };
         let common = Self {
             policy: sources.policy.map(|policy| policy.name.clone()),

@@ -14,9 +14,6 @@ use crate::records::messaging::{BindingRecord, ExchangeRecord, MessagingRecord, 
 use crate::records::route_summary::RouteSummary;
 use crate::records::{self, Record};
 
-/// A pattern that versions before decision 0085 accepted.
-const REFUSED: &str = r"(a\g<1>?\g<1>?)";
-
 fn empty() -> MetadataImage {
     MetadataImage::empty(LocalContext { node: NodeId(1), settings: Arc::default() }).unwrap()
 }
@@ -107,26 +104,24 @@ fn removals() -> Vec<MessagingRecord> {
 
 fn settings(kind: QueueType, arguments: &Table, definition: Table) -> QueueSettings {
     let mut vhost = Vhost::new("/", "");
-    vhost.set_policy("p", Some(policy("p", "", 0, definition)));
+    vhost.set_policy("p", Some(policy("p", "", 0, definition))).unwrap();
     QueueSettings::resolve(&vhost, "q", kind, arguments).unwrap()
 }
 
 #[test]
 fn fixture_decodes() {
     let batch: Vec<_> = definitions().into_iter().chain(removals()).map(Record::from).collect();
-    assert_eq!(records::decode(include_bytes!("../fixtures/messaging.v2")).unwrap(), batch);
+    records::tests::assert_fixture("messaging", &batch);
 }
 
 #[test]
 fn route_summary_survives_a_snapshot_and_applies_only_to_its_topic() {
     let summary = RouteSummary { topic: [1; 16], words: vec![7] };
     let record = |summary| MessagingRecord::RouteSummary { partition: 3, summary };
-    let upgraded =
-        empty().apply(&[Record::Version { version: crate::version::MQTT_ON_THE_LOG }]).unwrap().image;
-    let snapshot = apply(&upgraded, [record(Some(Box::new(summary.clone())))]).snapshot_records();
+    let snapshot = apply(&empty(), [record(Some(Box::new(summary.clone())))]).snapshot_records();
     let image = empty().apply(&snapshot).unwrap().image;
     assert_eq!([1, 2].map(|id| image.messaging().route_summary(&Uuid([id; 16]), 3)), [Some(&summary), None]);
-    assert_eq!(apply(&image, [record(None)]).snapshot_records(), upgraded.snapshot_records());
+    assert_eq!(apply(&image, [record(None)]).snapshot_records(), empty().snapshot_records());
 }
 
 #[test]
@@ -188,7 +183,7 @@ fn highest_policy_that_the_queue_type_supports_applies() {
     let low = policy("low", r"^(?!amq\.).*", 0, table([("max-length", 1.into())]));
     for policy in [low, policy("high", "", 1, table([("delivery-limit", 1.into())]))] {
         policy.validate().unwrap();
-        vhost.set_policy(&policy.name.clone(), Some(policy));
+        vhost.set_policy(&policy.name.clone(), Some(policy)).unwrap();
     }
     let applied = |name, kind| vhost.queue_policy(name, kind).map(|policy| policy.name.as_str());
     assert_eq!(
@@ -277,14 +272,10 @@ fn records_with_pattern(pattern: &str) -> [MessagingRecord; 2] {
 }
 
 #[test]
-fn stored_pattern_that_is_now_refused_is_kept_and_grants_nothing() {
-    let records = records_with_pattern(REFUSED);
-    let image = apply(&empty(), records.clone());
-    let vhost = image.messaging().vhost("/").unwrap();
-    assert!(vhost.queue_policy("a", QueueType::Classic).is_none());
-    assert!(!vhost.permissions["ann"].allows(Permission::Read, "a"));
-    assert!(vhost.permissions["ann"].allows(Permission::Configure, "a"));
-    assert_eq!(image.messaging().snapshot_records().collect::<Vec<_>>(), records);
+fn record_with_an_invalid_pattern_is_inconsistent() {
+    for record in records_with_pattern("(") {
+        assert!(empty().apply(&[record.into()]).is_err_and(|error| error.0.contains("invalid_regexp")));
+    }
 }
 
 #[test]
@@ -293,58 +284,4 @@ fn patterns_are_charged_by_their_compiled_size() {
     assert!(large.messaging().bytes > 400_000);
     assert!(apply(&large, records_with_pattern("a")).messaging().bytes < 10_000);
     assert_eq!(apply(&large, [MessagingRecord::RemoveNamespace { name: "/".into() }]).messaging().bytes, 0);
-}
-
-#[test]
-fn refused_patterns_are_counted_until_they_are_replaced_or_removed() {
-    let image = apply(&empty(), records_with_pattern(REFUSED));
-    let replaced = apply(&image, records_with_pattern("a"));
-    let removed = apply(&image, [MessagingRecord::RemoveNamespace { name: "/".into() }]);
-    assert_eq!([image, replaced, removed].map(|image| image.messaging().refused_patterns()), [2, 0, 0]);
-}
-
-#[test]
-fn policy_with_refused_pattern_keeps_protecting_messages_until_it_is_replaced() {
-    let keep = |pattern, priority| {
-        let definition = table([
-            ("dead-letter-exchange", "dead".into()),
-            ("alternate-exchange", "rest".into()),
-            ("max-length", 1.into()),
-        ]);
-        policy("keep", pattern, priority, definition).to_record("acme")
-    };
-    let effects = |image: &MetadataImage| {
-        let vhost = image.messaging().vhost("acme").unwrap();
-        assert_eq!(vhost.exchanges[""].alternate, None);
-        (vhost.queues["jobs"].settings.clone(), vhost.exchanges["later"].alternate.clone())
-    };
-    let plain = apply(&empty(), definitions());
-    let image = apply(&plain, [keep(REFUSED, 2)]);
-    let (settings, alternate) = effects(&image);
-    // Only the queue's own time to live is certain. The other policy would shorten it to 10 ms.
-    assert_eq!(
-        (settings.message_ttl_ms, settings.length_max, settings.delivery_limit),
-        (Some(5000), None, None)
-    );
-    assert_eq!((settings.dead_letter_exchange, alternate), (Some("dead".into()), Some("rest".into())));
-    assert_eq!(effects(&apply(&empty(), image.messaging().snapshot_records())), effects(&image));
-
-    assert_eq!(effects(&apply(&image, [keep("^x", 2)])), effects(&plain));
-    assert_eq!(effects(&apply(&image, [keep(REFUSED, 0)])).0, effects(&plain).0);
-}
-
-#[test]
-fn queue_keeps_its_messages_if_its_dead_letter_exchange_is_uncertain() {
-    let mut vhost = Vhost::new("/", "");
-    for (name, pattern, priority) in [("low", "", 0), ("high", REFUSED, 1)] {
-        vhost.set_policy(
-            name,
-            Some(policy(name, pattern, priority, table([("dead-letter-exchange", name.into())]))),
-        );
-    }
-    let arguments = table([("x-message-ttl", 5.into()), ("x-max-length", 5.into())]);
-    let settings = QueueSettings::of_valid(&vhost, "q", QueueType::Quorum, &arguments);
-    assert_eq!((settings.message_ttl_ms, settings.delivery_limit), (None, None));
-    assert_eq!((settings.length_max, settings.overflow), (Some(5), Overflow::RejectPublish));
-    assert_eq!(settings.dead_letter_exchange, Some("high".into()));
 }

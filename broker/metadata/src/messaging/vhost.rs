@@ -45,7 +45,6 @@ pub struct Definitions {
     pub(super) global_parameters: RedBlackTreeMapSync<Str, Arc<String>>,
     /// The MQTT route summaries by partition. They have a fixed bound, and do not count towards `bytes`.
     pub(super) route_summaries: RedBlackTreeMapSync<i32, RouteSummary>,
-    pub(super) refused_patterns: usize,
     /// The virtual hosts that are namespaces.
     pub(crate) namespaces: Namespaces,
     /// The owners of forwards, including views and share groups. They do not count towards `bytes`.
@@ -66,7 +65,6 @@ impl Default for Definitions {
             cluster_name: None,
             global_parameters: RedBlackTreeMapSync::new_sync(),
             route_summaries: RedBlackTreeMapSync::new_sync(),
-            refused_patterns: 0,
             namespaces: Namespaces::default(),
             owners: Owners::default(),
             bytes: 0,
@@ -140,11 +138,6 @@ impl Definitions {
     /// Returns the names and JSON texts of the global parameters, in name order.
     pub fn global_parameters(&self) -> impl ExactSizeIterator<Item = (&str, &str)> {
         self.global_parameters.iter().map(|(name, value)| (name.as_str(), value.as_str()))
-    }
-
-    /// Returns the number of patterns in policies and permissions that an earlier version stored and this one refuses.
-    pub fn refused_patterns(&self) -> usize {
-        self.refused_patterns
     }
 
     /// Returns an unused topic prefix for a new virtual host. It is the name and a dot if possible, and is otherwise
@@ -275,30 +268,8 @@ impl Vhost {
         if name == SYSTEM_DELAYS {
             return None;
         }
-        let from_policy = || {
-            let known = self.exchange_policy(name).map(AsRef::as_ref);
-            // Without an alternate exchange, unroutable messages are discarded.
-            let possible = self.undecidable_policies(None, known).into_iter().filter(|_| !name.is_empty());
-            possible.chain(known).find_map(|policy| policy.definition.get(ALTERNATE_EXCHANGE))
-        };
+        let from_policy = || self.exchange_policy(name)?.definition.get(ALTERNATE_EXCHANGE);
         arguments.get(ALTERNATE_EXCHANGE).or_else(from_policy).and_then(Value::as_str).map(Str::from)
-    }
-
-    /// Returns the policies with refused patterns that would override the `known` match if they matched too, in order
-    /// of precedence. `kind` is `None` for an exchange.
-    pub(super) fn undecidable_policies(
-        &self,
-        kind: Option<QueueType>,
-        known: Option<&Policy>,
-    ) -> Vec<&Policy> {
-        let all = self.policies.values().zip(self.policy_patterns.values());
-        let mut policies: Vec<&Policy> = all
-            .filter(|(policy, pattern)| pattern.is_refused() && policy.applies_to(kind))
-            .map(|(policy, _)| policy.as_ref())
-            .filter(|policy| Some(policy.precedence()) > known.map(Policy::precedence))
-            .collect();
-        policies.sort_by(|one, other| other.precedence().cmp(&one.precedence()));
-        policies
     }
 
     /// Returns the matching policy with the highest precedence.
@@ -384,12 +355,12 @@ impl Permissions {
         for source in patterns {
             NameRegex::validate(source).map_err(|reason| format!("invalid_regexp '{source}': {reason}"))?;
         }
-        Ok(Self::stored(patterns))
+        Self::compile(patterns)
     }
 
-    /// Compiles patterns that were accepted earlier. One that is now refused grants nothing.
-    pub(super) fn stored(patterns: &[String; 3]) -> Self {
-        Self(patterns.each_ref().map(|source| Pattern::new(source)))
+    /// Compiles patterns that were validated earlier.
+    pub(super) fn compile([configure, write, read]: &[String; 3]) -> Result<Self, String> {
+        Ok(Self([Pattern::new(configure)?, Pattern::new(write)?, Pattern::new(read)?]))
     }
 
     /// Returns the regular expression for a permission.

@@ -17,7 +17,6 @@ use wire::kafka::Str;
 use crate::image::{MetadataImage, Topic};
 use crate::records::messaging::{BindingRecord, ExchangeRecord, MessagingRecord, QueueRecord};
 use crate::{accounting, topic_name};
-pub(crate) use settings::DEFAULT_PREFIX;
 pub use settings::{NamespaceQuota, NamespaceSettings};
 
 /// The number of levels to which namespaces nest.

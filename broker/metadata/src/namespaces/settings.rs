@@ -10,7 +10,7 @@ use crate::records::messaging::MessagingRecord;
 /// The setting that makes a virtual host a namespace. The names of its other settings start with this one.
 const MARKER: &str = "namespace";
 const QUOTA_PREFIX: &str = "namespace.quota.";
-pub(crate) const DEFAULT_PREFIX: &str = "namespace.default.";
+const DEFAULT_PREFIX: &str = "namespace.default.";
 
 /// A type of namespace quota.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -144,25 +144,21 @@ fn lost_replica_stays_in_isr_under_old_id_until_quorum_is_lost() {
 }
 
 #[test]
-fn unclean_elections_are_marked_once_all_nodes_support_it() {
+fn unclean_elections_are_marked() {
     let forced: [fn(&mut Cluster); 2] = [
         |cluster| cluster.lose_disk(3),
         |cluster| {
             cluster.change(|partition| partition.with_unclean_isr(9, |replica| replica.node.0 == 1).unwrap());
         },
     ];
-    for version in [WITH_SELF_RECOVERY - 1, WITH_SELF_RECOVERY] {
-        for force in forced {
-            let mut cluster = Cluster::with(&[1, 2, 3]);
-            cluster.apply(&[Record::Version { version }]);
-            cluster.lose_disk(2);
-            assert_eq!(cluster.partition().unproven_epoch.0, -1);
-            force(&mut cluster);
-            let expected =
-                if version == WITH_SELF_RECOVERY { cluster.partition().leader_epoch.0 } else { -1 };
-            cluster.change(|partition| partition.with_epoch_bump(10));
-            assert_eq!(cluster.partition().unproven_epoch.0, expected);
-        }
+    for force in forced {
+        let mut cluster = Cluster::with(&[1, 2, 3]);
+        cluster.lose_disk(2);
+        assert_eq!(cluster.partition().unproven_epoch.0, -1);
+        force(&mut cluster);
+        let epoch = cluster.partition().leader_epoch;
+        cluster.change(|partition| partition.with_epoch_bump(10));
+        assert_eq!(cluster.partition().unproven_epoch, epoch);
     }
 }
 

@@ -1,4 +1,4 @@
-//! The records of [loss reports](crate::losses). Their layout is part of cluster version 14.
+//! The records of [loss reports](crate::losses).
 
 use rkyv::{Archive, Deserialize, Serialize};
 

@@ -8,18 +8,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_channel::{Receiver, Sender, bounded};
+use broker_admin::Phase;
+use broker_admin::limits::ADMIN_SCRAPES_QUEUED_MAX;
 use broker_bucket::OpenBucket;
 use broker_config::BrokerConfig;
 use broker_config::broker_ids::BrokerIds;
 use broker_config::ids::ShardId;
 use broker_config::listener::{Addresses, ListenerId, Service};
-use broker_config::topic_config::{DURABILITY, selects_async};
-use broker_controller::admin::Phase;
 use broker_controller::cluster;
 use broker_controller::{ControlClient, ControlOptions, ControlPlane};
 use broker_kafka::handlers::brokers::Brokers;
 use broker_management::StartupDefinitions;
-use broker_metadata::version::ASYNC_DURABILITY;
+use broker_metrics::SnapshotRequest;
 use broker_rocketmq::Endpoint;
 use broker_security::auth::listener_security::ListenerSecurity;
 use broker_server::append::call::ProduceCall;
@@ -35,6 +35,15 @@ use crate::limits;
 
 /// Spawns the broker's components, on operating system threads or in the simulator.
 pub(super) trait Spawner {
+    /// Starts to serve the admin port, if there is one. `shards` has a channel to each shard, in order.
+    fn start_admin(
+        &mut self,
+        _control: &ControlPlane,
+        _shards: Vec<Sender<SnapshotRequest>>,
+    ) -> Result<(), StartError> {
+        Ok(())
+    }
+
     /// Starts the control plane.
     fn start_control(&mut self, control: ControlPlane) -> Result<(), StartError>;
 
@@ -113,7 +122,6 @@ pub(super) async fn bring_up(
     let mut disks = open_directories(&mut config).await?;
     let dir = config.data_dir().join("metadata");
     let (config, mut control, joined) = if config.cluster.is_some() {
-        check::check_format(&config).await?;
         let (config, control, joined) =
             joining::join(config, &dir, &addresses, &security, shards, |setup| spawner.start_cluster(setup))
                 .await?;
@@ -125,18 +133,14 @@ pub(super) async fn bring_up(
         (config, ControlPlane::open(loaded)?, None)
     };
     let (client, mut image, shards) = (control.client(), Arc::clone(control.image()), control.shards());
-    let (mut setups, stops, channels) =
+    let ShardSetups { mut setups, stops, scrapes, channels } =
         shard_setups(&config, &disks, &mut control, &addresses, &security, shards, open_bucket)?;
     setups[0].definitions.set(Some(definitions));
+    spawner.start_admin(&control, scrapes)?;
     spawner.start_control(control)?;
     if let Some(joined) = &joined {
         image = joined.wait_for_registration(&mut setups).await?;
         shard_counts::warn_about_mismatches(&image);
-    }
-    // The controller checks the dynamic setting, but never sees the startup value.
-    let starts_async = config.settings.text(DURABILITY).is_some_and(|value| selects_async(DURABILITY, value));
-    if starts_async && image.cluster_version() < ASYNC_DURABILITY {
-        return Err(StartError::AsyncDurability(image.cluster_version()));
     }
     let catalog = Arc::new(layout::catalog(&image));
     layout::adopt_replacements(&mut disks, &image).await?;
@@ -180,7 +184,13 @@ async fn open_directories(config: &mut BrokerConfig) -> Result<Disks, StartError
     Ok(disks)
 }
 
-type ShardSetups = (Vec<ShardSetup>, Vec<Sender<()>>, StartupChannels);
+/// The setup of each shard, and the other ends of its channels.
+struct ShardSetups {
+    setups: Vec<ShardSetup>,
+    stops: Vec<Sender<()>>,
+    scrapes: Vec<Sender<SnapshotRequest>>,
+    channels: StartupChannels,
+}
 
 fn shard_setups(
     config: &Arc<BrokerConfig>,
@@ -193,7 +203,7 @@ fn shard_setups(
 ) -> Result<ShardSetups, StartError> {
     let (recovered_tx, recovered) = bounded(count as usize);
     let (listening_tx, listening) = bounded(count as usize);
-    let (mut setups, mut stops, mut listen) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut setups, mut stops, mut scrapes, mut listen) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     let ids = BrokerIds::new(config.server.listen);
     let listeners = config.kafka_listeners().iter().zip(addresses);
     let brokers: Vec<Brokers> =
@@ -212,6 +222,7 @@ fn shard_setups(
     {
         let (stop_tx, stop) = bounded(1);
         let (listen_tx, listen_rx) = bounded(1);
+        let (scrape_tx, snapshot_requests) = bounded(ADMIN_SCRAPES_QUEUED_MAX);
         let disk = config.disk_of(ShardId(index));
         setups.push(ShardSetup {
             index: ShardId(index),
@@ -225,7 +236,7 @@ fn shard_setups(
             definitions: Cell::new(None),
             image: Arc::clone(control.image()),
             updates: control.subscribe(ShardId(index)).ok_or(StartError::ShardExited)?,
-            snapshot_requests: control.take_scrape_receiver(ShardId(index)).ok_or(StartError::ShardExited)?,
+            snapshot_requests,
             produce_mesh_end,
             mesh_end,
             addresses: addresses_of(addresses, ShardId(index)),
@@ -241,9 +252,10 @@ fn shard_setups(
             stop,
         });
         stops.push(stop_tx);
+        scrapes.push(scrape_tx);
         listen.push(listen_tx);
     }
-    Ok((setups, stops, StartupChannels { recovered, listen, listening }))
+    Ok(ShardSetups { setups, stops, scrapes, channels: StartupChannels { recovered, listen, listening } })
 }
 
 /// Where one shard listens.

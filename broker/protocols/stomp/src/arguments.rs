@@ -2,7 +2,6 @@
 
 use broker_filter::JmsSelector;
 use broker_metadata::messaging::arguments::SELECTOR;
-use broker_metadata::version::AMQP_1_0;
 use wire::amqp::{Table, Value};
 
 use crate::failure::{Failure, Result};
@@ -47,15 +46,11 @@ pub(crate) fn of_queue(frame: &Frame) -> Result<Table> {
 }
 
 /// Returns the arguments for the consumer of a `SUBSCRIBE` frame, including its selector.
-pub(crate) fn of_consumer(frame: &Frame, cluster_version: u8) -> Result<Table> {
+pub(crate) fn of_consumer(frame: &Frame) -> Result<Table> {
     let arguments = collect(frame, CONSUMER_ARGUMENTS)?;
     let Some(text) = frame.header("selector").filter(|text| !text.trim().is_empty()) else {
         return Ok(arguments);
     };
-    if cluster_version < AMQP_1_0 {
-        let detail = format!("selectors need cluster version {AMQP_1_0}; upgrade every node first");
-        return Err(Failure::forced("Selector not supported", detail));
-    }
     // STOMP can only send strings, so they are converted for comparisons with numbers, as in ActiveMQ Classic.
     let prefix = JmsSelector::CONVERT_STRINGS;
     let selector = [prefix, text.trim_start_matches(prefix)].concat();

@@ -320,7 +320,7 @@ fn config_on_topic(context: &Context, group: &str, topic: Uuid) -> ShareConfig {
 
 /// Parses a group's filter, which was validated when it was set.
 fn parse_filter(config: &ShareConfig) -> Option<Filter> {
-    Filter::parse_stored(config.filter.as_deref()?).ok()
+    Filter::parse(config.filter.as_deref()?).ok()
 }
 
 fn policy_for(config: &ShareConfig) -> Policy {

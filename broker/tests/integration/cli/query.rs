@@ -182,7 +182,7 @@ fn broker_without_the_apis_gives_a_clear_error() {
     cluster.create_topic("orders", 1, 1).unwrap();
     for line in ["query orders --key k", "where orders-0-0", "timers orders"] {
         let (code, error) = cluster.bootstrap_servers().fails(&words(line));
-        assert!(code == 1 && error.contains("it is Kafka or an older Corelane"), "{line}: {error}");
+        assert!(code == 1 && error.contains("it is not Corelane"), "{line}: {error}");
     }
 }
 

@@ -10,7 +10,8 @@ pub fn program() -> &'static str {
     SELECTED.as_deref().unwrap_or_else(built_program)
 }
 
-/// Returns the path of the `corelane` binary that Cargo built for this test. It supports fault injection.
+/// Returns the path of the `corelane` binary that Cargo built for this test. It supports fault injection and the
+/// next cluster version.
 pub fn built_program() -> &'static str {
     static BUILT: LazyLock<PathBuf> = LazyLock::new(|| {
         let test = std::env::current_exe().unwrap();

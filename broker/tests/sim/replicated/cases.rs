@@ -10,6 +10,7 @@ mod slow_disks;
 mod slow_follower;
 mod timed_elections;
 mod transactions;
+mod upgrade;
 
 use std::time::Duration;
 

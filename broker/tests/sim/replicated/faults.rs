@@ -14,7 +14,7 @@ use broker_config::BrokerConfig;
 use broker_config::cluster::Secret;
 use broker_config::ids::NodeId;
 use broker_metadata::image::MetadataImage;
-use broker_metadata::version::{NEWEST, OLDEST};
+use broker_metadata::version::{NEWEST, NEXT};
 use broker_node::start::simulated::{self, Broker};
 use reactor::injected_bugs::InjectedBug;
 use reactor::sim::{Fault, FaultOp, Link, MachineId, Options, Random, Simulation};
@@ -101,7 +101,10 @@ pub(super) fn rocketmq_address(node: usize) -> SocketAddr {
 #[derive(Clone, Copy, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct NodeOptions {
-    is_old: bool,
+    /// Whether the node supports the next cluster version.
+    pub(super) is_upgraded: bool,
+    /// Whether the node may be upgraded when it restarts.
+    may_upgrade: bool,
     is_direct: bool,
     is_witness: bool,
     /// Whether the node has an AMQP listener, on which `guest` can log in.
@@ -119,6 +122,11 @@ impl NodeOptions {
     pub(super) fn lag_tolerant() -> Self {
         Self { extra_lag_ms: 60_000, ..Self::default() }
     }
+
+    /// Makes the node support the next cluster version, if the run rehearses an upgrade.
+    fn upgrade(&mut self) {
+        self.is_upgraded = self.may_upgrade;
+    }
 }
 
 pub(super) fn config(seed: u64, node: usize, count: usize, options: NodeOptions) -> BrokerConfig {
@@ -132,7 +140,7 @@ pub(super) fn config(seed: u64, node: usize, count: usize, options: NodeOptions)
     for (name, value) in [
         ("listeners", format!("PLAINTEXT://{}{amqp}{mqtt}{rocketmq}", address(node))),
         ("cluster", list.join(",")),
-        ("cluster.version.max", if options.is_old { OLDEST } else { NEWEST }.to_string()),
+        ("cluster.version.max", if options.is_upgraded { NEXT } else { NEWEST }.to_string()),
         ("listen", if options.is_direct { "direct" } else { "shared" }.to_owned()),
         ("replicas", if options.is_witness { "none" } else { "any" }.to_owned()),
         ("replica.lag.time.max.ms", (random.range(300..4_000) + options.extra_lag_ms).to_string()),
@@ -172,7 +180,7 @@ impl World {
         let (sim, random) = (Simulation::new(Options::new(seed)), Random::new(seed, "cluster"));
         injected.inspect(|bug| sim.inject_bug(*bug));
         let count = *random.pick(&[3, 3, 3, 3, 3, 4, 5, 2]);
-        let (are_old, has_witness) = (random.one_in(4), count > 2 && random.one_in(6));
+        let (may_upgrade, has_witness) = (random.one_in(4), count > 2 && random.one_in(6));
         // No data may be deleted because of this node's clock or the timestamps that it assigns.
         let skewed_node = (count > 2 && random.one_in(3)).then(|| random.below(count as u64) as usize);
         let years_ms = *random.pick(&[100_000_000_000, -100_000_000_000]);
@@ -196,7 +204,8 @@ impl World {
                 } else {
                     &[]
                 },
-                is_old: are_old && index < count,
+                is_upgraded: may_upgrade && index >= count,
+                may_upgrade,
                 is_direct: false,
                 is_witness: has_witness && index == 1,
             };
@@ -282,7 +291,9 @@ impl World {
         let (node, (stop, stopping)) = (&mut self.nodes[index], async_channel::bounded(1));
         // Do not upgrade during bootstrap, because the first node to register determines the cluster version.
         if inspect::newest_image().is_some() && self.ledger.borrow().is_created {
-            node.options.is_old &= self.random.one_in(4);
+            if !self.random.one_in(4) {
+                node.options.upgrade();
+            }
             node.options.is_direct ^= self.random.one_in(5);
             self.ledger.borrow_mut().counts.add("direct starts", node.options.is_direct.into());
         }
@@ -414,7 +425,8 @@ impl World {
                 inspect::newest_image()
                     .and_then(|image| image.incarnation_of(inspect::node_at(&image, address(index))?))
             };
-            let (before, was_old) = (incarnation(), self.nodes[index].options.is_old);
+            let (before, options) = (incarnation(), self.nodes[index].options);
+            let was_old = options.may_upgrade && !options.is_upgraded;
             self.power_cycle(index);
             self.run_until(super::AVAILABILITY_TIMEOUT, "the node to rejoin", |_| {
                 incarnation().is_some() && incarnation() != before
@@ -509,7 +521,7 @@ impl World {
         self.terminate(index, Simulation::power_cut);
         drop(self.sim.take_disk(self.nodes[index].machine));
         // The cluster version may be raised while this node has no disk.
-        self.nodes[index].options.is_old = false;
+        self.nodes[index].options.upgrade();
         if self.random.one_in(2) {
             self.start(index);
         }

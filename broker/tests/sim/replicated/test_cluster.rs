@@ -124,6 +124,8 @@ impl TestCluster {
                 }
                 // The disk can fill up during resharding, once the previous shard count is no longer an option.
                 Err(StartError::Storage(error)) if error.is_no_space() => {}
+                // The cluster was upgraded beyond the version of this node.
+                Err(error) if error.to_string().contains("upgrade the node") => {}
                 Err(error) => panic!("node {} failed to start: {error}", node + 1),
             }
             end.close();

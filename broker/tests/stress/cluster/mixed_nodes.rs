@@ -1,8 +1,10 @@
 //! Tests of clusters whose nodes differ in software version, listen mode, roles or settings.
 
+use broker_metadata::version::{NEWEST, NEXT, NEXT_TOPIC};
 use rdkafka::admin::{NewTopic, TopicReplication};
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use testkit::admin::Admin;
+use testkit::programs::built_program;
 use testkit::records::{TIMEOUT, assert_topic_contains, client_config};
 use testkit::{Broker, eventually};
 
@@ -17,55 +19,53 @@ fn ready_with(settings: [&[&str]; 3]) -> [Broker; 3] {
     nodes
 }
 
-/// `CORELANE_BEFORE` names the old binary. If it is unset, the current binary stands in, capped at an older
-/// cluster version.
+/// Restarts a node as the next release, or else as the binary under test. Only the binary that Cargo builds for tests
+/// has the next cluster version.
+pub(crate) fn install(node: &mut Broker, is_next: bool) -> Result<(), String> {
+    node.stop();
+    node.unset("cluster.version.max");
+    node.set_program(is_next.then(|| built_program().into()));
+    if is_next {
+        node.set(&format!("cluster.version.max={NEXT}"));
+    }
+    node.try_restart()
+}
+
 #[test]
 fn rolling_upgrade_can_be_rolled_back_until_finalized() {
-    let old_binary = std::env::var_os("CORELANE_BEFORE").map(std::path::PathBuf::from);
-    let install = |node: &mut Broker, is_old| {
-        node.stop();
-        node.unset("cluster.version.max");
-        node.set_program(old_binary.clone().filter(|_| is_old));
-        if is_old && old_binary.is_none() {
-            node.set("cluster.version.max=13");
-        }
-        node.try_restart()
-    };
-    let (mut nodes, mut sent) = (ready_with([&["cluster.version.max=13"]; 3]), Vec::new());
+    let (mut nodes, create_gated) = (ready_with([&[]; 3]), format!("topic create {NEXT_TOPIC}"));
     let mut fleet = Fleet::configure(&mut nodes);
-    let steps = [(0, true), (1, true), (2, true), (0, false), (1, false), (0, true), (2, false), (0, false)];
-    for (step, (node, is_old)) in steps.into_iter().enumerate() {
-        if step == 3 {
-            sent = create_and_fill_topic(&nodes[0]);
-            fleet.create_sessions();
-        }
-        if step == 7 {
+    for node in &mut nodes {
+        install(node, false).unwrap();
+        cluster_command_ok(node, &["wait"]);
+    }
+    let mut sent = create_and_fill_topic(&nodes[0]);
+    fleet.create_sessions();
+    for (step, (node, is_next)) in
+        [(0, true), (1, true), (0, false), (2, true), (0, true)].into_iter().enumerate()
+    {
+        if step == 4 {
             let (code, output) = cluster_command(&nodes[1], &["upgrade"]);
             assert!(code == 1 && output.contains("Node 1 only supports versions up to"), "{output}");
-            let error = nodes[1].cli().fails(r"amqp policy set limits [\w-.] max-length=10");
+            let error = nodes[1].cli().fails(&create_gated);
             assert!(error.contains("corelane cluster upgrade"), "{error}");
         }
-        let mut replace = || {
-            install(&mut nodes[node], is_old).unwrap();
+        fleet.publish_during(|| {
+            install(&mut nodes[node], is_next).unwrap();
             cluster_command_ok(&nodes[node], &["wait"]);
-        };
-        if step < 3 {
-            replace();
-        } else {
-            fleet.publish_during(replace);
-            produce(&nodes[node], TOPIC, PARTITIONS, 12, &mut sent);
-        }
+        });
+        produce(&nodes[node], TOPIC, PARTITIONS, 12, &mut sent);
     }
     let status = cluster_command_ok(&nodes[0], &["status"]);
     assert!(
-        status.contains("nodes, cluster version 13")
-            && status.matches("supports cluster version 20").count() == 3,
+        status.contains(&format!("nodes, cluster version {NEWEST}"))
+            && status.matches(&format!("supports cluster version {NEXT}")).count() == 3,
         "{status}"
     );
     fleet.publish_during(|| {
-        assert!(cluster_command_ok(&nodes[2], &["upgrade"]).contains("cluster version 20"));
+        assert!(cluster_command_ok(&nodes[2], &["upgrade"]).contains(&format!("cluster version {NEXT}")));
         assert!(cluster_command_ok(&nodes[0], &["upgrade"]).contains("nothing to upgrade"));
-        // Each coordinator now loads a log that has both formats.
+        nodes[0].cli().ok(&create_gated);
         for node in &mut nodes {
             node.kill();
             node.restart();
@@ -73,9 +73,9 @@ fn rolling_upgrade_can_be_rolled_back_until_finalized() {
         }
     });
     fleet.verify();
-    let error = install(&mut nodes[1], true).unwrap_err();
-    assert!(old_binary.is_some() || error.contains("upgrade the node"), "{error}");
-    let new_node = Broker::launch_joining(&[&nodes[0]], &["cluster.version.max=13"]);
+    let error = install(&mut nodes[1], false).unwrap_err();
+    assert!(error.contains("upgrade the node"), "{error}");
+    let new_node = Broker::launch_joining(&[&nodes[0]], &[]);
     nodes[0].await_log("upgrade the node");
     new_node.await_log("upgrade the node");
     assert_topic_contains(nodes[0].bootstrap(), TOPIC, PARTITIONS, &sent);

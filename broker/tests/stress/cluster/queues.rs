@@ -15,7 +15,7 @@ use testkit::records::{TIMEOUT, client_config, now_ms};
 use testkit::{Broker, eventually};
 
 use crate::membership::{cluster_command_ok, create_and_fill_topic};
-use crate::{TOPIC, cluster_command, start_cluster};
+use crate::{TOPIC, start_cluster};
 
 const DEAD_LETTER_TOPIC: &str = "dlq.orders";
 const SHARE_STATE_TOPIC: &str = "__share_group_state";
@@ -180,37 +180,17 @@ fn deliveries_resume_soon_after_the_leader_dies() {
     }
 }
 
-/// `CORELANE_BEFORE` names the old binary. If it is unset, the current binary stands in, capped at
-/// the previous cluster version.
 #[test]
 fn share_group_receives_the_records_from_before_a_rolling_upgrade() {
-    let old_binary = std::env::var_os("CORELANE_BEFORE").map(std::path::PathBuf::from);
-    let mut nodes: [Broker; 3] = start_cluster(&["cluster.version.max=13"]);
-    if old_binary.is_some() {
-        for node in &mut nodes {
-            node.kill();
-            std::fs::remove_dir_all(node.data_dir()).unwrap();
-            node.set_program(old_binary.clone());
-        }
-        for node in &mut nodes {
-            node.relaunch(Duration::ZERO);
-        }
-        nodes.iter().for_each(Broker::wait_ready);
-    }
+    let mut nodes: [Broker; 3] = start_cluster(&[]);
     let sent = create_and_fill_topic(&nodes[0]);
     for node in &mut nodes {
-        node.stop();
-        node.unset("cluster.version.max");
-        node.set_program(None);
-        node.restart();
+        crate::mixed_nodes::install(node, true).unwrap();
         cluster_command_ok(node, &["wait"]);
     }
     let args = format!("--topic {TOPIC} --group workers --records 600 --size 100 --consumers 2");
 
-    assert!(cluster_command_ok(&nodes[1], &["upgrade"]).contains("cluster version 20"));
-    eventually("all nodes have the new version", || {
-        nodes.iter().all(|node| cluster_command(node, &["status"]).1.contains("nodes, cluster version 20"))
-    });
+    assert!(cluster_command_ok(&nodes[1], &["upgrade"]).contains("upgraded the cluster"));
     let results = QueueWorkload::start(&nodes[0], &args).verify();
     assert_eq!(
         results["foreign"],

@@ -10,6 +10,7 @@ mod profiles;
 mod settings;
 mod test_kits;
 mod test_targets;
+mod versions;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -123,7 +124,8 @@ fn unsafe_code_lives_in_the_reactor() {
 
 #[test]
 fn tokio_stays_off_the_shards() {
-    let may_use_tokio = path_matcher(&["broker/controller/", "broker/bucket/", "broker/tools/http/"]);
+    let may_use_tokio =
+        path_matcher(&["broker/controller/", "broker/admin/", "broker/bucket/", "broker/tools/http/"]);
     for (path, text) in crate_sources() {
         if may_use_tokio(&path) || !is_source(&path) {
             continue;
@@ -307,7 +309,7 @@ fn warn_and_error_logs_have_fields_and_are_documented() {
 }
 
 /// Data plane log messages that need no rate limiter, grouped by what bounds their rate.
-const RATE_LIMIT_EXEMPT_MESSAGES: [&str; 34] = [
+const RATE_LIMIT_EXEMPT_MESSAGES: [&str; 30] = [
     // The rate limiter's own summary, at most once per second.
     "suppressed client-triggered log messages",
     // Logged once, or with their own backoff.
@@ -325,10 +327,6 @@ const RATE_LIMIT_EXEMPT_MESSAGES: [&str; 34] = [
     "failed to load the state of queues; they are blocked until a retry succeeds",
     "loaded the state of queues from a corrupt log; some records may be delivered again",
     "finished loading groups and offsets",
-    "adopted groups from other offsets partitions",
-    "failed to delete relocated groups from their old offsets partition",
-    "failed to relocate groups that belong to another offsets partition",
-    "failed to add topic IDs to old offset records",
     "failed to flush offsets log; loading groups from its durable part",
     "group records were only partly appended; reloading groups",
     "failed to write group snapshot; offsets log was not trimmed",

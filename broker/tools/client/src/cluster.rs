@@ -152,7 +152,7 @@ impl Cluster {
         self.call_metadata(&request)
     }
 
-    /// Fetches one page of all topics, or their summary, in name order. Kafka and older versions of Corelane ignore
+    /// Fetches one page of all topics, or their summary, in name order. Kafka ignores
     /// `listing`, and return all topics as the last page.
     pub fn list_topics(&mut self, listing: &ListingRequest) -> Result<MetadataResponse, CliError> {
         let mut response = self.call_metadata(&MetadataRequest {
@@ -335,7 +335,7 @@ impl Cluster {
     }
 }
 
-/// Returns the status of the node behind a connection, or `None` if it is Kafka or an older Corelane.
+/// Returns the status of the node behind a connection, or `None` if it is Kafka.
 pub fn node_status(connection: &mut Connection) -> Result<Option<NodeStatus>, CliError> {
     if !connection.supports::<DescribeClusterRequest>() {
         return Ok(None);

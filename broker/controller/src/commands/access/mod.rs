@@ -8,7 +8,6 @@ use broker_metadata::access::forwards::ForwardState;
 use broker_metadata::image::MetadataImage;
 use broker_metadata::records::Record;
 use broker_metadata::records::access::{AccessRecord, Authority, ForwardId, Object, Rights};
-use broker_metadata::version::UNIFIED_ACCESS;
 use broker_metadata::view::Access;
 use wire::kafka::ErrorCode;
 
@@ -68,9 +67,6 @@ impl Command for ChangeAccess {
     fn decide(&self, context: &mut CommandContext<'_>) -> DecisionResult<Impact> {
         if !self.is_delegated(context) {
             context.view().authorize_cluster(Access::Alter)?;
-        }
-        if self.transfer_to.is_some() || !matches!(self.change, AccessChange::Delete(_)) {
-            context.require_version(UNIFIED_ACCESS, "This change")?;
         }
         let mut records = self.plan(context)?;
         context.work += records.len() as u64 * ELEMENT_WORK;

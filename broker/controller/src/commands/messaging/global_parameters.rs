@@ -2,7 +2,6 @@
 
 use broker_metadata::messaging::arguments::{check_name, precondition_failed};
 use broker_metadata::records::messaging::MessagingRecord;
-use broker_metadata::version::WITH_QUEUE_GUARANTEES;
 
 use super::vhosts::check_attributes;
 use super::{Effect, Planned};
@@ -19,7 +18,6 @@ pub(super) fn set(context: &CommandContext<'_>, name: &str, value: Option<&str>)
             current.map(|_| MessagingRecord::RemoveGlobalParameter { name: name.to_owned() }.into());
         return Ok((Vec::from_iter(removal), Effect::Done));
     };
-    context.require_version(WITH_QUEUE_GUARANTEES, "a global parameter")?;
     check_name("the parameter name", name)?;
     check_attributes(&wanted)?;
     if current.is_none() && definitions.global_parameters().len() >= GLOBAL_PARAMETERS_MAX {

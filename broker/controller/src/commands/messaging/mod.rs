@@ -120,10 +120,7 @@ impl Command for ChangeDefinitions {
 
     fn decide(&self, context: &mut CommandContext<'_>) -> DecisionResult<Self::Response> {
         match self.plan(context) {
-            Ok((records, effect)) => {
-                context.require_regex_version(&records)?;
-                Ok(Decision { records, response: Ok(effect) })
-            }
+            Ok((records, effect)) => Ok(Decision { records, response: Ok(effect) }),
             Err(Rejection::Invalid(error)) => Ok(Decision { records: Vec::new(), response: Err(error) }),
             Err(Rejection::Failed(error)) => Err(error),
         }

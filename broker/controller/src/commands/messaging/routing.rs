@@ -4,13 +4,10 @@ use broker_metadata::image::MetadataImage;
 use broker_metadata::messaging::arguments::{Subject, check_table};
 use broker_metadata::messaging::bindings::Binding;
 use broker_metadata::messaging::declaration::{ExchangeDeclaration, QueueDeclaration};
-use broker_metadata::messaging::exchange::{
-    DELAYED_TYPE, Exchange, ExchangeKind, SYSTEM_DELAYS, is_reserved_name,
-};
+use broker_metadata::messaging::exchange::{DELAYED_TYPE, Exchange, SYSTEM_DELAYS, is_reserved_name};
 use broker_metadata::messaging::vhost::Vhost;
 use broker_metadata::records::Record;
 use broker_metadata::records::messaging::{ExchangeRecord, MessagingRecord, QueueRecord};
-use broker_metadata::version::WITH_QUEUE_GUARANTEES;
 use wire::amqp::{ReplyCode, Table};
 use wire::kafka::{ErrorCode, Uuid};
 
@@ -73,9 +70,6 @@ fn ensure_exchange(
         return Ok((Vec::new(), Effect::Done));
     }
     let kind = exchange.validate(&vhost.name)?;
-    if kind == ExchangeKind::ConsistentHash {
-        context.require_version(WITH_QUEUE_GUARANTEES, "A consistent hash exchange")?;
-    }
     let (mut records, mut delay_queue) = (Vec::new(), None);
     if exchange.is_delayed() {
         let id = new_queue_id()?;

@@ -7,7 +7,6 @@ use broker_metadata::messaging::topic_permissions::{OTHER_USERS, TopicPermission
 use broker_metadata::messaging::vhost::{Permissions, UserAttributes, Vhost, VhostAttributes};
 use broker_metadata::records::Record;
 use broker_metadata::records::messaging::MessagingRecord;
-use broker_metadata::version::WITH_QUEUE_GUARANTEES;
 use wire::amqp::{Exception, ReplyCode};
 use wire::kafka::Str;
 use wire::scram::Hash;
@@ -112,9 +111,7 @@ pub(super) fn create_default(context: &mut CommandContext<'_>, user: &DefaultUse
     }
     let permissions = Permissions::new(&user.patterns).map_err(precondition_failed)?;
     records.push(permissions.to_record(&user.vhost, &user.name).into());
-    if image.cluster_version() >= WITH_QUEUE_GUARANTEES {
-        records.extend(global_parameters::set(context, DEFAULT_USER_CREATED, Some("true"))?.0);
-    }
+    records.extend(global_parameters::set(context, DEFAULT_USER_CREATED, Some("true"))?.0);
     Ok((records, effect))
 }
 

@@ -6,7 +6,7 @@ use broker_metadata::access::{Action, Actor, VhostAction};
 use broker_metadata::image::MetadataImage;
 use broker_metadata::messaging::arguments::{check_name, precondition_failed};
 use broker_metadata::messaging::policy::Policy;
-use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage, QueueType};
+use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
 use broker_metadata::messaging::vhost::{Vhost, VhostAttributes};
 use broker_metadata::records::Record;
 use broker_metadata::records::messaging::MessagingRecord;
@@ -123,16 +123,15 @@ fn retention_changes(
     policy: Option<Policy>,
 ) -> Result<Vec<Record>, Exception> {
     context.work += (vhost.queues.size() + vhost.exchanges.size()) as u64;
-    let mut changed = vhost.clone().set_policy(name, policy);
+    let mut changed = vhost.clone().set_policy(name, policy).map_err(precondition_failed)?;
     check_denials(context, Access::AlterConfigs, changed.iter())?;
     // The topic that `x-source` names has other readers, and keeps its own retention.
     changed.retain(|queue| matches!(queue.storage, QueueStorage::Topic(_)));
     changed.retain(|after| {
-        vhost.queues.get(&after.name).is_some_and(|before| {
-            // The topic may still have the retention that an earlier version derived from a pattern that is now refused.
-            (before.kind == QueueType::Stream && before.settings.is_provisional)
-                || before.settings.retention != after.settings.retention
-        })
+        vhost
+            .queues
+            .get(&after.name)
+            .is_some_and(|before| before.settings.retention != after.settings.retention)
     });
     Ok(changed.iter().flat_map(|stream| topics::retention_records(stream)).collect())
 }

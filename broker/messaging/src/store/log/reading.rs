@@ -117,7 +117,7 @@ impl LogStore {
     async fn read(&self, offset: i64, hint: ReadHint) -> Result<Chunk, StoreError> {
         let (partition, queue) = (self.share.partition(), self.definition());
         let mut reader = Reader::new(partition, Isolation::Committed, hint.client);
-        reader.filter = queue.settings.filter.as_deref().and_then(|filter| Filter::parse_stored(filter).ok());
+        reader.filter = queue.settings.filter.as_deref().and_then(|filter| Filter::parse(filter).ok());
         let wanted_bytes = (hint.records as usize).saturating_mul(self.record_bytes.get().max(1));
         let mut next =
             match reader.batch_at(offset, wanted_bytes.clamp(CHUNK_BYTES_MIN, CHUNK_BYTES_MAX)).await {
@@ -153,8 +153,7 @@ impl LogStore {
 /// Scans the offsets from `from` up to `end`, whose records are `slots`.
 fn scan(machine: &mut Queue, mut from: i64, end: i64, slots: &[Slot]) {
     if machine.needs_records() {
-        let describe =
-            |slot: &Slot| RecordInfo { offset: slot.offset, key: None, level: slot.level_in(machine) };
+        let describe = |slot: &Slot| RecordInfo { offset: slot.offset, key: None, level: slot.level };
         let records: Vec<_> = slots.iter().map(describe).collect();
         machine.scan(from, from..end, BatchContent::Records(&records));
         return;

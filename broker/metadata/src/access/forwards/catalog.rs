@@ -17,7 +17,6 @@ use crate::records::Record;
 use crate::records::access::{AccessRecord, Authority, ForwardId};
 use crate::records::rule::Rule;
 use crate::session::Session;
-use crate::version::UNIFIED_ACCESS;
 
 /// The arguments that decide where dead letters go. A policy has them without `x-`.
 const DEAD_LETTER_ARGUMENTS: [&str; 2] = [DEAD_LETTER_EXCHANGE, "x-dead-letter-routing-key"];
@@ -147,7 +146,7 @@ impl MetadataImage {
         forward: &ForwardId,
     ) -> Option<&'a Authority> {
         if queue.topic().is_none() && matches!(forward, ForwardId::Queue { .. }) {
-            return queue.declarer.as_deref().filter(|_| self.cluster_version() >= UNIFIED_ACCESS);
+            return queue.declarer.as_deref();
         }
         self.forward_owner(forward)
     }

@@ -94,7 +94,7 @@ fn fuzzed_input_decodes_the_same_however_it_is_split() {
         let decoded = decode(&input, input.len(), version);
         assert_eq!(decode(&input, rng.usize(1..20), version), decoded);
         for frame in decoded.0 {
-            let _ = (arguments::of_queue(&frame), arguments::of_consumer(&frame, u8::MAX));
+            let _ = (arguments::of_queue(&frame), arguments::of_consumer(&frame));
             if let Ok(message) = Destination::of(&frame).and_then(|to| message::from_frame(&frame, &to, None))
             {
                 Properties::parse_and_validate(&message.properties).unwrap();

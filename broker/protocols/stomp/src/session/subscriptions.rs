@@ -45,10 +45,7 @@ impl Session {
             is_exclusive: false,
             uses_credit: false,
             prefetch: frame.parsed("prefetch-count", "a number from 0 to 65535")?.unwrap_or(0),
-            arguments: arguments::of_consumer(
-                frame,
-                self.outlet.messaging.topology().image.cluster_version(),
-            )?,
+            arguments: arguments::of_consumer(frame)?,
         };
         // A receipt waits for earlier `SEND` frames. Flush them, so that `RECEIPT` precedes the first `MESSAGE`.
         self.flush().await?;

@@ -136,25 +136,15 @@ fn new_controller_continues_the_wait() {
 }
 
 #[test]
-fn wait_has_no_limit_if_that_is_configured_or_the_cluster_is_not_upgraded() {
-    let cases: [(Settings, _, _); 2] = [
-        (&[("leader.election.wait.ms", "-1")], 40, "leader.election.wait.ms is -1"),
-        (
-            &[("leader.election.wait.ms", "0"), ("cluster.version.max", "13")],
-            10,
-            "the cluster version is below 14",
-        ),
-    ];
-    for (settings, seconds, reason) in cases {
-        run_with(settings, async move |cluster| {
-            restart_without_third(&cluster).await;
-            sleep(seconds * SECOND).await;
-            assert_waits_for_third(&format!("without a time limit, because {reason}")).await;
-            cluster.start(2).await;
-            sleep(5 * SECOND).await;
-            assert_eq!((high_watermarks(), partition().unproven_epoch), (vec![ALL; 3], LeaderEpoch::NONE));
-        });
-    }
+fn wait_has_no_limit_if_that_is_configured() {
+    run_with(&[("leader.election.wait.ms", "-1")], async |cluster| {
+        restart_without_third(&cluster).await;
+        sleep(40 * SECOND).await;
+        assert_waits_for_third("without a time limit, because leader.election.wait.ms is -1").await;
+        cluster.start(2).await;
+        sleep(5 * SECOND).await;
+        assert_eq!((high_watermarks(), partition().unproven_epoch), (vec![ALL; 3], LeaderEpoch::NONE));
+    });
 }
 
 #[test]

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use broker_config::ids::NodeId;
 use broker_controller::recovery;
-use broker_metadata::version::WITH_SELF_RECOVERY;
 use reactor::sim::{Link, Simulation};
 
 use super::super::{AVAILABILITY_TIMEOUT, CONVERGENCE_TIMEOUT, inspect};
@@ -20,7 +19,6 @@ impl World {
     pub(in super::super) fn restart_majority(&mut self) {
         let before = inspect::newest_image().expect("a metadata image should exist");
         if !has_short_election_wait(self.shared.seed)
-            || before.cluster_version() < WITH_SELF_RECOVERY
             || self.member_count() < 3
             || before.nodes().any(|node| node.roles.voter_override == Some(false))
         {
@@ -87,7 +85,7 @@ impl World {
         (0..self.nodes.len()).for_each(|index| self.terminate(index, Simulation::power_cut));
         for index in &members {
             drop(self.sim.take_disk(self.nodes[*index].machine));
-            self.nodes[*index].options.is_old = false;
+            self.nodes[*index].options.upgrade();
         }
         self.inspector.reset_commit_checker();
         self.recover(survivor, members.iter().map(|index| node_id(*index)).collect());

@@ -11,8 +11,8 @@ use broker_transfer::search;
 use serde_json::{Value, json};
 use wire::kafka::record::Record;
 use wire::kafka::reserved_headers::{
-    CHECK_ATTEMPT, CHECK_ID, CHECK_KEY, CHECK_OFFSET, CHECK_OMITTED, CHECK_PARTITION, CHECK_TOPIC,
-    HALF_COMMIT, HALF_ROLLBACK,
+    CHECK_ATTEMPT, CHECK_ID, CHECK_KEY, CHECK_OMITTED, CHECK_PARTITION, CHECK_TOPIC, HALF_COMMIT,
+    HALF_ROLLBACK,
 };
 
 use super::queue::dead_letters;
@@ -73,9 +73,7 @@ fn describe(partition: i32, check: &Record) -> Value {
             "value": header(CHECK_OMITTED).map(|_| "(too large)".to_owned()).or(value),
         });
     }
-    // The check-backs of earlier versions have only an offset.
-    let target = if header(CHECK_ID).is_some() { CHECK_ID } else { CHECK_OFFSET };
-    let id = [CHECK_TOPIC, CHECK_PARTITION, target].map(|name| header(name).unwrap_or_default());
+    let id = [CHECK_TOPIC, CHECK_PARTITION, CHECK_ID].map(|name| header(name).unwrap_or_default());
     described[if output::is_json() { "record" } else { "id" }] = id.join("-").into();
     described["attempt"] = header(CHECK_ATTEMPT).and_then(|attempt| attempt.parse::<i32>().ok()).into();
     described

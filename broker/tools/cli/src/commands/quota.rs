@@ -44,7 +44,7 @@ pub(crate) fn run(command: &QuotaCommand) -> Result<(), CliError> {
             let Some(row) = describe(&mut connection)?.into_iter().find(matches_entity) else {
                 return Err(CliError::Failed("no matching quota; see `corelane quota list`".to_owned()));
             };
-            // Remove only the quotas that are set, because an older broker rejects the names that it lacks.
+            // Remove only the quotas that are set, because a broker rejects the names that it lacks.
             let keys = Quota::ALL.map(Quota::name).into_iter().filter(|key| !row[*key].is_null());
             let ops = keys.map(|key| OpData { key: key.into(), value: Float64(0.0), remove: true });
             alter(&mut connection, of, ops.collect())?;

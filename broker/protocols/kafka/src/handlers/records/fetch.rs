@@ -10,7 +10,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use broker_metadata::client_quotas::Quota;
-use broker_metadata::version::WITH_QUEUE_GUARANTEES;
 use broker_metadata::view::{Access, TopicRef};
 use broker_server::net::outgoing::Records;
 use broker_server::read::{PartitionRead, Rack, ReadItem, ReadRequest, ReadResult, read};
@@ -108,9 +107,7 @@ pub async fn handle(
 /// asks for them in every fetch, so a denial is not audited.
 fn may_read_hidden(context: &Context, request: &IncomingRequest) -> bool {
     let image = context.shard.image();
-    // A mirror that has received hidden records needs them from every later leader too.
-    image.cluster_version() >= WITH_QUEUE_GUARANTEES
-        && image.view_for(&request.session).unaudited().authorize_cluster(Access::Describe).is_ok()
+    image.view_for(&request.session).unaudited().authorize_cluster(Access::Describe).is_ok()
 }
 
 /// Drops a request incrementally, because it can name tens of thousands of topics.

@@ -95,8 +95,7 @@ fn created_result(
             ..Default::default()
         };
     }
-    let min_isr =
-        image.derived_min_isr(&created.name, created.replication_factor as usize, &created.overrides);
+    let min_isr = image.derived_min_isr(created.replication_factor as usize, &created.overrides);
     if described.len() >= limits::DESCRIBED_CONFIGS_MAX {
         described.pop_last();
     }

@@ -10,8 +10,7 @@ use broker_client::connection::Connection;
 use broker_client::error::CliError;
 use broker_client::output::{self, format_size, note};
 use broker_metrics::health::{
-    BUCKET_REASON, LINK_REASON, LOSS_REASON, NodeState, PATTERN_REASON, RESTORE_REASON, StorageFaults,
-    Verdict,
+    BUCKET_REASON, LINK_REASON, LOSS_REASON, NodeState, RESTORE_REASON, StorageFaults, Verdict,
 };
 use serde_json::Value;
 use wire::kafka::Str;
@@ -37,7 +36,7 @@ pub(crate) struct Survey {
 /// What one broker reports about itself.
 pub(crate) struct BrokerDetails {
     pub(crate) connection: Connection,
-    /// `None` if the broker is Kafka or an older Corelane.
+    /// `None` if the broker is Kafka.
     pub(crate) status: Option<NodeStatus>,
     pub(crate) settings: BrokerSettings,
     /// Empty if the user may not describe the cluster.
@@ -93,7 +92,6 @@ impl Survey {
                     facts.is_restoring |= &**reason == RESTORE_REASON;
                     facts.has_stalled_link |= &**reason == LINK_REASON;
                     facts.loss_reports |= u64::from(&**reason == LOSS_REASON);
-                    facts.refused_patterns |= usize::from(&**reason == PATTERN_REASON);
                 }
                 let shared = status.iter().flat_map(|status| &status.settings);
                 node.settings =
