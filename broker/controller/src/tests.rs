@@ -44,7 +44,7 @@ struct RunningControl {
 impl RunningControl {
     fn spawn(control: ControlPlane) -> Self {
         let (image, previous_shards) = (Arc::clone(control.image()), control.previous_shards);
-        Self { image, previous_shards, thread: ControlThread::start(control, None).unwrap() }
+        Self { image, previous_shards, thread: ControlThread::start(control).unwrap() }
     }
 
     fn image(&self) -> &Arc<MetadataImage> {

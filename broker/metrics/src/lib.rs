@@ -9,6 +9,7 @@
 pub mod activity;
 pub mod discards;
 pub mod health;
+pub mod process;
 pub mod protocols;
 pub mod queues;
 pub mod timers;

@@ -17,11 +17,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::time::{Duration, Instant};
 
+pub use broker_admin::{ConsoleFile, install_console_files};
 use broker_bucket::OpenBucket;
 use broker_config::listener::{Addresses, Listener, Service};
 use broker_config::operation::ConsoleAccess;
 use broker_config::{BrokerConfig, ConfigError, LoadedConfig, Sources, absolute_path};
-pub use broker_admin::{ConsoleFile, install_console_files};
 use reactor::{SyncMethod, signal};
 use tracing::{Level, error, info, warn};
 

@@ -33,15 +33,16 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use broker_admin::{AdminPort, AdminThread, Console, ConsoleClient, Phase};
 use broker_bucket::OpenBucket;
 use broker_config::BrokerConfig;
 use broker_config::broker_ids::IDS_PER_NODE;
 use broker_config::listener::{Addresses, Listener, ListenerId, Service, find_conflict};
 use broker_config::server::ListenMode;
-use broker_controller::admin::{AdminPort, Console, ConsoleClient, Phase};
 use broker_controller::{ControlPlane, ControlThread};
 use broker_kafka::net::port_probe;
 use broker_management::StartupDefinitions;
+use broker_metrics::SnapshotRequest;
 use broker_security::auth::listener_security::ListenerSecurity;
 use broker_server::net::listener;
 use reactor::{Builder, JoinHandle, Priority};
@@ -116,7 +117,8 @@ impl Broker {
             spin,
             shards: Vec::new(),
             console: admin.as_ref().and_then(AdminPort::console_client),
-            admin,
+            admin_port: admin,
+            admin: None,
             control: None,
             backups: Vec::new(),
             heartbeats: Vec::new(),
@@ -194,6 +196,9 @@ impl Broker {
         if let Some(control) = self.threads.control {
             control.stop();
         }
+        if let Some(admin) = self.threads.admin {
+            admin.join();
+        }
     }
 }
 
@@ -240,8 +245,9 @@ struct SystemThreads {
     /// How long an idle shard busy-polls before it sleeps.
     spin: Duration,
     shards: Vec<JoinHandle<()>>,
-    /// The admin port, until it is handed to the control thread.
-    admin: Option<AdminPort>,
+    /// The admin port, until its thread starts.
+    admin_port: Option<AdminPort>,
+    admin: Option<AdminThread>,
     console: Option<ConsoleClient>,
     control: Option<ControlThread>,
     /// The channel for backup requests to each shard.
@@ -252,8 +258,8 @@ struct SystemThreads {
 
 impl Spawner for SystemThreads {
     fn set_phase(&self, phase: Phase) {
-        if let Some(control) = &self.control {
-            control.phase().set(phase);
+        if let Some(admin) = &self.admin {
+            admin.set_phase(phase);
         }
     }
 
@@ -262,8 +268,18 @@ impl Spawner for SystemThreads {
         free.map(drop).map_err(|(address, error)| StartError::Listen { address, error })
     }
 
+    fn start_admin(
+        &mut self,
+        control: &ControlPlane,
+        shards: Vec<async_channel::Sender<SnapshotRequest>>,
+    ) -> Result<(), StartError> {
+        let started = self.admin_port.take().map(|port| port.start(control, shards));
+        self.admin = started.transpose().map_err(StartError::Reactor)?;
+        Ok(())
+    }
+
     fn start_control(&mut self, control: ControlPlane) -> Result<(), StartError> {
-        self.control = Some(ControlThread::start(control, self.admin.take())?);
+        self.control = Some(ControlThread::start(control)?);
         Ok(())
     }
 

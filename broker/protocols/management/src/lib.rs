@@ -21,7 +21,7 @@ mod tables;
 
 use std::rc::Rc;
 
-use broker_controller::admin::ConsoleClient;
+use broker_admin::ConsoleClient;
 use broker_messaging::Messaging;
 use broker_messaging::auth::User;
 use reactor::sync::{Permit, Semaphore};

@@ -21,7 +21,7 @@ fn all_metrics() -> Vec<Metric> {
         declared(MqttSnapshot::METRICS),
         declared(RocketMqSnapshot::METRICS),
         declared(LinkSnapshot::METRICS),
-        broker_controller::admin::core_metrics(),
+        broker_admin::core_metrics(),
     ]
     .concat()
 }

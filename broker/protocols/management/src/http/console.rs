@@ -3,8 +3,8 @@
 //! Every request for data carries a login or the token of a session, whose password and tag are checked again each
 //! time. A browser never adds that token by itself, so another site cannot make requests on a user's behalf.
 
-use broker_controller::admin::ConsoleClient;
-use broker_controller::limits::CONSOLE_INPUT_BYTES_MAX;
+use broker_admin::ConsoleClient;
+use broker_admin::limits::CONSOLE_INPUT_BYTES_MAX;
 use broker_messaging::auth::Role;
 use bytes::Bytes;
 use hyper::body::Incoming;

@@ -23,17 +23,17 @@ use broker_metadata::view::Access;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout_at};
 
-use super::console::{Console, ResponseBody, SECURITY_HEADERS, is_local_request};
-use super::listener::PeerInfo;
+use crate::console::{Console, ResponseBody, SECURITY_HEADERS, is_local_request};
 use crate::limits::{CONSOLE_CALL_TIMEOUT, CONSOLE_INPUT_BYTES_MAX, CONSOLE_OUTPUT_BYTES_MAX};
+use crate::listener::PeerInfo;
 
-pub(super) fn routes(console: Arc<Console>) -> Router {
+pub(crate) fn routes(console: Arc<Console>) -> Router {
     let paths = ["/v1", "/v1/", "/v1/{*path}"].into_iter();
     paths.fold(Router::new(), |router, path| router.route(path, any(serve))).with_state(console)
 }
 
 /// Returns an error response in the format of the API.
-pub(super) fn failure(status: StatusCode, error: &str, message: &str) -> Response {
+pub(crate) fn failure(status: StatusCode, error: &str, message: &str) -> Response {
     respond(status, format!("{}\n", json!({ "error": error, "message": message })).into())
 }
 

@@ -15,7 +15,7 @@ use crate::limits::{CONSOLE_SESSION_IDLE_TIMEOUT, CONSOLE_SESSIONS_MAX};
 
 /// The credentials of each session and the time of their last use, by token.
 #[derive(Default)]
-pub(super) struct Sessions(HashMap<String, (Value, Instant)>);
+pub(crate) struct Sessions(HashMap<String, (Value, Instant)>);
 
 /// Prints only the count, because tokens and credentials are secrets.
 impl fmt::Debug for Sessions {
@@ -27,7 +27,7 @@ impl fmt::Debug for Sessions {
 impl Sessions {
     /// Starts a session with credentials that the broker has accepted, and returns its token. At the limit, the
     /// least recently used session ends.
-    pub(super) fn start(&mut self, login: &Value, now: Instant) -> io::Result<String> {
+    pub(crate) fn start(&mut self, login: &Value, now: Instant) -> io::Result<String> {
         self.expire(now);
         if self.0.len() >= CONSOLE_SESSIONS_MAX {
             let oldest =
@@ -43,14 +43,14 @@ impl Sessions {
     }
 
     /// Returns the credentials of a session and extends it, or `None` if it has ended.
-    pub(super) fn resume(&mut self, token: &str, now: Instant) -> Option<Value> {
+    pub(crate) fn resume(&mut self, token: &str, now: Instant) -> Option<Value> {
         self.expire(now);
         let (login, used_at) = self.0.get_mut(token)?;
         *used_at = now;
         Some(login.clone())
     }
 
-    pub(super) fn end(&mut self, token: &str) {
+    pub(crate) fn end(&mut self, token: &str) {
         self.0.remove(token);
     }
 

@@ -46,18 +46,18 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::AdminState;
-use super::listener::PeerInfo;
-use super::observer::cluster_report;
-use super::sessions::Sessions;
 use crate::limits::{
     CONSOLE_CALL_TIMEOUT, CONSOLE_CALLS_MAX, CONSOLE_INPUT_BYTES_MAX, CONSOLE_OUTPUT_BYTES_MAX,
     CONSOLE_PERMIT_TIMEOUT,
 };
+use crate::listener::PeerInfo;
+use crate::observer::cluster_report;
+use crate::sessions::Sessions;
+use crate::state::AdminState;
 
 static FILES: OnceLock<&'static [ConsoleFile]> = OnceLock::new();
 
-pub(super) const SECURITY_HEADERS: [(&str, &str); 3] = [
+pub(crate) const SECURITY_HEADERS: [(&str, &str); 3] = [
     (
         "content-security-policy",
         "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
@@ -89,24 +89,24 @@ pub fn install_console_files(files: &'static [ConsoleFile]) {
     let _ = FILES.set(files);
 }
 
-pub(super) fn files() -> &'static [ConsoleFile] {
+pub(crate) fn files() -> &'static [ConsoleFile] {
     FILES.get().copied().unwrap_or_default()
 }
 
 /// The console's state, including how its commands reach the broker's listener.
 #[derive(Debug)]
 pub struct Console {
-    pub(super) access: ConsoleAccess,
+    pub(crate) access: ConsoleAccess,
     /// Whether management listeners serve the console too.
-    pub(super) is_forwarded: bool,
+    pub(crate) is_forwarded: bool,
     /// Maps each advertised address to the address that is reachable locally. They differ in a container.
     address_map: Vec<(String, String)>,
     security: Arc<ListenerSecurity>,
-    pub(super) mechanisms: Vec<String>,
-    pub(super) has_authorizer: bool,
+    pub(crate) mechanisms: Vec<String>,
+    pub(crate) has_authorizer: bool,
     /// The `url` and the `config` file of the schema registry, or null.
     registry: Value,
-    pub(super) sessions: Mutex<Sessions>,
+    pub(crate) sessions: Mutex<Sessions>,
     permits: Arc<Semaphore>,
     /// The ids of recent calls, for deduplication: a browser resends a request when its connection breaks.
     recent_ids: Mutex<VecDeque<u64>>,
@@ -114,15 +114,15 @@ pub struct Console {
 
 /// Marks a request that a management listener has received and authorized.
 #[derive(Clone)]
-pub(super) struct Forwarded {
-    pub(super) from: SocketAddr,
+pub(crate) struct Forwarded {
+    pub(crate) from: SocketAddr,
 }
 
 /// A response body. A large one holds its concurrency permit until it is sent. Unauthenticated clients can
 /// only produce small ones.
-pub(super) struct ResponseBody {
-    pub(super) bytes: Vec<u8>,
-    pub(super) _permit: Option<OwnedSemaphorePermit>,
+pub(crate) struct ResponseBody {
+    pub(crate) bytes: Vec<u8>,
+    pub(crate) _permit: Option<OwnedSemaphorePermit>,
 }
 
 impl AsRef<[u8]> for ResponseBody {
@@ -182,7 +182,7 @@ impl Console {
         })
     }
 
-    pub(super) fn routes(self: Arc<Self>, node: Arc<AdminState>) -> Router {
+    pub(crate) fn routes(self: Arc<Self>, node: Arc<AdminState>) -> Router {
         let about = json!({
             "server": self.address_map[0].0,
             "mechanisms": self.mechanisms,
@@ -216,13 +216,13 @@ impl Console {
     }
 
     /// Waits for the right to run a command. Returns `None` if too many are running.
-    pub(super) async fn acquire_permit(&self) -> Option<OwnedSemaphorePermit> {
+    pub(crate) async fn acquire_permit(&self) -> Option<OwnedSemaphorePermit> {
         timeout(CONSOLE_PERMIT_TIMEOUT, Arc::clone(&self.permits).acquire_owned()).await.ok()?.ok()
     }
 
     /// Runs `{"call":…}` for the console or `{"http":…}` for the admin API. Returns the exit code, or `None` if the
     /// command printed too much.
-    pub(super) async fn run(
+    pub(crate) async fn run(
         &self,
         caller: SocketAddr,
         mut task: Value,
@@ -313,7 +313,7 @@ async fn guard(State(console): State<Arc<Console>>, request: Request, next: Next
 
 /// Returns whether a request is local: not forwarded by a proxy, and not addressed to a DNS name that
 /// resolves here (DNS rebinding).
-pub(super) fn is_local_request(from: SocketAddr, headers: &HeaderMap) -> bool {
+pub(crate) fn is_local_request(from: SocketAddr, headers: &HeaderMap) -> bool {
     from.ip().to_canonical().is_loopback()
         && web(headers).host_address().is_some_and(|ip| ip.is_loopback())
         && !["forwarded", "x-forwarded-for", "x-forwarded-proto", "x-real-ip"]

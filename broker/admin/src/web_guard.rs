@@ -6,10 +6,10 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use broker_config::web::WebHeaders;
 
-use super::api;
+use crate::api;
 
 /// Middleware that rejects cross-site requests, and a foreign `Host` if the port relies on its loopback address.
-pub(super) async fn guard(State(trusts_loopback): State<bool>, request: Request, next: Next) -> Response {
+pub(crate) async fn guard(State(trusts_loopback): State<bool>, request: Request, next: Next) -> Response {
     let (path, headers) = (request.uri().path(), request.headers());
     let web = WebHeaders::new(|name| headers.get(name));
     // Other sites may link to the console, whose page holds no data.

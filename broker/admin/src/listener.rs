@@ -26,8 +26,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
 use tokio::time::{Instant, Sleep, sleep};
 
-use super::stream::Stream;
 use crate::limits::{ADMIN_CONNECTION_AGE_MAX, ADMIN_FIRST_REQUEST_TIMEOUT, ADMIN_REQUEST_TIMEOUT};
+use crate::stream::Stream;
 
 /// The pause after `accept` fails.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
@@ -40,7 +40,7 @@ const SLOW_EVICTION_WINDOW: Duration = Duration::from_millis(500);
 
 /// A listener that limits the number of open connections.
 #[derive(Debug)]
-pub(super) struct BoundedListener {
+pub(crate) struct BoundedListener {
     listener: TcpListener,
     /// The TLS configuration, or `None` for plain HTTP.
     tls: Option<Arc<ListenerSecurity>>,
@@ -72,7 +72,7 @@ struct ConnectionEntry {
 }
 
 impl BoundedListener {
-    pub(super) fn new(
+    pub(crate) fn new(
         listener: TcpListener,
         tls: Option<Arc<ListenerSecurity>>,
         connections_max: usize,
@@ -139,13 +139,13 @@ impl Listener for BoundedListener {
 
 /// The peer of a connection.
 #[derive(Clone)]
-pub(super) struct PeerInfo {
-    pub(super) from: SocketAddr,
+pub(crate) struct PeerInfo {
+    pub(crate) from: SocketAddr,
     evicted: Arc<Notify>,
 }
 
 /// Middleware that aborts a request when its connection is evicted.
-pub(super) async fn abort_on_eviction(
+pub(crate) async fn abort_on_eviction(
     ConnectInfo(peer): ConnectInfo<PeerInfo>,
     request: Request,
     next: Next,
@@ -211,7 +211,7 @@ impl ConnectionTable {
 }
 
 /// A connection that fails at its deadline and leaves the table when it is dropped.
-pub(super) struct Connection {
+pub(crate) struct Connection {
     stream: Stream,
     id: u64,
     opened: Instant,

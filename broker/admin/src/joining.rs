@@ -10,17 +10,19 @@ use axum::routing::get;
 use broker_security::auth::listener_security::ListenerSecurity;
 use tokio::sync::oneshot;
 
-use super::listener::BoundedListener;
-use super::{ADMIN_CONNECTIONS_MAX, ADMIN_SHARD_TIMEOUT, PLAIN_TEXT, health};
+use crate::health;
+use crate::limits::{ADMIN_CONNECTIONS_MAX, ADMIN_SHARD_TIMEOUT};
+use crate::listener::BoundedListener;
+use crate::metrics::PLAIN_TEXT;
 
 const WAITING_MESSAGE: &str = "starting: waiting to join the cluster; see the log for the reason";
 const METRICS: &str = "# HELP corelane_ready 1 while `/health/ready` returns 200\n# TYPE corelane_ready \
      gauge\ncorelane_ready 0\n";
 
 /// Keeps the placeholder server running until it is dropped.
-pub(super) type PlaceholderGuard = oneshot::Sender<()>;
+pub(crate) type PlaceholderGuard = oneshot::Sender<()>;
 
-pub(super) fn spawn_placeholder(
+pub(crate) fn spawn_placeholder(
     listener: std::net::TcpListener,
     tls: Option<Arc<ListenerSecurity>>,
     trusts_loopback: bool,
@@ -34,9 +36,9 @@ pub(super) fn spawn_placeholder(
         }
         let router = Router::new()
             .route("/metrics", get(([(header::CONTENT_TYPE, PLAIN_TEXT)], METRICS)))
-            .route("/health/live", get(async || health(std::iter::empty())))
-            .fallback(async || health(std::iter::once(WAITING_MESSAGE.to_owned())))
-            .layer(axum::middleware::from_fn_with_state(trusts_loopback, super::web_guard::guard));
+            .route("/health/live", get(async || health::respond(std::iter::empty())))
+            .fallback(async || health::respond(std::iter::once(WAITING_MESSAGE.to_owned())))
+            .layer(axum::middleware::from_fn_with_state(trusts_loopback, crate::web_guard::guard));
         let listener =
             BoundedListener::new(tokio::net::TcpListener::from_std(listener)?, tls, ADMIN_CONNECTIONS_MAX);
         axum::serve(listener, router).with_graceful_shutdown(async { drop(stopped.await) }).await

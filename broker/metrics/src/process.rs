@@ -9,16 +9,20 @@ const TICKS_PER_SECOND: f64 = 100.0;
 /// The resource usage of this process.
 #[derive(Debug, Default, PartialEq)]
 pub struct ProcessStats {
-    pub(super) cpu_seconds: f64,
-    pub(super) threads: u64,
+    /// The user and system CPU time.
+    pub cpu_seconds: f64,
+    /// The number of threads.
+    pub threads: u64,
     /// The resident set size.
     pub resident_bytes: u64,
-    pub(super) virtual_bytes: u64,
+    /// The size of the address space.
+    pub virtual_bytes: u64,
     /// The number of open file descriptors.
     pub open_files: u64,
-    pub(super) open_files_max: u64,
+    /// The limit on open file descriptors.
+    pub open_files_max: u64,
     /// The start time in seconds since the Unix epoch.
-    pub(super) started_at: f64,
+    pub started_at: f64,
 }
 
 /// Reads the current statistics, with blocking calls. Values that cannot be read are 0.

@@ -6,7 +6,7 @@ use reactor::metrics::{Metric, Section};
 use wire::kafka::Str;
 
 use super::families::{Family, Reader, Scrape, Series, unlabeled};
-use super::observer::ShardView;
+use crate::observer::ShardView;
 
 /// The topics whose timers have their own series.
 #[derive(Debug, Default)]

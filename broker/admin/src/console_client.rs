@@ -15,17 +15,17 @@ use serde_json::Value;
 use tokio::time::Instant;
 use tower_service::Service as _;
 
-use super::console::{self, Console, Forwarded};
+use crate::console::{self, Console, Forwarded};
 use crate::limits::ADMIN_CONNECTIONS_MAX;
 
 /// A request, and the channel for its response.
-pub(super) type ForwardedRequest = (Request<Bytes>, oneshot::Sender<Response<Bytes>>);
+pub(crate) type ForwardedRequest = (Request<Bytes>, oneshot::Sender<Response<Bytes>>);
 
 /// A shard's handle to the console.
 #[derive(Debug, Clone)]
 pub struct ConsoleClient {
-    pub(super) console: Arc<Console>,
-    pub(super) requests: Sender<ForwardedRequest>,
+    pub(crate) console: Arc<Console>,
+    pub(crate) requests: Sender<ForwardedRequest>,
 }
 
 impl ConsoleClient {
@@ -54,7 +54,7 @@ impl ConsoleClient {
 }
 
 /// Serves the requests of all shards with the console's routes.
-pub(super) async fn serve(requests: Receiver<ForwardedRequest>, routes: Router) {
+pub(crate) async fn serve(requests: Receiver<ForwardedRequest>, routes: Router) {
     let respond = move |(request, reply): ForwardedRequest| {
         let responding = routes.clone().call(request.map(Body::from));
         async move {

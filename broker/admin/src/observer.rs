@@ -11,26 +11,26 @@ use tokio::time::timeout;
 
 /// The latest known state of one shard.
 #[derive(Debug, Clone)]
-pub(super) struct ShardView {
-    pub(super) index: usize,
+pub(crate) struct ShardView {
+    pub(crate) index: usize,
     /// Whether the shard responded to this scrape. If not, `last` is from an earlier one.
-    pub(super) responded: bool,
+    pub(crate) responded: bool,
     /// The number of scrapes that the shard did not respond to in time.
-    pub(super) timeouts: u64,
+    pub(crate) timeouts: u64,
     /// The time since the shard last responded, or since it was first scraped.
-    pub(super) unresponsive_for: Duration,
+    pub(crate) unresponsive_for: Duration,
     /// The shard's most recent snapshot.
-    pub(super) last: ShardSnapshot,
+    pub(crate) last: ShardSnapshot,
 }
 
 /// Returns the node's view of the cluster, unless it has none yet or the shard that maintains it is stuck.
-pub(super) fn cluster_report(shards: &[ShardView]) -> Option<&ClusterReport> {
+pub(crate) fn cluster_report(shards: &[ShardView]) -> Option<&ClusterReport> {
     shards.iter().filter(|shard| shard.responded).find_map(|shard| shard.last.cluster.as_deref())
 }
 
 /// Scrapes the shards and caches their last snapshots.
 #[derive(Debug)]
-pub(super) struct Observer {
+pub(crate) struct Observer {
     shards: Vec<Sender<SnapshotRequest>>,
     response_timeout: Duration,
     /// Locked during a scrape, so that concurrent scrapes queue here instead of piling up at a shard.
@@ -45,13 +45,13 @@ struct CachedShard {
 }
 
 impl Observer {
-    pub(super) fn new(shards: Vec<Sender<SnapshotRequest>>, response_timeout: Duration) -> Self {
+    pub(crate) fn new(shards: Vec<Sender<SnapshotRequest>>, response_timeout: Duration) -> Self {
         let cached = shards.iter().map(|_| CachedShard::default()).collect();
         Self { shards, response_timeout, cached: Mutex::new(cached) }
     }
 
     /// Scrapes all shards concurrently, with a timeout.
-    pub(super) async fn observe(&self) -> Vec<ShardView> {
+    pub(crate) async fn observe(&self) -> Vec<ShardView> {
         let mut cached = self.cached.lock().await;
         let responses = join_all(self.shards.iter().map(|shard| self.scrape(shard))).await;
         let now = Instant::now();

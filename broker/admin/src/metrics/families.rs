@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use broker_controller::PublishedState;
+use broker_metrics::process::ProcessStats;
 use broker_metrics::{
     CloseReason, ConsumerLags, CountersSnapshot, HISTOGRAM_BUCKETS, HistogramSnapshot, MemoryUse,
     ShardSnapshot,
@@ -13,12 +15,9 @@ use reactor::metrics::{Metric, Section};
 use storage::CommitStats;
 use wire::kafka::{ApiKey, ErrorCode};
 
-use super::PublishedState;
 use super::cluster_families::TopicSeries;
-use super::observer::ShardView;
-use super::process::ProcessStats;
 use super::timer_families::TimerSeries;
-use crate::capacity;
+use crate::observer::ShardView;
 
 /// The data collected for one scrape.
 #[derive(Debug)]
@@ -116,9 +115,7 @@ pub(super) const FAMILIES: &[Family] = &[
             help: "number of partitions up to which this node creates more",
             alert_hint: "",
         },
-        read: Reader::Integer(|Scrape { published, .. }| {
-            unlabeled(capacity::partition_limit(&published.image, &published.config).partitions)
-        }),
+        read: Reader::Integer(|Scrape { published, .. }| unlabeled(published.partitions_max())),
     },
     Family {
         metric: Metric {
@@ -149,9 +146,7 @@ pub(super) const FAMILIES: &[Family] = &[
             help: "current limit on `corelane_metadata_bytes`",
             alert_hint: "",
         },
-        read: Reader::Integer(|Scrape { published, .. }| {
-            unlabeled(capacity::metadata_bytes_limit(&published.image, &published.config))
-        }),
+        read: Reader::Integer(|Scrape { published, .. }| unlabeled(published.metadata_bytes_max())),
     },
     Family {
         metric: Metric {

@@ -12,18 +12,18 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::{Accept, TlsAcceptor};
 
-pub(super) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
+pub(crate) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
-pub(super) enum Stream {
+pub(crate) enum Stream {
     Handshaking(Box<Accept<TcpStream>>),
     Open(Box<dyn Io>),
     Failed,
 }
 
 impl Stream {
-    pub(super) fn new(socket: TcpStream, certificates: Option<&Certificates>) -> Self {
+    pub(crate) fn new(socket: TcpStream, certificates: Option<&Certificates>) -> Self {
         match certificates {
             Some(own) => Self::Handshaking(Box::new(TlsAcceptor::from(own.server_config()).accept(socket))),
             None => Self::Open(Box::new(socket)),
@@ -31,7 +31,7 @@ impl Stream {
     }
 
     /// Completes the handshake, if there is one, and returns the stream of plaintext.
-    pub(super) fn poll_open(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Pin<&mut dyn Io>>> {
+    pub(crate) fn poll_open(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Pin<&mut dyn Io>>> {
         if let Self::Handshaking(handshake) = self {
             let outcome = ready!(Pin::new(handshake).poll(context));
             // A completed future must not be polled again.
@@ -42,7 +42,7 @@ impl Stream {
     }
 
     /// Returns the stream of plaintext, or `None` unless the handshake has succeeded.
-    pub(super) fn open(&mut self) -> Option<Pin<&mut dyn Io>> {
+    pub(crate) fn open(&mut self) -> Option<Pin<&mut dyn Io>> {
         match self {
             Self::Open(stream) => Some(Pin::new(&mut **stream)),
             _ => None,

@@ -10,7 +10,7 @@ use reactor::metrics::{Metric, Section};
 use wire::kafka::{Str, Uuid};
 
 use super::families::{Family, Reader, Scrape, Series, unlabeled};
-use super::observer::{ShardView, cluster_report};
+use crate::observer::{ShardView, cluster_report};
 
 /// The topics that have their own series.
 #[derive(Debug, Default)]
