@@ -209,40 +209,40 @@ budgets! {
         holds: "Objects being uploaded",
         full: "Uploads wait";
 
-    // AMQP, and what MQTT, STOMP and RocketMQ share with it. Where a message is only passing through, one may exceed
-    // the budget. Where it can stay, the minimum has room for the largest.
+    // Messaging, for AMQP, MQTT, STOMP and RocketMQ. Where a message is only passing through, one may exceed the
+    // budget. Where it can stay, the minimum has room for the largest.
 
-    AmqpContent "amqp_content" = pool(for_messages(3, bounds(8, 256, 256))).counts(OnGateway),
+    MessagingContent "messaging_content" = pool(for_messages(3, bounds(8, 256, 256))).counts(OnGateway),
         holds: "Partly received messages and open transactions",
         full: "Connections wait, and are closed after 30 seconds";
-    AmqpUnconfirmed "amqp_unconfirmed" = pool(scaled(4, 128, 128)).counts(OnQueueHost),
+    MessagingUnconfirmed "messaging_unconfirmed" = pool(scaled(4, 128, 128)).counts(OnQueueHost),
         holds: "Messages that are not yet stored, and direct replies in transit",
         full: "Publishers wait";
-    AmqpCopies "amqp_copies" = pool(scaled(1, 64, 64)).counts(OnQueueHost),
+    MessagingCopies "messaging_copies" = pool(scaled(1, 64, 64)).counts(OnQueueHost),
         holds: "Copies of a large message for many queues",
         full: "Copies wait";
-    AmqpForwarding "amqp_forwarding" = pool(scaled(2, 32, 64)).counts(OnQueueHost).in_headroom(),
+    MessagingForwarding "messaging_forwarding" = pool(scaled(2, 32, 64)).counts(OnQueueHost).in_headroom(),
         holds: "Offsets of dead letters and due messages, by target",
         full: "Sources with many waiting messages pause";
-    AmqpIncoming "amqp_incoming" = pool(scaled(2, 64, 64)).counts(OnQueueHost),
+    MessagingIncoming "messaging_incoming" = pool(scaled(2, 64, 64)).counts(OnQueueHost),
         holds: "Batches being appended to queues",
         full: "The sending shard retries";
-    AmqpReadCache "amqp_read_cache" = pool(scaled(2, 32, 32)).counts(OnQueueHost),
+    MessagingReadCache "messaging_read_cache" = pool(scaled(2, 32, 32)).counts(OnQueueHost),
         holds: "Records that queues have read ahead",
         full: "The oldest are evicted";
-    AmqpConsumers "amqp_consumers" = pool(scaled(2, 128, 1024)).counts(OnGateway),
+    MessagingConsumers "messaging_consumers" = pool(scaled(2, 128, 1024)).counts(OnGateway),
         holds: "Consumers, AMQP 1.0 sessions and links, selectors, and RocketMQ's pulls, subscriptions and queue locks",
         full: "New consumers are rejected";
-    AmqpOvershoot "amqp_overshoot" = pool(scaled(1, 16, 16)).counts(OnGateway),
+    MessagingOvershoot "messaging_overshoot" = pool(scaled(1, 16, 16)).counts(OnGateway),
         holds: "Deliveries to paused connections",
         full: "Messages return to their queues";
-    AmqpUnread "amqp_unread" = pool(for_messages(2, bounds(8, 256, 1024))).counts(OnGateway),
+    MessagingUnread "messaging_unread" = pool(for_messages(2, bounds(8, 256, 1024))).counts(OnGateway),
         holds: "Output that clients are not reading",
         full: "Stalled connections are closed";
-    AmqpTemporary "amqp_temporary" = pool(for_messages(2, bounds(18, 128, 2048))).counts(OnGateway),
+    MessagingTemporary "messaging_temporary" = pool(for_messages(2, bounds(18, 128, 2048))).counts(OnGateway),
         holds: "Messages in temporary queues",
         full: "The largest backlogs move to disk";
-    AmqpDefinitions "amqp_definitions" = reported(scaled(4, 192, 1024)).per(Node).counts(OnQueueHost).in_headroom(),
+    MessagingDefinitions "messaging_definitions" = reported(scaled(4, 192, 1024)).per(Node).counts(OnQueueHost).in_headroom(),
         holds: "The cluster's temporary queues and their bindings",
         full: "Declarations fail";
 

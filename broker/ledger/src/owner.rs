@@ -183,12 +183,12 @@ mod tests {
     fn only_unused_accounts_are_forgotten() {
         let mut accounts = Accounts::default();
         let kept = accounts.user("acme", "ann", ClientKey::UNKNOWN);
-        kept.record(Budget::AmqpTemporary, 0, 7);
+        kept.record(Budget::MessagingTemporary, 0, 7);
         for name in (0..10_000).map(|number| format!("name-{number}")) {
             accounts.user(&name, &name, ClientKey::UNKNOWN);
         }
         assert!(accounts.users.by_name.len() + accounts.namespaces.by_name.len() <= 4 * UNSWEPT_ACCOUNTS_MAX);
-        assert_eq!(accounts.user("acme", "ann", ClientKey::UNKNOWN).held(Budget::AmqpTemporary), 7);
-        assert_eq!(accounts.namespace("acme").held(Budget::AmqpTemporary), 7);
+        assert_eq!(accounts.user("acme", "ann", ClientKey::UNKNOWN).held(Budget::MessagingTemporary), 7);
+        assert_eq!(accounts.namespace("acme").held(Budget::MessagingTemporary), 7);
     }
 }

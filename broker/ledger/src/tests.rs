@@ -36,7 +36,7 @@ fn assert_documented(page: &str, rows: &[String]) {
 
 #[test]
 fn charge_counts_for_its_user_and_namespace_until_dropped() {
-    let (ledger, budget) = (Ledger::new(MemoryScale::STANDARD), Budget::AmqpTemporary);
+    let (ledger, budget) = (Ledger::new(MemoryScale::STANDARD), Budget::MessagingTemporary);
     let owners = [("acme", "ann"), ("acme", "ann"), ("acme", "bob"), ("other", "ann")]
         .map(|(namespace, user)| ledger.owner(namespace, user, ClientKey::UNKNOWN));
     let held = || owners.each_ref().map(|owner| (owner.held(budget), owner.held_by_namespace(budget)));
@@ -44,14 +44,14 @@ fn charge_counts_for_its_user_and_namespace_until_dropped() {
     let shared = ledger.pool(budget).force_charge(&ledger.namespace_owner("acme"), 100);
     assert!(charges[2].try_grow_to(10) && !charges[2].try_grow_to(1 << 40));
     assert_eq!((held(), ledger.used(budget)), ([(2, 112), (2, 112), (10, 112), (1, 1)], 113));
-    assert_eq!(owners[0].held(Budget::AmqpUnread), 0);
+    assert_eq!(owners[0].held(Budget::MessagingUnread), 0);
     drop((charges, shared));
     assert_eq!((held(), ledger.used(budget)), ([(0, 0); 4], 0));
 }
 
 #[test]
 fn waiter_is_woken_once_the_pool_has_room() {
-    let pool = Pool::new(Budget::AmqpUnconfirmed, MemoryPool::new(100));
+    let pool = Pool::new(Budget::MessagingUnconfirmed, MemoryPool::new(100));
     let mut charge = pool.force_charge(&Owner::BROKER, 150);
     let woken = Arc::new(Woken(AtomicBool::new(false)));
     let (waker, mut wait) = (Waker::from(Arc::clone(&woken)), pin!(pool.wait_for_room()));
@@ -66,7 +66,7 @@ fn waiter_is_woken_once_the_pool_has_room() {
 fn smallest_pool_admits_one_largest_message_next_to_small_ones() {
     let ledger = Ledger::new(MemoryScale::MIN);
     let owner = ledger.owner("/", "ann", ClientKey::new([1, 2, 3]));
-    let admit = |bytes| ledger.pool(Budget::AmqpContent).try_charge_message(&owner, bytes);
+    let admit = |bytes| ledger.pool(Budget::MessagingContent).try_charge_message(&owner, bytes);
     let largest = admit(17 << 20).unwrap();
     assert!(admit(17 << 20).is_none() && admit(1 << 20).is_some());
     drop(largest);
@@ -119,7 +119,7 @@ fn budgets_follow_memory_in_both_directions() {
     let config = config(&[ALL_PROTOCOLS]);
     let plans = [512, 2 << 10, 7 << 10, 16 << 10].map(|mib| Plan::fit(&config, mib * MIB, 1).unwrap());
     assert_eq!(plans[2].scale(), MemoryScale::STANDARD);
-    for budget in [Budget::AmqpTemporary, Budget::MqttSessions, Budget::MessageIds] {
+    for budget in [Budget::MessagingTemporary, Budget::MqttSessions, Budget::MessageIds] {
         assert!(plans.is_sorted_by(|less, more| less.bytes(budget) < more.bytes(budget)), "{budget:?}");
     }
 }

@@ -37,7 +37,7 @@ pub(crate) struct Barrier {
 
 /// Asks a node to respond once all its shards have this image version.
 #[derive(Archive, Serialize, Deserialize, Debug)]
-pub(crate) struct Request(u64);
+pub(crate) struct Request(pub(crate) u64);
 
 /// Commits a change and passes the barrier. The Kafka ACLs of `user` apply, or none for the broker's own change.
 pub(crate) async fn commit(

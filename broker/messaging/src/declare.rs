@@ -19,7 +19,6 @@ use broker_metadata::messaging::declaration::{ExchangeDeclaration, QueueDeclarat
 use broker_metadata::messaging::exchange::SYSTEM_DELAYS;
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage, QueueType};
 use broker_metadata::messaging::vhost::Permission;
-use broker_metadata::version::{AMQP_1_0, UNIFIED_ACCESS};
 use broker_metadata::view::Access;
 use tracing::warn;
 use wire::amqp::method::{ExchangeDeclare, ExchangeDelete, QueueDeclare, QueueDeclareOk, QueueDelete};
@@ -213,10 +212,6 @@ pub async fn bind(messaging: &Rc<Messaging>, client: &Client, binding: Binding) 
         if queue.topic().is_none() {
             check_table(&binding.arguments)?;
             binding.validate(kind)?;
-            if binding.is_selective() && messaging.context.shard.image().cluster_version() < AMQP_1_0 {
-                return Err(ReplyCode::NotImplemented
-                    .because(format!("a selector requires cluster version {AMQP_1_0}")));
-            }
             temporary::bind(messaging, &queue, binding.clone()).await?;
             // After a revocation in the meantime, the queue's consumers were checked without this binding.
             let decision = client.authorize_binding_key(messaging, &binding.source, &binding.routing_key);
@@ -324,7 +319,6 @@ async fn create_queue(
     }
     let (id, image) = (random_id()?, messaging.context.shard.image());
     let declarer = ForwardId::of_arguments(vhost, name, &declaration.arguments)
-        .filter(|_| image.cluster_version() >= UNIFIED_ACCESS)
         .map(|_| Arc::new(Authority::of(&image, &messaging.context.config, &client.user.session, None)));
     let queue = QueueDefinition {
         id,

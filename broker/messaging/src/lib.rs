@@ -48,7 +48,6 @@ use broker_config::ids::ShardId;
 use broker_ledger::{Budget, Pool};
 use broker_server::context::Context;
 use broker_server::net::unread::UnreadResponses;
-use broker_server::rpc::ServiceSlot;
 
 pub use message::Message;
 pub use topology::Topology;
@@ -78,7 +77,6 @@ pub struct Messaging {
     read_cache: Rc<store::ReadCache>,
     temporary: temporary::Directory,
     temporary_stores: store::TemporaryStores,
-    mqtt: ServiceSlot<service::Response>,
     mqtt_subscribers: OnceCell<Weak<dyn mqtt::Subscribers>>,
     is_shutting_down: Cell<bool>,
 }
@@ -91,7 +89,7 @@ impl Messaging {
         let messaging = Rc::new(Self {
             context: Rc::clone(context),
             stats: stats::Registry::default(),
-            unread: Rc::new(UnreadResponses::new(ledger.pool(Budget::AmqpUnread).clone())),
+            unread: Rc::new(UnreadResponses::new(ledger.pool(Budget::MessagingUnread).clone())),
             unsent_bodies: shared_body::SharedBodies::default(),
             consuming_connections: Cell::new(0),
             passwords: auth::PasswordCache::default(),
@@ -103,14 +101,13 @@ impl Messaging {
             publishing: publish::Publishing::default(),
             consuming: consume::Consuming::default(),
             hosts: host::Hosts::default(),
-            read_cache: Rc::new(store::ReadCache::new(ledger.pool(Budget::AmqpReadCache).clone())),
+            read_cache: Rc::new(store::ReadCache::new(ledger.pool(Budget::MessagingReadCache).clone())),
             temporary: temporary::Directory::default(),
             temporary_stores: store::TemporaryStores::new(context),
-            mqtt: ServiceSlot::default(),
             mqtt_subscribers: OnceCell::new(),
             is_shutting_down: Cell::new(false),
         });
-        context.messaging.register::<service::MessagingService>(&messaging);
+        context.services.register::<service::MessagingService, _>(&messaging);
         auth::start(&messaging);
         consume::start(&messaging);
         host::start(&messaging);
@@ -130,7 +127,7 @@ impl Messaging {
         T: Send + 'static,
         Fut: Future<Output = T> + 'static,
     {
-        let run = move |context: Rc<Context>| async move { Some(work(context.messaging.get()?).await) };
+        let run = move |context: Rc<Context>| async move { Some(work(context.services.get()?).await) };
         self.context.on_shard_uncounted(shard, run).await.ok().flatten()
     }
 

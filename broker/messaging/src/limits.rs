@@ -60,7 +60,7 @@ pub(crate) const UNCONFIRMED_BYTES_MAX: usize = 4 << 20;
 pub(crate) const UNCONFIRMED_MESSAGES_MAX: usize = 64 << 10;
 /// The number of unconfirmed messages for which an idle publisher keeps memory.
 pub(crate) const IDLE_CONFIRM_SLOTS: usize = 1 << 10;
-/// Above 1/N of the `amqp_unconfirmed` budget in one outbox, each of its publishers may add only one message at a time.
+/// Above 1/N of the `messaging_unconfirmed` budget in one outbox, each of its publishers may add only one message at a time.
 pub(crate) const OUTBOX_CONGESTED_DIVISOR: usize = 16;
 /// Above 1/N of that budget in all outboxes of a shard, this applies to every publisher.
 pub(crate) const SHARD_CONGESTED_DIVISOR: usize = 2;
@@ -213,7 +213,7 @@ pub(crate) const TEMPORARY_RETRY_DELAYS: std::ops::RangeInclusive<Duration> =
     Duration::from_millis(5)..=Duration::from_millis(200);
 /// How long a node must be isolated before it drops its temporary queues and closes its connections.
 pub(crate) const TEMPORARY_ISOLATION_TIMEOUT: Duration = Duration::from_secs(5);
-/// The memory from which the temporary queues of a shard overflow, unless the `amqp_temporary` budget is smaller.
+/// The memory from which the temporary queues of a shard overflow, unless the `messaging_temporary` budget is smaller.
 pub(crate) const TEMPORARY_MEMORY_BYTES_MAX: reactor::Knob =
     reactor::Knob::new("TEMPORARY_MEMORY_BYTES_MAX", 2 << 30, 1..512);
 /// The size from which the temporary queues of a shard share a body. A copy of a smaller one is cheaper than a lookup.

@@ -5,13 +5,9 @@
 
 use std::rc::Rc;
 
-use broker_server::rpc::Service;
-use broker_shard::rpc::{ShardRequest, ShardResponse};
-use bytes::Bytes;
 use smallvec::SmallVec;
 
 pub use crate::publish::{Fence, PendingCopy};
-use crate::service::{MessagingService, Request, Response};
 use crate::{Message, Messaging, changes};
 
 /// The exchange that MQTT clients publish to and subscribe to.
@@ -39,27 +35,10 @@ pub trait Subscribers: 'static {
     fn publish(self: Rc<Self>, vhost: &str, message: &Message, copy: PendingCopy);
 }
 
-/// Sets the MQTT state of a shard and its RPC service. The reference is weak, because that state owns the
-/// [`Messaging`].
-pub fn register<S: Service>(messaging: &Messaging, state: &Rc<impl Subscribers>) {
-    messaging.mqtt.register::<S>(state);
-    let state = Rc::downgrade(state);
-    messaging.mqtt_subscribers.get_or_init(|| state);
-}
-
-/// Returns the registered state, unless the shard has stopped.
-pub fn get<T: Subscribers>(messaging: &Messaging) -> Option<Rc<T>> {
-    messaging.mqtt.get()
-}
-
-/// Wraps the archive of an MQTT request for another node. It travels inside a request of this layer.
-pub fn encode_request(archive: Bytes) -> Option<ShardRequest> {
-    MessagingService::encode(Request::Mqtt(archive))
-}
-
-/// Returns the archive of the MQTT response that another node has sent, if any.
-pub fn decode_response(response: ShardResponse) -> Option<Bytes> {
-    if let Response::Mqtt(archive) = MessagingService::decode(response)? { archive } else { None }
+/// Sets the subscribers of a shard. The reference is weak, because their state owns the [`Messaging`].
+pub fn register(messaging: &Messaging, subscribers: &Rc<impl Subscribers>) {
+    let subscribers = Rc::downgrade(subscribers);
+    messaging.mqtt_subscribers.get_or_init(|| subscribers);
 }
 
 /// Waits until all live nodes have this shard's metadata, so that they route to a sessions topic that it contains.

@@ -1,14 +1,19 @@
 //! The [RPCs](broker_server::rpc) that this crate serves. The layout of both enums is part of the peer format.
 
+#[cfg(test)]
+mod tests;
+
+use std::future::ready;
 use std::rc::Rc;
 
 use broker_server::context::Context;
-use broker_server::rpc::{Message as _, Service, Serving};
-use broker_shard::rpc::{ShardRequest, ShardResponse};
-use bytes::Bytes;
+use broker_server::rpc::{Service, Serving};
+use broker_shard::rpc::ServiceId;
 use futures_util::FutureExt as _;
 use rkyv::{Archive, Deserialize, Serialize};
 
+use crate::consume::attachment::serve_recall;
+use crate::consume::protocol::{Recall, Recalled};
 use crate::{Messaging, changes, consume, host, publish, stats, temporary};
 
 pub(crate) struct MessagingService;
@@ -17,27 +22,28 @@ pub(crate) struct MessagingService;
 pub(crate) enum Request {
     Publish(publish::Request),
     Consume(consume::Request),
+    Recall(Recall),
     Host(host::Request),
     Temporary(temporary::Request),
     Stats(stats::Request),
     Barrier(changes::Request),
-    Mqtt(Bytes),
 }
 
 #[derive(Archive, Serialize, Deserialize, Debug)]
 pub(crate) enum Response {
     Publish(publish::Response),
     Consume(consume::Response),
+    Recalled(Recalled),
     Host(host::Response),
     Temporary(temporary::Response),
     Stats(stats::Response),
     Barrier(()),
-    Mqtt(Option<Bytes>),
 }
 
 broker_server::rpc_requests! { MessagingService:
     Request::Publish(publish::Request) => Response::Publish(publish::Response),
     Request::Consume(consume::Request) => Response::Consume(consume::Response),
+    Request::Recall(Recall) => Response::Recalled(Recalled),
     Request::Host(host::Request) => Response::Host(host::Response),
     Request::Temporary(temporary::Request) => Response::Temporary(temporary::Response),
     Request::Stats(stats::Request) => Response::Stats(stats::Response),
@@ -48,31 +54,22 @@ impl Service for MessagingService {
     type Request = Request;
     type Response = Response;
 
+    const ID: ServiceId = ServiceId::Messaging;
+
     #[inline(never)]
     fn dispatch(context: Rc<Context>, request: Request) -> Option<Serving<Response>> {
-        let messaging = context.messaging.get::<Messaging>()?;
+        let messaging = context.services.get::<Messaging>()?;
         Some(match request {
             Request::Publish(request) => boxed(publish::serve(messaging, request).map(Response::Publish)),
             Request::Consume(request) => boxed(consume::serve(messaging, request).map(Response::Consume)),
+            Request::Recall(recall) => boxed(ready(Response::Recalled(serve_recall(&messaging, recall)))),
             Request::Host(request) => boxed(host::serve(messaging, request).map(Response::Host)),
             Request::Temporary(request) => {
                 boxed(temporary::serve(messaging, request).map(Response::Temporary))
             }
             Request::Stats(request) => boxed(stats::serve(messaging, request).map(Response::Stats)),
             Request::Barrier(request) => boxed(changes::serve(messaging, request).map(Response::Barrier)),
-            Request::Mqtt(request) => {
-                messaging.mqtt.dispatch(&context, &request, |response| Response::Mqtt(Some(response)))?
-            }
         })
-    }
-
-    fn encode(request: Request) -> Option<ShardRequest> {
-        Some(ShardRequest::Messaging(Box::new(request.to_archive()?)))
-    }
-
-    fn decode(response: ShardResponse) -> Option<Response> {
-        let ShardResponse::Messaging(archive) = response else { return None };
-        Response::from_archive(&archive)
     }
 }
 

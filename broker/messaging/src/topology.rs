@@ -13,7 +13,6 @@ use broker_metadata::messaging::bindings::Bindings;
 use broker_metadata::messaging::exchange::Exchange;
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage, QueueType};
 use broker_metadata::messaging::vhost::Vhost;
-use broker_metadata::version;
 use broker_server::context::Context;
 use broker_server::route::Leader;
 use broker_server::rpc::HasLeader;
@@ -161,8 +160,7 @@ impl Topology {
             .topic()
             .filter(|id| queue.settings.is_async || queue.storage == QueueStorage::Source(*id))?;
         let topic: &Topic = self.image.topic_by_id(&id)?;
-        (self.image.cluster_version() >= version::ASYNC_DURABILITY && self.image.is_async(topic))
-            .then_some(topic)
+        self.image.is_async(topic).then_some(topic)
     }
 
     /// Returns the parts of a queue. There are none if the topic of its `x-source` was deleted.
@@ -173,16 +171,11 @@ impl Topology {
         (0..queue.topic().map_or(1, partitions)).map(move |partition| QueuePart { queue: id, partition })
     }
 
-    /// Returns whether all nodes can take over the subscriptions of a previous host.
-    pub(crate) fn has_resumption(&self) -> bool {
-        self.image.cluster_version() >= version::WITH_QUEUE_GUARANTEES
-    }
-
     /// Returns whether a part exists, and its next host takes over the deliveries of the previous one. A temporary queue
     /// has no next host, and the consumers of a stream only need their offsets.
     pub(crate) fn is_resumable(&self, part: QueuePart) -> bool {
         let queue = self.queue_by_id(&Uuid(part.queue)).filter(|queue| queue.kind != QueueType::Stream);
-        self.has_resumption() && queue.and_then(|queue| self.image.topic_by_id(&queue.topic()?)).is_some()
+        queue.and_then(|queue| self.image.topic_by_id(&queue.topic()?)).is_some()
     }
 
     /// Returns the host of a part, or `None` if the queue does not exist or its partition has no live leader.

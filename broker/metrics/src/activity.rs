@@ -59,7 +59,11 @@ pub struct Activity {
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Default)]
 pub struct NodeReport {
     pub storage: StorageFaults,
-    /// The settings that must be the same on all nodes, and a marker if the node cannot use the bucket.
+    /// Whether the node cannot use the bucket.
+    pub has_bucket_fault: bool,
+    /// Whether the node controls a stalled link.
+    pub has_stalled_link: bool,
+    /// The settings that must be the same on all nodes.
     pub settings: Vec<(String, String)>,
     pub activity: Activity,
 }

@@ -1,6 +1,6 @@
 //! The limits of one queue.
 
-/// The number of priority levels, unless they are [split](crate::Queue::split_levels). Level 0 is the lowest.
+/// The number of priority levels, unless a queue [has more](crate::Queue::set_level_count). Level 0 is the lowest.
 pub const PRIORITY_LEVELS: usize = 32;
 
 /// The number of failed redeliveries after which a record of a quorum queue without a delivery limit moves back.

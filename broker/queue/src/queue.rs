@@ -267,32 +267,12 @@ impl Queue {
         });
     }
 
-    /// Returns whether the queue has more than [`PRIORITY_LEVELS`] levels.
-    pub fn has_split_levels(&self) -> bool {
-        self.level_count > PRIORITY_LEVELS
-    }
-
-    /// Replaces the priority levels by up to 256 finer ones, and scans the backlog again. `old_levels` has the former
-    /// level of each new one, in ascending order. Does nothing unless that adds levels. A record that was already
-    /// taken from the backlog gets the highest part of its level.
-    pub fn split_levels(&mut self, old_levels: &[u8]) {
-        if old_levels.len() <= self.level_count {
-            return;
-        }
-        assert!(old_levels.len() <= 256 && old_levels.is_sorted(), "a split keeps the order of the levels");
-        self.track_skipped(ALL);
-        self.set_cursors(old_levels.iter().map(|old| self.cursor(usize::from(*old))).collect());
-        self.changes.has_header_changed = true;
-        for (range, entry) in self.records.within(ALL).collect::<Vec<_>>() {
-            let level = old_levels.partition_point(|old| *old <= entry.level).saturating_sub(1) as u8;
-            if entry.state == State::Available {
-                self.transition(range, Some(entry), Some(Entry { level, ..entry }));
-            } else {
-                // No index has the level of these records, and their holds must stay as they are.
-                self.changes.offsets.insert(range.clone(), ());
-                self.records.insert(range, Entry { level, ..entry });
-            }
-        }
+    /// Raises the number of priority levels from [`PRIORITY_LEVELS`] to `count`, which is at most 256. Call it before
+    /// the first scan.
+    pub fn set_level_count(&mut self, count: usize) {
+        assert!(count <= 256, "a level is one byte");
+        self.changes.has_header_changed |= count > self.level_count;
+        self.level_count = self.level_count.max(count);
     }
 
     /// Stores the time to live of the records from `first_offset` on, for the driver that expires them. The first call
@@ -453,11 +433,11 @@ impl Queue {
     }
 
     /// Returns the first offset that is not yet in `records` or skipped: one for all priority levels if they
-    /// agree and are not split, and otherwise one per level.
+    /// agree and have the default count, and otherwise one per level.
     fn cursors(&self) -> Vec<i64> {
         if self.backlog_records == self.skipped_records()
             && self.level_cursors.is_empty()
-            && !self.has_split_levels()
+            && self.level_count == PRIORITY_LEVELS
         {
             return vec![self.end];
         }

@@ -571,7 +571,9 @@ fn hand_over(manager: &ReplicaManager, leader: &LeaderState, views: &[FollowerVi
     let rebuild = replica_to_rebuild(manager, leader, views)
         .map(|log| (log, LeaderRequest::RebuildReplica(epoch, log)));
     let rebuild = rebuild.or_else(|| {
-        let log = verification::sole_follower_to_rebuild(manager, leader)?;
+        let follower = verification::sole_follower_to_rebuild(manager, leader);
+        verification::update_rebuild_verification(leader, follower.is_some());
+        let log = follower.filter(|_| leader.rebuild_verification.get() == Verification::Passed)?;
         Some((log, LeaderRequest::RebuildFromVerifiedLeader(epoch, log)))
     });
     if let Some((damaged, request)) = rebuild {

@@ -58,12 +58,11 @@ fn start(
     reactor::spawn(Priority::Background, "replica-check", task).detach();
 }
 
-/// Returns the only follower if it is corrupt and this leader has proved to be intact, so that the follower can
-/// be discarded. Requires that proof if it is still missing.
+/// Returns the only follower if it is corrupt, and should be discarded once this leader has proved to be intact.
 ///
 /// With `min.insync.replicas=2` the follower is kept, because producers would be blocked until it is rebuilt.
 pub(crate) fn sole_follower_to_rebuild(manager: &ReplicaManager, leader: &LeaderState) -> Option<LogId> {
-    let ([follower], state) = (&leader.followers[..], &leader.rebuild_verification) else { return None };
+    let [follower] = &leader.followers[..] else { return None };
     let is_wanted = follower.is_corrupt.get()
         && leader.min_isr.get() == 1
         && !leader.partition.retains_corrupt_records()
@@ -71,10 +70,17 @@ pub(crate) fn sole_follower_to_rebuild(manager: &ReplicaManager, leader: &Leader
         && manager
             .replica(leader.partition.log.id())
             .is_some_and(|replica| replica.metadata.borrow().0.reassignment.is_none());
-    if is_wanted == (state.get() == Verification::NotNeeded) {
-        state.set(if is_wanted { Verification::Required } else { Verification::NotNeeded });
+    is_wanted.then_some(follower.log)
+}
+
+/// Requires the verification that precedes the rebuild of a sole follower, or abandons it and its result.
+pub(crate) fn update_rebuild_verification(leader: &LeaderState, is_rebuild_wanted: bool) {
+    let state = &leader.rebuild_verification;
+    if !is_rebuild_wanted {
+        state.set(Verification::NotNeeded);
+    } else if state.get() == Verification::NotNeeded {
+        state.set(Verification::Required);
     }
-    (state.get() == Verification::Passed).then_some(follower.log)
 }
 
 /// Verifies a replica once per compaction failure. The failure alone does not prove corruption: client data,

@@ -1,4 +1,4 @@
-//! Appends record batches to partitions in a fixed order, on behalf of a client of any protocol.
+//! Appends record batches to partitions in a fixed order, for the Produce requests of Kafka clients.
 //!
 //! [`append`] authorizes and validates each batch (CRC, records and timestamps) on the connection's shard,
 //! which spreads that work across cores. Batches for local partitions are staged immediately. The rest are
@@ -6,6 +6,10 @@
 //!
 //! The result is a [`Pending`], which waits for the commits. It retains few request bytes, except for batches
 //! that are in transit to other shards, for which the request stays charged here.
+//!
+//! The other front ends build their own batches, and send them to the partition's leader through a
+//! [`Sequencer`](sequencer::Sequencer) and an RPC. There they call [`local::append_and_wait`]. The broker's own
+//! records, such as dead letters, use `transfer`.
 
 pub mod call;
 mod errors;
@@ -17,6 +21,7 @@ mod remote;
 mod result;
 pub mod sequencer;
 pub(crate) mod stage;
+pub(crate) mod transfer;
 
 use std::rc::Rc;
 
@@ -74,7 +79,7 @@ pub struct AppendRequest {
     pub acks: Option<Acks>,
     /// The partitions that may be written.
     pub reach: Reach,
-    /// The `Produce` version whose validation rules apply. Other protocols pass [`LATEST_PRODUCE_VERSION`].
+    /// The `Produce` version whose validation rules apply.
     pub version: i16,
     /// The verification of the batches that belong to a transaction.
     pub verified: TxnVerification,
@@ -85,9 +90,6 @@ pub struct AppendRequest {
     /// The bytes to charge to the client's `producer_byte_rate` quota.
     pub quota_bytes: usize,
 }
-
-/// The value of [`AppendRequest::version`] that allows every feature of record batches.
-pub const LATEST_PRODUCE_VERSION: i16 = 13;
 
 /// The error for an append to a namespace that exceeds its storage quota.
 pub const NAMESPACE_FULL: AccessError = AccessError {

@@ -21,7 +21,6 @@ use broker_security::auth::crypto_pool::CryptoPool;
 use broker_security::auth::listener_security::ListenerSecurity;
 use broker_shard::budgets::connection_counts::ConnectionCounts;
 use broker_shard::mesh::{Mesh, ShardGone};
-use broker_shard::rpc::ShardResponse;
 use broker_shard::shard::Shard;
 use futures_channel::oneshot;
 use futures_util::future::{Either, select};
@@ -43,7 +42,7 @@ use crate::queue::{Queues, lifecycle, share_coordinator};
 use crate::record_features::dedup::Deduplication;
 use crate::record_features::key_index::KeyIndexes;
 use crate::record_features::timers::Timers;
-use crate::rpc::{self, ServiceSlot};
+use crate::rpc::{self, Services};
 use crate::transactions::markers;
 
 /// The per-shard state that all connections and handlers of the shard share.
@@ -74,10 +73,8 @@ pub struct Context {
     pub key_indexes: KeyIndexes,
     /// The uploads of this shard's tiered partitions.
     pub tiering: crate::tiering::Tiering,
-    /// The state of the messaging layer, which serves AMQP queues.
-    pub messaging: ServiceSlot<ShardResponse>,
-    /// The state of the RocketMQ front end.
-    pub rocketmq: ServiceSlot<ShardResponse>,
+    /// The state of the messaging layer, the MQTT sessions and the RocketMQ front end, and the calls that they serve.
+    pub services: Services,
     /// The handlers of the administrative operations for which Kafka has no API.
     pub operations: Operations,
     /// The forwards that have paused for a message on this shard.

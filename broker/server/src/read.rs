@@ -1,4 +1,4 @@
-//! Reads and long-polls partitions on behalf of a client of any protocol, without copying their records.
+//! Reads and long-polls partitions for the Fetch requests of Kafka clients, without copying their records.
 //!
 //! Each owning shard reads its partitions in request order, within the remaining byte limit. If there is too
 //! little data, the owners wait until there is enough or the timeout has passed, and reread only the
@@ -8,6 +8,9 @@
 //!
 //! A client that has closed its side still gets a response, because it may be reading. It gets only what can
 //! be read quickly, because most such clients are gone.
+//!
+//! Share groups and the other front ends do not use this module. They read the
+//! [`Partition`](broker_shard::partition::Partition) on the shard that leads it.
 
 mod racks;
 pub(crate) mod subscriptions;

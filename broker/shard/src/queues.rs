@@ -8,7 +8,6 @@
 
 use std::ops::Range;
 
-use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 use wire::kafka::Uuid;
 
@@ -114,8 +113,6 @@ pub enum QueueRequest {
     Commands { group: String, commands: Vec<(PartitionKey, QueueCommand)> },
     /// Accesses the stored state of a partition, on its share coordinator.
     State(PartitionKey, StateRequest),
-    /// Appends a batch of an idempotent producer unless the partition has it, and waits until it is committed.
-    Append(PartitionKey, Bytes),
     /// Tells the leader of these partitions that they have queues, so that it loads them without waiting for a
     /// consumer.
     Load(Vec<PartitionKey>),
@@ -133,8 +130,6 @@ pub enum QueueResponse {
     /// For each command, the state of the queue if it exists, or a Kafka error code.
     Commands(Vec<Result<Option<QueueStats>, i16>>),
     State(StateResponse),
-    /// The result of an append, with a Kafka error code.
-    Appended(Result<(), i16>),
     /// The request has no result.
     Done,
     /// The stamp with which to recreate the queue if it should exist, or a Kafka error code.

@@ -122,8 +122,15 @@ fn low_memory_limit_shrinks_the_pools_but_admits_large_batches() {
     broker.set(&format!("memory.bytes={}", 1000 << 20));
     broker.restart();
     let after = limits(&broker);
-    for kind in ["write", "responses", "groups", "producers", "indexes", "amqp_temporary", "amqp_unconfirmed"]
-    {
+    for kind in [
+        "write",
+        "responses",
+        "groups",
+        "producers",
+        "indexes",
+        "messaging_temporary",
+        "messaging_unconfirmed",
+    ] {
         let limit =
             |samples: &[(String, f64)]| samples.iter().find(|sample| sample.0.contains(kind)).unwrap().1;
         assert!(limit(&after) < limit(&before), "{kind}");

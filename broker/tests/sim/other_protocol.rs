@@ -12,7 +12,7 @@ use broker_config::listener::ListenerId;
 use broker_config::{BrokerConfig, Settings};
 use broker_metadata::view::TopicRef;
 use broker_node::start::simulated::{self, Broker};
-use broker_server::append::{AppendRequest, LATEST_PRODUCE_VERSION, TopicKey, append};
+use broker_server::append::{AppendRequest, TopicKey, append};
 use broker_server::auth::Authenticator;
 use broker_server::context::Context;
 use broker_server::net::connection::Connection;
@@ -97,7 +97,8 @@ async fn put(
     let request = AppendRequest {
         acks: Some(Acks::All),
         reach: Reach::Node,
-        version: LATEST_PRODUCE_VERSION,
+        // This version of Produce allows every feature of record batches.
+        version: 13,
         verified: TxnVerification::default(),
         arrived: reactor::now(),
         frame_bytes: bytes.len(),

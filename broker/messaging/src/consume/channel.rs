@@ -144,7 +144,7 @@ impl Channel {
             credit_used: Notify::new(),
             settlements: RefCell::default(),
             is_flush_scheduled: Cell::new(false),
-            overshoot: RefCell::new(messaging.pool(Budget::AmqpOvershoot).empty_charge(&client.owner)),
+            overshoot: RefCell::new(messaging.pool(Budget::MessagingOvershoot).empty_charge(&client.owner)),
         }
     }
 

@@ -181,7 +181,7 @@ impl Inbox {
     }
 
     /// Waits until a consumer has used its credit, or has received every message that is ready for it. This continues
-    /// through a failover, is cancel-safe, and leaves the unused credit in place. Requires cluster version 20.
+    /// through a failover, is cancel-safe, and leaves the unused credit in place.
     ///
     /// Returns `false` after [`HOST_WAIT_MAX`].
     pub async fn drain(&self, consumer: ConsumerId) -> bool {

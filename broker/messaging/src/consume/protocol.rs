@@ -82,10 +82,10 @@ pub(crate) enum Command {
         part: QueuePart,
         instance: u64,
     },
-    /// Continues the subscriptions of a previous host, without credit. Since cluster version 15.
+    /// Continues the subscriptions of a previous host, without credit.
     Resume(RequestId, Box<Resume>),
     /// Waits until the host has no more messages for a consumer, and then replies [`Reply::Done`]. The reply is
-    /// [`Reply::Unavailable`] if messages remain after a delivery, or if another drain follows. Since cluster version 20.
+    /// [`Reply::Unavailable`] if messages remain after a delivery, or if another drain follows.
     Drain(RequestId, SubscriptionId),
 }
 

@@ -56,8 +56,8 @@ impl Channel {
         queue: Arc<QueueDefinition>,
         options: ConsumeOptions,
     ) -> Result<ConsumerId, Exception> {
-        // An older host would ignore a selector.
-        parse_selector(&self.messaging.context, &options.arguments)?;
+        // An invalid selector fails at once, even if the queue has no host at the moment.
+        parse_selector(&options.arguments)?;
         let (id, parts) = (ConsumerId(self.messaging.consuming.next_id()), self.parts_of(&queue)?);
         let memory = self.reserve_consumer(&options, parts.len())?;
         self.state.borrow_mut().prefetch.add_consumer(id, options.prefetch, options.no_ack);
@@ -252,10 +252,7 @@ impl Channel {
         let Some(Consumer { queue, options, is_started: true, .. }) = state.consumers.get(&id) else {
             return;
         };
-        if (has_delivered || options.is_exclusive)
-            && arguments::is_sole(queue, options.is_exclusive)
-            && self.messaging.topology().has_resumption()
-        {
+        if (has_delivered || options.is_exclusive) && arguments::is_sole(queue, options.is_exclusive) {
             drop(state);
             self.remove_consumer(id);
             self.sink.lost(id);
@@ -267,10 +264,12 @@ impl Channel {
         // At worst, each encoded byte is a value of its own.
         let encoded_bytes = options.arguments.to_bytes().len();
         let bytes = encoded_bytes * size_of::<Value>() + parts * (SUBSCRIPTION_BYTES + encoded_bytes);
-        self.messaging.pool(Budget::AmqpConsumers).try_charge(&self.client.owner, bytes).ok_or_else(|| {
-            ReplyCode::PreconditionFailed
-                .because("reached the memory limit for consumers; cancel unused ones")
-        })
+        self.messaging.pool(Budget::MessagingConsumers).try_charge(&self.client.owner, bytes).ok_or_else(
+            || {
+                ReplyCode::PreconditionFailed
+                    .because("reached the memory limit for consumers; cancel unused ones")
+            },
+        )
     }
 
     fn parts_of(&self, queue: &QueueDefinition) -> Result<Vec<QueuePart>, Exception> {

@@ -19,7 +19,7 @@ use crate::store::append::wait_confirmed_visible;
 use crate::store::{Browse, Cursor, StoreError, StoredMessage};
 use crate::topology::QueuePart;
 
-/// A position among the ready messages of a queue that is not a stream. Requires cluster version 20.
+/// A position among the ready messages of a queue that is not a stream.
 pub struct Browser {
     queue: Arc<QueueDefinition>,
     selector: Option<String>,
@@ -31,10 +31,10 @@ pub struct Browser {
 
 #[derive(Archive, Serialize, Deserialize, Debug)]
 pub(crate) struct PageRequest {
-    part: QueuePart,
-    browse: Browse,
+    pub(crate) part: QueuePart,
+    pub(crate) browse: Browse,
     /// The bits of the client's key.
-    client: u32,
+    pub(crate) client: u32,
 }
 
 impl Browser {

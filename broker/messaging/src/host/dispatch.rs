@@ -64,7 +64,7 @@ pub(super) async fn run(messaging: &Rc<Messaging>, host: &Rc<Host>, store: &dyn 
         }
         dispatcher.close_timed_out();
         host.state.borrow_mut().expire_leases();
-        host.save_roster(messaging, store);
+        host.save_roster(store);
         dispatcher.delete_if_unused().await;
         dispatcher.departures.drain(..).for_each(|responder| responder.respond(Reply::Done));
         host.update_demand();
@@ -168,7 +168,7 @@ impl Dispatcher<'_> {
     /// Confirms a subscription once the next host would know of it. Its gateway requests no message before that.
     fn confirm(&self, holder: HolderId, responder: Responder) {
         let reply = Reply::Subscribed { instance: self.host.instance, position: self.store.position(holder) };
-        self.host.save_roster(self.messaging, self.store);
+        self.host.save_roster(self.store);
         let version = self.host.state.borrow().roster.saved_version;
         if self.host.state.borrow().roster.committed_version == version {
             return responder.respond(reply);

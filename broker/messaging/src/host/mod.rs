@@ -4,7 +4,7 @@
 //! and are counted regardless. The host of a temporary queue starts as soon as the queue is declared.
 #![allow(missing_docs, reason = "the rkyv derives generate undocumented types")]
 
-mod browse;
+pub(crate) mod browse;
 mod dispatch;
 mod lifetime;
 pub(crate) mod metrics;
@@ -32,12 +32,11 @@ pub use self::browse::Browser;
 pub use self::recovery::leave;
 pub(crate) use self::registry::{Hosts, start};
 use crate::Messaging;
-use crate::consume::attachment;
-use crate::consume::protocol::{Batch, Command, Recall, Recalled};
+use crate::consume::protocol::{Batch, Command};
 use crate::consume::retry::{self, describe};
 use crate::limits::HOST_WAIT_MAX;
 use crate::store::{self, StoreError};
-pub use crate::store::{Depth, StoreCounters, StoredMessage};
+pub use crate::store::{Depth, PagedOut, StoreCounters, StoredMessage};
 use crate::topology::{HostOf, QueuePart};
 
 /// The state of a queue, or of one of its parts.
@@ -46,6 +45,8 @@ pub struct QueueStatus {
     pub depth: Depth,
     /// The event counts since the host started.
     pub counters: StoreCounters,
+    /// The part of the messages that is on disk, for a temporary queue.
+    pub paged_out: PagedOut,
     pub consumers: Vec<ConsumerStatus>,
 }
 
@@ -79,7 +80,7 @@ pub async fn status(
     let mut total = QueueStatus::default();
     for response in try_join_all(queries).await? {
         if let Response::Status(status) = response {
-            total.add_part(status);
+            total.add_part(*status);
         }
     }
     Ok(total)
@@ -134,7 +135,7 @@ pub(crate) async fn local_status(
 
 /// Appends a batch to a part that this shard hosts, like [`store::Store::append`]. Starts the host if necessary, and
 /// waits until it is loaded only if the append needs its state.
-pub(crate) async fn append(
+pub(crate) async fn store_batch(
     messaging: &Rc<Messaging>,
     part: QueuePart,
     batch: Bytes,
@@ -147,7 +148,8 @@ pub(crate) async fn append(
     {
         let records = single_batch(&batch).map_err(|_| ErrorCode::CorruptMessage)?.header.record_count;
         let appended =
-            store::append::append(&messaging.context, &partition, batch, client, may_ack_early).await?;
+            store::append::append_to_partition(&messaging.context, &partition, batch, client, may_ack_early)
+                .await?;
         // A stream counts every message that is committed after it has opened.
         let is_counted = host.store().is_some() && host.queue().kind == QueueType::Stream;
         if !appended.is_duplicate && !is_counted {
@@ -165,6 +167,7 @@ impl QueueStatus {
         self.depth.unacknowledged += part.depth.unacknowledged;
         self.depth.dead_letters_waiting += part.depth.dead_letters_waiting;
         self.depth.bytes += part.depth.bytes;
+        self.paged_out += part.paged_out;
         self.counters.published += part.counters.published;
         self.counters.delivered += part.counters.delivered;
         self.counters.redelivered += part.counters.redelivered;
@@ -184,11 +187,8 @@ pub(crate) enum Request {
     Open(ShardAddress),
     Commands(Batch<Command>),
     Query(QueuePart, Query),
-    /// Sent by a host to a gateway. Since cluster version 15.
-    Recall(Box<Recall>),
-    /// Reports that a node is shutting down. Since cluster version 15.
-    Leave(Box<NodeId>),
-    /// Since cluster version 20.
+    /// Reports that a node is shutting down.
+    Leave(NodeId),
     Browse(Box<browse::PageRequest>),
 }
 
@@ -207,11 +207,10 @@ pub(crate) enum Response {
     Opened(u64),
     Accepted,
     UnknownSession,
-    Status(QueueStatus),
+    Status(Box<QueueStatus>),
     Purged(u64),
     Peeked(Vec<StoredMessage>),
     Failed(StoreError),
-    Recalled(Recalled),
     Browsed(Box<store::Page>),
 }
 
@@ -219,9 +218,8 @@ pub(crate) async fn serve(messaging: Rc<Messaging>, request: Request) -> Respons
     match request {
         Request::Open(gateway) => Response::Opened(session::open(&messaging, gateway)),
         Request::Commands(batch) => session::receive(&messaging, batch),
-        Request::Recall(recall) => Response::Recalled(attachment::serve_recall(&messaging, *recall)),
         Request::Leave(node) => {
-            Box::pin(recovery::serve_leave(&messaging, *node)).await;
+            Box::pin(recovery::serve_leave(&messaging, node)).await;
             Response::Accepted
         }
         Request::Browse(request) => {
@@ -246,7 +244,7 @@ async fn serve_query(
             if is_use {
                 host.record_use()?;
             }
-            host.status().map(Response::Status).ok_or(StoreError::Unavailable)
+            host.status().map(|status| Response::Status(Box::new(status))).ok_or(StoreError::Unavailable)
         }
         Query::Purge => store.purge().await.map(Response::Purged),
         Query::Peek { count } => {

@@ -208,13 +208,12 @@ impl Host {
     }
 
     /// Passes the roster to the store, if it has changed and can be stored.
-    pub(super) fn save_roster(&self, messaging: &Messaging, store: &dyn Store) {
+    pub(super) fn save_roster(&self, store: &dyn Store) {
         let mut state = self.state.borrow_mut();
         // A closed host has forgotten its consumers, and must not erase them.
         if !state.roster.is_saved()
             && let Some(stored) = store.recoverable()
             && !self.is_closed()
-            && messaging.topology().has_resumption()
             && let Some(archive) = state.to_roster().to_archive()
         {
             stored.set_roster(archive.to_vec());
@@ -280,7 +279,12 @@ impl Host {
         });
         let mut counters = store.counters();
         counters.published += self.published_while_loading.get();
-        Some(QueueStatus { depth: store.depth(), counters, consumers: consumers.collect() })
+        Some(QueueStatus {
+            depth: store.depth(),
+            counters,
+            paged_out: store.paged_out(),
+            consumers: consumers.collect(),
+        })
     }
 
     pub(super) fn push(&self, holder: HolderId, job: Job) {

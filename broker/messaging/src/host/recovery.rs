@@ -18,9 +18,9 @@ use futures_util::future::{Either, select};
 use tracing::info;
 use wire::amqp::Table;
 
+use super::Request;
 use super::queue::{Host, Resumption, Subscriber};
 use super::roster::{Gateway, Roster};
-use super::{Request, Response};
 use crate::Messaging;
 use crate::consume::protocol::{Event, Recall, Recalled, Settled};
 use crate::consume::retry::Backoff;
@@ -31,7 +31,7 @@ use crate::store::{HolderId, Recoverable, Store, StoreError};
 /// redelivered. Every shard calls this during a shutdown, after the node's connections have closed.
 pub async fn leave(messaging: &Messaging) {
     let (context, topology) = (&messaging.context, messaging.topology());
-    if !topology.has_queues() || !topology.has_resumption() {
+    if !topology.has_queues() {
         return;
     }
     let local = context.address();
@@ -39,7 +39,7 @@ pub async fn leave(messaging: &Messaging) {
     let targets = rpc::live_shards(context)
         .into_iter()
         .filter(|target| target.node == local.node || local.shard == ShardId(0));
-    let requests = targets.map(|target| (target, Request::Leave(Box::new(local.node))));
+    let requests = targets.map(|target| (target, Request::Leave(local.node)));
     rpc::gather(context, requests.collect(), LEAVE_TIMEOUT).await;
 }
 
@@ -49,7 +49,7 @@ pub(super) async fn serve_leave(messaging: &Messaging, node: NodeId) {
     for host in messaging.hosts.all() {
         if let Some(store) = host.store() {
             host.state.borrow_mut().roster.remove_idle(|gateway, _| gateway.address.node == node);
-            host.save_roster(messaging, &*store);
+            host.save_roster(&*store);
             stores.push(store);
         }
         reactor::yield_if_needed().await;
@@ -100,7 +100,7 @@ pub(super) async fn recover(messaging: &Messaging, host: &Host, store: &dyn Stor
         state.roster.mark_changed();
     }
     drop(state);
-    host.save_roster(messaging, store);
+    host.save_roster(store);
     Ok(())
 }
 
@@ -117,8 +117,8 @@ async fn recall(messaging: &Messaging, host: &Host, Gateway { address, process }
                     shard.wait_for_image(shard.image_version() + 1).await;
                 }
             };
-            match rpc::call_until(context, address, Request::Recall(Box::new(recall)), fenced).await {
-                Some(Response::Recalled(outcome)) if outcome != Recalled::Pending => return outcome,
+            match rpc::call_until(context, address, recall, fenced).await {
+                Some(outcome) if outcome != Recalled::Pending => return outcome,
                 _ => backoff.wait().await,
             }
         }

@@ -174,10 +174,6 @@ async fn scan(messaging: &Rc<Messaging>, topology: &Topology, has_new_image: boo
         if has_new_image || running.state.borrow().queue.topic().is_none() {
             // The call closes a host that no longer belongs here.
             let _ = host(messaging, running.part);
-            // The cluster version may have been raised.
-            if let Some(store) = running.store() {
-                running.save_roster(messaging, &*store);
-            }
         }
         visited += 1;
         reactor::yield_if_needed().await;

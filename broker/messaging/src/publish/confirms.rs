@@ -235,7 +235,7 @@ mod tests {
     }
 
     fn memory() -> Charge {
-        Ledger::new(MemoryScale::STANDARD).pool(Budget::AmqpUnconfirmed).empty_charge(&Owner::BROKER)
+        Ledger::new(MemoryScale::STANDARD).pool(Budget::MessagingUnconfirmed).empty_charge(&Owner::BROKER)
     }
 
     fn finish(confirms: &Confirms, numbers: Range<u64>, outcome: Outcome) {

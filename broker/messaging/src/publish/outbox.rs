@@ -216,7 +216,7 @@ impl Outbox {
             bytes => {
                 let started = reactor::now();
                 let owner = messaging.context.shard.ledger.namespace_owner(&records.queue.vhost);
-                let memory = Box::pin(messaging.pool(Budget::AmqpCopies).charge(&owner, bytes)).await;
+                let memory = Box::pin(messaging.pool(Budget::MessagingCopies).charge(&owner, bytes)).await;
                 deadline = deadline + started.elapsed();
                 reactor::yield_if_needed().await;
                 Some(memory)
@@ -230,7 +230,7 @@ impl Outbox {
         let mut count = whole.header.record_count as u32;
         while count > 0 {
             let Err(error) =
-                self.append(messaging, batch.clone(), senders, deadline, &mut may_be_stored).await
+                self.send_with_retries(messaging, batch.clone(), senders, deadline, &mut may_be_stored).await
             else {
                 break;
             };
@@ -265,7 +265,7 @@ impl Outbox {
 
     /// Repeats a batch until it has a result or the deadline has passed, and advances the producer accordingly. Sets
     /// `may_be_stored` if the result of an attempt is unknown.
-    async fn append(
+    async fn send_with_retries(
         &self,
         messaging: &Rc<Messaging>,
         mut batch: Batch,

@@ -23,32 +23,23 @@ use crate::{Messaging, host};
 /// The requests that this module serves.
 #[derive(Archive, Serialize, Deserialize, Debug)]
 pub(crate) enum Request {
-    /// Appends a batch. `client` holds the bits of a [`ClientKey`].
-    Append { part: QueuePart, batch: Bytes, client: u32 },
+    Append(Append),
     /// Fails with [`StoreError::DiskFull`] if the shard's disk is full, or if its followers still lack the space for a
     /// rejected batch.
     CheckDisk,
-    /// Needs cluster version 16.
-    AppendStamped(Box<StampedAppend>),
-    /// Needs cluster version 18, as does the setting that causes it.
-    AppendAsync(Box<AsyncAppend>),
 }
 
-/// A [`Request::Append`] that may succeed before the batch is synced.
+/// Appends a batch to a part.
 #[derive(Archive, Serialize, Deserialize, Debug)]
-pub(crate) struct AsyncAppend {
-    part: QueuePart,
-    batch: Bytes,
-    client: u32,
-}
-
-/// A [`Request::Append`] that fails with `FENCED_INSTANCE_ID` if one of its MQTT connections has been replaced.
-#[derive(Archive, Serialize, Deserialize, Debug)]
-pub(crate) struct StampedAppend {
-    part: QueuePart,
-    batch: Bytes,
-    client: u32,
-    stamps: Vec<Stamp>,
+pub(crate) struct Append {
+    pub(crate) part: QueuePart,
+    pub(crate) batch: Bytes,
+    /// The bits of the [`ClientKey`] that is charged for the append.
+    pub(crate) client: u32,
+    /// The MQTT connections that sent the batch. If one has been replaced, the append fails with `FENCED_INSTANCE_ID`.
+    pub(crate) stamps: Vec<Stamp>,
+    /// Whether the append may succeed before the batch is synced.
+    pub(crate) may_ack_early: bool,
 }
 
 /// What a host is told about the senders of a batch.
@@ -62,7 +53,7 @@ pub(super) struct Senders {
 
 /// The response to a [`Request`].
 #[derive(Archive, Serialize, Deserialize, Debug)]
-pub(crate) struct Response(Result<(), StoreError>);
+pub(crate) struct Response(pub(crate) Result<(), StoreError>);
 
 /// Returns why publishing is blocked on this node, such as a full disk, for `connection.blocked`.
 pub fn blocked_reason(messaging: &Messaging) -> Option<Str> {
@@ -91,15 +82,8 @@ pub fn blocked_reason_in(messaging: &Messaging, vhost: &str) -> Option<Str> {
 
 pub(crate) async fn serve(messaging: Rc<Messaging>, request: Request) -> Response {
     Response(match request {
-        Request::Append { part, batch, client } => {
-            append(&messaging, part, batch, ClientKey::from_bits(client), false).await
-        }
-        Request::AppendAsync(request) => {
-            let AsyncAppend { part, batch, client } = *request;
-            append(&messaging, part, batch, ClientKey::from_bits(client), true).await
-        }
+        Request::Append(request) => admit(&messaging, request).await,
         Request::CheckDisk => check_disk(&messaging),
-        Request::AppendStamped(request) => append_stamped(&messaging, *request).await,
     })
 }
 
@@ -110,24 +94,17 @@ pub(super) async fn append_on_host(
     batch: Bytes,
     senders: &Senders,
 ) -> Result<(), StoreError> {
-    let client = senders.client.to_bits();
-    let request = if senders.stamps.is_empty() {
+    let confirms_early = || {
         let topology = messaging.topology();
-        if !senders.needs_commit
-            && topology.queue_by_id(&Uuid(part.queue)).is_some_and(|queue| topology.confirms_early(queue))
-        {
-            Request::AppendAsync(Box::new(AsyncAppend { part, batch, client }))
-        } else {
-            Request::Append { part, batch, client }
-        }
-    } else {
-        Request::AppendStamped(Box::new(StampedAppend {
-            part,
-            batch,
-            client,
-            stamps: senders.stamps.clone(),
-        }))
+        topology.queue_by_id(&Uuid(part.queue)).is_some_and(|queue| topology.confirms_early(queue))
     };
+    let request = Request::Append(Append {
+        part,
+        batch,
+        client: senders.client.to_bits(),
+        stamps: senders.stamps.clone(),
+        may_ack_early: senders.stamps.is_empty() && !senders.needs_commit && confirms_early(),
+    });
     let result = result_of(rpc::call_leader(&messaging.context, HostOf(messaging, part), request).await);
     if result == Err(StoreError::DiskFull)
         && let Some(host) = messaging.topology().host_of(part)
@@ -139,28 +116,25 @@ pub(super) async fn append_on_host(
     result
 }
 
-async fn append_stamped(messaging: &Rc<Messaging>, request: StampedAppend) -> Result<(), StoreError> {
-    let StampedAppend { part, batch, client, stamps } = request;
-    let admission = messaging.publishing.stamped.admit(part, stamps, reactor::wall_clock_ms());
-    let admission = admission.ok_or(StoreError::Failed(ErrorCode::FencedInstanceId.code()))?;
-    admission.wait_for_predecessors().await;
-    append(messaging, part, batch, ClientKey::from_bits(client), false).await
-}
-
-async fn append(
-    messaging: &Rc<Messaging>,
-    part: QueuePart,
-    batch: Bytes,
-    client: ClientKey,
-    may_ack_early: bool,
-) -> Result<(), StoreError> {
-    let pool = messaging.pool(Budget::AmqpIncoming);
+/// Checks the stamps of a batch and charges its memory, and then stores it.
+async fn admit(messaging: &Rc<Messaging>, request: Append) -> Result<(), StoreError> {
+    let Append { part, batch, client, stamps, may_ack_early } = request;
+    // The admission is held until the batch has its result.
+    let _admission = if stamps.is_empty() {
+        None
+    } else {
+        let admission = messaging.publishing.stamped.admit(part, stamps, reactor::wall_clock_ms());
+        let admission = admission.ok_or(StoreError::Failed(ErrorCode::FencedInstanceId.code()))?;
+        admission.wait_for_predecessors().await;
+        Some(admission)
+    };
+    let pool = messaging.pool(Budget::MessagingIncoming);
     if !pool.has_room() {
         return Err(StoreError::Unavailable);
     }
     // A batch mixes publishers, whose gateway charges each of them until this call returns.
     let _memory = pool.force_charge(&Owner::BROKER, batch.len());
-    let result = host::append(messaging, part, batch, client, may_ack_early).await;
+    let result = host::store_batch(messaging, part, batch, ClientKey::from_bits(client), may_ack_early).await;
     if result == Err(StoreError::DiskFull) && has_full_followers(messaging, part) {
         messaging.publishing.parts_with_full_followers.borrow_mut().insert(part);
     }

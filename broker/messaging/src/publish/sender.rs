@@ -251,7 +251,7 @@ impl Sender {
         origin: Origin,
         sink: Rc<dyn ConfirmSink>,
     ) -> Self {
-        let pool = messaging.pool(Budget::AmqpUnconfirmed).clone();
+        let pool = messaging.pool(Budget::MessagingUnconfirmed).clone();
         Self {
             messaging: Rc::clone(messaging),
             confirms: Confirms::new(origin, sink, pool.empty_charge(owner)),

@@ -17,8 +17,6 @@ pub struct ContainerClaim {
 }
 
 /// Claims a container ID in a virtual host. Returns `None` if a connection to any node has claimed it.
-///
-/// The cluster version must be at least [`AMQP_1_0`](broker_metadata::version::AMQP_1_0).
 pub async fn claim(messaging: &Rc<Messaging>, vhost: &Str, id: &str) -> Option<ContainerClaim> {
     let vhost_and_id = (vhost.to_string(), id.to_owned());
     if !messaging.stats.containers.borrow_mut().insert(vhost_and_id.clone()) {

@@ -7,13 +7,12 @@ use std::sync::Arc;
 
 use broker_config::ids::ShardAddress;
 use broker_metadata::messaging::queue::QueueDefinition;
-use broker_metadata::version::{UNIFIED_ACCESS, WITH_QUEUE_GUARANTEES};
 use broker_server::{rpc, yielding};
 
 use super::report::{
-    ConnectionFilter, ConnectionReport, NodeReport, PagedOut, QueueReport, ResourceReport, Totals,
+    ConnectionFilter, ConnectionReport, ExchangeCounts, NodeReport, QueueReport, ResourceReport, Totals,
 };
-use super::{Count, Request, Response};
+use super::{Request, Response};
 use crate::{Messaging, limits};
 
 /// Returns the reports of the nodes that respond.
@@ -21,18 +20,14 @@ pub async fn nodes(messaging: &Messaging) -> Vec<NodeReport> {
     let first_shards = rpc::live_nodes(&messaging.context).into_iter();
     let responses = call_each(messaging, first_shards.map(|address| (address, Request::Node))).await;
     responses
-        .filter_map(|response| if let Response::Node(node) = response { Some(node) } else { None })
+        .filter_map(|response| if let Response::Node(node) = response { Some(*node) } else { None })
         .collect()
 }
 
-/// Returns the resources of the nodes that respond, by node ID. Below cluster version 15, only this node is asked.
+/// Returns the resources of the nodes that respond, by node ID.
 pub async fn resources(messaging: &Messaging) -> BTreeMap<i32, ResourceReport> {
-    let (image, mut nodes) = (messaging.context.shard.image(), rpc::live_nodes(&messaging.context));
-    nodes.retain(|address| {
-        image.cluster_version() >= WITH_QUEUE_GUARANTEES || address.node == image.local_node()
-    });
-    let responses =
-        call_each(messaging, nodes.into_iter().map(|address| (address, Request::Resources))).await;
+    let first_shards = rpc::live_nodes(&messaging.context).into_iter();
+    let responses = call_each(messaging, first_shards.map(|address| (address, Request::Resources))).await;
     responses
         .filter_map(
             |response| if let Response::Resources(it) = response { Some((it.node, *it)) } else { None },
@@ -55,7 +50,10 @@ pub async fn totals(messaging: &Messaging) -> Totals {
 
 /// Returns the connections that match a filter, with their channels.
 pub async fn connections(messaging: &Messaging, filter: ConnectionFilter) -> Vec<ConnectionReport> {
-    yielding::collect(call_all(messaging, Request::Connections(filter)).await.flat_map(connections_in)).await
+    yielding::collect(
+        call_all(messaging, Request::Connections(Box::new(filter))).await.flat_map(connections_in),
+    )
+    .await
 }
 
 /// Returns the connections of the consumers of `queues`, by shard and ID.
@@ -77,27 +75,13 @@ pub async fn consumer_connections(
     found
 }
 
-/// Returns the messages that were published to each exchange and the copies that it routed, by virtual host and name.
-pub async fn exchanges(messaging: &Messaging) -> BTreeMap<(String, String), [Count; 2]> {
-    sum_exchanges(messaging, Request::Exchanges).await
-}
-
-/// Returns the unroutable messages that each exchange dropped and returned. Empty below cluster version 17.
-pub async fn unroutable(messaging: &Messaging) -> BTreeMap<(String, String), [Count; 2]> {
-    if messaging.context.shard.image().cluster_version() < UNIFIED_ACCESS {
-        return BTreeMap::new();
-    }
-    sum_exchanges(messaging, Request::Unroutable).await
-}
-
-async fn sum_exchanges(messaging: &Messaging, request: Request) -> BTreeMap<(String, String), [Count; 2]> {
-    let mut sums: BTreeMap<_, [Count; 2]> = BTreeMap::new();
-    for response in call_all(messaging, request).await {
+/// Returns the message counts of each exchange, by virtual host and name.
+pub async fn exchanges(messaging: &Messaging) -> BTreeMap<(String, String), ExchangeCounts> {
+    let mut sums: BTreeMap<_, ExchangeCounts> = BTreeMap::new();
+    for response in call_all(messaging, Request::Exchanges).await {
         let Response::Exchanges(exchanges) = response else { continue };
         yielding::for_each(exchanges, |exchange| {
-            let sum = sums.entry((exchange.vhost, exchange.name)).or_default();
-            sum[0] += exchange.counts[0];
-            sum[1] += exchange.counts[1];
+            sums.entry((exchange.vhost, exchange.name)).or_default().add(&exchange.counts);
         })
         .await;
     }
@@ -128,28 +112,6 @@ pub async fn queues(messaging: &Messaging, queues: &[Arc<QueueDefinition>]) -> V
     yielding::collect(queues.iter().map(sum_parts)).await
 }
 
-/// Returns the overflow on the hosts of the temporary queues among `queues`, by queue ID. Below cluster version 15, only
-/// this node is asked.
-pub async fn paged_out(
-    messaging: &Messaging,
-    queues: &[Arc<QueueDefinition>],
-) -> BTreeMap<[u8; 16], PagedOut> {
-    let (topology, mut hosts) = (messaging.topology(), BTreeSet::new());
-    let temporary = queues.iter().filter(|queue| queue.topic().is_none());
-    yielding::for_each(temporary.flat_map(|queue| topology.parts_of(queue)), |part| {
-        hosts.extend(topology.host_of(part).map(|host| host.address));
-    })
-    .await;
-    let image = &topology.image;
-    hosts.retain(|host: &ShardAddress| {
-        image.cluster_version() >= WITH_QUEUE_GUARANTEES || host.node == image.local_node()
-    });
-    let responses = call_each(messaging, hosts.into_iter().map(|host| (host, Request::PagedOut))).await;
-    responses
-        .flat_map(|response| if let Response::PagedOut(it) = response { it } else { Vec::new() })
-        .collect()
-}
-
 /// Closes a connection of any node with `CONNECTION_FORCED`. Returns `false` if its shard does not respond.
 pub async fn close_connection(messaging: &Messaging, connection: &ConnectionReport, reason: &str) -> bool {
     let request =
@@ -175,7 +137,7 @@ pub(crate) async fn close_connection_by_id(
 pub(super) async fn is_claimed_elsewhere(messaging: &Messaging, vhost_and_id: &(String, String)) -> bool {
     let mut others = rpc::live_shards(&messaging.context);
     others.retain(|address| *address != messaging.context.address());
-    let requests = others.into_iter().map(|to| (to, Request::IsClaimed(Box::new(vhost_and_id.clone()))));
+    let requests = others.into_iter().map(|to| (to, Request::IsClaimed(vhost_and_id.clone())));
     call_each(messaging, requests).await.any(|response| matches!(response, Response::IsClaimed(true)))
 }
 

@@ -5,14 +5,14 @@ use std::rc::Rc;
 
 use broker_config::ids::ShardAddress;
 use broker_config::listener::{Listener, Service};
-use broker_controller::admin::process;
+use broker_metrics::process;
 use futures_util::{StreamExt as _, stream};
 use reactor::BlockingThread;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::rates::queue_values;
 use super::{ChannelInfo, Count, EVENTS, RegisteredConnection, for_each_entry};
-use crate::host::{self, ConsumerStatus, QueueStatus};
+use crate::host::{self, ConsumerStatus, PagedOut, QueueStatus};
 use crate::topology::QueuePart;
 use crate::{Messaging, limits, publish};
 
@@ -78,12 +78,24 @@ pub struct Totals {
     pub events: [Count; EVENTS],
 }
 
-/// The messages that were published to an exchange, and the copies that it routed.
+/// An exchange, as one shard has counted it.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
 pub(crate) struct ExchangeReport {
-    pub(super) vhost: String,
-    pub(super) name: String,
-    pub(super) counts: [Count; 2],
+    pub(crate) vhost: String,
+    pub(crate) name: String,
+    pub(crate) counts: ExchangeCounts,
+}
+
+/// The messages that were published to an exchange.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, Default)]
+pub struct ExchangeCounts {
+    pub published: Count,
+    /// The copies that the exchange has routed.
+    pub routed: Count,
+    /// The unroutable messages that were dropped.
+    pub dropped: Count,
+    /// The unroutable messages that were returned to their publishers.
+    pub returned: Count,
 }
 
 /// A queue, or one of its parts. The event counts start again when its host changes.
@@ -99,15 +111,8 @@ pub struct QueueReport {
     pub dropped: Count,
     pub dead_letters_waiting: u64,
     pub bytes: u64,
+    pub paged_out: PagedOut,
     pub consumers: Vec<ConsumerStatus>,
-}
-
-/// The messages of a temporary queue that have overflowed to disk.
-#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, Default)]
-pub struct PagedOut {
-    pub messages: u64,
-    /// The part of [`QueueReport::bytes`] that belongs to these messages.
-    pub bytes: u64,
 }
 
 /// A node.
@@ -151,7 +156,7 @@ pub struct ListenerReport {
 pub(crate) enum Request {
     Node,
     Totals,
-    Connections(ConnectionFilter),
+    Connections(Box<ConnectionFilter>),
     ConnectionsById(Vec<u64>),
     Exchanges,
     Queues(Vec<QueuePart>),
@@ -161,20 +166,15 @@ pub(crate) enum Request {
         name: String,
         reason: String,
     },
-    /// Requires cluster version 15.
     Resources,
-    /// Requires cluster version 15.
-    PagedOut,
-    /// Like `Exchanges`, but counts the dropped and the returned messages. Requires cluster version 17.
-    Unroutable,
-    /// Asks whether a connection has claimed a virtual host's container ID. Requires cluster version 20.
-    IsClaimed(Box<(String, String)>),
+    /// Asks whether a connection has claimed a virtual host's container ID.
+    IsClaimed((String, String)),
 }
 
 /// The response to a [`Request`].
 #[derive(Archive, Serialize, Deserialize, Debug)]
 pub(crate) enum Response {
-    Node(NodeReport),
+    Node(Box<NodeReport>),
     Totals(Box<Totals>),
     Connections(Vec<ConnectionReport>),
     Exchanges(Vec<ExchangeReport>),
@@ -182,7 +182,6 @@ pub(crate) enum Response {
     Queues(Vec<(QueuePart, QueueReport)>),
     Closed,
     Resources(Box<ResourceReport>),
-    PagedOut(Vec<([u8; 16], PagedOut)>),
     IsClaimed(bool),
 }
 
@@ -190,6 +189,16 @@ impl Totals {
     /// Adds event counts, which are indexed by [`super::Event`].
     pub fn add_events(&mut self, events: &[Count; EVENTS]) {
         self.events.iter_mut().zip(events).for_each(|(sum, count)| *sum += *count);
+    }
+}
+
+impl ExchangeCounts {
+    /// Adds the counts of another shard.
+    pub(super) fn add(&mut self, other: &Self) {
+        self.published += other.published;
+        self.routed += other.routed;
+        self.dropped += other.dropped;
+        self.returned += other.returned;
     }
 }
 
@@ -206,17 +215,17 @@ impl QueueReport {
         self.dropped += other.dropped;
         self.dead_letters_waiting += other.dead_letters_waiting;
         self.bytes += other.bytes;
+        self.paged_out += other.paged_out;
     }
 }
 
 pub(crate) async fn serve(messaging: Rc<Messaging>, request: Request) -> Response {
     let registry = &messaging.stats;
     match request {
-        Request::Node => Response::Node(local_node(&messaging)),
+        Request::Node => Response::Node(Box::new(local_node(&messaging))),
         Request::Resources => Response::Resources(Box::new(local_resources(&messaging).await)),
-        Request::PagedOut => Response::PagedOut(messaging.temporary_stores.paged_out().await),
         Request::IsClaimed(container) => {
-            Response::IsClaimed(registry.containers.borrow().contains(&*container))
+            Response::IsClaimed(registry.containers.borrow().contains(&container))
         }
         Request::Totals => Response::Totals(Box::new(local_totals(&messaging).await)),
         Request::Connections(filter) => Response::Connections(connections(&messaging, &filter).await),
@@ -225,12 +234,11 @@ pub(crate) async fn serve(messaging: Rc<Messaging>, request: Request) -> Respons
                 |id| registry.connections.borrow().get(&id).map(|found| connection(&messaging, found));
             Response::Connections(broker_server::yielding::collect(ids.into_iter().filter_map(report)).await)
         }
-        Request::Exchanges | Request::Unroutable => {
-            let is_unroutable = matches!(request, Request::Unroutable);
+        Request::Exchanges => {
             let mut reports = Vec::new();
             for_each_entry(&registry.exchanges, |(vhost, name), exchange| {
                 let [published, routed, dropped, returned] = exchange.meter.counts(exchange.totals());
-                let counts = if is_unroutable { [dropped, returned] } else { [published, routed] };
+                let counts = ExchangeCounts { published, routed, dropped, returned };
                 reports.push(ExchangeReport { vhost: vhost.to_string(), name: name.to_string(), counts });
             })
             .await;
@@ -406,6 +414,7 @@ fn queue(messaging: &Messaging, part: QueuePart, status: QueueStatus) -> QueueRe
         dropped,
         dead_letters_waiting: status.depth.dead_letters_waiting,
         bytes: status.depth.bytes,
+        paged_out: status.paged_out,
         consumers: status.consumers,
     }
 }

@@ -19,7 +19,7 @@ use crate::message::FORWARDED_HEADER;
 /// Appends a batch, and waits for a few seconds at most until it is committed. If the batch has a producer ID, a
 /// repetition succeeds without being appended, and has `is_duplicate` set. With `may_ack_early`, the call can return
 /// before the commit.
-pub(crate) async fn append(
+pub(crate) async fn append_to_partition(
     context: &Rc<Context>,
     partition: &Rc<Partition>,
     batch: Bytes,
@@ -38,7 +38,7 @@ pub(crate) async fn append(
         Purpose::Data
     };
     let options = LocalOptions { client, purpose, may_ack_early, needs_timers: false };
-    local::append(context, partition, batch, options, || ()).await.map_err(|error| match error {
+    local::append_and_wait(context, partition, batch, options, || ()).await.map_err(|error| match error {
         LocalAppendError::DiskFull => StoreError::DiskFull,
         LocalAppendError::Other(code) => code.into(),
     })

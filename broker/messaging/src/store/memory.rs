@@ -49,8 +49,8 @@ use self::producers::Producers;
 use super::selection::{self, Found, Request, Search, Searchable, Selections};
 use super::signal::ChangeSignal;
 use super::{
-    Browse, Depth, HolderId, Page, Settlement, Store, StoreCounters, StoreError, StoreFuture, StoredMessage,
-    TakeLimits,
+    Browse, Depth, HolderId, Page, PagedOut, Settlement, Store, StoreCounters, StoreError, StoreFuture,
+    StoredMessage, TakeLimits,
 };
 use crate::dead_letter::{self, DeathReason};
 use crate::limits::{
@@ -95,7 +95,7 @@ pub(super) fn open(messaging: &Rc<Messaging>, queue: Arc<QueueDefinition>) -> Rc
         number: messaging.temporary_stores.register(this),
         queue: RefCell::new(queue),
         list: RefCell::new(list),
-        memory: RefCell::new(messaging.pool(Budget::AmqpTemporary).empty_charge(&owner)),
+        memory: RefCell::new(messaging.pool(Budget::MessagingTemporary).empty_charge(&owner)),
         owner,
         producers: RefCell::default(),
         timer: Cell::new(None),
@@ -210,7 +210,7 @@ impl MemoryStore {
     }
 
     fn pool(&self) -> &Pool {
-        self.messaging.pool(Budget::AmqpTemporary)
+        self.messaging.pool(Budget::MessagingTemporary)
     }
 
     fn count_discards(&self, reason: Reason, messages: u64) {
@@ -262,7 +262,7 @@ impl Store for MemoryStore {
         holder: HolderId,
         arguments: &'a Table,
     ) -> LocalBoxFuture<'a, Result<(), Exception>> {
-        Box::pin(ready(self.selections.add(&self.messaging.context, holder, arguments)))
+        Box::pin(ready(self.selections.add(holder, arguments)))
     }
 
     fn remove_holder(&self, holder: HolderId) {
@@ -375,6 +375,16 @@ impl Store for MemoryStore {
 
     fn depth(&self) -> Depth {
         self.list.borrow().depth()
+    }
+
+    fn paged_out(&self) -> PagedOut {
+        if self.files.bytes() == 0 {
+            return PagedOut::default();
+        }
+        let list = self.list.borrow();
+        let (depth, (messages, bytes)) = (list.depth(), list.contents.unwritten());
+        let all = depth.ready + depth.unacknowledged + depth.dead_letters_waiting;
+        PagedOut { messages: all - messages, bytes: depth.bytes - bytes }
     }
 
     fn counters(&self) -> StoreCounters {

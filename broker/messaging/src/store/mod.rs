@@ -11,7 +11,7 @@ mod selection;
 mod signal;
 mod stream;
 
-use std::ops::Range;
+use std::ops::{AddAssign, Range};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -88,6 +88,22 @@ pub struct Depth {
     pub dead_letters_waiting: u64,
     /// The approximate size of the messages on disk, and in memory for a temporary queue.
     pub bytes: u64,
+}
+
+/// The messages of a temporary queue that have overflowed to disk.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct PagedOut {
+    /// The number of messages.
+    pub messages: u64,
+    /// The part of [`Depth::bytes`] that belongs to these messages.
+    pub bytes: u64,
+}
+
+impl AddAssign for PagedOut {
+    fn add_assign(&mut self, other: Self) {
+        self.messages += other.messages;
+        self.bytes += other.bytes;
+    }
 }
 
 /// The number of messages that each event has affected since a store was opened.
@@ -217,6 +233,11 @@ pub(crate) trait Store {
     }
 
     fn depth(&self) -> Depth;
+
+    /// Returns the messages that have overflowed from memory to disk.
+    fn paged_out(&self) -> PagedOut {
+        PagedOut::default()
+    }
 
     /// Returns whether dead letters wait because of a paused forward. The queue does not count as unused then.
     fn has_paused_backlog(&self) -> bool {

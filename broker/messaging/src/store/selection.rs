@@ -12,7 +12,6 @@ use std::rc::Rc;
 use broker_filter::JmsSelector;
 use broker_ledger::{Budget, Charge, Owner, Pool};
 use broker_metadata::messaging::arguments::{COUNTS, SELECTOR};
-use broker_metadata::version::AMQP_1_0;
 use broker_queue::RangeSet;
 use broker_server::context::Context;
 use reactor::Instant;
@@ -142,18 +141,11 @@ pub(super) struct SharedSearch {
 /// Returns the text and the parsed form of the selector among a consumer's arguments, if there is one.
 ///
 /// # Errors
-/// Fails if the selector is invalid, or the cluster version is too low.
-pub(crate) fn parse_selector<'a>(
-    context: &Context,
-    arguments: &'a Table,
-) -> Result<Option<(&'a str, JmsSelector)>, Exception> {
+/// Fails if the selector is invalid.
+pub(crate) fn parse_selector(arguments: &Table) -> Result<Option<(&str, JmsSelector)>, Exception> {
     let Some(value) = arguments.get(SELECTOR) else { return Ok(None) };
     let invalid =
         |reason: &str| ReplyCode::PreconditionFailed.because(format!("invalid arg '{SELECTOR}': {reason}"));
-    // An older gateway passes the argument on, and an older host could not load the skipped sets.
-    if context.shard.image().cluster_version() < AMQP_1_0 {
-        return Err(invalid("selectors need every node of the cluster to be upgraded"));
-    }
     let text = value.as_str().ok_or_else(|| invalid("expected a string"))?;
     let selector = JmsSelector::parse_sql(text).map_err(|error| invalid(&error.to_string()))?;
     Ok(Some((text, selector)))
@@ -298,7 +290,7 @@ impl Search {
 impl Selections {
     pub(super) fn new(context: &Context) -> Rc<Self> {
         Rc::new(Self {
-            pool: context.shard.ledger.pool(Budget::AmqpConsumers).clone(),
+            pool: context.shard.ledger.pool(Budget::MessagingConsumers).clone(),
             holders: RefCell::default(),
             counting: RefCell::default(),
             searches: RefCell::default(),
@@ -312,13 +304,8 @@ impl Selections {
     ///
     /// # Errors
     /// Fails like [`parse_selector`], without a change.
-    pub(super) fn add(
-        &self,
-        context: &Context,
-        holder: HolderId,
-        arguments: &Table,
-    ) -> Result<(), Exception> {
-        if let Some((text, selector)) = parse_selector(context, arguments)? {
+    pub(super) fn add(&self, holder: HolderId, arguments: &Table) -> Result<(), Exception> {
+        if let Some((text, selector)) = parse_selector(arguments)? {
             let mut searches = self.searches.borrow_mut();
             let shared = searches.entry(text.into()).or_insert_with_key(|text| {
                 Rc::new(SharedSearch {

@@ -49,19 +49,19 @@ pub(crate) struct QueueItem {
     pub(super) name: String,
     pub(super) shard: u32,
     pub(super) owner: Option<u64>,
-    is_durable: bool,
-    is_auto_delete: bool,
-    arguments: Vec<u8>,
+    pub(super) is_durable: bool,
+    pub(super) is_auto_delete: bool,
+    pub(super) arguments: Vec<u8>,
 }
 
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct BindingItem {
     pub(super) source: String,
     /// The kind of the source. The receiver's metadata may not have that exchange yet.
-    kind: u8,
-    routing_key: String,
+    pub(super) kind: u8,
+    pub(super) routing_key: String,
     /// The result of [`Binding::canonical_arguments`].
-    arguments: Vec<u8>,
+    pub(super) arguments: Vec<u8>,
 }
 
 impl Item {

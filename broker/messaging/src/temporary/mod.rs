@@ -14,6 +14,8 @@
 //! | [`reply`] | direct reply-to, which needs no table |
 
 mod declarers;
+#[cfg(test)]
+mod format_tests;
 mod item;
 mod merge;
 mod registry;
@@ -80,7 +82,7 @@ pub(crate) enum Request {
     Edit(Edit),
     Replies(Vec<reply::Reply>),
     HasReplyAddress(reply::Recipient),
-    /// Asks any shard for the size of its overflow files. Needs cluster version 15.
+    /// Asks any shard for the size of its overflow files.
     Overflow,
 }
 
@@ -185,7 +187,7 @@ pub async fn disconnected(messaging: &Messaging) {
 
 /// Returns the memory of the definitions of temporary queues, which the first shard holds for its node.
 pub fn memory_report(messaging: &Messaging) -> Report {
-    let (budget, registry) = (Budget::AmqpDefinitions, messaging.temporary.registry.get());
+    let (budget, registry) = (Budget::MessagingDefinitions, messaging.temporary.registry.get());
     let used_bytes = registry.map_or(0, |registry| registry.memory_bytes());
     Report { budget, used_bytes, limit_bytes: messaging.context.shard.ledger.limit(budget) }
 }

@@ -188,7 +188,7 @@ impl Registry {
             Content::Queue(_) => ("temporary queues", usage.queues, TEMPORARY_QUEUES_MAX),
             Content::Binding(_) => ("bindings of temporary queues", usage.bindings, TEMPORARY_BINDINGS_MAX),
         };
-        let bytes_max = self.messaging.context.shard.ledger.limit(Budget::AmqpDefinitions);
+        let bytes_max = self.messaging.context.shard.ledger.limit(Budget::MessagingDefinitions);
         if (count >= count_max
             || usage.bytes + item.memory_bytes() > bytes_max
             || usage.encoded_bytes + item.bytes() > TEMPORARY_TABLE_BYTES_MAX)

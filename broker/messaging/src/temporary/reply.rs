@@ -48,14 +48,14 @@ struct Outbox {
 /// Identifies an address on its shard.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Recipient {
-    nonce: [u8; 16],
-    vhost: bytes::Bytes,
+    pub(super) nonce: [u8; 16],
+    pub(super) vhost: bytes::Bytes,
 }
 
 #[derive(Archive, Serialize, Deserialize, Debug)]
 pub(crate) struct Reply {
-    recipient: Recipient,
-    message: Message,
+    pub(super) recipient: Recipient,
+    pub(super) message: Message,
 }
 
 impl ReplyAddress {

@@ -35,26 +35,26 @@ pub(crate) struct Change {
 /// The latest changes to a table.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
 pub(crate) struct Update {
-    from: Process,
+    pub(super) from: Process,
     /// The version after the last change.
-    version: u64,
-    changes: Vec<Change>,
+    pub(super) version: u64,
+    pub(super) changes: Vec<Change>,
 }
 
 /// The response to an [`Update`].
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
 pub(crate) struct Acknowledgement {
     /// The version of the responder's copy, or 0 if it has none.
-    version: u64,
-    update: Update,
+    pub(super) version: u64,
+    pub(super) update: Update,
 }
 
 /// All items of a table, in sorted order.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
 pub(crate) struct FullTable {
-    from: Process,
-    version: u64,
-    items: Vec<Arc<Item>>,
+    pub(super) from: Process,
+    pub(super) version: u64,
+    pub(super) items: Vec<Arc<Item>>,
 }
 
 /// The next call to a peer.

@@ -65,7 +65,7 @@ impl Gateway {
     pub fn start(messaging: &Rc<Messaging>) -> Rc<Self> {
         let gateway = Rc::new(Self {
             messaging: Rc::clone(messaging),
-            content_pool: messaging.pool(Budget::AmqpContent).clone(),
+            content_pool: messaging.pool(Budget::MessagingContent).clone(),
             connections: RefCell::default(),
             listeners: RefCell::default(),
         });
@@ -113,7 +113,7 @@ impl Gateway {
         self.close_where(|_| Err(ForcedClose::Shutdown)).await;
         let context = &self.messaging.context;
         let has_connections = |context: Rc<Context>| async move {
-            context.messaging.get::<Messaging>().is_some_and(|messaging| messaging.stats.has_connections())
+            context.services.get::<Messaging>().is_some_and(|messaging| messaging.stats.has_connections())
         };
         let all_closed = async {
             for shard in (0..context.mesh.shards()).map(ShardId) {

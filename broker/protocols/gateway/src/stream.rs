@@ -28,7 +28,7 @@ impl ByteStream {
     /// Returns the stream of a protocol that does not support WebSocket.
     pub fn plain(connection: &Connection) -> Self {
         let mut connection = connection.clone();
-        if let Some(messaging) = connection.context.messaging.get::<Messaging>() {
+        if let Some(messaging) = connection.context.services.get::<Messaging>() {
             connection.unread = Rc::clone(&messaging.unread);
         }
         Self { connection, websocket: None }

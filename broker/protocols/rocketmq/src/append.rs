@@ -28,7 +28,7 @@ pub(crate) async fn serve(
     on_staged: impl FnOnce(),
 ) -> Outcome<Appended> {
     let partition = context.shard.partition(request.queue.id()).ok_or(ErrorCode::NotLeaderOrFollower)?;
-    let pool = context.shard.ledger.pool(Budget::AmqpIncoming);
+    let pool = context.shard.ledger.pool(Budget::MessagingIncoming);
     if !pool.has_room() {
         return Err(Failure::system("too many messages are waiting for the leader's disk"));
     }
@@ -40,7 +40,7 @@ pub(crate) async fn serve(
         may_ack_early: request.may_ack_early && is_async(context, &partition),
         needs_timers: request.needs_timers,
     };
-    match local::append(context, &partition, request.batch, options, on_staged).await {
+    match local::append_and_wait(context, &partition, request.batch, options, on_staged).await {
         Ok(appended) => Ok(Ok(appended.base_offset.0)),
         Err(LocalAppendError::DiskFull) => {
             // A leader with a full disk hands its partitions to a replica that has space.

@@ -74,7 +74,7 @@ impl RocketMq {
         }
         self.close_all().await;
         let has_clients = |context: Rc<Context>| async move {
-            context.rocketmq.get::<Self>().is_some_and(|shard| !shard.clients.borrow().is_empty())
+            context.services.get::<Self>().is_some_and(|shard| !shard.clients.borrow().is_empty())
         };
         let all_closed = async {
             for shard in (0..self.context.mesh.shards()).map(ShardId) {

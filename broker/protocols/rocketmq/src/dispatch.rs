@@ -55,9 +55,8 @@ impl RocketMq {
             Some(charge)
         };
         let long_poll = match Kind::of(request.command.code) {
-            Kind::Pull => {
-                charge_long_poll(Budget::AmqpConsumers, 8).or_else(|| charge_long_poll(Budget::Parked, 4))
-            }
+            Kind::Pull => charge_long_poll(Budget::MessagingConsumers, 8)
+                .or_else(|| charge_long_poll(Budget::Parked, 4)),
             _ => None,
         };
         // Any further pull is served like a short request. Rejecting it would starve its queue.

@@ -38,7 +38,7 @@ pub(crate) struct Draft {
 
 /// Waits for `bytes` of the memory for unfinished sends, and fails before the client would time out.
 pub(crate) async fn reserve(client: &Client, bytes: usize) -> Outcome<Charge> {
-    let pool = client.context().shard.ledger.pool(Budget::AmqpUnconfirmed);
+    let pool = client.context().shard.ledger.pool(Budget::MessagingUnconfirmed);
     if let Some(memory) = pool.try_charge(client.owner(), bytes) {
         return Ok(memory);
     }

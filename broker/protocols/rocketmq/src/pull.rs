@@ -97,7 +97,7 @@ impl Pulls {
         }
         if is_cut_short && code == response_code::PULL_NOT_FOUND {
             return Err(Failure::system(
-                "no new message, and no room in the memory budget amqp_consumers to wait for one",
+                "no new message, and no room in the memory budget messaging_consumers to wait for one",
             ));
         }
         if client.output.was_held() {

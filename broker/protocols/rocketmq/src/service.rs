@@ -3,13 +3,16 @@
 //! Every shard serves calls, even on a node without a RocketMQ listener. The layout of both enums is part of the peer
 //! format.
 
+#[cfg(test)]
+mod tests;
+
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use broker_server::context::Context;
-use broker_server::rpc::{Message as _, Service, Serving};
-use broker_shard::rpc::{ShardRequest, ShardResponse};
+use broker_server::rpc::{Service, Serving};
+use broker_shard::rpc::ServiceId;
 use reactor::TcpListener;
 use reactor::sync::Semaphore;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -70,7 +73,7 @@ impl RocketMq {
             groups,
             metrics,
         });
-        context.rocketmq.register::<RocketMqService<true>>(&front_end);
+        context.services.register::<RocketMqService<true>, _>(&front_end);
         let reading = checks::reader::run(Rc::clone(context), Rc::clone(&front_end.metrics));
         reactor::spawn(reactor::Priority::Latency, "rocketmq-check-reader", reading).detach();
         front_end
@@ -78,7 +81,7 @@ impl RocketMq {
 
     /// Returns the metrics of a shard's front end.
     pub fn snapshot(context: &Context) -> RocketMqSnapshot {
-        context.rocketmq.get::<Self>().map(|it| RocketMqSnapshot::of(&it.metrics)).unwrap_or_default()
+        context.services.get::<Self>().map(|it| RocketMqSnapshot::of(&it.metrics)).unwrap_or_default()
     }
 }
 
@@ -140,9 +143,11 @@ impl<const IS_FOR_PEERS: bool> Service for RocketMqService<IS_FOR_PEERS> {
     type Request = Call;
     type Response = Reply;
 
+    const ID: ServiceId = ServiceId::RocketMq;
+
     #[inline(never)]
     fn dispatch(context: Rc<Context>, call: Call) -> Option<Serving<Reply>> {
-        let shard = context.rocketmq.get::<RocketMq>()?;
+        let shard = context.services.get::<RocketMq>()?;
         if !IS_FOR_PEERS {
             return Some(serve(shard, call));
         }
@@ -152,14 +157,5 @@ impl<const IS_FOR_PEERS: bool> Service for RocketMqService<IS_FOR_PEERS> {
             drop(slot);
             reply
         }))
-    }
-
-    fn encode(call: Call) -> Option<ShardRequest> {
-        Some(ShardRequest::RocketMq(Box::new(call.to_archive()?)))
-    }
-
-    fn decode(response: ShardResponse) -> Option<Reply> {
-        let ShardResponse::RocketMq(archive) = response else { return None };
-        Reply::from_archive(&archive)
     }
 }

@@ -84,7 +84,7 @@ pub(crate) async fn decide(context: &Rc<Context>, decide: Decide) -> Outcome<boo
         may_ack_early: false,
         needs_timers: false,
     };
-    match local::append(context, &finder.partition, batch, options, || ()).await {
+    match local::append_and_wait(context, &finder.partition, batch, options, || ()).await {
         Ok(_) => Ok(true),
         Err(LocalAppendError::Other(ErrorCode::InvalidRecord)) => {
             let other = if decide.is_commit { "rolled back" } else { "committed" };

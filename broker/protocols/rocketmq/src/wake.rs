@@ -61,7 +61,7 @@ impl Watches {
         key: ClientKey,
     ) {
         // Watches must leave room for the client's commits and subscriptions.
-        let pool = self.context.shard.ledger.pool(Budget::AmqpConsumers);
+        let pool = self.context.shard.ledger.pool(Budget::MessagingConsumers);
         let Some(mut memory) = pool.memory().try_reserve(key, WATCH_BYTES + pool.limit() / 16) else {
             return;
         };

@@ -17,7 +17,7 @@ pub struct RecordInfo {
     pub offset: i64,
     /// A hash of the record's key, or `None` if it has no key.
     pub key: Option<u64>,
-    /// The priority level, below [`PRIORITY_LEVELS`](crate::limits::PRIORITY_LEVELS) unless the levels are split.
+    /// The priority level, below [`PRIORITY_LEVELS`](crate::limits::PRIORITY_LEVELS) unless the queue has more.
     pub level: u8,
 }
 

@@ -231,11 +231,10 @@ fn only_skipped_records_can_be_passed_without_memory() {
 }
 
 #[test]
-fn skipped_records_survive_a_split_of_the_levels() {
+fn skipped_records_are_stored_for_more_than_32_levels() {
     let mut h = Harness::new(Policy { order: DeliveryOrder::Priority, ..Policy::default() });
-    h.append([(None, 0), (None, 1), (None, 1)]);
+    h.queue.set_level_count(64);
+    h.append([(None, 0), (None, 63), (None, 63)]);
     h.search(1, 0..3, &|_| false);
-    h.commit(false);
-    h.queue.split_levels(&(0..64).map(|level| level / 2).collect::<Vec<u8>>());
-    commit_and_check(&mut h, &Model { ready: [(0, 0), (1, 3), (2, 3)].into(), ..Model::default() }, false);
+    commit_and_check(&mut h, &Model { ready: [(0, 0), (1, 63), (2, 63)].into(), ..Model::default() }, false);
 }

@@ -79,24 +79,21 @@ fn quorum_order_gives_every_third_turn_to_the_oldest_record() {
 }
 
 #[test]
-fn split_levels_neither_lose_nor_repeat_records() {
-    let fine = [1, 248, 254, 5, 249, 255, 3];
-    let mut h = harness(DeliveryOrder::Priority, fine.map(|level| level / 8));
+fn queue_with_256_levels_keeps_its_order_across_failovers() {
+    let mut h = harness(DeliveryOrder::Priority, [1, 248, 254, 5, 249, 255, 3]);
     h.log = h.log[0].1.iter().map(|record| (record.offset..record.offset + 1, vec![*record])).collect();
-    assert_eq!(h.fetch("b", 2), [1, 2]);
-    h.acknowledge("b", 1..2, Outcome::Accept);
-    h.queue.split_levels(&(0..=255).map(|level| level / 8).collect::<Vec<_>>());
-    for ((_, records), level) in h.log.iter_mut().zip(fine) {
-        records[0].level = level;
-    }
+    h.queue.set_level_count(256);
+    assert_eq!([h.fetch("b", 1), h.fetch("b", 1)], [[5], [2]]);
+    h.acknowledge("b", 5..6, Outcome::Accept);
     h.commit(false);
     h.acknowledge("b", 2..3, Outcome::Release);
-    assert_eq!(drain(&mut h), [2, 5, 4, 3, 6, 0]);
+    assert_eq!(drain(&mut h), [2, 4, 1, 3, 6, 0]);
     h.fail_over();
-    assert_eq!(drain(&mut h), [2, 5, 4, 3, 6, 0]);
+    assert_eq!(drain(&mut h), [2, 4, 1, 3, 6, 0]);
+    h.fail_over();
     h.commit(true);
     h.fail_over();
-    assert!(h.queue.has_split_levels());
+    assert_eq!(drain(&mut h), [2, 4, 1, 3, 6, 0]);
 }
 
 #[test]

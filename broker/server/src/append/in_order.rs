@@ -50,7 +50,7 @@ pub(super) async fn append(
         ..AppendOptions::new(source.client_key, source.weight, source.acks, Purpose::Data)
     };
     let Some(sequence) = BatchSequence::from_header(&batch.original_header) else {
-        return stage::append(context, partition, batch, options).await;
+        return stage::stage_batch(context, partition, batch, options).await;
     };
     let rejected_batches = &context.shard.rejected_batches;
     let stream_key = (source.client_key, source.stream);
@@ -82,7 +82,7 @@ pub(super) async fn append(
             }
         }
     }
-    let appended = stage::append(context, partition, batch, options).await;
+    let appended = stage::stage_batch(context, partition, batch, options).await;
     if matches!(
         appended,
         Err(AppendError::UnconfirmedGap { .. } | AppendError::Stage(StageError::OutOfOrderSequence { .. }))

@@ -15,9 +15,8 @@ use storage::{Purpose, StageError, Weight};
 use wire::kafka::ErrorCode;
 use wire::kafka::record_batch::single_batch;
 
-use super::{record_append_metrics, stage};
+use super::{record_append_metrics, stage, transfer};
 use crate::context::Context;
-use crate::queue::transfer;
 
 /// How long one attempt may take.
 pub const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,7 +34,7 @@ pub enum LocalAppendError {
     Other(ErrorCode),
 }
 
-/// The parameters of an [`append`].
+/// The parameters of [`append_and_wait`].
 #[derive(Debug, Clone, Copy)]
 pub struct LocalOptions {
     /// The client to which scheduling and memory are charged.
@@ -53,7 +52,7 @@ pub struct LocalOptions {
 /// The topic's settings apply, including delays and deduplication, but not its size limit. If the batch has a
 /// producer ID, a repetition is recognized by its sequence numbers, and succeeds once its original is committed.
 /// `on_staged` is called once the batch has its offsets, so that no later batch can overtake it.
-pub async fn append(
+pub async fn append_and_wait(
     context: &Rc<Context>,
     partition: &Rc<Partition>,
     batch: Bytes,
@@ -67,7 +66,7 @@ pub async fn append(
             return Err(LocalAppendError::Other(ErrorCode::InvalidRecord));
         }
         let options = AppendOptions { purpose, may_ack_early, ..options(batch.bytes.len(), client) };
-        let staged = match stage::append(context, partition, &batch, options).await {
+        let staged = match stage::stage_batch(context, partition, &batch, options).await {
             Ok(staged) => staged,
             Err(error) => return Err(partition.resolve_error(error, &mut 1).await.into()),
         };

@@ -14,7 +14,7 @@ use crate::record_features::timers::marking::{
 };
 
 /// Like [`Partition::append`], but acts on the reserved headers of the records.
-pub(crate) async fn append(
+pub(crate) async fn stage_batch(
     context: &Rc<Context>,
     partition: &Rc<Partition>,
     batch: &PreparedBatch,

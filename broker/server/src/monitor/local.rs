@@ -56,14 +56,13 @@ impl LocalReporter {
         self.settings.take_if(|(version, _)| *version != image.version());
         let (_, settings) =
             self.settings.get_or_insert_with(|| (image.version(), shared_settings(&context.config, &image)));
-        let mut settings = settings.clone();
-        if crate::tiering::has_bucket_fault(context) {
-            settings.push((super::BUCKET_FAULT_MARKER.to_owned(), String::new()));
-        }
-        if context.monitor.stalled_links.get() > 0 {
-            settings.push((super::STALLED_LINK_MARKER.to_owned(), String::new()));
-        }
-        Some(NodeReport { storage, settings, activity: self.activity.clone() })
+        Some(NodeReport {
+            storage,
+            has_bucket_fault: crate::tiering::has_bucket_fault(context),
+            has_stalled_link: context.monitor.stalled_links.get() > 0,
+            settings: settings.clone(),
+            activity: self.activity.clone(),
+        })
     }
 }
 

@@ -34,7 +34,7 @@ use super::discards::reason_for;
 use super::handle::Queue;
 use super::journal::now_ms;
 use super::reader::Reader;
-use super::transfer;
+use crate::append::transfer;
 use crate::context::Context;
 use crate::forwards::Pause;
 use crate::limits::TRANSFER_RECORDS_MAX;

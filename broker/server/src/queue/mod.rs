@@ -29,7 +29,6 @@ mod registration;
 pub mod sessions;
 pub(crate) mod share_coordinator;
 mod state_log;
-pub(crate) mod transfer;
 mod warnings;
 
 use std::cell::{Cell, RefCell};
@@ -116,10 +115,6 @@ pub(crate) async fn serve(context: &Rc<Context>, request: QueueRequest) -> Queue
         }
         QueueRequest::State(partition, request) => {
             QueueResponse::State(share_coordinator::serve(context, partition.into(), request).await)
-        }
-        QueueRequest::Append(target, batch) => {
-            let appended = Box::pin(transfer::serve(context, target.into(), batch)).await;
-            QueueResponse::Appended(appended.map_err(i16::from))
         }
         QueueRequest::Registration { group, partition } => QueueResponse::Registration(
             registration::serve(context, &group, partition.into()).map_err(i16::from),

@@ -6,18 +6,21 @@ use std::time::Duration;
 
 use broker_metrics::activity::NodeReport;
 use broker_shard::queues::{QueueRequest, QueueResponse};
-use broker_shard::rpc::{LagRequest, NodeReportRequest, OperationRequest, ShardRequest, ShardResponse};
+use broker_shard::rpc::{
+    LagRequest, NodeReportRequest, OperationRequest, ServiceId, ShardRequest, ShardResponse, TransferRequest,
+};
 use broker_shard::transactions::{MarkerRequest, MarkerResult, Stamp, VerifyRequest};
 use bytes::Bytes;
 
 use super::service::{Request, Service, Serving};
+use crate::append::transfer;
 use crate::context::Context;
 use crate::limits::RPC_METADATA_TIMEOUT;
 use crate::transactions::{lag, markers, verification};
 use crate::{operations, queue};
 
-/// Serves transactions, queues, monitoring and administrative operations. Between nodes, it also carries the
-/// requests of the other services.
+/// Serves transactions, queues, transfers, monitoring and administrative operations. Between nodes, it also carries
+/// the requests of the other services.
 pub struct CoreService;
 
 crate::rpc_requests! { CoreService:
@@ -25,7 +28,8 @@ crate::rpc_requests! { CoreService:
     ShardRequest::WriteMarker(MarkerRequest) => ShardResponse::MarkerResults(Vec<MarkerResult>),
     ShardRequest::Lag(LagRequest) => ShardResponse::Lag(Vec<Option<u64>>),
     ShardRequest::NodeReport(NodeReportRequest) => ShardResponse::NodeReport(Box<NodeReport>),
-    ShardRequest::Operation(OperationRequest) => ShardResponse::Operation(Box<Bytes>),
+    ShardRequest::Transfer(TransferRequest) => ShardResponse::Transferred(Result<(), i16>),
+    ShardRequest::Operation(OperationRequest) => ShardResponse::Operation(Bytes),
 }
 
 // The response is unboxed, so that callers can match on it.
@@ -46,17 +50,18 @@ impl Service for CoreService {
     type Request = ShardRequest;
     type Response = ShardResponse;
 
+    const ID: ServiceId = ServiceId::Core;
     const METADATA_TIMEOUT: Option<Duration> = Some(RPC_METADATA_TIMEOUT);
 
     #[inline(never)]
     fn dispatch(context: Rc<Context>, request: ShardRequest) -> Option<Serving<ShardResponse>> {
         Some(match request {
             ShardRequest::Verify(request) => Box::pin(async move {
-                let stamp = verification::handle_verification(&context, request).await;
+                let stamp = verification::handle_verification(&context, *request).await;
                 Some(ShardResponse::Verified(stamp.map_err(i16::from)))
             }),
             ShardRequest::WriteMarker(request) => Box::pin(async move {
-                Some(ShardResponse::MarkerResults(markers::write(&context, request).await))
+                Some(ShardResponse::MarkerResults(markers::write(&context, *request).await))
             }),
             ShardRequest::Lag(LagRequest(offsets)) => {
                 Box::pin(async move { Some(ShardResponse::Lag(lag::local_lags(&context, &offsets).await)) })
@@ -68,17 +73,13 @@ impl Service for CoreService {
             ShardRequest::Queue(request) => Box::pin(async move {
                 Some(ShardResponse::Queue(Box::new(queue::serve(&context, *request).await)))
             }),
-            ShardRequest::Messaging(request) => {
-                context
-                    .messaging
-                    .dispatch(&context, &request, |response| ShardResponse::Messaging(Box::new(response)))?
-            }
-            ShardRequest::Operation(request) => Box::pin(async move {
-                Some(ShardResponse::Operation(Box::new(operations::serve_peer(context, *request).await?)))
+            ShardRequest::Transfer(request) => Box::pin(async move {
+                Some(ShardResponse::Transferred(transfer::serve(&context, *request).await.map_err(i16::from)))
             }),
-            ShardRequest::RocketMq(request) => context
-                .rocketmq
-                .dispatch(&context, &request, |response| ShardResponse::RocketMq(Box::new(response)))?,
+            ShardRequest::Operation(request) => Box::pin(async move {
+                Some(ShardResponse::Operation(operations::serve_peer(context, request).await?))
+            }),
+            ShardRequest::Service(id, request) => context.services.dispatch(&context, id, &request)?,
         })
     }
 

@@ -29,7 +29,7 @@ use crate::join::join_all;
 use crate::route::Leader;
 pub use core_service::CoreService;
 pub use encoding::Message;
-pub use service::{Request, Service, ServiceSlot, Serving};
+pub use service::{Request, Service, Services, Serving};
 
 /// Something that one shard leads at a time, such as a partition.
 #[allow(async_fn_in_trait, reason = "the future never leaves its shard")]

@@ -1,12 +1,11 @@
 //! How a crate declares the requests that it serves.
 
-use std::any::Any;
+use std::any::{Any, TypeId};
 use std::cell::OnceCell;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-use broker_shard::rpc::{ShardRequest, ShardResponse};
-use bytes::Bytes;
+use broker_shard::rpc::{ServiceId, ShardRequest, ShardResponse};
 use futures_util::future::LocalBoxFuture;
 
 use super::encoding::Message;
@@ -22,6 +21,8 @@ pub trait Service: 'static {
     /// An enum with a variant for each response.
     type Response: Message;
 
+    /// Identifies the service to other nodes.
+    const ID: ServiceId;
     /// How long a call from this node waits for its caller's metadata. With `None`, such a call is never lost.
     /// Calls from other nodes always have the limit of [`CoreService`](super::CoreService).
     const METADATA_TIMEOUT: Option<Duration> = None;
@@ -33,10 +34,15 @@ pub trait Service: 'static {
     fn dispatch(context: Rc<Context>, request: Self::Request) -> Option<Serving<Self::Response>>;
 
     /// Converts a request to the form in which it travels to another node. Returns `None` if it is too large.
-    fn encode(request: Self::Request) -> Option<ShardRequest>;
+    fn encode(request: Self::Request) -> Option<ShardRequest> {
+        Some(ShardRequest::Service(Self::ID, request.to_archive()?))
+    }
 
-    /// Converts what another node has sent back. Returns `None` unless it is a response of this service.
-    fn decode(response: ShardResponse) -> Option<Self::Response>;
+    /// Converts what another node has sent back. Returns `None` if the request was not served.
+    fn decode(response: ShardResponse) -> Option<Self::Response> {
+        let ShardResponse::Service(archive) = response else { return None };
+        Self::Response::from_archive(&archive)
+    }
 }
 
 /// A request with its own response type. [`rpc_requests!`](crate::rpc_requests) implements it.
@@ -74,47 +80,44 @@ macro_rules! rpc_requests {
     };
 }
 
-/// Lets a service with responses of type `R` carry the requests of one that is defined in a crate above it.
-pub struct ServiceSlot<R>(OnceCell<Registration<R>>);
+/// The services of one shard that are defined in crates above this one, with their state.
+#[derive(Default)]
+pub struct Services([OnceCell<Registration>; ServiceId::COUNT]);
 
-struct Registration<R> {
+struct Registration {
     /// The reference is weak, because the state owns the [`Context`].
     state: Weak<dyn Any>,
-    dispatch: ArchiveDispatcher<R>,
+    state_type: TypeId,
+    dispatch: ArchiveDispatcher,
 }
 
-type ArchiveDispatcher<R> = fn(Rc<Context>, &[u8], fn(Bytes) -> R) -> Option<Serving<R>>;
+type ArchiveDispatcher = fn(Rc<Context>, &[u8]) -> Option<Serving<ShardResponse>>;
 
-impl<R> Default for ServiceSlot<R> {
-    fn default() -> Self {
-        Self(OnceCell::new())
-    }
-}
-
-impl<R: 'static> ServiceSlot<R> {
-    /// Sets the service, and its state on this shard.
-    pub fn register<S: Service>(&self, state: &Rc<impl Any>) {
-        let dispatch: ArchiveDispatcher<R> = |context, request, wrap| {
+impl Services {
+    /// Adds a service, and its state on this shard.
+    pub fn register<S: Service, T: Any>(&self, state: &Rc<T>) {
+        let dispatch: ArchiveDispatcher = |context, request| {
             let serving = S::dispatch(context, S::Request::from_archive(request)?)?;
-            Some(Box::pin(async move { serving.await?.to_archive().map(wrap) }))
+            Some(Box::pin(async move { serving.await?.to_archive().map(ShardResponse::Service) }))
         };
-        let state = Rc::downgrade(state);
-        assert!(self.0.set(Registration { state, dispatch }).is_ok(), "a shard registers a service once");
+        let state: Weak<T> = Rc::downgrade(state);
+        let registration = Registration { state, state_type: TypeId::of::<T>(), dispatch };
+        assert!(self.0[S::ID as usize].set(registration).is_ok(), "a shard registers a service once");
     }
 
-    /// Returns the service's state, unless the shard has stopped.
+    /// Returns the state of type `T`, unless it is not registered yet or the shard has stopped.
     pub fn get<T: Any>(&self) -> Option<Rc<T>> {
-        self.0.get()?.state.upgrade()?.downcast().ok()
+        let found = self.0.iter().filter_map(OnceCell::get).find(|it| it.state_type == TypeId::of::<T>())?;
+        found.state.upgrade()?.downcast().ok()
     }
 
-    /// Like [`Service::dispatch`], for the [archive](Message::to_archive) of a request. `wrap` receives the archive of
-    /// the response.
-    pub fn dispatch(
+    /// Like [`Service::dispatch`], for the [archive](Message::to_archive) of a request from another node.
+    pub(super) fn dispatch(
         &self,
         context: &Rc<Context>,
+        id: ServiceId,
         request: &[u8],
-        wrap: fn(Bytes) -> R,
-    ) -> Option<Serving<R>> {
-        (self.0.get()?.dispatch)(Rc::clone(context), request, wrap)
+    ) -> Option<Serving<ShardResponse>> {
+        (self.0[id as usize].get()?.dispatch)(Rc::clone(context), request)
     }
 }

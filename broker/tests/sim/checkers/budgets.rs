@@ -60,7 +60,7 @@ pub(crate) fn check_released(shard: &Shard) -> Verdict {
 /// Checks that `shard` holds no memory for AMQP clients and their messages.
 pub(crate) fn check_messages_released(shard: &Shard) -> Verdict {
     let budgets: Vec<_> =
-        Budget::ALL.iter().copied().filter(|budget| budget.name().starts_with("amqp_")).collect();
+        Budget::ALL.iter().copied().filter(|budget| budget.name().starts_with("messaging_")).collect();
     check_pools(shard, &budgets, |_| 0)
 }
 

@@ -336,7 +336,7 @@ impl Worker {
     /// Charges the memory of the source's lanes. Returns whether they may grow: a source leaves as much to the other
     /// sources as it takes.
     fn charge_memory(&self) -> bool {
-        let (pool, lanes) = (self.messaging.pool(Budget::AmqpForwarding), self.lanes());
+        let (pool, lanes) = (self.messaging.pool(Budget::MessagingForwarding), self.lanes());
         let owner = || self.messaging.context.shard.ledger.namespace_owner(&self.source.definition().vhost);
         let mut memory = self.source.forwarding().memory.borrow_mut();
         memory.get_or_insert_with(|| pool.empty_charge(&owner())).resize(lanes.memory_bytes());

@@ -100,7 +100,7 @@ mod tests {
 
     #[test]
     fn oldest_chunk_of_any_store_is_evicted_at_the_limit() {
-        let cache = ReadCache::new(Pool::new(Budget::AmqpReadCache, MemoryPool::new(CACHE_BYTES)));
+        let cache = ReadCache::new(Pool::new(Budget::MessagingReadCache, MemoryPool::new(CACHE_BYTES)));
         (0..3).for_each(|store| insert(&cache, store, 0..10, CACHE_BYTES * 2 / 5));
         assert_eq!([0, 1, 2].map(|store| cache.get(store, 5).is_some()), [false, true, true]);
         insert(&cache, 3, 0..10, 2 * CACHE_BYTES);
@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn new_chunk_replaces_the_chunks_that_it_overlaps() {
-        let cache = ReadCache::new(Pool::new(Budget::AmqpReadCache, MemoryPool::new(CACHE_BYTES)));
+        let cache = ReadCache::new(Pool::new(Budget::MessagingReadCache, MemoryPool::new(CACHE_BYTES)));
         insert(&cache, 0, 50..60, 100);
         insert(&cache, 0, 0..100, 100);
         assert_eq!(cache.get(0, 70).unwrap().offsets, 0..100);

@@ -6,7 +6,6 @@
 use std::ops::Range;
 
 use broker_metadata::messaging::queue::QueueDefinition;
-use broker_queue::Queue;
 use broker_shard::batch_codec::{DecodedBatch, RECORDS_PER_YIELD};
 use bytes::Bytes;
 use reactor::YieldBudget;
@@ -33,9 +32,7 @@ pub(super) struct Chunk {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Slot {
     pub(super) offset: i64,
-    level: u8,
-    /// The level on the scale of the header `x-priority`.
-    header_level: u8,
+    pub(super) level: u8,
     pub(super) record_bytes: u32,
     pub(super) body_bytes: u32,
     timestamp_ms: i64,
@@ -136,7 +133,6 @@ impl Slot {
         Self {
             offset: record.offset,
             level,
-            header_level: queue.header_level(level),
             record_bytes: record.encoded.len() as u32,
             body_bytes: record.value.map_or(0, <[u8]>::len) as u32,
             timestamp_ms: record.timestamp,
@@ -144,11 +140,6 @@ impl Slot {
             batch: 0,
             position: 0,
         }
-    }
-
-    /// Returns the priority level under which a state machine knows the record.
-    pub(super) fn level_in(&self, machine: &Queue) -> u8 {
-        if machine.has_split_levels() { self.level } else { self.header_level }
     }
 
     /// Returns when the record expires, in milliseconds since the Unix epoch, or `i64::MAX` if it never does.

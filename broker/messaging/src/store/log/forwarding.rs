@@ -35,7 +35,7 @@ pub(super) async fn run(messaging: &Rc<Messaging>, store: &Rc<LogStore>) {
     }
     store.forwarding.restore(&store.driver_state().forwarding);
     let save = |checkpoint: Vec<u8>| {
-        if !store.is_closed() && messaging.topology().has_resumption() {
+        if !store.is_closed() {
             store.change_driver_state(|state| state.forwarding = checkpoint);
         }
     };

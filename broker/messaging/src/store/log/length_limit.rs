@@ -39,8 +39,14 @@ impl LogStore {
             admission = Some(admitted.unwrap_or(Err(StoreError::Unavailable))?);
         }
         let (records, bytes) = (batch.header.record_count.max(1) as usize, batch.bytes.len());
-        let appended =
-            append::append(&self.context, self.share.partition(), batch.bytes, client, may_ack_early).await?;
+        let appended = append::append_to_partition(
+            &self.context,
+            self.share.partition(),
+            batch.bytes,
+            client,
+            may_ack_early,
+        )
+        .await?;
         drop(admission);
         if !appended.is_duplicate {
             self.published.set(self.published.get() + records as u64);

@@ -37,7 +37,6 @@ impl LogStore {
     /// message expires, if it does. Calls may overlap, and are cancel-safe.
     pub(super) async fn catch_up(&self) -> Result<Option<Duration>, StoreError> {
         self.check_open()?;
-        self.upgrade_state();
         // After a load, a priority queue does not know which records are finished until it has scanned them.
         if self.share.machine().needs_records() {
             self.find(ReadHint::BULK, |machine, horizon| machine.next_step_ahead(horizon, u64::MAX)).await?;

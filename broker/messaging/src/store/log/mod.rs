@@ -173,7 +173,7 @@ impl Store for LogStore {
         holder: HolderId,
         arguments: &'a Table,
     ) -> LocalBoxFuture<'a, Result<(), Exception>> {
-        let added = self.selections.add(&self.context, holder, arguments);
+        let added = self.selections.add(holder, arguments);
         Box::pin(std::future::ready(added.map(|()| drop(self.register(holder)))))
     }
 

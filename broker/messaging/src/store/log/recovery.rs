@@ -68,7 +68,7 @@ impl Recoverable for LogStore {
     ) -> StoreFuture<'a, bool> {
         Box::pin(async move {
             let name = self.register(holder);
-            let mut is_complete = self.selections.add(&self.context, holder, arguments).is_ok();
+            let mut is_complete = self.selections.add(holder, arguments).is_ok();
             for offsets in held {
                 is_complete &= self.restore_lock(&name, offsets.clone()).await?;
             }
@@ -106,7 +106,7 @@ impl LogStore {
             next = slots.get(RECORDS_PER_STEP).map_or(chunk.offsets.end, |slot| slot.offset).min(end);
             self.share.update(|machine, _| {
                 for slot in slots.iter().take_while(|slot| slot.offset < next) {
-                    machine.prepare_lock(slot.offset, slot.level_in(machine));
+                    machine.prepare_lock(slot.offset, slot.level);
                 }
             });
             reactor::yield_if_needed().await;

@@ -91,8 +91,6 @@ impl LogStore {
         request: Request,
     ) -> Result<Option<Rc<Chunk>>, StoreError> {
         self.check_open()?;
-        // The positions of a search would not survive a split of the levels.
-        self.upgrade_state();
         self.follow_log_start();
         let mut hint = ReadHint { client: request.limits.client, records: RECORDS_PER_STEP as u64 };
         if self.share.machine().needs_records() {

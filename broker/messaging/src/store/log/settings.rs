@@ -1,12 +1,8 @@
 //! Applies the settings of a queue to its state machine.
-//!
-//! Older nodes can read neither a history of the time to live nor more than 32 priority levels. Until the cluster
-//! version allows both, the current time to live applies to all messages, and priorities share their levels.
 
 use std::sync::Arc;
 
 use broker_metadata::messaging::queue::{QueueDefinition, QueueType};
-use broker_metadata::version::WITH_QUEUE_GUARANTEES;
 use broker_queue::{DeliveryOrder, Policy};
 
 use super::LogStore;
@@ -14,37 +10,28 @@ use super::LogStore;
 impl LogStore {
     /// Applies the settings to a state machine that was just loaded or created.
     pub(super) fn apply_initial_settings(&self) {
-        self.share.update(|machine, _| machine.set_policy(policy_for(&self.definition())));
+        let queue = self.definition();
+        self.share.update(|machine, _| {
+            machine.set_policy(policy_for(&queue));
+            machine.set_level_count(usize::from(queue.settings.priority_max) + 1);
+            if machine.ttl_ms_at(0).is_none() {
+                machine.set_ttl(0, self.current_ttl_ms());
+            }
+        });
         // If the time to live has changed while the queue had no host, the messages in doubt get the longer one.
-        let first_offset = match self.share.machine().ttl_ms_at(i64::MAX) {
-            Some(stored_ms) if stored_ms < self.current_ttl_ms() => self.share.machine().last_ttl_change(),
-            _ => self.share.partition().high_watermark(),
+        let first_offset = if self.ttl_ms_at(i64::MAX) < self.current_ttl_ms() {
+            self.share.machine().last_ttl_change()
+        } else {
+            self.share.partition().high_watermark()
         };
         self.record_ttl(first_offset);
-        self.upgrade_state();
     }
 
     /// Implements [`Store::set_definition`](crate::store::Store::set_definition).
     pub(super) fn change_settings(&self, queue: Arc<QueueDefinition>) {
-        self.upgrade_state();
         self.share.update(|machine, _| machine.set_policy(policy_for(&queue)));
         self.definition.replace(queue);
         self.record_ttl(self.share.partition().high_watermark());
-    }
-
-    /// Starts the history of the time to live and separates the priorities, as soon as the cluster version allows it.
-    pub(super) fn upgrade_state(&self) {
-        let is_upgraded = self.share.machine().ttl_ms_at(0).is_some();
-        if is_upgraded || self.context.shard.image().cluster_version() < WITH_QUEUE_GUARANTEES {
-            return;
-        }
-        let queue = self.definition();
-        let levels: Vec<_> =
-            (0..=queue.settings.priority_max).map(|level| queue.header_level(level)).collect();
-        self.share.update(|machine, _| {
-            machine.set_ttl(0, self.current_ttl_ms());
-            machine.split_levels(&levels);
-        });
     }
 
     /// Returns the time to live that the queue had when the record at `offset` arrived, or `i64::MAX` for none.

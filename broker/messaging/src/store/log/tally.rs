@@ -84,7 +84,7 @@ impl LogStore {
             return Ok(true);
         }
         let (machine, mut tally) = (self.share.machine(), self.tally.borrow_mut());
-        let is_ready = |slot: &&Slot| machine.is_ready(slot.offset, slot.level_in(&machine));
+        let is_ready = |slot: &&Slot| machine.is_ready(slot.offset, slot.level);
         if tally.returned.remove(&offset) {
             chunk.slot(offset).filter(is_ready).inspect(|slot| tally.add(slot));
         } else {

@@ -14,7 +14,6 @@ use std::rc::{Rc, Weak};
 
 use broker_ledger::{Budget, Pool};
 use broker_metadata::namespaces::NamespaceQuota;
-use broker_metadata::version::WITH_QUEUE_GUARANTEES;
 use broker_server::context::Context;
 use broker_server::{rpc, yielding};
 use storage::limits::INODE_RESERVE;
@@ -28,7 +27,6 @@ use crate::limits::{
     TEMPORARY_MEMORY_BYTES_MAX,
 };
 use crate::shared_body::SharedBodies;
-use crate::stats::report::PagedOut;
 use crate::{Messaging, temporary};
 
 /// The state that the temporary queues of one shard share.
@@ -60,18 +58,6 @@ impl TemporaryStores {
         self.files.bytes_by_vhost.borrow().iter().map(|(vhost, bytes)| (vhost.to_string(), *bytes)).collect()
     }
 
-    /// Returns the messages on disk of each queue that has any, by its ID.
-    pub(crate) async fn paged_out(&self) -> Vec<([u8; 16], PagedOut)> {
-        let stores = if self.files.is_empty() { Vec::new() } else { self.all() };
-        let reports = stores.iter().filter(|store| store.files.bytes() > 0).map(|store| {
-            let list = store.list.borrow();
-            let (depth, (messages, bytes)) = (list.depth(), list.contents.unwritten());
-            let all = depth.ready + depth.unacknowledged + depth.dead_letters_waiting;
-            (store.queue.borrow().id.0, PagedOut { messages: all - messages, bytes: depth.bytes - bytes })
-        });
-        yielding::collect(reports).await
-    }
-
     pub(super) fn register(&self, store: &Weak<MemoryStore>) -> u64 {
         let mut stores = self.stores.borrow_mut();
         let number = stores.last_key_value().map_or(0, |(last, _)| last + 1);
@@ -86,7 +72,7 @@ impl TemporaryStores {
 
 /// Starts to move messages to disk if the memory is full.
 pub(super) fn free_memory_if_full(messaging: &Rc<Messaging>) {
-    let pool = messaging.pool(Budget::AmqpTemporary);
+    let pool = messaging.pool(Budget::MessagingTemporary);
     if pool.used() >= memory_limit(pool) && !messaging.temporary_stores.is_freeing_memory.replace(true) {
         endpoint::spawn("overflow-write", free_memory(Rc::clone(messaging))).detach();
     }
@@ -106,7 +92,7 @@ fn memory_limit(pool: &Pool) -> usize {
 }
 
 async fn free_memory(messaging: Rc<Messaging>) {
-    let pool = messaging.pool(Budget::AmqpTemporary);
+    let pool = messaging.pool(Budget::MessagingTemporary);
     loop {
         let is_exhausted = !run_round(&messaging, pool).await;
         if pool.has_room() {
@@ -278,11 +264,7 @@ async fn measure_other_shards(messaging: &Messaging) -> Vec<(String, u64)> {
     if files.bytes_by_vhost.borrow().keys().all(|vhost| free_quota(messaging, vhost).is_none()) {
         return Vec::new();
     }
-    let (local, is_upgraded) =
-        (context.address(), context.shard.image().cluster_version() >= WITH_QUEUE_GUARANTEES);
-    let others = rpc::live_shards(context)
-        .into_iter()
-        .filter(|to| *to != local && (is_upgraded || to.node == local.node));
+    let others = rpc::live_shards(context).into_iter().filter(|to| *to != context.address());
     let requests = others.map(|to| (to, temporary::Request::Overflow)).collect();
     let mut sizes = Vec::new();
     for (_, response) in rpc::gather(context, requests, OVERFLOW_CHECK_INTERVAL).await {

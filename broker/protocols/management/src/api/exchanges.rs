@@ -3,25 +3,23 @@
 use std::collections::BTreeMap;
 
 use broker_messaging::declare;
-use broker_messaging::stats::{Count, gather};
+use broker_messaging::stats::gather;
+use broker_messaging::stats::report::ExchangeCounts;
 use broker_metadata::messaging::exchange::Exchange;
 use broker_metadata::messaging::vhost::Vhost;
-use futures_util::future::join;
 use serde_json::{Value, json};
 use wire::amqp::method::{ExchangeDeclare, ExchangeDelete};
 use wire::kafka::Uuid;
 
 use super::{Call, counts};
-use crate::document::{self, Object, short_string};
+use crate::document::{Object, short_string};
 use crate::response::{Failure, Response, Result};
 use crate::tables;
 
 #[derive(Default)]
 struct Stats {
-    /// The published messages and their routed copies, by virtual host and exchange.
-    counts: BTreeMap<(String, String), [Count; 2]>,
-    /// The unroutable messages that were dropped and returned, with the same keys.
-    unroutable: BTreeMap<(String, String), [Count; 2]>,
+    /// By virtual host and exchange.
+    counts: BTreeMap<(String, String), ExchangeCounts>,
     /// The number of messages in each delay queue whose host is available.
     delayed: BTreeMap<Uuid, u64>,
 }
@@ -96,9 +94,7 @@ async fn stats(call: &Call<'_>, exchanges: impl Iterator<Item = &Exchange>) -> S
     let delayed = reports
         .filter_map(|(queue, report)| report.map(|it| (queue.id, it.ready.total + it.unacknowledged.total)));
     let delayed = delayed.collect();
-    let (counts, unroutable) =
-        join(gather::exchanges(call.messaging), gather::unroutable(call.messaging)).await;
-    Stats { counts, unroutable, delayed }
+    Stats { counts: gather::exchanges(call.messaging).await, delayed }
 }
 
 fn describe(vhost: &Vhost, exchange: &Exchange, stats: &Stats) -> Value {
@@ -110,12 +106,13 @@ fn describe(vhost: &Vhost, exchange: &Exchange, stats: &Stats) -> Value {
         item["messages_delayed"] = (*delayed).into();
     }
     let key = (vhost.name.to_string(), exchange.name.to_string());
-    if let Some([published, routed]) = stats.counts.get(&key) {
-        item["message_stats"] = counts([("publish_in", *published), ("publish_out", *routed)]);
-        if let Some([dropped, returned]) = stats.unroutable.get(&key) {
-            let unroutable = counts([("drop_unroutable", *dropped), ("return_unroutable", *returned)]);
-            document::extend(&mut item["message_stats"], unroutable);
-        }
+    if let Some(&ExchangeCounts { published, routed, dropped, returned }) = stats.counts.get(&key) {
+        item["message_stats"] = counts([
+            ("publish_in", published),
+            ("publish_out", routed),
+            ("drop_unroutable", dropped),
+            ("return_unroutable", returned),
+        ]);
     }
     item
 }

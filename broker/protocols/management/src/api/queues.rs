@@ -7,13 +7,12 @@ use broker_config::ids::ShardAddress;
 use broker_messaging::declare;
 use broker_messaging::host::ConsumerStatus;
 use broker_messaging::stats::gather;
-use broker_messaging::stats::report::{ConnectionReport, PagedOut, QueueReport};
+use broker_messaging::stats::report::{ConnectionReport, QueueReport};
 use broker_metadata::access::{Action, VhostAction};
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage, QueueType};
 use broker_metadata::messaging::vhost::Vhost;
 use broker_metadata::view::Access;
 use broker_server::yielding;
-use futures_util::future::join;
 use serde_json::{Value, json};
 use wire::amqp::method::{QueueDeclare, QueueDelete};
 
@@ -28,9 +27,8 @@ pub(super) async fn list(call: &Call<'_>, vhost: Option<&str>) -> Result {
         if call.listing.matches(&queue.name) { queues.push(queue) } else { removed += 1 }
     })
     .await;
-    let (reports, paged_out) = reports(call, &queues).await;
-    let items =
-        queues.iter().zip(reports).map(|(queue, report)| describe(call, queue, report.as_ref(), &paged_out));
+    let reports = reports(call, &queues).await;
+    let items = queues.iter().zip(reports).map(|(queue, report)| describe(call, queue, report.as_ref()));
     call.listing.remaining(items, removed).await
 }
 
@@ -39,9 +37,9 @@ pub(super) async fn get(call: &Call<'_>, vhost: &str, name: &str) -> Result {
     let decision = call.topology.image.authorize(call.user.actor(), describing(vhost, name));
     decision.map_err(|_| Failure::not_authorized("User not authorised to access queue"))?;
     let queue = find(call, vhost, name)?;
-    let (mut reports, paged_out) = reports(call, std::slice::from_ref(queue)).await;
+    let mut reports = reports(call, std::slice::from_ref(queue)).await;
     let report = reports.pop().flatten();
-    let mut item = describe(call, queue, report.as_ref(), &paged_out);
+    let mut item = describe(call, queue, report.as_ref());
     if let Some(report) = report.filter(|_| call.has_stats()) {
         let connections = gather::consumer_connections(call.messaging, [&report].into_iter()).await;
         let consumers = report.consumers.iter().filter_map(|it| consumer(call, queue, it, &connections));
@@ -189,23 +187,11 @@ fn needs_reports(call: &Call<'_>) -> bool {
     call.has_stats() || call.request.flag("enable_queue_totals")
 }
 
-async fn reports(
-    call: &Call<'_>,
-    queues: &[Arc<QueueDefinition>],
-) -> (Vec<Option<QueueReport>>, BTreeMap<[u8; 16], PagedOut>) {
-    if needs_reports(call) {
-        join(gather::queues(call.messaging, queues), gather::paged_out(call.messaging, queues)).await
-    } else {
-        (vec![None; queues.len()], BTreeMap::new())
-    }
+async fn reports(call: &Call<'_>, queues: &[Arc<QueueDefinition>]) -> Vec<Option<QueueReport>> {
+    if needs_reports(call) { gather::queues(call.messaging, queues).await } else { vec![None; queues.len()] }
 }
 
-fn describe(
-    call: &Call<'_>,
-    queue: &QueueDefinition,
-    report: Option<&QueueReport>,
-    paged_out: &BTreeMap<[u8; 16], PagedOut>,
-) -> Value {
+fn describe(call: &Call<'_>, queue: &QueueDefinition, report: Option<&QueueReport>) -> Value {
     let topology = &call.topology;
     let policy =
         queue.settings.policy.as_ref().and_then(|name| topology.vhost(&queue.vhost)?.policies.get(name));
@@ -242,7 +228,7 @@ fn describe(
             "message_stats": message_stats(report),
         });
         extend(&mut item, stats);
-        extend(&mut item, storage(queue, report, paged_out.get(&queue.id.0).copied().unwrap_or_default()));
+        extend(&mut item, storage(queue, report));
     }
     item
 }
@@ -250,7 +236,8 @@ fn describe(
 /// Returns the sizes of a queue. A store knows only their total, so it is divided by the numbers of messages.
 ///
 /// The messages of a temporary queue are in memory or paged out, the oldest first. All others count as persistent.
-fn storage(queue: &QueueDefinition, report: &QueueReport, paged_out: PagedOut) -> Value {
+fn storage(queue: &QueueDefinition, report: &QueueReport) -> Value {
+    let paged_out = report.paged_out;
     let (ready, unacknowledged, bytes) = (report.ready.total, report.unacknowledged.total, report.bytes);
     let messages = ready + unacknowledged;
     let bytes_of = |count: u64| (u128::from(bytes) * u128::from(count) / u128::from(messages.max(1))) as u64;

@@ -76,7 +76,7 @@ pub(super) fn charge(client: &Client, bytes: usize) -> Outcome<Charge> {
         .context()
         .shard
         .ledger
-        .pool(Budget::AmqpConsumers)
+        .pool(Budget::MessagingConsumers)
         .try_charge(client.owner(), bytes)
         .ok_or_else(no_memory)
 }

@@ -28,9 +28,9 @@ use super::check_batch::CheckBatch;
 use super::check_schedule::{CheckSchedule, Span, slack_ms};
 use super::parking::Producer;
 use super::records::{StoredRecord, read_record, read_records};
+use crate::append::transfer;
 use crate::context::Context;
 use crate::limits::{CHECK_BATCHES_PER_SHARD_MAX, CHECKS_PER_BATCH_MAX};
-use crate::queue::transfer;
 
 /// The size after which no further half messages are read for a batch of check-backs.
 const READ_BYTES_MAX: usize = 512 << 10;

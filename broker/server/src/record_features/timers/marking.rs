@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use broker_config::topic_config::TopicConfig;
 use broker_metadata::topic_name::PARKING_SUFFIX;
-use broker_metadata::version::WITH_QUEUE_GUARANTEES;
 use broker_shard::batch_codec::{self, RECORDS_PER_YIELD};
 use broker_shard::error_codes::AppendError;
 use broker_shard::partition::{AppendHandle, AppendOptions, Partition, Role};
@@ -168,9 +167,6 @@ async fn inspect(
         delay_ms_max: config.delay_enable.then_some(config.delay_ms_max),
         accepts_commands: config.delay_enable || partition.log.flagged_offsets().is_some(),
         is_transactional: batch.header.attributes.is_transactional(),
-        accepts_transactional_halves: context
-            .shard
-            .with_image(|image| image.cluster_version() >= WITH_QUEUE_GUARANTEES),
     };
     // Parked half messages stay ordinary records when a file backup or MirrorMaker produces them again.
     let is_parking_topic = config.accepts_dead_letters

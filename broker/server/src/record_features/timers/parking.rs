@@ -17,7 +17,6 @@ use broker_controller::command::Mode;
 use broker_controller::commands::create_topic::CreateTopic;
 use broker_coordinator::producer_ids;
 use broker_metadata::topic_name::parking_topic;
-use broker_metadata::version::WITH_QUEUE_GUARANTEES;
 use broker_shard::PartitionId;
 use broker_shard::batch_codec::{self, RECORDS_PER_YIELD};
 use broker_shard::error_codes::AppendError;
@@ -40,10 +39,10 @@ use super::marking::apply_marks;
 use super::metrics::BatchCounts;
 use super::records::{StoredRecord, read_record, read_records};
 use super::{ReplicaTimers, Status};
+use crate::append::transfer;
 use crate::append::{local, record_append_metrics};
 use crate::context::Context;
 use crate::queue::dead_letters::{ENABLE_SETTING, HEADER_PREFIX};
-use crate::queue::transfer;
 
 /// The size of the half messages in one batch, unless a single one is larger.
 const BATCH_BYTES_MAX: usize = 256 << 10;
@@ -71,8 +70,6 @@ pub(super) struct Producer {
 /// The reason why half messages cannot be parked at the moment.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ParkError {
-    #[error("the cluster version is below {WITH_QUEUE_GUARANTEES}")]
-    Upgrading,
     #[error("the topic {0} cannot be created: {1}")]
     Create(String, String),
     #[error("the topic {0} must have {ENABLE_SETTING}=true, be writable, and be in the same namespace")]
@@ -131,9 +128,6 @@ impl ReplicaTimers {
         wanted: &[i64],
         last_producer: &mut Option<Producer>,
     ) -> Result<Option<i64>, ParkError> {
-        if context.shard.image().cluster_version() < WITH_QUEUE_GUARANTEES {
-            return Err(ParkError::Upgrading);
-        }
         if self.is_parking() {
             return if self.is_parking_stalled.get() { Err(ParkError::Stalled) } else { Ok(None) };
         }

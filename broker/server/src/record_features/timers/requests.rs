@@ -71,8 +71,6 @@ pub(super) struct Rules {
     /// Whether the partition may have records to which a command can refer.
     pub(super) accepts_commands: bool,
     pub(super) is_transactional: bool,
-    /// Whether all replicas roll back the half messages of an aborted transaction, which older versions do not.
-    pub(super) accepts_transactional_halves: bool,
 }
 
 /// The reason why a header is invalid.
@@ -147,7 +145,6 @@ pub fn check_header(name: &str, value: &[u8], config: &TopicConfig, now_ms: i64)
         delay_ms_max: config.delay_enable.then_some(config.delay_ms_max),
         accepts_commands: false,
         is_transactional: false,
-        accepts_transactional_halves: false,
     };
     parse_header((name.as_bytes(), Some(value)), &rules).map(drop)
 }
@@ -172,7 +169,7 @@ fn parse_header((name, value): HeaderView<'_>, rules: &Rules) -> Result<Option<R
     if !is_enabled {
         return Err("this header requires delay.enable=true on the topic".to_owned());
     }
-    if rules.is_transactional && !(kind == ReservedHeaders::HALF && rules.accepts_transactional_halves) {
+    if rules.is_transactional && kind != ReservedHeaders::HALF {
         return Err("this header is not allowed in a transaction".to_owned());
     }
     let is_valid = (1..=NAME_BYTES_MAX).contains(&value.len());
@@ -242,7 +239,6 @@ mod tests {
         delay_ms_max: Some(7_200_000),
         accepts_commands: true,
         is_transactional: false,
-        accepts_transactional_halves: true,
     };
 
     fn parsed(headers: &str, rules: &Rules) -> Result<Option<Request>, String> {
@@ -293,8 +289,6 @@ mod tests {
         assert!(parsed("x-deliver-at=1700000005", &RULES).unwrap_err().contains("looks like seconds"));
         let transactional = Rules { is_transactional: true, ..RULES };
         assert!(parsed("x-half-commit=1", &transactional).unwrap_err().contains("transaction"));
-        let upgrading = Rules { accepts_transactional_halves: false, ..transactional };
-        assert!(parsed("x-half=g", &upgrading).unwrap_err().contains("transaction"));
         let disabled = Rules { delay_ms_max: None, accepts_commands: false, ..RULES };
         assert!(parsed("x-half=g", &disabled).unwrap_err().contains("delay.enable"));
         assert_eq!(parsed("x-delay=soon", &disabled), Ok(None));

@@ -68,8 +68,14 @@ struct OpenTransaction {
 /// A [`TimerState`] in a snapshot. Bitmaps are in the portable Roaring format.
 #[derive(Archive, Serialize, Deserialize)]
 pub(super) struct StoredState {
-    /// The last bitmap is followed by [`TimerState::encode_extension`], which earlier versions omit and ignore.
-    bitmaps: [Vec<u8>; 4],
+    delayed: Vec<u8>,
+    undecided: Vec<u8>,
+    committed: Vec<u8>,
+    canceled: Vec<u8>,
+    parked: Vec<u8>,
+    parking: Vec<u8>,
+    parking_mark: i64,
+    own_writes: Range<i64>,
     transactions: Vec<(i64, Vec<u8>, Vec<Timer>)>,
 }
 
@@ -255,11 +261,15 @@ impl TimerState {
 
     pub(super) fn store(&self) -> StoredState {
         let transactions = self.transactions.iter();
-        let mut bitmaps =
-            [&self.delayed, &self.undecided, &self.committed, &self.canceled].map(encode_bitmap);
-        bitmaps[3].extend(self.encode_extension());
         StoredState {
-            bitmaps,
+            delayed: encode_bitmap(&self.delayed),
+            undecided: encode_bitmap(&self.undecided),
+            committed: encode_bitmap(&self.committed),
+            canceled: encode_bitmap(&self.canceled),
+            parked: encode_bitmap(&self.parked),
+            parking: encode_bitmap(&self.parking),
+            parking_mark: self.parking_mark,
+            own_writes: self.own_writes.clone(),
             transactions: transactions
                 .map(|(producer, open)| (*producer, encode_bitmap(&open.offsets), open.overdue.clone()))
                 .collect(),
@@ -269,38 +279,23 @@ impl TimerState {
     /// Returns `None` if a bitmap is malformed.
     pub(super) fn restore(stored: StoredState) -> Option<Self> {
         let decode = |bytes: Vec<u8>| RoaringTreemap::deserialize_from(&bytes[..]).ok();
-        let [delayed, undecided, committed, canceled] = stored.bitmaps;
-        let mut rest = &canceled[..];
         let mut state = Self {
-            delayed: decode(delayed)?,
-            undecided: decode(undecided)?,
-            committed: decode(committed)?,
-            canceled: RoaringTreemap::deserialize_from(&mut rest).ok()?,
+            delayed: decode(stored.delayed)?,
+            undecided: decode(stored.undecided)?,
+            committed: decode(stored.committed)?,
+            canceled: decode(stored.canceled)?,
+            parked: decode(stored.parked)?,
+            parking: decode(stored.parking)?,
+            parking_mark: stored.parking_mark,
+            own_writes: stored.own_writes,
             ..Self::default()
         };
-        if !rest.is_empty() {
-            state.decode_extension(rest)?;
-        }
         for (producer, offsets, overdue) in stored.transactions {
             let offsets = decode(offsets)?;
             state.transactional |= &offsets;
             state.transactions.insert(producer, OpenTransaction { offsets, overdue });
         }
         Some(state)
-    }
-
-    /// Encodes the fields that were added after the layout of [`StoredState`] was fixed.
-    fn encode_extension(&self) -> Vec<u8> {
-        let offsets = [self.parking_mark, self.own_writes.start, self.own_writes.end].map(i64::to_le_bytes);
-        [encode_bitmap(&self.parked), encode_bitmap(&self.parking), offsets.concat()].concat()
-    }
-
-    fn decode_extension(&mut self, mut bytes: &[u8]) -> Option<()> {
-        self.parked = RoaringTreemap::deserialize_from(&mut bytes).ok()?;
-        self.parking = RoaringTreemap::deserialize_from(&mut bytes).ok()?;
-        let [mark, start, end] = bytes.as_chunks::<8>().0.first_chunk::<3>()?.map(i64::from_le_bytes);
-        (self.parking_mark, self.own_writes) = (mark, start..end);
-        Some(())
     }
 }
 
@@ -358,13 +353,6 @@ mod tests {
             (state.status(1), state.parking(), state.oldest_unresolved()),
             (Status::Parked, None, None)
         );
-    }
-
-    #[test]
-    fn snapshot_without_the_extension_is_restored() {
-        let bitmaps = [1_u64, 2, 3, 4].map(|offset| encode_bitmap(&RoaringTreemap::from([offset])));
-        let state = TimerState::restore(StoredState { bitmaps, transactions: Vec::new() }).unwrap();
-        assert_eq!((state.status(4), state.parking()), (Status::Canceled, None));
     }
 
     #[test]

@@ -88,7 +88,7 @@ class Queues(MetricsTest):
         def used_bytes():
             urls = [f"http://127.0.0.1:{node.admin_port}/metrics" for node in self.broker.nodes]
             lines = [line for url in urls for line in requests.get(url, timeout=TIMEOUT).text.splitlines()]
-            lines = [line for line in lines if line.startswith("corelane_memory_used_bytes") and '"amqp_' in line]
+            lines = [line for line in lines if line.startswith("corelane_memory_used_bytes") and '"messaging_' in line]
             # The read cache keeps the records of the stored queues that other tests left behind.
             return sum(int(line.split()[-1]) for line in lines if "messaging_read_cache" not in line)
 

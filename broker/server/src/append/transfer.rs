@@ -9,14 +9,14 @@ use std::rc::Rc;
 use broker_config::topic_config::TopicConfig;
 use broker_shard::PartitionId;
 use broker_shard::partition::Partition;
-use broker_shard::queues::{QueueRequest, QueueResponse};
+use broker_shard::rpc::TransferRequest;
 use broker_shard::validate::{self, PreparedBatch, Rejection, ValidationDepth};
 use bytes::Bytes;
 use reactor::resource::ClientKey;
 use wire::kafka::ErrorCode;
 
-use crate::append::local::{self, APPEND_TIMEOUT};
-use crate::append::record_append_metrics;
+use super::local::{self, APPEND_TIMEOUT};
+use super::record_append_metrics;
 use crate::context::Context;
 use crate::rpc;
 
@@ -30,24 +30,27 @@ pub(crate) async fn append_once(
     target: PartitionId,
     batch: Bytes,
 ) -> Result<(), ErrorCode> {
-    match rpc::call_leader(context, target, QueueRequest::Append(target.into(), batch)).await {
-        Some(QueueResponse::Appended(result)) => {
-            result.map_err(|code| ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError))
-        }
-        _ => Err(ErrorCode::LeaderNotAvailable),
-    }
+    let result = rpc::call_leader(context, target, TransferRequest { target: target.into(), batch }).await;
+    let result = result.ok_or(ErrorCode::LeaderNotAvailable)?;
+    result.map_err(|code| ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError))
 }
 
 /// Serves [`append_once`] on the shard that leads the target.
-pub(super) async fn serve(context: &Context, target: PartitionId, batch: Bytes) -> Result<(), ErrorCode> {
-    let partition = context.shard.partition(target).ok_or(ErrorCode::NotLeaderOrFollower)?;
-    let appended =
-        reactor::timeout(context.shard.disk_timeout(APPEND_TIMEOUT), append(context, &partition, batch))
-            .await;
+pub(crate) async fn serve(context: &Context, request: TransferRequest) -> Result<(), ErrorCode> {
+    let partition = context.shard.partition(request.target.into()).ok_or(ErrorCode::NotLeaderOrFollower)?;
+    let appended = reactor::timeout(
+        context.shard.disk_timeout(APPEND_TIMEOUT),
+        append_unless_repeated(context, &partition, request.batch),
+    )
+    .await;
     appended.unwrap_or(Err(ErrorCode::RequestTimedOut))
 }
 
-async fn append(context: &Context, partition: &Partition, batch: Bytes) -> Result<(), ErrorCode> {
+async fn append_unless_repeated(
+    context: &Context,
+    partition: &Partition,
+    batch: Bytes,
+) -> Result<(), ErrorCode> {
     let mut options = local::options(batch.len(), ClientKey::UNKNOWN);
     if partition.config().accepts_dead_letters {
         options.purpose = partition.log.forwarding_purpose(batch.len());
