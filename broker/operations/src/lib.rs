@@ -4,8 +4,9 @@
 //! and the tools that invoke it. Both travel as JSON. Most responses are also the output of `--json` and of the admin
 //! API, so their field names are a public interface.
 //!
-//! All encoding goes through [`to_json`] and [`from_json`]. That orders the keys of every object by name, and compiles
-//! one serializer and one deserializer for each type.
+//! All encoding goes through [`to_json`], [`to_json_text`] and [`from_json`], so that few serializers are compiled for
+//! each type.
+#![forbid(unsafe_code)]
 
 pub mod access;
 pub mod backup;
@@ -76,12 +77,18 @@ impl<T> Page<T> {
     }
 }
 
-/// Converts a request, a response or a part of one to JSON.
+/// Converts a request, a response or a part of one to JSON, with the keys of every object ordered by name.
 ///
 /// # Panics
 /// Panics if the type has a map whose keys are neither strings nor numbers.
 pub fn to_json<T: Serialize + ?Sized>(message: &T) -> Value {
     serde_json::to_value(message).unwrap_or_else(|error| panic!("a message has no JSON form: {error}"))
+}
+
+/// Like [`to_json`], but writes text without building a document first. A shard can thus encode a large response
+/// without a long pause. The keys are in no particular order.
+pub fn to_json_text<T: Serialize>(message: &T) -> String {
+    serde_json::to_string(message).unwrap_or_else(|error| panic!("a message has no JSON form: {error}"))
 }
 
 /// Converts JSON to a request or a response. Unknown fields are ignored, so that a later release can add some.

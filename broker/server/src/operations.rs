@@ -12,7 +12,7 @@ use broker_config::ids::{NodeId, ShardAddress, ShardId};
 use broker_controller::command::{Command, CommandError, Mode};
 use broker_metadata::session::Session;
 use broker_metadata::view::Access;
-use broker_operations::{Operation, from_json, to_json};
+use broker_operations::{Operation, from_json, to_json, to_json_text};
 use broker_shard::rpc::OperationRequest;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
@@ -84,14 +84,14 @@ pub fn invalid(message: impl Into<String>) -> CommandError {
     CommandError::new(ErrorCode::InvalidRequest, message)
 }
 
-/// Authorizes and serves a client's request.
+/// Authorizes and serves a client's request, and returns the response as JSON text.
 pub async fn serve_client(
     context: &Rc<Context>,
     session: Session,
     client_key: ClientKey,
     operation: &str,
     body: &[u8],
-) -> Reply<Value> {
+) -> Reply<String> {
     let handler = context.operations.for_clients.get(operation).ok_or_else(|| unknown(operation))?;
     if let Some(access) = handler.access {
         context.shard.with_view(&session, |view| view.authorize_cluster(access))?;
@@ -151,7 +151,7 @@ pub(crate) async fn serve_peer(context: Rc<Context>, request: OperationRequest) 
     // A shard that is still starting has not registered its handlers.
     let handler = context.operations.for_peers.get(&operation)?;
     let reply = handler.run(Caller { context, session: Session::INTERNAL, client_key: None }, body).await;
-    let reply = reply.and_then(|body| encode(&Value::Array(vec![0.into(), body])));
+    let reply = reply.and_then(|body| check_size(format!("[0,{body}]")));
     Some(reply.unwrap_or_else(|error| json!([error.code.code(), error.message]).to_string().into()))
 }
 
@@ -175,7 +175,7 @@ struct Handler {
     start: Rc<StartHandler>,
 }
 
-type StartHandler = dyn Fn(Caller, Value) -> serde_json::Result<LocalBoxFuture<'static, Reply<Value>>>;
+type StartHandler = dyn Fn(Caller, Value) -> serde_json::Result<LocalBoxFuture<'static, Reply<String>>>;
 
 impl Handler {
     fn new<O: Operation, F: Future<Output = Reply<O::Response>> + 'static>(
@@ -184,12 +184,12 @@ impl Handler {
     ) -> Self {
         let start: Rc<StartHandler> = Rc::new(move |caller, body| {
             let response = Box::pin(handler(caller, from_json(body)?));
-            Ok(Box::pin(async move { Ok(to_json(&response.await?)) }))
+            Ok(Box::pin(async move { Ok(to_json_text(&response.await?)) }))
         });
         Self { access, start }
     }
 
-    async fn run(&self, caller: Caller, body: Value) -> Reply<Value> {
+    async fn run(&self, caller: Caller, body: Value) -> Reply<String> {
         // A request without arguments may be `null`.
         let body = if body.is_null() { json!({}) } else { body };
         let response = (self.start)(caller, body)
@@ -237,7 +237,7 @@ fn gather_json<'a>(
 }
 
 fn encode_request(operation: &str, body: &Value) -> Reply<OperationRequest> {
-    encode(&json!([operation, body])).map(OperationRequest)
+    check_size(json!([operation, body]).to_string()).map(OperationRequest)
 }
 
 fn decode_reply(from: ShardAddress, response: Option<&Bytes>) -> Reply<Value> {
@@ -257,9 +257,9 @@ fn decode_response<T: serde::de::DeserializeOwned>(from: ShardAddress, reply: Re
     })
 }
 
-/// Encodes a message to another shard.
-fn encode(message: &Value) -> Reply<Bytes> {
-    let (text, limit) = (message.to_string(), OPERATION_CALL_BYTES_MAX);
+/// Checks the size of a message to another shard.
+fn check_size(text: String) -> Reply<Bytes> {
+    let limit = OPERATION_CALL_BYTES_MAX;
     if text.len() > limit {
         let message = format!("A message between nodes has {} bytes, but the limit is {limit}.", text.len());
         return Err(CommandError::new(ErrorCode::MessageTooLarge, message));

@@ -37,9 +37,9 @@ impl Management {
             let (error, body) =
                 match operations::serve_client(context, session, key, &request.path, &request.body).await {
                     Ok(body) => (ErrorCode::None, body),
-                    Err(error) => (error.code, serde_json::json!({ "reason": error.message })),
+                    Err(error) => (error.code, serde_json::json!({ "reason": error.message }).to_string()),
                 };
-            let body = body.to_string().into();
+            let body = body.into();
             return ManagementResponse { throttle_time_ms: 0, error_code: error.code(), status: 0, body };
         }
         let shard = &self.messaging.context.shard;
