@@ -160,6 +160,7 @@ const STORAGE_LAYERS: [&[&str]; 13] = [
         "commit_rate",
         "dir_listing",
         "disk_claims",
+        "format",
         "options",
     ],
     &["data_dir", "producer_state"],
