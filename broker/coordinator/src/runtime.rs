@@ -125,8 +125,8 @@ pub struct GroupRuntime {
 impl GroupRuntime {
     /// Starts the runtime for a partition that this shard leads.
     ///
-    /// Requests are rejected until the log is fully read and committed. If the log may already contain records,
-    /// `topics` must be the current metadata.
+    /// Requests are rejected until the log is fully read and committed, and [`Shared::on_listening`] has been called.
+    /// If the log may already contain records, `topics` must be the current metadata.
     pub fn start(
         partition: Rc<Partition>,
         shared: Rc<Shared>,
@@ -388,6 +388,7 @@ impl GroupRuntime {
         let loaded = load::with_retries(&self.partition, || self.is_stopped(), replay, on_failure).await;
         let Some(contents) = loaded else { return false };
         self.partition.mark_loaded(self.epoch);
+        self.shared.wait_until_listening().await;
         // Uncommitted records may still be truncated, so no client may see them yet.
         let bounds = self.partition.bounds();
         let end =

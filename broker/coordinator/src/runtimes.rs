@@ -1,6 +1,6 @@
 //! The group runtimes of one shard: one for each `__consumer_offsets` partition that the shard leads.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use broker_metadata::image::MetadataImage;
 use broker_shard::partition::Partition;
 use broker_shard::shard::Shard;
 use reactor::resource::FairSemaphore;
+use reactor::sync::Notify;
 use wire::kafka::Uuid;
 
 use super::group::consumer::Catalog;
@@ -28,11 +29,13 @@ pub struct Shared {
     pub(super) heavy_commits: Rc<FairSemaphore>,
     /// The source of topic metadata. `None` in some tests.
     pub(super) shard: Option<Rc<Shard>>,
+    is_listening: Cell<bool>,
+    listening: Notify,
 }
 
 impl TopicSource for Shard {
-    fn topic_exists(&self, name: &str, id: &Uuid) -> bool {
-        self.has_topic(name, id)
+    fn topic_exists(&self, _name: &str, id: &Uuid) -> bool {
+        self.has_topic_id(id)
     }
 
     fn catalog(&self) -> Arc<dyn Catalog> {
@@ -50,7 +53,24 @@ impl Shared {
             queue_jobs: async_channel::unbounded(),
             heavy_commits: FairSemaphore::new(limits::HEAVY_COMMIT_BYTES_MAX),
             shard,
+            is_listening: Cell::new(false),
+            listening: Notify::new(),
         })
+    }
+
+    /// Lets the runtimes serve, because clients can now reach the node.
+    ///
+    /// A runtime loads its log before that, but starts no timer. Otherwise the sessions of its members would expire
+    /// while a slower shard is still recovering.
+    pub fn on_listening(&self) {
+        self.is_listening.set(true);
+        self.listening.notify_all();
+    }
+
+    pub(super) async fn wait_until_listening(&self) {
+        while !self.is_listening.get() {
+            self.listening.notified().await;
+        }
     }
 
     /// Returns the current metadata image, if there is a shard.
@@ -79,6 +99,11 @@ impl GroupRuntimes {
             .borrow_mut()
             .entry(partition.id.index)
             .or_insert_with(|| GroupRuntime::start(partition.clone(), self.shared.clone(), topics));
+    }
+
+    /// See [`Shared::on_listening`].
+    pub fn on_listening(&self) {
+        self.shared.on_listening();
     }
 
     /// Returns the runtime of a partition, if this shard leads it.

@@ -94,6 +94,7 @@ pub async fn open_on(
 ) -> Rc<GroupRuntime> {
     let policy = GroupPolicy { group_id_bytes_max: usize::MAX, ..GroupPolicy::default() };
     let shared = Shared::new(policy, 1 << 30, shard);
+    shared.on_listening();
     let runtime = GroupRuntime::start(partition.clone(), shared, topics);
     wait_until_serving(&runtime).await;
     runtime

@@ -248,10 +248,9 @@ impl Shard {
         self.image.borrow().acls().generation()
     }
 
-    /// Returns whether a topic exists. Looks it up by `id`, or by `name` if `id` is zero.
-    pub fn has_topic(&self, name: &str, id: &Uuid) -> bool {
-        let image = self.image.borrow();
-        if id.is_zero() { image.topic(name).is_some() } else { image.topic_by_id(id).is_some() }
+    /// Returns whether a topic with this ID exists.
+    pub fn has_topic_id(&self, id: &Uuid) -> bool {
+        self.image.borrow().has_topic_id(id)
     }
 
     /// Applies the next metadata image.

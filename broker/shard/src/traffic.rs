@@ -81,7 +81,7 @@ impl PartitionScanner {
         scan.traffic.reserve_exact(self.totals.len());
         let mut deleted = Vec::new();
         for (topic, total) in &self.totals {
-            if shard.has_topic("", topic) {
+            if shard.has_topic_id(topic) {
                 scan.traffic.push((*topic, *total));
             } else {
                 deleted.push(*topic);

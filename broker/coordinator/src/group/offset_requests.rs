@@ -317,9 +317,8 @@ fn topic_offsets(
 ) -> OffsetFetchResponseTopics {
     let lookup = |partition: &i32| {
         let committed = offsets.and_then(|offsets| offsets.get(&topic.name, *partition));
-        let same_topic = |value: &&OffsetCommitValue| {
-            value.topic_id.is_zero() || topic.topic_id.is_zero() || value.topic_id == topic.topic_id
-        };
+        let same_topic =
+            |value: &&OffsetCommitValue| topic.topic_id.is_zero() || value.topic_id == topic.topic_id;
         partition_response(*partition, committed.filter(same_topic))
     };
     OffsetFetchResponseTopics {

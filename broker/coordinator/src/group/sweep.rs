@@ -26,7 +26,7 @@ use crate::limits;
 
 /// Provides the current set of topics. Offsets of any other topic are obsolete.
 pub trait TopicSource {
-    /// Returns whether a topic with this ID exists. If the ID is zero, looks up the name instead.
+    /// Returns whether the topic with this name and ID exists.
     fn topic_exists(&self, name: &str, id: &Uuid) -> bool;
 
     /// Returns a snapshot of the current topics.

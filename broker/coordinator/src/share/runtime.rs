@@ -128,7 +128,7 @@ impl ShareRuntime {
     }
 
     fn topic_exists(&self, key: PartitionId) -> bool {
-        self.log.shard.has_topic("", &key.topic)
+        self.log.shard.has_topic_id(&key.topic)
     }
 
     /// Rejects a new entry at the memory limit. Existing entries always accept writes, so that consumers can

@@ -102,6 +102,23 @@ async fn force_partial_append(runtime: &Rc<GroupRuntime>, group: &Str) {
 }
 
 #[test]
+fn runtime_starts_its_timers_only_once_the_node_listens() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().to_path_buf();
+    let run = move || async move {
+        let shared = Shared::new(GroupPolicy::default(), 1 << 30, None);
+        let runtime = GroupRuntime::start(partitions(&path, 1).await.remove(0), shared.clone(), None);
+        let early = reactor::timeout(Duration::from_millis(200), wait_until_serving(&runtime)).await;
+        assert!(early.is_err(), "sessions began to expire before any member could connect");
+        let listening_since = reactor::now();
+        shared.on_listening();
+        wait_until_serving(&runtime).await;
+        assert!(runtime.serving_since().unwrap() >= listening_since);
+    };
+    Builder::new("test").run(run).unwrap();
+}
+
+#[test]
 fn state_matches_log_after_partial_deletion() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().to_path_buf();
@@ -553,6 +570,7 @@ fn runtime_stops_on_leadership_loss_and_successor_waits_for_commit() {
         assert_eq!(rejected.topics[0].partitions[0].error_code, ErrorCode::NotCoordinator.code());
 
         let shared = Shared::new(GroupPolicy::default(), 1 << 30, None);
+        shared.on_listening();
         let next = GroupRuntime::start(partition.clone(), shared, None);
         let early = reactor::timeout(Duration::from_millis(200), wait_until_serving(&next)).await;
         assert!(early.is_err(), "the runtime served uncommitted state");

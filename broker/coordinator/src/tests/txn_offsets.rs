@@ -72,6 +72,7 @@ fn concurrent_txn_commits_keep_append_queue_bounded() {
     let options = StoreOptions::new(dir.path(), 0);
     let run = move || async move {
         let shared = Shared::new(GroupPolicy::default(), 1 << 30, None);
+        shared.on_listening();
         let runtime = GroupRuntime::start(partitions_with(options, 1).await.remove(0), shared.clone(), None);
         wait_until_serving(&runtime).await;
         let end = |id| {

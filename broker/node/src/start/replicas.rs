@@ -395,6 +395,7 @@ mod tests {
             let shard = Rc::new(shard_with(&path, image(&[(OFFSETS_TOPIC, 1)])).await);
             let config = broker_config::BrokerConfig::new((**shard.image().settings()).clone()).unwrap();
             let groups = GroupRuntimes::new(Shared::new(GroupPolicy::default(), 1 << 20, None));
+            groups.on_listening();
             let transactions = &TransactionRuntimes::new(Rc::clone(&shard), &config.transaction);
             let parts = ShardParts {
                 transactions,

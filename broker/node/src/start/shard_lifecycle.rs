@@ -143,6 +143,7 @@ pub(super) async fn run(setup: ShardSetup) {
     if listen.recv().await.is_err() {
         return;
     }
+    context.groups.on_listening();
     monitor::spawn(&context);
     broker_server::namespaces::start(&context);
     broker_server::discards::start(&context);

@@ -76,7 +76,7 @@ impl Store {
             let value = self.runtime.with_coordinator(|groups, _| {
                 let topic = image.topic_by_id(&Uuid(queue.topic))?;
                 let value = groups.committed_offset(&self.group, &topic.name, queue.index)?;
-                (value.topic_id.is_zero() || value.topic_id == topic.id).then_some(value)
+                (value.topic_id == topic.id).then_some(value)
             })?;
             states.push(value.map_or(Stored { queue, offset: -1, owner: None, is_stale: true }, |value| {
                 Stored {
