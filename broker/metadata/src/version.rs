@@ -110,8 +110,8 @@ pub fn unsupported_version_message(cluster: u8, newest: u8) -> String {
     if newest < OLDEST {
         return format!(
             "a node with cluster version {newest} is a development build before 0.1.0, and cannot share a cluster with \
-             a release; with that build running, move its data with `corelane backup export` and `import`, a link, or \
-             `corelane amqp shovel`; see docs/operations/rolling-upgrades.md"
+             a release; with that build running, move its data with a link, then `corelane backup export` and `import`, \
+             then `corelane amqp shovel`; see docs/operations/rolling-upgrades.md"
         );
     }
     format!(

@@ -52,6 +52,8 @@ fn parse(row: &Value) -> Queue {
         State::Skipped("it is auto-delete, so an interruption would delete its messages")
     } else if row["type"] == "stream" {
         State::Skipped("it is a stream, which keeps consumed messages")
+    } else if row["arguments"]["x-source"].is_string() {
+        State::Skipped("it reads a topic (x-source), so copy that topic with a link")
     } else {
         State::Unfinished
     };
@@ -121,4 +123,19 @@ fn fetch(source: &Endpoint, args: &ShovelArgs) -> Result<Vec<Value>, CliError> {
         ),
     };
     Err(CliError::Failed(format!("cannot list the source's queues at {base}: {reason}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Publishing to such a queue appends to its topic, so moving it would repeat records for every other reader.
+    #[test]
+    fn queue_that_reads_a_topic_is_skipped() {
+        let queue = |arguments| parse(&json!({ "name": "jobs", "arguments": arguments }));
+        assert!(matches!(queue(json!({ "x-source": "orders" })).status().state, State::Skipped(_)));
+        assert!(matches!(queue(json!({ "x-max-length": 5 })).status().state, State::Unfinished));
+    }
 }
