@@ -150,6 +150,7 @@ fn interrupted_run_reports_partial_results() {
     ] {
         // Wait for a response so that there is something to report.
         let api = if line.starts_with("consume") { ApiKey::Fetch } else { ApiKey::Produce };
+        let spawned_at = Instant::now();
         let child = fixture.spawn_and_wait_for(&format!("{line} --json run.json"), api);
         let signaled_at = Instant::now();
         assert!(Command::new("kill").args([signal, &child.id().to_string()]).status().unwrap().success());
@@ -171,7 +172,7 @@ fn interrupted_run_reports_partial_results() {
         let done = part["results"]["records"].as_u64().unwrap();
         assert_eq!(sum(&part["intervals"], "records"), done, "{line}");
         assert!(done > 0 || line.starts_with("consume"), "{line}");
-        assert!(part["seconds"].as_f64() < Some(6.0), "{line}");
+        assert!(part["seconds"].as_f64() <= Some(spawned_at.elapsed().as_secs_f64()), "{line}");
     }
 }
 
