@@ -122,3 +122,15 @@ fn restore_keeps_the_durability_that_topics_have_inherited() {
     assert_eq!(contents(&new, "t"), "0:record");
     assert_eq!(new.json("status")["async_topics"], 0);
 }
+
+#[test]
+fn setting_is_accepted_for_topics_nodes_namespaces_and_policies() {
+    let broker = Broker::spawn(&SMALL);
+    let cli = broker.cli();
+    cli.ok("topic create altered");
+    cli.ok("topic alter altered -c durability=async");
+    cli.ok("topic create created -c durability=async");
+    cli.ok("config set durability=async");
+    cli.ok("namespace create acme --default durability=async");
+    cli.ok("amqp policy set fast . durability=async");
+}

@@ -140,7 +140,7 @@ fn data_files_are_accessible_only_to_owner() {
         }
     }
     assert!(file_count > 5);
-    // Simulate a directory created by an older version.
+    // Simulate a directory that was copied with wider permissions.
     let topics = data.join("topics");
     fs::set_permissions(&topics, fs::Permissions::from_mode(0o755)).unwrap();
     broker.restart();

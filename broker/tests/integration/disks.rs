@@ -85,7 +85,7 @@ fn partitions_stay_on_their_disks_when_the_core_count_changes() {
     assert_topic_contains(broker.bootstrap(), TOPIC, PARTITIONS, &records);
     for dir in &dirs {
         assert_eq!(fs::read_dir(dir.join("topics")).unwrap().count(), 3);
-        // Older versions accept only a file that consists of the version line.
+        // The lines after the version identify the disk.
         assert!(fs::read_to_string(dir.join("format")).unwrap().lines().count() > 1);
     }
 }

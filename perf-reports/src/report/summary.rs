@@ -75,7 +75,7 @@ impl Report {
         Ok(format!(
             "{before}{BEGIN}\n\n![{title}]({link}/chart.svg)\n\n\
              Dots are medians and whiskers are the range of {rounds} interleaved rounds. The \
-             [full report]({link}/README.md) lists all [{lost} losses]({link}/README.md#where-corelane-loses). \
+             [full report]({link}/README.md) lists [{lost} losses]({link}/README.md#where-corelane-loses). \
              Corelane meets {met} of {targets} performance targets.\n\n{END}{after}"
         ))
     }

@@ -57,7 +57,7 @@ messages! {
         core_loads: Vec<Float64> [0+],
         /// The settings that must be the same on all nodes. They require `DescribeConfigs` on the cluster.
         settings: Vec<SharedSetting> [0+],
-        /// The I/O backend: `io_uring` or `epoll`. It requires Describe on the cluster, and older nodes omit it.
+        /// The I/O backend: `io_uring` or `epoll`. It requires Describe on the cluster.
         io_backend: Str [0+ tag 10010],
     }
 
@@ -79,7 +79,7 @@ messages! {
         idle_ms: i64 [0+],
         /// The total bytes received and sent.
         transferred_bytes: i64 [0+],
-        /// `kafka`, `amqp`, `mqtt`, `stomp` or `management`. Older brokers leave it empty.
+        /// `kafka`, `amqp`, `mqtt`, `stomp` or `management`.
         protocol: Str [0+ tag 0],
         /// The virtual host that an AMQP, MQTT or STOMP client has opened.
         vhost: Str [0+ tag 1],

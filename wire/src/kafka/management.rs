@@ -30,7 +30,7 @@ messages! {
     struct ManagementResponse {
         /// How long the client is throttled for a quota violation, in milliseconds (KIP-219).
         throttle_time_ms: i32 [0+],
-        /// `UNSUPPORTED_VERSION` below cluster version 10. All other failures are reported by `status` alone.
+        /// The error of an operation. The management API reports its failures by `status` alone.
         error_code: i16 [0+],
         /// The HTTP status code.
         status: i16 [0+],

@@ -15,7 +15,7 @@ impl Queue {
         &self.driver_state
     }
 
-    /// Stores opaque bytes with the next write. Brokers before cluster version 15 cannot load such a write.
+    /// Stores opaque bytes with the next write.
     pub fn set_driver_state(&mut self, state: Vec<u8>) {
         if state != self.driver_state {
             self.driver_state = state;

@@ -40,8 +40,6 @@ impl Queue {
 
     /// Passes a record that [`Self::first_ready_from`] has just returned. It stays ready, and keeps its place in the order
     /// of delivery. Returns `false`, without a change, if this may take memory and `may_grow` is not set.
-    ///
-    /// Brokers before cluster version 20 cannot load the writes of a queue that has skipped records.
     pub fn skip(&mut self, level: u8, offset: i64, may_grow: bool) -> bool {
         assert!(self.policy.order != DeliveryOrder::Key, "a skipped set has no keys");
         let is_tracked = self.records.get(offset) == Some(Entry::new(level));

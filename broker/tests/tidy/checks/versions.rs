@@ -41,11 +41,9 @@ fn check_versions(changelog: &str, oldest: u8, newest: u8) -> Result<(), String>
     if versions.first() != Some(&newest) {
         return Err(format!("the first section must name cluster version {newest}"));
     }
-    if let Some(pair) = versions.windows(2).find(|pair| !(pair[1]..=pair[1] + 1).contains(&pair[0])) {
-        return Err(format!(
-            "a release adds at most one cluster version, but {} follows {}",
-            pair[0], pair[1]
-        ));
+    if let Some([newer, older]) = versions.windows(2).find(|pair| !(pair[1]..=pair[1] + 1).contains(&pair[0]))
+    {
+        return Err(format!("a release adds at most one cluster version, but {newer} follows {older}"));
     }
     if !versions.contains(&oldest) {
         return Err(format!("no release has cluster version {oldest}: change the format without a gate"));

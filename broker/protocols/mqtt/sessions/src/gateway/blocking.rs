@@ -51,9 +51,8 @@ impl Mqtt {
                     *reply = Reply::Done;
                     partition
                 }
-                Reply::Assigned { is_full: true, .. } => sender,
-                // If another limit was the cause, the first probe ends the block.
-                Reply::Failed(SessionError::QuotaExceeded) => sender,
+                // If another limit caused the failure, the first probe ends the block.
+                Reply::Assigned { is_full: true, .. } | Reply::Failed(SessionError::QuotaExceeded) => sender,
                 _ => continue,
             };
             if let Some(publication) = batch.publication(*number) {
