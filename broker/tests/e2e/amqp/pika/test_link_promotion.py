@@ -61,7 +61,11 @@ class Promotion(unittest.TestCase):
         self.link("--delay", "10s", may_describe=False)
         self.held_api = FETCH
         eventually(self.is_holding.is_set)
-        self.source.cli("acl", "delete", "--deny", "ANONYMOUS", "describe", "--cluster")
+        # The promotion needs the permission, and a principal without it cannot delete its own DENY.
+        node = self.source.nodes[0]
+        node.stop()
+        node.settings["super.users"] = "User:ANONYMOUS"
+        node.start()
         eventually(lambda: self.source.json("timers", "t")["pending"] == 0)
         self.target.cli("link", "promote", "old", "--wait", "0", check=False)
         self.released.set()
