@@ -189,7 +189,7 @@ pub struct Topic {
     pub source_topic: String,
     /// The state.
     pub state: State,
-    /// What needs an operator's attention.
+    /// The problems that need an operator's attention.
     pub reason: Option<String>,
     /// The mirror, unless the topic is [`State::Skipped`].
     #[serde(flatten)]
@@ -203,7 +203,7 @@ pub struct Mirror {
     pub partitions: usize,
     /// The number of offsets that a read-only mirror lacks, if that is known.
     pub lag: Option<i64>,
-    /// What the mirror lacks besides offsets.
+    /// The data other than offsets that the mirror lacks.
     pub note: Option<String>,
 }
 

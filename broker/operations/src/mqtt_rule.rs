@@ -92,7 +92,7 @@ pub struct Rule {
     pub mqtt_topic: String,
     /// The name of the Kafka topic.
     pub kafka_topic: String,
-    /// What a rule to Kafka uses as the key: `topic`, or a level such as `level 2`.
+    /// The source of the record key in a rule to Kafka: `topic`, or a level such as `level 2`.
     pub key: Option<String>,
     /// The user with whose permissions the rule runs.
     pub owner: String,

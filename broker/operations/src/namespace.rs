@@ -115,7 +115,7 @@ pub struct Namespace {
     /// The settings that are copied into new topics. Only [`Describe`] returns them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub defaults: Option<BTreeMap<String, String>>,
-    /// The users. Only [`Describe`] returns them, to those who administer the namespace or may describe the cluster.
+    /// The users. Only [`Describe`] returns them, to callers that administer the namespace or may describe the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub users: Option<Vec<User>>,
 }

@@ -1,4 +1,4 @@
-//! Replication state that Kafka's APIs omit (decision 0081). The node that receives a request answers it.
+//! Replication state that Kafka's APIs omit (decision 0081). The node that receives a request serves it.
 
 use serde_derive::{Deserialize, Serialize};
 

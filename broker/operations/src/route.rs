@@ -32,7 +32,7 @@ pub struct Test {
 pub struct Route {
     /// The queues that would get the message.
     pub queues: Vec<Participant>,
-    /// The topics to which the message would be appended, other than those that queues own.
+    /// The topics to which the message would be appended, except for the topics of queues.
     pub topics: Vec<Participant>,
     /// Whether there are more queues or topics.
     pub truncated: bool,

@@ -219,7 +219,7 @@ impl<E: Effects> Unsettled<E> {
         self.finish_commit(retired, false);
     }
 
-    /// Forgets the deliveries of all removed links, and gives `outcome` to those that have none.
+    /// Forgets the deliveries of all removed links, and gives `outcome` to each delivery without one.
     pub(crate) fn return_abandoned(&self, outcome: &Outcome) {
         self.by_id.borrow_mut().retain(|_, Delivery { link, receipt, is_retired, .. }| {
             if link.is_ended.get() && !*is_retired {

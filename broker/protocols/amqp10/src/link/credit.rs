@@ -38,7 +38,7 @@ impl Credit {
         self.remaining.get()
     }
 
-    /// Returns the number of further messages that the sender may add to those that are `waiting`.
+    /// Returns the number of further messages that the sender may add to the `waiting` messages.
     pub(super) fn available(&self, waiting: usize) -> u32 {
         if self.drain.get() == Drain::Finishing { 0 } else { self.remaining().saturating_sub(waiting as u32) }
     }

@@ -36,7 +36,7 @@ impl Leases {
         state.owner.is_some() && now < self.last_renewal(state.queue) + LOCK_LEASE
     }
 
-    /// Renews the locks that a client owns, and selects those that it may take. No owner may change between the read of
+    /// Renews the locks that a client owns, and selects the locks it may take. No owner may change between the read of
     /// `states` and [`Self::on_owner_stored`].
     pub(super) fn lock(&mut self, states: &[Stored], client_id: &str, now: Instant) -> Decision {
         let mut decision = Decision::default();

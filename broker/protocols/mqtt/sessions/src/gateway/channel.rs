@@ -33,7 +33,7 @@ use crate::{Mqtt, SessionError, SessionKey};
 
 pub(super) struct Channel {
     pub(super) partition: i32,
-    /// What the coordinator reported with its latest replies.
+    /// The state that the coordinator reported in its latest replies.
     pub(super) outstanding: Cell<Outstanding>,
     /// The latest generation in which all connections without a close reason are known to have had their sessions.
     pub(super) generation: Cell<Option<Generation>>,
