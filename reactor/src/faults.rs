@@ -30,7 +30,7 @@ pub enum FileOp {
     Read,
     /// Writing to a file or changing its length.
     Write,
-    /// Syncing a file or directory.
+    /// Syncing a file or directory, or writing out dirty pages.
     Sync,
     /// Preallocating disk space.
     Allocate,

@@ -12,7 +12,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use io_uring::types::FsyncFlags;
 
 use crate::buffer::{FixedBuffer, Memory};
-use crate::driver::file::{self as open_file, FixedRange, OpenFile};
+use crate::driver::file::{self as open_file, CacheRange, FixedRange, OpenFile};
 use crate::driver::ops::{Completion, Op, OpResources};
 use crate::driver::parts::Parts;
 use crate::executor;
@@ -443,6 +443,31 @@ impl File {
     /// Makes data and all attributes durable (`fsync`).
     pub async fn sync_all(&self) -> io::Result<()> {
         self.sync(FsyncFlags::empty()).await
+    }
+
+    /// Writes the dirty pages of a byte range to the device and waits for them (`sync_file_range`). An empty range
+    /// is a no-op, and one of 4 GiB or more extends to the end of the file.
+    ///
+    /// The data is not durable until it is synced, because this neither commits metadata nor flushes the device's
+    /// cache.
+    ///
+    /// # Errors
+    /// Reports a writeback error anywhere in the file, and consumes it: the next sync through this descriptor may
+    /// succeed although the data was never written. Treat an error as a failed sync.
+    pub async fn write_out(&self, range: Range<u64>) -> io::Result<()> {
+        let Some(range) = CacheRange::new(range) else { return Ok(()) };
+        self.tag.check(FileOp::Sync)?;
+        let operation = executor::with(|reactor| reactor.driver().write_out(&self.open, range));
+        completion_result(operation.await.result).map(drop)
+    }
+
+    /// Evicts the clean pages that lie entirely within a byte range from the page cache (`POSIX_FADV_DONTNEED`).
+    /// An empty range is a no-op, and one of 4 GiB or more extends to the end of the file.
+    ///
+    /// This is only a hint. Pages that are dirty or in use, for example by a socket, stay cached.
+    pub async fn drop_cached(&self, range: Range<u64>) {
+        let Some(range) = CacheRange::new(range) else { return };
+        executor::with(|reactor| reactor.driver().drop_cached(&self.open, range)).await;
     }
 
     /// Preallocates a range and extends the file to cover it (`fallocate`). Newly allocated bytes read as

@@ -1,6 +1,7 @@
 //! Open files, and the system calls on them that need no backend.
 
 use std::io;
+use std::ops::Range;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -107,6 +108,26 @@ pub(crate) struct FixedRange {
     pub(crate) filled: usize,
     pub(crate) count: usize,
     pub(crate) position: u64,
+}
+
+/// The flags with which `sync_file_range` writes every dirty page of a range and reports errors.
+pub(crate) const WRITE_OUT_FLAGS: u32 =
+    libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
+
+/// A byte range as `sync_file_range` and `posix_fadvise` take it.
+#[derive(Clone, Copy)]
+pub(crate) struct CacheRange {
+    pub(crate) position: u64,
+    /// The length, for which `io_uring` has 32 bits. Zero means up to the end of the file.
+    pub(crate) length: u32,
+}
+
+impl CacheRange {
+    /// Returns `None` for an empty range.
+    pub(crate) fn new(range: Range<u64>) -> Option<Self> {
+        let length = range.end.checked_sub(range.start).filter(|length| *length > 0)?;
+        Some(Self { position: range.start, length: u32::try_from(length).unwrap_or(0) })
+    }
 }
 
 /// Sets the length of a file. This waits for the file system journal, so it runs on a worker or a

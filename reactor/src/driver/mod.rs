@@ -38,7 +38,7 @@ use crate::pool_buffer::PoolBuffer;
 use crate::stats::Stats;
 use crate::wake::WakeState;
 use crate::{Backend, epoll, ring};
-use file::{FixedRange, OpenFile};
+use file::{CacheRange, FixedRange, OpenFile};
 use fixed::{BufferKind, Chunk, ChunkRequest, Region};
 use net::{AcceptQueue, SendParts, Socket};
 use ops::{Op, OpId, Ops};
@@ -128,6 +128,8 @@ dispatch! {
     fn write_parts(&self, file: &Arc<OpenFile>, parts: Parts, position: u64) -> Op;
     fn write_then_sync(&self, file: &Arc<OpenFile>, data: Bytes, position: u64) -> (Op, Op);
     fn sync(&self, file: &Arc<OpenFile>, flags: FsyncFlags) -> Op;
+    fn write_out(&self, file: &Arc<OpenFile>, range: CacheRange) -> Op;
+    fn drop_cached(&self, file: &Arc<OpenFile>, range: CacheRange) -> Op;
     fn allocate(&self, file: &Arc<OpenFile>, position: u64, length: u64, mode: AllocateMode) -> Op;
     fn open(&self, path: &Path, flags: i32) -> io::Result<Op>;
     fn make_dir(&self, path: &Path) -> io::Result<Op>;

@@ -15,7 +15,7 @@ use io_uring::types::FsyncFlags;
 use super::workers::{Job, JobClass};
 use super::{Driver, Submission, error_result, result_of};
 use crate::dir_syscalls;
-use crate::driver::file::{FixedRange, OpenFile};
+use crate::driver::file::{CacheRange, FixedRange, OpenFile, WRITE_OUT_FLAGS};
 use crate::driver::fixed::{BufferKind, Chunk, ChunkRequest, Region};
 use crate::driver::ops::{Op, OpId, OpResources};
 use crate::driver::parts::Parts;
@@ -136,6 +136,22 @@ impl Driver {
 
     pub(crate) fn sync(&self, file: &Arc<OpenFile>, flags: FsyncFlags) -> Op {
         self.offload(JobClass::Write, OpResources::File(file.clone()), sync_call(file, flags))
+    }
+
+    pub(crate) fn write_out(&self, file: &Arc<OpenFile>, range: CacheRange) -> Op {
+        let (descriptor, position, length) = (file.raw(), range.position as libc::off_t, range.length.into());
+        self.offload(JobClass::Write, OpResources::File(file.clone()), move || {
+            // SAFETY: No pointers are passed.
+            result_of(unsafe { libc::sync_file_range(descriptor, position, length, WRITE_OUT_FLAGS) })
+        })
+    }
+
+    pub(crate) fn drop_cached(&self, file: &Arc<OpenFile>, range: CacheRange) -> Op {
+        let (descriptor, position, length) = (file.raw(), range.position as libc::off_t, range.length.into());
+        self.offload(JobClass::Write, OpResources::File(file.clone()), move || {
+            // SAFETY: No pointers are passed. The call returns its errno.
+            -unsafe { libc::posix_fadvise(descriptor, position, length, libc::POSIX_FADV_DONTNEED) }
+        })
     }
 
     pub(crate) fn truncate(&self, file: &Arc<OpenFile>, length: u64) -> Op {

@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use io_uring::{opcode, squeue, types};
 
 use super::{Driver, fixed};
-use crate::driver::file::{FixedRange, OpenFile};
+use crate::driver::file::{CacheRange, FixedRange, OpenFile, WRITE_OUT_FLAGS};
 use crate::driver::fixed::Chunk;
 use crate::driver::ops::{Op, OpResources};
 use crate::driver::parts::Parts;
@@ -100,6 +100,18 @@ impl Driver {
         let entry = opcode::Fsync::new(file.target()).flags(flags).build();
         // SAFETY: The entry has no pointers, and the slot keeps the file open.
         unsafe { self.start(entry, OpResources::File(file.clone())) }
+    }
+
+    pub(crate) fn write_out(&self, file: &Arc<OpenFile>, range: CacheRange) -> Op {
+        let entry = opcode::SyncFileRange::new(file.target(), range.length).offset(range.position);
+        // SAFETY: The entry has no pointers, and the slot keeps the file open.
+        unsafe { self.start(entry.flags(WRITE_OUT_FLAGS).build(), OpResources::File(file.clone())) }
+    }
+
+    pub(crate) fn drop_cached(&self, file: &Arc<OpenFile>, range: CacheRange) -> Op {
+        let entry = opcode::Fadvise::new(file.target(), range.length.into(), libc::POSIX_FADV_DONTNEED);
+        // SAFETY: The entry has no pointers, and the slot keeps the file open.
+        unsafe { self.start(entry.offset(range.position).build(), OpResources::File(file.clone())) }
     }
 
     pub(crate) fn truncate(&self, file: &Arc<OpenFile>, length: u64) -> Op {

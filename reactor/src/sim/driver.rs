@@ -16,7 +16,7 @@ use super::disk::Handle;
 use super::net::Interest;
 use super::world::{Call, Event, Machine, World};
 use crate::buffer::{Memory, aligned};
-use crate::driver::file::{FixedRange, OpenFile};
+use crate::driver::file::{CacheRange, FixedRange, OpenFile};
 use crate::driver::fixed::{BufferKind, Chunk, ChunkRequest, Region};
 use crate::driver::net::{AcceptQueue, SendParts, Socket};
 use crate::driver::ops::{Op, OpId, OpResources, Ops};
@@ -183,6 +183,16 @@ impl Driver {
         self.on_disk(OpResources::File(file.clone()), |op| Event::Sync { reactor, op, handle, up_to })
     }
 
+    pub(crate) fn write_out(&self, file: &Arc<OpenFile>, range: CacheRange) -> Op {
+        let (handle, up_to) = (handle_number(file), self.machine.disk.borrow().last_sequence());
+        self.call(OpResources::File(file.clone()), Call::WriteOut { handle, range: byte_range(range), up_to })
+    }
+
+    pub(crate) fn drop_cached(&self, file: &Arc<OpenFile>, range: CacheRange) -> Op {
+        let handle = handle_number(file);
+        self.call(OpResources::File(file.clone()), Call::DropCached { handle, range: byte_range(range) })
+    }
+
     /// Starts a file system sync. The `io_uring` driver has no equivalent.
     pub(crate) fn sync_file_system(&self, file: &Arc<OpenFile>) -> Op {
         let (reactor, handle) = (self.key, handle_number(file));
@@ -297,6 +307,11 @@ impl Driver {
 
 fn handle_number(file: &OpenFile) -> u32 {
     file.simulated.as_ref().map_or(0, |handle| handle.number)
+}
+
+fn byte_range(range: CacheRange) -> Range<usize> {
+    let start = range.position as usize;
+    start..if range.length == 0 { usize::MAX } else { start + range.length as usize }
 }
 
 fn endpoint(socket: &Socket) -> u64 {

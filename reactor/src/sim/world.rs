@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::io;
 use std::net::IpAddr;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -29,7 +30,7 @@ use crate::task::Task;
 
 /// The range of the base-2 logarithm of a late write's delay in microseconds. The delay is log-uniform from
 /// 64 µs to 33 ms.
-const LATE_WRITE_DELAY_US_LOG2: std::ops::Range<u64> = 6..16;
+const LATE_WRITE_DELAY_US_LOG2: Range<u64> = 6..16;
 
 /// An event scheduled in virtual time.
 pub(crate) enum Event {
@@ -68,6 +69,8 @@ pub(crate) enum Call {
     Rename { from: PathBuf, to: PathBuf },
     Status(PathBuf),
     Allocate { handle: u32, end: u64, mode: AllocateMode },
+    WriteOut { handle: u32, range: Range<usize>, up_to: u64 },
+    DropCached { handle: u32, range: Range<usize> },
 }
 
 /// A simulated machine with one disk.
@@ -410,6 +413,8 @@ impl World {
             Call::Unlink { path, is_dir } => disk.unlink(&path, is_dir).map(|()| 0),
             Call::Rename { from, to } => disk.rename(&from, &to).map(|()| 0),
             Call::Allocate { handle, end, mode } => disk.allocate(handle, end, mode).map(|()| 0),
+            Call::WriteOut { handle, range, up_to } => disk.write_out(handle, range, up_to).map(|()| 0),
+            Call::DropCached { handle, range } => disk.drop_cached(handle, range).map(|()| 0),
             Call::Status(path) => disk.status(&path).map(|file| {
                 if let Some(OpResources::Path(arguments)) =
                     reactor.driver().ops().borrow_mut().resources_of(op)

@@ -20,6 +20,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::io;
+use std::ops::Range;
 use std::path::{Component, Path};
 use std::rc::Rc;
 
@@ -366,6 +367,23 @@ impl Disk {
         }
         self.flush(up_to);
         Ok(())
+    }
+
+    /// Moves the changes up to sequence number `up_to` into the drive's cache, and reports writeback errors.
+    pub(crate) fn write_out(&mut self, handle: u32, _range: Range<usize>, up_to: u64) -> io::Result<()> {
+        let path = self.path_of(handle);
+        match self.faults.check(FaultOp::Sync, &path, &mut self.stats) {
+            Ok(()) => self.file_mut(handle)?.write_out(up_to),
+            Err(error) => self.on_sync_failure(handle, up_to, &error),
+        }
+        let open = self.open.get_mut(&handle).ok_or_else(|| errno(libc::EBADF))?;
+        self.failures_by_inode
+            .get_mut(&open.node)
+            .map_or(Ok(()), |errors| errors.report(&mut open.reported.0))
+    }
+
+    pub(crate) fn drop_cached(&mut self, handle: u32, _range: Range<usize>) -> io::Result<()> {
+        self.file(handle).map(drop)
     }
 
     /// Flushes the drive's cache for a sync that started at sequence number `moment`.
