@@ -231,11 +231,7 @@ impl Log {
                 ticket: DurabilityTicket(WaitTarget::Memory),
             });
         }
-        let staged = self.stage(&append, &incoming)?;
-        if append.purpose == Purpose::Data && matches!(source, AppendSource::Leader { .. }) {
-            self.store.commit.record_produced(incoming.bytes);
-        }
-        Ok(staged)
+        self.stage(&append, &incoming)
     }
 
     /// Assigns offsets to a validated batch and copies it into the commit log, if there is capacity now.

@@ -380,26 +380,12 @@ pub const EVICT_LOGS_PER_STEP: usize = 512;
 pub const EVICT_BYTES_PER_STEP: usize = 512 << 10;
 /// Bytes of the newest records that are never evicted from memory, unless `tail_bytes` is lower.
 pub const TAIL_BYTES_MIN: u64 = 8 << 20;
-/// How long the cache keeps its size after the demand for it has ended, in milliseconds.
-pub const CACHE_HOLD_MS: Knob = Knob::new("CACHE_HOLD_MS", 60_000, 100..5_000);
-/// The fraction (1/N) of its size that the cache then releases per second.
-pub const CACHE_SHRINK_DIVISOR: u64 = 4;
-/// The fraction (1/N) of the cache's base size that must be unread for the cache to grow.
-pub const CACHE_BACKLOG_DIVISOR: u64 = 2;
-/// The fraction (1/N) of the base size that may stay unread per second without counting as a backlog.
-pub const CACHE_BACKLOG_RATE_DIVISOR: u64 = 16;
-/// The most that a shard's cache grows before any reader has missed it. Those records may never be read.
-pub const CACHE_BACKLOG_BYTES_MAX: u64 = 768 << 20;
-/// The fraction (1/N) of the base size that lagging readers must read per second to grow or keep the cache.
-pub const CACHE_READ_RATE_DIVISOR: u64 = 256;
-/// The number of chunks at which the cache stops growing. A log resizes its list of chunks without yielding.
-pub const CACHE_CHUNKS_MAX: usize = 256 << 10;
-/// The number of newest segments of a log in which a first read can count as a cache miss.
-pub const CACHE_MISS_SEGMENTS_MAX: usize = 256;
-/// The least and the most heap memory that is trimmed after the cache has shrunk.
-pub const CACHE_TRIM_BYTES: std::ops::Range<u64> = 2 << 20..1 << 30;
-/// Minimum size of a cached reread. Smaller ones use the page cache.
-pub const REREAD_BYTES_MIN: Knob = Knob::new("REREAD_BYTES_MIN", 16 << 10, 1..512);
+/// How long the tail cache keeps its size after a load has ended, in milliseconds.
+pub const TAIL_HOLD_MS: Knob = Knob::new("TAIL_HOLD_MS", 60_000, 100..5_000);
+/// The fraction (1/N) of its size that the tail cache then releases per second.
+pub const TAIL_SHRINK_DIVISOR: u64 = 4;
+/// The least and the most heap memory that is trimmed after the tail cache has shrunk.
+pub const TAIL_TRIM_BYTES: std::ops::Range<u64> = 2 << 20..1 << 30;
 /// The period over which a shard's commits are compared with [`TRICKLE_BYTES_MAX`].
 pub const TRICKLE_PERIOD: Duration = Duration::from_secs(8);
 /// Commits below this size per period are a trickle: 256 KiB per second.

@@ -69,8 +69,6 @@ pub struct StoreOptions {
     pub dirty_bytes: u64,
     /// The size of the tail cache, which keeps the newest batches in memory for readers.
     pub tail_bytes: u64,
-    /// The memory by which the cache of recent and reread batches may grow while it is in demand.
-    pub cache_bytes: u64,
     /// The limit on the batches of all memory logs. The largest log loses its oldest batches beyond it.
     pub memory_logs_bytes: u64,
     /// The disk space reserve: appends are rejected when less than this many bytes are free.
@@ -121,7 +119,6 @@ impl StoreOptions {
             bypass_bytes_min: Some(BYPASS_BYTES_MIN),
             dirty_bytes: 64 << 20,
             tail_bytes: 64 << 20,
-            cache_bytes: 0,
             memory_logs_bytes: 64 << 20,
             free_bytes_min: 64 << 20,
             presence: ShardPresence::MayBeNew,

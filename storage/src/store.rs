@@ -468,12 +468,6 @@ impl Store {
         }
     }
 
-    /// Makes the cache yield to other uses of memory. `spare_bytes` is called once per second under load. It returns
-    /// how much more memory this shard may take, a negative amount if it must release some, or `None` if that is unknown.
-    pub fn limit_cache_by(&self, spare_bytes: impl Fn() -> Option<i64> + 'static) {
-        self.inner().commit.limit_cache_by(Box::new(spare_bytes));
-    }
-
     /// Returns a snapshot of the store's counters and gauges.
     pub fn stats(&self) -> StoreStats {
         StoreStats::of(self.inner())

@@ -394,7 +394,7 @@ impl CommitLog {
     /// Records that everything written back so far has been synced.
     pub(crate) fn set_synced(&self) {
         self.inner.unsynced.set(0);
-        self.inner.cache.policy.borrow_mut().record_sync();
+        self.inner.tail_cache.limit.borrow_mut().record_sync();
         // Let the committer evict the buffers that were waiting for the sync.
         self.inner.wake.notify_one();
     }

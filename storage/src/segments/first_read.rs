@@ -3,7 +3,6 @@
 //!
 //! Batches that nobody has read yet are normally read with direct I/O, which saves allocating page cache and
 //! copying out of it. Sequential readers then get [readahead](crate::shard_state::read_ahead) from the broker.
-//! A second read does the same if the [broker's cache](crate::commit_log::reread_cache) has room for a copy.
 //! All other reads use the page cache, which serves the next reader (see [`reader`](crate::read::reader)).
 //!
 //! Slow consumers can hold buffers for a long time, and the reactor has only a limited number

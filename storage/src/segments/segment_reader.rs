@@ -7,11 +7,10 @@ use bytes::{Bytes, BytesMut};
 use reactor::{File, SharedFile};
 use wire::kafka::record_batch::{BatchHeader, CRC_COVERS_FROM, HEADER_LEN, IncrementalCrc};
 
-use crate::commit_log::reread_cache::SegmentTag;
 use crate::error::StorageError;
 use crate::limits::{
-    BATCH_BYTES_MAX, CACHE_MISS_SEGMENTS_MAX, COLD_READ_BYTES_PER_PERMIT, DIRECT_READ_BYTES_MIN,
-    HEADER_SCAN_BYTES, REREAD_BYTES_MIN, VALIDATION_READ_BYTES,
+    BATCH_BYTES_MAX, COLD_READ_BYTES_PER_PERMIT, DIRECT_READ_BYTES_MIN, HEADER_SCAN_BYTES,
+    VALIDATION_READ_BYTES,
 };
 use crate::log_state::batch_range::BatchRange;
 use crate::shard_state::cold_segments::{ReadMode, segment_path};
@@ -59,18 +58,14 @@ impl<'a> SegmentReader<'a> {
         Ok(header)
     }
 
-    /// Like [`Self::next_header`], but prefers reread batches and readahead to the file. The result therefore says
-    /// nothing about the copy in the page cache.
+    /// Like [`Self::next_header`], but prefers readahead to the file. The result therefore says nothing about the
+    /// copy in the page cache.
     pub(crate) async fn peek_header(
         &mut self,
         position: u64,
         expected: Option<i64>,
     ) -> Result<BatchHeader, StorageError> {
-        let buffered = match self.reread(position..position + HEADER_LEN as u64) {
-            Some((parts, _)) => Some(join(parts)),
-            None => self.read_ahead_at(position).await,
-        };
-        let header = match buffered {
+        let header = match self.read_ahead_at(position).await {
             Some(bytes) if bytes.len() >= HEADER_LEN => self.parse_header(position, &bytes[..HEADER_LEN])?,
             _ => self.header(position).await?,
         };
@@ -198,43 +193,11 @@ impl<'a> SegmentReader<'a> {
         (self.log.cell.id, self.segment_id)
     }
 
-    /// Returns the reread bytes at the start of `range`, and a range of validated batches that includes them.
-    pub(crate) fn reread(&self, range: Range<u64>) -> Option<(Vec<Bytes>, BatchRange)> {
-        self.log.store.commit.reread(self.log.store.cold.tag(self.key())?, range)
-    }
-
-    /// Records that `range` is about to be read from the file. Returns the segment's tag if the range should be cached,
-    /// because it was read before and the cache has room.
-    pub(crate) fn record_miss(&self, range: Range<u64>) -> Option<SegmentTag> {
-        let (store, length) = (&self.log.store, range.end - range.start);
-        let is_reread = length >= REREAD_BYTES_MIN.get() && self.was_read(range.start);
-        if is_reread || self.is_recent(range.start) {
-            store.commit.record_cache_miss(length);
-        }
-        store.cold.tag(self.key()).filter(|_| is_reread && length <= store.commit.reread_room_bytes())
-    }
-
-    /// Returns whether the log from `position` to its end would fit in a fully grown cache.
-    fn is_recent(&self, position: u64) -> bool {
-        let (core, mut bytes) = (self.log.cell.core.borrow(), 0);
-        let is_found = core.segments.iter().rev().take(CACHE_MISS_SEGMENTS_MAX).any(|segment| {
-            bytes += segment.bytes;
-            segment.id == self.segment_id
-        });
-        is_found && bytes.saturating_sub(position) <= self.log.store.options.cache_bytes
-    }
-
-    /// Chooses how to read the unvalidated batches in `range` of `file`. Data that is read for the first time, or that
-    /// the broker can cache itself, bypasses the page cache, unless commits are rare and the range is small or
-    /// already there.
-    pub(crate) fn buffered_read_mode(
-        &self,
-        file: &SharedFile,
-        range: Range<u64>,
-        can_cache: bool,
-    ) -> ReadMode {
+    /// Chooses how to read the unvalidated batches in `range` of `file`. Data that is read for the first time
+    /// bypasses the page cache, unless commits are rare and the range is small or already cached.
+    pub(crate) fn buffered_read_mode(&self, file: &SharedFile, range: Range<u64>) -> ReadMode {
         let is_large = range.end - range.start >= DIRECT_READ_BYTES_MIN;
-        if (can_cache || !self.was_read(range.start))
+        if !self.was_read(range.start)
             && (self.are_commits_frequent() || (is_large && !file.is_cached(range)))
         {
             ReadMode::Direct

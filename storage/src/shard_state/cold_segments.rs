@@ -14,7 +14,6 @@ use reactor::{File, Instant, OpenOptions, YieldBudget};
 use super::handle::Log;
 use super::read_ahead::ReadAhead;
 use super::validation::Validation;
-use crate::commit_log::reread_cache::SegmentTag;
 use crate::error::StorageError;
 use crate::limits::{
     COLD_INDEX_BYTES_MAX, COLD_INDEX_BYTES_PER_SEGMENT, COLD_SEGMENTS_MAX, FD_WARNING_INTERVAL,
@@ -51,7 +50,6 @@ struct Entry {
     /// Whether the indexes have been rebuilt from the segment since startup.
     rebuilt: bool,
     validation: Validation,
-    tag: SegmentTag,
     last_used: u64,
 }
 
@@ -184,11 +182,6 @@ impl ColdSegments {
         f(&mut self.state.borrow_mut().entry(key).validation);
     }
 
-    /// Returns the tag under which a segment's reread batches are cached. Evicting the segment replaces it.
-    pub(crate) fn tag(&self, key: Key) -> Option<SegmentTag> {
-        self.state.borrow().entries.get(&key).map(|entry| entry.tag)
-    }
-
     /// Evicts a segment whose file is about to be unlinked or has changed.
     pub(crate) fn evict(&self, log: LogId, segment_id: SegmentId) {
         self.state.borrow_mut().remove((log, segment_id));
@@ -242,11 +235,7 @@ impl State {
             }
         }
         let used = self.clock;
-        self.entries.entry(key).or_insert(Entry {
-            last_used: used,
-            tag: SegmentTag(used),
-            ..Entry::default()
-        })
+        self.entries.entry(key).or_insert(Entry { last_used: used, ..Entry::default() })
     }
 
     fn remove(&mut self, key: Key) {

@@ -128,14 +128,7 @@ reactor::metrics! {
             "at `dirty.bytes`: producers are waiting for writeback";
         tail_bytes: usize = store.commit.retained_bytes() => Storage ByShard "corelane_tail_bytes"
             "bytes of recent records held in memory, whether or not they are in segments yet"
-            "persistently above both `corelane_cache_limit_bytes` and `tail.bytes` + `dirty.bytes`: the disk is not \
-             keeping up with producers";
-        reread_bytes: u64 = store.commit.reread_bytes() => Storage ByShard "corelane_cache_reread_bytes"
-            "memory that holds older records that were read more than once"
-            "";
-        cache_limit_bytes: u64 = store.commit.cache_limit_bytes() => Storage ByShard "corelane_cache_limit_bytes"
-            "memory that recent and reread records may use now, given the demand and the free memory"
-            "";
+            "persistently above `tail.bytes` + `dirty.bytes`: the disk is not keeping up with producers";
         memory_logs_bytes: u64 = store.memory_logs.used_bytes.get() => Storage ByShard "corelane_memory_topics_bytes"
             "memory that the records of memory topics use, out of the shard's part of `memory.topics.bytes`"
             "";

@@ -65,8 +65,7 @@ const FRESH_SEEDS: u64 = 3;
 /// The number of new seeds from which every common event must have been covered.
 const SEEDS_FOR_COVERAGE: u64 = 20;
 /// Coverage counters for rare events. They must be non-zero only in runs of at least `SEEDS_FOR_RARE` seeds.
-const RARE_EVENTS: [&str; 15] = [
-    "reads with cached rereads",
+const RARE_EVENTS: [&str; 14] = [
     "replays with references and writeback",
     "compaction passes",
     "windows of cleaned logs",

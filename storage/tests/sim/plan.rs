@@ -133,7 +133,6 @@ impl Plan {
             ring_file_bytes: file_bytes,
             dirty_bytes: random.range(1..9) * (64 << 10),
             tail_bytes: random.range(1..9) * (64 << 10),
-            cache_bytes: *Random::new(seed, "cache").pick(&[0, 0, 32 << 10, 256 << 10, 1 << 20]),
             free_bytes_min: *Random::new(seed, "reserve").pick(&[32 << 10, 128 << 10, 128 << 10, 512 << 10]),
             commit_log_dir,
             direct,

@@ -25,11 +25,10 @@ use crate::workload::{self, Controls, Shard};
 
 /// Coverage counters. Each must be non-zero across a set of runs, to prove that the simulation exercised that
 /// path.
-pub(crate) const COVERAGE_EVENTS: [&str; 39] = [
+pub(crate) const COVERAGE_EVENTS: [&str; 38] = [
     "acknowledged",
     "duplicates",
     "reads",
-    "reads with cached rereads",
     "truncated",
     "log resets",
     "epoch markers",

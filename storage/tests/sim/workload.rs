@@ -318,10 +318,6 @@ async fn read_some(shard: &Shard, id: u64) {
     }
     checks::visibility::record_read(model_log, next, log.flushed_offset().0);
     shard.coverage.borrow_mut().add("reads", 1);
-    shard
-        .coverage
-        .borrow_mut()
-        .add("reads with cached rereads", u64::from(shard.store.stats().reread_bytes > 0));
 }
 
 /// Performs random maintenance: record and log deletion, retention, checkpoints and segment rolls.

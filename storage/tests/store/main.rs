@@ -5,7 +5,6 @@
 
 mod back_pressure;
 mod bypass;
-mod cache;
 mod compaction;
 mod corruption;
 mod data_path;

@@ -19,9 +19,8 @@ pub(crate) fn check(store: &Store, options: &StoreOptions) {
     let dirty_max = options.dirty_bytes + options.dirty_bytes / 4 + BATCH_BYTES_MAX as u64;
     assert!(stats.dirty_bytes <= dirty_max, "{} dirty bytes, limit is {dirty_max}", stats.dirty_bytes);
     // Data that is not yet durable in segments cannot be evicted, and appends continue during writeback.
-    let tail_max = (options.tail_bytes + options.cache_bytes + 2 * options.dirty_bytes) as usize + (1 << 20);
+    let tail_max = (options.tail_bytes + 2 * options.dirty_bytes) as usize + (1 << 20);
     assert!(stats.tail_bytes <= tail_max, "tail cache has {} bytes, limit is {tail_max}", stats.tail_bytes);
-    assert!(stats.reread_bytes <= options.cache_bytes, "{} bytes of reread batches", stats.reread_bytes);
 }
 
 /// Checks that the log has no more segments than its rolls explain. A segment rolls when it and its successor
