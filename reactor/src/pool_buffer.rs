@@ -329,25 +329,14 @@ impl BufferPool {
         Some(PoolBuffer { memory })
     }
 
-    /// Returns the memory of all buffers, free or not.
-    pub fn resident_bytes(&self) -> u64 {
-        (self.buffers() * self.buffer_bytes) as u64
-    }
-
-    /// Returns the memory of the buffers that are not free.
-    pub fn used_bytes(&self) -> u64 {
-        ((self.buffers() - self.free_buffers()) * self.buffer_bytes) as u64
-    }
-
     /// Returns when a buffer was last requested, or `None` if the pool has been empty since.
     pub fn last_used(&self) -> Option<Instant> {
         self.last_used.get()
     }
 
-    /// Returns the pages of one free buffer to the kernel if the pool has more than `kept_bytes`. Returns whether it
-    /// did.
-    pub fn shrink_step(&self, kept_bytes: u64) -> bool {
-        if self.growing.get() || self.resident_bytes() <= kept_bytes {
+    /// Returns the pages of one free buffer to the kernel. Returns whether there was one.
+    pub fn shrink_step(&self) -> bool {
+        if self.growing.get() {
             return false;
         }
         let Some(mut chunk) = self.regions.borrow().iter().rev().find_map(Region::take) else { return false };
@@ -444,12 +433,12 @@ mod tests {
             };
             for _ in 0..2 {
                 let (held, freed) = (filled().await, filled().await.as_ptr().addr());
-                assert!(!pool.shrink_step(2 * BYTES as u64) && pool.shrink_step(0) && !pool.shrink_step(0));
+                assert!(pool.shrink_step() && !pool.shrink_step());
                 assert_eq!((crate::resident::count(&[freed]), &held[..]), (0, &[7; 100][..]));
                 assert_eq!(filled().await.as_ptr().addr(), freed);
                 drop(held);
-                while pool.shrink_step(0) {}
-                assert_eq!(pool.resident_bytes(), 0);
+                while pool.shrink_step() {}
+                assert_eq!(pool.buffers(), 0);
             }
         };
         crate::Builder::new("test").run(test).unwrap();

@@ -4,8 +4,6 @@ use std::sync::Arc;
 
 use crate::BrokerConfig;
 
-/// The fraction (1/N) of `memory.bytes` by which the cache of records may grow by default.
-pub const CACHE_DIVISOR: u64 = 4;
 /// The fraction (1/N) of `memory.bytes` that memory topics may use by default.
 pub const MEMORY_TOPICS_DIVISOR: u64 = 16;
 /// The default `memory.topics.bytes` if the memory of the machine is unknown.
@@ -39,11 +37,6 @@ impl MemoryScale {
 }
 
 impl BrokerConfig {
-    /// Returns the effective value of `cache.bytes`. The default is 0 if the memory of the machine is unknown.
-    pub fn cache_bytes(&self) -> u64 {
-        self.store.cache_bytes.unwrap_or(self.server.memory_bytes.unwrap_or(0) / CACHE_DIVISOR)
-    }
-
     /// Returns the effective value of `memory.topics.bytes`.
     pub fn memory_topics_bytes(&self) -> u64 {
         self.store.memory_topics_bytes.unwrap_or_else(|| self.default_memory_topics_bytes())

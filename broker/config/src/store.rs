@@ -52,12 +52,9 @@ settings! {
         /// KAFKA_STORAGE_ERROR until space is freed. Fetches and deletions continue to work.
         "free.bytes.min" => free_bytes_min: u64 = Some("67108864"), check: Check::AtLeast(0);
         /// The memory per shard for caching the newest batches for consumers. The cache also uses any unused
-        /// part of dirty.bytes, and grows by up to cache.bytes. A low memory.bytes reduces the default.
+        /// part of dirty.bytes. Older batches are read from the kernel's page cache or from the disk. A low
+        /// memory.bytes reduces the default.
         "tail.bytes" => tail_bytes: u64 = Some("8388608"), check: Check::AtLeast(1_048_576);
-        /// The memory per node by which the cache of recent and reread records may grow beyond tail.bytes, divided
-        /// equally among the shards. The cache grows only while consumers lag and memory is free, and shrinks again
-        /// after a minute without demand. 0 disables the growth. Defaults to 1/4 of memory.bytes.
-        "cache.bytes" => cache_bytes: Option<u64> = None, check: Check::AtLeast(0);
         /// The memory per node for the records of memory topics, divided equally among the shards. Beyond it, a
         /// shard evicts the oldest records of its largest partition. Defaults to 1/16 of memory.bytes.
         "memory.topics.bytes" => memory_topics_bytes: Option<u64> = None, check: Check::AtLeast(1_048_576);

@@ -5,7 +5,7 @@
 //! have separate budgets, so that they cannot deadlock.
 
 use broker_config::BrokerConfig;
-use broker_config::memory::{CACHE_DIVISOR, MEMORY_TOPICS_DIVISOR, MemoryScale};
+use broker_config::memory::{MEMORY_TOPICS_DIVISOR, MemoryScale};
 use reactor::Knob;
 use storage::limits::{COLD_INDEX_BYTES_MAX, OPEN_INDEX_BYTES_MAX};
 
@@ -158,17 +158,6 @@ budgets! {
     Tail "tail" = unmetered(scaled(1, 8, 8)).set_by(setting!("tail.bytes", store.tail_bytes)),
         holds: "The newest batches",
         full: "The oldest are evicted";
-    // The cache shrinks when the other budgets need its memory.
-    Cache "cache" = unmetered(Fraction { divisor: CACHE_DIVISOR, min: 0, max: u64::MAX })
-            .per(Node)
-            .counts(AboveDefault)
-            .set_by(Setting {
-                name: "cache.bytes",
-                get: BrokerConfig::cache_bytes,
-                set: |config, bytes| config.store.cache_bytes = Some(bytes),
-            }),
-        holds: "More recent batches, and reread ones, while memory is free",
-        full: "Lagging consumers read from files";
     Indexes "indexes" = reported(Scaled(down_to(8, OPEN_INDEX_BYTES_MAX))),
         holds: "Indexes of active segments",
         full: "Indexes become sparser";

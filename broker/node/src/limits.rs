@@ -61,11 +61,6 @@ pub const SHARDS_ON_SMT_SIBLINGS_MAX: usize = 4;
 pub const COMMIT_LOG_DISK_DIVISOR: u64 = 16;
 /// The space that the commit logs of a disk may take together, however small the disk is.
 pub const COMMIT_LOGS_BYTES_MIN: u64 = 2 << 30;
-/// The fraction (1/N) of `memory.bytes` that the cache leaves free, because other budgets can fill faster than it
-/// shrinks. It leaves half as much free on the host and in its cgroups.
-pub const CACHE_HEADROOM_DIVISOR: u64 = 4;
-/// The least memory that the cache leaves free.
-pub const CACHE_HEADROOM_BYTES_MIN: u64 = 512 << 20;
 /// The smallest target size of a commit log: four ring files.
 pub const COMMIT_LOG_TARGET_BYTES_MIN: u64 = 56 << 20;
 /// A warning is logged if the shard counts of two nodes need more replication connections than this, and more than

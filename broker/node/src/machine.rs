@@ -1,7 +1,7 @@
 //! Adapts the configuration to the machine: the number of shards, their CPUs, and their budgets. See
 //! docs/operations/cpu-and-memory.md.
 
-pub(crate) mod host_memory;
+mod host_memory;
 mod placement;
 #[cfg(test)]
 mod tests;

@@ -185,7 +185,7 @@ impl Shard {
     pub async fn release_idle_frame_buffers(&self) {
         let pool = &self.frame_buffers;
         while pool.last_used().is_some_and(|at| at.elapsed() >= limits::FRAME_BUFFERS_IDLE_TIMEOUT)
-            && pool.shrink_step(0)
+            && pool.shrink_step()
         {
             reactor::yield_if_needed().await;
         }

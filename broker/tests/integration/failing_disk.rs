@@ -370,7 +370,7 @@ fn failed_checkpoints_are_retried_then_poison_shard() {
 
 #[test]
 fn read_errors_are_transient_and_limited_to_their_partition() {
-    let mut setup = Setup::new(51, &["tail.bytes=1048576", "cache.bytes=0"]);
+    let mut setup = Setup::new(51, &["tail.bytes=1048576"]);
     let admin = Admin::new(&setup.broker);
     let topic = admin.create("reads", 2);
     let bad = setup.produce(&topic, 0, 200, 20_000).0;

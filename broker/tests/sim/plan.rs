@@ -134,7 +134,6 @@ fn config(random: &Random, seed: u64) -> BrokerConfig {
     // These are below the configurable minimums, so that commit logs wrap and budgets fill within a second.
     config.store.commit_log_bytes = commit_log_bytes;
     config.store.dirty_bytes = random.range(2..17) * (64 << 10);
-    config.store.cache_bytes = Some(*Random::new(seed, "cache").pick(&[0, 0, 256 << 10, 4 << 20]));
     config.store.tail_bytes = random.range(2..17) * (64 << 10);
     if random.one_in(3) {
         config.store.producer_state_bytes = random.range(400..4_000);

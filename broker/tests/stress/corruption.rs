@@ -23,11 +23,10 @@ use testkit::metrics::{sum, wait_for};
 use testkit::records::{Record, TIMEOUT, client_config, is_transient, now_ms, random_bytes, send, send_all};
 use testkit::{Broker, eventually, program};
 
-const SETTINGS: [&str; 7] = [
+const SETTINGS: [&str; 6] = [
     "cores=1",
     "dirty.bytes=1048576",
     "tail.bytes=1048576",
-    "cache.bytes=0",
     "commit.log.bytes=8388608",
     "log.segment.bytes=1048576",
     "offsets.topic.num.partitions=1",

@@ -15,7 +15,7 @@ use crate::units::format_size;
 const TABLE_ROWS: [(&str, &str); 9] = [
     ("p99_ms", "produce p99"),
     ("utilisation", "load relative to CPU capacity"),
-    ("memory_gb_per_node", "memory, excluding caches"),
+    ("memory_gb_per_node", "memory, excluding page cache"),
     ("disk_space_gb", "stored on disk"),
     ("disk_written_mb_per_s", "written to disk"),
     ("disk_read_mb_per_s", "read from disk"),

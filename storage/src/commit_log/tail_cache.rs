@@ -72,7 +72,7 @@ impl CommitLog {
         while inner.evict() {
             reactor::yield_now().await;
         }
-        while cache.limit.borrow().is_trickle() && cache.pool.shrink_step(0) {
+        while cache.limit.borrow().is_trickle() && cache.pool.shrink_step() {
             reactor::yield_if_needed().await;
         }
     }

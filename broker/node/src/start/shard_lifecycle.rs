@@ -65,7 +65,6 @@ use tracing::{error, info, warn};
 use super::error::StartError;
 use super::{async_marker, disk_watchdog, layout, observe, producer_expiry, replicas};
 use crate::limits;
-use crate::machine::host_memory::MemoryProbe;
 
 /// Everything that a shard needs to start.
 pub(super) struct ShardSetup {
@@ -277,17 +276,11 @@ async fn open_store(setup: &ShardSetup) -> Result<(Store, RecoveryReport), Start
             commit_activity: Arc::clone(&disk.commit_activity),
             claims: Arc::clone(&disk.claims),
             memory_logs_bytes: setup.config.memory_topics_bytes() / u64::from(shards),
-            cache_bytes: setup.config.cache_bytes() / u64::from(shards),
             dir_listing: Some(setup.dir_listing.clone()),
             ..layout::store_options(&setup.config, &disk.path, setup.index)
         };
         match disk_watchdog::unless_hung(&setup.config, disk, Store::open(options, &catalog)).await {
-            Ok((store, report)) => {
-                if let Some(probe) = setup.config.server.memory_bytes.map(MemoryProbe::new) {
-                    store.limit_cache_by(move || Some(probe.spare_bytes()? / i64::from(shards)));
-                }
-                return Ok((store, report));
-            }
+            Ok(opened) => return Ok(opened),
             Err(error) => disk.fail_at_startup(error)?,
         }
     }
