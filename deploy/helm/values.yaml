@@ -7,7 +7,8 @@ imagePullSecrets: []
 nodes: 3
 # Number of shards per node. Request the same number of CPUs below.
 cores: 2
-# The memory limit defaults to the request. The broker derives its memory budgets from that limit.
+# The memory limit defaults to the request. The broker derives its memory budgets from that limit, and the
+# page cache, which serves lagging consumers, uses what the broker leaves free.
 resources:
   requests: {cpu: "2", memory: 4Gi}
 storage:
