@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use reactor::metrics::{Aggregation, Counter, Gauge, Metric, ShardMetric};
-use storage::StoreStats;
+use storage::{ReadOrigin, ReadSource, StoreStats};
 use wire::kafka::ApiKey;
 use wire::kafka::Str;
 
@@ -266,6 +266,9 @@ reactor::metrics! {
         sent_bytes: Counter => Traffic Summed "corelane_sent_bytes_total"
             "response bytes sent"
             "";
+        zero_copy_bytes: Counter => Traffic Summed "corelane_fetch_zero_copy_bytes_total"
+            "fetched bytes that were sent from the page cache with `sendfile` or `splice`, which TLS rules out"
+            "";
         appended_batches: Counter => Traffic Summed "corelane_appended_batches_total"
             "record batches appended by clients"
             "";
@@ -341,20 +344,14 @@ reactor::metrics! {
         remote_corrupt_reads: Counter => Node Summed "corelane_remote_corrupt_reads_total"
             "reads that found a missing or corrupt object"
             "any increase: run `corelane remote check`, and restore an earlier version of the object";
-        /// The bytes returned to fetches from memory.
-        read_memory_bytes: Counter;
-        /// The bytes returned to fetches from segment files.
-        read_file_bytes: Counter;
-        /// The partition reads that were served entirely from memory.
-        reads_memory: Counter;
-        /// The partition reads that needed a segment file.
-        reads_file: Counter;
     }
     also {
         latencies: Latencies,
         errors: RefCell<BTreeMap<(ApiKey, i16), u64>>,
         closed: [Counter; CloseReason::ALL.len()],
         protocols: ByProtocol<ProtocolTraffic<Counter>>,
+        fetch_reads: [Counter; ReadSource::ALL.len()],
+        fetch_bytes: [Counter; ReadSource::ALL.len()],
     }
     /// A point-in-time copy of [`Metrics`].
     #[derive(Debug, Clone, Default)]
@@ -368,6 +365,10 @@ reactor::metrics! {
         closed: [u64; CloseReason::ALL.len()] = metrics.closed.each_ref().map(Counter::get);
         /// The traffic of each protocol.
         protocols: ByProtocol<ProtocolTraffic<u64>> = metrics.traffic_by_protocol();
+        /// The partition reads that were returned to fetches, indexed by their slowest [`ReadSource`].
+        fetch_reads: [u64; ReadSource::ALL.len()] = metrics.fetch_reads.each_ref().map(Counter::get);
+        /// The bytes that were returned to fetches, indexed by [`ReadSource`].
+        fetch_bytes: [u64; ReadSource::ALL.len()] = metrics.fetch_bytes.each_ref().map(Counter::get);
     }
 }
 
@@ -417,6 +418,16 @@ impl Metrics {
         self.closed[reason as usize].add(1);
     }
 
+    /// Records that a fetch returns `bytes` bytes of one partition. An empty read does not count.
+    pub fn record_fetched(&self, origin: ReadOrigin, bytes: usize) {
+        if bytes > 0 {
+            self.fetch_reads[origin.source_at(0) as usize].add(1);
+            for (source, bytes) in origin.split(bytes) {
+                self.fetch_bytes[source as usize].add(bytes as u64);
+            }
+        }
+    }
+
     /// Returns the traffic counters of a protocol.
     #[inline]
     pub fn traffic(&self, protocol: ClientProtocol) -> &ProtocolTraffic<Counter> {
@@ -426,7 +437,7 @@ impl Metrics {
     fn traffic_by_protocol(&self) -> ByProtocol<ProtocolTraffic<u64>> {
         let mut totals = self.protocols.each_ref().map(ProtocolTraffic::snapshot);
         totals[ClientProtocol::Kafka as usize].bytes_out =
-            self.read_memory_bytes.get().wrapping_add(self.read_file_bytes.get());
+            self.fetch_bytes.iter().map(Counter::get).fold(0, u64::wrapping_add);
         totals
     }
 

@@ -58,6 +58,11 @@ impl Transport {
         self.tls.as_ref().map_or(Ok(Vec::new()), |tls| tls.channel_binding())
     }
 
+    /// Returns whether the connection uses TLS.
+    pub fn is_encrypted(&self) -> bool {
+        self.tls.is_some()
+    }
+
     /// Returns the maximum bytes that the transport buffers while the peer is not reading.
     pub fn unsent_bytes_max(&self) -> usize {
         self.tls.as_ref().map_or(0, |_| crate::limits::TLS_CHUNK_BYTES)

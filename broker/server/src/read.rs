@@ -145,7 +145,12 @@ pub async fn read<'a>(
     if acl_edition != context.shard.acl_edition() {
         Box::pin(reauthorize(context, caller.session, &items, &mut outcomes)).await;
     }
-    let bytes = outcomes.iter().map(|outcome| outcome.bytes).sum();
+    // A waiting fetch may read the same records many times, so only its final results count.
+    let mut bytes = 0;
+    for outcome in &outcomes {
+        context.shard.metrics.record_fetched(outcome.origin, outcome.bytes);
+        bytes += outcome.bytes;
+    }
     let mut throttle = throttle::charge(context, Quota::ConsumerByteRate, caller, bytes).await;
     if has_namespace_rate {
         throttle = throttle.max(Box::pin(charge_namespaces(context, &items, &outcomes)).await);

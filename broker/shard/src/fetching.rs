@@ -27,7 +27,7 @@ use wire::kafka::error_code::ErrorCode;
 
 use self::filtered::FilteredReads;
 use super::budgets::part_lists::MinimumRead;
-use super::partition::{Partition, ReadOutcome, ReadSpec};
+use super::partition::{ReadOutcome, ReadSpec};
 use super::shard::Shard;
 use crate::limits;
 
@@ -220,7 +220,9 @@ impl Shard {
             let is_scarce = |part: &ReadPart| matches!(part, ReadPart::File { file, .. } if file.uses_scarce_descriptor());
             scarce_files += usize::from(outcome.parts.iter().any(is_scarce));
             self.charge_parts(spec, &mut outcome, &mut uncharged);
-            self.record_read_metrics(&partition, &outcome.parts);
+            if outcome.bytes > 0 {
+                partition.traffic.add(Traffic { bytes_out: outcome.bytes as u64, ..Traffic::default() });
+            }
             has_records |= outcome.counted_bytes() > 0;
             remaining = remaining.saturating_sub(outcome.counted_bytes());
             outcomes.push(outcome);
@@ -254,23 +256,6 @@ impl Shard {
         outcome.bytes -= truncated_bytes;
         outcome.is_truncated |= truncated_bytes > 0;
         *uncharged = minimum.parts.saturating_sub(outcome.parts.len());
-    }
-
-    fn record_read_metrics(&self, partition: &Partition, parts: &[ReadPart]) {
-        let (mut memory, mut file) = (0, 0);
-        for part in parts {
-            match part {
-                ReadPart::Memory(bytes) => memory += bytes.len() as u64,
-                ReadPart::File { len, .. } => file += *len as u64,
-            }
-        }
-        if memory + file > 0 {
-            let reads = if file == 0 { &self.metrics.reads_memory } else { &self.metrics.reads_file };
-            reads.add(1);
-            self.metrics.read_memory_bytes.add(memory);
-            self.metrics.read_file_bytes.add(file);
-            partition.traffic.add(Traffic { bytes_out: memory + file, ..Traffic::default() });
-        }
     }
 
     /// Reads like [`Self::read_many`], then waits for new records until the fetch is satisfied or its

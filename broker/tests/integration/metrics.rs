@@ -9,10 +9,12 @@ use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use rdkafka::admin::{AlterConfig, ResourceSpecifier};
+use rdkafka::consumer::{BaseConsumer, Consumer as _};
+use rdkafka::{Offset, TopicPartitionList};
 use testkit::admin::Admin;
 use testkit::faults::Faults;
-use testkit::metrics::get;
-use testkit::records::{Record, assert_topic_contains, random_bytes, send};
+use testkit::metrics::{get, wait_for};
+use testkit::records::{Record, assert_topic_contains, client_config, poll, random_bytes, send, send_all};
 use testkit::{Broker, eventually, run_to_exit, serve_command};
 
 /// Scraped samples, keyed by name and labels as they appear in the output.
@@ -73,6 +75,42 @@ fn await_readiness(broker: &Broker, expected_status: u16, reason: &str) {
         assert!(status != expected_status || text.contains(reason), "{text}");
         status == expected_status
     });
+}
+
+/// Returns the fetched bytes from the tail, the page cache and the disk, and the bytes that were sent zero-copy.
+fn fetched_bytes(broker: &Broker) -> [f64; 4] {
+    let scrape = Scrape::fetch(broker);
+    let [tail, page_cache, disk] = ["tail", "page_cache", "disk"]
+        .map(|source| scrape.value(&format!("corelane_fetch_read_bytes_total{{source=\"{source}\"}}")));
+    [tail, page_cache, disk, scrape.value("corelane_fetch_zero_copy_bytes_total")]
+}
+
+#[test]
+fn backlog_is_sent_zero_copy_from_the_page_cache() {
+    let broker = Broker::spawn(&["cores=1", "tail.bytes=1048576", "dirty.bytes=1048576"]);
+    let topic = Admin::new(&broker).create("backlog", 1);
+    let mut records = vec![Record::new(0, vec![7; 50_000]); 200];
+    send_all(broker.bootstrap(), &topic, &[("batch.size", "131072")], &mut records);
+    assert_topic_contains(broker.bootstrap(), &topic, 1, &records);
+    let [tail, page_cache, disk, _] = fetched_bytes(&broker);
+    assert!(page_cache > 7e6 && tail + page_cache >= 10e6 && disk == 0.0, "{tail} {page_cache} {disk}");
+    wait_for(&broker, "corelane_fetch_zero_copy_bytes_total", 7e6);
+}
+
+#[test]
+fn waiting_fetch_counts_its_records_once() {
+    let broker = Broker::spawn(&["cores=1"]);
+    let topic = Admin::new(&broker).create("waiting", 1);
+    produce(&broker, &topic, 5);
+    // The fetch reads the records, waits in vain for more, and reads them again.
+    let settings = [("group.id", "waiting"), ("fetch.min.bytes", "100000"), ("fetch.wait.max.ms", "50")];
+    let consumer: BaseConsumer = client_config(broker.bootstrap(), &settings).create().unwrap();
+    let mut assignment = TopicPartitionList::new();
+    assignment.add_partition_offset(&topic, 0, Offset::Offset(0)).unwrap();
+    consumer.assign(&assignment).unwrap();
+    poll(&consumer, 5);
+    let appended = Scrape::fetch(&broker).value("corelane_appended_bytes_total");
+    assert_eq!(fetched_bytes(&broker), [appended, 0.0, 0.0, 0.0]);
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use reactor::{File, SharedFile};
 
+use super::origin::ReadOrigin;
 use crate::log_state::tail::LogPosition;
 use crate::types::SegmentId;
 
@@ -96,6 +97,8 @@ pub struct LogRead {
     pub at: Option<ReadPosition>,
     /// Whether more data is available after this.
     pub has_more: bool,
+    /// Where the data was found. A reread does not set this.
+    pub origin: ReadOrigin,
 }
 
 impl LogRead {

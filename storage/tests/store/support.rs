@@ -169,7 +169,14 @@ pub(crate) fn contains(batch: &Bytes, value: &[u8]) -> bool {
 pub(crate) fn flip_bit_on_disk(path: &Path, position: u64) {
     let (file, mut byte) = (std::fs::File::options().read(true).write(true).open(path).unwrap(), [0]);
     file.read_exact_at(&mut byte, position).unwrap();
-    file.write_all_at(&[byte[0] ^ 1], position).and_then(|()| file.sync_all()).unwrap();
+    file.write_all_at(&[byte[0] ^ 1], position).unwrap();
+    evict_from_page_cache(path);
+}
+
+/// Syncs a file and evicts it from the page cache.
+pub(crate) fn evict_from_page_cache(path: &Path) {
+    let file = std::fs::File::open(path).unwrap();
+    file.sync_all().unwrap();
     // SAFETY: No pointers are passed, and the descriptor is open.
     assert_eq!(unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) }, 0);
 }

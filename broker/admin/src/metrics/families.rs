@@ -12,7 +12,7 @@ use broker_metrics::{
 };
 use reactor::LongPolls;
 use reactor::metrics::{Metric, Section};
-use storage::CommitStats;
+use storage::{CommitStats, ReadSource};
 use wire::kafka::{ApiKey, ErrorCode};
 
 use super::cluster_families::TopicSeries;
@@ -315,23 +315,21 @@ pub(super) const FAMILIES: &[Family] = &[
         metric: Metric {
             section: Section::Traffic,
             name: "corelane_fetch_reads_total",
-            help: "fetch reads by `source`: `memory` (the tail cache) or `file`",
-            alert_hint: "the proportion of `file` grows: consumers are falling behind, or `cache.bytes` is too low",
+            help: "partition reads that were returned to fetch requests, by the slowest `source` of their bytes",
+            alert_hint: "",
         },
-        read: Reader::Integer(|scrape| {
-            by_source(scrape, |counters| [counters.reads_memory, counters.reads_file])
-        }),
+        read: Reader::Integer(|scrape| by_source(scrape, |counters| counters.fetch_reads)),
     },
     Family {
         metric: Metric {
             section: Section::Traffic,
             name: "corelane_fetch_read_bytes_total",
-            help: "bytes returned to fetch requests, by `source`",
-            alert_hint: "",
+            help: "bytes returned to fetch requests, by `source`: `tail` (the broker's memory), `page_cache`, `disk` \
+             (direct I/O, or a read with pages that were not resident) or `remote` (tiered storage)",
+            alert_hint: "the proportion of `disk` grows: consumers lag by more than the \
+             [page cache](../operations/cpu-and-memory.md#the-tail-cache-and-the-page-cache) holds",
         },
-        read: Reader::Integer(|scrape| {
-            by_source(scrape, |counters| [counters.read_memory_bytes, counters.read_file_bytes])
-        }),
+        read: Reader::Integer(|scrape| by_source(scrape, |counters| counters.fetch_bytes)),
     },
     Family {
         metric: Metric {
@@ -568,10 +566,12 @@ fn memory(scrape: &Scrape, value: fn(&MemoryUse) -> u64) -> Series<u64> {
 }
 
 /// Returns the `memory` and `file` series from a pair of counters.
-fn by_source(scrape: &Scrape, values: fn(&CountersSnapshot) -> [u64; 2]) -> Series<u64> {
-    let count = |index: usize| sum(scrape, |shard| values(&shard.counters)[index]);
-    let sources = ["memory", "file"].into_iter().enumerate();
-    sources.map(|(index, source)| (vec![("source", source.to_owned())], count(index))).collect()
+fn by_source(scrape: &Scrape, values: fn(&CountersSnapshot) -> [u64; ReadSource::ALL.len()]) -> Series<u64> {
+    let count = |source: ReadSource| sum(scrape, |shard| values(&shard.counters)[source as usize]);
+    ReadSource::ALL
+        .into_iter()
+        .map(|source| (vec![("source", source.name().to_owned())], count(source)))
+        .collect()
 }
 
 /// Returns one histogram per shard, built from a sum and its buckets.

@@ -67,16 +67,13 @@ pub(super) async fn send_all(
             Part::File { file, position, len } => {
                 let chunk = (*len).min(limiter.chunk_bytes());
                 limiter.acquire(chunk).await;
-                let sent = match stream.send_file_now(file, *position, chunk as u64).await {
+                let sent = match slow_reader::send_file(context, stream, file, *position, chunk as u64).await
+                {
                     Ok(sent) => sent,
                     Err(error) => {
                         let span = unsent.records.iter().find(|span| span.range.contains(&unsent.sent));
-                        return Err(slow_reader::report_file_error(
-                            context,
-                            span.map(|span| span.source),
-                            error,
-                        )
-                        .await);
+                        let source = span.map(|span| span.source);
+                        return Err(slow_reader::report_file_error(context, source, error).await);
                     }
                 };
                 unsent.advance_file(sent);

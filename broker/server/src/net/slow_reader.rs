@@ -104,7 +104,7 @@ pub(super) async fn send(
                 let end = position + len;
                 while position < end {
                     let chunk = next_chunk(end - position).await?;
-                    position += stream.send_file_now(&file, position, chunk).await?;
+                    position += send_file(context, stream, &file, position, chunk).await?;
                 }
             }
             Piece::Records { mut source, mut sent, len } => {
@@ -191,7 +191,7 @@ async fn reread_and_send(
             }
             Part::File { file, position, len } => {
                 context.bulk_sends.acquire(len).await;
-                match stream.send_file_now(&file, position, len as u64).await {
+                match send_file(context, stream, &file, position, len as u64).await {
                     Ok(accepted) => accepted,
                     Err(error) => return Err(report_file_error(context, Some(*source), error).await),
                 }
@@ -201,6 +201,21 @@ async fn reread_and_send(
         if accepted < len {
             break;
         }
+    }
+    Ok(sent)
+}
+
+/// Sends as much of a file range as the socket accepts, and returns the number of bytes sent.
+pub(super) async fn send_file(
+    context: &Context,
+    stream: &Transport,
+    file: &SharedFile,
+    position: u64,
+    len: u64,
+) -> io::Result<u64> {
+    let sent = stream.send_file_now(file, position, len).await?;
+    if !stream.is_encrypted() {
+        context.shard.metrics.zero_copy_bytes.add(sent);
     }
     Ok(sent)
 }

@@ -8,7 +8,7 @@ use broker_queue::{AcquiredRange, Acquisition, Horizon, Readiness, Step};
 use bytes::Bytes;
 use reactor::resource::ClientKey;
 use reactor::sync::Permit;
-use storage::ReadPosition;
+use storage::{ReadOrigin, ReadPosition};
 use wire::kafka::ErrorCode;
 use wire::kafka::compression::Codec;
 
@@ -53,6 +53,8 @@ pub struct Delivery {
     /// Where the batches can be read again, if they are a contiguous part of the log. A slow consumer then holds
     /// no memory for them.
     pub source: Option<RecordSource>,
+    /// Where the batches were found.
+    pub origin: ReadOrigin,
     /// The acquired offsets, in ascending order.
     pub acquired: Vec<AcquiredRange>,
     /// Whether this is a single record that has failed often. The consumer should get no other records with it.
@@ -125,10 +127,15 @@ impl Queue {
             position,
             reader: limits.client,
         });
-        let bytes =
-            |(read, _): (ReadBatch, u64)| if is_trimmed { trim(read, &acquired) } else { read.batch.bytes };
+        let mut origin = ReadOrigin::default();
+        let bytes = |(read, _): (ReadBatch, u64)| {
+            let found_in = read.source;
+            let bytes = if is_trimmed { trim(read, &acquired) } else { read.batch.bytes };
+            origin = origin.followed_by(found_in, bytes.len());
+            bytes
+        };
         let batches = batches.into_iter().map(bytes).collect();
-        Ok(Delivery { batches, source, acquired, is_isolated: pending.acquisition.is_isolated() })
+        Ok(Delivery { batches, source, origin, acquired, is_isolated: pending.acquisition.is_isolated() })
     }
 
     /// Returns whether [`Self::acquire`] may find records for a consumer.

@@ -267,8 +267,7 @@ async fn acquire_locally(
             Ok(delivery) => {
                 let bytes_out = delivery.bytes() as u64;
                 queue.partition.traffic.add(Traffic { bytes_out, ..Traffic::default() });
-                context.shard.metrics.reads_memory.add(1);
-                context.shard.metrics.read_memory_bytes.add(bytes_out);
+                context.shard.metrics.record_fetched(delivery.origin, delivery.bytes());
                 budget.spend(&delivery);
                 fetched.push((id, Ok(delivery)));
             }

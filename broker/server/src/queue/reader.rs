@@ -12,7 +12,7 @@ use broker_shard::limits::DECOMPRESSED_BATCH_BYTES_MAX;
 use broker_shard::partition::{Isolation, Partition, RackReplica, ReadSpec};
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::resource::ClientKey;
-use storage::{LogRead, ReadPosition};
+use storage::{LogRead, ReadPosition, ReadSource};
 use wire::kafka::ErrorCode;
 use wire::kafka::record::{Record, Records};
 use wire::kafka::record_batch::{Batch, BatchError, Batches};
@@ -26,6 +26,8 @@ pub struct ReadBatch {
     pub is_deliverable: bool,
     /// Where the batch can be read again, if that is known.
     pub position: Option<ReadPosition>,
+    /// Where the batch was found.
+    pub source: ReadSource,
 }
 
 /// Reads batches, and keeps those of the last read for further calls.
@@ -133,8 +135,9 @@ impl<'a> Reader<'a> {
                 && !is_injected(InjectedBug::AbortedRecordDelivered);
             let is_deliverable = !(is_aborted || header.attributes.is_control() || header.is_empty_batch());
             let position = outcome.position.and_then(|position| position.skip(skipped_bytes));
+            let source = outcome.origin.source_at(skipped_bytes);
             skipped_bytes += header.size;
-            self.batches.push(ReadBatch { batch, is_deliverable, position });
+            self.batches.push(ReadBatch { batch, is_deliverable, position, source });
         }
         Ok(self.cached(offset))
     }

@@ -5,7 +5,7 @@ use broker_filter::Filter;
 use reactor::Priority;
 use reactor::resource::ClientKey;
 use storage::types::Offset;
-use storage::{Log, LogRead, ReadError, ReadPart, ReadPosition, StorageError};
+use storage::{Log, LogRead, ReadError, ReadOrigin, ReadPart, ReadPosition, StorageError};
 use wire::kafka::error_code::ErrorCode;
 use wire::kafka::fetch::AbortedTransaction;
 use wire::kafka::record_batch::{Batch, BatchError, Batches, HEADER_LEN};
@@ -91,6 +91,8 @@ pub struct ReadOutcome {
     pub first_batch_bytes: usize,
     /// The position of the records in the log.
     pub position: Option<ReadPosition>,
+    /// Where the records were found.
+    pub origin: ReadOrigin,
     /// Whether available records were omitted because of limits shared with other partitions.
     pub is_truncated: bool,
     /// Whether the data is only a transaction marker in place of records that the consumer must not see.
@@ -112,6 +114,7 @@ impl ReadOutcome {
             bytes: 0,
             first_batch_bytes: 0,
             position: None,
+            origin: ReadOrigin::default(),
             is_truncated: false,
             is_filler: false,
         }
@@ -230,7 +233,7 @@ impl Partition {
                 .map(|read| (read, Vec::new()))
         };
         match read {
-            Ok((LogRead { parts, bytes, first_batch_bytes: first_bytes, at, has_more: more }, aborted)) => {
+            Ok((LogRead { parts, bytes, first_batch_bytes, at, has_more, origin }, aborted)) => {
                 let aborted = aborted
                     .iter()
                     .map(|transaction| AbortedTransaction {
@@ -240,11 +243,12 @@ impl Partition {
                     .collect();
                 ReadOutcome {
                     aborted,
-                    is_truncated: more && bytes < spec.bytes_max,
+                    is_truncated: has_more && bytes < spec.bytes_max,
                     parts,
                     bytes,
-                    first_batch_bytes: first_bytes,
+                    first_batch_bytes,
                     position: at,
+                    origin,
                     ..empty
                 }
             }

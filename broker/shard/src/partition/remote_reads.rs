@@ -5,7 +5,7 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use storage::ReadPart;
+use storage::{ReadOrigin, ReadPart, ReadSource};
 use wire::kafka::ErrorCode;
 use wire::kafka::fetch::AbortedTransaction;
 use wire::kafka::record_batch::{Batch, BatchError, BatchHeader, Batches};
@@ -130,6 +130,7 @@ impl Partition {
             aborted,
             bytes: batches.len(),
             first_batch_bytes,
+            origin: ReadOrigin::new(ReadSource::Remote, batches.len()),
             parts: vec![ReadPart::Memory(batches)],
             is_truncated: true,
             ..self.empty_outcome()

@@ -117,6 +117,7 @@ fn more_partitions_than_fit_in_cache_are_read_completely() {
     assert!(fixture.cluster.metric("corelane_remote_cache_bytes") <= 6e6);
     let downloaded = fixture.cluster.metric("corelane_remote_downloaded_bytes_total");
     assert!((24e6..72e6).contains(&downloaded), "downloaded {downloaded} bytes");
+    assert!(fixture.cluster.metric("corelane_fetch_read_bytes_total{source=\"remote\"}") >= 24e6);
 }
 
 #[test]
