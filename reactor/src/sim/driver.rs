@@ -53,7 +53,7 @@ impl Driver {
         let event = event(id);
         let sync_delay_ns = match event {
             Event::Sync { .. } | Event::SyncFileSystem { .. } | Event::Write { is_dsync: true, .. } => {
-                self.machine.sync_delay_ns.get()
+                self.machine.queue_sync()
             }
             _ => 0,
         };

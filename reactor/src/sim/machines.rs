@@ -74,6 +74,14 @@ impl Simulation {
         self.world.machine(machine.0).sync_delay_ns.set(delay.as_nanos() as u64);
     }
 
+    /// Makes a machine's disk flush serially, like one with a volatile cache. Each flush takes the
+    /// [sync delay](Self::delay_syncs), and the syncs that arrive during it share the next one, as in Linux.
+    ///
+    /// By default, syncs proceed in parallel, as on cloud block storage.
+    pub fn serialize_syncs(&self, machine: MachineId) {
+        self.world.machine(machine.0).serial_flush_start_ns.set(Some(0));
+    }
+
     /// Steps a machine's wall clock to `skew_ms` ahead of the others, and makes it gain `drift_ppm`
     /// microseconds per second from now on.
     ///

@@ -34,6 +34,7 @@ mod world;
 use std::cell::RefCell;
 use std::fmt;
 use std::io;
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -366,6 +367,23 @@ impl Simulation {
     /// systems that track unwritten extents can behave this way.
     pub fn set_loses_new_blocks(&self, machine: MachineId, loses: bool) {
         self.disk(machine, |disk| disk.loses_new_blocks = loses);
+    }
+
+    /// Makes a machine's kernel write back and evict random pages, on average before one in `interval` disk
+    /// operations. With `None`, the default, it does neither.
+    pub fn set_memory_pressure(&self, machine: MachineId, interval: Option<u64>) {
+        self.disk(machine, |disk| disk.memory_pressure = interval);
+    }
+
+    /// Evicts the clean pages within a byte range of a file. Does nothing if the file does not exist.
+    pub fn evict(&self, machine: MachineId, path: &str, range: Range<usize>) {
+        let _ = self.disk(machine, |disk| disk.node(path.as_ref()).map(|node| disk.evict(node, &range)));
+    }
+
+    /// Inverts a byte of a file on the device, which buffered reads do not see while its page is cached. Does nothing
+    /// if the byte does not exist.
+    pub fn corrupt(&self, machine: MachineId, path: &str, position: usize) {
+        let _ = self.disk(machine, |disk| disk.node(path.as_ref()).map(|node| disk.corrupt(node, position)));
     }
 
     /// Sets whether the machine's file system supports `fallocate`, as it does by default.

@@ -93,6 +93,8 @@ pub(crate) struct Machine {
     pub(super) disk_delay_ns: Cell<u64>,
     /// The extra latency of each sync.
     pub(super) sync_delay_ns: Cell<u64>,
+    /// When the latest flush starts, if the disk flushes serially.
+    pub(super) serial_flush_start_ns: Cell<Option<u64>>,
     /// The extra latency of the blocking syncs that their caller has not waited for yet.
     pub(super) blocked_ns: Cell<u64>,
     pub(super) wall_clock: Cell<WallClock>,
@@ -111,9 +113,19 @@ impl Machine {
             is_paused: Cell::new(false),
             disk_delay_ns: Cell::new(0),
             sync_delay_ns: Cell::new(0),
+            serial_flush_start_ns: Cell::new(None),
             blocked_ns: Cell::new(0),
             wall_clock: Cell::default(),
         }
+    }
+
+    /// Queues a sync that starts now, and returns its extra latency.
+    pub(super) fn queue_sync(&self) -> u64 {
+        let (now, delay) = (World::now_ns(), self.sync_delay_ns.get());
+        let Some(latest) = self.serial_flush_start_ns.get() else { return delay };
+        let start = if now < latest { latest } else { now.max(latest + delay) };
+        self.serial_flush_start_ns.set(Some(start));
+        start + delay - now
     }
 }
 
@@ -162,6 +174,8 @@ pub(crate) struct World {
     pub(super) trace: Trace,
     pub(super) schedule: Random,
     pub(super) disk_random: Random,
+    /// The stream for background writeback and eviction.
+    kernel_random: Random,
     pub(super) net_random: Random,
     injected_bugs: RefCell<BTreeSet<InjectedBug>>,
     /// The drawn or overridden knob values, by name.
@@ -187,6 +201,7 @@ impl World {
             trace: Trace::default(),
             schedule: Random::new(seed, "schedule"),
             disk_random: Random::new(seed, "disk"),
+            kernel_random: Random::new(seed, "kernel"),
             net_random: Random::new(seed, "network"),
             injected_bugs: RefCell::default(),
             knobs: RefCell::default(),
@@ -324,6 +339,15 @@ impl World {
     }
 
     fn handle(&self, event: Event) {
+        if let Event::Write { reactor, .. }
+        | Event::Sync { reactor, .. }
+        | Event::SyncFileSystem { reactor, .. }
+        | Event::Read { reactor, .. }
+        | Event::Call { reactor, .. } = &event
+            && let Some((_, machine)) = self.reactor(*reactor)
+        {
+            machine.disk.borrow_mut().run_kernel(&self.kernel_random);
+        }
         match event {
             Event::Finish { reactor, op, result } => self.finish(reactor, op, result),
             Event::Cancel { reactor, op } => self.cancel(reactor, op),
@@ -378,7 +402,7 @@ impl World {
             // The linked sync starts when the write has completed.
             (Some(op), Ok(())) => {
                 let sync = Event::Sync { reactor: key, op, handle, up_to };
-                self.schedule_after_disk_latency(machine.sync_delay_ns.get(), sync);
+                self.schedule_after_disk_latency(machine.queue_sync(), sync);
             }
             (Some(op), Err(_)) => {
                 self.schedule_soon(Event::Finish { reactor: key, op, result: -libc::ECANCELED });
@@ -413,8 +437,8 @@ impl World {
             Call::Unlink { path, is_dir } => disk.unlink(&path, is_dir).map(|()| 0),
             Call::Rename { from, to } => disk.rename(&from, &to).map(|()| 0),
             Call::Allocate { handle, end, mode } => disk.allocate(handle, end, mode).map(|()| 0),
-            Call::WriteOut { handle, range, up_to } => disk.write_out(handle, range, up_to).map(|()| 0),
-            Call::DropCached { handle, range } => disk.drop_cached(handle, range).map(|()| 0),
+            Call::WriteOut { handle, range, up_to } => disk.write_out(handle, &range, up_to).map(|()| 0),
+            Call::DropCached { handle, range } => disk.drop_cached(handle, &range).map(|()| 0),
             Call::Status(path) => disk.status(&path).map(|file| {
                 if let Some(OpResources::Path(arguments)) =
                     reactor.driver().ops().borrow_mut().resources_of(op)

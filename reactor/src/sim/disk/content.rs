@@ -1,26 +1,32 @@
-//! The contents of a simulated file: the visible bytes, the durable bytes, and the pending changes between
-//! them.
+//! The contents of a simulated file: its cached pages, the bytes that the device returns, the durable bytes, and
+//! the changes that are not durable yet.
 //!
 //! A change is either a written range or a new length. An extending write creates one of each, and they can
 //! be lost independently. An older change never overwrites durable data from a newer one.
 //!
 //! A successful sync makes exactly the changes from before its start durable. A change covered by a failed
-//! sync is *dropped*: no later sync makes it durable, because Linux marks such pages clean. Changes that a
-//! file system sync has already moved to the drive's cache are exempt.
+//! sync or failed writeback is *dropped*: no later sync makes it durable, because Linux marks such pages clean.
+//! Changes that have already reached the drive's cache are exempt.
 //!
 //! With [`Disk::loses_new_blocks`](super::Disk), a block whose first sync failed stays lost. Later writes to
-//! it are visible and their syncs succeed, but they do not survive a power cut. ext4 behaves this way in
+//! it are cached and their syncs succeed, but they never reach the device. ext4 behaves this way in
 //! Linux 6.18 after `EIO` or `ENOSPC` from the device, but not in 6.1 or 7.3. XFS does not in any of those
 //! versions.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
+use super::page_cache::{PAGE, PageCache, pages_of};
 use crate::sim::random::Random;
 
 /// The unit in which a power cut tears writes.
 pub(crate) const SECTOR: usize = 512;
 /// The unit in which the file system tracks whether data was ever written.
 const BLOCK: usize = super::BLOCK as usize;
+/// How far the kernel reads beyond a buffered read that misses the cache.
+const READ_AHEAD_BYTES: usize = 4 * PAGE;
+/// The byte range that covers any file.
+pub(super) const WHOLE_FILE: Range<usize> = 0..usize::MAX;
 
 #[derive(Clone)]
 enum ChangeKind {
@@ -35,13 +41,45 @@ struct Change {
     dropped: bool,
     /// Whether the change has reached the drive's cache.
     in_drive_cache: bool,
+    /// Whether the change is a write through the page cache.
+    is_buffered: bool,
     kind: ChangeKind,
+}
+
+impl Change {
+    fn new(sequence: u64, kind: ChangeKind) -> Self {
+        Self { sequence, dropped: false, in_drive_cache: false, is_buffered: false, kind }
+    }
+
+    /// Returns the bytes that the change keeps dirty in the page cache.
+    fn dirty_range(&self) -> Option<Range<usize>> {
+        let ChangeKind::Bytes { position, bytes } = &self.kind else { return None };
+        (self.is_buffered && !self.dropped && !self.in_drive_cache).then(|| *position..position + bytes.len())
+    }
+
+    /// Returns `true` if writeback of `pages` that covers the changes up to `up_to` writes any of this change.
+    fn is_due(&self, pages: &Range<usize>, up_to: u64) -> bool {
+        let dirty = self.dirty_range().map_or(0..0, |range| pages_of(&range));
+        self.sequence <= up_to && dirty.start.max(pages.start) < dirty.end.min(pages.end)
+    }
+
+    /// Removes and returns the part of a dirty write from the start of `page` on, if the write crosses it.
+    fn split_off(&mut self, page: usize) -> Option<Self> {
+        let at = page.checked_mul(PAGE)?;
+        let start = self.dirty_range().filter(|range| range.start < at && at < range.end)?.start;
+        let ChangeKind::Bytes { bytes, .. } = &mut self.kind else { return None };
+        let kind = ChangeKind::Bytes { position: at, bytes: bytes[at - start..].into() };
+        *bytes = bytes[..at - start].into();
+        Some(Self { kind, ..*self })
+    }
 }
 
 /// The contents of a file.
 #[derive(Clone, Default)]
 pub(crate) struct Content {
-    visible: Vec<u8>,
+    cache: PageCache,
+    /// The bytes that the device returns, durable or not. This always has the length of the file.
+    device: Vec<u8>,
     durable: Vec<u8>,
     changes: Vec<Change>,
     /// The bytes reserved regardless of the file length. `reserved_durable` is the part that survives a power
@@ -79,12 +117,12 @@ pub(crate) enum Loss {
 
 impl Content {
     pub(crate) fn len(&self) -> usize {
-        self.visible.len()
+        self.device.len()
     }
 
     /// Returns the disk space allocated to the file in bytes.
     pub(crate) fn space(&self) -> usize {
-        self.visible.len().max(self.reserved)
+        self.device.len().max(self.reserved)
     }
 
     pub(crate) fn reserve_space(&mut self, up_to: usize) {
@@ -94,10 +132,6 @@ impl Content {
     /// Releases the reserved space, as any change of the length does.
     pub(crate) fn release_reserved(&mut self) {
         (self.reserved, self.reserved_durable) = (0, 0);
-    }
-
-    pub(crate) fn has_changes(&self) -> bool {
-        !self.changes.is_empty()
     }
 
     /// Returns `true` if a power cut could lose written data.
@@ -114,29 +148,129 @@ impl Content {
 
     /// Moves the changes up to sequence number `up_to` into the drive's cache.
     pub(crate) fn write_out(&mut self, up_to: u64) {
-        for change in self.changes.iter_mut().filter(|change| change.sequence <= up_to) {
-            change.in_drive_cache |= !change.dropped;
+        self.write_out_where(|change| change.sequence <= up_to);
+    }
+
+    /// Returns `true` if changes up to sequence number `up_to` keep a page dirty that `range` touches.
+    pub(crate) fn has_dirty_pages(&self, range: &Range<usize>, up_to: u64) -> bool {
+        self.changes.iter().any(|change| change.is_due(&pages_of(range), up_to))
+    }
+
+    /// Like [`Self::write_out`], but only for the pages that `range` touches.
+    pub(crate) fn write_back(&mut self, range: &Range<usize>, up_to: u64) {
+        let pages = self.split_changes(range);
+        self.write_out_where(|change| change.is_due(&pages, up_to));
+    }
+
+    /// Drops the changes that [`Self::write_back`] would have written.
+    pub(crate) fn fail_writeback(&mut self, range: &Range<usize>, up_to: u64) {
+        let pages = self.split_changes(range);
+        for change in &mut self.changes {
+            change.dropped |= change.is_due(&pages, up_to);
         }
     }
 
-    /// Returns up to `count` visible bytes at `position`.
-    pub(crate) fn read(&self, position: usize, count: usize) -> &[u8] {
-        let start = position.min(self.visible.len());
-        &self.visible[start..(start + count).min(self.visible.len())]
+    /// Splits the dirty writes that lie partly in the pages that `range` touches, and returns those pages.
+    fn split_changes(&mut self, range: &Range<usize>) -> Range<usize> {
+        let pages = pages_of(range);
+        for mut change in std::mem::take(&mut self.changes) {
+            let (after, within) = (change.split_off(pages.end), change.split_off(pages.start));
+            self.changes.extend([Some(change), within, after].into_iter().flatten());
+        }
+        pages
     }
 
+    fn write_out_where(&mut self, covered: impl Fn(&Change) -> bool) {
+        for change in self.changes.iter_mut().filter(|change| !change.dropped && covered(change)) {
+            let dirty = change.dirty_range().unwrap_or_default();
+            change.in_drive_cache = true;
+            // The kernel writes the current content of a page, which may include later changes.
+            for page in pages_of(&dirty).filter(|page| !self.lost.contains(&(page * PAGE / BLOCK))) {
+                let start = dirty.start.max(page * PAGE);
+                let end = dirty.end.min((page + 1) * PAGE).min(self.device.len());
+                if start < end {
+                    self.cache.read(start, &mut self.device[start..end]);
+                }
+            }
+        }
+    }
+
+    /// Returns `true` if every page that `range` touches is cached.
+    pub(crate) fn is_cached(&self, range: &Range<usize>) -> bool {
+        self.cache.contains(range)
+    }
+
+    pub(crate) fn has_cached_pages(&self) -> bool {
+        !self.cache.is_empty()
+    }
+
+    /// Evicts the clean pages that lie entirely within `range`, and returns their number.
+    pub(crate) fn evict(&mut self, range: &Range<usize>) -> u64 {
+        let dirty: BTreeSet<usize> =
+            self.changes.iter().filter_map(Change::dirty_range).flat_map(|range| pages_of(&range)).collect();
+        self.cache.evict(range.start.div_ceil(PAGE)..range.end / PAGE, |page| !dirty.contains(&page))
+    }
+
+    /// Inverts a byte on the device, but not in the page cache.
+    pub(crate) fn corrupt(&mut self, position: usize) {
+        for bytes in [&mut self.device, &mut self.durable] {
+            if let Some(byte) = bytes.get_mut(position) {
+                *byte = !*byte;
+            }
+        }
+    }
+
+    /// Returns up to `count` bytes at `position`, read through the page cache.
+    pub(crate) fn read(&mut self, position: usize, count: usize) -> Vec<u8> {
+        let mut bytes = self.read_direct(position, count);
+        self.cache.load(&(position..position + count), &self.device);
+        self.cache.read(position, &mut bytes);
+        bytes
+    }
+
+    /// Loads the pages that follow `range`, if a read of it misses the cache.
+    pub(crate) fn read_ahead(&mut self, range: &Range<usize>) {
+        if !self.cache.contains(&(range.start..range.end.min(self.len()))) {
+            self.cache.load(&(range.end..range.end + READ_AHEAD_BYTES), &self.device);
+        }
+    }
+
+    /// Returns up to `count` bytes at `position`, read from the device.
+    pub(crate) fn read_direct(&self, position: usize, count: usize) -> Vec<u8> {
+        let start = position.min(self.len());
+        self.device[start..(start + count).min(self.len())].to_vec()
+    }
+
+    /// Writes into the page cache.
     pub(crate) fn write(&mut self, sequence: u64, position: usize, bytes: &[u8]) {
+        let change = self.begin_write(sequence, position, bytes);
+        self.cache.load(&(position..position + bytes.len()), &self.device);
+        self.cache.write(position, bytes);
+        self.changes.push(Change { is_buffered: true, ..change });
+    }
+
+    /// Writes to the device, and invalidates the cached pages of the range after writing back the dirty ones.
+    pub(crate) fn write_direct(&mut self, sequence: u64, position: usize, bytes: &[u8]) {
+        let range = position..position + bytes.len();
+        if self.has_cached_pages() {
+            self.write_back(&range, u64::MAX);
+            self.cache.evict(pages_of(&range), |_| true);
+        }
+        let change = self.begin_write(sequence, position, bytes);
+        self.device[range].copy_from_slice(bytes);
+        self.changes.push(change);
+    }
+
+    /// Extends the file for a write, and returns the write's change.
+    fn begin_write(&mut self, sequence: u64, position: usize, bytes: &[u8]) -> Change {
         let end = position + bytes.len();
-        if end > self.visible.len() {
+        if end > self.len() {
             self.set_length(sequence, end);
         } else if end > self.durable.len() && self.has_dropped_length() {
             // As in ext4 and XFS, rewriting the range also dirties the length again.
-            let kind = ChangeKind::Length(self.visible.len());
-            self.changes.push(Change { sequence, dropped: false, in_drive_cache: false, kind });
+            self.changes.push(Change::new(sequence, ChangeKind::Length(self.len())));
         }
-        self.visible[position..end].copy_from_slice(bytes);
-        let kind = ChangeKind::Bytes { position, bytes: bytes.into() };
-        self.changes.push(Change { sequence, dropped: false, in_drive_cache: false, kind });
+        Change::new(sequence, ChangeKind::Bytes { position, bytes: bytes.into() })
     }
 
     fn has_dropped_length(&self) -> bool {
@@ -144,15 +278,11 @@ impl Content {
     }
 
     pub(crate) fn set_length(&mut self, sequence: u64, length: usize) {
-        self.visible.resize(length, 0);
+        self.device.resize(length, 0);
+        self.cache.truncate(length);
         self.lost.retain(|block| block * BLOCK < length);
         self.written_end = self.written_end.min(length);
-        self.changes.push(Change {
-            sequence,
-            dropped: false,
-            in_drive_cache: false,
-            kind: ChangeKind::Length(length),
-        });
+        self.changes.push(Change::new(sequence, ChangeKind::Length(length)));
     }
 
     /// Makes the changes up to sequence number `up_to` durable.
@@ -167,6 +297,7 @@ impl Content {
     }
 
     fn persist_where(&mut self, covered: impl Fn(&Change) -> bool) {
+        self.write_out_where(&covered);
         let mut pending = Vec::new();
         for change in std::mem::take(&mut self.changes) {
             if !covered(&change) {
@@ -174,7 +305,7 @@ impl Content {
                 continue;
             }
             if let ChangeKind::Bytes { position, bytes } = &change.kind {
-                self.written_end = self.written_end.max(position + bytes.len()).min(self.visible.len());
+                self.written_end = self.written_end.max(position + bytes.len()).min(self.device.len());
             }
             // Do not overwrite a newer write that is already durable. The drive's cache holds only the newest
             // data.
@@ -218,7 +349,7 @@ impl Content {
     pub(crate) fn lose_new_blocks(&mut self) {
         for change in self.changes.iter().filter(|change| change.dropped) {
             let ChangeKind::Bytes { position, bytes } = &change.kind else { continue };
-            for block in position / BLOCK..(position + bytes.len()).min(self.visible.len()).div_ceil(BLOCK) {
+            for block in position / BLOCK..(position + bytes.len()).min(self.device.len()).div_ceil(BLOCK) {
                 let start = (block * BLOCK).min(self.durable.len());
                 let end = (start + BLOCK).min(self.durable.len());
                 if block * BLOCK >= self.written_end && self.durable[start..end].iter().all(|byte| *byte == 0)
@@ -239,11 +370,12 @@ impl Content {
 
     /// Simulates a power cut. The durable data survives, along with the pending changes that `possible_loss` selects.
     pub(crate) fn power_cut(&mut self, loss: Loss, random: &Random) {
-        self.reserved = self.reserved_durable;
-        self.lost.clear();
+        self.cache = PageCache::default();
         if self.changes.is_empty() {
             return;
         }
+        self.reserved = self.reserved_durable;
+        self.lost.clear();
         let (changes, newest) = (std::mem::take(&mut self.changes), std::mem::take(&mut self.newest));
         let survivors = if loss == Loss::Suffix { random.below(changes.len() as u64 + 1) } else { 0 };
         let mut length = self.durable.len();
@@ -268,7 +400,7 @@ impl Content {
             }
         }
         self.durable.resize(length, 0);
-        self.visible = self.durable.clone();
+        self.device = self.durable.clone();
     }
 }
 

@@ -11,8 +11,11 @@ pub enum FaultOp {
     Read,
     /// Writing to a file.
     Write,
-    /// `fdatasync`, `fsync`, and the sync of an `RWF_DSYNC` write.
+    /// `fdatasync`, `fsync`, the sync of an `RWF_DSYNC` write, and a [write-out](crate::File::write_out) of dirty
+    /// pages.
     Sync,
+    /// Writing dirty pages outside a sync: in the background, for a write-out, or before direct I/O.
+    Writeback,
     /// Opening a file.
     Open,
     /// Preallocating disk space.

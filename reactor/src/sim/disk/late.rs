@@ -44,7 +44,7 @@ impl Disk {
         for late in self.late.drain(..due).collect::<Vec<_>>() {
             let sequence = self.tick();
             if let Some(Inode::File(content)) = self.inodes.get_mut(&late.node) {
-                content.write(sequence, late.position as usize, &late.bytes);
+                content.write_direct(sequence, late.position as usize, &late.bytes);
             }
         }
     }

@@ -7,6 +7,8 @@
 //!
 //! As on XFS, a file system sync moves data and directory entries only as far as the drive's cache. The next
 //! file sync that starts after it makes them durable.
+//!
+//! Buffered reads and writes go through a page cache, which outlives the process (see `writeback`).
 
 pub(crate) mod content;
 pub(crate) mod dir;
@@ -14,7 +16,9 @@ mod errseq;
 pub(crate) mod faults;
 mod late;
 pub(crate) mod lock;
+mod page_cache;
 mod space;
+mod writeback;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,6 +53,7 @@ struct OpenHandle {
     node: InodeId,
     count: u32,
     direct: bool,
+    reads_ahead: bool,
     path: Rc<str>,
     /// The writeback errors already reported through this handle, for the file and for the file system.
     reported: (ErrorCursor, ErrorCursor),
@@ -69,6 +74,12 @@ pub struct DiskStats {
     pub failed: u64,
     /// Operations rejected because the disk was full.
     pub no_space: u64,
+    /// Pages evicted from the page cache.
+    pub evicted_pages: u64,
+    /// Writebacks that the kernel started by itself.
+    pub background_writebacks: u64,
+    /// Writebacks outside a sync that were failed by a fault rule.
+    pub failed_writebacks: u64,
 }
 
 /// The disk of one machine.
@@ -91,6 +102,8 @@ pub(crate) struct Disk {
     pub(crate) noisy_neighbor: bool,
     /// Whether a block stays lost after its first sync failed, regardless of later writes.
     pub(crate) loses_new_blocks: bool,
+    /// The average number of operations between two rounds of background writeback and eviction, if there are any.
+    pub(crate) memory_pressure: Option<u64>,
     /// Whether the file system supports `fallocate`.
     pub(crate) has_fallocate: bool,
     fua: Option<bool>,
@@ -124,6 +137,7 @@ impl Disk {
             files_max: u64::MAX,
             noisy_neighbor: false,
             loses_new_blocks: false,
+            memory_pressure: None,
             has_fallocate: true,
             fua,
             sector: content::SECTOR as u64,
@@ -140,6 +154,7 @@ impl Disk {
         let (sector, loses_new_blocks) = (self.sector, self.loses_new_blocks);
         Self {
             loses_new_blocks,
+            memory_pressure: self.memory_pressure,
             has_fallocate: self.has_fallocate,
             sector,
             ..Self::new(self.capacity, self.fua)
@@ -242,7 +257,14 @@ impl Disk {
         let reported = (file_errors, self.failures.sample());
         self.open.insert(
             handle,
-            OpenHandle { node, count: 1, direct, path: path.to_string_lossy().into(), reported },
+            OpenHandle {
+                node,
+                count: 1,
+                direct,
+                reads_ahead: true,
+                path: path.to_string_lossy().into(),
+                reported,
+            },
         );
         Ok(handle)
     }
@@ -260,15 +282,31 @@ impl Disk {
         }
     }
 
+    pub(crate) fn disable_read_ahead(&mut self, handle: u32) {
+        if let Some(open) = self.open.get_mut(&handle) {
+            open.reads_ahead = false;
+        }
+    }
+
     pub(crate) fn read(&mut self, handle: u32, position: u64, count: usize) -> io::Result<Vec<u8>> {
         let path = self.path_of(handle);
         self.faults.check(FaultOp::Read, &path, &mut self.stats)?;
-        let (open, content) = self.file(handle)?;
+        let OpenHandle { direct, reads_ahead, .. } = *self.file(handle)?.0;
         // Check only the position and length. Tests on real disks cover the alignment of the memory.
-        if open.direct && !(position.is_multiple_of(512) && count.is_multiple_of(512)) {
+        if direct && !(position.is_multiple_of(512) && count.is_multiple_of(512)) {
             return Err(errno(libc::EINVAL));
         }
-        let bytes = content.read(position.min(1 << 40) as usize, count).to_vec();
+        let start = position.min(1 << 40) as usize;
+        let bytes = if direct {
+            self.prepare_direct_io(handle, &(start..start + count))?;
+            self.file(handle)?.1.read_direct(start, count)
+        } else {
+            let content = self.file_mut(handle)?;
+            if reads_ahead {
+                content.read_ahead(&(start..start + count));
+            }
+            content.read(start, count)
+        };
         self.stats.read_bytes += bytes.len() as u64;
         Ok(bytes)
     }
@@ -293,9 +331,8 @@ impl Disk {
         if let Err(error) = self.faults.check(FaultOp::Write, &path, &mut self.stats) {
             // A failed write may be partial.
             let part = bytes.len() / 2 / content::SECTOR * content::SECTOR;
-            let sequence = self.tick();
             if part > 0 && position + part as u64 <= self.file(handle)?.1.len() as u64 {
-                self.file_mut(handle)?.write(sequence, position as usize, &bytes[..part]);
+                self.apply_write(handle, position, &bytes[..part])?;
             }
             return Err(error);
         }
@@ -304,15 +341,16 @@ impl Disk {
             let fits = (self.file(handle)?.1.space() as u64).saturating_sub(position) as usize;
             let part = fits.min(bytes.len()) / content::SECTOR * content::SECTOR;
             if part > 0 {
-                let sequence = self.tick();
-                self.file_mut(handle)?.write(sequence, position as usize, &bytes[..part]);
+                self.apply_write(handle, position, &bytes[..part])?;
             }
             return Err(error);
         }
-        let sequence = self.tick();
         let direct = self.file(handle)?.0.direct;
+        if direct {
+            self.prepare_direct_io(handle, &(position as usize..position as usize + bytes.len()))?;
+        }
+        let sequence = self.apply_write(handle, position, bytes)?;
         let content = self.file_mut(handle)?;
-        content.write(sequence, position as usize, bytes);
         if direct {
             content.restore_blocks(position as usize, bytes.len());
         }
@@ -323,13 +361,17 @@ impl Disk {
 
     /// Applies a write that was in flight at a crash. Any subset of its sectors may survive.
     pub(crate) fn write_torn(&mut self, handle: u32, position: u64, bytes: &[u8]) {
+        if position <= i64::MAX as u64 / 2 {
+            let _ = self.apply_write(handle, position, bytes);
+        }
+    }
+
+    /// Changes the content of a file, and returns the sequence number of the change.
+    fn apply_write(&mut self, handle: u32, position: u64, bytes: &[u8]) -> io::Result<u64> {
         let sequence = self.tick();
-        if position > i64::MAX as u64 / 2 {
-            return;
-        }
-        if let Ok(content) = self.file_mut(handle) {
-            content.write(sequence, position as usize, bytes);
-        }
+        let write = if self.file(handle)?.0.direct { Content::write_direct } else { Content::write };
+        write(self.file_mut(handle)?, sequence, position as usize, bytes);
+        Ok(sequence)
     }
 
     /// Makes a single write durable (`RWF_DSYNC`).
@@ -337,8 +379,10 @@ impl Disk {
         let path = self.path_of(handle);
         if let Err(error) = self.faults.check(FaultOp::Sync, &path, &mut self.stats) {
             self.on_sync_failure(handle, change, &error);
+            let _ = self.report_writeback_error(handle);
             return Err(error);
         }
+        self.report_writeback_error(handle)?;
         self.stats.syncs += 1;
         self.file_mut(handle)?.persist_one(change);
         Ok(())
@@ -352,13 +396,9 @@ impl Disk {
         if let Some(error) = &failed {
             self.on_sync_failure(handle, up_to, error);
         }
-        let open = self.open.get_mut(&handle).ok_or_else(|| errno(libc::EBADF))?;
-        let node = open.node;
-        // Also report writeback errors that a file system sync hit earlier.
-        let reported = self
-            .failures_by_inode
-            .get_mut(&node)
-            .map_or(Ok(()), |failures| failures.report(&mut open.reported.0));
+        let node = self.open.get(&handle).ok_or_else(|| errno(libc::EBADF))?.node;
+        // Also report the errors of earlier writeback.
+        let reported = self.report_writeback_error(handle);
         failed.map_or(Ok(()), Err).and(reported)?;
         match self.inodes.get_mut(&node) {
             Some(Inode::File(content)) => content.persist(up_to),
@@ -367,23 +407,6 @@ impl Disk {
         }
         self.flush(up_to);
         Ok(())
-    }
-
-    /// Moves the changes up to sequence number `up_to` into the drive's cache, and reports writeback errors.
-    pub(crate) fn write_out(&mut self, handle: u32, _range: Range<usize>, up_to: u64) -> io::Result<()> {
-        let path = self.path_of(handle);
-        match self.faults.check(FaultOp::Sync, &path, &mut self.stats) {
-            Ok(()) => self.file_mut(handle)?.write_out(up_to),
-            Err(error) => self.on_sync_failure(handle, up_to, &error),
-        }
-        let open = self.open.get_mut(&handle).ok_or_else(|| errno(libc::EBADF))?;
-        self.failures_by_inode
-            .get_mut(&open.node)
-            .map_or(Ok(()), |errors| errors.report(&mut open.reported.0))
-    }
-
-    pub(crate) fn drop_cached(&mut self, handle: u32, _range: Range<usize>) -> io::Result<()> {
-        self.file(handle).map(drop)
     }
 
     /// Flushes the drive's cache for a sync that started at sequence number `moment`.
@@ -412,9 +435,6 @@ impl Disk {
             if let Err(error) = self.faults.check(FaultOp::Sync, &path, &mut self.stats) {
                 if !content.direct {
                     content.fail_sync(up_to);
-                    if self.loses_new_blocks {
-                        content.lose_new_blocks();
-                    }
                     self.record_writeback_error(node, &error);
                 }
                 result = result.and(Err(error));
@@ -440,15 +460,15 @@ impl Disk {
         };
         if let Some(Inode::File(content)) = self.inodes.get_mut(&node) {
             content.fail_sync(up_to);
-            if self.loses_new_blocks {
-                content.lose_new_blocks();
-            }
             self.record_writeback_error(node, error);
         }
     }
 
-    /// Records a writeback error for a file and for the file system.
+    /// Records a writeback error for a file and for the file system, after the affected changes were dropped.
     fn record_writeback_error(&mut self, node: InodeId, error: &io::Error) {
+        if let Some(Inode::File(content)) = self.inodes.get_mut(&node).filter(|_| self.loses_new_blocks) {
+            content.lose_new_blocks();
+        }
         self.failures_by_inode.entry(node).or_default().add(error);
         self.failures.add(error);
     }
@@ -590,8 +610,7 @@ impl Disk {
         for inode in self.inodes.values_mut() {
             let loss = if mixed { *random.pick(&losses) } else { disk_loss };
             match inode {
-                Inode::File(content) if content.has_changes() => content.power_cut(loss, random),
-                Inode::File(_) => {}
+                Inode::File(content) => content.power_cut(loss, random),
                 Inode::Dir(dir) => dir.power_cut(loss, random),
             }
         }
@@ -688,6 +707,17 @@ impl Handle {
 
     pub(crate) fn length(&self) -> io::Result<u64> {
         self.with(|disk| disk.borrow().length(self.number))
+    }
+
+    pub(crate) fn is_cached(&self, range: &Range<usize>) -> bool {
+        self.with(|disk| disk.borrow().is_cached(self.number, range)).unwrap_or(false)
+    }
+
+    pub(crate) fn disable_read_ahead(&self) {
+        let _ = self.with(|disk| {
+            disk.borrow_mut().disable_read_ahead(self.number);
+            Ok(())
+        });
     }
 }
 
