@@ -13,6 +13,7 @@ use io_uring::types::FsyncFlags;
 
 use crate::buffer::{FixedBuffer, Memory};
 use crate::driver::file::{self as open_file, CacheRange, FixedRange, OpenFile};
+use crate::driver::inode::InodeGuard;
 use crate::driver::ops::{Completion, Op, OpResources};
 use crate::driver::parts::Parts;
 use crate::executor;
@@ -192,7 +193,11 @@ impl File {
     pub async fn open(path: &Path, options: &OpenOptions) -> io::Result<Self> {
         check(FileOp::Open, path)?;
         let operation = executor::with(|reactor| reactor.driver().open(path, options.flags()))?;
-        Ok(Self::new(OpenFile::from_result(operation.await.result, options.direct)?, path))
+        let open = OpenFile::from_result(operation.await.result, options.direct)?;
+        if options.read {
+            open_file::disable_access_time(&open);
+        }
+        Ok(Self::new(open, path))
     }
 
     /// Wraps a file that was opened without `io_uring`.
@@ -341,6 +346,7 @@ impl File {
     /// partial.
     pub async fn write_at(&self, data: Bytes, position: u64) -> io::Result<()> {
         self.tag.check(FileOp::Write)?;
+        let _guard = self.lock_for_write().await;
         let mut data = data;
         let mut position = position;
         while !data.is_empty() {
@@ -369,6 +375,7 @@ impl File {
     /// bytes.
     pub async fn write_parts_at(&self, parts: Vec<Bytes>, position: u64) -> io::Result<()> {
         self.tag.check(FileOp::Write)?;
+        let _guard = self.lock_for_write().await;
         let mut parts = Parts::new(parts);
         let mut position = position;
         while !parts.is_empty() {
@@ -390,6 +397,10 @@ impl File {
             }
         }
         Ok(())
+    }
+
+    async fn lock_for_write(&self) -> Option<InodeGuard> {
+        if self.open.direct { None } else { self.open.lock_for_change().await }
     }
 
     /// Writes all of `data` at `position` and makes it durable.
@@ -449,13 +460,17 @@ impl File {
     /// is a no-op, and one of 4 GiB or more extends to the end of the file.
     ///
     /// The data is not durable until it is synced, because this neither commits metadata nor flushes the device's
-    /// cache.
+    /// cache. File systems other than ext4, XFS and btrfs get an `fdatasync` instead, because an overlay, for example,
+    /// ignores `sync_file_range`.
     ///
     /// # Errors
     /// Reports a writeback error anywhere in the file, and consumes it: the next sync through this descriptor may
     /// succeed although the data was never written. Treat an error as a failed sync.
     pub async fn write_out(&self, range: Range<u64>) -> io::Result<()> {
         let Some(range) = CacheRange::new(range) else { return Ok(()) };
+        if !self.open.owns_pages() {
+            return self.sync_data().await;
+        }
         self.tag.check(FileOp::Sync)?;
         let operation = executor::with(|reactor| reactor.driver().write_out(&self.open, range));
         completion_result(operation.await.result).map(drop)

@@ -71,8 +71,7 @@ pub fn has_online_discard(path: &Path) -> bool {
 /// Truncating a file inside a folio zeroes the rest of that folio, including bytes that are still queued on a
 /// socket. Truncating at a multiple of this size avoids that.
 pub fn folio_bytes_max() -> u64 {
-    // SAFETY: No pointers are passed.
-    let page = u64::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).unwrap_or(4096);
+    let page = sys::page_bytes();
     // The amount of memory that one page of page table entries maps.
     page * (page / 8)
 }

@@ -41,8 +41,7 @@ pub const ACCEPT_QUEUE_MAX: usize = 64;
 pub const SEND_PARTS_MAX: usize = 512;
 /// The maximum number of buffers in one vectored file write.
 pub const WRITE_PARTS_MAX: usize = 512;
-/// The maximum number of pipes that a reactor uses concurrently to splice files to sockets. This is twice as
-/// many as its kernel workers can serve.
+/// The maximum number of pipes that a reactor uses concurrently to splice files to sockets.
 pub const PIPES_MAX: u64 = 16;
 /// The maximum number of idle pipes that a reactor pools. Additional pipes, up to [`PIPES_MAX`], are closed
 /// after use.
@@ -58,18 +57,26 @@ pub const READ_AHEAD_TIME_MAX: Duration = Duration::from_millis(50);
 /// The maximum size of one `sendfile` call on the reactor thread.
 ///
 /// A call takes about 0.1 ms (0.46 s/GB on loopback), and occasionally several times that, because the kernel
-/// does a local receiver's work inline. Each call also wakes the receiver and needs a page cache residency
-/// check.
+/// does a local receiver's work inline. Each call also wakes the receiver.
 pub const SENDFILE_BYTES: usize = 256 << 10;
+/// The most bytes that are sent with `sendfile` after one check of the page cache, which takes three system calls.
+pub const RESIDENCY_CHECK_BYTES: u64 = 1 << 20;
 /// The maximum size of one read or write operation. Longer ranges are split.
 pub const FILE_OP_BYTES_MAX: usize = 1 << 30;
 /// The limits on a reactor's kernel worker threads, for bounded work (files) and unbounded work (everything
 /// else).
 ///
-/// An `fdatasync` occupies a worker for its whole duration. With 16 concurrent commits, 4 workers reached
-/// 0.71 of the throughput of raw `io_uring` and 8 reach 0.94.
-pub const KERNEL_WORKERS: [u32; 2] = [8, 8];
-/// The maximum number of threads in each worker pool of an epoll reactor. See [`KERNEL_WORKERS`] for the value.
+/// A sync, a buffered write, a write-out or a splice occupies a worker for its whole duration, and the kernel's queue
+/// has no priorities. The limits therefore exceed the background work that can be in flight, so that a commit always
+/// finds a worker. The kernel starts one only when all others are blocked.
+pub const KERNEL_WORKERS: [u32; 2] = [48, 48];
+/// The number of locks that keep inline sends away from files that are being changed.
+pub const INODE_LOCKS: usize = 1024;
+/// How often a change to a file checks whether the inline sends of other threads have returned.
+pub const INODE_LOCK_POLL_INTERVAL: Duration = Duration::from_micros(50);
+/// The maximum number of threads in each worker pool of an epoll reactor. Commits have their own pool.
+///
+/// With 16 concurrent commits, 4 workers reached 0.71 of the throughput of raw `io_uring` and 8 reach 0.94.
 pub const POOL_WORKERS_MAX: usize = 8;
 /// How long a worker thread waits for a job before it exits, unless it is the last one of its pool.
 pub const WORKER_IDLE_TIMEOUT: Duration = Duration::from_secs(5);

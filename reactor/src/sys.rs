@@ -70,3 +70,9 @@ pub(crate) fn check(result: i64) -> io::Result<i64> {
 pub(crate) fn completion_result(result: i32) -> io::Result<usize> {
     if result < 0 { Err(io::Error::from_raw_os_error(-result)) } else { Ok(result as usize) }
 }
+
+/// Returns the size of a memory page in bytes.
+pub(crate) fn page_bytes() -> u64 {
+    // SAFETY: No pointers are passed.
+    u64::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).unwrap_or(4096)
+}

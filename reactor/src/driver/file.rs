@@ -3,10 +3,11 @@
 use std::io;
 use std::ops::Range;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use super::inode::{self, Inode, InodeGuard};
 use crate::blocking_thread::{BlockingThread, DiskThreads, current_disk, for_current_disk};
 use crate::executor;
 use crate::limits::{READ_AHEAD_BYTES_MAX, READ_AHEAD_TIME_MAX, TRUNCATIONS_MAX};
@@ -25,6 +26,11 @@ pub(crate) struct OpenFile {
     disk: Option<usize>,
     /// The end position of the last page cache miss, and its monotonic time in nanoseconds.
     last_miss: [AtomicU64; 2],
+    inode: OnceLock<Option<Inode>>,
+    /// Whether closing the file may wait for the disk, because of a change through this descriptor.
+    is_slow_to_close: AtomicBool,
+    /// Whether `mincore` reports the true residency of the file's pages.
+    has_mincore: OnceLock<bool>,
     /// The handle, if the file is on a simulated disk.
     #[cfg(feature = "simulator")]
     pub(crate) simulated: Option<crate::sim::disk::Handle>,
@@ -43,6 +49,9 @@ impl OpenFile {
             direct,
             disk: current_disk(),
             last_miss: [const { AtomicU64::new(0) }; 2],
+            inode: OnceLock::new(),
+            is_slow_to_close: AtomicBool::new(false),
+            has_mincore: OnceLock::new(),
             #[cfg(feature = "simulator")]
             simulated: None,
         }
@@ -65,6 +74,27 @@ impl OpenFile {
         self.descriptor.as_ref().map_or(-1, AsRawFd::as_raw_fd)
     }
 
+    fn inode(&self) -> Option<Inode> {
+        *self.inode.get_or_init(|| Inode::of(self.descriptor.as_ref()?.as_raw_fd()))
+    }
+
+    /// Returns the inode if inline sends and changes must exclude each other.
+    pub(crate) fn contended_inode(&self) -> Option<Inode> {
+        self.inode().filter(|inode| inode.may_wait_for_writes())
+    }
+
+    /// Returns `true` if `sync_file_range` and `cachestat` act on the file's pages.
+    pub(crate) fn owns_pages(&self) -> bool {
+        self.inode().is_none_or(Inode::owns_pages)
+    }
+
+    /// Keeps inline sends away from the file for the duration of a buffered write or a truncation.
+    pub(crate) async fn lock_for_change(&self) -> Option<InodeGuard> {
+        let inode = self.contended_inode()?;
+        self.is_slow_to_close.store(true, Ordering::Relaxed);
+        Some(inode.lock_for_change().await)
+    }
+
     /// Returns `true` if reads must run on a worker, because this thread must outlive a hang of the file's disk.
     /// Even for a non-blocking read, ext4 loads an uncached extent block synchronously.
     pub(crate) fn must_offload_reads(&self) -> bool {
@@ -79,11 +109,11 @@ impl OpenFile {
 
 // A simulated file has no descriptor, and its handle closes itself.
 impl Drop for OpenFile {
-    /// Closes an unlinked file on a worker, because freeing its blocks is slow. Other files are closed
-    /// inline, which is cheaper than a worker and its wake-up.
+    /// Closes a file on a worker if that may free blocks, which is slow. Other files are closed inline, which is
+    /// cheaper than a worker and its wake-up.
     fn drop(&mut self) {
         let Some(descriptor) = self.descriptor.take() else { return };
-        if link_count(&descriptor).is_some_and(|links| links > 0) {
+        if !*self.is_slow_to_close.get_mut() && link_count(&descriptor).is_some_and(|links| links > 0) {
             return drop(descriptor);
         }
         executor::try_with(|reactor| match reactor {
@@ -95,11 +125,7 @@ impl Drop for OpenFile {
 
 /// Returns the number of hard links to a file, or `None` if `fstat` fails.
 fn link_count(descriptor: &OwnedFd) -> Option<libc::nlink_t> {
-    let mut status = std::mem::MaybeUninit::<libc::stat>::zeroed();
-    // SAFETY: `status` is valid for writing a `stat`.
-    let result = unsafe { libc::fstat(descriptor.as_raw_fd(), status.as_mut_ptr()) };
-    // SAFETY: `status` is either zeroed or written by the kernel.
-    (result == 0).then_some(unsafe { status.assume_init() }.st_nlink)
+    inode::status(descriptor.as_raw_fd()).map(|status| status.st_nlink)
 }
 
 /// The parameters of a read into a registered buffer.
@@ -137,6 +163,7 @@ pub(crate) async fn set_length(file: &Arc<OpenFile>, length: u64) -> io::Result<
     if let Some(handle) = &file.simulated {
         return handle.set_length(length);
     }
+    let _guard = file.lock_for_change().await;
     let operation = executor::with(|reactor| reactor.driver().truncate(file, length));
     match sys::completion_result(operation.await.result) {
         // `io_uring` supports `ftruncate` only since Linux 6.9.
@@ -199,8 +226,22 @@ pub(crate) fn disable_copy_on_write(file: &OpenFile) {
     }
 }
 
+/// Stops buffered reads from updating the access time, if the process owns the file.
+///
+/// Even with `relatime`, the first read after each write does that, and may wait for the file system journal.
+pub(crate) fn disable_access_time(file: &OpenFile) {
+    if file.descriptor.is_some() && !file.direct {
+        // SAFETY: No pointers are passed, and `file` keeps the descriptor open.
+        unsafe { libc::fcntl(file.raw(), libc::F_SETFL, libc::O_NOATIME) };
+    }
+}
+
 /// Advises the kernel to disable read-ahead. This is only a hint.
 pub(crate) fn advise_random(file: &OpenFile) {
+    #[cfg(feature = "simulator")]
+    if let Some(handle) = &file.simulated {
+        handle.disable_read_ahead();
+    }
     if file.descriptor.is_some() {
         // SAFETY: No pointers are passed, and `file` keeps the descriptor open.
         unsafe { libc::posix_fadvise(file.raw(), 0, 0, libc::POSIX_FADV_RANDOM) };
@@ -213,61 +254,60 @@ pub(crate) fn length(file: &OpenFile) -> io::Result<u64> {
     if let Some(handle) = &file.simulated {
         return handle.length();
     }
-    let mut status = std::mem::MaybeUninit::<libc::stat>::zeroed();
-    // SAFETY: `status` is valid for writing a `stat`.
-    sys::check(unsafe { libc::fstat(file.raw(), status.as_mut_ptr()) }.into())?;
-    // SAFETY: The call succeeded, so the kernel has initialized `status`.
-    Ok(unsafe { status.assume_init() }.st_size as u64)
+    inode::status(file.raw()).map(|status| status.st_size as u64).ok_or_else(io::Error::last_os_error)
 }
 
-const PAGE_BYTES: u64 = 4096;
-
-/// Records a page cache miss for a range that ends at `end`.
-pub(crate) fn record_cache_miss(file: &OpenFile, end: u64) {
-    file.last_miss[0].store(end, Ordering::Relaxed);
-    file.last_miss[1].store(sys::monotonic_ns(), Ordering::Relaxed);
-}
-
-/// Returns `true` if a range can be read without waiting for the disk.
+/// Returns `true` if a range can be read without waiting for the disk, and otherwise records a miss.
 ///
 /// Page cache residency is not sufficient, because the kernel reads ahead (also for `sendfile`) and counts
 /// pages as cached while they are still in flight. So this also probes both ends of the range with
 /// non-blocking reads, and treats a range near a recent miss as not resident.
 pub(crate) fn is_resident(file: &OpenFile, position: u64, length: u64) -> bool {
-    let near = position.abs_diff(file.last_miss[0].load(Ordering::Relaxed)) < READ_AHEAD_BYTES_MAX;
-    if near {
-        let since = sys::monotonic_ns().saturating_sub(file.last_miss[1].load(Ordering::Relaxed));
-        if Duration::from_nanos(since) < READ_AHEAD_TIME_MAX {
-            return false;
-        }
-    }
-    resident_pages(file, position, length).is_some_and(|resident| resident >= spanned_pages(position, length))
+    let (end, now_ns) = (position + length, sys::monotonic_ns());
+    let [miss_end, miss_ns] = &file.last_miss;
+    if !(is_cached(file, position, length)
         && is_readable_now(file, position)
-        && is_readable_now(file, position + length - 1)
+        && is_readable_now(file, end - 1))
+    {
+        miss_end.store(end, Ordering::Relaxed);
+        miss_ns.store(now_ns, Ordering::Relaxed);
+        return false;
+    }
+    position.abs_diff(miss_end.load(Ordering::Relaxed)) >= READ_AHEAD_BYTES_MAX
+        || Duration::from_nanos(now_ns.saturating_sub(miss_ns.load(Ordering::Relaxed))) >= READ_AHEAD_TIME_MAX
 }
 
 /// Returns `true` if every page of a range is in the page cache. Unlike [`is_resident`], this never starts a
 /// read.
 pub(crate) fn is_cached(file: &OpenFile, position: u64, length: u64) -> bool {
-    // The simulator does not evict pages.
-    if file.descriptor.is_none() {
-        return true;
+    #[cfg(feature = "simulator")]
+    if let Some(handle) = &file.simulated {
+        return handle.is_cached(&(position as usize..(position + length) as usize));
     }
     resident_pages(file, position, length)
-        .or_else(|| resident_pages_by_mapping(file, position, length))
+        .or_else(|| has_mincore(file).then(|| resident_pages_by_mapping(file, position, length))?)
         .is_some_and(|resident| resident >= spanned_pages(position, length))
 }
 
 /// Returns the number of pages that a range touches.
 fn spanned_pages(position: u64, length: u64) -> u64 {
-    (position + length).div_ceil(PAGE_BYTES) - position / PAGE_BYTES
+    let page_bytes = sys::page_bytes();
+    (position + length).div_ceil(page_bytes) - position / page_bytes
+}
+
+/// Returns `false` if `mincore` reports every page as resident, even beyond the end of the file. It does so for a
+/// process that neither owns the file nor may write to it.
+fn has_mincore(file: &OpenFile) -> bool {
+    const BEYOND_ANY_FILE: u64 = 1 << 50;
+    *file.has_mincore.get_or_init(|| resident_pages_by_mapping(file, BEYOND_ANY_FILE, 1) == Some(0))
 }
 
 /// Like [`resident_pages`], but uses `mincore`, which is slower and exists in every kernel.
 fn resident_pages_by_mapping(file: &OpenFile, position: u64, length: u64) -> Option<u64> {
     let mut pages = vec![0u8; spanned_pages(position, length) as usize];
+    let page_bytes = sys::page_bytes();
     let (start, bytes) =
-        ((position / PAGE_BYTES * PAGE_BYTES) as libc::off_t, pages.len() * PAGE_BYTES as usize);
+        ((position / page_bytes * page_bytes) as libc::off_t, pages.len() * page_bytes as usize);
     // SAFETY: This creates a new mapping, which is never dereferenced.
     let mapping = unsafe {
         libc::mmap(std::ptr::null_mut(), bytes, libc::PROT_READ, libc::MAP_SHARED, file.raw(), start)
@@ -275,7 +315,7 @@ fn resident_pages_by_mapping(file: &OpenFile, position: u64, length: u64) -> Opt
     if mapping == libc::MAP_FAILED {
         return None;
     }
-    // SAFETY: `pages` has a byte for each page of the mapping, because no page is smaller than `PAGE_BYTES`.
+    // SAFETY: `pages` has a byte for each page of the mapping.
     let code = unsafe { libc::mincore(mapping, bytes, pages.as_mut_ptr()) };
     // SAFETY: The arguments describe the mapping created above.
     unsafe { libc::munmap(mapping, bytes) };
@@ -293,7 +333,7 @@ fn is_readable_now(file: &OpenFile, position: u64) -> bool {
 }
 
 /// Returns how many pages of a range are in the page cache, or `None` if `cachestat` (Linux 6.5) is
-/// unavailable.
+/// unavailable, is not permitted, or cannot see the file's pages.
 fn resident_pages(file: &OpenFile, position: u64, length: u64) -> Option<u64> {
     #[repr(C)]
     struct Range {
@@ -310,6 +350,9 @@ fn resident_pages(file: &OpenFile, position: u64, length: u64) -> Option<u64> {
         recently_evicted: u64,
     }
     const CACHESTAT: libc::c_long = 451;
+    if !file.owns_pages() {
+        return None;
+    }
     let range = Range { position, length };
     let mut cached = CacheStat::default();
     // SAFETY: Both structs match the layout that cachestat(2) expects, and outlive the call.
@@ -327,9 +370,42 @@ mod tests {
     fn both_residency_checks_count_only_cached_pages() {
         // The first page is a hole that nothing has read, and the next two were just written.
         let file = tempfile::tempfile().unwrap();
-        file.write_all_at(&[1; 2 * PAGE_BYTES as usize], 1 << 22).unwrap();
+        let page_bytes = sys::page_bytes();
+        file.write_all_at(&vec![1; 2 * page_bytes as usize], 1 << 22).unwrap();
         let file = OpenFile::new(file.into(), false);
-        assert!(is_cached(&file, (1 << 22) + 100, PAGE_BYTES) && !is_cached(&file, (1 << 22) - 1, 100));
-        assert_eq!(resident_pages_by_mapping(&file, (1 << 22) - 1, PAGE_BYTES + 2), Some(2));
+        assert!(is_cached(&file, (1 << 22) + 100, page_bytes) && !is_cached(&file, (1 << 22) - 1, 100));
+        assert_eq!(resident_pages_by_mapping(&file, (1 << 22) - 1, page_bytes + 2), Some(2));
+        assert!(has_mincore(&file));
+    }
+
+    #[test]
+    fn cached_range_is_resident_again_soon_after_a_nearby_miss() {
+        // The file is on the build's disk, because `tmpfs` has no non-blocking reads.
+        let file = tempfile::tempfile_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
+        file.write_all_at(&[1; 100], 1 << 22).unwrap();
+        let file = OpenFile::new(file.into(), false);
+        assert!(is_resident(&file, 1 << 22, 100));
+        let missed_at = std::time::Instant::now();
+        assert!(!is_resident(&file, 0, 100));
+        // Checks that fail only because of that miss must not prolong it.
+        while !is_resident(&file, 1 << 22, 100) {
+            assert!(missed_at.elapsed() < 200 * READ_AHEAD_TIME_MAX);
+            std::thread::sleep(READ_AHEAD_TIME_MAX / 10);
+        }
+        assert!(missed_at.elapsed() >= READ_AHEAD_TIME_MAX);
+    }
+
+    #[test]
+    fn uncached_pages_of_a_foreign_file_do_not_count_as_cached() {
+        let check = || {
+            let file = tempfile::tempfile().unwrap();
+            file.set_len(1 << 20).unwrap();
+            let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+            let file = OpenFile::new(std::fs::File::open(path).unwrap().into(), false);
+            // SAFETY: No pointers are passed. This affects only the calling thread, and only if it is privileged.
+            unsafe { libc::setfsuid(65_534) };
+            assert!(!is_cached(&file, 0, 1));
+        };
+        std::thread::spawn(check).join().unwrap();
     }
 }

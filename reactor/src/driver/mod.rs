@@ -10,6 +10,7 @@
 
 pub(crate) mod file;
 pub(crate) mod fixed;
+pub(crate) mod inode;
 pub(crate) mod net;
 pub(crate) mod notifications;
 pub(crate) mod ops;

@@ -3,7 +3,8 @@
 //! For a range in the page cache, an inline `sendfile` is cheapest, because it blocks on neither the disk nor
 //! the socket. Other ranges go from file to pipe to socket with two splices. The first runs on a worker, so
 //! the disk never stalls the reactor. After a cache miss, nearby ranges are spliced too, because their
-//! read-ahead may still be in flight (see [`is_resident`]).
+//! read-ahead may still be in flight (see [`is_resident`]). So is a file that a worker may have locked (see
+//! [`inode`](super::inode)).
 //!
 //! On both paths a full socket returns `EAGAIN` and is then polled.
 
@@ -11,10 +12,10 @@ use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use super::file::{OpenFile, is_resident, record_cache_miss};
+use super::file::{OpenFile, is_resident};
 use super::net::{Socket, send_resident};
 use super::pipe::Pipe;
-use crate::limits::{SENDFILE_BYTES, SPLICE_BYTES};
+use crate::limits::{RESIDENCY_CHECK_BYTES, SENDFILE_BYTES, SPLICE_BYTES};
 use crate::sys::completion_result;
 use crate::{executor, should_yield, yield_now};
 
@@ -26,9 +27,9 @@ pub(crate) async fn send_now(
     position: u64,
     length: u64,
 ) -> io::Result<u64> {
-    let mut sent = 0;
+    let (mut sent, mut resident_to) = (0, position);
     while sent < length {
-        let count = send_chunk(socket, file, position + sent, length - sent).await?;
+        let count = send_chunk(socket, file, position + sent, length - sent, &mut resident_to).await?;
         if count == 0 {
             break;
         }
@@ -47,28 +48,22 @@ pub(crate) async fn send(
     position: u64,
     length: u64,
 ) -> io::Result<()> {
-    let mut position = position;
-    let mut remaining = length;
-    while remaining > 0 {
-        let sent = send_chunk(socket, file, position, remaining).await?;
-        if sent == 0 {
-            writable(socket).await?;
-        }
-        position += sent as u64;
-        remaining -= sent as u64;
-        if remaining > 0 && should_yield() {
-            yield_now().await;
-        }
+    let mut sent = send_now(socket, file, position, length).await?;
+    while sent < length {
+        writable(socket).await?;
+        sent += send_now(socket, file, position + sent, length - sent).await?;
     }
     Ok(())
 }
 
-/// Sends the next chunk of a range, or as much of it as the socket accepts.
+/// Sends the next chunk of a range, or as much of it as the socket accepts. `resident_to` is the position up to
+/// which earlier chunks have found the range in the page cache.
 async fn send_chunk(
     socket: &Rc<Socket>,
     file: &Arc<OpenFile>,
     position: u64,
     remaining: u64,
+    resident_to: &mut u64,
 ) -> io::Result<usize> {
     #[cfg(feature = "simulator")]
     if file.simulated.is_some() {
@@ -76,16 +71,33 @@ async fn send_chunk(
             .await
             .inspect(|sent| socket.record_transfer(*sent));
     }
-    let count = remaining.min(SENDFILE_BYTES as u64);
-    let sent = if is_resident(file, position, count) {
-        send_from_cache(socket, file, position, count as usize)?
-    } else {
-        let count = remaining.min(SPLICE_BYTES as u64);
-        record_cache_miss(file, position + count);
-        send_through_pipe(socket, file, position, count as usize).await?
+    let sent = match try_send_inline(socket, file, position, remaining, resident_to) {
+        Some(sent) => sent?,
+        None => {
+            send_through_pipe(socket, file, position, remaining.min(SPLICE_BYTES as u64) as usize).await?
+        }
     };
     socket.record_transfer(sent);
     Ok(sent)
+}
+
+/// Sends the next chunk on this thread. Returns `None` if that could wait for the disk or for a write to the file.
+fn try_send_inline(
+    socket: &Socket,
+    file: &OpenFile,
+    position: u64,
+    remaining: u64,
+    resident_to: &mut u64,
+) -> Option<io::Result<usize>> {
+    let _guard = match file.contended_inode() {
+        Some(inode) => Some(inode.try_lock_for_send()?),
+        None => None,
+    };
+    if *resident_to <= position {
+        let count = remaining.min(RESIDENCY_CHECK_BYTES);
+        *resident_to = is_resident(file, position, count).then_some(position + count)?;
+    }
+    Some(send_from_cache(socket, file, position, SENDFILE_BYTES.min((*resident_to - position) as usize)))
 }
 
 async fn writable(socket: &Rc<Socket>) -> io::Result<()> {

@@ -64,7 +64,7 @@ impl Driver {
         let vectors = parts.vectors(WRITE_PARTS_MAX);
         let (ptr, count) = (vectors.as_ptr(), vectors.len() as u32);
         let entry = opcode::Writev::new(file.target(), ptr, count).offset(position).build();
-        let entry = entry.flags(self.write_flags());
+        let entry = entry.flags(self.write_flags(file));
         // SAFETY: The iovecs and their buffers are on the heap, so moving `parts` into the slot does not move
         // them.
         unsafe { self.start(entry, OpResources::WriteParts(file.clone(), parts)) }
@@ -78,12 +78,15 @@ impl Driver {
         } else {
             opcode::Write::new(file.target(), ptr, count).offset(position).rw_flags(flags).build()
         };
-        entry.flags(self.write_flags())
+        entry.flags(self.write_flags(file))
     }
 
     /// Returns flags that offload a write to a kernel worker if submitting it inline could block this thread.
-    fn write_flags(&self) -> squeue::Flags {
-        if self.ops().borrow().is_disk_stalled() { squeue::Flags::ASYNC } else { squeue::Flags::empty() }
+    ///
+    /// On XFS and btrfs, the kernel would allocate and fill the pages of a buffered write during the submission.
+    fn write_flags(&self, file: &OpenFile) -> squeue::Flags {
+        let may_block = !file.direct || self.ops().borrow().is_disk_stalled();
+        if may_block { squeue::Flags::ASYNC } else { squeue::Flags::empty() }
     }
 
     /// Starts a write and a linked `fdatasync`, which runs only if the write fully succeeds.

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use reactor::limits::{ACCEPT_QUEUE_MAX, POOL_WORKERS_MAX};
 use reactor::{Backend, Builder, File, OpenOptions, Priority, SyncMethod, TcpStream};
 
@@ -71,24 +71,70 @@ fn detached_connection_can_return_under_its_old_descriptor() {
 
 #[test]
 fn blocked_reads_do_not_delay_commits() {
+    on_epoll(commit_beside_blocked_workers());
+}
+
+#[test]
+fn blocked_kernel_workers_do_not_delay_commits() {
+    if !skips_without_io_uring() {
+        let test =
+            || async { reactor::timeout(Duration::from_secs(60), commit_beside_blocked_workers()).await };
+        Builder::new("ring").backend(Backend::IoUring).run(test).unwrap().unwrap();
+    }
+}
+
+async fn commit_beside_blocked_workers() {
+    let dir = tempfile::tempdir().unwrap();
+    let fifo = dir.path().join("fifo");
+    assert!(std::process::Command::new("mkfifo").arg(&fifo).status().unwrap().success());
+    // Opening a FIFO for reading blocks until it has a writer. With `create`, `io_uring` does that on a worker too.
+    let options = OpenOptions::new().read(true).create(true);
+    let open = |path: std::path::PathBuf| async move { File::open(&path, &options).await };
+    let readers: Vec<_> = (0..3 * POOL_WORKERS_MAX)
+        .map(|_| reactor::spawn(Priority::Latency, "open", open(fifo.clone())))
+        .collect();
+    while reactor::stats().operations_in_flight < readers.len() {
+        reactor::yield_now().await;
+    }
+    commit_and_read_back().await;
+    let _writer = std::fs::OpenOptions::new().write(true).open(&fifo).unwrap();
+    for reader in readers {
+        reader.await.unwrap();
+    }
+}
+
+#[test]
+fn written_out_pages_can_be_dropped_from_the_cache() {
+    // The page cache holds a file in folios of up to this size, and evicts only whole ones.
+    let part = reactor::fs::folio_bytes_max();
+    let test = move || async move {
+        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        let options = OpenOptions::new().read(true).write(true).create(true);
+        let file = File::open(&dir.path().join("file"), &options).await.unwrap();
+        file.write_at(vec![7; 2 * part as usize].into(), 0).await.unwrap();
+        file.write_out(0..u64::MAX).await.unwrap();
+        file.drop_cached(0..0).await;
+        assert!(file.share().is_cached(0..2 * part));
+        file.drop_cached(part..2 * part).await;
+        assert!(file.share().is_cached(0..part) && !file.share().is_cached(part..2 * part));
+        let (read, bytes) = file.read_at(BytesMut::with_capacity(1), 1, part).await;
+        assert_eq!((read.unwrap(), &*bytes), (1, &[7][..]));
+    };
+    epoll().run(test).unwrap();
+    Builder::new("default").run(test).unwrap();
+}
+
+#[test]
+fn reads_do_not_update_the_access_time() {
     on_epoll(async {
         let dir = tempfile::tempdir().unwrap();
-        let fifo = dir.path().join("fifo");
-        assert!(std::process::Command::new("mkfifo").arg(&fifo).status().unwrap().success());
-        // Opening a FIFO for reading blocks until it has a writer.
-        let open =
-            |path: std::path::PathBuf| async move { File::open(&path, &OpenOptions::new().read(true)).await };
-        let readers: Vec<_> = (0..2 * POOL_WORKERS_MAX)
-            .map(|_| reactor::spawn(Priority::Latency, "open", open(fifo.clone())))
-            .collect();
-        while reactor::stats().operations_in_flight < readers.len() {
-            reactor::yield_now().await;
-        }
-        commit_and_read_back().await;
-        let _writer = std::fs::OpenOptions::new().write(true).open(&fifo).unwrap();
-        for reader in readers {
-            reader.await.unwrap();
-        }
+        let path = dir.path().join("file");
+        std::fs::write(&path, b"x").unwrap();
+        let long_ago = std::fs::FileTimes::new().set_accessed(std::time::UNIX_EPOCH);
+        std::fs::File::open(&path).unwrap().set_times(long_ago).unwrap();
+        let file = File::open(&path, &OpenOptions::new().read(true)).await.unwrap();
+        file.read_at(BytesMut::with_capacity(1), 1, 0).await.0.unwrap();
+        assert_eq!(std::fs::metadata(path).unwrap().accessed().unwrap(), std::time::UNIX_EPOCH);
     });
 }
 
