@@ -57,15 +57,14 @@ pub(crate) fn checkpoint(
     goal: CheckpointGoal,
 ) -> LocalBoxFuture<'_, Result<(), StorageError>> {
     Box::pin(async move {
-        let had_synced = inner.has_synced_file_system.get();
+        let file_errors = inner.file_errors_at_sync.get();
         let written = try_checkpoint(inner, goal).await;
         if written.is_err()
-            && !had_synced
-            && inner.has_synced_file_system.get()
+            && inner.file_errors_at_sync.get() != file_errors
             && inner.commit.poisoned().is_none()
         {
-            // The first file system sync may report a failure from before this process started. The data is
-            // rewritten, and the next sync reports only on this process's writes.
+            // A file system sync may report a failure from before this process started, or one that has already
+            // taken its log offline. The data is rewritten, and the next sync reports only on the new writes.
             return try_checkpoint(inner, goal).await;
         }
         written

@@ -18,6 +18,8 @@ pub struct DiskClaims {
     pub(crate) dirty_bytes: AtomicU64,
     /// The bytes that are promised to copies of pending records, as of the same queries.
     pub(crate) promised_bytes: AtomicU64,
+    /// The number of I/O errors that took a log offline. The next file system sync of every shard may report them too.
+    pub(crate) file_errors: AtomicU64,
 }
 
 impl DiskClaims {

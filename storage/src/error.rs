@@ -80,7 +80,8 @@ pub enum StorageError {
     },
     /// The directory's file system does not support direct I/O, and the configuration requires it.
     #[error(
-        "{0} is on a file system without O_DIRECT; use another file system, or set storage.o_direct=false"
+        "{0} is on a file system without O_DIRECT; use another file system, or set storage.o_direct=false and \
+         storage.segment.writes=buffered"
     )]
     NoDirectIo(PathBuf),
     /// Acknowledged data is missing or corrupt. At startup, this prevents the store from opening.

@@ -51,6 +51,8 @@
 //!
 //! * **Tail**, or **tail cache**: a log's newest bytes, kept in memory for readers and for writeback.
 //! * **Writeback**: the background copying of flushed data from the tail to segment files.
+//! * **Write out**: to send a file's dirty pages from the page cache to the device, and wait for them. Unlike a
+//!   sync, this does not make them durable.
 //! * **Dirty**: dirty bytes are waiting for writeback, and the **dirty budget** limits them per shard. The
 //!   **dirty list** holds the logs that the next checkpoint must visit.
 //! * **Block**: 4 KiB, the unit of direct I/O. Writeback normally writes only whole blocks.
@@ -150,8 +152,9 @@ pub use log_state::transactions::{CompletedTransaction, OpenTransaction};
 pub use log_state::watch::Watch;
 pub use options::{
     Catalog, CleanerConfig, Compaction, DirectIo, LiveLogs, LogConfig, LogSpec, Purpose, Replicas, Retention,
-    ScrubberConfig, ShardPresence, StoreOptions, SyncMode,
+    ScrubberConfig, SegmentWrites, ShardPresence, StoreOptions, SyncMode,
 };
+pub use read::origin::{ReadOrigin, ReadSource};
 pub use read::parts::{LogRead, ReadPart, ReadPosition};
 pub use read::time_search::TimestampedRecord;
 pub use recovery::{RecoveryReport, append_bytes_max, new_shard_bytes};

@@ -14,6 +14,7 @@ pub(crate) mod live_records;
 pub(crate) mod notifier;
 pub(crate) mod offset_index;
 pub(crate) mod open_indexes;
+pub(crate) mod recent_writes;
 pub(crate) mod segment;
 pub(crate) mod stored_bytes;
 pub(crate) mod tail;

@@ -14,13 +14,23 @@ use crate::limits::{
 };
 use crate::types::LogId;
 
-/// Whether files are written with direct I/O.
+/// Whether direct I/O is used at all: for the commit log, compaction, scrubbing and reads of old data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DirectIo {
     /// Use `O_DIRECT`, and reject file systems that do not support it.
     Required,
     /// Write through the page cache, with one commit in flight at a time.
     Off,
+}
+
+/// How appended batches are written to segment files (decision 0119).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SegmentWrites {
+    /// Through the page cache, from which recent batches are then read.
+    Buffered,
+    /// With `O_DIRECT`, which saves a copy, but leaves readers only the tail cache and the disk. This has no effect
+    /// with [`DirectIo::Off`].
+    Direct,
 }
 
 /// Whether a shard must already exist in the data directory.
@@ -60,7 +70,7 @@ pub struct StoreOptions {
     pub commit_log_target_bytes: u64,
     /// The size of the first ring file, which is written before the store opens.
     pub ring_first_file_bytes: u64,
-    /// The size of each additional ring file.
+    /// The size of each additional ring file. The first of them may be created as two halves.
     pub ring_file_bytes: u64,
     /// The unflushed bytes of one log at which its large batches are written straight to its segment,
     /// instead of through the commit log. `None` disables that, as does [`DirectIo::Off`].
@@ -81,6 +91,8 @@ pub struct StoreOptions {
     pub is_clustered: bool,
     /// Whether to use direct I/O.
     pub direct: DirectIo,
+    /// How appended batches are written to segment files.
+    pub segment_writes: SegmentWrites,
     /// How commits are made durable.
     pub sync: SyncMode,
     /// The memory limit for producer state (`producer.state.bytes`). New producers are rejected beyond it.
@@ -124,6 +136,7 @@ impl StoreOptions {
             presence: ShardPresence::MayBeNew,
             is_clustered: false,
             direct: DirectIo::Required,
+            segment_writes: SegmentWrites::Buffered,
             sync: SyncMode::Auto,
             producer_bytes_max: PRODUCER_BYTES_MAX,
             index_bytes_max: None,
@@ -134,6 +147,11 @@ impl StoreOptions {
             shared_sync_files_min: SHARED_SYNC_FILES_MIN,
             fail_commits_from: None,
         }
+    }
+
+    /// Returns whether segments are written through the page cache.
+    pub(crate) fn buffers_segments(&self) -> bool {
+        self.segment_writes == SegmentWrites::Buffered || self.direct == DirectIo::Off
     }
 
     /// Returns the directory of this shard's checkpoints.

@@ -370,7 +370,7 @@ impl BrokerConfig {
             invalid_setting(&settings, "admin.listener", &operation.admin_listener, &reason)
         })?;
         check_data_dirs(&settings, &server, &store)?;
-        check_commit_bypass(&settings, &store)?;
+        check_direct_io(&settings, &store)?;
         check_groups(&settings, &group, &queue)?;
         let overrides = &network.max_connections_per_ip_overrides;
         let connections_max_by_address =
@@ -515,10 +515,15 @@ pub struct StartupDisks {
     pub replacements: Vec<(u32, bool)>,
 }
 
-fn check_commit_bypass(settings: &Settings, store: &StoreSettings) -> Result<(), ConfigError> {
-    if let Some(bytes) =
-        store.commit_bypass_min_bytes.filter(|bytes| *bytes > 0 && store.o_direct == Some(false))
-    {
+fn check_direct_io(settings: &Settings, store: &StoreSettings) -> Result<(), ConfigError> {
+    if store.o_direct != Some(false) {
+        return Ok(());
+    }
+    if store.segment_writes == store::SegmentWritesSetting::Direct {
+        let reason = "must be buffered with storage.o_direct=false";
+        return Err(invalid_setting(settings, "storage.segment.writes", "direct", reason));
+    }
+    if let Some(bytes) = store.commit_bypass_min_bytes.filter(|bytes| *bytes > 0) {
         let reason = "must be 0 with storage.o_direct=false";
         return Err(invalid_setting(settings, "commit.bypass.min.bytes", &bytes.to_string(), reason));
     }

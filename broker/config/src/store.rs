@@ -15,6 +15,16 @@ choice! {
 }
 
 choice! {
+    /// How records are written to segment files.
+    pub enum SegmentWritesSetting {
+        /// Through the page cache.
+        Buffered = "buffered",
+        /// With `O_DIRECT`.
+        Direct = "direct",
+    }
+}
+
+choice! {
     /// How thoroughly produced batches are validated.
     pub enum RecordValidation {
         /// Validate every record, including compressed ones, as Kafka does.
@@ -27,7 +37,7 @@ choice! {
 settings! {
     /// Commit log, memory and disk settings of the storage engine.
     pub struct StoreSettings in STORE {
-        /// The size of each shard's commit log. The log starts smaller, grows while disk space allows, and
+        /// The size of each shard's commit log. The log starts smaller, grows on demand while disk space allows, and
         /// never shrinks. Regardless of max.message.bytes, a record batch is limited to about a third of this
         /// size: 3 MiB with 8 MiB, 22 MiB with 64 MiB, and 99 MiB with 256 MiB. If not set, many shards on a small
         /// disk keep their logs smaller, unless a batch needs the full size. A follower exceeds this size if that is
@@ -79,9 +89,15 @@ settings! {
         /// standalone node accepts one partition per 8 KiB of its memory limit, and a cluster of three nodes one
         /// per 16 KiB.
         "shard.partitions.max" => shard_partitions_max: Option<u64> = None, check: Check::AtLeast(1);
-        /// Whether writes bypass the page cache with O_DIRECT. If not set, they do if the file systems of all
-        /// directories support it. With true, the broker does not start otherwise. Both values are equally durable.
+        /// Whether the commit log, compaction, the scrubber and reads of old records use O_DIRECT. If not set, they
+        /// do if the file systems of all directories support it. With true, the broker does not start otherwise.
+        /// Both values are equally durable.
         "storage.o_direct" => o_direct: Option<bool> = None;
+        /// How records are written to segment files. buffered: through the page cache, from which consumers that
+        /// lag are served without a copy. direct: with O_DIRECT, which saves a copy of every byte, but consumers
+        /// that lag beyond the tail cache read from the disk. Both are equally durable.
+        "storage.segment.writes" => segment_writes: SegmentWritesSetting = Some("buffered"),
+            check: Check::OneOf(SegmentWritesSetting::WORDS);
         /// Whether the broker may initialize an empty log.dirs as a new data directory. An unmounted disk
         /// also looks empty, so set this to false once the broker has data: it then fails to start if the
         /// data is missing.

@@ -48,6 +48,13 @@ pub(crate) struct BypassLog {
     credit_bytes: Cell<u64>,
 }
 
+impl BypassLog {
+    /// Returns how many bytes of a segment groups have synced, as far as [`Self::synced_to`] tells.
+    pub(crate) fn synced_bytes(&self, segment: SegmentId) -> u64 {
+        self.synced_to.get().filter(|to| to.segment == segment).map_or(0, |to| to.position)
+    }
+}
+
 /// The share of one log in a group.
 pub(crate) struct Run {
     pub(crate) log: Rc<BypassLog>,

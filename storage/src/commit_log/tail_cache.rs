@@ -10,7 +10,7 @@ use super::tail_limit::TailLimit;
 use super::{CommitLimits, CommitLog, Inner, State};
 use crate::limits::{
     COMMIT_BUFFER_BYTES, COMMIT_BUFFERS_EXTRA_BYTES, COMMIT_BUFFERS_READY, EVICT_BYTES_PER_STEP,
-    EVICT_LOGS_PER_STEP, TAIL_BYTES_MIN, TAIL_TRIM_BYTES,
+    EVICT_LOGS_PER_STEP, TAIL_BYTES_MIN, TAIL_LARGE_BATCH_BYTES, TAIL_TRIM_BYTES,
 };
 use crate::log_state::tail::Chunk;
 
@@ -115,7 +115,13 @@ impl Inner {
         {
             return true;
         }
-        let floor = self.limits.tail_bytes.min(TAIL_BYTES_MIN).max(self.dirty.get() + self.unsynced.get());
+        let needed = self.dirty.get() + self.unsynced.get();
+        // Large batches are cheaper to send from the page cache, so they do not borrow from the dirty budget.
+        let are_large = state.retained_bytes >= state.retained_chunks * TAIL_LARGE_BATCH_BYTES;
+        if self.limits.buffers_segments && are_large && bytes > needed + self.limits.tail_bytes {
+            return true;
+        }
+        let floor = self.limits.tail_bytes.min(TAIL_BYTES_MIN).max(needed);
         bytes > floor && self.tail_cache_bytes(state) > self.limits.full_tail_bytes()
     }
 

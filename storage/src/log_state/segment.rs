@@ -14,11 +14,15 @@
 
 use std::rc::Rc;
 
+use reactor::Instant;
 use reactor::injected_bugs::{InjectedBug, is_injected};
+use wire::kafka::record_batch::HEADER_LEN;
 
+use super::batch_range::BatchRange;
 use super::index_budget::IndexBudget;
 use super::offset_index::{self, IndexedBatch};
 use super::open_indexes::OpenIndexes;
+use super::recent_writes::RecentWrites;
 use super::tail::LogPosition;
 use super::time_index;
 use crate::limits::{BLOCK, SEGMENT_OPEN_MS_MIN, SEGMENT_ROLL_BYTES_MIN};
@@ -50,6 +54,7 @@ pub(crate) struct Segment {
     pub(crate) synced: u64,
     /// The bytes preallocated for the file.
     pub(crate) allocated: u64,
+    pub(crate) recent_writes: RecentWrites,
     /// The in-memory indexes. They are dropped when the segment is finalized, and are then read from its
     /// index files.
     pub(crate) indexes: Option<Box<OpenIndexes>>,
@@ -82,6 +87,7 @@ impl Segment {
             written: 0,
             synced: 0,
             allocated: 0,
+            recent_writes: RecentWrites::default(),
             indexes: None,
         }
     }
@@ -170,6 +176,22 @@ impl Segment {
         }
         self.bytes += append.bytes;
         self.next_offset = Offset(append.last_offset.0 + 1);
+        if append.bytes == HEADER_LEN as u64 {
+            // Readers have to visit each empty batch.
+            self.recent_writes.forget_below(self.bytes);
+        }
+    }
+
+    /// Returns the batches from `position`, which must start a batch, to the end, if they are all
+    /// [recent writes](super::recent_writes). None of them is empty.
+    pub(crate) fn recent_batches(&self, position: u64, now: Instant) -> Option<BatchRange> {
+        (self.recent_writes.start(now)?..self.bytes).contains(&position).then_some(BatchRange {
+            from: position,
+            to: self.bytes,
+            next_offset: self.next_offset.0,
+            starts_empty: false,
+            ends_empty: false,
+        })
     }
 
     /// Returns the position of the first byte that is not yet synced to the file.

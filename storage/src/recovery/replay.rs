@@ -494,6 +494,8 @@ impl RecoveringLog {
             core.tail.push(chunk);
         }
         core.dirty_bytes = dirty_bytes;
+        // Replay does not look at batches that the checkpoint covers, so any of them may be empty.
+        core.segments.iter_mut().for_each(|segment| segment.recent_writes.forget_below(segment.bytes));
         Ok(core)
     }
 }

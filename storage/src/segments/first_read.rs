@@ -1,7 +1,7 @@
 //! The first read of old batches since they were last in the page cache, which reads them into buffers,
 //! validates them in place and serves them from there (decisions 0007, 0043 and 0063).
 //!
-//! Batches that nobody has read yet are normally read with direct I/O, which saves allocating page cache and
+//! Batches that are not cached and that nobody has read yet are normally read with direct I/O, which saves allocating page cache and
 //! copying out of it. Sequential readers then get [readahead](crate::shard_state::read_ahead) from the broker.
 //! All other reads use the page cache, which serves the next reader (see [`reader`](crate::read::reader)).
 //!

@@ -1,9 +1,11 @@
 //! Reads a segment's bytes and scans its batches, from the tail cache where possible and otherwise from the
 //! file.
 
+use std::cell::Cell;
 use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
+use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::{File, SharedFile};
 use wire::kafka::record_batch::{BatchHeader, CRC_COVERS_FROM, HEADER_LEN, IncrementalCrc};
 
@@ -12,10 +14,12 @@ use crate::limits::{
     BATCH_BYTES_MAX, COLD_READ_BYTES_PER_PERMIT, DIRECT_READ_BYTES_MIN, HEADER_SCAN_BYTES,
     VALIDATION_READ_BYTES,
 };
+use crate::log_state::LogCell;
 use crate::log_state::batch_range::BatchRange;
 use crate::shard_state::cold_segments::{ReadMode, segment_path};
 use crate::shard_state::handle::Log;
 use crate::shard_state::read_ahead::Pace;
+use crate::shard_state::{StoreInner, validation};
 use crate::types::{LogId, Offset, SegmentId};
 
 /// A buffered reader for one segment, up to an end position chosen by the caller.
@@ -28,16 +32,30 @@ pub(crate) struct SegmentReader<'a> {
     window: (u64, Bytes),
     /// The number of bytes to read at once.
     read_size: usize,
+    has_used_device: Cell<bool>,
 }
 
 impl<'a> SegmentReader<'a> {
     pub(crate) fn new(log: &'a Log, segment_id: SegmentId, end: u64) -> Self {
-        Self { log, segment_id, end, file: None, window: (0, Bytes::new()), read_size: HEADER_SCAN_BYTES }
+        Self {
+            log,
+            segment_id,
+            end,
+            file: None,
+            window: (0, Bytes::new()),
+            read_size: HEADER_SCAN_BYTES,
+            has_used_device: Cell::new(false),
+        }
     }
 
     /// Sets the number of bytes to read at once.
     pub(crate) fn set_read_size(&mut self, bytes: usize) {
         self.read_size = bytes.max(HEADER_SCAN_BYTES);
+    }
+
+    /// Returns whether any read so far has used direct I/O or has missed the page cache.
+    pub(crate) fn has_used_device(&self) -> bool {
+        self.has_used_device.get()
     }
 
     /// Drops the buffer and the file descriptor. Call this before waiting for a permit, since thousands of
@@ -194,16 +212,21 @@ impl<'a> SegmentReader<'a> {
     }
 
     /// Chooses how to read the unvalidated batches in `range` of `file`. Data that is read for the first time
-    /// bypasses the page cache, unless commits are rare and the range is small or already cached.
+    /// bypasses the page cache, unless it is already there, or the range is small and commits are rare.
     pub(crate) fn buffered_read_mode(&self, file: &SharedFile, range: Range<u64>) -> ReadMode {
         let is_large = range.end - range.start >= DIRECT_READ_BYTES_MIN;
-        if !self.was_read(range.start)
-            && (self.are_commits_frequent() || (is_large && !file.is_cached(range)))
-        {
-            ReadMode::Direct
-        } else {
-            ReadMode::Sequential
-        }
+        let (is_cached, is_first) = (file.is_cached(range.clone()), !self.was_read(range.start));
+        let mut is_direct = is_first && self.are_commits_frequent();
+        self.log.store.cold.update_validation(self.key(), |state| {
+            if is_cached {
+                // Reading what the kernel has read ahead makes it read further, for as long as the scan lasts.
+                is_direct &= state.is_kernel_reading_ahead;
+            } else {
+                is_direct |= is_first && is_large;
+                state.is_kernel_reading_ahead = !is_direct;
+            }
+        });
+        if is_direct { ReadMode::Direct } else { ReadMode::Sequential }
     }
 
     fn was_read(&self, position: u64) -> bool {
@@ -234,6 +257,7 @@ impl<'a> SegmentReader<'a> {
 
     /// Records that a range of batches was read in `mode` and is valid.
     pub(crate) fn mark_read(&self, range: BatchRange, mode: ReadMode) {
+        self.has_used_device.update(|has_used| has_used || mode == ReadMode::Direct);
         self.log.store.cold.read_ahead.release(self.key(), range.from..range.to);
         self.log.store.cold.update_validation(self.key(), |state| {
             state.mark_read(range);
@@ -251,15 +275,20 @@ impl<'a> SegmentReader<'a> {
     /// Returns the validated range that contains `position`, if any. It is reliable only for the part of the
     /// file that was just passed to [`Self::expire_validation`].
     pub(crate) fn validated_range(&self, position: u64) -> Option<BatchRange> {
-        self.log.store.cold.with_validation(self.key(), |state| state.validated_range(position))?
+        let core = self.log.cell.core.borrow();
+        let recent = core.segment(self.segment_id)?.recent_batches(position, reactor::now());
+        recent.or_else(|| {
+            self.log.store.cold.with_validation(self.key(), |state| state.validated_range(position))?
+        })
     }
 
-    /// Forgets the segment's validated ranges if they are too old, or if reading `range` could load them from
-    /// the disk again. Call this before every read through the page cache.
+    /// Calls [`expire_validation`] for this segment, and records whether reading `range` will miss the page cache.
     pub(crate) fn expire_validation(&self, file: &SharedFile, range: Range<u64>) {
-        self.log.store.cold.with_validation(self.key(), |state| {
-            state.expire(range, reactor::now(), |validated| file.is_cached(validated));
-        });
+        expire_validation(&self.log.store, &self.log.cell, self.segment_id, file, range.clone());
+        // A range that is still validated has just been found in the page cache.
+        let is_validated =
+            self.validated_range(range.start).is_some_and(|validated| validated.to >= range.end);
+        self.has_used_device.update(|has_used| has_used || !(is_validated || file.is_cached(range)));
     }
 
     /// Returns a corruption error for a position in this segment.
@@ -335,6 +364,38 @@ impl<'a> SegmentReader<'a> {
         let dir = self.log.store.log_dir(self.log.cell.id, &self.log.name());
         StorageError::io("read", segment_path(&dir, self.segment_id, "log"))(cause)
     }
+}
+
+/// Forgets a segment's validated ranges and recent writes if they are too old, or if reading `range` could load them
+/// from the disk again. Call this before every read through the page cache.
+pub(crate) fn expire_validation(
+    store: &StoreInner,
+    cell: &LogCell,
+    segment_id: SegmentId,
+    file: &SharedFile,
+    range: Range<u64>,
+) {
+    let (now, mut core) = (reactor::now(), cell.core.borrow_mut());
+    if let Some(segment) = core.segment_mut(segment_id)
+        && let Some(start) = segment.recent_writes.start(now)
+    {
+        let in_file = segment.written.max(segment.synced);
+        let is_cached = |range: Range<u64>| {
+            range.is_empty() || file.is_cached(range) || is_injected(InjectedBug::EvictedWritesTrusted)
+        };
+        if range.start >= start && is_cached(range.clone()) {
+            return;
+        }
+        // The kernel evicts the oldest pages first, so the writes beyond the reach of this read stay valid.
+        let loaded = validation::may_load(range.clone());
+        let loaded = loaded.start.max(start)..loaded.end.min(in_file);
+        if !is_cached(loaded.clone()) {
+            segment.recent_writes.forget_below(loaded.end);
+        }
+    }
+    store.cold.with_validation((cell.id, segment_id), |state| {
+        state.expire(range, now, |validated| file.is_cached(validated));
+    });
 }
 
 fn join(mut parts: Vec<Bytes>) -> Bytes {

@@ -4,6 +4,9 @@
 //! evicts any of the pages. The kernel does not report evictions, so every read checks for them before it
 //! relies on a range or can load one back into the cache. Another process can load pages too, which is why
 //! validation also ends after [`VALIDATION_TTL`].
+//!
+//! This module holds the ranges that readers have validated. [Recent writes](crate::log_state::recent_writes) count as
+//! validated too, under the same rules.
 
 use std::ops::Range;
 
@@ -22,6 +25,8 @@ pub(crate) struct Validation {
     since: Option<Instant>,
     /// The ranges that have had their [first read](crate::segments::first_read).
     read: RangeSet,
+    /// Whether the latest read that missed the page cache went through it, which starts the kernel's readahead.
+    pub(crate) is_kernel_reading_ahead: bool,
 }
 
 impl Validation {
@@ -50,11 +55,9 @@ impl Validation {
     /// the disk again.
     pub(crate) fn expire(&mut self, range: Range<u64>, now: Instant, is_cached: impl Fn(Range<u64>) -> bool) {
         let Some(since) = self.since else { return };
-        // Reading new data also loads the rest of its first page, and whatever the kernel reads ahead.
         let is_validated =
             self.validated_range(range.start).is_some_and(|validated| validated.to >= range.end);
-        let loaded =
-            if is_validated { range } else { range.start / BLOCK * BLOCK..range.end + READ_AHEAD_BYTES_MAX };
+        let loaded = if is_validated { range } else { may_load(range) };
         let mut overlaps = self
             .cached
             .0
@@ -67,6 +70,12 @@ impl Validation {
             self.since = None;
         }
     }
+}
+
+/// Returns the bytes that a buffered read of `range` may load from the disk: also the rest of its first page, and
+/// whatever the kernel reads ahead.
+pub(crate) fn may_load(range: Range<u64>) -> Range<u64> {
+    range.start / BLOCK * BLOCK..range.end + READ_AHEAD_BYTES_MAX
 }
 
 /// Disjoint ranges in ascending order.

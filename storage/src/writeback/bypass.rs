@@ -123,8 +123,7 @@ fn handle_error(inner: &StoreInner, run: &Run, error: &StorageError) {
 fn plan(run: &Run) -> Option<(Job, usize)> {
     let core = run.log.cell.core.borrow();
     let segment = core.segment(run.end.segment).filter(|_| core.health == Health::Serving)?;
-    let ahead = run.log.synced_to.get().filter(|to| to.segment == segment.id).map_or(0, |to| to.position);
-    let synced = segment.synced.max(ahead);
+    let synced = segment.synced.max(run.log.synced_bytes(segment.id));
     let from = synced / BLOCK * BLOCK;
     // Earlier batches that await writeback come first. If there are many, several groups share that work.
     let to = run.end.position.min(synced + BLOCK + BYPASS_CATCH_UP_FACTOR * run.bytes) / BLOCK * BLOCK;
@@ -149,9 +148,10 @@ async fn write_run(inner: &StoreInner, run: &Run) -> Result<(), StorageError> {
     let path = segment_path(&dir, job.segment_id, "log");
     let file = open(inner, cell, &dir, &path, job, SyncPolicy::Immediate).await?;
     preallocate(inner, cell, &file, &job).await;
+    let at = |position| LogPosition { segment: job.segment_id, position };
     let mut prefix = match prefix_bytes {
         0 => Bytes::new(),
-        bytes => read_block_prefix(&file, &path, job.from, bytes).await?,
+        bytes => read_block_prefix(inner, cell, &file, &path, at(job.from), bytes).await?,
     };
     let mut from = job.from;
     while from < job.to {
@@ -159,7 +159,7 @@ async fn write_run(inner: &StoreInner, run: &Run) -> Result<(), StorageError> {
             return Ok(());
         };
         let to = gathered.at();
-        if write_source(inner, &file, &path, gathered.finish(), from..to).await? {
+        if write_source(inner, cell, &file, &path, gathered.finish(), at(from), to).await? {
             (from, prefix) = (to, Bytes::new());
         }
     }
@@ -167,7 +167,7 @@ async fn write_run(inner: &StoreInner, run: &Run) -> Result<(), StorageError> {
         file.sync_data().await.map_err(StorageError::io("sync", &path))?;
     }
     inner.counters.bypass_syncs.add(1);
-    inner.commit.on_run_synced(&run.log, LogPosition { segment: job.segment_id, position: job.to });
+    inner.commit.on_run_synced(&run.log, at(job.to));
     Ok(())
 }
 

@@ -17,6 +17,7 @@
 
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use reactor::blocking::BackupLink;
@@ -67,6 +68,7 @@ pub(crate) async fn take_offline(
 
 /// Takes a log whose files have failed offline. Its next writeback salvages its data.
 pub(crate) fn mark_offline(inner: &StoreInner, cell: &Rc<LogCell>, cause: &StorageError) {
+    inner.options.claims.file_errors.fetch_add(1, Ordering::Relaxed);
     {
         let mut core = cell.core.borrow_mut();
         if core.health == Health::Serving {

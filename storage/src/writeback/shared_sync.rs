@@ -14,6 +14,7 @@
 
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::{File, OpenOptions, YieldBudget};
@@ -72,15 +73,15 @@ impl SharedSync {
         let Some(last) = self.last.take() else { return Ok(()) };
         // The sync also covers the directory entries created so far.
         let dirs = inner.unsynced_dirs.take();
-        let is_first = !inner.has_synced_file_system.get();
+        let reported_errors = inner.file_errors_at_sync.get();
         let synced = sync_file_system(inner, &last).await;
         if let Err(error) = &synced {
             inner.unsynced_dirs.borrow_mut().extend(dirs);
-            if is_first {
-                // The failure may come from an earlier process or from another program.
-                tracing::warn!(%error, "first file system sync failed; rewriting and retrying once");
-            } else {
+            if reported_errors == Some(file_errors(inner)) {
                 handle_sync_error(inner, error);
+            } else {
+                // The failure may come from before this process started, or from a log that is already offline.
+                tracing::warn!(%error, "file system sync failed; rewriting and retrying once");
             }
             reset_unsynced_writes(inner).await;
             return synced;
@@ -121,10 +122,11 @@ async fn sync_file_system(inner: &StoreInner, last: &File) -> Result<(), Storage
     };
     let dir = inner.options.topics_dir();
     if !is_injected(InjectedBug::DurableBeforeFileSystemSync) {
+        let errors = file_errors(inner);
         let synced = reactor::fs::sync_file_system(directory).await;
         let synced = synced.map_err(StorageError::io("sync the file system of", &dir));
         if !synced.as_ref().is_err_and(StorageError::is_resource_exhausted) {
-            inner.has_synced_file_system.set(true);
+            inner.file_errors_at_sync.set(Some(errors));
         }
         synced?;
     }
@@ -135,6 +137,10 @@ async fn sync_file_system(inner: &StoreInner, last: &File) -> Result<(), Storage
     }
     inner.counters.shared_syncs.add(1);
     Ok(())
+}
+
+fn file_errors(inner: &StoreInner) -> u64 {
+    inner.options.claims.file_errors.load(Ordering::Relaxed)
 }
 
 /// Handles a failed file system sync.

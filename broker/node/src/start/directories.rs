@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use broker_config::BrokerConfig;
+use broker_config::store::SegmentWritesSetting;
 use reactor::Builder;
 use reactor::fs::{self, Features};
 use storage::{DiskStatus, StorageError};
@@ -97,7 +98,8 @@ fn adapt(config: &mut BrokerConfig, path: &Path, features: Features) -> Result<V
         storage::check_not_volatile(path)?;
     }
     let (dir, mut warnings) = (path.display(), Vec::new());
-    match config.store.o_direct {
+    let has_direct_segments = config.store.segment_writes == SegmentWritesSetting::Direct;
+    match config.store.o_direct.or(has_direct_segments.then_some(true)) {
         Some(true) if !features.direct_io => return Err(StorageError::NoDirectIo(path.to_path_buf())),
         None if !features.direct_io => {
             config.store.o_direct = Some(false);

@@ -9,7 +9,7 @@ use broker_config::BrokerConfig;
 use broker_config::ids::ShardId;
 use broker_config::running::DynamicSettings;
 use broker_config::server::ListenMode;
-use broker_config::store::SyncMethodSetting;
+use broker_config::store::{SegmentWritesSetting, SyncMethodSetting};
 use broker_controller::{ControlOptions, LoadedMetadata};
 use broker_ledger::{Budget, Plan};
 use broker_metadata::image::{MetadataImage, Topic};
@@ -19,7 +19,7 @@ use broker_metrics::health::Tally;
 use storage::types::LogId;
 use storage::{
     Catalog, CleanerConfig, Compaction, DirectIo, Disks, LiveLogs, LogConfig, LogSpec, Replicas, Retention,
-    ScrubberConfig, ShardPresence, StorageError, StoreOptions, SyncMode,
+    ScrubberConfig, SegmentWrites, ShardPresence, StorageError, StoreOptions, SyncMode,
 };
 use tracing::{info, warn};
 
@@ -175,6 +175,10 @@ pub(super) fn store_options(config: &BrokerConfig, data_dir: &Path, shard: Shard
         free_bytes_min: config.free_bytes_min,
         producer_bytes_max: config.producer_state_bytes as usize,
         direct: if config.o_direct == Some(false) { DirectIo::Off } else { DirectIo::Required },
+        segment_writes: match config.segment_writes {
+            SegmentWritesSetting::Buffered => SegmentWrites::Buffered,
+            SegmentWritesSetting::Direct => SegmentWrites::Direct,
+        },
         sync: match config.commit_sync_method {
             SyncMethodSetting::Auto => SyncMode::Auto,
             SyncMethodSetting::Fdatasync => SyncMode::Fdatasync,

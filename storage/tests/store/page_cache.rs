@@ -1,0 +1,189 @@
+//! Segments that are written through the page cache: which reads trust it, and how its failures are handled.
+
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use reactor::sim::{Fault, FaultOp, Options, Simulation};
+use storage::limits::{FREQUENT_COMMITS_WINDOW, VALIDATION_TTL};
+use storage::types::Offset;
+use storage::{Log, LogRead, ReadError, ReadPart, SegmentWrites, Store, StoreOptions};
+
+use crate::first_reads::cached_pages;
+use crate::support::*;
+
+const BATCHES: u64 = 40;
+const BATCH_BYTES: usize = 60_000;
+
+/// Appends more batches than the tail cache holds, and writes them all back.
+async fn fill(store: &Store, id: u64) -> Log {
+    let log = store.create_log(spec(id)).unwrap();
+    for number in 0..BATCHES {
+        append(store, &log, &batch(&value(number, BATCH_BYTES))).await;
+    }
+    store.checkpoint().await.unwrap();
+    log
+}
+
+fn segment(log: &Log) -> PathBuf {
+    log.dir().join("00000000000000000000.log")
+}
+
+async fn read_ten(log: &Log, from: i64) -> LogRead {
+    log.read(Offset(from), 10 * BATCH_BYTES, Offset::MAX).await.unwrap()
+}
+
+/// A read that validates its batches returns the buffers in which it did so.
+fn is_file_range(read: &LogRead) -> bool {
+    matches!(read.parts[..], [ReadPart::File { .. }])
+}
+
+#[test]
+fn first_read_of_recent_batches_is_a_file_range_unless_segment_writes_are_direct() {
+    for segment_writes in [SegmentWrites::Buffered, SegmentWrites::Direct] {
+        for bypass_bytes_min in [None, Some(32 << 10)] {
+            let dir = temp_dir();
+            let options = StoreOptions { segment_writes, bypass_bytes_min, ..options(dir.path()) };
+            run(move || async move {
+                let (store, _) = open(options, &[spec(1)]).await;
+                let log = store.create_log(spec(1)).unwrap();
+                let mut number = 0;
+                while number < BATCHES || store.stats().writeback_bytes < 2 * BATCHES * BATCH_BYTES as u64 {
+                    append(&store, &log, &batch(&value(number, BATCH_BYTES))).await;
+                    number += 1;
+                }
+                let is_buffered = segment_writes == SegmentWrites::Buffered;
+                let (cached, sampled) = cached_pages(&segment(&log));
+                assert_eq!(cached, if is_buffered { sampled } else { 0 });
+                assert_eq!(is_file_range(&read_ten(&log, 20).await), is_buffered);
+            });
+        }
+    }
+}
+
+#[test]
+fn recent_batches_are_validated_after_they_leave_the_page_cache() {
+    const BAD: i64 = 12;
+    // Small reads before the corrupt batch let readahead load it before a read asks for it.
+    for from in [BAD, 0] {
+        let dir = temp_dir();
+        let options = options(dir.path());
+        run(move || async move {
+            let (store, _) = open(options, &[spec(1)]).await;
+            let log = fill(&store, 1).await;
+            flip_bit_on_disk(&segment(&log), BAD as u64 * BATCH_BYTES as u64 + 30_000);
+            for offset in from..BAD {
+                assert!(log.read(Offset(offset), 1, Offset::MAX).await.is_ok());
+            }
+            let read = log.read(Offset(BAD), 1, Offset::MAX).await;
+            assert!(matches!(&read, Err(ReadError::Storage(cause)) if cause.is_corruption()), "{read:?}");
+        });
+    }
+}
+
+#[test]
+fn rewriting_a_partial_block_does_not_vouch_for_bytes_from_the_disk() {
+    let dir = temp_dir();
+    let (first, second) = (options(dir.path()), options(dir.path()));
+    run(move || async move {
+        let (store, _) = open(first, &[spec(1)]).await;
+        let log = store.create_log(spec(1)).unwrap();
+        append(&store, &log, &batch(&value(1, 1000))).await;
+        store.close().await.unwrap();
+    });
+    run(move || async move {
+        let (store, _) = open(second, &[spec(1)]).await;
+        let log = store.create_log(spec(1)).unwrap();
+        flip_bit_on_disk(&segment(&log), 500);
+        let log = fill(&store, 1).await;
+        let read = log.read(Offset(0), 1, Offset::MAX).await;
+        assert!(matches!(&read, Err(ReadError::Storage(cause)) if cause.is_corruption()), "{read:?}");
+        assert!(is_file_range(&read_ten(&log, 1).await));
+    });
+}
+
+#[test]
+fn recent_batches_are_validated_once_their_validation_has_expired() {
+    let simulation = Simulation::new(Options::new(1));
+    run_on(&simulation, simulation.machine(u64::MAX, None), || async {
+        let (store, _) = open(options(Path::new("/data")), &[spec(1)]).await;
+        let log = fill(&store, 1).await;
+        assert!(is_file_range(&read_ten(&log, 0).await));
+        reactor::sleep(VALIDATION_TTL).await;
+        assert!(!is_file_range(&read_ten(&log, 0).await));
+    });
+}
+
+#[test]
+fn cached_batches_are_not_read_from_the_disk_while_commits_are_frequent() {
+    let dir = temp_dir();
+    let (first, second) = (options(dir.path()), options(dir.path()));
+    run(move || async move {
+        let (store, _) = open(first, &[spec(1)]).await;
+        fill(&store, 1).await;
+        store.close().await.unwrap();
+    });
+    run(move || async move {
+        let activity = Arc::clone(&second.commit_activity);
+        let (store, _) = open(second, &[spec(1)]).await;
+        let (log, other) = (store.create_log(spec(1)).unwrap(), store.create_log(spec(2)).unwrap());
+        while !activity.is_frequent(reactor::now() + FREQUENT_COMMITS_WINDOW) {
+            append(&store, &other, &batch(b"busy")).await;
+        }
+        // Only a read through the page cache validates it for the next reader.
+        assert!(!is_file_range(&read_ten(&log, 0).await));
+        assert!(is_file_range(&read_ten(&log, 0).await));
+    });
+}
+
+#[test]
+fn tail_cache_leaves_large_synced_batches_to_the_page_cache() {
+    let simulation = Simulation::new(Options::new(1));
+    run_on(&simulation, simulation.machine(u64::MAX, None), || async {
+        let options =
+            StoreOptions { commit_log_bytes: 64 << 20, dirty_bytes: 16 << 20, ..options(Path::new("/data")) };
+        let (store, _) = open(options, &[spec(1)]).await;
+        let log = fill(&store, 1).await;
+        append(&store, &log, &batch(b"next")).await;
+        reactor::sleep(Duration::from_millis(10)).await;
+        assert!(is_file_range(&read_ten(&log, 0).await));
+        let last = log.read(Offset(BATCHES as i64 - 1), usize::MAX, Offset::MAX).await.unwrap();
+        assert!(last.parts.iter().all(|part| matches!(part, ReadPart::Memory(_))));
+    });
+}
+
+#[test]
+fn failed_write_out_takes_only_its_log_offline_and_loses_nothing() {
+    for seed in 0..20 {
+        let simulation = Rc::new(Simulation::new(Options::new(seed)));
+        let machine = simulation.machine(u64::MAX, None);
+        let specs = || (1..=4).map(spec).collect::<Vec<_>>();
+        let options = || StoreOptions { shared_sync_files_min: 1, ..options(Path::new("/data")) };
+        let append_all = async move |store: &Store, number| {
+            for spec in specs() {
+                append(store, &store.create_log(spec).unwrap(), &batch(&value(number, 10_000))).await;
+            }
+        };
+        let failing = Rc::clone(&simulation);
+        run_on(&simulation, machine, move || async move {
+            let (store, _) = open(options(), &specs()).await;
+            append_all(&store, 0).await;
+            store.checkpoint().await.unwrap();
+            append_all(&store, 1).await;
+            let fault =
+                Fault { on: FaultOp::Sync, path: "/topic-3-".into(), errno: libc::EIO, after: 0, times: 1 };
+            failing.fail(machine, fault);
+            store.checkpoint().await.unwrap();
+            assert_eq!((store.stats().offline_logs, store.poisoned()), (1, None));
+        });
+        simulation.power_cut(machine);
+        run_on(&simulation, machine, move || async move {
+            let (store, _) = open(options(), &specs()).await;
+            for spec in specs() {
+                let batches = read_all(&store.create_log(spec).unwrap(), 1 << 20).await;
+                assert_eq!(batches.len(), 2, "seed {seed}");
+            }
+        });
+    }
+}
