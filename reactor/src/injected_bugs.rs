@@ -77,6 +77,18 @@ pub enum InjectedBug {
     CachedCheckpointTrusted,
     /// A failed segment sync is retried, and the retry is trusted.
     FailedSyncRetried,
+    /// A segment file is closed with dirty pages, so that an error of their writeback can be lost with its inode.
+    DirtyPagesLeftBehind,
+    /// The write-out of a segment's dirty pages is taken for a sync.
+    WriteOutTakenForSync,
+    /// The error of a write-out is ignored, and the next sync is trusted.
+    WriteOutErrorIgnored,
+    /// Writeback that failed between a write and its sync later continues after that write.
+    FailedJobResumed,
+    /// Recently written ranges are sent without validation, even if their pages were evicted.
+    EvictedWritesTrusted,
+    /// The start of a partial block counts as recently written after it was read from the disk and written again.
+    RewrittenPrefixTrusted,
     /// Blocks of a segment or of the metadata log are rewritten after their first sync failed.
     FailedBlocksReused,
     /// Startup proceeds while writes of the previous process are still in flight.

@@ -18,7 +18,7 @@ use crate::checkers::bounds::BoundsChecker;
 use crate::checkers::recovery::{self, StartupStats};
 use crate::checkers::{Verdict, budgets, directories};
 use crate::history::{Counts, Phase, Shared};
-use crate::plan::{Plan, Termination, pick_clock_skew_ms};
+use crate::plan::{Plan, Termination, pick_clock_skew_ms, pick_memory_pressure, writeback_without_space};
 use crate::workload;
 
 /// Capacity of the broker's disk, except while a test fills it.
@@ -66,6 +66,7 @@ impl Cluster {
         let sim = Simulation::new(Options::new(plan.seed));
         let broker = sim.machine(DISK_BYTES, plan.fua);
         sim.set_loses_new_blocks(broker, true);
+        sim.set_memory_pressure(broker, pick_memory_pressure(plan.seed));
         let clients = sim.machine(DISK_BYTES, None);
         let address: SocketAddr = ([127, 0, 0, 1], 9092).into();
         Self {
@@ -362,6 +363,10 @@ impl Cluster {
     /// Reduces the disk's free space to `free_bytes`.
     pub(crate) fn fill_disk(&self, free_bytes: u64) {
         self.sim.set_capacity(self.broker, self.sim.used(self.broker) + free_bytes);
+    }
+
+    pub(crate) fn fail_writeback(&self) {
+        self.sim.fail(self.broker, writeback_without_space());
     }
 
     pub(crate) fn restore_disk_capacity(&self) {

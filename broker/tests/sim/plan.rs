@@ -2,7 +2,7 @@
 //! faults occur.
 
 use broker_config::{BrokerConfig, Settings};
-use reactor::sim::Random;
+use reactor::sim::{Fault, FaultOp, Random};
 
 /// How an incarnation ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -109,9 +109,23 @@ pub(crate) fn pick_clock_skew_ms(random: &Random, is_new: bool) -> i64 {
     if is_new { 0 } else { skew_ms }
 }
 
+/// Picks the average number of disk operations between rounds of background writeback and eviction, if there are any.
+pub(crate) fn pick_memory_pressure(seed: u64) -> Option<u64> {
+    *Random::new(seed, "page cache").pick(&[None, Some(30), Some(300)])
+}
+
+/// Returns a fault that makes the writeback of a partition's dirty pages fail once for lack of space, as on a thinly
+/// provisioned volume.
+pub(crate) fn writeback_without_space() -> Fault {
+    const ENOSPC: i32 = 28;
+    Fault { on: FaultOp::Writeback, path: "/topics/".to_owned(), errno: ENOSPC, after: 0, times: 1 }
+}
+
 fn config(random: &Random, seed: u64) -> BrokerConfig {
     let mut settings = Settings::default();
     let commit_log_bytes = random.range(6..33) * (64 << 10);
+    let segment_writes =
+        Random::new(seed, "segment writes").pick(&["buffered", "buffered", "buffered", "direct"]);
     let overrides = [
         ("listeners", "PLAINTEXT://127.0.0.1:9092".to_owned()),
         ("log.dirs", "/data".to_owned()),
@@ -126,6 +140,7 @@ fn config(random: &Random, seed: u64) -> BrokerConfig {
         // Make offset expiration run in every incarnation.
         ("offsets.retention.check.interval.ms", "50".to_owned()),
         ("commit.sync.method", (*random.pick(&["auto", "fdatasync", "dsync"])).to_owned()),
+        ("storage.segment.writes", (*segment_writes).to_owned()),
     ];
     for (name, value) in overrides {
         settings.set(name, &value, None).expect("invalid setting");

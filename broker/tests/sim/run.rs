@@ -95,7 +95,10 @@ fn run_incarnation(cluster: &mut Cluster, random: &Random, incarnation: &Incarna
 fn inject_fault(cluster: &mut Cluster, random: &Random, fault: DiskFault) {
     match fault {
         DiskFault::None => {}
-        DiskFault::Full => cluster.fill_disk(random.range(0..3 << 20)),
+        DiskFault::Full => {
+            cluster.fill_disk(random.range(0..3 << 20));
+            cluster.fail_writeback();
+        }
         DiskFault::Slow => cluster.slow_disk(random.range(5..50) as u32),
         DiskFault::CommitLogSyncFails => cluster.fail_syncs("/ring-", random.range(0..200), 1),
         // If a second sync fails, the change cannot be rolled back either.

@@ -12,6 +12,7 @@
 mod checks;
 mod commit_log_growth;
 mod compaction;
+mod coverage;
 mod crash_point;
 mod directories;
 mod fd_exhaustion;
@@ -19,6 +20,7 @@ mod injected_bugs;
 mod missing_files;
 mod model;
 mod obsolete_files;
+mod page_cache;
 mod plan;
 mod replica;
 mod run;
@@ -30,7 +32,8 @@ mod zero_fill;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Instant;
 
-use run::{COVERAGE_EVENTS, Coverage, run};
+use coverage::{COVERAGE_EVENTS, Coverage};
+use run::run;
 
 /// Seeds that found bugs in the past, each with a description of the bug.
 const REGRESSION_SEEDS: [u64; 24] = [
@@ -65,7 +68,7 @@ const FRESH_SEEDS: u64 = 3;
 /// The number of new seeds from which every common event must have been covered.
 const SEEDS_FOR_COVERAGE: u64 = 20;
 /// Coverage counters for rare events. They must be non-zero only in runs of at least `SEEDS_FOR_RARE` seeds.
-const RARE_EVENTS: [&str; 14] = [
+const RARE_EVENTS: [&str; 15] = [
     "replays with references and writeback",
     "compaction passes",
     "windows of cleaned logs",
@@ -76,6 +79,7 @@ const RARE_EVENTS: [&str; 14] = [
     "space freed by deletion",
     "failed startups",
     "poisoned",
+    "failed writebacks",
     "truncated",
     "log resets",
     "crashes during recovery",

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use reactor::sim::Random;
-use storage::{DirectIo, LogConfig, StoreOptions, SyncMode};
+use storage::{DirectIo, LogConfig, SegmentWrites, StoreOptions, SyncMode};
 
 use crate::compaction::CompactionPlan;
 
@@ -21,6 +21,10 @@ pub(crate) enum DiskFault {
     None,
     CommitLogFails,
     SegmentFails,
+    /// The writeback of a partition's dirty pages fails, in the background or for a write-out.
+    WritebackFails,
+    /// Nothing new fails, but the kernel may still report a writeback error of an earlier incarnation.
+    UnreportedError,
     Full,
     Slow,
 }
@@ -93,11 +97,23 @@ pub(crate) struct Incarnation {
     pub(crate) crash_point: CrashPoint,
 }
 
+/// The choices for [`Plan::segment_writes`].
+const SEGMENT_WRITES: [&[SegmentWrites]; 4] = [
+    &[SegmentWrites::Buffered],
+    &[SegmentWrites::Buffered],
+    &[SegmentWrites::Direct],
+    &[SegmentWrites::Buffered, SegmentWrites::Direct],
+];
+
 /// The plan of a whole run.
 pub(crate) struct Plan {
     pub(crate) options: StoreOptions,
     pub(crate) fua: Option<bool>,
     pub(crate) sector: u64,
+    /// The average number of disk operations between rounds of background writeback and eviction.
+    pub(crate) memory_pressure: Option<u64>,
+    /// The segment write modes, which the incarnations use in turn.
+    pub(crate) segment_writes: &'static [SegmentWrites],
     pub(crate) incarnations: Vec<Incarnation>,
     pub(crate) active_logs: u64,
     pub(crate) idle_logs: u64,
@@ -158,6 +174,15 @@ impl Plan {
             // still has one.
             incarnations.insert(0, sync_retry_incarnation(&cache_random, shards));
         }
+        let page_random = Random::new(seed, "page cache");
+        let memory_pressure = *page_random.pick(&[None, Some(10), Some(50), Some(300)]);
+        let segment_writes = *page_random.pick(&SEGMENT_WRITES);
+        for incarnation in &mut incarnations {
+            let is_long = incarnation.duration_us > 20_000 && incarnation.crash_point == CrashPoint::Any;
+            if is_long && incarnation.disk_fault == DiskFault::None && page_random.one_in(8) {
+                incarnation.disk_fault = DiskFault::WritebackFails;
+            }
+        }
         let fua = *random.pick(&[None, Some(false), Some(true)]);
         let active_logs = random.range(1..7);
         let idle_logs = *random.pick(&[0, 3, 40]);
@@ -176,6 +201,8 @@ impl Plan {
             options,
             fua,
             sector,
+            memory_pressure,
+            segment_writes,
             incarnations,
             active_logs,
             idle_logs,

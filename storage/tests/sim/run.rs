@@ -2,8 +2,6 @@
 //! the model.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
-use std::fmt;
 use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
@@ -16,6 +14,7 @@ use storage::types::{LogId, Offset};
 use storage::{DirectIo, LogConfig, StorageError, Store, StoreOptions, StoreStats, reshard};
 
 use crate::checks;
+use crate::coverage::Coverage;
 use crate::crash_point::CrashPointWatcher;
 use crate::directories::{self, RemovalWatcher};
 use crate::model::{Model, shard_of};
@@ -23,99 +22,9 @@ use crate::obsolete_files;
 use crate::plan::{CrashPoint, DiskFault, Exit, Incarnation, Plan, Remedy, log_config, pick_clock_skew_ms};
 use crate::workload::{self, Controls, Shard};
 
-/// Coverage counters. Each must be non-zero across a set of runs, to prove that the simulation exercised that
-/// path.
-pub(crate) const COVERAGE_EVENTS: [&str; 38] = [
-    "acknowledged",
-    "duplicates",
-    "reads",
-    "truncated",
-    "log resets",
-    "epoch markers",
-    "follower appends",
-    "logs recreated",
-    "rolled",
-    "compaction passes",
-    "windows of cleaned logs",
-    "records compacted away",
-    "compactions without space",
-    "rejected for lack of space",
-    "resumed after full disk",
-    "space freed by deletion",
-    "idle periods",
-    "power cuts",
-    "kills",
-    "closes",
-    "crashes during recovery",
-    "shard changes",
-    "commit log wraps",
-    "checkpoints",
-    "blocks carried",
-    "file system syncs",
-    "blocks written in place",
-    "files created in bulk",
-    "poisoned",
-    "commits replayed",
-    "blocks bypassed",
-    "references replayed",
-    "replays with references and writeback",
-    "writebacks during replay",
-    "failed startups",
-    "clock skews",
-    "crashes at a checkpoint",
-    "startups on a full disk",
-];
-
 /// Segment bytes that may remain after deleting all records on a full disk, because logs may be in the middle
 /// of a truncation.
 const REMAINING_SEGMENT_BYTES_MAX: u64 = 64 << 10;
-
-/// A run's coverage counters, together with the settings that the workload needs.
-#[derive(Clone, Debug)]
-pub(crate) struct Coverage {
-    pub(crate) options: StoreOptions,
-    pub(crate) active_logs: u64,
-    counts: BTreeMap<&'static str, u64>,
-}
-
-impl Coverage {
-    pub(crate) fn new(options: StoreOptions, active_logs: u64) -> Self {
-        Self { options, active_logs, counts: COVERAGE_EVENTS.iter().map(|event| (*event, 0)).collect() }
-    }
-
-    /// Adds `count` to the counter of `event`, which must be in [`COVERAGE_EVENTS`].
-    pub(crate) fn add(&mut self, event: &'static str, count: u64) {
-        *self.counts.get_mut(event).expect("unknown coverage event") += count;
-    }
-
-    fn add_recovery(&mut self, report: &storage::RecoveryReport) {
-        self.add("commits replayed", report.commits);
-        self.add("writebacks during replay", report.spills);
-        self.add("references replayed", report.references);
-        self.add(
-            "replays with references and writeback",
-            u64::from(report.references > 0 && report.spills > 0),
-        );
-    }
-
-    pub(crate) fn get(&self, event: &str) -> u64 {
-        self.counts[event]
-    }
-
-    pub(crate) fn add_all(&mut self, other: &Coverage) {
-        for (event, count) in &other.counts {
-            self.add(event, *count);
-        }
-    }
-}
-
-impl fmt::Display for Coverage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let all: Vec<String> =
-            COVERAGE_EVENTS.iter().map(|event| format!("{event} {}", self.get(event))).collect();
-        f.write_str(&all.join(", "))
-    }
-}
 
 /// The coverage and trace hash of a run.
 pub(crate) struct Outcome {
@@ -149,6 +58,10 @@ struct Run {
     /// Whether this incarnation must start although another process keeps the disk full, because its
     /// checkpoint space is reserved.
     must_start: Cell<bool>,
+    /// The number of incarnations that have ended.
+    incarnations: Cell<usize>,
+    /// The number of failed writebacks at the last power cut. The kernel may not have reported later ones yet.
+    settled_writebacks: Cell<u64>,
 }
 
 /// The bit of a seed that selects a file system without `fallocate`.
@@ -164,6 +77,7 @@ pub(crate) fn run(seed: u64, injected_bug: Option<InjectedBug>) -> Outcome {
     let machine = simulation.machine(u64::MAX, plan.fua);
     simulation.set_fallocate(machine, seed & WITHOUT_FALLOCATE == 0);
     simulation.set_sector(machine, plan.sector);
+    simulation.set_memory_pressure(machine, plan.memory_pressure);
     simulation.set_loses_new_blocks(machine, !Random::new(seed, "new blocks").one_in(4));
     let coverage = Rc::new(RefCell::new(Coverage::new(plan.options.clone(), plan.active_logs)));
     let run = Run {
@@ -186,11 +100,19 @@ pub(crate) fn run(seed: u64, injected_bug: Option<InjectedBug>) -> Outcome {
         neighbor_random: Random::new(seed, "neighbours"),
         shards_with_reserve: Cell::new(0),
         must_start: Cell::new(false),
+        incarnations: Cell::new(0),
+        settled_writebacks: Cell::new(0),
     };
     run.create_logs();
     let guard = PrintOnPanic { simulation: &run.simulation, quiet: injected_bug.is_some() };
-    for incarnation in run.plan.incarnations.clone() {
+    for mut incarnation in run.plan.incarnations.clone() {
+        if run.may_have_unreported_error() {
+            incarnation.disk_fault = DiskFault::UnreportedError;
+        }
         run.run_incarnation(&incarnation);
+    }
+    if run.may_have_unreported_error() {
+        run.simulation.power_cut(machine);
     }
     let (disk_fault, crash_point) = (DiskFault::None, CrashPoint::Any);
     let last =
@@ -198,7 +120,10 @@ pub(crate) fn run(seed: u64, injected_bug: Option<InjectedBug>) -> Outcome {
     run.run_incarnation(&last);
     directories::check(&run.simulation, run.machine, &run.plan.options, &run.model.borrow());
     drop(guard);
-    let coverage = run.coverage.borrow().clone();
+    let (mut coverage, disk) = (run.coverage.borrow().clone(), run.simulation.disk_stats(machine));
+    coverage.add("pages evicted", disk.evicted_pages);
+    coverage.add("background writebacks", disk.background_writebacks);
+    coverage.add("failed writebacks", disk.failed_writebacks);
     Outcome { coverage, hash: run.simulation.trace_hash() }
 }
 
@@ -352,11 +277,17 @@ impl Run {
 
     /// Injects the incarnation's disk fault.
     fn inject_disk_fault(&self, incarnation: &Incarnation) {
-        self.controls.segments_fail.set(incarnation.disk_fault == DiskFault::SegmentFails);
+        let segment_faults = [DiskFault::SegmentFails, DiskFault::WritebackFails, DiskFault::UnreportedError];
+        self.controls.segments_fail.set(segment_faults.contains(&incarnation.disk_fault));
         let after = self.random.range(5..400);
         let fault = |on, path: &str| Fault { on, path: path.into(), errno: 5, after, times: 1 };
         match incarnation.disk_fault {
-            DiskFault::None => {}
+            DiskFault::None | DiskFault::UnreportedError => {}
+            DiskFault::WritebackFails => {
+                let (after, errno) = (self.random.below(10), self.plan.segment_errno);
+                self.simulation
+                    .fail(self.machine, Fault { after, errno, ..fault(FaultOp::Writeback, "/topics/") });
+            }
             DiskFault::CommitLogFails => {
                 let on = if self.random.one_in(2) { FaultOp::Write } else { FaultOp::Sync };
                 self.simulation.fail(self.machine, fault(on, "ring-"));
@@ -381,6 +312,19 @@ impl Run {
                 self.simulation.set_capacity(self.machine, self.simulation.used(self.machine) + free_bytes);
             }
             DiskFault::Slow => self.simulation.slow_disks(20),
+        }
+    }
+
+    fn may_have_unreported_error(&self) -> bool {
+        self.simulation.disk_stats(self.machine).failed_writebacks > self.settled_writebacks.get()
+    }
+
+    /// Returns the store options of the current incarnation.
+    fn options(&self) -> StoreOptions {
+        let modes = self.plan.segment_writes;
+        StoreOptions {
+            segment_writes: modes[self.incarnations.get() % modes.len()],
+            ..self.plan.options.clone()
         }
     }
 
@@ -475,7 +419,7 @@ impl Run {
     /// returned flag is set on success.
     fn lay_out(&self, incarnation: &Incarnation) -> Rc<Cell<bool>> {
         let done = Rc::new(Cell::new(false));
-        let (layout_done, options) = (done.clone(), self.plan.options.clone());
+        let (layout_done, options) = (done.clone(), self.options());
         let (catalog, shards) = (self.model.borrow().catalog(), incarnation.shards);
         let (may_fail_startup, startup_failed) =
             (self.may_fail_startup(incarnation), self.startup_failed.clone());
@@ -510,7 +454,7 @@ impl Run {
         for index in 0..incarnation.shards {
             let shared = (opened.clone(), closed.clone(), stop.clone());
             let (model, coverage, random) = (self.model.clone(), self.coverage.clone(), self.random.clone());
-            let options = StoreOptions { shard: index, ..self.plan.options.clone() };
+            let options = StoreOptions { shard: index, ..self.options() };
             let (shards, producers, timestamps) =
                 (incarnation.shards, self.plan.producers, self.plan.timestamps);
             let (duration_us, compaction) = (incarnation.duration_us, self.plan.compaction);
@@ -579,6 +523,7 @@ impl Run {
             Exit::PowerCut => {
                 self.coverage.borrow_mut().add("power cuts", 1);
                 self.simulation.power_cut(self.machine);
+                self.settled_writebacks.set(self.simulation.disk_stats(self.machine).failed_writebacks);
             }
             Exit::Kill => {
                 self.coverage.borrow_mut().add("kills", 1);
@@ -593,6 +538,7 @@ impl Run {
                 self.simulation.kill(self.machine);
             }
         }
+        self.incarnations.update(|count| count + 1);
         self.simulation.heal(self.machine);
         self.simulation.slow_disks(1);
         self.simulation.set_capacity(self.machine, u64::MAX);
@@ -673,6 +619,8 @@ fn update_coverage(shard: &Shard, before: &mut StoreStats) {
     let mut coverage = shard.coverage.borrow_mut();
     let laps = |stats: &StoreStats| stats.commits.bytes / stats.ring_bytes.max(1);
     coverage.add("commit log wraps", laps(&stats).saturating_sub(laps(before)));
+    coverage.add("commits gathered", stats.gathered_commits - before.gathered_commits);
+    coverage.add("commits overlapped", stats.overlapped_commits - before.overlapped_commits);
     coverage.add("checkpoints", stats.checkpoints - before.checkpoints);
     coverage
         .add("records compacted away", stats.compaction_removed_records - before.compaction_removed_records);

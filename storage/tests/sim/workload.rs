@@ -17,9 +17,10 @@ use wire::kafka::record_batch::BatchHeader;
 
 use crate::checks;
 use crate::compaction::CompactionPlan;
+use crate::coverage::Coverage;
 use crate::model::{Model, Outstanding};
 use crate::plan::{Timestamps, log_config};
-use crate::run::{Coverage, trace};
+use crate::run::trace;
 
 /// The state shared by the workload tasks of one shard.
 #[derive(Clone)]

@@ -26,7 +26,7 @@ use super::inspect::{self, Inspector};
 use super::ledger::{Ledger, PartitionLedger};
 use super::operator;
 use super::stale::StalenessChecker;
-use crate::plan::Plan;
+use crate::plan::{Plan, pick_memory_pressure, writeback_without_space};
 use traps::Trap;
 
 pub(super) const DISK_BYTES: u64 = 4 << 30;
@@ -188,6 +188,7 @@ impl World {
         let node = |index| {
             let machine = sim.machine(DISK_BYTES, *random.pick(&[None, Some(true)]));
             sim.set_address(machine, address(index).ip());
+            sim.set_memory_pressure(machine, pick_memory_pressure(seed));
             sim.set_wall_clock(
                 machine,
                 random.below(120_000) as i64 - 60_000 + if skewed_node == Some(index) { years_ms } else { 0 },
@@ -538,6 +539,7 @@ impl World {
         let (machine, random) = (self.nodes[index].machine, &self.random);
         if random.one_in(3) {
             self.sim.set_capacity(machine, self.sim.used(machine) + random.below(2 << 20));
+            self.sim.fail(machine, writeback_without_space());
         } else {
             let (path, after) = (*random.pick(&["/ring-", "/metadata/"]), random.below(20));
             self.fail_syncs(index, path, after);
