@@ -81,7 +81,8 @@ INTRODUCTION = [
     "the client, kernel workers and steal time. Only Corelane counts its allocations. Its RSS includes its cache, "
     "and growing that cache costs CPU time: produce-burst includes this cost, and later rows mostly reuse the memory.",
     "The slow-sync rows use ext4 on an emulated device, which keeps its data in memory, delays each flush by 1 ms, and "
-    "shares the cores too. In replicated-tls, three nodes with one shard or a 2 GB heap share the machine, clients and "
+    "shares the cores too. In slow-sync-parallel, it instead delays each write by 1 ms, and serves them in parallel. "
+    "In replicated-tls, three nodes with one shard or a 2 GB heap share the machine, clients and "
     "replication use TLS, min.insync.replicas is 2, and CPU and memory are sums. Kafka does not fsync in these rows.",
     "Kafka and RocketMQ are started once and suspended between rounds; the other brokers restart in every round. "
     "The JVMs are warmed up with 2 GB, counting replicas, and with the kinds of load that are measured. The JIT "

@@ -23,6 +23,7 @@ LOAD_TIMEOUT_SECONDS = 150
 
 # The deployments that workloads run on.
 STANDALONE, SLOW_DISK, TLS_CLUSTER = "standalone", "slow-disk", "tls-cluster"
+PARALLEL_DISK = "parallel-disk"
 
 REPORT_ORDER = ("corelane", "kafka", "redis-streams", "nats", "rocketmq", "corelane-amqp", "rabbitmq")
 

@@ -70,7 +70,7 @@ class CorelaneAmqp(AmqpPeer):
     baseline = None
     recommended_settings = "AMQP listener, persistent messages, confirms: fsync before confirming"
     queue_type = "quorum"
-    # The warm-up grows the commit log to its full size, which happens once in the life of a data directory.
+    # The warm-up grows the commit log, which happens once in the life of a data directory.
     records = {"warm-up": (250_000, 0), "produce-1k": (100_000, 0), "produce-100b": (100_000, 0)}
 
     def __init__(self, config):

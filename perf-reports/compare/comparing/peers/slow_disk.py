@@ -1,4 +1,4 @@
-"""A block device whose flushes take 1 ms: a loop device on the file that slow_file.c serves.
+"""A block device whose syncs take 1 ms: a loop device on the file that slow_file.c serves.
 
 Needs root, /dev/fuse, loop devices and mkfs.ext4.
 """
@@ -26,9 +26,11 @@ def build(name, directory):
 class SlowDisk(contextlib.ExitStack):
     """`close` unmounts the disk and frees its memory, also after `mount` has failed."""
 
-    def mount(self, directory, image):
+    def mount(self, directory, image, is_parallel):
+        """Mounts a device that flushes serially, or one that completes each write after 1 ms, in parallel."""
         image.touch()
-        command = [build("slow_file", image.parent), image, str(SIZE_BYTES), str(FLUSH_US)]
+        mode = "parallel" if is_parallel else "serial"
+        command = [build("slow_file", image.parent), image, str(SIZE_BYTES), str(FLUSH_US), mode]
         # The server has its own session, because it must survive Ctrl-C until ext4 is unmounted.
         options = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "start_new_session": True}
         server = self.enter_context(subprocess.Popen(command, text=True, **options))
@@ -39,6 +41,9 @@ class SlowDisk(contextlib.ExitStack):
         run(["mkfs.ext4", "-q", "-F", "-E", "nodiscard,lazy_journal_init", image])
         run(["mount", "-o", "loop,noinit_itable", image, directory])
         self.callback(run, ["umount", "--lazy", directory])
+        if is_parallel:
+            device = run(["findmnt", "--noheadings", "--output", "SOURCE", directory]).strip()
+            run(["losetup", "--direct-io=on", device])
 
 
 def calibrate(directory, build_directory):

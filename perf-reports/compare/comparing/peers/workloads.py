@@ -4,7 +4,7 @@ import dataclasses
 import time
 from typing import Callable
 
-from .peer import END_TO_END_RATE, KIB, SLOW_DISK, STANDALONE, TLS_CLUSTER, Load, Peer
+from .peer import END_TO_END_RATE, KIB, PARALLEL_DISK, SLOW_DISK, STANDALONE, TLS_CLUSTER, Load, Peer
 
 SETTLE_SECONDS = 2
 LAG_SECONDS = 5
@@ -120,6 +120,7 @@ WORKLOADS = [
     ),
     idempotent("slow-sync", ", 1 ms syncs", deployment=SLOW_DISK),
     idempotent("slow-sync-async", ", 1 ms syncs, durability=async", "async", SLOW_DISK),
+    idempotent("slow-sync-parallel", ", 1 ms syncs in parallel", deployment=PARALLEL_DISK),
     java_producers(
         "replicated-tls",
         "One Java producer with default settings, three replicas, TLS",
