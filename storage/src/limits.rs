@@ -27,8 +27,28 @@ pub const ALIGNED_PAYLOAD_BYTES_MIN: usize = 16 << 10;
 pub const COMMITS_IN_FLIGHT_MAX: usize = 4;
 /// Staged bytes at which a commit starts even though another one is in flight.
 pub const COMMIT_EAGER_BYTES: Knob = Knob::new("COMMIT_EAGER_BYTES", 256 << 10, 4096..60_000);
-/// Maximum time for which a commit that no task waits for stays open to gather more appends.
+/// Maximum time for which a commit leaves the device idle to gather more appends.
 pub const COMMIT_DEFERRAL_MAX: Duration = Duration::from_millis(2);
+/// Latency of the fastest recent commit, in microseconds, from which small commits overlap or gather.
+pub const COMMIT_SLOW_SYNC_US: Knob = Knob::new("COMMIT_SLOW_SYNC_US", 400, 1..60);
+/// Fraction of a sync for which a commit waits for the producers that were just acknowledged.
+pub const COMMIT_GATHER_DIVISOR: u32 = 2;
+/// Time after a commit, in syncs, within which its producers are expected to send again.
+pub const COMMIT_GATHER_HORIZON_SYNCS: u32 = 3;
+/// Number of commits that may gather after an append last had to wait for the commit of another.
+pub const COMMIT_CONCURRENCY_MEMORY: u32 = 8;
+/// Number of consecutive commits whose median latency is the baseline for overlapping ones.
+pub const COMMIT_BASELINE_SAMPLES: usize = 16;
+/// Number of small commits between measurements of that baseline, which suspend overlapping.
+pub const COMMIT_BASELINE_INTERVAL: u64 = 2048;
+/// Excess of bad outcomes over good ones that ends a new trial of overlapping or gathering.
+pub const COMMIT_TRIAL_SCORE_INITIAL: u32 = 4;
+/// Excess of bad outcomes that ends a trial that has been successful for long.
+pub const COMMIT_TRIAL_SCORE_MAX: u32 = 32;
+/// Number of commits after which a failed trial is first repeated. The pause doubles with each failure.
+pub const COMMIT_TRIAL_PAUSE_MIN: u32 = 128;
+/// Maximum number of commits between trials.
+pub const COMMIT_TRIAL_PAUSE_MAX: u32 = 4096;
 /// Maximum size of a commit whose batches are cached as a copy, so that its padding takes no memory.
 pub const COMMIT_COPY_BYTES_MAX: usize = 3 << 10;
 /// Maximum size of a shard's data that is not durable yet, for an append to be acknowledged early.
@@ -90,6 +110,10 @@ pub const RING_FILE_BYTES: u64 = 16 << 20;
 pub const RING_FILE_BYTES_MIN: u64 = 64 << 10;
 /// Minimum number of files in a fully grown ring.
 pub const RING_FILES_MIN: u64 = 4;
+/// Number of files that a ring in use gets under any load: one being filled, one being reclaimed and a spare.
+pub const RING_BASE_FILES: usize = 3;
+/// Size to which a ring grows for each dirty log, because a checkpoint writes and syncs each of them.
+pub const RING_BYTES_PER_DIRTY_LOG: Knob = Knob::new("RING_BYTES_PER_DIRTY_LOG", 256 << 10, 0..16 << 10);
 /// Maximum number of files in a ring. This bounds the number of files that recovery opens.
 pub const RING_FILES_MAX: usize = 4096;
 /// Size of each write when a ring file that is needed urgently is filled with zeros.
@@ -108,8 +132,10 @@ pub const OVERSIZE_HEADROOM_DIVISOR: u64 = 4;
 pub const RING_RESERVE_DIVISOR: u64 = 4;
 /// Fraction of the ring in use that triggers a checkpoint.
 pub const CHECKPOINT_THRESHOLD_DIVISOR: u64 = 4;
-/// Fraction of the ring in use that triggers the addition of a ring file.
+/// Fraction of the ring in use from which an undersized ring grows.
 pub const GROW_THRESHOLD_DIVISOR: u64 = 8;
+/// Eighths of the ring in use at which checkpoints have fallen behind. Heavy appends wait from about 11/16.
+pub const CHECKPOINT_LAG_EIGHTHS: u64 = 5;
 /// Number of commits that the sync probe times at startup.
 pub const PROBE_COMMITS: usize = 16;
 /// Maximum size of one write to a segment.
@@ -164,8 +190,8 @@ pub const MTIME_LOOKUPS_MAX: Knob = Knob::new("SEGMENTS_DATED_MAX", 256, 1..4);
 pub const UNLINKS_PER_CHECKPOINT_MAX: Knob = Knob::new("DOOMED_UNLINKED_MAX", 4096, 1..4);
 /// Maximum time that a checkpoint spends unlinking segments while producers need writeback.
 pub const UNLINK_TIME_UNDER_LOAD_MAX: Duration = Duration::from_millis(100);
-/// Maximum number of partitions written back concurrently. It is low because their syncs compete with commits
-/// for kernel workers.
+/// Maximum number of partitions written back concurrently. It is low because their writes and syncs compete
+/// with commits for the device.
 pub const WRITEBACKS_MAX: usize = 2;
 /// Minimum number of files for which a checkpoint syncs the whole file system instead of each file.
 ///
@@ -380,6 +406,8 @@ pub const EVICT_LOGS_PER_STEP: usize = 512;
 pub const EVICT_BYTES_PER_STEP: usize = 512 << 10;
 /// Bytes of the newest records that are never evicted from memory, unless `tail_bytes` is lower.
 pub const TAIL_BYTES_MIN: u64 = 8 << 20;
+/// Average batch size from which the tail cache leaves synced batches to the page cache.
+pub const TAIL_LARGE_BATCH_BYTES: usize = 32 << 10;
 /// How long the tail cache keeps its size after a load has ended, in milliseconds.
 pub const TAIL_HOLD_MS: Knob = Knob::new("TAIL_HOLD_MS", 60_000, 100..5_000);
 /// The fraction (1/N) of its size that the tail cache then releases per second.
@@ -502,7 +530,7 @@ const _: () = {
     assert!((RING_FILL_STEP_BYTES as u64).is_multiple_of(BLOCK) && RING_FILL_STEP_BYTES <= RING_FILL_BYTES);
     assert!(
         CHECKPOINT_THRESHOLD_DIVISOR <= GROW_THRESHOLD_DIVISOR,
-        "the ring must grow before it triggers a checkpoint"
+        "an undersized ring must grow before it triggers a checkpoint"
     );
     assert!((SEGMENT_WRITE_LOW_LATENCY_BYTES as u64).is_multiple_of(BLOCK));
     assert!(SEGMENT_WRITE_LOW_LATENCY_BYTES <= SEGMENT_WRITE_BYTES);

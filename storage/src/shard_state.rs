@@ -95,8 +95,6 @@ pub(crate) struct StoreInner {
     pub(crate) large_decompression: Rc<FairSemaphore>,
     /// Wakes the maintenance task.
     pub(crate) pressure: Rc<Notify>,
-    /// Wakes the task that adds ring files.
-    pub(crate) growth: Notify,
     /// Wakes sleeping tasks when the store is closed.
     pub(crate) closing: Notify,
     /// Notified when any log's truncation finishes.
@@ -129,8 +127,9 @@ pub(crate) struct StoreInner {
     /// The topics directory, held open for syncing its file system, or `None` if that would not sync every
     /// file.
     pub(crate) file_system: Option<File>,
-    /// Whether a file system sync has returned. Later syncs report only failures that occurred after it.
-    pub(crate) has_synced_file_system: Cell<bool>,
+    /// The disk's count of file errors when the latest file system sync started, or `None` before the first one.
+    /// Later syncs report only failures that occurred after it.
+    pub(crate) file_errors_at_sync: Cell<Option<u64>>,
     /// Whether the device is believed to accept direct writes that are aligned only to
     /// [`SECTOR`](crate::limits::SECTOR).
     pub(crate) zero_copy_writes: Cell<bool>,

@@ -61,7 +61,7 @@ impl Drop for Handle {
         self.inner.closed.set(true);
         self.inner.commit.stop();
         self.inner.pressure.notify_one();
-        self.inner.growth.notify_one();
+        self.inner.commit.growth().notify_one();
         self.inner.cleaner.wake.notify_one();
         self.inner.unlinked.wake.notify_one();
         self.inner.index_memory.wake();
@@ -179,7 +179,7 @@ impl Store {
             recreated_dirs: RefCell::default(),
             slots: RefCell::new(recovered.slots),
             checkpoint_progress: CheckpointProgress::default(),
-            has_synced_file_system: Cell::new(false),
+            file_errors_at_sync: Cell::new(None),
             cold: ColdSegments::new(),
             cleaner: Cleaner::default(),
             scrubber: Scrubber::default(),
@@ -191,7 +191,6 @@ impl Store {
             long_searches: FairSemaphore::new(1),
             large_decompression: FairSemaphore::new(1),
             pressure: recovered.pressure,
-            growth: Notify::new(),
             closing: Notify::new(),
             truncation_done: Notify::new(),
             tasks: RefCell::default(),
@@ -539,7 +538,7 @@ impl Store {
             inner.closed.set(true);
             inner.commit.stop();
             inner.pressure.notify_one();
-            inner.growth.notify_one();
+            inner.commit.growth().notify_one();
             inner.cleaner.wake.notify_one();
             inner.unlinked.wake.notify_one();
             inner.index_memory.wake();

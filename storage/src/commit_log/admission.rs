@@ -324,9 +324,10 @@ impl CommitLog {
             if first {
                 match self.check(bytes, purpose, weight) {
                     Err(StageError::Full) => {
-                        // Wake the maintenance task once per blocked append.
+                        // Wake the background tasks once per blocked append.
                         if self.inner.waits_for_capacity(weight) && !std::mem::replace(&mut notified, true) {
                             self.inner.pressure.notify_one();
+                            self.inner.growth.notify_one();
                         }
                     }
                     Ok(()) if log.is_some_and(|log| self.is_staging_large(log)) => return None,

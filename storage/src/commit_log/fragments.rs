@@ -138,6 +138,9 @@ impl CommitLog {
                 at += inner.put_fragment(state, &source, at);
             }
             state.weight = state.weight.min(weight);
+            if !is_deferrable {
+                state.pacing.record_append();
+            }
             // A follower cannot get a fragmented batch until its last commit is sealed.
             state.is_deferred = is_deferrable && may_defer && state.next_sequence == sequence;
             CommitTarget::Commit(state.next_sequence)

@@ -13,7 +13,8 @@ use reactor::{File, OpenOptions};
 use crate::data_dir::temp_files::temp_path;
 use crate::error::StorageError;
 use crate::limits::{
-    BLOCK, RING_FILE_BYTES_MIN, RING_FILES_MAX, RING_FILL_BYTES, RING_FILL_PAUSE, RING_FILL_STEP_BYTES,
+    BLOCK, CHECKPOINT_LAG_EIGHTHS, RING_FILE_BYTES_MIN, RING_FILES_MAX, RING_FILL_BYTES, RING_FILL_PAUSE,
+    RING_FILL_STEP_BYTES,
 };
 use crate::options::DirectIo;
 
@@ -225,6 +226,11 @@ impl Ring {
             .enumerate()
             .filter(|(index, file)| file.live_sequences.is_none() && Some(*index) != current);
         rest + free.map(|(_, file)| file.bytes).sum::<u64>()
+    }
+
+    /// Returns whether so much of the ring is in use that appends will soon wait for a checkpoint.
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        self.total() - self.free() >= self.total() / 8 * CHECKPOINT_LAG_EIGHTHS
     }
 
     /// Returns a block that holds no needed commit: the position of the next commit, or the start of a free

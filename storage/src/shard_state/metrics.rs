@@ -111,6 +111,15 @@ reactor::metrics! {
     pub struct StoreStats of (store: &StoreInner) counted in store.counters, {
         /// The commit log's counters.
         commits: CommitStats = store.commit.stats();
+        gathered_commits: u64 = store.commit.stats().gathered => CommitLog ByShard "corelane_commits_gathered_total"
+            "commits that waited briefly for more appends; most do under concurrent load on a slow disk that flushes \
+             serially"
+            "";
+        overlapped_commits: u64 = store.commit.stats().overlapped
+            => CommitLog ByShard "corelane_commits_overlapped_total"
+            "small commits that started while another was in flight; most do under concurrent load on a slow disk \
+             that writes in parallel"
+            "";
         ring_bytes: u64 = store.commit.with_ring(Ring::total) => CommitLog ByShard "corelane_commit_log_size_bytes"
             "total size of the commit log's files"
             "";

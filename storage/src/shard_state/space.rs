@@ -280,13 +280,13 @@ impl StoreInner {
         Ok(!self.disk_is_full() && self.space.free_bytes() >= required)
     }
 
-    /// Returns whether there is space for another ring file.
+    /// Returns whether there is space for another ring file of `bytes`.
     ///
     /// The ring never shrinks, so on a shared disk it leaves at least its own size for records. Otherwise, it
     /// would gradually take all the space that deletions free, until nothing is left to delete and no append
     /// is accepted.
-    pub(crate) fn has_space_for_ring_file(&self) -> bool {
-        let (options, bytes) = (&self.options, self.options.ring_file_bytes);
+    pub(crate) fn has_space_for_ring_file(&self, bytes: u64) -> bool {
+        let options = &self.options;
         let for_records = self.commit.with_ring(Ring::total) + options.free_bytes_min / HYSTERESIS_DIVISOR;
         // A file system with a different size must be a different file system.
         let is_separate = reactor::fs::space(&options.ring_dir())

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use reactor::sim::{MachineId, Options, Simulation};
 use reactor::{Priority, sleep, spawn};
+use storage::limits::RING_BYTES_PER_DIRTY_LOG;
 use storage::types::{LeaderEpoch, LogId, Offset};
 use storage::{
     Append, Catalog, Log, LogConfig, LogSpec, StageError, StagedAppend, StorageError, Store, StoreOptions,
@@ -101,6 +102,65 @@ fn light_load_limits_preallocation_rate() {
         "commit log has {} bytes after two seconds, limit is {max_bytes}",
         commit_log_bytes.get()
     );
+}
+
+/// Runs `load` on a store with `logs` logs and default limits. Returns the final size of the commit log in MiB.
+fn grown_mebibytes(logs: u64, load: impl AsyncFnOnce(&Store, &[Log]) + 'static) -> u64 {
+    let simulation = Simulation::new(Options::new(1));
+    simulation.set_knob(&RING_BYTES_PER_DIRTY_LOG, RING_BYTES_PER_DIRTY_LOG.default_value());
+    let machine = simulation.machine(u64::MAX, None);
+    let result = Rc::new(Cell::new(None));
+    let result_tx = result.clone();
+    simulation.start(machine, move || async move {
+        let options = StoreOptions { bypass_bytes_min: None, ..StoreOptions::new(Path::new("/data"), 0) };
+        let (store, logs) = open_with_options(options, logs, LogConfig::default()).await;
+        load(&store, &logs).await;
+        result_tx.set(Some(store.stats().ring_bytes >> 20));
+    });
+    assert!(simulation.run_until(reactor::now() + Duration::from_secs(120), || result.get().is_some()));
+    result.get().expect("task should have finished")
+}
+
+/// Appends `count` batches of 200 kB to the logs in turn, at up to 10 MB/s.
+async fn append_steadily(store: &Store, logs: &[Log], count: usize) {
+    for log in logs.iter().cycle().take(count) {
+        stage(store, log, 200_000).await;
+        sleep(Duration::from_millis(20)).await;
+    }
+}
+
+#[test]
+fn commit_log_stays_small_while_checkpoints_keep_up() {
+    let grown = grown_mebibytes(6, async |store, logs| {
+        append_steadily(store, logs, 200).await;
+        assert!(store.stats().commits.bytes > store.stats().ring_bytes);
+    });
+    assert_eq!(grown, 24);
+}
+
+#[test]
+fn commit_log_grows_during_a_checkpoint_that_falls_behind() {
+    let grown = grown_mebibytes(1, async |store, logs| {
+        // This blocks the maintenance task, as a long checkpoint does.
+        let _frozen = store.freeze().await.expect("disk should be healthy");
+        let started = reactor::now();
+        append_steadily(store, logs, 150).await;
+        assert!(started.elapsed() < Duration::from_millis(150 * 20 + 100), "{:?}", started.elapsed());
+    });
+    assert_eq!(grown, 56);
+}
+
+#[test]
+fn commit_log_grows_ahead_of_checkpoints_of_many_logs() {
+    let grown = grown_mebibytes(200, async |store, logs| {
+        for log in logs {
+            stage(store, log, 10).await;
+        }
+        append_steadily(store, &logs[..1], 50).await;
+        sleep(Duration::from_secs(2)).await;
+        assert_eq!(store.stats().checkpoints, 0);
+    });
+    assert_eq!(grown, 56);
 }
 
 #[test]
