@@ -264,12 +264,13 @@ fn reads_share_commit_buffer_or_return_file_ranges() {
         assert_eq!(first.len(), 1);
         assert_ne!(first[0], bytes.as_ptr(), "staging should copy the batch");
         assert_eq!(memory_addresses(&log).await, first, "readers should share one buffer");
-        // Once the batch has left the tail cache, the first read is validated in the buffer that it is sent
-        // from. So is the second, if the first bypassed the page cache. Later reads return a file range, which
-        // is sent without a copy through user space.
+        // Once the batch has left the tail cache and the page cache, the first read is validated in the buffer that
+        // it is sent from. So is the second, if the first bypassed the page cache. Later reads return a file range,
+        // which is sent without a copy through user space.
         for _ in 0..200 {
             append(&store, &log, &batch(&value(1, 5_000))).await;
         }
+        evict_from_page_cache(&log.dir().join("00000000000000000000.log"));
         assert_eq!(memory_addresses(&log).await.len(), 1);
         memory_addresses(&log).await;
         assert!(memory_addresses(&log).await.is_empty());
@@ -315,6 +316,7 @@ fn slow_readers_are_bounded_by_read_buffer_pool() {
         for number in 0..batches {
             append(&store, &log, &batch(&value(number, 100_000))).await;
         }
+        evict_from_page_cache(&log.dir().join("00000000000000000000.log"));
         let mut held = Vec::new();
         let mut in_memory = 0;
         // Read backwards, because sequential reads share the buffers of readahead.

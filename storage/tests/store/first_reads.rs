@@ -54,6 +54,7 @@ fn read_cold_log(frequent_commits: bool) -> (usize, usize) {
             append(&store, &log, &batch(&value(number, BATCH_BYTES))).await;
         }
         store.close().await.unwrap();
+        evict_from_page_cache(&log.dir().join("00000000000000000000.log"));
     });
     let segment = run(move || async move {
         let commit_times = Arc::clone(&second.commit_activity);
@@ -106,19 +107,22 @@ fn batches_for(slices: usize) -> u64 {
 }
 
 /// Writes one log per element of `batches`, with that many large batches, and closes the store. The batches
-/// are unvalidated after the next startup.
+/// are neither cached nor validated after the next startup.
 fn write_logs(options: StoreOptions, batches: Vec<u64>) -> Vec<LogSpec> {
     let specs: Vec<_> = (1..=batches.len() as u64).map(spec).collect();
     let all_specs = specs.clone();
     run(move || async move {
         let (store, _) = open(options, &all_specs).await;
+        let mut segments = Vec::new();
         for (spec, batches) in all_specs.into_iter().zip(batches) {
             let log = store.create_log(spec).unwrap();
             for number in 0..batches {
                 stage_admitted(&store, &log, &batch(&value(number, LARGE_BATCH_BYTES))).await;
             }
+            segments.push(log.dir().join("00000000000000000000.log"));
         }
         store.close().await.unwrap();
+        segments.iter().for_each(|segment| evict_from_page_cache(segment));
     });
     specs
 }
@@ -256,6 +260,33 @@ fn direct_read_does_not_vouch_for_the_next_read() {
         assert!(log.read(Offset(0), 1, Offset::MAX).await.is_ok());
         flip_bit_on_disk(&log.dir().join("00000000000000000000.log"), 100_000);
         assert!(log.read(Offset(0), 1, Offset::MAX).await.is_err());
+    });
+}
+
+#[test]
+fn scan_returns_to_direct_reads_after_rereading_a_range() {
+    let dir = temp_dir();
+    let options = StoreOptions { commit_log_bytes: 8 << 20, dirty_bytes: 4 << 20, ..options(dir.path()) };
+    let specs = write_logs(options.clone(), vec![4]);
+    run(move || async move {
+        let activity = Arc::clone(&options.commit_activity);
+        let (store, _) = open(options, &specs).await;
+        let (log, other) = (store.create_log(spec(1)).unwrap(), store.create_log(spec(2)).unwrap());
+        let read = async |offset| {
+            while !activity.is_frequent(reactor::now() + FREQUENT_COMMITS_WINDOW) {
+                append(&store, &other, &batch(b"busy")).await;
+            }
+            log.read(Offset(offset), 1, Offset::MAX).await.unwrap().parts
+        };
+        // The second read goes through the page cache. Load the rest too, as the kernel's readahead would.
+        read(0).await;
+        read(0).await;
+        std::fs::read(log.dir().join("00000000000000000000.log")).unwrap();
+        read(1).await;
+        assert!(
+            matches!(read(1).await[..], [ReadPart::Memory(_), ..]),
+            "the first read should have been direct"
+        );
     });
 }
 

@@ -39,6 +39,7 @@ fn fill(dir: &Path) -> Vec<PathBuf> {
             segments.push(log.dir().join("00000000000000000000.log"));
         }
         store.close().await.unwrap();
+        segments.iter().for_each(|segment| evict_from_page_cache(segment));
         segments
     })
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use reactor::sim::{Fault, FaultOp, Options, Simulation};
 use storage::limits::{LOGS_PER_ROUND, SHARED_SYNC_FILES_MIN};
 use storage::types::{LogId, Offset};
-use storage::{DirectIo, LogSpec, StorageError, Store, StoreOptions};
+use storage::{DirectIo, LogSpec, SegmentWrites, StorageError, Store, StoreOptions};
 
 use crate::support::*;
 
@@ -137,9 +137,10 @@ fn files_of_many_new_logs_are_created_in_bulk() {
         store.checkpoint().await.unwrap();
         let operations = reactor::stats().operations - before;
         assert_eq!(store.stats().bulk_created_files, MANY_LOGS);
-        // Expect one write per log. Creating its directory and file individually would add two operations.
+        // Expect one write and one write-out per log. Creating its directory and file individually would add two
+        // operations.
         assert!(
-            (MANY_LOGS..2 * MANY_LOGS).contains(&operations),
+            (2 * MANY_LOGS..3 * MANY_LOGS).contains(&operations),
             "{operations} operations for {MANY_LOGS} logs"
         );
         check_all(&store, &specs, 1).await;
@@ -169,15 +170,17 @@ fn failing_twice(errno: i32) -> Fault {
 
 #[test]
 fn failed_file_system_sync_poisons_shard_without_data_loss() {
+    // A write-out would meet the fault first, and take only its log offline.
+    let sim_options = || StoreOptions { segment_writes: SegmentWrites::Direct, ..sim_options() };
     for seed in 0..20 {
         let simulation = single_round_simulation(seed);
         let machine = simulation.machine(u64::MAX, None);
-        run_on(&simulation, machine, || async {
+        run_on(&simulation, machine, move || async move {
             let (store, _) = open(sim_options(), &specs(8)).await;
             append_all(&store, &specs(8), 0).await;
         });
         simulation.fail(machine, failing_twice(5));
-        run_on(&simulation, machine, || async {
+        run_on(&simulation, machine, move || async move {
             let (store, _) = open(sim_options(), &specs(8)).await;
             append_all(&store, &specs(8), 1).await;
             store.checkpoint().await.unwrap_err();
@@ -185,7 +188,7 @@ fn failed_file_system_sync_poisons_shard_without_data_loss() {
             assert_eq!(store.stats().offline_logs, 0);
         });
         simulation.power_cut(machine);
-        run_on(&simulation, machine, || async {
+        run_on(&simulation, machine, move || async move {
             let (store, _) = open(sim_options(), &specs(8)).await;
             check_all(&store, &specs(8), 2).await;
         });
