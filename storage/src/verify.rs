@@ -49,7 +49,7 @@ impl VerifyCursor {
 pub enum VerifyOutcome {
     /// The range is intact.
     Intact {
-        /// The bytes that were read from the segment file. Bytes that await writeback do not count.
+        /// The bytes that were read from the segment file. Bytes that are not synced yet do not count.
         file_bytes: usize,
     },
     /// The range is corrupt.
@@ -213,7 +213,9 @@ impl Log {
     }
 }
 
-/// Reads a segment sequentially: from the device as far as it has been written, and then from memory.
+/// Reads a segment sequentially: from the device as far as it has been synced, and then from memory.
+///
+/// The writeback of unsynced bytes may have failed without being noticed yet, and is then repeated.
 struct StoredBytes<'a> {
     log: &'a Log,
     segment: SegmentId,
@@ -232,7 +234,7 @@ impl StoredBytes<'_> {
         let (split, unwritten) = {
             let core = self.log.cell.core.borrow();
             let segment = core.segment(self.segment).ok_or(StorageError::Gone)?;
-            let split = segment.written.max(segment.synced).clamp(self.position, end);
+            let split = segment.synced.clamp(self.position, end);
             (split, core.cached_bytes(self.segment, split, end).concat())
         };
         // The log was truncated, or it is offline and its unwritten bytes have been salvaged.

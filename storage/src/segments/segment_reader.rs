@@ -336,11 +336,12 @@ impl<'a> SegmentReader<'a> {
         }
     }
 
-    /// Returns how many of the segment's bytes are in its file.
+    /// Returns how many of the segment's bytes may be read from its file. The others are in memory, and failed
+    /// writeback may remove them from the file.
     fn file_end(&self) -> Result<u64, StorageError> {
         let core = self.log.cell.core.borrow();
         let segment = core.segment(self.segment_id).ok_or(StorageError::Gone)?;
-        Ok(segment.written.max(segment.synced))
+        Ok(segment.synced)
     }
 
     async fn read_file(&mut self, position: u64, end: u64) -> Result<Bytes, StorageError> {

@@ -7,10 +7,11 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join;
 use reactor::injected_bugs::InjectedBug;
 use reactor::sim::{Fault, FaultOp, MachineId, Options, Random, Simulation};
 use storage::types::Offset;
-use storage::{Log, LogConfig, Store, StoreOptions, Weight};
+use storage::{Log, LogConfig, StorageError, Store, StoreOptions, VerifyCursor, VerifyOutcome, Weight};
 use wire::kafka::record_batch::Batches;
 
 use crate::commit_log_growth::{batch, stage_now, try_open};
@@ -171,6 +172,21 @@ async fn read(log: &Log, from: i64) -> Result<Bytes, String> {
     read.into_bytes().await.map_err(|error| error.to_string())
 }
 
+/// Checks for a while that the scrubber does not take batches whose writeback fails for corruption.
+async fn verify_newest(logs: &[Log]) -> Verdict {
+    for log in logs.iter().cycle().take(20) {
+        let mut cursor = VerifyCursor::new(Offset((log.flushed_offset().0 - 2).max(0)));
+        // A direct read may also fail with the `EIO` of a dirty page that it had to write first.
+        if let VerifyOutcome::Corrupt { cause: cause @ StorageError::Corrupt { .. }, .. } =
+            log.verify(&mut cursor, 50_000).await
+        {
+            return Err(format!("an intact log was reported as corrupt: {cause}"));
+        }
+        reactor::sleep(Duration::from_micros(20)).await;
+    }
+    Ok(())
+}
+
 /// Verifies the complete batches of a read from offset `from`, and returns the offset after them.
 fn check_batches(bytes: Bytes, from: i64) -> Result<i64, String> {
     Batches::new(bytes).map_while(Result::ok).try_fold(from, |next, batch| {
@@ -190,7 +206,11 @@ fn fail_writeback(seed: u64, injected_bug: Option<InjectedBug>) -> Verdict {
             for _ in 0..run.random.range(20..100) {
                 run.append(store, logs).await;
                 if run.random.one_in(30) {
-                    let _ = store.checkpoint().await;
+                    let (_, verdict) = join(store.checkpoint(), verify_newest(logs)).await;
+                    // An offline log may have its newest batches only in a salvage file.
+                    if store.stats().offline_logs == 0 {
+                        verdict?;
+                    }
                 }
             }
             Ok(())
@@ -240,6 +260,14 @@ fn assert_detects(scenario: fn(u64, Option<InjectedBug>) -> Verdict, bug: Inject
 #[test]
 fn failed_writeback_loses_no_acknowledged_record() {
     assert_holds(fail_writeback);
+}
+
+/// In these runs, verification read bytes from the file after their writeback had failed.
+#[test]
+fn failed_writeback_is_not_reported_as_corruption() {
+    for seed in [60, 70, 75] {
+        assert_eq!(fail_writeback(seed, None), Ok(()), "seed {seed}");
+    }
 }
 
 #[test]
