@@ -291,6 +291,12 @@ mod injected_bugs {
     }
 
     #[test]
+    fn mishandled_retries_are_detected() {
+        assert_detects(fail_writeback, InjectedBug::FailedSyncRetried);
+        assert_detects(fail_writeback, InjectedBug::FailedBlocksReused);
+    }
+
+    #[test]
     fn mishandled_evictions_are_detected() {
         assert_detects(corrupt_behind_cache, InjectedBug::EvictedWritesTrusted);
         assert_detects(corrupt_behind_cache, InjectedBug::RewrittenPrefixTrusted);
