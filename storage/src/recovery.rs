@@ -350,6 +350,7 @@ fn limits(options: &StoreOptions, method: SyncMethod, smallest: u64) -> CommitLi
         file_bytes_max: first.max(file),
         dirty_bytes: options.dirty_bytes,
         tail_bytes: options.tail_bytes,
+        buffers_segments: options.buffers_segments(),
         // A quarter of the smallest file, rounded down to whole blocks.
         commit_bytes_max: (smallest / 4 / BLOCK as usize * BLOCK as usize).min(COMMIT_BYTES_MAX),
         in_flight_max: if one_by_one { 1 } else { COMMITS_IN_FLIGHT_MAX },
