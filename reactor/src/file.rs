@@ -476,15 +476,6 @@ impl File {
         completion_result(operation.await.result).map(drop)
     }
 
-    /// Evicts the clean pages that lie entirely within a byte range from the page cache (`POSIX_FADV_DONTNEED`).
-    /// An empty range is a no-op, and one of 4 GiB or more extends to the end of the file.
-    ///
-    /// This is only a hint. Pages that are dirty or in use, for example by a socket, stay cached.
-    pub async fn drop_cached(&self, range: Range<u64>) {
-        let Some(range) = CacheRange::new(range) else { return };
-        executor::with(|reactor| reactor.driver().drop_cached(&self.open, range)).await;
-    }
-
     /// Preallocates a range and extends the file to cover it (`fallocate`). Newly allocated bytes read as
     /// zeros.
     pub async fn allocate(&self, position: u64, length: u64) -> io::Result<()> {

@@ -140,7 +140,7 @@ pub(crate) struct FixedRange {
 pub(crate) const WRITE_OUT_FLAGS: u32 =
     libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
 
-/// A byte range as `sync_file_range` and `posix_fadvise` take it.
+/// A byte range as `sync_file_range` takes it.
 #[derive(Clone, Copy)]
 pub(crate) struct CacheRange {
     pub(crate) position: u64,

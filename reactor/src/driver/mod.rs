@@ -130,7 +130,6 @@ dispatch! {
     fn write_then_sync(&self, file: &Arc<OpenFile>, data: Bytes, position: u64) -> (Op, Op);
     fn sync(&self, file: &Arc<OpenFile>, flags: FsyncFlags) -> Op;
     fn write_out(&self, file: &Arc<OpenFile>, range: CacheRange) -> Op;
-    fn drop_cached(&self, file: &Arc<OpenFile>, range: CacheRange) -> Op;
     fn allocate(&self, file: &Arc<OpenFile>, position: u64, length: u64, mode: AllocateMode) -> Op;
     fn open(&self, path: &Path, flags: i32) -> io::Result<Op>;
     fn make_dir(&self, path: &Path) -> io::Result<Op>;

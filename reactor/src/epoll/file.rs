@@ -146,14 +146,6 @@ impl Driver {
         })
     }
 
-    pub(crate) fn drop_cached(&self, file: &Arc<OpenFile>, range: CacheRange) -> Op {
-        let (descriptor, position, length) = (file.raw(), range.position as libc::off_t, range.length.into());
-        self.offload(JobClass::Write, OpResources::File(file.clone()), move || {
-            // SAFETY: No pointers are passed. The call returns its errno.
-            -unsafe { libc::posix_fadvise(descriptor, position, length, libc::POSIX_FADV_DONTNEED) }
-        })
-    }
-
     pub(crate) fn truncate(&self, file: &Arc<OpenFile>, length: u64) -> Op {
         let descriptor = file.raw();
         self.offload(JobClass::Write, OpResources::File(file.clone()), move || {

@@ -111,12 +111,6 @@ impl Driver {
         unsafe { self.start(entry.flags(WRITE_OUT_FLAGS).build(), OpResources::File(file.clone())) }
     }
 
-    pub(crate) fn drop_cached(&self, file: &Arc<OpenFile>, range: CacheRange) -> Op {
-        let entry = opcode::Fadvise::new(file.target(), range.length.into(), libc::POSIX_FADV_DONTNEED);
-        // SAFETY: The entry has no pointers, and the slot keeps the file open.
-        unsafe { self.start(entry.offset(range.position).build(), OpResources::File(file.clone())) }
-    }
-
     pub(crate) fn truncate(&self, file: &Arc<OpenFile>, length: u64) -> Op {
         let entry = opcode::Ftruncate::new(file.target(), length).build();
         // SAFETY: The entry has no pointers, and the slot keeps the file open.

@@ -188,11 +188,6 @@ impl Driver {
         self.call(OpResources::File(file.clone()), Call::WriteOut { handle, range: byte_range(range), up_to })
     }
 
-    pub(crate) fn drop_cached(&self, file: &Arc<OpenFile>, range: CacheRange) -> Op {
-        let handle = handle_number(file);
-        self.call(OpResources::File(file.clone()), Call::DropCached { handle, range: byte_range(range) })
-    }
-
     /// Starts a file system sync. The `io_uring` driver has no equivalent.
     pub(crate) fn sync_file_system(&self, file: &Arc<OpenFile>) -> Op {
         let (reactor, handle) = (self.key, handle_number(file));

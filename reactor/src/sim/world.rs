@@ -70,7 +70,6 @@ pub(crate) enum Call {
     Status(PathBuf),
     Allocate { handle: u32, end: u64, mode: AllocateMode },
     WriteOut { handle: u32, range: Range<usize>, up_to: u64 },
-    DropCached { handle: u32, range: Range<usize> },
 }
 
 /// A simulated machine with one disk.
@@ -438,7 +437,6 @@ impl World {
             Call::Rename { from, to } => disk.rename(&from, &to).map(|()| 0),
             Call::Allocate { handle, end, mode } => disk.allocate(handle, end, mode).map(|()| 0),
             Call::WriteOut { handle, range, up_to } => disk.write_out(handle, &range, up_to).map(|()| 0),
-            Call::DropCached { handle, range } => disk.drop_cached(handle, &range).map(|()| 0),
             Call::Status(path) => disk.status(&path).map(|file| {
                 if let Some(OpResources::Path(arguments)) =
                     reactor.driver().ops().borrow_mut().resources_of(op)

@@ -104,7 +104,7 @@ async fn commit_beside_blocked_workers() {
 }
 
 #[test]
-fn written_out_pages_can_be_dropped_from_the_cache() {
+fn written_out_pages_stay_cached_until_they_are_evicted() {
     // The page cache holds a file in folios of up to this size, and evicts only whole ones.
     let part = reactor::fs::folio_bytes_max();
     let test = move || async move {
@@ -113,9 +113,11 @@ fn written_out_pages_can_be_dropped_from_the_cache() {
         let file = File::open(&dir.path().join("file"), &options).await.unwrap();
         file.write_at(vec![7; 2 * part as usize].into(), 0).await.unwrap();
         file.write_out(0..u64::MAX).await.unwrap();
-        file.drop_cached(0..0).await;
         assert!(file.share().is_cached(0..2 * part));
-        file.drop_cached(part..2 * part).await;
+        let other = std::fs::File::open(dir.path().join("file")).unwrap();
+        let (descriptor, start) = (std::os::fd::AsRawFd::as_raw_fd(&other), part as libc::off_t);
+        // SAFETY: No pointers are passed, and the descriptor is open. Only clean pages are evicted.
+        assert_eq!(unsafe { libc::posix_fadvise(descriptor, start, 0, libc::POSIX_FADV_DONTNEED) }, 0);
         assert!(file.share().is_cached(0..part) && !file.share().is_cached(part..2 * part));
         let (read, bytes) = file.read_at(BytesMut::with_capacity(1), 1, part).await;
         assert_eq!((read.unwrap(), &*bytes), (1, &[7][..]));

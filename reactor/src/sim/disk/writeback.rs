@@ -29,14 +29,6 @@ impl Disk {
         self.write_back(node, &path, range, u64::MAX, &[FaultOp::Writeback])
     }
 
-    /// Completes a `POSIX_FADV_DONTNEED`, which starts the writeback of dirty pages and evicts the clean ones.
-    pub(crate) fn drop_cached(&mut self, handle: u32, range: &Range<usize>) -> io::Result<()> {
-        self.stats.evicted_pages += self.file_mut(handle)?.evict(range);
-        let (node, path) = (self.file(handle)?.0.node, self.path_of(handle));
-        let _ = self.write_back(node, &path, range, u64::MAX, &[FaultOp::Writeback]);
-        Ok(())
-    }
-
     pub(crate) fn is_cached(&self, handle: u32, range: &Range<usize>) -> io::Result<bool> {
         Ok(self.file(handle)?.1.is_cached(range))
     }

@@ -61,10 +61,11 @@ fn only_whole_clean_pages_are_evicted() {
     disk.evict(node(&disk), &(1..2 * PAGE - 1));
     assert!(disk.is_cached(file, &(0..2 * PAGE)).unwrap());
     write(&mut disk, file, PAGE + 7..PAGE + 8, 2);
-    disk.drop_cached(file, &WHOLE_FILE).unwrap();
+    disk.evict(node(&disk), &WHOLE_FILE);
     assert!(!disk.is_cached(file, &FIRST).unwrap() && disk.is_cached(file, &SECOND).unwrap());
-    disk.drop_cached(file, &WHOLE_FILE).unwrap();
-    assert!(!disk.is_cached(file, &SECOND).unwrap(), "the first call started the writeback");
+    disk.write_out(file, &SECOND, u64::MAX).unwrap();
+    disk.evict(node(&disk), &WHOLE_FILE);
+    assert!(!disk.is_cached(file, &SECOND).unwrap());
     assert_eq!(disk.read(file, PAGE as u64 + 6, 3).unwrap(), [1, 2, 1]);
 }
 
