@@ -777,8 +777,7 @@ fn half_close_completes_long_polls_immediately() {
 
 #[test]
 fn slowly_read_response_arrives_intact() {
-    let broker =
-        Broker::spawn(&["connections.max.idle.ms=1000", "tail.bytes=4194304", "cache.bytes=0", "cores=1"]);
+    let broker = Broker::spawn(&["connections.max.idle.ms=1000", "tail.bytes=4194304", "cores=1"]);
     let topic = Admin::new(&broker).create("slow", 1);
     let mut stream = connect(&broker);
     for _ in 0..30 {

@@ -90,8 +90,6 @@ class Soak:
             self.note(f"{'upgrade' if self.options.upgrade_from else 'restart'} node {number}")
             self.stop(node)
             node.binary = BINARY
-            # By default, the cache grows for a minute after each fault, which would hide a leak.
-            node.settings["cache.bytes"] = 2 * MIB
             node.add_listener("ROCKETMQ", node.rocketmq_port)
             self.heal()
         self.wait_until(minutes / 6)

@@ -21,11 +21,10 @@ const CONNECTION_BYTES: usize = 20 << 10;
 const SPARE_BYTES: usize = 96 * MIB;
 
 /// Broker settings with budgets small enough to make the bound meaningful.
-pub const SETTINGS: [&str; 5] = [
+pub const SETTINGS: [&str; 4] = [
     "socket.request.max.bytes=16777216",
     "dirty.bytes=16777216",
     "tail.bytes=33554432",
-    "cache.bytes=0",
     "groups.bytes=16777216",
 ];
 

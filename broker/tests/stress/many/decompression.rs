@@ -88,7 +88,7 @@ fn zstd_window_memory_is_released() {
 
 #[test]
 fn concurrent_decompression_uses_bounded_memory() {
-    let broker = Broker::spawn(&["cores=2", "dirty.bytes=16777216", "tail.bytes=33554432", "cache.bytes=0"]);
+    let broker = Broker::spawn(&["cores=2", "dirty.bytes=16777216", "tail.bytes=33554432"]);
     let mut client = Client::connect(broker.bootstrap());
     create(&mut client, "highest", &[("compression.type", "zstd"), ("compression.zstd.level", "22")]);
     create(&mut client, "as-it-comes", &[]);
