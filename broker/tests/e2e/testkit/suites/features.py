@@ -45,7 +45,7 @@ def soak(*arguments):
 
 @suite("memory", seconds=1800)
 def memory(*arguments):
-    """The resident memory of small nodes, with stalled consumers of every protocol and with a large MQTT backlog."""
+    """The memory of small nodes and containers, with stalled consumers of every protocol and with large backlogs."""
     use_python(*requirements.CLIENTS)
     run_unittest(*arguments)
 
