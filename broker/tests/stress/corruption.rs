@@ -5,12 +5,14 @@
 //! partition with a message that names the corrupt file or directory. It must never serve different data or
 //! lose data silently. `DAMAGE_ROUNDS` sets the number of bit flips per file, and `DAMAGE_SEED` selects their
 //! positions.
+//!
+//! The data is on a loop device with the file system that `FILE_SYSTEM` selects, so that a test can also corrupt
+//! the device below the page cache. This needs root.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests should panic on unexpected errors")]
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead as _, BufReader};
-use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -20,14 +22,17 @@ use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
 use rdkafka::{Offset, TopicPartitionList};
 use testkit::admin::Admin;
 use testkit::metrics::{sum, wait_for};
-use testkit::records::{Record, TIMEOUT, client_config, is_transient, now_ms, random_bytes, send, send_all};
+use testkit::mounts::{LoopDisk, cached_bytes, evict};
+use testkit::records::{
+    Record, TIMEOUT, assert_same, assert_topic_contains, client_config, is_transient, now_ms, poll,
+    random_bytes, reader, send, send_all,
+};
 use testkit::{Broker, eventually, program};
 
-const SETTINGS: [&str; 7] = [
+const SETTINGS: [&str; 6] = [
     "cores=1",
     "dirty.bytes=1048576",
     "tail.bytes=1048576",
-    "cache.bytes=0",
     "commit.log.bytes=8388608",
     "log.segment.bytes=1048576",
     "offsets.topic.num.partitions=1",
@@ -54,8 +59,8 @@ enum Outcome {
     PartitionFailed,
 }
 
-fn temp_dir() -> tempfile::TempDir {
-    tempfile::Builder::new().prefix("damage-").tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
+fn new_disk() -> LoopDisk {
+    LoopDisk::mount(2 << 30).expect("this test needs root and loop devices")
 }
 
 /// Writes test data that covers rolled and active segments, every codec, an idempotent producer and a
@@ -238,27 +243,28 @@ fn names_of(path: &Path, data: &Path) -> Vec<String> {
 /// Snapshots of a data directory after a kill and after a clean stop, and the data that both contain.
 struct Snapshots {
     broker: Broker,
-    _dir: tempfile::TempDir,
+    /// Declared after the broker, so that it is dropped after it.
+    disk: LoopDisk,
     data: PathBuf,
     dirs: Vec<(&'static str, PathBuf)>,
     expected_data: AckedData,
 }
 
 fn snapshots() -> Snapshots {
-    let dir = temp_dir();
-    let data = dir.path().join("data");
+    let disk = new_disk();
+    let data = disk.path().join("data");
     let mut broker = Broker::spawn_in(Some(&data), &[], &SETTINGS);
     let expected_data = fill(&broker);
     // After an idle second, the broker durably records that the latest commit completed.
     std::thread::sleep(Duration::from_millis(2500));
     broker.kill();
-    let killed = dir.path().join("killed");
+    let killed = disk.path().join("killed");
     copy(&data, &killed);
     broker.restart();
     broker.stop();
-    let stopped = dir.path().join("stopped");
+    let stopped = disk.path().join("stopped");
     copy(&data, &stopped);
-    Snapshots { broker, _dir: dir, data, dirs: vec![("killed", killed), ("stopped", stopped)], expected_data }
+    Snapshots { broker, disk, data, dirs: vec![("killed", killed), ("stopped", stopped)], expected_data }
 }
 
 impl Snapshots {
@@ -314,13 +320,18 @@ fn bit_flip_in_any_file_is_reported_or_harmless() {
                     0 => positions[random.usize(..positions.len().min(200))],
                     _ => positions[random.usize(..positions.len())],
                 };
-                let bit = random.u64(..8);
-                let outcome =
-                    snapshots.verify_corrupted(snapshot, &format!("bit {bit} of byte {at}"), &path, |path| {
-                        let mut bytes = bytes.clone();
-                        bytes[at] ^= 1 << bit;
-                        fs::write(path, bytes).unwrap();
-                    });
+                let (bit, is_evicted) = (random.u64(..8), random.bool());
+                let scenario =
+                    format!("bit {bit} of {} byte {at}", if is_evicted { "evicted" } else { "cached" });
+                let outcome = snapshots.verify_corrupted(snapshot, &scenario, &path, |path| {
+                    let mut bytes = bytes.clone();
+                    bytes[at] ^= 1 << bit;
+                    fs::write(path, bytes).unwrap();
+                    // The broker finds the flipped bit either in the page cache or on the device.
+                    if is_evicted {
+                        evict(path);
+                    }
+                });
                 let kind =
                     path.extension().unwrap_or(path.file_name().unwrap()).to_string_lossy().into_owned();
                 let top_dir = path.components().next().unwrap().as_os_str().to_string_lossy().into_owned();
@@ -509,8 +520,8 @@ fn corrupt_indexes_are_rebuilt() {
 
 #[test]
 fn unmounted_commit_log_dir_fails_startup() {
-    let dir = temp_dir();
-    let (log_dir, moved) = (dir.path().join("commits"), dir.path().join("elsewhere"));
+    let disk = new_disk();
+    let (log_dir, moved) = (disk.path().join("commits"), disk.path().join("elsewhere"));
     let setting = format!("commit.log.dir={}", log_dir.display());
     let settings: Vec<&str> = SETTINGS.iter().copied().chain([setting.as_str()]).collect();
     let mut broker = Broker::spawn_in(None, &[], &settings);
@@ -538,17 +549,68 @@ fn scrubber_reports_corruption_that_no_client_reads() {
     let config = corelane(broker, &["config", "set", "log.scrubber.interval.ms=1000"]).output().unwrap();
     assert!(config.status.success(), "{config:?}");
     wait_for(broker, "corelane_scrub_read_bytes_total", good.len() as f64);
-    let write_byte = |byte: u8| {
-        let file = fs::OpenOptions::new().write(true).open(&file).unwrap();
-        file.write_all_at(&[byte], 5_000).and_then(|()| file.sync_all()).unwrap();
-    };
-    write_byte(good[5_000] ^ 1);
+    // The page cache keeps an intact copy, which must not deceive the scrubber.
+    assert!(fs::read(&file).unwrap() == good);
+    snapshots.disk.flip_bit_on_device(&file, 5_000);
     wait_for(broker, "corelane_logs_corrupt", 1.0);
     broker.await_log("scrubber found corrupt data");
     let status = corelane(broker, &["status"]).output().unwrap();
     let output = String::from_utf8([status.stdout, status.stderr].concat()).unwrap();
     assert!(!status.status.success() && output.contains(&format!("{TOPIC}-0")), "{output}");
-    write_byte(good[5_000]);
+    snapshots.disk.flip_bit_on_device(&file, 5_000);
     eventually("the next pass finds the segment intact", || sum(broker, "corelane_logs_corrupt") < 1.0);
     assert!(corelane(broker, &["status"]).output().unwrap().status.success());
+}
+
+#[test]
+fn committed_batches_are_verified_again_after_eviction() {
+    assert_eq!(corrupt_device_below_page_cache(10_000), 0);
+}
+
+#[test]
+fn batches_that_bypass_the_commit_log_are_verified_again_after_eviction() {
+    assert_ne!(corrupt_device_below_page_cache(800_000), 0, "no batch bypassed the commit log");
+}
+
+/// Corrupts a batch on the device after the running broker has written and served it, and evicts its segment.
+/// Returns the bytes that bypassed the commit log.
+fn corrupt_device_below_page_cache(record_bytes: usize) -> u64 {
+    let (disk, mut random) = (new_disk(), Rng::with_seed(9));
+    let settings = ["cores=1", "dirty.bytes=2097152", "tail.bytes=1048576", "commit.log.bytes=8388608"];
+    let broker = Broker::spawn_in(Some(&disk.path().join("data")), &[], &settings);
+    Admin::new(&broker).create_named(TOPIC, 1);
+    // Most of the records do not fit into the broker's own memory.
+    let mut sent: Vec<Record> = (0..12_000_000 / record_bytes)
+        .map(|_| Record::new(0, random_bytes(&mut random, record_bytes)))
+        .collect();
+    send_all(
+        broker.bootstrap(),
+        TOPIC,
+        &[("batch.num.messages", "1"), ("enable.idempotence", "true")],
+        &mut sent,
+    );
+    let is_segment = |path: &PathBuf| path.extension().is_some_and(|kind| kind == "log");
+    let is_ours = |path: &PathBuf| path.to_string_lossy().contains(&format!("/{TOPIC}-0-"));
+    let segment = files(&broker.data_dir()).into_iter().filter(is_segment).find(is_ours).unwrap();
+    // Unless the writes were direct, the first read already finds the segment in the page cache.
+    for _ in 0..3 {
+        assert_topic_contains(broker.bootstrap(), TOPIC, 1, &sent);
+    }
+    assert!(cached_bytes(&segment) > 0, "the segment is not in the page cache");
+
+    // The position is in the value of the third record.
+    disk.flip_bit_on_device(&segment, 5 * record_bytes as u64 / 2);
+    evict(&segment);
+    // A later read must not trust the pages that an earlier one has loaded.
+    for _ in 0..3 {
+        let consumer = reader(broker.bootstrap(), TOPIC, 1);
+        assert_same(&sent[..2], &poll(&consumer, 2));
+        broker.await_log("failed to read records");
+        assert!(
+            !matches!(consumer.poll(Duration::from_millis(700)), Some(Ok(_))),
+            "the corrupt batch was served"
+        );
+    }
+    assert_reported(&broker.log(), "eviction", &[&segment.file_name().unwrap().to_string_lossy()]);
+    sum(&broker, "corelane_commit_log_bypassed_bytes_total") as u64
 }

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use testkit::admin::Admin;
 use testkit::client::Client;
 use testkit::disks::{SMALL_COMMIT_LOG, await_states, join, partitions_where, produce, replace};
-use testkit::mounts::{make_ext4, mount, run, unmount};
+use testkit::mounts::{FileSystem, mount, run, unmount};
 use testkit::records::{Record, assert_topic_contains, send};
 use testkit::{Broker, eventually};
 use wire::kafka::fetch::{FetchPartition, FetchRequest, FetchTopic};
@@ -80,7 +80,8 @@ fn mount_new(image: &Path, dir: &Path, bytes: u64) {
     let _ = fs::remove_file(image);
     File::create(image).unwrap().set_len(bytes).unwrap();
     fs::create_dir_all(dir).unwrap();
-    make_ext4(image, &["-b", "4096"])
+    FileSystem::Ext4
+        .make(image, &["-b", "4096"])
         .and_then(|()| mount(image, dir))
         .expect("this test needs root and loop devices");
 }

@@ -2,8 +2,9 @@
 //! and writes resume once space is freed.
 //!
 //! Some tests inject faults into the reactor's file layer, which any user can run. The others fill a
-//! loop-mounted ext4 image to the last block, which needs root. If the image cannot be mounted, they print a
-//! notice, or fail if `REQUIRE_LOOP` is set, as it is in CI.
+//! loop-mounted image to the last block, which needs root. `FILE_SYSTEM` selects ext4 or XFS for the tests that
+//! need no feature of ext4. If the image cannot be mounted, they print a notice, or fail if `REQUIRE_LOOP` is
+//! set, as it is in CI.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests should panic on unexpected errors")]
 
 use std::fs::{self, File};
@@ -19,7 +20,7 @@ use rdkafka::error::RDKafkaErrorCode::{self, KafkaStorageError};
 use testkit::admin::Admin;
 use testkit::faults::Faults;
 use testkit::metrics::sum;
-use testkit::mounts::{make_ext4, mount, run, unmount};
+use testkit::mounts::{FileSystem, LoopDisk, run, unmount};
 use testkit::queue_workload::QueueWorkload;
 use testkit::records::{DeliveryOutcome, Record, assert_topic_contains, client_config, random_bytes, send};
 use testkit::{Broker, eventually, eventually_within, program, run_to_exit, serve_command};
@@ -282,15 +283,17 @@ fn free_space_reserve_applies_to_separate_topics_disk() {
 
 #[test]
 fn ext4_inline_data_files_survive_remount() {
-    let Some(disk) = LoopDisk::mount_with(256 << 20, &["-O", "inline_data", "-I", "1024"]) else { return };
+    let Some(disk) = LoopDisk::mount_with(FileSystem::Ext4, 256 << 20, &["-O", "inline_data", "-I", "1024"])
+    else {
+        return;
+    };
     let mut broker = Broker::spawn_in(Some(&disk.path().join("data")), &[], &["commit.log.bytes=16777216"]);
     let topic = Admin::new(&broker).create("kept", 1);
     let (mut acknowledged, mut random) = (Acknowledged::default(), Rng::with_seed(5));
     for _ in 0..2 {
         assert_eq!(acknowledged.produce(&broker, &topic, records(&mut random, 5, 10)), []);
         broker.stop();
-        unmount(&disk.path()).unwrap();
-        mount(&disk.dir.path().join("image"), &disk.path()).unwrap();
+        disk.remount("defaults");
         broker.restart();
         acknowledged.assert_stored(&broker, &topic);
     }
@@ -307,7 +310,7 @@ fn shard_on_dedicated_disk_can_be_removed_and_added() {
     run("mount", &["--bind"], &[&disk.path(), &shard]).unwrap();
     let (mut acknowledged, mut random) = (Acknowledged::default(), Rng::with_seed(5));
     for (incarnation, cores) in [2, 1, 2, 1, 2].into_iter().enumerate() {
-        if incarnation == 3 {
+        if incarnation == 3 && FileSystem::selected() == FileSystem::Ext4 {
             fs::remove_dir(shard.join("lost+found")).unwrap();
         }
         broker.set_cores(cores);
@@ -365,7 +368,7 @@ fn incremental_segment_freeing_spares_linked_and_open_files() {
     const UNLINKED_BYTES: &str = "corelane_unlinked_bytes";
     const FREED_BYTES: &str = "corelane_freed_in_steps_bytes_total";
     let Some(disk) = LoopDisk::mount(512 << 20) else { return };
-    run("mount", &["-o", "remount,discard"], &[&disk.path()]).unwrap();
+    disk.remount("discard");
     let settings = ["free.bytes.min=8388608", "commit.log.bytes=16777216", "log.segment.bytes=7000000"];
     let mut broker = Broker::spawn_in(Some(&disk.path().join("data")), &[], &settings);
     let topic = Admin::new(&broker).create("old", 1);
@@ -394,81 +397,21 @@ fn incremental_segment_freeing_spares_linked_and_open_files() {
     eventually("the closed segment is freed", || {
         sum(&broker, FREED_BYTES) as usize == unreferenced.len() + open.len()
     });
-    disk.fill_completely();
+    write_filler(&disk.path());
     eventually("all unlinked segments are released on a full disk", || sum(&broker, UNLINKED_BYTES) < 1.0);
     assert!(fs::read(&link).unwrap() == linked);
 }
 
-/// A loop-mounted ext4 image, which is unmounted on drop.
-struct LoopDisk {
-    dir: tempfile::TempDir,
-}
-
-impl LoopDisk {
-    /// Creates and mounts an image of the given size. Prints a notice and returns `None` if that is not
-    /// possible.
-    fn mount(bytes: u64) -> Option<Self> {
-        Self::mount_with(bytes, &[])
+/// Writes a file in `dir` until its disk is completely full, and returns its path.
+fn write_filler(dir: &Path) -> PathBuf {
+    let path = dir.join("filler");
+    let mut file = File::create(&path).unwrap();
+    for length in [1 << 20, 4096, 512] {
+        while file.write_all(&vec![7; length]).is_ok() {}
     }
-
-    /// Like [`Self::mount`], with extra options for `mkfs.ext4`.
-    fn mount_with(bytes: u64, options: &[&str]) -> Option<Self> {
-        let target = Path::new(env!("CARGO_TARGET_TMPDIR"));
-        let dir = tempfile::Builder::new().prefix("loop-").tempdir_in(target).unwrap();
-        File::create(dir.path().join("image")).unwrap().set_len(bytes).unwrap();
-        fs::create_dir(dir.path().join("mounted")).unwrap();
-        let image = dir.path().join("image");
-        match make_ext4(&image, options).and_then(|()| mount(&image, &dir.path().join("mounted"))) {
-            Ok(()) => Some(Self { dir }),
-            Err(reason) => {
-                let text = format!(
-                    "NOT TESTED: a full file system on a loop device, which needs root, mkfs.ext4 and loop devices: {reason}"
-                );
-                assert!(std::env::var_os("REQUIRE_LOOP").is_none(), "{text}");
-                eprintln!("\n{text}\n");
-                None
-            }
-        }
-    }
-
-    fn path(&self) -> PathBuf {
-        self.dir.path().join("mounted")
-    }
-
-    /// Grows the mounted file system to `bytes`.
-    fn enlarge(&self, bytes: u64) -> Result<(), String> {
-        let image = self.dir.path().join("image");
-        File::options().write(true).open(&image).unwrap().set_len(bytes).unwrap();
-        let found =
-            Command::new("losetup").args(["--noheadings", "--output", "NAME", "-j"]).arg(&image).output();
-        let device = String::from_utf8(found.unwrap().stdout).unwrap().trim().to_owned();
-        run("losetup", &["--set-capacity", &device], &[])?;
-        run("resize2fs", &[&device], &[])
-    }
-
-    /// Writes a file until the disk is completely full, and returns its path.
-    fn fill_completely(&self) -> PathBuf {
-        Self::write_filler(&self.path())
-    }
-
-    fn write_filler(dir: &Path) -> PathBuf {
-        let path = dir.join("filler");
-        let mut file = File::create(&path).unwrap();
-        for length in [1 << 20, 4096, 512] {
-            while file.write_all(&vec![7; length]).is_ok() {}
-        }
-        // The file system may still reject data that the page cache accepted.
-        let _ = file.sync_all();
-        path
-    }
-}
-
-impl Drop for LoopDisk {
-    fn drop(&mut self) {
-        if let Err(error) = unmount(&self.path()) {
-            eprintln!("failed to unmount {}: {error}", self.path().display());
-        }
-    }
+    // The file system may still reject data that the page cache accepted.
+    let _ = file.sync_all();
+    path
 }
 
 #[test]
@@ -480,14 +423,16 @@ fn completely_full_disk_loses_nothing_and_recovers() {
 /// ext4 supports `fallocate` only for files with extents.
 #[test]
 fn completely_full_disk_without_fallocate_loses_nothing_and_recovers() {
-    let Some(disk) = LoopDisk::mount_with(256 << 20, &["-O", "^extent,^64bit"]) else { return };
+    let Some(disk) = LoopDisk::mount_with(FileSystem::Ext4, 256 << 20, &["-O", "^extent,^64bit"]) else {
+        return;
+    };
     assert!(!reactor::fs::probe(&disk.path()).unwrap().fallocate);
     fill_completely_and_recover(&disk);
 }
 
 #[test]
 fn new_node_on_a_small_disk_fails_check_and_start() {
-    let Some(disk) = LoopDisk::mount(8 << 20) else { return };
+    let Some(disk) = LoopDisk::mount(16 << 20) else { return };
     for options in [&["--check"][..], &[]] {
         let output = run_to_exit(serve_command(&disk.path(), &[]).args(options));
         let error = String::from_utf8_lossy(&output.stderr);
@@ -499,7 +444,7 @@ fn new_node_on_a_small_disk_fails_check_and_start() {
 #[test]
 fn ramfs_works_with_warnings_unless_a_setting_forbids_it() {
     // The loop device shows that mounting is allowed. Dropping the disk unmounts its replacement.
-    let Some(disk) = LoopDisk::mount(8 << 20) else { return };
+    let Some(disk) = LoopDisk::mount(16 << 20) else { return };
     unmount(&disk.path()).unwrap();
     run("mount", &["-t", "ramfs", "ramfs"], &[&disk.path()]).unwrap();
     let mut broker = Broker::spawn_in(Some(&disk.path().join("data")), &[], &["dirty.bytes=1048576"]);
@@ -543,12 +488,16 @@ fn fill_completely_and_recover(disk: &LoopDisk) {
     fill(&broker, &victim, &mut victim_records, &mut random);
     fill(&broker, &kept, &mut kept_records, &mut random);
     assert_rejected(&broker, &kept, &mut kept_records, &mut random);
+    assert!(
+        sum(&broker, "corelane_commit_log_bypassed_bytes_total") > 0.0,
+        "no batch bypassed the commit log"
+    );
     kept_records.assert_stored(&broker, &kept);
     victim_records.assert_stored(&broker, &victim);
     assert_group_can_commit(&broker, &kept, "new-on-a-full-disk");
 
     // Another process uses up the reserve, and the broker crashes on the full disk.
-    let filler = disk.fill_completely();
+    let filler = write_filler(&disk.path());
     broker.kill();
     broker.restart();
     assert_rejected(&broker, &kept, &mut kept_records, &mut random);
@@ -570,7 +519,7 @@ fn fill_completely_and_recover(disk: &LoopDisk) {
         let disk = disk.path();
         move || {
             std::thread::sleep(Duration::from_millis(300));
-            LoopDisk::write_filler(&disk)
+            write_filler(&disk)
         }
     });
     fill(&broker, &kept, &mut kept_records, &mut random);
@@ -582,7 +531,12 @@ fn fill_completely_and_recover(disk: &LoopDisk) {
     kept_records.assert_stored(&broker, &kept);
     fs::remove_file(&filler).unwrap();
     await_resumed(&broker, &kept, &mut kept_records, &mut random);
+
+    // So far, the page cache could have hidden a write that never reached the disk.
     broker.stop();
+    disk.remount("defaults");
+    broker.restart();
+    kept_records.assert_stored(&broker, &kept);
 }
 
 #[test]
@@ -602,7 +556,7 @@ fn broker_without_reserve_starts_on_completely_full_disk() {
     for incarnation in 0..3 {
         let dir = disk.path().join(format!("others-{incarnation}"));
         if fs::create_dir(&dir).is_ok() {
-            fillers.push(LoopDisk::write_filler(&dir));
+            fillers.push(write_filler(&dir));
         }
         broker.kill();
         broker.restart();
@@ -616,7 +570,7 @@ fn broker_without_reserve_starts_on_completely_full_disk() {
 
 #[test]
 fn inode_exhaustion_is_reported_and_broker_stays_ready() {
-    let Some(disk) = LoopDisk::mount_with(128 << 20, &["-N", "128"]) else { return };
+    let Some(disk) = LoopDisk::mount_with(FileSystem::Ext4, 128 << 20, &["-N", "128"]) else { return };
     let settings = ["cores=1", "free.bytes.min=1048576", "dirty.bytes=4194304", "commit.log.bytes=16777216"];
     let broker = Broker::spawn_in(Some(&disk.path().join("data")), &[], &settings);
     let corelane = |arguments: &[&str]| {

@@ -220,7 +220,7 @@ impl FreezableDisk {
     fn new() -> Result<Self, String> {
         let (image, disk) = (tempfile::NamedTempFile::new().unwrap(), tempfile::tempdir().unwrap());
         image.as_file().set_len(4 << 30).unwrap();
-        mounts::make_ext4(image.path(), &[])?;
+        mounts::FileSystem::selected().make(image.path(), &[])?;
         mounts::mount(image.path(), disk.path()).map(|()| Self(disk))
     }
 }

@@ -8,17 +8,19 @@
 //! of a run. One test uses the default settings. Two more use each sync method and change the core count at
 //! every start.
 //!
-//! A fourth test simulates power loss on a real ext4 file system, whose disk keeps flushed writes and a
+//! A fourth test simulates power loss on a real ext4 or XFS file system, whose disk keeps flushed writes and a
 //! random subset of the others ([`volatile_disk`]). `POWER_CUTS` sets the number of power failures (default
-//! 3). This test needs root. If it cannot run, it prints a notice, or fails if `REQUIRE_LOOP` is set.
-//! A fifth does the same with a threshold at which its batches bypass the commit log, and
-//! [`async_durability`] with acknowledgements that precede the sync.
+//! 4). This test needs root. If it cannot run, it prints a notice, or fails if `REQUIRE_LOOP` is set.
+//! A fifth does the same with a threshold at which its batches bypass the commit log, a sixth with
+//! hundreds of partitions, and [`async_durability`] with acknowledgements that precede the sync. In
+//! [`failed_writeback`], the disk also fails writes.
 #![forbid(unsafe_code)]
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests should panic on unexpected errors")]
 #![allow(unreachable_pub, reason = "these modules are private to one test binary")]
 
 mod async_durability;
 mod committer;
+mod failed_writeback;
 mod ledger;
 mod volatile_disk;
 mod writer;
@@ -34,7 +36,7 @@ use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
 use rdkafka::client::DefaultClientContext;
 use testkit::metrics::sum;
 use testkit::records::{client_config, now_ms};
-use testkit::{Broker, SetOnDrop};
+use testkit::{Broker, LONG_TIMEOUT, SetOnDrop, eventually_within};
 
 use committer::Committer;
 use ledger::Ledger;
@@ -46,6 +48,8 @@ const ADMIN_TIMEOUT: Duration = Duration::from_secs(30);
 const FULL_CHECK_INTERVAL: u64 = 25;
 /// Number of rounds after which a temporary topic is deleted.
 const TOPIC_LIFETIME_ROUNDS: usize = 4;
+/// The partition counts of the topics that last for a whole test.
+const PARTITIONS: [i32; 3] = [1, 3, 6];
 /// Size of the disk in the power loss test.
 const DISK_BYTES: usize = 1 << 30;
 /// The settings with which a broker fits on that disk.
@@ -75,28 +79,35 @@ fn acknowledged_records_survive_with_dsync_and_changing_core_count() {
 }
 
 #[test]
-fn acknowledged_records_survive_power_cuts_on_ext4() {
-    run_power_cuts(&[]);
+fn acknowledged_records_survive_power_cuts() {
+    run_power_cuts(&[], &PARTITIONS);
+}
+
+/// A checkpoint of this many files syncs the whole file system instead of each file.
+#[test]
+fn checkpoints_with_syncfs_survive_power_cuts() {
+    run_power_cuts(&[], &[1, 3, 400]);
 }
 
 #[test]
-fn batches_that_bypass_the_commit_log_survive_power_cuts_on_ext4() {
-    let bypassed_bytes = run_power_cuts(&["commit.bypass.min.bytes=4096", "log.segment.bytes=4194304"]);
+fn batches_that_bypass_the_commit_log_survive_power_cuts() {
+    let bypassed_bytes =
+        run_power_cuts(&["commit.bypass.min.bytes=4096", "log.segment.bytes=4194304"], &PARTITIONS);
     assert_ne!(bypassed_bytes, Some(0), "no batch bypassed the commit log before a power cut");
 }
 
 /// Returns the bytes that bypassed the commit log, or `None` if power cuts cannot be tested.
-fn run_power_cuts(extra_settings: &[&str]) -> Option<u64> {
+fn run_power_cuts(extra_settings: &[&str], partitions: &[i32; 3]) -> Option<u64> {
     let mut bypassed_bytes = 0;
     let seed = env_or("CRASH_SEED", now_ms() as u64);
-    let cuts = env_or("POWER_CUTS", 3_u64);
+    let cuts = env_or("POWER_CUTS", 4_u64);
     println!("reproduce with CRASH_SEED={seed} POWER_CUTS={cuts}");
     for first in (0..cuts).step_by(POWER_CUTS_PER_DISK as usize) {
         let disk = new_disk()?;
         let settings = [&DISK_SETTINGS, extra_settings].concat();
         let cores =
             if (first / POWER_CUTS_PER_DISK).is_multiple_of(2) { Cores::Fixed } else { Cores::Varying };
-        let mut test = CrashTest::new(seed ^ first, &settings, cores, Some(disk));
+        let mut test = CrashTest::new(seed ^ first, &settings, partitions, cores, Some(disk));
         test.run_rounds(POWER_CUTS_PER_DISK.min(cuts - first));
         bypassed_bytes += test.bypassed_bytes;
     }
@@ -126,7 +137,7 @@ fn run_crash_test(settings: &[&str], cores: Cores) {
     let divisor = if cores == Cores::Varying { 5 } else { 1 };
     let rounds = env_or("CRASH_ROUNDS", 3_u64).div_ceil(divisor);
     println!("reproduce with CRASH_SEED={seed} CRASH_ROUNDS={rounds}");
-    CrashTest::new(seed, settings, cores, None).run_rounds(rounds);
+    CrashTest::new(seed, settings, &PARTITIONS, cores, None).run_rounds(rounds);
 }
 
 /// A topic, its writers, and the ledger of what they produced.
@@ -154,7 +165,13 @@ struct CrashTest {
 }
 
 impl CrashTest {
-    fn new(seed: u64, settings: &[&str], cores: Cores, disk: Option<VolatileDisk>) -> Self {
+    fn new(
+        seed: u64,
+        settings: &[&str],
+        partitions: &[i32; 3],
+        cores: Cores,
+        disk: Option<VolatileDisk>,
+    ) -> Self {
         let data = disk.as_ref().map(|disk| disk.path().join("data"));
         let broker = Broker::spawn_in(data.as_deref(), &[], settings);
         if let Some(method) = settings.iter().find_map(|s| s.strip_prefix("commit.sync.method=")) {
@@ -178,7 +195,7 @@ impl CrashTest {
             committer,
             disk,
         };
-        for (index, partitions) in [1, 3, 6].into_iter().enumerate() {
+        for (index, partitions) in partitions.iter().copied().enumerate() {
             let topic = test.create(&format!("lasting-{index}"), partitions, &[index * 2, index * 2 + 1]);
             test.permanent_topics.push(topic);
         }
@@ -278,6 +295,20 @@ impl CrashTest {
             self.bypassed_bytes += sum(broker, "corelane_commit_log_bypassed_bytes_total") as u64;
             let down_since = Instant::now();
             let method = match &mut disk {
+                // After a checkpoint, the records that it covers exist only in their segments.
+                Some(disk) if round % 4 == 2 => {
+                    await_checkpoint(broker);
+                    cut_power(broker, disk, random);
+                    "checkpoint and power cut"
+                }
+                // A kill leaves dirty pages behind, which the next process can read although they are not durable.
+                Some(disk) if round % 4 == 3 => {
+                    broker.kill();
+                    broker.restart();
+                    std::thread::sleep(Duration::from_millis(random.u64(..500)));
+                    cut_power(broker, disk, random);
+                    "SIGKILL, restart and power cut"
+                }
                 Some(disk) => {
                     cut_power(broker, disk, random);
                     "power cut"
@@ -339,6 +370,12 @@ impl CrashTest {
             .map(|topic| topic.ledger.lock().unwrap().acked_count())
             .sum()
     }
+}
+
+fn await_checkpoint(broker: &Broker) {
+    let checkpoints = || sum(broker, "corelane_checkpoints_total");
+    let before = checkpoints();
+    eventually_within(LONG_TIMEOUT, "a checkpoint is written", || checkpoints() > before);
 }
 
 /// Simulates a power failure of the broker and its disk. Clients first receive every acknowledgment that was

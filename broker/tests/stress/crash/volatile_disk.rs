@@ -1,14 +1,17 @@
-//! A disk that can lose power: real ext4 on a block device with a volatile write cache.
+//! A disk that can lose power: a real file system on a block device with a volatile write cache.
 //!
 //! A FUSE file system in this process keeps disk images in memory. A loop device exposes one image as a block
-//! device, and ext4 is mounted on it. When the file system flushes the device, the loop device syncs its
+//! device, and ext4 or XFS is mounted on it. When the file system flushes the device, the loop device syncs its
 //! image, which makes all earlier writes durable. Of the later writes, a power failure keeps a random subset
-//! in full and random sectors of others. This exposes missing and late syncs.
+//! in full and random sectors of others. Dirty pages have not reached the device, and are all lost. This exposes
+//! missing and late syncs.
 //!
-//! Needs root, `/dev/fuse`, loop devices and `mkfs.ext4`.
+//! Needs root, `/dev/fuse`, loop devices and the `mkfs` program of the file system that `FILE_SYSTEM` selects.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
+use std::fs::File;
+use std::io::Write as _;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, UNIX_EPOCH};
@@ -19,7 +22,7 @@ use fuser::{
     INodeNo, LockOwner, OpenFlags, ReplyAttr, ReplyData, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyWrite,
     Request, WriteFlags,
 };
-use testkit::mounts::{make_ext4, mount, unmount};
+use testkit::mounts::{FileSystem, mount, unmount};
 
 const BLOCK_BYTES: usize = 4096;
 /// The unit that the disk writes atomically.
@@ -36,11 +39,18 @@ struct Image {
     durable: Blocks,
     /// Writes since the last flush, in order, as `(position, bytes)`.
     cached: Vec<(u64, Vec<u8>)>,
+    /// Writes that contain a sector filled with this byte fail.
+    failing_byte: Option<u8>,
 }
 
 impl Image {
     fn new(blocks: Blocks) -> Self {
-        Self { current: blocks.clone(), durable: blocks, cached: Vec::new() }
+        Self { current: blocks.clone(), durable: blocks, cached: Vec::new(), failing_byte: None }
+    }
+
+    fn rejects(&self, bytes: &[u8]) -> bool {
+        self.failing_byte
+            .is_some_and(|byte| bytes.chunks(SECTOR_BYTES).any(|sector| sector == [byte; SECTOR_BYTES]))
     }
 
     fn read(&self, position: u64, length: usize) -> Vec<u8> {
@@ -199,8 +209,9 @@ impl Filesystem for ImageFs {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        match self.with_image(inode, |image| image.write(offset, data)) {
-            Some(()) => reply.written(data.len() as u32),
+        match self.with_image(inode, |image| (!image.rejects(data)).then(|| image.write(offset, data))) {
+            Some(Some(())) => reply.written(data.len() as u32),
+            Some(None) => reply.error(Errno::EIO),
             None => reply.error(Errno::ENOENT),
         }
     }
@@ -217,7 +228,7 @@ impl Filesystem for ImageFs {
     }
 }
 
-/// A mounted ext4 file system that can lose power. Call [`Self::cut_power`] and then [`Self::remount`] to get
+/// A mounted file system that can lose power. Call [`Self::cut_power`] and then [`Self::remount`] to get
 /// the state that survived.
 pub struct VolatileDisk {
     dir: tempfile::TempDir,
@@ -243,7 +254,7 @@ impl VolatileDisk {
         let server = fuser::spawn_mount(server, dir.path().join("images"), &Config::default())
             .map_err(|error| format!("FUSE: {error}"))?;
         let disk = Self { dir, images, mounted: 0, _server: server };
-        make_ext4(&disk.image(0), &["-E", "nodiscard"])?;
+        FileSystem::selected().make(&disk.image(0), &[])?;
         disk.mount()?;
         Ok(disk)
     }
@@ -259,6 +270,13 @@ impl VolatileDisk {
 
     fn mount(&self) -> Result<(), String> {
         mount(&self.image(self.mounted), &self.path())
+    }
+
+    /// Makes the device fail every write that contains a sector filled with `byte`, or none for `None`.
+    ///
+    /// Unlike a device that fails all writes, this spares the journal, so the file system stays writable.
+    pub fn fail_writes_of(&self, byte: Option<u8>) {
+        self.images.lock().unwrap().get_mut(&self.mounted).unwrap().failing_byte = byte;
     }
 
     /// Simulates a power failure now. Processes may keep using the disk until they are killed, but their
@@ -290,6 +308,20 @@ impl Drop for VolatileDisk {
             eprintln!("failed to unmount {}: {error}", self.path().display());
         }
     }
+}
+
+#[test]
+fn power_cuts_lose_dirty_pages() {
+    let Some(mut disk) = crate::new_disk() else { return };
+    let path = disk.path().join("file");
+    let mut file = File::create(&path).unwrap();
+    file.write_all(&[1; BLOCK_BYTES]).and_then(|()| file.sync_all()).unwrap();
+    File::open(disk.path()).unwrap().sync_all().unwrap();
+    file.write_all(&[2; BLOCK_BYTES]).unwrap();
+    drop(file);
+    disk.cut_power(&mut Rng::with_seed(1));
+    disk.remount();
+    assert_eq!(std::fs::read(path).unwrap(), [1; BLOCK_BYTES]);
 }
 
 #[test]
