@@ -1,11 +1,15 @@
 // Mounts a FUSE file on the existing file PATH. Its contents are in memory, and each fsync takes SYNC_US.
 // A loop device turns it into a disk with slow flushes, also on kernels without dm-delay. Needs root.
 //
-//   cc -O2 -o slow_file slow_file.c && ./slow_file PATH BYTES SYNC_US
+// With `parallel`, it resembles cloud block storage instead: each write takes SYNC_US, however many are in flight, and
+// an fsync has nothing left to do. The loop device must then use direct I/O, or it submits one write at a time.
+//
+//   cc -O2 -o slow_file slow_file.c && ./slow_file PATH BYTES SYNC_US serial|parallel
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
 #include <linux/fuse.h>
+#include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -15,19 +19,49 @@
 #include <sys/resource.h>
 #include <sys/stat.h>
 #include <sys/uio.h>
+#include <time.h>
 #include <unistd.h>
 
-enum { WRITE_BYTES_MAX = 1 << 20, REQUEST_BYTES_MAX = WRITE_BYTES_MAX + 4096 };
+enum { WRITE_BYTES_MAX = 1 << 20, REQUEST_BYTES_MAX = WRITE_BYTES_MAX + 4096, DELAYED_MAX = 256 };
 
-static int channel, sync_us;
+static int channel, sync_us, is_parallel;
 static char *contents;
 static size_t file_bytes;
+
+// The writes whose responses are not due yet, in a ring. All have the same delay, so the oldest is due first.
+static struct delayed_write {
+  struct fuse_in_header request;
+  struct fuse_write_out out;
+  long long due_ns;
+} delayed[DELAYED_MAX];
+static size_t delayed_head, delayed_tail;
+
+static long long now_ns(void) {
+  struct timespec now;
+  clock_gettime(CLOCK_MONOTONIC, &now);
+  return now.tv_sec * 1000000000LL + now.tv_nsec;
+}
 
 static void respond(const struct fuse_in_header *request, int error, void *body, size_t length) {
   struct fuse_out_header header = {.len = sizeof header + length, .error = -error, .unique = request->unique};
   struct iovec parts[] = {{&header, sizeof header}, {body, length}};
   // ENOENT means that the request was interrupted.
   if (writev(channel, parts, 2) < 0 && errno != ENOENT) exit(1);
+}
+
+// Responds to delayed writes as they become due, until there are none or another request can be served.
+static void finish_delayed_writes(void) {
+  while (delayed_head < delayed_tail) {
+    struct delayed_write *oldest = &delayed[delayed_head % DELAYED_MAX];
+    long long wait_ns = oldest->due_ns - now_ns();
+    if (wait_ns <= 0) {
+      respond(&oldest->request, 0, &oldest->out, sizeof oldest->out);
+      delayed_head++;
+      continue;
+    }
+    struct pollfd requests = {.fd = delayed_tail - delayed_head < DELAYED_MAX ? channel : -1, .events = POLLIN};
+    if (ppoll(&requests, 1, &(struct timespec){wait_ns / 1000000000, wait_ns % 1000000000}, NULL) > 0) return;
+  }
 }
 
 static size_t within_file(size_t offset, size_t length) {
@@ -38,7 +72,8 @@ static void handle(const struct fuse_in_header *request) {
   const void *body = request + 1;
   if (request->opcode == FUSE_INIT) {
     struct fuse_init_out out = {.major = FUSE_KERNEL_VERSION, .minor = FUSE_KERNEL_MINOR_VERSION,
-                                .flags = FUSE_BIG_WRITES | FUSE_MAX_PAGES, .max_write = WRITE_BYTES_MAX,
+                                .flags = FUSE_BIG_WRITES | FUSE_MAX_PAGES | FUSE_ASYNC_DIO,
+                                .max_background = DELAYED_MAX, .max_write = WRITE_BYTES_MAX,
                                 .max_pages = WRITE_BYTES_MAX / 4096};
     respond(request, 0, &out, sizeof out);
   } else if (request->opcode == FUSE_GETATTR) {
@@ -54,9 +89,13 @@ static void handle(const struct fuse_in_header *request) {
     const struct fuse_write_in *in = body;
     struct fuse_write_out out = {.size = within_file(in->offset, in->size)};
     memcpy(contents + in->offset, in + 1, out.size);
-    respond(request, 0, &out, sizeof out);
+    if (is_parallel) {
+      delayed[delayed_tail++ % DELAYED_MAX] = (struct delayed_write){*request, out, now_ns() + sync_us * 1000LL};
+    } else {
+      respond(request, 0, &out, sizeof out);
+    }
   } else if (request->opcode == FUSE_FSYNC) {
-    usleep(sync_us);
+    if (!is_parallel) usleep(sync_us);
     respond(request, 0, NULL, 0);
   } else if (request->opcode != FUSE_FORGET && request->opcode != FUSE_INTERRUPT) {
     respond(request, ENOSYS, NULL, 0);
@@ -64,12 +103,13 @@ static void handle(const struct fuse_in_header *request) {
 }
 
 int main(int argc, char **argv) {
-  if (argc != 4) {
-    fprintf(stderr, "usage: slow_file PATH BYTES SYNC_US\n");
+  if (argc != 5 || (strcmp(argv[4], "serial") && strcmp(argv[4], "parallel"))) {
+    fprintf(stderr, "usage: slow_file PATH BYTES SYNC_US serial|parallel\n");
     return 2;
   }
   file_bytes = atoll(argv[2]);
   sync_us = atoi(argv[3]);
+  is_parallel = !strcmp(argv[4], "parallel");
   contents = mmap(NULL, file_bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
   channel = open("/dev/fuse", O_RDWR);
   char options[80];
@@ -84,7 +124,10 @@ int main(int argc, char **argv) {
   setpriority(PRIO_PROCESS, 0, -20);
   puts("mounted");
   fflush(stdout);
-  // Requests are served one at a time, so a flush also delays writes, as it does on a SATA disk.
+  // Requests are served one at a time, so a serial flush also delays writes, as it does on a SATA disk.
   struct fuse_in_header *request = malloc(REQUEST_BYTES_MAX);
-  while (read(channel, request, REQUEST_BYTES_MAX) > 0) handle(request);
+  while (read(channel, request, REQUEST_BYTES_MAX) > 0) {
+    handle(request);
+    finish_delayed_writes();
+  }
 }

@@ -1,6 +1,7 @@
 """Describes the host and reads CPU, memory and disk counters from /proc."""
 
 import contextlib
+import ctypes
 import os
 import platform
 import re
@@ -9,6 +10,13 @@ import subprocess
 import time
 
 TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
+# The kernel threads that write back, journal, reclaim memory and complete I/O on behalf of processes.
+KERNEL_WORKERS = ("kworker/", "jbd2/", "xfsaild/", "kswapd", "kcompactd", "ksoftirqd/")
+KTHREADD_PID = "2"
+# The number of cachestat(2), which is the same on all architectures that Corelane supports.
+SYS_CACHESTAT = 451
+# Linux reports free pages 2 s after they were freed, and then every 2 s until none are left.
+PAGE_REPORTING_QUIET_SECONDS = 2.5
 
 
 def read(path):
@@ -33,6 +41,25 @@ def threads_cpu_seconds(pid, name):
         if head.endswith(f"({name}"):
             ticks += sum(map(int, rest.split()[11:13]))
     return ticks / TICKS_PER_SECOND
+
+
+def kernel_workers_cpu_seconds():
+    """Returns the CPU time of each live kernel worker by its ID. A PID namespace hides them all.
+
+    The workers of an io_uring are not among them, because they are threads of the process that owns it.
+    """
+    seconds = {}
+    for pid in filter(str.isdigit, os.listdir("/proc")):
+        with contextlib.suppress(OSError):
+            head, _, rest = read(f"/proc/{pid}/stat").rpartition(")")
+            if rest.split()[1] == KTHREADD_PID and head.partition("(")[2].startswith(KERNEL_WORKERS):
+                seconds[pid] = cpu_seconds(int(pid))
+    return seconds
+
+
+def increase(before, after):
+    """Returns the total increase of counters by thread. A thread that has exited in between is left out."""
+    return sum(value - before.get(thread, 0) for thread, value in after.items())
 
 
 def wakeups(pid):
@@ -80,6 +107,24 @@ def steal_time(before, after):
     return {"stolen_ticks": ticks, "stolen_percent": 100 * ticks / total_ticks if total_ticks else 0.0}
 
 
+def page_reports():
+    """Returns how many batches of free pages this virtual machine has returned to its host, or None if it is unknown.
+
+    A hypervisor may serve no disk request while it processes a batch, and does not report that as steal time.
+    """
+    lines = [line.split() for line in read("/proc/interrupts").splitlines() if line.endswith("reporting_vq")]
+    return sum(int(field) for fields in lines for field in fields if field.isdigit()) if lines else None
+
+
+def wait_for_page_reporting(timeout_seconds):
+    """Waits until the memory that earlier processes and files have freed has been returned to the host."""
+    count, changed, deadline = page_reports(), time.monotonic(), time.monotonic() + timeout_seconds
+    while count is not None and time.monotonic() < min(changed + PAGE_REPORTING_QUIET_SECONDS, deadline):
+        time.sleep(0.05)
+        if (latest := page_reports()) != count:
+            count, changed = latest, time.monotonic()
+
+
 class StealTimer:
     """Measures the CPU time that the hypervisor has taken since this object was created."""
 
@@ -119,6 +164,32 @@ def drop_caches():
     os.sync()
     with open("/proc/sys/vm/drop_caches", "w", encoding="ascii") as file:
         file.write("3\n")
+
+
+def open_files(directory):
+    """Yields a descriptor for each file under `directory`, which is valid until the next one."""
+    for path, _, names in os.walk(directory):
+        for name in names:
+            with contextlib.suppress(FileNotFoundError), open(os.path.join(path, name), "rb", buffering=0) as file:
+                yield file.fileno()
+
+
+def evict(directory):
+    """Flushes dirty pages, and drops the files under `directory` from the page cache."""
+    os.sync()
+    for file in open_files(directory):
+        os.posix_fadvise(file, 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+def page_cache_mb(directory):
+    """Returns how much of the files under `directory` is in the page cache, or None before Linux 6.5."""
+    libc, pages = ctypes.CDLL(None), 0
+    whole_file, counts = (ctypes.c_uint64 * 2)(), (ctypes.c_uint64 * 5)()
+    for file in open_files(directory):
+        if libc.syscall(SYS_CACHESTAT, file, whole_file, counts, 0):
+            return None
+        pages += counts[0]
+    return pages * resource.getpagesize() / 1e6
 
 
 def raise_limits():

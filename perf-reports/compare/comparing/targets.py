@@ -26,7 +26,7 @@ TARGETS = {
         min_throughput(1.5),
         min_throughput(4, "kafka-sync"),
         Target("broker CPU <= 0.7 s/GB", "cpu_s_per_gb", at_most=0.7),
-        Target("memory <= 400 MB and a backlog cache of 1,610 MB", "peak_mb", at_most=2010),
+        Target("memory <= 400 MB", "peak_mb", at_most=400),
     ],
     "produce-lz4": [min_throughput(1), max_cpu(0.5)],
     "produce-100b": [min_throughput(1), max_cpu(0.5)],

@@ -34,8 +34,8 @@ class FirstRead(FreshTopicWorkload):
     def sample(self, testbed, variant, round_index):
         broker, topic, records = testbed.broker(variant), self.topic(variant, round_index), testbed.scaled(4 * MILLION)
         testbed.fill(broker, topic, records)
-        # Segments are written with direct I/O, so no record is in memory after a restart.
         broker.stop()
+        host.evict(broker.data)
         broker.start()
         time.sleep(2)
         load = ["consume", topic, records, PARTITIONS, *self.options]

@@ -47,7 +47,7 @@ class Testbed:
             raise RuntimeError(f"the topic has flush.messages={configs.get('flush.messages')}, expected 1")
 
     def drop_caches(self, variant):
-        """Drops the page cache, and restarts Corelane to empty its own cache."""
+        """Drops the page cache, and restarts Corelane to empty its tail cache."""
         broker = self.broker(variant)
         if broker.name == "corelane":
             broker.stop()

@@ -3,9 +3,11 @@
 python3 -m unittest discover -s perf-reports/compare/tests
 """
 
+import itertools
 import json
 import os
 import pathlib
+import signal
 import socket
 import struct
 import sys
@@ -14,11 +16,14 @@ import threading
 import time
 import types
 import unittest
+from unittest import mock
 
 HERE = pathlib.Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent))
 
-from comparing.peers import clients, layout, measurement, parse, probes, readme, rounds  # noqa: E402
+from comparing import host  # noqa: E402
+from comparing.peers import broker_metrics, clients, layout, measurement, parse, probes, readme, rounds  # noqa: E402
+from comparing.peers.host_probe import HostProbe  # noqa: E402
 from comparing.peers.peer import Load, Peer, PeerConfig, PeerError, process_tree  # noqa: E402
 from comparing.report import SetupMismatch  # noqa: E402
 
@@ -123,6 +128,15 @@ class PeerRuns(unittest.TestCase):
         self.directory = pathlib.Path(directory.name)
         self.peer = StubPeer(PeerConfig(self.directory, 26390, scale=0.01))
         self.addCleanup(self.peer.wipe)
+        self.probe = self.patch(measurement, "HostProbe").return_value.__enter__.return_value
+        self.patch(host, "page_reports", return_value=None)
+        self.patch(os, "sync")
+        self.patch(rounds, "SETTLE_SECONDS", new=0.1)
+
+    def patch(self, module, name, **options):
+        patcher = mock.patch.object(module, name, **options)
+        self.addCleanup(patcher.stop)
+        return patcher.start()
 
     def run_peer(self, workloads=WORKLOADS):
         return rounds.PeerRun(self.peer, lambda _: None).run(workloads)
@@ -189,9 +203,30 @@ class PeerRuns(unittest.TestCase):
 
     def test_counts_are_differences_per_request(self):
         totals = iter([100, 120])
-        self.peer.counters = lambda: {"allocations": next(totals)}
+        self.peer.scrape = lambda: {'corelane_reactor_allocations_total{shard="0"}': next(totals)}
         metrics = measurement.measure(self.peer, self.resident_load("echo warmed up; echo $line"))
         self.assertEqual((metrics["allocations_per_request"], metrics["records_per_request"]), (5, 2))
+
+    def test_broker_cpu_includes_kernel_workers_until_the_final_sync(self):
+        workers = {"7": 10.0}
+        self.patch(host, "kernel_workers_cpu_seconds", side_effect=workers.copy)
+        # Each sync costs a worker 2 s, and starts another that takes 1 s.
+        os.sync.side_effect = lambda: workers.update({"7": workers["7"] + 2, str(len(workers)): 1.0})
+        self.peer.start()
+        self.assertAlmostEqual(measurement.measure(self.peer, self.peer.produce("", 1))["broker_cpu_s"], 3, 1)
+
+    def test_probed_load_waits_for_page_reporting_and_keeps_the_probe_figures(self):
+        host.page_reports.side_effect = itertools.chain([1, 2, 3, 4], itertools.repeat(5))
+        self.probe.stop.return_value = {"syncs": 3, "sync_max_ms": 250.0}
+        self.peer.start()
+        metrics = measurement.measure(self.peer, self.peer.produce("", 1), probed=True)
+        self.assertEqual((metrics["page_reports"], metrics["probe_sync_max_ms"]), (0, 250))
+
+    def test_load_fails_if_its_background_load_ends_first(self):
+        load = self.resident_load("sleep 0.2; echo $line")
+        load.background = Load(["true"], str, 1)
+        with self.assertRaisesRegex(PeerError, "ended early"):
+            measurement.measure(self.peer, load)
 
     def test_resident_client_reports_its_failure_and_restarts(self):
         load = self.resident_load("echo broken; exit 1")
@@ -208,6 +243,40 @@ class PeerRuns(unittest.TestCase):
     def test_missing_load_generator_raises_os_error(self):
         with self.assertRaises(OSError):
             measurement.execute(Load(["/no/such/tool"], str, 1))
+
+
+class StallAttribution(unittest.TestCase):
+    @staticmethod
+    def scrape(fast, slow, zero_copy):
+        """Returns the metrics of a broker whose first shard has fast commits, and whose second has slow ones."""
+        return broker_metrics.parse(
+            "# TYPE corelane_commit_latency_seconds histogram\n"
+            f'corelane_commit_latency_seconds_bucket{{le="0.001",shard="0"}} {fast}\n'
+            f'corelane_commit_latency_seconds_bucket{{le="0.25",shard="0"}} {fast}\n'
+            f'corelane_commit_latency_seconds_bucket{{le="+Inf",shard="0"}} {fast}\n'
+            'corelane_commit_latency_seconds_bucket{le="0.001",shard="1"} 0\n'
+            f'corelane_commit_latency_seconds_bucket{{le="0.25",shard="1"}} {slow}\n'
+            f'corelane_commit_latency_seconds_bucket{{le="+Inf",shard="1"}} {slow}\n'
+            'corelane_commit_log_size_bytes{shard="0"} 4096\n'
+            f'corelane_fetch_read_bytes_total{{source="tail"}} {fast}\n'
+            f'corelane_fetch_read_bytes_total{{source="page_cache"}} {zero_copy}\n'
+            f"corelane_fetch_zero_copy_bytes_total {zero_copy}\n"
+        )
+
+    def test_broker_figures_cover_only_the_sample_and_all_shards(self):
+        figures = broker_metrics.figures(broker_metrics.changes(self.scrape(10, 50, 7), self.scrape(210, 51, 607)))
+        self.assertEqual((figures["commit_p99_ms"], figures["commit_max_ms"]), (1, 250))
+        self.assertEqual(figures["zero_copy_percent"], 75)
+        self.assertEqual(figures["broker_metrics"]['corelane_commit_log_size_bytes{shard="0"}'], 4096)
+
+    def test_probe_reports_a_pause_of_the_machine_as_timer_delay(self):
+        # /tmp may be a tmpfs without direct I/O.
+        with tempfile.TemporaryDirectory(dir="/var/tmp") as name, HostProbe(*[pathlib.Path(name)] * 2) as probe:
+            time.sleep(0.1)
+            probe.process.send_signal(signal.SIGSTOP)
+            time.sleep(0.2)
+            probe.process.send_signal(signal.SIGCONT)
+            self.assertGreater(probe.stop()["timer_delay_max_ms"], 100)
 
 
 class Report(unittest.TestCase):

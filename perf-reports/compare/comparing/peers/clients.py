@@ -7,14 +7,15 @@ import shutil
 import subprocess
 import threading
 
-from testkit.packages import create_once, digest, run
+from testkit.packages import conda, create_once, digest, run
 from testkit.servers import Kafka
 
-from ..rkperf import Rkperf
 from ..script import COMPARE_DIR
 from .peer import LOAD_TIMEOUT_SECONDS, PeerError
 
 CLIENTS_DIR = COMPARE_DIR / "clients"
+# Distributions ship older versions, which leave Nagle's algorithm on.
+LIBRDKAFKA_RELEASE = "2.14.1"
 
 
 def remove_timer_slack():
@@ -72,9 +73,19 @@ def default_java_clients(work, release):
     return ResidentClient(["java", *options, "-cp", f"{classes}:{kafka.jars}/*", "DefaultClients"])
 
 
+def c_program(work, name, *options):
+    """Builds NAME.c, next to the scripts, and returns the path of the binary."""
+    source = COMPARE_DIR / f"{name}.c"
+
+    def populate(directory):
+        run(["cc", "-O2", "-pthread", "-o", directory / name, source, *options])
+
+    return create_once(work / f"{name}-{digest(source, *options)}", populate) / name
+
+
 def rkperf(work):
-    directory = work / f"rkperf-{digest(COMPARE_DIR / 'rkperf.c')}"
-    return Rkperf(create_once(directory, lambda staging: Rkperf(staging).build())).binary
+    prefix = conda(work, "librdkafka", LIBRDKAFKA_RELEASE)
+    return c_program(work, "rkperf", f"-I{prefix}/include", f"-L{prefix}/lib", f"-Wl,-rpath,{prefix}/lib", "-lrdkafka")
 
 
 def go_client(work, name, requires=()):

@@ -8,7 +8,7 @@ from testkit import certificates
 
 from . import slow_disk
 from .kafka import Corelane, Kafka
-from .peer import SLOW_DISK, TLS_CLUSTER
+from .peer import PARALLEL_DISK, SLOW_DISK, TLS_CLUSTER
 
 TLS_PORT_OFFSET = 2
 
@@ -21,8 +21,8 @@ class OnSlowDisk:
 
     def prepare(self):
         self.disk = slow_disk.SlowDisk()
-        self.disk.mount(self.data, self.directory / "image")
-        self.conditions = slow_disk.calibrate(self.data, self.directory)
+        self.disk.mount(self.config.work, self.data, self.directory / "image", self.deployment == PARALLEL_DISK)
+        self.conditions = slow_disk.calibrate(self.config.work, self.data)
         super().prepare()
 
     def kill(self):
@@ -81,6 +81,14 @@ class KafkaOnSlowDisk(OnSlowDisk, Kafka):
     pass
 
 
+class CorelaneOnParallelDisk(OnSlowDisk, Corelane):
+    deployment = PARALLEL_DISK
+
+
+class KafkaOnParallelDisk(OnSlowDisk, Kafka):
+    deployment = PARALLEL_DISK
+
+
 class CorelaneCluster(TlsCluster, Corelane):
     records = {"warm-up": (250_000, 0)}
 
@@ -105,5 +113,5 @@ class KafkaCluster(TlsCluster, Kafka):
         super().prepare()
 
 
-CORELANE_DEPLOYMENTS = (CorelaneOnSlowDisk, CorelaneCluster)
-KAFKA_DEPLOYMENTS = (KafkaOnSlowDisk, KafkaCluster)
+CORELANE_DEPLOYMENTS = (CorelaneOnSlowDisk, CorelaneOnParallelDisk, CorelaneCluster)
+KAFKA_DEPLOYMENTS = (KafkaOnSlowDisk, KafkaOnParallelDisk, KafkaCluster)

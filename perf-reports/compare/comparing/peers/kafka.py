@@ -1,11 +1,15 @@
 """Corelane and Apache Kafka, driven by loadgen, librdkafka and the Java client."""
 
+import collections
 import time
 import urllib.request
 
 from testkit import servers
+from testkit.environment import BINARY
 
-from . import clients, parse
+from .. import host
+from ..workloads import BATCHED
+from . import broker_metrics, clients, parse
 from .measurement import execute
 from .peer import END_TO_END_RATE, KIB, PARTITIONS, Load, Peer, PeerError
 
@@ -18,15 +22,6 @@ QUICK_GROUPS = {"group.initial.rebalance.delay.ms": 200}
 IDEMPOTENT = ["acks=all", "linger.ms=5", "batch.size=16384", "enable.idempotence=true"]
 WARM_UP_REPEATS_MAX = 6
 ADMIN_PORT_OFFSET = 1
-# Maps Corelane's metrics to the names of counts per request.
-COUNTERS = {
-    "corelane_reactor_allocations_total": "allocations",
-    "corelane_commit_size_bytes_count": "commits",
-    "corelane_reactor_wakes_sent_total": "shard_wakes",
-    "corelane_reactor_polls_total": "polls",
-    "corelane_reactor_receives_total": "receives",
-    "corelane_produce_pipelined_total": "pipelined",
-}
 
 
 def until_steady(load):
@@ -126,8 +121,26 @@ class KafkaProtocolPeer(Peer):
     def idempotent(self, topic, records, durability=None):
         """Returns a load from an idempotent librdkafka producer with Java's default batch size."""
         self.create_topic(topic, durability=durability)
-        arguments = ["produce", self.broker.address, topic, self.scaled(records), KIB, 0, *IDEMPOTENT]
-        return Load([clients.rkperf(self.config.work), *arguments], parse.rkperf, KIB)
+        return self.rkperf("produce", topic, self.scaled(records), KIB, 0, *IDEMPOTENT)
+
+    def rkperf(self, mode, topic, *arguments):
+        command = [clients.rkperf(self.config.work), mode, self.broker.address, topic, *arguments]
+        return Load(command, parse.rkperf, KIB)
+
+    def cold_reader(self, topic, bytes_per_second, seconds):
+        """Fills a topic and evicts it from memory. Returns a load that reads it for at least `seconds`."""
+        self.create_topic(topic)
+        records = int(bytes_per_second * seconds / KIB)
+        execute(self.rkperf("produce", topic, records, KIB, 0, *BATCHED))
+        self.empty_caches()
+        # By default, librdkafka fetches 64 MB at once and then pauses for a second.
+        steady = ["queued.max.messages.kbytes=16384", "fetch.queue.backoff.ms=10"]
+        reader = self.rkperf("consume", topic, records, PARTITIONS, *steady)
+        reader.environment["RKPERF_READ_BYTES_S"] = str(bytes_per_second)
+        return reader
+
+    def empty_caches(self):
+        host.evict(self.data)
 
     def load(self, workload, command, *arguments, size):
         self.create_topic(workload)
@@ -143,14 +156,16 @@ class KafkaProtocolPeer(Peer):
     def consume(self):
         return self.load("produce-1k", "consume", size=KIB)
 
-    def fixed_rate(self, topic, rate, records):
+    def fixed_rate(self, topic, rate, records, command="latency"):
+        """Returns a load that measures latency: until a consumer has the record, or with "produce" until its ack."""
         arrivals = ["--rate", rate, "--arrivals", "constant", "--records", records, "--size", KIB]
-        return self.load(topic, "latency", "--partitions", PARTITIONS, "--acks", "all", *arrivals, size=KIB)
+        return self.load(topic, command, "--partitions", PARTITIONS, "--acks", "all", *arrivals, size=KIB)
 
     def end_to_end(self):
-        # A JVM may have to recompile this path after the previous round's other workloads.
-        execute(self.fixed_rate("warm-up-small", 3 * END_TO_END_RATE, self.scaled(5 * END_TO_END_RATE)))
-        self.wait_until_idle()
+        if self.warms_up:
+            # A JVM may have to recompile this path after the previous round's other workloads.
+            execute(self.fixed_rate("warm-up-small", 3 * END_TO_END_RATE, self.scaled(5 * END_TO_END_RATE)))
+            self.wait_until_idle()
         return self.fixed_rate("end-to-end", END_TO_END_RATE, self.end_to_end_records())
 
 
@@ -164,20 +179,23 @@ class Corelane(KafkaProtocolPeer):
         "produce-1k": (2_000_000, 0),
         "produce-100b": (6_000_000, 0),
     }
-    options = ()
+    binary, options = BINARY, ()
 
     def create_node(self, port):
         settings = QUICK_GROUPS | {"admin.listener": f"127.0.0.1:{port + ADMIN_PORT_OFFSET}"}
         return servers.Corelane(self.config.work, port, self.binary, self.options, settings)
 
-    def counters(self):
-        counts, opener = {}, urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    def empty_caches(self):
+        self.restart()
+        super().empty_caches()
+
+    def scrape(self):
+        """Returns the sums over all nodes."""
+        sums, opener = collections.Counter(), urllib.request.build_opener(urllib.request.ProxyHandler({}))
         for node in self.nodes:
             with opener.open(f"http://{node.settings['admin.listener']}/metrics", timeout=30) as page:
-                for line in page.read().decode().splitlines():
-                    if name := COUNTERS.get(line.partition(" ")[0].partition("{")[0]):
-                        counts[name] = counts.get(name, 0) + float(line.split()[-1])
-        return counts
+                sums.update(broker_metrics.parse(page.read().decode()))
+        return sums
 
 
 class Kafka(KafkaProtocolPeer):

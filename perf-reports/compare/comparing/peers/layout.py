@@ -1,8 +1,8 @@
 """Defines the columns, charts and text of the `compare --peers` report, and adds finished runs to it."""
 
-from ..layout import RESOURCE_NOTE
 from ..report import Report, run_file_name
 from ..targets import Target, max_cpu, min_throughput
+from .clients import LIBRDKAFKA_RELEASE
 from .peer import REPORT_ORDER, STANDALONE
 from .workloads import WORKLOADS
 
@@ -15,10 +15,20 @@ COLUMNS = [
     ("cpu_s_per_gb", "broker CPU s/GB", 2),
     ("cpu_s_per_million", "broker CPU s/million records", 2),
     *((f"pass_{number}_cpu_s_per_gb", f"group {number}, broker CPU s/GB", 2) for number in (1, 2, 3)),
+    ("kernel_cpu_s_per_gb", "of broker CPU: kernel workers, s/GB", 2),
     ("host_cpu_s_per_gb", "whole machine, CPU s/GB", 2),
     ("p50_ms", "p50 ms", 2),
     ("p99_ms", "p99 ms", 2),
+    ("max_ms", "max ms", 1),
     ("mean_ms", "mean ms", 2),
+    ("commit_p99_ms", "commit p99, at most ms", 1),
+    ("commit_max_ms", "slowest commit, at most ms", 1),
+    ("long_polls", "long polls", 0),
+    ("preempted_polls", "preempted polls", 0),
+    ("probe_sync_p99_ms", "probe: sync p99 ms", 2),
+    ("probe_sync_max_ms", "probe: slowest sync ms", 1),
+    ("probe_timer_delay_max_ms", "probe: longest timer delay ms", 1),
+    ("zero_copy_percent", "zero-copy % of fetched bytes", 0),
     ("records_per_request", "records/request", 0),
     ("cpu_us_per_request", "broker CPU µs/request", 0),
     ("flushes_per_request", "device flushes/request", 2),
@@ -29,23 +39,30 @@ COLUMNS = [
     ("device_sync_ms", "device: sync p50 ms", 2),
     ("device_mb_s", "device: MB/s", 0),
     ("peak_mb", "peak RSS MB", 0),
+    ("rss_mb", "final RSS MB", 0),
+    ("page_cache_mb", "final page cache MB", 0),
+    ("device_written_mb", "MB written to the disk", 0),
     ("write_amplification", "disk bytes/payload byte", 2),
     ("device_flushes", "device flushes", 0),
     ("jit_percent", "JIT % of broker CPU", 0),
+    ("page_reports", "free page reports", 0),
     ("stolen_percent", "steal time %", 1),
 ]
 # The metrics that get a chart and a ratio to Corelane, by workload. They are also searched for Corelane's losses.
-LATENCY_ROWS = ("end-to-end", "end-to-end-5000")
+LATENCY_ROWS = [workload.name for workload in WORKLOADS if workload.probed]
 CHARTED = {
     "start": ["s"],
     "memory": ["start_mb"],
     "produce-1k": ["rec_s", "cpu_s_per_million", "peak_mb", "write_amplification"],
     **dict.fromkeys(LATENCY_ROWS, ["cpu_s_per_million", "p50_ms", "p99_ms"]),
+    # Its CPU time is mostly the reader's.
+    "beside-cold": ["p50_ms", "p99_ms"],
 }
 CHARTED_BY_DEFAULT = ["rec_s", "cpu_s_per_million"]
 # The metrics to leave out of each table. The throughput of end-to-end is an input, not a result.
-HIDDEN = {"start": [], **dict.fromkeys(LATENCY_ROWS, ["s", "rec_s", "MB_s", "cpu_s_per_gb", "mean_ms"])}
-HIDDEN_BY_DEFAULT = ["s"]
+HIDDEN_FOR_LATENCY = ["s", "rec_s", "MB_s", "cpu_s_per_gb", "kernel_cpu_s_per_gb", "mean_ms", "zero_copy_percent"]
+HIDDEN = {"start": [], **dict.fromkeys(LATENCY_ROWS, HIDDEN_FOR_LATENCY)}
+HIDDEN_BY_DEFAULT = "s max_ms commit_p99_ms commit_max_ms long_polls preempted_polls device_written_mb".split()
 # Left out where all brokers run, because few of their clients count requests. The run files have them.
 DETAILS = [metric for metric, _, _ in COLUMNS if metric.endswith("_per_request")] + ["host_cpu_s_per_gb"]
 TARGETS = {
@@ -75,13 +92,20 @@ INTRODUCTION = [
     "and gets new topics. RabbitMQ is compared with corelane-amqp, which has the same client. "
     "Ratios are Corelane's value divided by the other broker's, so a ratio above 1 favors Corelane for throughput, "
     "and a ratio below 1 favors it for CPU, time and memory.",
-    f"{RESOURCE_NOTE} Device flushes are counted by the kernel for the whole disk, and show which brokers fsync "
-    "before acknowledging. Dirty pages are flushed before each workload and are not counted.",
+    "Broker CPU is user plus system time, per 10⁹ bytes of payload or per million records. It includes the kernel's "
+    "workers, and the writeback of the pages that a workload leaves dirty. RSS excludes the page cache, which is shown "
+    "for the broker's data directory. Device flushes and writes are counted by the kernel for the whole disk, and show "
+    "which brokers fsync before acknowledging.",
+    "Beside each latency row, a probe without a broker writes and syncs 4 KiB every 20 ms, and measures how late a "
+    "timer fires on each core. A slow record is due to the host if a timer was as late, to the disk if a sync of the "
+    "probe was as slow, and otherwise to the broker or its client. A virtual disk can stall while the guest returns "
+    "free pages to its host, so these rows start once that has ended. Each of Corelane's run files holds its commit "
+    "and reactor metrics.",
     "Wake-ups are the voluntary context switches of the broker's threads. The figures for the whole machine include "
-    "the client, kernel workers and steal time. Only Corelane counts its allocations. Its RSS includes its cache, "
-    "and growing that cache costs CPU time: produce-burst includes this cost, and later rows mostly reuse the memory.",
+    "the client, kernel workers and steal time. Only Corelane counts its allocations.",
     "The slow-sync rows use ext4 on an emulated device, which keeps its data in memory, delays each flush by 1 ms, and "
-    "shares the cores too. In replicated-tls, three nodes with one shard or a 2 GB heap share the machine, clients and "
+    "shares the cores too. In slow-sync-parallel, it instead delays each write by 1 ms, and serves them in parallel. "
+    "In replicated-tls, three nodes with one shard or a 2 GB heap share the machine, clients and "
     "replication use TLS, min.insync.replicas is 2, and CPU and memory are sums. Kafka does not fsync in these rows.",
     "Kafka and RocketMQ are started once and suspended between rounds; the other brokers restart in every round. "
     "The JVMs are warmed up with 2 GB, counting replicas, and with the kinds of load that are measured. The JIT "
@@ -94,7 +118,8 @@ CLIENT_NOTES = {
     "Latency counts from the intended send time at a fixed rate, and from the hand-off to the producer otherwise.",
     "kafka": "Java rows: clients/DefaultClients.java, in one warmed-up JVM with the library of the Kafka release. It "
     "sets only addresses, serializers, the group, the start position and TLS. Records have 1 KiB and no key. Topics "
-    "have six partitions unless the title says otherwise. Connecting and joining a group are not timed.",
+    "have six partitions unless the title says otherwise. Connecting and joining a group are not timed. "
+    f"The librdkafka rows use version {LIBRDKAFKA_RELEASE}.",
     "redis-streams": "Redis: redis-benchmark with 10 connections and pipelines of 100 commands, one entry per command, "
     "to six streams. The consume and end-to-end workloads use clients/redis.",
     "nats": "NATS: clients/nats, which uses the official Go library, with 1,000 publishes in flight.",
@@ -104,6 +129,10 @@ CLIENT_NOTES = {
     "consumer that acknowledges every batch. RocketMQ maps its files, so its RSS includes page cache, also "
     "that of earlier rounds.",
 }
+
+
+def charted_metrics(workload):
+    return CHARTED.get(workload.name, CHARTED_BY_DEFAULT)
 
 
 def open_report(directory, date, setup, go_version):
@@ -124,7 +153,7 @@ def open_report(directory, date, setup, go_version):
     for workload in WORKLOADS:
         name = workload.name
         hidden = HIDDEN.get(name, HIDDEN_BY_DEFAULT) + ([] if workload.variants else DETAILS)
-        report.set_row(name, workload.title, CHARTED.get(name, CHARTED_BY_DEFAULT), hidden, TARGETS.get(name, []))
+        report.set_row(name, workload.title, charted_metrics(workload), hidden, TARGETS.get(name, []))
     return report
 
 

@@ -1,5 +1,6 @@
 """Runs a load against a peer and measures CPU time, memory and disk activity."""
 
+import contextlib
 import os
 import resource
 import statistics
@@ -8,11 +9,14 @@ import tempfile
 import time
 
 from .. import host
+from . import broker_metrics
 from .clients import remove_timer_slack
+from .host_probe import BLOCK_BYTES, HostProbe
 from .parse import ParseError
 from .peer import LOAD_TIMEOUT_SECONDS, PeerError
 
 JIT_THREADS = ("C1 CompilerThre", "C2 CompilerThre")
+PAGE_REPORTING_TIMEOUT_SECONDS = 40
 
 
 def cpu_seconds(pids):
@@ -68,10 +72,27 @@ def execute(load, on_warmed_up=lambda: None):
     return text
 
 
+@contextlib.contextmanager
+def in_background(load):
+    """Runs `load`, unless it is None, for the duration of the block. Raises PeerError if it ends before the block."""
+    if load is None:
+        yield
+        return
+    options = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL, "env": os.environ | load.environment}
+    with subprocess.Popen(list(map(str, load.command)), **options) as process:
+        try:
+            yield
+            if process.poll() is not None:
+                raise PeerError(f"the background load ended early with exit code {process.returncode}")
+        finally:
+            process.kill()
+
+
 class Counters:
     """The cumulative resource usage of a broker, its clients and the host at one instant."""
 
     def __init__(self, pids, device, resident_client=None):
+        self.kernel, self.page_reports = host.kernel_workers_cpu_seconds(), host.page_reports()
         self.wakeups = {thread: count for pid in pids for thread, count in host.wakeups(pid).items()}
         self.switches, self.read_mb = host.context_switches(), sum(host.disk_bytes(pid)[0] for pid in pids) / 1e6
         self.time, self.steal_timer = time.monotonic(), host.StealTimer()
@@ -84,55 +105,76 @@ class Counters:
         self.jit = sum(host.threads_cpu_seconds(pid, name) for pid in pids for name in JIT_THREADS)
 
 
-def measure(peer, load, settle_seconds=0):
+def measure(peer, load, settle_seconds=0, probed=False):
     """Runs a load against a running peer and returns its metrics.
 
-    The broker's usage includes `settle_seconds` after the load, in which it finishes deferred work such as writeback.
+    The broker's usage includes `settle_seconds` after the load, in which it finishes deferred work, and the writeback
+    of all pages that are still dirty then. Its CPU time includes that of all kernel workers. If `probed` is set, the
+    load starts once the host has settled, and a HostProbe runs beside it.
     """
     pids, device = peer.pids(), host.Device(peer.data)
     for pid in pids:
         host.reset_peak_memory(pid)
     # Flush earlier writes, so that they are not attributed to this workload.
     os.sync()
-    own_before = peer.counters()
-    starts = [Counters(pids, device)]
-    text = execute(load, lambda: starts.append(Counters(pids, device, load.client)))
-    before = starts[-1]
-    wall, steal = time.monotonic() - before.time, before.steal_timer.metrics()
-    time.sleep(settle_seconds)
-    after = Counters(pids, device, load.client)
-    counts = {name: count - own_before[name] for name, count in peer.counters().items()}
-    counts["wakeups"] = sum(count - before.wakeups.get(thread, 0) for thread, count in after.wakeups.items())
-    counts["switches"] = after.switches - before.switches
-    cpu, busy, client_cpu = after.cpu - before.cpu, after.busy - before.busy, after.client - before.client
+    if probed:
+        host.wait_for_page_reporting(PAGE_REPORTING_TIMEOUT_SECONDS * min(1, peer.config.scale))
+    with HostProbe(peer.config.work, peer.directory) if probed else contextlib.nullcontext() as probe:
+        scrape_before = peer.scrape()
+        starts = [Counters(pids, device)]
+        with in_background(load.background):
+            text = execute(load, lambda: starts.append(Counters(pids, device, load.client)))
+        before = starts[-1]
+        wall, steal = time.monotonic() - before.time, before.steal_timer.metrics()
+        probed_figures = probe.stop() if probe else {}
+        time.sleep(settle_seconds)
+        sync_started = time.thread_time()
+        os.sync()
+        sync_cpu = time.thread_time() - sync_started
+        after = Counters(pids, device, load.client)
+    changed = broker_metrics.changes(scrape_before, peer.scrape())
+    counts = broker_metrics.counts(changed)
+    counts.update(wakeups=host.increase(before.wakeups, after.wakeups), switches=after.switches - before.switches)
+    kernel_cpu = host.increase(before.kernel, after.kernel) + sync_cpu
+    cpu, busy, client_cpu = after.cpu - before.cpu + kernel_cpu, after.busy - before.busy, after.client - before.client
     # The difference is negative if the JVM has ended an idle compiler thread.
     jit = min(cpu, max(0, after.jit - before.jit))
     try:
         metrics = load.parse(load.output.read_text(encoding="utf-8") if load.output else text)
     except (ParseError, OSError, KeyError, ValueError) as error:
         raise PeerError(f"cannot parse the load generator's output: {error}") from error
-    records = metrics["records"]
+    records, probe_syncs = metrics["records"], probed_figures.pop("syncs", 0)
+    payload_gb = records * load.record_bytes / 1e9
     metrics.update(
         **steal,
+        **broker_metrics.figures(changed),
+        **{f"probe_{name}": value for name, value in probed_figures.items()},
         wall_s=wall,
         broker_cpu_s=cpu,
-        cpu_s_per_gb=(cpu - jit) / (records * load.record_bytes / 1e9),
+        cpu_s_per_gb=(cpu - jit) / payload_gb,
         cpu_s_per_million=(cpu - jit) / (records / 1e6),
+        kernel_cpu_s_per_gb=kernel_cpu / payload_gb,
         client_cpu_s=client_cpu,
         other_cpu_s=busy - cpu - client_cpu,
-        host_cpu_s_per_gb=busy / (records * load.record_bytes / 1e9),
+        host_cpu_s_per_gb=busy / payload_gb,
         read_mb=after.read_mb - before.read_mb,
         peak_mb=memory_mb(pids, "VmHWM"),
+        rss_mb=memory_mb(pids),
+        page_cache_mb=host.page_cache_mb(peer.data),
         written_mb=after.written_mb - before.written_mb,
     )
+    if after.page_reports is not None:
+        metrics["page_reports"] = after.page_reports - before.page_reports
     if after.jit and cpu:
         metrics["jit_percent"] = 100 * jit / cpu
     if before.disk and after.disk:
-        metrics["device_flushes"] = counts["flushes"] = after.disk["flushes"] - before.disk["flushes"]
+        # The difference is negative on a device without a write cache, which gets no flushes.
+        flushes = after.disk["flushes"] - before.disk["flushes"] - probe_syncs
+        metrics["device_flushes"] = counts["flushes"] = max(0, flushes)
+        # Dirty pages of a load's own warm-up reach the disk later, so these figures cover the warm-up too.
+        written = after.disk["written_bytes"] - starts[0].disk["written_bytes"] - probe_syncs * BLOCK_BYTES
+        metrics["device_written_mb"] = written / 1e6
         if settle_seconds:
-            os.sync()
-            # Dirty pages of a load's own warm-up reach the disk later, so this figure covers the warm-up too.
-            written = device.counters()["written_bytes"] - starts[0].disk["written_bytes"]
             metrics["write_amplification"] = written / ((records + load.warm_up_records) * load.record_bytes)
     if requests := metrics.get("requests"):
         counts.update(records=records, cpu_us=(cpu - jit) * 1e6)
@@ -144,9 +186,11 @@ def combine(passes):
     """Returns the metrics of consecutive loads of equal size, with the CPU time and disk reads of each."""
     if len(passes) == 1:
         return passes[0]
-    totals = "records requests seconds wall_s read_mb written_mb device_flushes stolen_ticks".split()
-    totals += ["broker_cpu_s", "client_cpu_s", "other_cpu_s"]
-    rules = dict.fromkeys(totals, sum) | dict.fromkeys(["rec_s", "MB_s"], statistics.harmonic_mean) | {"peak_mb": max}
+    totals = "records requests seconds wall_s read_mb written_mb device_written_mb device_flushes stolen_ticks".split()
+    totals += ["broker_cpu_s", "client_cpu_s", "other_cpu_s", "long_polls", "preempted_polls", "page_reports"]
+    rules = dict.fromkeys(totals, sum) | dict.fromkeys(["rec_s", "MB_s"], statistics.harmonic_mean)
+    rules |= dict.fromkeys(["peak_mb", "commit_max_ms"], max) | {"broker_metrics": list}
+    rules |= dict.fromkeys(["rss_mb", "page_cache_mb"], lambda values: values[-1])
     metrics = {name: rules.get(name, statistics.mean)([each.get(name, 0) for each in passes]) for name in passes[0]}
     for number, each in enumerate(passes, 1):
         metrics.update({f"pass_{number}_{name}": each[name] for name in ("cpu_s_per_gb", "read_mb")})

@@ -18,11 +18,12 @@ from .. import host
 KIB = 1024
 PARTITIONS = 6
 END_TO_END_RATE = 1000
-END_TO_END_SECONDS = 5
+END_TO_END_SECONDS = 8
 LOAD_TIMEOUT_SECONDS = 150
 
 # The deployments that workloads run on.
 STANDALONE, SLOW_DISK, TLS_CLUSTER = "standalone", "slow-disk", "tls-cluster"
+PARALLEL_DISK = "parallel-disk"
 
 REPORT_ORDER = ("corelane", "kafka", "redis-streams", "nats", "rocketmq", "corelane-amqp", "rabbitmq")
 
@@ -54,6 +55,8 @@ class Load:
     client: object = None
     # The records that such a client sends before the measurement begins.
     warm_up_records: int = 0
+    # Another Load, which runs for as long as this one and is not measured.
+    background: object = None
 
 
 def process_tree(pids):
@@ -87,6 +90,8 @@ class Peer:
     conditions = {}
     # Whether the broker is suspended between rounds instead of restarted, so that a JVM keeps its compiled code.
     stays_warm = False
+    # Whether the broker gets any load before the measured one.
+    warms_up = True
 
     def __init__(self, config, durable=False):
         self.config, self.durable = config, durable
@@ -142,8 +147,8 @@ class Peer:
     def discard_messages(self):
         """Makes the next workloads of a broker that stays warm start without messages."""
 
-    def counters(self):
-        """Returns the broker's own cumulative counters by name. Each is reported per request."""
+    def scrape(self):
+        """Returns Corelane's own metrics, as described in broker_metrics.py."""
         return {}
 
     def produce(self, workload, size):
@@ -188,10 +193,26 @@ class Peer:
         os.sync()
         started = time.monotonic()
         self.spawn()
+        self.wait_until_ready()
+        return time.monotonic() - started
+
+    def restart(self):
+        """Shuts the peer down gracefully, and starts it again with its data."""
+        for process in self.processes:
+            process.terminate()
+        for process in self.processes:
+            process.wait(60)
+        self.processes, self.commands = [], []
+        self.wait_for_port()
+        self.spawn()
+        self.wait_until_ready()
+
+    def wait_until_ready(self):
+        started = time.monotonic()
         while True:
             try:
                 self.send_first_message()
-                return time.monotonic() - started
+                return
             except (OSError, ProtocolError) as error:
                 has_exited = any(process.poll() is not None for process in self.processes)
                 if has_exited or time.monotonic() - started > 120:

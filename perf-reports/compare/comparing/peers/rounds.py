@@ -27,6 +27,7 @@ DEFAULT_PEERS = "kafka,nats,rocketmq,rabbitmq"
 WRITEBACK_SECONDS = 1
 ERRORS = (PeerError, packages.PackageError, ProtocolError, OSError)
 LOGGED_METRICS = "s start_mb rec_s MB_s cpu_s_per_million p50_ms p99_ms peak_mb jit_percent stolen_percent".split()
+LOGGED_METRICS += ["probe_sync_max_ms", "page_reports"]
 
 
 def missing_workloads(report, workloads, peer, round_number):
@@ -52,6 +53,26 @@ def run_rounds(report, workloads, peers, round_count, run_peer):
     return missing_count
 
 
+def with_needs(workloads):
+    """Returns the workloads with a load among `workloads` and their needs, in the order in which they run."""
+    needed = {name for workload in workloads for name in (workload.name, *workload.needs)}
+    return [workload for workload in WORKLOADS if workload.create_load and workload.name in needed]
+
+
+def warm_up(peer, workloads):
+    for load in peer.warm_ups(workloads):
+        execute(load)
+
+
+def set_aside(peer):
+    """Frees the machine for another peer, by suspending this one if it stays warm and by deleting it otherwise."""
+    if peer.stays_warm:
+        peer.discard_messages()
+        peer.suspend()
+    else:
+        peer.wipe()
+
+
 class PeerRun:
     """One run of one peer. Afterwards, every requested workload is in either `samples` or `failures`."""
 
@@ -74,10 +95,8 @@ class PeerRun:
         self.log(f"{self.peer.variant} {workload_name}: failed: {error}")
 
     def run(self, workloads):
-        requested = {workload.name for workload in workloads}
-        needed = requested.union(*(workload.needs for workload in workloads))
-        with_load = [workload for workload in WORKLOADS if workload.create_load and workload.name in needed]
-        is_suspended = False
+        requested, with_load = {workload.name for workload in workloads}, with_needs(workloads)
+        is_set_aside = False
         try:
             if self.peer.processes:
                 self.peer.resume()
@@ -85,17 +104,16 @@ class PeerRun:
                 self.start(requested, with_load)
             for workload in with_load:
                 self.run_workload(workload, record=workload.name in requested)
-            if self.peer.stays_warm and with_load and not self.failures:
-                self.peer.discard_messages()
-                self.peer.suspend()
-                is_suspended = True
+            if with_load and not self.failures:
+                set_aside(self.peer)
+                is_set_aside = True
         except ERRORS as error:
             finished = {sample["row"] for sample in self.samples} | set(self.failures)
             for workload in workloads:
                 if workload.name not in finished:
                     self.record_failure(workload.name, error)
         finally:
-            if not is_suspended:
+            if not is_set_aside:
                 self.peer.wipe()
         return self
 
@@ -107,9 +125,8 @@ class PeerRun:
         if "memory" in requested:
             time.sleep(SETTLE_SECONDS)
             self.record_sample("memory", {"start_mb": memory_mb(self.peer.pids())})
-        if with_load:
-            for load in self.peer.warm_ups(with_load):
-                execute(load)
+        if with_load and self.peer.warms_up:
+            warm_up(self.peer, with_load)
 
     def run_workload(self, workload, record):
         try:
@@ -117,7 +134,7 @@ class PeerRun:
             created = workload.create_load(self.peer)
             loads = created if isinstance(created, list) else [created]
             settle_seconds = WRITEBACK_SECONDS * min(1, self.peer.config.scale) if workload.writes else 0
-            metrics = combine([measure(self.peer, load, settle_seconds) for load in loads])
+            metrics = combine([measure(self.peer, load, settle_seconds, workload.probed) for load in loads])
             if record:
                 self.record_sample(workload.name, metrics | self.peer.conditions, loads[0])
         except ERRORS as error:

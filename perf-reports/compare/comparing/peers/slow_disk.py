@@ -1,16 +1,16 @@
-"""A block device whose flushes take 1 ms: a loop device on the file that slow_file.c serves.
+"""A block device whose syncs take 1 ms: a loop device on the file that slow_file.c serves.
 
 Needs root, /dev/fuse, loop devices and mkfs.ext4.
 """
 
 import contextlib
-import re
 import subprocess
 import time
 
 from testkit.packages import run
 
-from ..script import COMPARE_DIR
+from .clients import c_program
+from .host_probe import HostProbe
 from .peer import PeerError
 
 SIZE_BYTES = 4 << 30
@@ -18,17 +18,14 @@ FLUSH_US = 1000
 CALIBRATION_MIB = 128
 
 
-def build(name, directory):
-    run(["cc", "-O2", "-o", directory / name, COMPARE_DIR / f"{name}.c"])
-    return directory / name
-
-
 class SlowDisk(contextlib.ExitStack):
     """`close` unmounts the disk and frees its memory, also after `mount` has failed."""
 
-    def mount(self, directory, image):
+    def mount(self, work, directory, image, is_parallel):
+        """Mounts a device that flushes serially, or one that completes each write after 1 ms, in parallel."""
         image.touch()
-        command = [build("slow_file", image.parent), image, str(SIZE_BYTES), str(FLUSH_US)]
+        mode = "parallel" if is_parallel else "serial"
+        command = [c_program(work, "slow_file"), image, str(SIZE_BYTES), str(FLUSH_US), mode]
         # The server has its own session, because it must survive Ctrl-C until ext4 is unmounted.
         options = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "start_new_session": True}
         server = self.enter_context(subprocess.Popen(command, text=True, **options))
@@ -39,14 +36,17 @@ class SlowDisk(contextlib.ExitStack):
         run(["mkfs.ext4", "-q", "-F", "-E", "nodiscard,lazy_journal_init", image])
         run(["mount", "-o", "loop,noinit_itable", image, directory])
         self.callback(run, ["umount", "--lazy", directory])
+        if is_parallel:
+            device = run(["findmnt", "--noheadings", "--output", "SOURCE", directory]).strip()
+            run(["losetup", "--direct-io=on", device])
 
 
-def calibrate(directory, build_directory):
+def calibrate(work, directory):
     """Returns the median time of a 4 KiB write with its sync, and the bandwidth of direct writes, in `directory`."""
-    file = directory / "calibration"
-    latencies = run([build("fsync_latency", build_directory), file, "0.2", "0"])
-    started = time.monotonic()
+    with HostProbe(work, directory, seconds=0.2, pause_us=0) as probe:
+        sync_ms = probe.wait()["sync_p50_ms"]
+    file, started = directory / "calibration", time.monotonic()
     run(["dd", "if=/dev/zero", f"of={file}", "bs=1M", f"count={CALIBRATION_MIB}", "oflag=direct", "conv=fdatasync"])
     bandwidth = (CALIBRATION_MIB << 20) / 1e6 / (time.monotonic() - started)
     file.unlink()
-    return {"device_sync_ms": float(re.search(r"p50 (\S+)", latencies)[1]), "device_mb_s": bandwidth}
+    return {"device_sync_ms": sync_ms, "device_mb_s": bandwidth}

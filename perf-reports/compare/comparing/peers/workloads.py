@@ -4,11 +4,13 @@ import dataclasses
 import time
 from typing import Callable
 
-from .peer import END_TO_END_RATE, KIB, SLOW_DISK, STANDALONE, TLS_CLUSTER, Load, Peer
+from ..workloads import BATCHED, RANDOM_PARTITIONS
+from .peer import END_TO_END_RATE, KIB, PARALLEL_DISK, SLOW_DISK, STANDALONE, TLS_CLUSTER, Load, Peer
 
 SETTLE_SECONDS = 2
 LAG_SECONDS = 5
 HIGH_RATE, HIGH_RATE_SECONDS = 5000, 3
+CATCH_UP_BYTES_PER_SECOND, CATCH_UP_SECONDS = 200_000_000, 5
 BOTH = ("corelane", "kafka")
 ALL_KAFKA = (*BOTH, "kafka-durable")
 
@@ -26,8 +28,10 @@ class Workload:
     # The client of Corelane and Kafka, which determines their warm-up.
     client: str = "loadgen"
     deployment: str = STANDALONE
-    # Whether the measurement includes the writeback after the load.
+    # Whether the measurement includes the broker's deferred writes after the load.
     writes: bool = False
+    # Whether the disk and the scheduler are probed beside the load.
+    probed: bool = False
 
     def applies_to(self, peer):
         if peer.deployment != self.deployment or (peer.durable and not self.create_load):
@@ -66,20 +70,36 @@ def lagging_groups(peer):
     return [peer.java("consume", "produce-burst", 1, peer.records["produce-burst"][0])] * 3
 
 
+def beside_cold(peer):
+    records = peer.scaled(END_TO_END_RATE * CATCH_UP_SECONDS)
+    # The reader has data for two more seconds, in which the producer starts and ends.
+    seconds = records / END_TO_END_RATE + 2
+    reader = peer.cold_reader("cold", CATCH_UP_BYTES_PER_SECOND * min(1, peer.config.scale), seconds)
+    return dataclasses.replace(peer.fixed_rate("beside-cold", END_TO_END_RATE, records, "produce"), background=reader)
+
+
+def many_partitions(peer):
+    peer.create_topic("partitions-5000", 5000)
+    return peer.rkperf("produce", "partitions-5000", peer.scaled(400_000), KIB, 0, *BATCHED, *RANDOM_PARTITIONS)
+
+
 WORKLOADS = [
     Workload("start", "Time from first start to the first acknowledged message"),
     Workload("memory", f"Resident memory {SETTLE_SECONDS} s after the first message"),
     # Latency runs before throughput, because a disk that is still writing gigabytes delays every fsync.
     Workload(
-        "end-to-end", f"End-to-end latency at {END_TO_END_RATE:,} records/s, 1 KiB", lambda peer: peer.end_to_end()
+        "end-to-end",
+        f"End-to-end latency at {END_TO_END_RATE:,} records/s, 1 KiB",
+        lambda peer: peer.end_to_end(),
+        probed=True,
     ),
     Workload(
         "end-to-end-5000",
         f"End-to-end latency at {HIGH_RATE:,} records/s, 1 KiB",
         lambda peer: peer.fixed_rate("end-to-end-5000", HIGH_RATE, peer.scaled(HIGH_RATE * HIGH_RATE_SECONDS)),
         variants=ALL_KAFKA,
+        probed=True,
     ),
-    # Corelane's cache grows during this workload, which costs page faults.
     bulk("produce-burst", "Produce the first GB after a quiet period, 1 KiB records", KIB, BOTH),
     Workload(
         "lagging-groups",
@@ -106,7 +126,6 @@ WORKLOADS = [
     java_consumers("java-16", "A group of sixteen Java consumers with default settings", 16, 600_000),
     idempotent("idempotent", ""),
     idempotent("idempotent-async", ", durability=async", "async"),
-    # These run last, because their reads miss Corelane's cache, which then grows during any workload that follows.
     bulk("produce-1k", "Produce throughput, 1 KiB records", KIB),
     Workload(
         "consume", "Consume the 1 KiB records that were just produced", lambda peer: peer.consume(), ("produce-1k",)
@@ -118,8 +137,27 @@ WORKLOADS = [
         ("produce-1k", "consume"),
         variants=ALL_KAFKA,
     ),
+    Workload(
+        "beside-cold",
+        f"Produce latency at {END_TO_END_RATE:,} records/s beside a consumer that reads old data from the disk at "
+        f"{CATCH_UP_BYTES_PER_SECOND / 1e6:.0f} MB/s",
+        beside_cold,
+        variants=BOTH,
+        probed=True,
+    ),
+    # This runs last, because its partitions would add background work to the other workloads. Kafka needs minutes to
+    # create and delete them, so only `compare` without --peers runs it with that many.
+    Workload(
+        "partitions-5000",
+        "Produce to 5,000 partitions, librdkafka",
+        many_partitions,
+        variants=("corelane",),
+        client="librdkafka",
+        writes=True,
+    ),
     idempotent("slow-sync", ", 1 ms syncs", deployment=SLOW_DISK),
     idempotent("slow-sync-async", ", 1 ms syncs, durability=async", "async", SLOW_DISK),
+    idempotent("slow-sync-parallel", ", 1 ms syncs in parallel", deployment=PARALLEL_DISK),
     java_producers(
         "replicated-tls",
         "One Java producer with default settings, three replicas, TLS",
