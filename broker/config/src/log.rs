@@ -28,6 +28,16 @@ choice! {
 }
 
 choice! {
+    /// The replicas that a publisher waits for, if its protocol has no `acks`.
+    pub enum Replication {
+        /// As many as with `acks=all`.
+        Sync = "sync",
+        /// Only the leader, as with `acks=1`.
+        Async = "async",
+    }
+}
+
+choice! {
     /// The meaning of record timestamps (KIP-32).
     pub enum TimestampType {
         /// The timestamp set by the producer.

@@ -25,7 +25,9 @@ use broker_filter::Filter;
 
 use crate::Settings;
 use crate::definition::{Check, Definition, IgnoredList, InvalidValue, Scope, Synonym, elements, settings};
-use crate::log::{CLEANUP_POLICIES, CompressionType, Durability, TimestampType, UNSUPPORTED_DURABILITY};
+use crate::log::{
+    CLEANUP_POLICIES, CompressionType, Durability, Replication, TimestampType, UNSUPPORTED_DURABILITY,
+};
 
 /// Validated setting values, keyed by setting name.
 pub type Overrides = BTreeMap<String, String>;
@@ -38,6 +40,9 @@ pub const ROCKETMQ_GROUP: &str = "rocketmq.group";
 
 /// The setting that selects what an acknowledgement guarantees.
 pub const DURABILITY: &str = "durability";
+
+/// The setting that selects whether publishers without `acks` wait for the followers.
+const REPLICATION: &str = "replication";
 
 /// The lowest `flush.ms` that early acknowledgements satisfy. They stop once a record has been unsynced for so long.
 const ASYNC_FLUSH_MS_MIN: i64 = 100;
@@ -226,6 +231,11 @@ settings! {
         "durability" => durability: Durability = Some("fsync"), scope: Scope::Topic,
             check: Check::OneOf(Durability::WORDS), unsupported: &[UNSUPPORTED_DURABILITY],
             synonyms: &[Synonym::same("durability")];
+        /// The replicas that AMQP, STOMP and RocketMQ publishers wait for. With sync, they wait as with acks=all. With
+        /// async, plain publishes wait only for the leader, as with acks=1, and a failover can lose them. It does not
+        /// affect Kafka or MQTT clients. The topic of an AMQP queue follows the policy of its queue instead.
+        "replication" => replication: Replication = Some("sync"), scope: Scope::Topic,
+            check: Check::OneOf(Replication::WORDS);
     }
 }
 
@@ -261,6 +271,11 @@ impl TopicConfig {
         self.durability == Durability::Async && self.flush_messages > 1 && self.flush_ms >= ASYNC_FLUSH_MS_MIN
     }
 
+    /// Returns whether the settings allow acknowledgements before the commit (`replication=async`).
+    pub fn has_async_replication(&self) -> bool {
+        self.replication == Replication::Async
+    }
+
     /// Validates the settings of a memory topic, which has neither files nor followers.
     fn check_in_memory(&self) -> Result<(), String> {
         let conflicts = [
@@ -270,6 +285,7 @@ impl TopicConfig {
             (self.delay_enable, "delay.enable=true"),
             (self.dedup_window_ms > 0, "dedup.window.ms"),
             (self.index_keys, "index.keys=true"),
+            (self.has_async_replication(), "replication=async"),
             (self.accepts_dead_letters, "errors.deadletterqueue.group.enable=true"),
         ];
         let conflict = conflicts.into_iter().find(|(is_set, _)| *is_set);
@@ -371,6 +387,9 @@ pub fn check_resolved(overrides: &Overrides, config: Option<&TopicConfig>) -> Re
     check_consistency(overrides)?;
     config.filter(|config| config.is_in_memory()).map_or(Ok(()), TopicConfig::check_in_memory)?;
     config.filter(|config| config.remote_storage).map_or(Ok(()), TopicConfig::check_tiering)?;
+    if config.is_some_and(|config| config.has_async_replication() && config.dedup_window_ms > 0) {
+        return Err("replication=async cannot be combined with dedup.window.ms".to_owned());
+    }
     let Some(config) = config.filter(|config| config.hides_records() && config.is_compacted()) else {
         return Ok(());
     };
@@ -386,6 +405,11 @@ pub fn is_in_memory(overrides: &Overrides) -> bool {
 /// Returns whether a setting is `durability=memory`.
 pub fn selects_memory(name: &str, value: Option<&str>) -> bool {
     name == DURABILITY && value.map(str::trim) == Some("memory")
+}
+
+/// Returns whether a topic's overrides select `replication=async`. No other layer can do so.
+pub fn has_async_replication(overrides: &Overrides) -> bool {
+    overrides.get(REPLICATION).is_some_and(|value| value.trim() == "async")
 }
 
 /// Returns whether a topic's overrides enable `retention.consumed`.

@@ -139,28 +139,31 @@ impl Topology {
     /// Returns `fsync`, `async` or `memory`. A stored queue follows its policy or, with `x-source`, its topic.
     pub fn durability(&self, queue: &QueueDefinition) -> &'static str {
         match queue.topic().and_then(|id| self.image.topic_by_id(&id)) {
-            _ if self.async_topic(queue).is_some() => "async",
+            _ if self.candidate_topic(queue).is_some_and(|topic| self.image.is_async(topic)) => "async",
             Some(topic) if !topic.config.is_in_memory() => "fsync",
             _ => "memory",
         }
     }
 
-    /// Returns whether a queue may confirm messages before they are synced. Length limits, a time to live of 0, delays
-    /// and deduplication decide on committed messages.
-    pub(crate) fn confirms_early(&self, queue: &QueueDefinition) -> bool {
-        let settings = &queue.settings;
-        self.async_topic(queue).is_some_and(|topic| !topic.config.hides_records())
-            && settings.length_max.or(settings.bytes_max).is_none()
-            && settings.message_ttl_ms != Some(0)
+    /// Returns `async` if the queue confirms plain publishes without its followers, and otherwise `sync`.
+    pub fn replication(&self, queue: &QueueDefinition) -> &'static str {
+        let is_async = |topic| self.image.has_async_replication(topic) && queue.allows_early_confirms(topic);
+        if self.candidate_topic(queue).is_some_and(is_async) { "async" } else { "sync" }
     }
 
-    fn async_topic(&self, queue: &QueueDefinition) -> Option<&Topic> {
-        // Most queues need no lookup.
-        let id = queue
-            .topic()
-            .filter(|id| queue.settings.is_async || queue.storage == QueueStorage::Source(*id))?;
-        let topic: &Topic = self.image.topic_by_id(&id)?;
-        self.image.is_async(topic).then_some(topic)
+    /// Returns whether a queue may confirm messages before they are synced, or before they are replicated.
+    pub(crate) fn confirms_early(&self, queue: &QueueDefinition) -> bool {
+        self.candidate_topic(queue).is_some_and(|topic| {
+            (self.image.is_async(topic) || self.image.has_async_replication(topic))
+                && queue.allows_early_confirms(topic)
+        })
+    }
+
+    /// Returns the topic of a queue that may be asynchronous. Most queues need no lookup.
+    fn candidate_topic(&self, queue: &QueueDefinition) -> Option<&Topic> {
+        let has_policy = queue.settings.is_async || queue.settings.has_async_replication;
+        let id = queue.topic().filter(|id| has_policy || queue.storage == QueueStorage::Source(*id))?;
+        self.image.topic_by_id(&id).map(AsRef::as_ref)
     }
 
     /// Returns the parts of a queue. There are none if the topic of its `x-source` was deleted.

@@ -12,7 +12,7 @@
 //! `__half_checks` holds no state, so only writes are forbidden there: they would forge check-backs.
 
 use broker_config::BrokerConfig;
-use broker_config::topic_config::Overrides;
+use broker_config::topic_config::{self, Overrides};
 use reactor::injected_bugs::{InjectedBug, is_injected};
 
 use crate::image::MetadataImage;
@@ -55,11 +55,15 @@ pub(crate) fn check(topic: &str, operation: Operation) -> Result<(), &'static st
     }
 }
 
-/// Checks that a topic's overrides cannot make `__half_checks` lose check-backs.
+/// Checks that a topic's overrides cannot make `__half_checks` lose check-backs, and that an internal topic, to
+/// which no client publishes, does not get `replication=async`.
 ///
 /// # Errors
 /// Returns a message for the client. The error code is `INVALID_CONFIG`.
 pub fn check_overrides(topic: &str, overrides: &Overrides) -> Result<(), String> {
+    if topic_name::is_internal(topic) && topic_config::has_async_replication(overrides) {
+        return Err("An internal topic cannot have replication=async.".to_owned());
+    }
     let is_compacted = overrides.get("cleanup.policy").is_some_and(|policy| policy.contains("compact"));
     if topic == HALF_CHECKS_TOPIC && is_compacted {
         return Err(format!(

@@ -247,6 +247,12 @@ reactor::metrics! {
         async_unclean_stop: Gauge => Storage Summed "corelane_async_unclean_stop"
             "data directories that were not closed cleanly before this start, after early acknowledgements"
             "above 0: [acknowledged records may be lost](../guides/async-durability.md#after-a-crash)";
+        async_replication_batches: Counter => Storage Summed "corelane_async_replication_batches_total"
+            "batches with `replication=async` that did not wait for the followers" "";
+        async_replication_waited_batches: Counter => Storage Summed "corelane_async_replication_waited_batches_total"
+            "batches with `replication=async` that waited for the followers, because too much was unreplicated or the \
+             leader was stepping down"
+            "grows steadily: the followers limit the publishers";
         key_index_bytes: Gauge => Storage Summed "corelane_key_index_bytes"
             "size of the files of the key indexes of this node's replicas"
             "";

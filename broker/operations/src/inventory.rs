@@ -117,6 +117,8 @@ pub struct QueueFigures {
     pub state: String,
     /// How durably the queue stores a message before it confirms it.
     pub durability: String,
+    /// `async` if the queue confirms messages without its followers, and otherwise `sync`.
+    pub replication: String,
     /// The number of consumers.
     pub consumers: Option<usize>,
     /// The sum of `ready` and `in_flight`.

@@ -641,8 +641,11 @@ fn hand_over(manager: &ReplicaManager, leader: &LeaderState, views: &[FollowerVi
         _ => {}
     }
     if leader.handover_since.get().is_some()
+        && !leader.awaits_unreplicated_acks()
         && members().filter(is_successor).any(|view| view.follower.end.get() == Some(log.end_offset()))
     {
+        // Appends may resume before the controller has bumped the epoch.
+        leader.status.unreplicated_acks.close();
         manager.request_from_controller(log.id(), LeaderRequest::Resign(epoch));
     }
 }
@@ -678,8 +681,10 @@ pub(crate) async fn hand_over_all(manager: &ReplicaManager) {
         let Some(log) = next else { break };
         last = Bound::Excluded(log);
         if let Some(leader) = manager.leader(log) {
+            leader.status.unreplicated_acks.close();
             check_leader(manager, &leader);
-            handovers.extend(leader.handover_since.get().map(|_| leader));
+            let must_wait = leader.handover_since.get().is_some() || leader.awaits_unreplicated_acks();
+            handovers.extend(must_wait.then_some(leader));
         }
         budget.step().await;
     }
@@ -688,7 +693,9 @@ pub(crate) async fn hand_over_all(manager: &ReplicaManager) {
     for leader in handovers {
         let (log, mut has_waited) = (leader.partition.log.id(), false);
         while started.elapsed() < SHUTDOWN_REPLICATION_TIMEOUT {
-            let is_done = !leader.is_current() && !manager.leaderless.borrow().contains(&log);
+            let is_done = !leader.is_current()
+                && !manager.leaderless.borrow().contains(&log)
+                && !leader.owes_final_end(manager);
             if (is_done && has_waited) || is_draining(&leader) {
                 last_progress = reactor::now();
             }
@@ -702,13 +709,14 @@ pub(crate) async fn hand_over_all(manager: &ReplicaManager) {
     }
 }
 
-/// Returns whether the leader has records that no ISR member has and is sending them to one. With `acks=1`,
-/// stepping down now would lose them.
+/// Returns whether the leader is sending records to the ISR that were acknowledged with `acks=1` or
+/// `replication=async`, and that stepping down now could lose.
 fn is_draining(leader: &LeaderState) -> bool {
     let members =
         || leader.followers.iter().filter(|follower| leader.tracker.borrow().isr().contains(follower.log));
     leader.is_current()
-        && members().all(|follower| follower.end.get() < Some(leader.acknowledged_end()))
+        && (leader.awaits_unreplicated_acks()
+            || members().all(|follower| follower.end.get() < Some(leader.acknowledged_end())))
         && members().any(|follower| follower.state.get().has_cursor())
 }
 

@@ -13,7 +13,9 @@ use broker_consensus::isr::leader::{DurableState, IsrTracker};
 use broker_consensus::isr::send_cursor::SendCursor;
 use broker_controller::commands::alter_partitions::LeaderRequest;
 use broker_shard::leader_status::{AppendMode, IsrHealth, LeaderStatus};
+use broker_shard::limits::VISIBILITY_TIMEOUT;
 use broker_shard::partition::{Leadership, Partition, Role};
+use broker_shard::unreplicated::UnreplicatedAcks;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::{Instant, Priority};
 use storage::types::{LeaderEpoch, LogId, Offset};
@@ -155,12 +157,14 @@ pub(crate) fn become_leader(manager: &Rc<ReplicaManager>, replica: &Rc<HostedRep
         append_mode: Cell::new(AppendMode::Paused),
         is_hidden: Cell::new(replica.partition.log.start_offset() < min_start_offset),
         is_established: Cell::new(false),
+        is_end_known: Cell::new(false),
         is_isolated: Cell::new(false),
         isr_health: Cell::new(IsrHealth::Healthy),
         replicated_log_start: Cell::new(Offset::ZERO),
         lowest_in_sync_end: Cell::new(Offset::ZERO),
         receipts_wanted_end: Cell::new(Offset::ZERO),
         early_end: Cell::new(Offset::ZERO),
+        unreplicated_acks: UnreplicatedAcks::default(),
         checks_requested: Cell::new(0),
         checks_confirmed: Cell::new(0),
         checks_awaited: Cell::new(0),
@@ -318,6 +322,10 @@ fn start_replication(
         last_alone: Cell::new(None),
     });
     replica.leader.replace(Some(Rc::clone(&leader)));
+    leader.tracker.borrow_mut().inherit_high_watermark(replica.partition.log.high_watermark());
+    if let Some((led_epoch, end)) = replica.final_end.get() {
+        leader.record_final_end(replica, led_epoch, end);
+    }
     for follower in &leader.followers {
         leader_stream::stream_to(manager, follower.peer).add(&leader, follower);
     }
@@ -403,12 +411,40 @@ impl LeaderState {
         is_healthy.get()
     }
 
+    /// Records the end with which the leader of `epoch` stopped leading. The caller must [`Self::advance`].
+    pub(crate) fn record_final_end(&self, replica: &HostedReplica, epoch: LeaderEpoch, end: Offset) {
+        // After a timed or unclean election, this log may have other records below that offset.
+        if replica.metadata.borrow().0.unproven_epoch <= epoch {
+            self.tracker.borrow_mut().record_final_end(epoch, end);
+        }
+    }
+
+    /// Returns whether a stopping node must stay until its successor has opened a session, and has thereby learned
+    /// the end of the log. The other replicas are too few to find it out with a commit.
+    pub(crate) fn owes_final_end(&self, manager: &ReplicaManager) -> bool {
+        let (tracker, image) = (self.tracker.borrow(), manager.shard.image());
+        let live = self
+            .followers
+            .iter()
+            .filter(|follower| tracker.isr().contains(follower.log) && image.is_shard_live(follower.peer));
+        live.count() < self.min_isr.get()
+            && manager.replica(self.partition.log.id()).is_some_and(|replica| {
+                replica.session.get().is_none_or(|(.., epoch)| epoch <= tracker.epoch())
+            })
+    }
+
     /// Records that a follower that has the marker has synced up to `end`.
     pub(crate) fn record_synced(&self, follower: &FollowerProgress, end: Offset) {
         follower.end.set(follower.end.get().max(Some(end)));
         let marker_epoch = self.tracker.borrow().epoch();
         self.tracker.borrow_mut().record_durable(follower.log, DurableState { marker_epoch, end });
         self.advance();
+    }
+
+    /// Returns whether a planned leader change must wait for records that were acknowledged with `replication=async`.
+    /// Only their commit ensures that every election quorum has them. Below the minimum ISR, it cannot happen.
+    pub(crate) fn awaits_unreplicated_acks(&self) -> bool {
+        self.partition.has_unreplicated_acks() && self.status.isr_health.get() != IsrHealth::BelowMinIsr
     }
 
     /// Returns the offset below which records may have been acknowledged with `acks=1`.
@@ -432,10 +468,12 @@ impl LeaderState {
             tracker.record_received(log.id(), self.status.receipts_wanted_end.get());
         }
         if self.status.early_end.replace(tracker.early_end()) < tracker.early_end() {
+            self.partition.expect_visible(tracker.early_end(), VISIBILITY_TIMEOUT);
             self.partition.notify_status_changed();
         }
-        if let Some(committed) = tracker.high_watermark() {
-            self.status.is_established.set(true);
+        self.status.is_established.set(tracker.high_watermark().is_some());
+        if let Some(committed) = tracker.known_end() {
+            self.status.is_end_known.set(true);
             if committed > log.high_watermark() {
                 self.partition.advance_high_watermark(committed);
             }

@@ -9,6 +9,8 @@ use broker_config::ids::NodeId;
 use reactor::sync::Notify;
 use storage::types::{LogId, Offset};
 
+use crate::unreplicated::UnreplicatedAcks;
+
 /// The logs of a shard that have changes to replicate: a new batch or a new log start offset.
 #[derive(Default)]
 pub struct ChangedLogs {
@@ -30,9 +32,11 @@ pub struct LeaderStatus {
     /// Whether the log still contains records that were deleted under the previous leader. No client is
     /// served during this short period.
     pub is_hidden: Cell<bool>,
-    /// Whether the epoch start marker is committed. Until then, the high watermark may be lower than one that
-    /// clients have already seen.
+    /// Whether the epoch start marker is committed.
     pub is_established: Cell<bool>,
+    /// Whether the high watermark has reached every end that earlier leaders have reported. This holds at the latest
+    /// once the leader is established.
+    pub is_end_known: Cell<bool>,
     /// Whether this node has lost contact with enough ISR members for them to elect another leader. Clients
     /// are then redirected, except for reads of committed records.
     pub is_isolated: Cell<bool>,
@@ -47,6 +51,8 @@ pub struct LeaderStatus {
     pub receipts_wanted_end: Cell<Offset>,
     /// The offset below which enough replicas hold the records for an early acknowledgement (decision 0111).
     pub early_end: Cell<Offset>,
+    /// The batches that are acknowledged without the followers (decision 0121).
+    pub unreplicated_acks: UnreplicatedAcks,
     /// The number of leadership checks requested so far. A check confirms that no other leader has been
     /// elected.
     pub checks_requested: Cell<u64>,

@@ -19,6 +19,7 @@ pub mod shard;
 pub mod share_state;
 pub mod traffic;
 pub mod transactions;
+pub mod unreplicated;
 pub mod validate;
 
 use wire::kafka::types::Uuid;

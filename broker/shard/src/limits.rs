@@ -203,10 +203,15 @@ pub const REMOTE_RETRY_DELAY: Duration = Duration::from_secs(1);
 pub const SEND_PART_BYTES: usize = 256;
 /// The number of a request's partitions that are processed between yield checks.
 pub const PARTITIONS_PER_YIELD: u32 = 16;
+/// The size of the uncommitted batches that a partition may acknowledge with `replication=async`.
+pub const UNREPLICATED_BYTES_MAX: usize = 4 << 20;
+/// How long such a batch may stay uncommitted before later ones wait for the followers, and readers no longer wait.
+pub const UNREPLICATED_AGE_MAX: Duration = Duration::from_secs(1);
 /// How long an early acknowledgement waits for receipts alone, before it also waits for the commit or a failure.
 pub const RECEIPT_WAIT: Duration = Duration::from_millis(10);
-/// How long a request waits for acknowledged records to become visible, before it fails with a retriable error.
-pub const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long after an acknowledgement readers wait for its records to become visible. After that, commits count as
+/// stalled, and readers get the high watermark.
+pub const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(5);
 /// For this long after a leadership change, a sequence gap gets a retriable error instead of an out-of-order
 /// error.
 pub const SEQUENCE_GAP_GRACE_PERIOD: Duration = Duration::from_secs(5);

@@ -5,6 +5,7 @@
 //! They wait on the high watermark, which equals the flushed offset if there is only one replica. A wait
 //! never outlasts the leader epoch in which it began.
 
+mod async_replication;
 mod corruption;
 mod deletion;
 mod early_acks;
@@ -18,6 +19,7 @@ mod remote_reads;
 mod remote_time_search;
 mod tiering;
 mod verification;
+mod visibility;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
@@ -49,6 +51,7 @@ pub use mirror::{AbortedBatches, MirrorError, MirrorWriter};
 pub use offsets::{LogBoundary, OffsetQuery, TimestampAndOffset};
 pub use reads::{Isolation, RackReplica, ReadOutcome, ReadSpec};
 pub use verification::{IdDigest, PendingVerification};
+pub use visibility::InvisibleAcks;
 
 /// A partition replica that this shard owns.
 pub struct Partition {
@@ -73,6 +76,7 @@ pub struct Partition {
     error_logged_at: Cell<Option<reactor::Instant>>,
     corruption: corruption::CorruptionState,
     early_acks: Cell<early_acks::EarlyAcks>,
+    visibility: visibility::Visibility,
     invisible: invisible_ranges::InvisibleRanges,
     tier: tiering::TierState,
     memory: memory::MemoryState,
@@ -177,8 +181,11 @@ impl Partition {
         leadership: Leadership,
     ) -> Partition {
         log.fence(leadership.epoch);
+        let visibility = visibility::Visibility::default();
+        visibility.reset(leadership.role, log.end_offset());
         Partition {
             id,
+            visibility,
             memory: memory::MemoryState::new(&log),
             early_acks: early_acks::EarlyAcks::starting_at(log.end_offset()),
             log,
@@ -241,6 +248,7 @@ impl Partition {
         self.log.fence(LeaderEpoch(new.epoch.0.saturating_add(i32::from(new.role == Role::Removed))));
         self.leader_status.take();
         self.early_acks.swap(&early_acks::EarlyAcks::starting_at(self.log.end_offset()));
+        self.visibility.reset(new.role, self.log.end_offset());
         self.verifications.take();
         self.invisible.clear();
         self.leadership_changed_at.set(Some(reactor::now()));
@@ -284,8 +292,8 @@ impl Partition {
         }
     }
 
-    /// Returns `OFFSET_NOT_AVAILABLE` while the high watermark may be lower than one that clients have
-    /// already seen (KIP-207).
+    /// Returns `OFFSET_NOT_AVAILABLE` until the epoch start marker is committed. A reader needs only
+    /// [`Self::check_end_known`].
     pub fn check_established(&self) -> Result<(), ErrorCode> {
         if self.status_is(|status| !status.is_established.get()) {
             Err(ErrorCode::OffsetNotAvailable)

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests should panic on unexpected errors")]
 
 mod async_durability;
+mod async_replication;
 mod backup;
 mod bucket;
 mod cli;

@@ -10,7 +10,7 @@ import { redriveQueue } from "./dead-letters.js";
 import { selector } from "./lists.js";
 import { messageRateChart } from "./overview.js";
 import { queueList } from "./queues.js";
-import { ASYNC_HINT, DEFAULT_EXCHANGE, flowButton, queueListRoute } from "./resources.js";
+import { DEFAULT_EXCHANGE, asyncTiles, flowButton, queueListRoute } from "./resources.js";
 import { routeTestButton } from "./route-test.js";
 import { chart, count, h, link, optionalColumn, route, size, statusLabel, table, tiles, warningCount } from "./view.js";
 
@@ -220,7 +220,7 @@ function queue(vhost, name) {
       Consumers: count(queue.consumers),
       Size: size(queue.size_bytes),
       ...(!queue.topic && { "Overflow on disk": size(queue.overflow_bytes) }),
-      ...(queue.durability === "async" && { Durability: h("span", { title: ASYNC_HINT }, "Async") }),
+      ...asyncTiles(queue),
       State: STATE.show(queue),
     });
     charts.add(queue);

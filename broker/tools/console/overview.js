@@ -122,7 +122,11 @@ export function overview() {
     });
     const internal =
       status.internal_partitions > 0 && h("small", {}, ` + ${count(status.internal_partitions)} internal`);
-    const asyncTopics = status.async_topics > 0 && h("small", {}, ` (${count(status.async_topics)} async)`);
+    const asyncCounts = [
+      status.async_topics > 0 && `${count(status.async_topics)} async`,
+      status.async_replication_topics > 0 && `${count(status.async_replication_topics)} with async replication`,
+    ].filter(Boolean);
+    const asyncTopics = asyncCounts.length > 0 && h("small", {}, ` (${asyncCounts.join(", ")})`);
     summary.show({
       Health: healthLabel(status.health),
       "Brokers running": `${status.brokers.filter((row) => row.state !== "down").length} of ${status.brokers.length}`,

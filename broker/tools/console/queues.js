@@ -18,10 +18,10 @@ const isMeasured = (value) => value != null;
 
 export const queues = (group, ...rest) => (group ? queue(group, ...rest) : queueList(...rest));
 
-function queueName({ group, queue: name, vhost, type, state, durability }) {
+function queueName({ group, queue: name, vhost, type, state, durability, replication }) {
   const label = state === "down" ? statusLabel(false, "down") : type === "stream" && type;
   const target = resourceLink({ kind: group ? "share-group" : "queue", vhost, name });
-  return [target, asyncNote({ durability }), label && h("small", { class: "name" }, label)];
+  return [target, asyncNote({ durability, replication }), label && h("small", { class: "name" }, label)];
 }
 
 export function queueList(protocol = "", vhost = "") {

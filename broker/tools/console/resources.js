@@ -4,8 +4,21 @@ import { h, optionalColumn, route } from "./view.js";
 
 export const RECORD_ID = /.-\d+-\d+$/;
 export const DEFAULT_EXCHANGE = "amq.default";
-export const ASYNC_HINT = "Records are acknowledged before they are synced to disk, so a crash can lose the latest ones.";
-export const asyncNote = ({ durability }) => (durability === "async" ? h("small", { title: ASYNC_HINT }, " async") : "");
+const ASYNC_HINT = "Records are acknowledged before they are synced to disk, so a crash can lose the latest ones.";
+const REPLICATION_HINT =
+  "AMQP, STOMP and RocketMQ messages are confirmed before they are replicated, so a failover can lose the latest ones.";
+
+/** Returns the mark of a topic or queue whose durability or replication is asynchronous. */
+export function asyncNote({ durability, replication }) {
+  const hints = [durability === "async" && ASYNC_HINT, replication === "async" && REPLICATION_HINT].filter(Boolean);
+  return hints.length > 0 ? h("small", { title: hints.join(" ") }, " async") : "";
+}
+
+/** Returns the summary tiles of such a topic or queue. */
+export const asyncTiles = ({ durability, replication }) => ({
+  ...(durability === "async" && { Durability: h("span", { title: ASYNC_HINT }, "Async") }),
+  ...(replication === "async" && { Replication: h("span", { title: REPLICATION_HINT }, "Async") }),
+});
 
 /** The label of each kind of resource, and the route of its page. */
 const KINDS = {

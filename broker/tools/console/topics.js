@@ -4,7 +4,7 @@ import { action } from "./action.js";
 import { POSITION_HINT, command, option, optionPerLine } from "./call.js";
 import { query } from "./query.js";
 import { records } from "./records.js";
-import { ASYNC_HINT, asyncNote, flowButton } from "./resources.js";
+import { asyncNote, asyncTiles, flowButton } from "./resources.js";
 import { quantityField, quantityValue, settingsPanel } from "./settings.js";
 import { halfMessages, timers } from "./timers.js";
 import { deleteTopic, usage } from "./topic-usage.js";
@@ -164,7 +164,7 @@ function topic(name, requestedTab, tabState) {
           ...(topic.settings.some((row) => row.setting === "durability" && row.value === "memory") && {
             Durability: "Memory only",
           }),
-          ...(topic.durability === "async" && { Durability: h("span", { title: ASYNC_HINT }, "Async") }),
+          ...asyncTiles(topic),
           In: rate("in_byte_rate"),
           Out: rate("out_byte_rate"),
         };

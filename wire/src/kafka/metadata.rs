@@ -84,6 +84,8 @@ messages! {
         is_view: bool [9+ tag 10000 ignorable],
         /// Corelane extension: whether the topic or its queue has `durability=async`. It requires `mark_views`.
         is_async: bool [9+ tag 10001 ignorable],
+        /// Corelane extension: whether the topic or its queue has `replication=async`. It requires `mark_views`.
+        has_async_replication: bool [9+ tag 10002 ignorable],
     }
 
     /// The leader and replicas of one partition.

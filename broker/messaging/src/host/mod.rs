@@ -238,14 +238,19 @@ async fn serve_query(
 ) -> Result<Response, StoreError> {
     let host = registry::host(messaging, part)?;
     let store = host.loaded().await?;
-    store::append::wait_confirmed_visible(&*store).await?;
+    let uncommitted = store::append::wait_confirmed_visible(&*store).await?;
     match query {
         Query::Status { is_use } => {
             if is_use {
                 host.record_use()?;
             }
-            host.status().map(|status| Response::Status(Box::new(status))).ok_or(StoreError::Unavailable)
+            let mut status = host.status().ok_or(StoreError::Unavailable)?;
+            // A deletion with `if-empty` must not discard confirmed messages.
+            status.depth.ready += uncommitted;
+            Ok(Response::Status(Box::new(status)))
         }
+        // The uncommitted messages would appear after the purge.
+        Query::Purge if uncommitted > 0 => Err(StoreError::Unavailable),
         Query::Purge => store.purge().await.map(Response::Purged),
         Query::Peek { count } => {
             let mut messages = store.peek(count).await?;

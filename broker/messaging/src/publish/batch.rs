@@ -55,7 +55,7 @@ pub(super) struct Records {
     shared: Vec<Rc<SharedMessage>>,
     /// An upper bound on the size of their records.
     shared_bytes: usize,
-    /// Whether any message must be committed before it is confirmed, even with `durability=async`.
+    /// Whether any message must be committed before it is confirmed, even by an asynchronous queue.
     pub(super) needs_commit: bool,
 }
 
@@ -93,7 +93,7 @@ impl PendingBatch {
 
     pub(super) fn push(&mut self, entry: &Entry<'_>) {
         let records = &mut self.records;
-        records.needs_commit |= entry.confirms.needs_commit();
+        records.needs_commit |= entry.confirms.needs_commit() || entry.queue.rule.is_some();
         if entry.shared.is_none() && records.shared.is_empty() {
             entry.message.push_to(&mut records.builder, entry.queue, entry.timestamp_ms);
         } else {

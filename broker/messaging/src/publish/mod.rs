@@ -148,8 +148,9 @@ impl Publisher {
         self.sender.confirms.stamp.set(Some(stamp));
     }
 
-    /// Sets whether queues with `durability=async` may confirm the following messages before they are synced. By default
-    /// they may not, which transactions need, and so does a caller that deletes the original of a confirmed message.
+    /// Sets whether queues with `durability=async` or `replication=async` may confirm the following messages before
+    /// they are committed. By default they may not, which transactions need, and so does a caller that deletes the
+    /// original of a confirmed message.
     pub fn allow_early_confirms(&self, is_allowed: bool) {
         self.sender.confirms.allows_early_confirms.set(is_allowed);
     }

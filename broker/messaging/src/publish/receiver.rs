@@ -38,7 +38,7 @@ pub(crate) struct Append {
     pub(crate) client: u32,
     /// The MQTT connections that sent the batch. If one has been replaced, the append fails with `FENCED_INSTANCE_ID`.
     pub(crate) stamps: Vec<Stamp>,
-    /// Whether the append may succeed before the batch is synced.
+    /// Whether the append may succeed before the batch is committed. The host applies the settings of the queue.
     pub(crate) may_ack_early: bool,
 }
 
@@ -47,7 +47,7 @@ pub(super) struct Senders {
     /// The client that is charged for the append.
     pub(super) client: ClientKey,
     pub(super) stamps: Vec<Stamp>,
-    /// Whether any of them needs its message to be committed, even with `durability=async`.
+    /// Whether any of them needs its message to be committed, even by an asynchronous queue.
     pub(super) needs_commit: bool,
 }
 

@@ -18,7 +18,7 @@ use crate::message::FORWARDED_HEADER;
 
 /// Appends a batch, and waits for a few seconds at most until it is committed. If the batch has a producer ID, a
 /// repetition succeeds without being appended, and has `is_duplicate` set. With `may_ack_early`, the call can return
-/// before the commit.
+/// before the commit, as far as the `durability` and `replication` of the partition's topic or queue allow.
 pub(crate) async fn append_to_partition(
     context: &Rc<Context>,
     partition: &Rc<Partition>,
@@ -37,20 +37,28 @@ pub(crate) async fn append_to_partition(
     } else {
         Purpose::Data
     };
-    let options = LocalOptions { client, purpose, may_ack_early, needs_timers: false };
+    let options = {
+        let image = context.shard.image();
+        let topic = may_ack_early.then(|| image.topic_by_id(&partition.id.topic)).flatten();
+        LocalOptions {
+            client,
+            purpose,
+            may_ack_early: topic.is_some_and(|topic| image.is_async(topic)),
+            may_ack_unreplicated: topic.is_some_and(|topic| image.has_async_replication(topic)),
+            needs_timers: false,
+        }
+    };
     local::append_and_wait(context, partition, batch, options, || ()).await.map_err(|error| match error {
         LocalAppendError::DiskFull => StoreError::DiskFull,
         LocalAppendError::Other(code) => code.into(),
     })
 }
 
-/// Waits until a store has the messages that were confirmed before this call. Only `durability=async` causes a wait.
-pub(crate) async fn wait_confirmed_visible(store: &dyn Store) -> Result<(), StoreError> {
-    let Some(partition) = store.partition().filter(|partition| partition.has_invisible_acks()) else {
-        return Ok(());
-    };
-    let visible = reactor::timeout(local::APPEND_TIMEOUT, partition.wait_acknowledged_visible());
-    Box::pin(visible).await.ok().and_then(Result::ok).ok_or(StoreError::Unavailable)
+/// Waits until a store has the messages that were confirmed before this call. Only `durability=async` and
+/// `replication=async` cause a wait. Returns an upper bound on the number that stalled commits still hold back.
+pub(crate) async fn wait_confirmed_visible(store: &dyn Store) -> Result<u64, StoreError> {
+    let Some(partition) = store.partition() else { return Ok(0) };
+    partition.settle_early_acks().await.map_err(|_| StoreError::Unavailable)
 }
 
 /// Returns whether a batch has forwarded messages. An outbox does not mix them with the messages of clients.

@@ -1,7 +1,7 @@
 //! Policies, which change the settings of the queues and exchanges whose names they match.
 
 use broker_filter::regex::NameRegex;
-use wire::amqp::{Exception, Table};
+use wire::amqp::{Exception, Table, Value};
 use wire::kafka::Str;
 
 use super::arguments::{
@@ -12,6 +12,8 @@ use super::queue::QueueType;
 
 /// The key that lets a queue confirm messages before they are synced, with the value `async`.
 pub(crate) const DURABILITY: &str = "durability";
+/// The key that lets a queue confirm messages before its followers have them, with the value `async`.
+pub(crate) const REPLICATION: &str = "replication";
 
 const TARGETS: [&str; 6] = ["queues", "classic_queues", "quorum_queues", "streams", "exchanges", "all"];
 
@@ -31,6 +33,7 @@ const KEYS: &[(&str, Rule, &[QueueType])] = &[
     ("max-length-bytes", Rule::Count, ALL),
     ("message-ttl", Rule::TimeToLive, QUEUES),
     ("overflow", Rule::Overflow, QUEUES),
+    (REPLICATION, Rule::OneOf(&["sync", "async"], "invalid_replication"), ALL),
     ("stream-max-segment-size-bytes", Rule::Count, STREAM),
     ("ha-mode", Rule::Any, CLASSIC),
     ("ha-params", Rule::Any, CLASSIC),
@@ -99,6 +102,29 @@ impl Policy {
         (self.priority, self.name.as_str())
     }
 
+    /// Returns whether [`DURABILITY`] or [`REPLICATION`] has the value `async`.
+    pub(super) fn is_async(&self, key: &str) -> bool {
+        self.definition.get(key).and_then(Value::as_str) == Some("async")
+    }
+
+    /// Rejects `replication=async` if the rest of the policy keeps it from taking effect.
+    fn check_replication(&self) -> Result<(), String> {
+        let value = |key| self.definition.get(key).and_then(Value::as_integer);
+        let conflicts = [
+            (self.apply_to == "exchanges", "apply-to exchanges"),
+            (value("max-length").is_some(), "max-length"),
+            (
+                value("max-length-bytes").is_some() && self.apply_to != "streams",
+                "max-length-bytes, unless the policy applies only to streams",
+            ),
+            (value("message-ttl") == Some(0), "message-ttl=0"),
+        ];
+        let conflict = conflicts.into_iter().find(|(is_set, _)| *is_set && self.is_async(REPLICATION));
+        conflict.map_or(Ok(()), |(_, setting)| {
+            Err(format!("replication=async cannot be combined with {setting}"))
+        })
+    }
+
     fn check_contents(&self) -> Result<(), String> {
         if self.name.is_empty() || self.definition.0.is_empty() {
             return Err("no policy provided".to_owned());
@@ -120,7 +146,7 @@ impl Policy {
             }
         }
         if unknown.is_empty() {
-            return Ok(());
+            return self.check_replication();
         }
         Err(format!("[{}] are not recognised policy settings", unknown.join(",")))
     }

@@ -99,6 +99,8 @@ pub struct QueueSettings {
     pub policy: Option<Str>,
     /// Whether the policy has `durability=async`. There is no such argument.
     pub is_async: bool,
+    /// Whether the policy has `replication=async`. There is no such argument.
+    pub has_async_replication: bool,
     /// `x-message-ttl`.
     pub message_ttl_ms: Option<i64>,
     /// `x-expires`.

@@ -4,7 +4,7 @@ use wire::amqp::{Exception, Table, Value};
 use wire::kafka::Str;
 
 use super::arguments::{self, FILTER, Subject, parse_age_ms};
-use super::policy::{DURABILITY, Policy};
+use super::policy::{DURABILITY, Policy, REPLICATION};
 use super::queue::{JMS_DEFAULT_PRIORITY, Overflow, QueueSettings, QueueType, StreamRetention};
 use super::vhost::Vhost;
 
@@ -34,7 +34,8 @@ impl QueueSettings {
         let sources = Sources { arguments, policy };
         let common = Self {
             policy: sources.policy.map(|policy| policy.name.clone()),
-            is_async: policy.and_then(|policy| policy.definition.get(DURABILITY)?.as_str()) == Some("async"),
+            is_async: policy.is_some_and(|policy| policy.is_async(DURABILITY)),
+            has_async_replication: policy.is_some_and(|policy| policy.is_async(REPLICATION)),
             consumer_timeout_ms: sources.lowest("x-consumer-timeout").filter(|timeout_ms| *timeout_ms > 0),
             filter: arguments.get(FILTER).and_then(Value::as_str).map(str::to_owned),
             ..Self::default()

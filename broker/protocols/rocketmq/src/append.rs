@@ -38,6 +38,7 @@ pub(crate) async fn serve(
         client: ClientKey::from_bits(request.client),
         purpose: Purpose::Data,
         may_ack_early: request.may_ack_early && is_async(context, &partition),
+        may_ack_unreplicated: request.may_ack_early && partition.config().has_async_replication(),
         needs_timers: request.needs_timers,
     };
     match local::append_and_wait(context, &partition, request.batch, options, on_staged).await {

@@ -50,7 +50,7 @@ pub(crate) struct Entry {
     pub(crate) batch_bytes_max: usize,
     /// Whether it has a delayed or half message.
     pub(crate) needs_timers: bool,
-    /// Whether `durability=async` applies.
+    /// Whether `durability=async` and `replication=async` apply.
     pub(crate) may_ack_early: bool,
     pub(crate) record_count: i32,
     pub(crate) created: Instant,

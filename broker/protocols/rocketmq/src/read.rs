@@ -54,8 +54,11 @@ impl Reads {
         let found = self.context.shard.partition_or_source(pull.queue.id());
         let (partition, view) = found.ok_or(ErrorCode::NotLeaderOrFollower)?;
         partition.check_epoch(-1)?;
-        if pull.wake.is_none() && pull.offset >= partition.high_watermark() {
-            partition.settle_early_acks(ErrorCode::OffsetNotAvailable).await?;
+        // A pull that reaches the end must not report it before the acknowledged messages. One with a backlog goes ahead.
+        let acks = partition.invisible_acks();
+        let reaches_end = |next: i64| next >= partition.log.last_stable_offset().0;
+        if reaches_end(pull.offset.saturating_add(pull.count_max.into())) {
+            partition.settle_early_acks().await?;
         }
         // As in a fetch, a consumer of a view or of a restarted memory topic continues at the log start.
         let resumes_at_start = view.is_some() || partition.was_recreated_after(pull.offset);
@@ -66,6 +69,10 @@ impl Reads {
             Page { pull: &pull, matcher, next: start, count: 0, body: Vec::new(), required_bytes: 0 };
         let result = self.fill(&mut page, &partition, view).await;
         let Page { mut next, count, body, required_bytes, .. } = page;
+        // A filter may have skipped the backlog.
+        if let Some(acks) = acks.filter(|_| next > start && reaches_end(next)) {
+            Box::pin(partition.wait_visible(acks)).await;
+        }
         let (min, max) = (partition.log_start_offset(), partition.log.last_stable_offset().0);
         // An error after some progress is left for the next pull.
         let code = match result {

@@ -82,6 +82,7 @@ pub(crate) async fn decide(context: &Rc<Context>, decide: Decide) -> Outcome<boo
         client: ClientKey::current(),
         purpose: Purpose::Data,
         may_ack_early: false,
+        may_ack_unreplicated: false,
         needs_timers: false,
     };
     match local::append_and_wait(context, &finder.partition, batch, options, || ()).await {

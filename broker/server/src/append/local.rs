@@ -17,6 +17,7 @@ use wire::kafka::record_batch::single_batch;
 
 use super::{record_append_metrics, stage, transfer};
 use crate::context::Context;
+use crate::record_features::timers::marking::needs_inspection;
 
 /// How long one attempt may take.
 pub const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
@@ -43,6 +44,8 @@ pub struct LocalOptions {
     pub purpose: Purpose,
     /// Whether the call can return before the commit, as for a producer with `durability=async`.
     pub may_ack_early: bool,
+    /// Whether the call need not wait for the followers (`replication=async`). Hidden records always do.
+    pub may_ack_unreplicated: bool,
     /// Whether to fail with `INVALID_RECORD` on a topic without `delay.enable`, which would ignore delays.
     pub needs_timers: bool,
 }
@@ -56,7 +59,7 @@ pub async fn append_and_wait(
     context: &Rc<Context>,
     partition: &Rc<Partition>,
     batch: Bytes,
-    LocalOptions { client, purpose, may_ack_early, needs_timers }: LocalOptions,
+    LocalOptions { client, purpose, may_ack_early, may_ack_unreplicated, needs_timers }: LocalOptions,
     on_staged: impl FnOnce(),
 ) -> Result<AppendHandle, LocalAppendError> {
     let attempt = async {
@@ -65,11 +68,14 @@ pub async fn append_and_wait(
         if needs_timers && !partition.config().delay_enable {
             return Err(LocalAppendError::Other(ErrorCode::InvalidRecord));
         }
+        let may_ack_unreplicated = may_ack_unreplicated && !needs_inspection(partition, &batch);
         let options = AppendOptions { purpose, may_ack_early, ..options(batch.bytes.len(), client) };
         let staged = match stage::stage_batch(context, partition, &batch, options).await {
             Ok(staged) => staged,
             Err(error) => return Err(partition.resolve_error(error, &mut 1).await.into()),
         };
+        let staged =
+            if may_ack_unreplicated { skip_followers(context, partition, &batch, staged) } else { staged };
         on_staged();
         record_append_metrics(context, partition, &batch, staged);
         if !is_injected(InjectedBug::PublishConfirmedBeforeCommit) {
@@ -85,6 +91,22 @@ pub async fn append_and_wait(
 pub(crate) fn options(batch_bytes: usize, client_key: ClientKey) -> AppendOptions {
     let weight = if batch_bytes <= LIGHT_BATCH_BYTES_MAX { Weight::Light } else { Weight::Heavy };
     AppendOptions::new(client_key, weight, Acks::All, Purpose::Data)
+}
+
+/// Returns the handle with which a batch waits only for the leader, or `staged` if it must wait for the followers.
+fn skip_followers(
+    context: &Context,
+    partition: &Partition,
+    batch: &PreparedBatch,
+    staged: AppendHandle,
+) -> AppendHandle {
+    let unreplicated = partition.try_ack_unreplicated(staged, batch.bytes.len());
+    if unreplicated.is_some() {
+        context.shard.metrics.async_replication_batches.add(1);
+    } else if partition.log.is_replicated() && !staged.is_duplicate {
+        context.shard.metrics.async_replication_waited_batches.add(1);
+    }
+    unreplicated.unwrap_or(staged)
 }
 
 /// Validates a batch only if the topic has a setting that depends on its records, or that changes it.

@@ -2,10 +2,13 @@
 //! client.
 
 mod async_durability;
+mod async_replication;
 mod faulty_leader;
 mod healthy_leader;
 mod links;
 mod lost_data;
+mod publishers;
+mod readers;
 mod slow_disks;
 mod slow_follower;
 mod timed_elections;
@@ -65,14 +68,18 @@ fn run_case<T: 'static>(
 }
 
 async fn create_topic(configs: &'static [(&str, &str)]) {
+    create_named_topic(TOPIC, 3, configs).await;
+}
+
+async fn create_named_topic(name: &'static str, replication_factor: i16, configs: &'static [(&str, &str)]) {
     let config = |(name, value): &(&'static str, &'static str)| CreatableTopicConfig {
         name: (*name).into(),
         value: Some((*value).into()),
     };
     let topic = CreatableTopic {
-        name: TOPIC.into(),
+        name: name.into(),
         num_partitions: 1,
-        replication_factor: 3,
+        replication_factor,
         configs: configs.iter().map(config).collect(),
         ..Default::default()
     };

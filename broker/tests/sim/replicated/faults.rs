@@ -93,6 +93,10 @@ pub(super) fn mqtt_address(node: usize) -> SocketAddr {
     (address(node).ip(), 1883).into()
 }
 
+pub(super) fn stomp_address(node: usize) -> SocketAddr {
+    (address(node).ip(), 61613).into()
+}
+
 pub(super) fn rocketmq_address(node: usize) -> SocketAddr {
     (address(node).ip(), 9876).into()
 }
@@ -112,6 +116,8 @@ pub(super) struct NodeOptions {
     /// Whether the node has an MQTT listener, on which `guest` can log in.
     pub(super) has_mqtt: bool,
     pub(super) has_rocketmq: bool,
+    /// Whether the node has a STOMP listener. Its logins need `has_amqp`.
+    pub(super) has_stomp: bool,
     extra_lag_ms: u64,
     /// Settings that override the generated ones.
     pub(super) settings: &'static [(&'static str, &'static str)],
@@ -135,10 +141,11 @@ pub(super) fn config(seed: u64, node: usize, count: usize, options: NodeOptions)
     let list: Vec<String> = (0..count).map(|other| address((node + other) % count).to_string()).collect();
     let amqp = if options.has_amqp { format!(",AMQP://{}", amqp_address(node)) } else { String::new() };
     let mqtt = if options.has_mqtt { format!(",MQTT://{}", mqtt_address(node)) } else { String::new() };
+    let stomp = if options.has_stomp { format!(",STOMP://{}", stomp_address(node)) } else { String::new() };
     let rocketmq =
         if options.has_rocketmq { format!(",ROCKETMQ://{}", rocketmq_address(node)) } else { String::new() };
     for (name, value) in [
-        ("listeners", format!("PLAINTEXT://{}{amqp}{mqtt}{rocketmq}", address(node))),
+        ("listeners", format!("PLAINTEXT://{}{amqp}{mqtt}{stomp}{rocketmq}", address(node))),
         ("cluster", list.join(",")),
         ("cluster.version.max", if options.is_upgraded { NEXT } else { NEWEST }.to_string()),
         ("listen", if options.is_direct { "direct" } else { "shared" }.to_owned()),
@@ -198,6 +205,7 @@ impl World {
                 has_amqp: false,
                 has_mqtt: false,
                 has_rocketmq: false,
+                has_stomp: false,
                 extra_lag_ms: 0,
                 settings: if has_short_election_wait(seed) {
                     &[("leader.election.wait.ms", "300")]

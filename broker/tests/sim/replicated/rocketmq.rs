@@ -192,7 +192,7 @@ impl Application {
         }
         let request =
             Command { fields, body: Bytes::from(body.to_owned()), ..Command::new(code, Encoding::Binary) };
-        if let Ok(response) = self.exchange(&request).await {
+        if let Ok(response) = exchange(&mut self.connection, &request).await {
             if response.code == response_code::SUCCESS || response.fields.text("nextBeginOffset").is_some() {
                 return Some(response);
             }
@@ -203,17 +203,18 @@ impl Application {
         pause(&self.random, 200_000).await;
         None
     }
+}
 
-    async fn exchange(&mut self, request: &Command) -> Result<Command, Disconnected> {
-        let mut frame = Vec::new();
-        request.encode_head(&mut frame);
-        frame.extend_from_slice(&request.body);
-        self.connection.write_frame(frame.into()).await?;
-        loop {
-            let command = Command::decode(self.connection.read_frame().await?).unwrap();
-            if command.is_response() {
-                return Ok(command);
-            }
+/// Sends a request, and returns its response.
+pub(super) async fn exchange(connection: &mut Client, request: &Command) -> Result<Command, Disconnected> {
+    let mut frame = Vec::new();
+    request.encode_head(&mut frame);
+    frame.extend_from_slice(&request.body);
+    connection.write_frame(frame.into()).await?;
+    loop {
+        let command = Command::decode(connection.read_frame().await?).unwrap();
+        if command.is_response() {
+            return Ok(command);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The topics of queues: their names and settings, and the Kafka requests that they reject.
 
 use broker_config::ids::ShardAddress;
-use broker_config::topic_config::Overrides;
+use broker_config::topic_config::{self, Overrides};
 use broker_metadata::image::{MetadataImage, Topic};
 use broker_metadata::messaging::arguments::{SOURCE, Subject};
 use broker_metadata::messaging::declaration::QueueDeclaration;
@@ -63,6 +63,14 @@ pub(in crate::commands) fn check_change(
     topic: &Topic,
     updated: &Overrides,
 ) -> Result<(), CommandError> {
+    if topic_config::has_async_replication(updated) && !topic.config.has_async_replication() {
+        check_unowned(
+            image,
+            topic,
+            ErrorCode::InvalidConfig,
+            "Set replication=async with a policy instead.",
+        )?;
+    }
     match PROTECTED_SETTINGS.into_iter().find(|name| updated.get(*name) != topic.overrides.get(*name)) {
         Some(name) => {
             check_unowned(image, topic, ErrorCode::InvalidConfig, &format!("Its {name} cannot be changed."))

@@ -205,6 +205,7 @@ fn describe(call: &Call<'_>, queue: &QueueDefinition, report: Option<&QueueRepor
         "state": if is_running { "running" } else { "down" },
         "policy": queue.settings.policy.as_deref(),
         "durability": topology.durability(queue),
+        "replication": topology.replication(queue),
         "operator_policy": null,
         "internal": false,
         "effective_policy_definition": policy.map_or(json!({}), |policy| tables::to_json(&policy.definition)),

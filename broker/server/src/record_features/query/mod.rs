@@ -60,15 +60,15 @@ struct Search<'a> {
     view_filter: Option<Filter>,
 }
 
-/// Returns a partition that this shard leads, once every acknowledged record can be read. For a view, returns the
-/// partition of its source, with the filter that the caller must apply.
+/// Returns a partition that this shard leads, once every acknowledged record can be read or commits have stalled. For
+/// a view, returns the partition of its source, with the filter that the caller must apply.
 ///
 /// # Errors
 /// Fails like a fetch.
 pub async fn open(context: &Context, id: PartitionId) -> Result<(Rc<Partition>, Option<Filter>), ErrorCode> {
     let (partition, view_filter) =
         context.shard.partition_or_source(id).ok_or(ErrorCode::NotLeaderOrFollower)?;
-    partition.settle_early_acks(ErrorCode::RequestTimedOut).await?;
+    partition.settle_early_acks().await?;
     check_leader(&partition)?;
     Ok((partition, view_filter))
 }
@@ -289,7 +289,7 @@ impl Search<'_> {
 
 /// Checks that this replica is the leader, and that it knows every record that was committed.
 fn check_leader(partition: &Partition) -> Result<(), ErrorCode> {
-    partition.check_epoch(-1).and_then(|()| partition.check_established())
+    partition.check_epoch(-1).and_then(|()| partition.check_end_known())
 }
 
 /// Returns whether a consumer with `read_uncommitted` receives the record.

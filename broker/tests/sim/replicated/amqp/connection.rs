@@ -24,7 +24,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(12);
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A connection with an open channel. It must be dropped after an error.
-pub(super) struct Connection {
+pub(crate) struct Connection {
     pub(super) node: usize,
     seed: u64,
     stream: TcpStream,
@@ -37,8 +37,8 @@ pub(super) struct Connection {
 
 /// A method from the broker, with its content if it has any.
 #[derive(Debug)]
-pub(super) struct Incoming {
-    pub(super) method: Method,
+pub(crate) struct Incoming {
+    pub(crate) method: Method,
     pub(super) headers: Table,
     pub(super) body: Vec<u8>,
 }
@@ -49,18 +49,18 @@ impl Connection {
         loop {
             pause(random, 200_000).await;
             if let Ok(connection) =
-                Self::open(workload, random.below(workload.plan.nodes as u64) as usize).await
+                Self::open(workload.plan.seed, random.below(workload.plan.nodes as u64) as usize).await
             {
                 return connection;
             }
         }
     }
 
-    pub(super) async fn open(workload: &Workload, node: usize) -> Result<Self, Disconnected> {
+    pub(crate) async fn open(seed: u64, node: usize) -> Result<Self, Disconnected> {
         let open = async {
             let mut connection = Self {
                 node,
-                seed: workload.plan.seed,
+                seed,
                 stream: TcpStream::connect(amqp_address(node)).await.map_err(|_| Disconnected)?,
                 session: Session::new(Options {
                     user: "guest".to_owned(),
@@ -82,7 +82,7 @@ impl Connection {
     }
 
     /// Closes the channel and opens another.
-    pub(super) async fn replace_channel(&mut self) -> Result<(), Disconnected> {
+    pub(crate) async fn replace_channel(&mut self) -> Result<(), Disconnected> {
         self.call(ChannelClose { reply_code: 200, ..Default::default() }).await?;
         self.overtaken.clear();
         self.call(ChannelOpen::default()).await.map(drop)
@@ -95,7 +95,7 @@ impl Connection {
     }
 
     /// Sends a persistent message.
-    pub(super) async fn publish(
+    pub(crate) async fn publish(
         &mut self,
         method: BasicPublish,
         headers: &Table,
@@ -115,7 +115,7 @@ impl Connection {
     }
 
     /// Sends a method and returns its response.
-    pub(super) async fn call(&mut self, method: impl Into<Method>) -> Result<Method, Disconnected> {
+    pub(crate) async fn call(&mut self, method: impl Into<Method>) -> Result<Method, Disconnected> {
         let method = method.into();
         self.send(method.clone()).await?;
         let ((class, id), response) = (method.id(), self.response().await?);
@@ -124,7 +124,7 @@ impl Connection {
     }
 
     /// Returns the next delivery, confirm or return, or `None` at the deadline.
-    pub(super) async fn receive(&mut self, deadline: Instant) -> Result<Option<Incoming>, Disconnected> {
+    pub(crate) async fn receive(&mut self, deadline: Instant) -> Result<Option<Incoming>, Disconnected> {
         match self.overtaken.pop_front() {
             Some(incoming) => Ok(Some(incoming)),
             None => self.read(deadline).await,

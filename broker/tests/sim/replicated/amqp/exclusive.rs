@@ -36,7 +36,7 @@ pub(super) async fn run(workload: Rc<Workload>) {
 async fn send_to_new_queue(workload: &Workload, random: &Random, name: &str) -> Result<bool, Disconnected> {
     let mut owner = Connection::to_any_node(workload, random).await;
     let other_node = (owner.node + 1 + random.below(2) as usize) % workload.plan.nodes;
-    let mut sender = Connection::open(workload, other_node).await?;
+    let mut sender = Connection::open(workload.plan.seed, other_node).await?;
     sender.call(ConfirmSelect::default()).await?;
     owner.call(QueueDeclare { queue: name.into(), exclusive: true, ..Default::default() }).await?;
     // In runs with little memory for temporary queues, a late consumer receives the message from disk.

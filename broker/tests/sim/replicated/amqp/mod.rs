@@ -11,7 +11,7 @@
 //!   faults and the brokers' logs, or `RUST_LOG=info,sim::replicated::amqp=debug` to see every message too.
 
 mod checks;
-mod connection;
+pub(super) mod connection;
 mod consumer;
 mod exclusive;
 mod history;

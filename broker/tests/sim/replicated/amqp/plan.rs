@@ -28,6 +28,8 @@ pub(super) struct Plan {
     pub(super) keeps_consumers: bool,
     /// Whether a policy gives all queues `durability=async`.
     pub(super) is_async: bool,
+    /// Whether a policy gives all queues `replication=async`. The checks allow no loss, so all stops must be planned.
+    pub(super) has_async_replication: bool,
     /// Whether some consumers have selectors. Messages and the queue `pinned` then have priorities.
     pub(super) has_selectors: bool,
 }
@@ -48,6 +50,7 @@ impl Plan {
             has_single_active_consumer: false,
             keeps_consumers: false,
             is_async: false,
+            has_async_replication: false,
             has_selectors: false,
         }
     }
@@ -67,6 +70,7 @@ impl Plan {
             has_single_active_consumer: false,
             keeps_consumers: false,
             is_async: super::super::is_async(seed),
+            has_async_replication: false,
             has_selectors: seed % 4 >= 2,
         }
     }

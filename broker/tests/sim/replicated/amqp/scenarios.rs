@@ -18,7 +18,7 @@ use super::{NACK_DELAY, Workload, logs, run_plan, single_active};
 use crate::history::Counts;
 
 /// Every scenario, with the injected bugs that it detects.
-pub(crate) const SCENARIOS: [(Scenario, &[InjectedBug]); 15] = [
+pub(crate) const SCENARIOS: [(Scenario, &[InjectedBug]); 16] = [
     (node_loses_power, &[InjectedBug::PublishConfirmedBeforeCommit, InjectedBug::EarlyTimer]),
     (disk_stalls_until_nacks, &[InjectedBug::RetryWithNewSequence]),
     (dead_letters_wait_for_disk_space, &[InjectedBug::DeadLetterFinishedBeforeStored]),
@@ -34,6 +34,7 @@ pub(crate) const SCENARIOS: [(Scenario, &[InjectedBug]); 15] = [
     (async_target_of_forwards_fails_to_write, &[InjectedBug::ForwardAckedEarly]),
     (node_loses_power_after_reclaiming_around_skipped_messages, &[InjectedBug::SkippedSetNotStored]),
     (hosts_of_selectors_crash, &[]),
+    (hosts_with_async_replication_are_moved, &[]),
 ];
 
 /// A standalone node loses power repeatedly while its disk is slow.
@@ -127,19 +128,24 @@ fn sessions_time_out(seed: u64, injected: Option<InjectedBug>) -> Counts {
 
 /// A rolling restart, during which an operator reassigns partitions and elects preferred leaders.
 fn hosts_are_moved(seed: u64, injected: Option<InjectedBug>) -> Counts {
-    run_plan(
-        Plan { has_reassignments: true, ..steady_consumers(seed) },
-        injected,
-        async |workload, faults| {
-            for node in 0..3 {
-                sleep(3 * SECOND).await;
-                workload.history.borrow_mut().record_stop_event(node);
-                faults.cluster.stop(node).await;
-                workload.history.borrow_mut().record_stop_event(node);
-                recover(workload, faults).await;
-            }
-        },
-    )
+    move_hosts(steady_consumers(seed), injected)
+}
+
+/// Like [`hosts_are_moved`], while the queues confirm messages without their followers.
+fn hosts_with_async_replication_are_moved(seed: u64, injected: Option<InjectedBug>) -> Counts {
+    move_hosts(Plan { has_async_replication: true, ..steady_consumers(seed) }, injected)
+}
+
+fn move_hosts(plan: Plan, injected: Option<InjectedBug>) -> Counts {
+    run_plan(Plan { has_reassignments: true, ..plan }, injected, async |workload, faults| {
+        for node in 0..3 {
+            sleep(3 * SECOND).await;
+            workload.history.borrow_mut().record_stop_event(node);
+            faults.cluster.stop(node).await;
+            workload.history.borrow_mut().record_stop_event(node);
+            recover(workload, faults).await;
+        }
+    })
 }
 
 /// The hosts of the queues are killed one after the other, while consumers on other nodes have unsettled deliveries.

@@ -36,7 +36,7 @@ pub(super) async fn run(workload: Rc<Workload>) {
 
 async fn run_candidate(workload: &Workload, node: usize) {
     while !workload.is_draining() {
-        if let Ok(mut connection) = Connection::open(workload, node).await {
+        if let Ok(mut connection) = Connection::open(workload.plan.seed, node).await {
             let process = workload.history.borrow().process_of(node);
             let has_failed = consume(workload, &mut connection, process).await.is_err();
             let history = &mut *workload.history.borrow_mut();

@@ -147,8 +147,13 @@ pub(super) async fn declare(workload: &Workload) {
     call_all(workload, "declarations", Queue::ALL.map(queue).into_iter().chain(routing)).await;
     let configs = vec![("segment.ms", "300".to_owned())];
     alter_configs(&workload.client(0, "setup"), TOPIC_RESOURCE, Queue::Pinned.name(), configs).await;
-    if plan.is_async {
-        let body = r#"{"pattern": ".*", "apply-to": "queues", "definition": {"durability": "async"}}"#.into();
+    if plan.is_async || plan.has_async_replication {
+        let definition = serde_json::json!({
+            "durability": if plan.is_async { "async" } else { "fsync" },
+            "replication": if plan.has_async_replication { "async" } else { "sync" },
+        });
+        let policy = serde_json::json!({"pattern": ".*", "apply-to": "queues", "definition": definition});
+        let body = policy.to_string().into();
         let request =
             ManagementRequest { method: "PUT".into(), path: "/api/policies/%2F/async".into(), body };
         let response = workload.client(0, "policy").call_any(0, &request).await.unwrap();

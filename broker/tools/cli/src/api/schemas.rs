@@ -181,6 +181,7 @@ const OBJECTS: &[(&str, &[Member<'static>])] = &[
             ("type", "string", "The type: classic, quorum or stream."),
             ("arguments", "object", "The arguments of the declaration."),
             ("durability", "string?", "The durability of confirmed messages: fsync, async or memory."),
+            ("replication", "string?", "Whether confirms wait for the followers: sync or async."),
             ("topic", "string?", "The topic that stores the messages."),
             ("consumers", "integer?", "The number of consumers."),
             ("ready", "integer?", "The messages that wait for a consumer."),

@@ -9,7 +9,8 @@
 //! - `queue list` prints an array with one row per group and topic: `group`, `topic`, `state`, `consumers`,
 //!   `dead_letter_topic` (or null) and the figures. A group without a topic has one row, whose `topic` is null.
 //!   Every row also has `queue`, `protocol` and `type`. The rows of AMQP queues follow, which have `vhost`,
-//!   `owns_topic`, `durability`, `publish_per_second` and `deliver_per_second` instead of `group` and some of the figures.
+//!   `owns_topic`, `durability`, `replication`, `publish_per_second` and `deliver_per_second` instead of
+//!   `group` and some of the figures.
 //! - `queue describe` prints an object with `group`, `state`, `protocol` (always `share`), `lag`, `topics` (names),
 //!   `dead_letter_topic` and these arrays:
 //!   - `queues`: the group's rows of `queue list`.

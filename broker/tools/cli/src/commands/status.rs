@@ -106,7 +106,9 @@ fn summarize_topics(state: &ClusterState, out: &mut impl Write) -> Result<Value,
     Ok(json!({
         "cluster": state.id,
         "topics": topics,
-        "async_topics": summarize_async_topics(state, out)?,
+        "async_topics": summarize_async_topics(state, "durability", |partition| partition.is_async, out)?,
+        "async_replication_topics":
+            summarize_async_topics(state, "replication", |partition| partition.has_async_replication, out)?,
         "partitions": user,
         "internal_partitions": internal,
         "leaderless": tallies.leaderless.count,
@@ -114,16 +116,20 @@ fn summarize_topics(state: &ClusterState, out: &mut impl Write) -> Result<Value,
     }))
 }
 
-/// Reports the topics that acknowledge records before they are synced, including the topics of such queues. Returns
-/// their number.
-fn summarize_async_topics(state: &ClusterState, out: &mut impl Write) -> Result<usize, CliError> {
-    let is_counted = |partition: &PartitionState| partition.is_async && partition.index == 0;
+/// Reports the topics whose `setting` is `async`, including the topics of such queues. Returns their number.
+fn summarize_async_topics(
+    state: &ClusterState,
+    setting: &str,
+    is_async: fn(&PartitionState) -> bool,
+    out: &mut impl Write,
+) -> Result<usize, CliError> {
+    let is_counted = |partition: &PartitionState| is_async(partition) && partition.index == 0;
     let count = state.count(is_counted);
     if count > 0 {
         let listed = state.partitions.iter().filter(|partition| is_counted(partition));
         let mut names: Vec<_> = listed.take(ASYNC_TOPICS_MAX).map(|first| first.topic.as_str()).collect();
         names.extend((count > names.len()).then_some("..."));
-        writeln!(out, "{} with durability=async: {}", pluralize(count, "topic"), names.join(", "))?;
+        writeln!(out, "{} with {setting}=async: {}", pluralize(count, "topic"), names.join(", "))?;
     }
     Ok(count)
 }

@@ -35,6 +35,8 @@ use crate::args::{CreateTopicArgs, TopicCommand};
 const TIMEOUT: Duration = Duration::from_secs(30);
 const NOT_TRIMMABLE: &str = "the topic's cleanup.policy does not include delete";
 const ASYNC_NOTE: &str = "durability=async: records are acknowledged before they are synced\n";
+const ASYNC_REPLICATION_NOTE: &str =
+    "replication=async: AMQP, STOMP and RocketMQ messages are confirmed before they are replicated\n";
 pub(crate) const SOURCE_TOPIC: i8 = 1;
 
 /// Runs a `corelane topic` subcommand.
@@ -184,6 +186,7 @@ fn print_rows(
         add_view(figures.add_usage(row, keys()), topic, &views)
     };
     let durability_column = topics.iter().any(|topic| topic.is_async).then_some("durability");
+    let replication_column = topics.iter().any(|topic| topic.has_async_replication).then_some("replication");
     let view_column = topics.iter().any(|topic| topic.is_view).then_some("view_of");
     let queue_column =
         topics.iter().any(|topic| queues.contains_key(&*name_of(topic))).then_some("amqp_queues");
@@ -192,16 +195,20 @@ fn print_rows(
         &COLUMNS
             .into_iter()
             .chain(durability_column)
+            .chain(replication_column)
             .chain(view_column)
             .chain(queue_column)
             .collect::<Vec<_>>(),
     )
 }
 
-/// Adds the durability to the JSON object of a topic, if it is asynchronous by its settings, a default or a policy.
+/// Adds the durability and the replication to the JSON object of a topic, each only if it is asynchronous.
 fn mark_async(row: &mut Value, topic: &MetadataResponseTopic) {
     if topic.is_async {
         row["durability"] = "async".into();
+    }
+    if topic.has_async_replication {
+        row["replication"] = "async".into();
     }
 }
 
@@ -373,7 +380,10 @@ fn describe(name: &str, with_usage: bool) -> Result<(), CliError> {
     );
     output::print(&description, |description| {
         output::sections([
-            summary + if topic.is_async { ASYNC_NOTE } else { "" } + &explain_queue(description),
+            summary
+                + if topic.is_async { ASYNC_NOTE } else { "" }
+                + if topic.has_async_replication { ASYNC_REPLICATION_NOTE } else { "" }
+                + &explain_queue(description),
             output::table(&description["partitions"], &columns),
             output::table(&description["settings"], &["setting", "value"]),
             usage.as_ref().map(topic_usage::render).unwrap_or_default(),

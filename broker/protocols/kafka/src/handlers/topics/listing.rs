@@ -82,7 +82,7 @@ impl Lister<'_> {
             budget.step().await;
             self.has_hidden_topics |= topic.is_none();
             let Some(topic) = topic else { continue };
-            let is_async = image.is_async(topic);
+            let async_marks = (image.is_async(topic), image.has_async_replication(topic));
             for partition in &topic.partitions {
                 budget.step().await;
                 let state = (
@@ -90,7 +90,7 @@ impl Lister<'_> {
                     self.brokers.replicas_and_isr(image, partition),
                     topic.config.min_insync_replicas,
                     topic.config.is_in_memory(),
-                    is_async,
+                    async_marks,
                     topic.internal,
                     partition.index == 0,
                     partition.reassignment.as_ref().map(|_| (topic.id, partition.index)),

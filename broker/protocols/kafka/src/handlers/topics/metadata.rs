@@ -273,6 +273,7 @@ fn add_marks(image: &MetadataImage, entry: &mut MetadataResponseTopic) {
     if let (0, Ok(topic)) = (entry.error_code, found) {
         entry.is_view = topic.is_view();
         entry.is_async = !entry.is_view && image.is_async(topic);
+        entry.has_async_replication = !entry.is_view && image.has_async_replication(topic);
     }
 }
 

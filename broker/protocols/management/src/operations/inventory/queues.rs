@@ -85,6 +85,7 @@ fn figures(graph: &Graph<'_>, queue: &QueueDefinition, report: Option<&QueueRepo
     QueueFigures {
         state: if report.is_some() { "running" } else { "down" }.to_owned(),
         durability: graph.topology.durability(queue).to_owned(),
+        replication: graph.topology.replication(queue).to_owned(),
         consumers: report.map(|it| it.consumers.len()),
         lag: report.map(|it| it.ready.total + it.unacknowledged.total),
         ready: report.map(|it| it.ready.total),

@@ -91,6 +91,7 @@ pub(super) const QUEUE: Kind = Kind {
         ("dead_letters_waiting", "messages_dlx"),
         ("durable", "durable"),
         ("durability", "durability"),
+        ("replication", "replication"),
         ("auto_delete", "auto_delete"),
         ("exclusive", "exclusive"),
         ARGUMENTS,

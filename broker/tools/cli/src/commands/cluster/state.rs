@@ -103,11 +103,13 @@ pub(crate) struct Node {
 
 /// The replication state of one partition.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(crate) struct PartitionState {
     pub(crate) topic: String,
     pub(crate) index: i32,
     pub(crate) is_internal: bool,
     pub(crate) is_async: bool,
+    pub(crate) has_async_replication: bool,
     /// Whether the topic is known to be a memory topic, whose records are not expected to outlive their node.
     pub(crate) is_in_memory: bool,
     /// The number of other partitions that are in the same state and are not listed.
@@ -342,6 +344,7 @@ impl ClusterState {
                     index: partition.partition_index,
                     is_internal: topic.is_internal,
                     is_async: topic.is_async,
+                    has_async_replication: topic.has_async_replication,
                     is_in_memory: settings.is_some_and(topic_config::is_in_memory),
                     similar: partition.similar_count.max(0) as usize,
                     leader: leader_broker.map_or(-1, |id| self.node(id)),
@@ -694,6 +697,7 @@ mod tests {
             index: 0,
             is_internal: false,
             is_async: false,
+            has_async_replication: false,
             is_in_memory: false,
             similar: 0,
             leader: 4,
