@@ -13,6 +13,7 @@ use async_channel::Receiver;
 use broker_controller::cluster::messages::ConnectionKind;
 use broker_controller::cluster::{InboundConnection, frame};
 use broker_security::transport::Transport;
+use broker_shard::limits::VISIBILITY_TIMEOUT;
 use broker_shard::partition::{Partition, Role};
 use broker_shard::shard::Shard;
 use bytes::Bytes;
@@ -296,6 +297,12 @@ impl FollowerStream {
                 body: ReplicaResponse::Rejected,
             }));
         };
+        if let ReplicaRequest::Open(epoch) = item.body
+            && let Some((led_epoch, end)) = session.replica.final_end.get()
+            && led_epoch.0 == epoch - 1
+        {
+            self.confirm(&session, ReplicaResponse::FinalEnd(led_epoch.0, end.0));
+        }
         match item.body {
             ReplicaRequest::HighWatermark(offset) => {
                 session.replica.partition.advance_high_watermark(Offset(offset));
@@ -335,6 +342,7 @@ impl FollowerStream {
             // The session would have ended if one of the preceding batches had not been staged.
             ReplicaRequest::RequestReceipt(end) => {
                 if self.manager.shard.store.is_within_async_window() {
+                    session.replica.partition.expect_visible(Offset(end), VISIBILITY_TIMEOUT);
                     self.confirm(&session, ReplicaResponse::Received(end));
                 }
                 None

@@ -231,6 +231,7 @@ impl LeaderStream {
                         item.body,
                         ReplicaResponse::Confirmed(_)
                             | ReplicaResponse::Received(_)
+                            | ReplicaResponse::FinalEnd(..)
                             | ReplicaResponse::Corrupt
                             | ReplicaResponse::WriteFault
                     )

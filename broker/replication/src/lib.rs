@@ -143,6 +143,8 @@ struct HostedReplica {
     session: Cell<Option<(u64, u64, LeaderEpoch)>>,
     /// The last epoch in which the replica started to lead.
     last_epoch_as_leader: Cell<Option<LeaderEpoch>>,
+    /// The last epoch that the replica has finished leading with a known end of the log, and that end.
+    final_end: Cell<Option<(LeaderEpoch, Offset)>>,
     /// Since when the partition has been known to have no leader.
     leaderless_since: Cell<Option<Instant>>,
     /// When the replica last stepped down as an unhealthy leader, and the backoff before it may do so again.
@@ -414,6 +416,7 @@ impl ReplicaManager {
                 lock,
                 session,
                 last_epoch_as_leader,
+                final_end: Cell::new(None),
                 leaderless_since,
                 last_step_down,
                 cleaned,
@@ -498,6 +501,8 @@ impl ReplicaManager {
     /// Drops the replica's leader state if its leadership has ended.
     fn drop_stale_leadership(&self, replica: &HostedReplica) {
         let Some(leader) = replica.leader.borrow_mut().take_if(|leader| !leader.is_current()) else { return };
+        let (epoch, end) = (leader.tracker.borrow().epoch(), leader.tracker.borrow().known_end());
+        replica.final_end.set(end.map(|end| (epoch, end)));
         self.shard.metrics.followers_lag.change(leader.lag.take(), 0);
         for follower in &leader.followers {
             self.stream(follower.peer).inspect(|stream| stream.remove(follower.log));

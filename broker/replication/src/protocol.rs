@@ -93,6 +93,9 @@ pub(crate) enum ReplicaResponse {
     WriteFault,
     /// The response to `RequestReceipt`, with its offset. A follower with too much unsynced data sends none.
     Received(i64),
+    /// An additional response to `Open` from a former leader: its epoch, and the end of the log that it knew when that
+    /// epoch ended. It does not wait for the disk.
+    FinalEnd(i32, i64),
 }
 
 // Nodes of different releases must agree on these sizes, so a new variant must not be the largest.
@@ -148,6 +151,7 @@ mod tests {
             (ReplicaResponse::Corrupt, &[10]),
             (ReplicaResponse::WriteFault, &[11]),
             (ReplicaResponse::Received(7), &[12, 0, 7]),
+            (ReplicaResponse::FinalEnd(7, 8), &[13, 7, 8]),
         ] {
             let frame =
                 FollowerFrame { completed_frames: 3, items: vec![Item { log: 1, session_id: 2, body }] };

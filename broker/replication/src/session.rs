@@ -479,6 +479,13 @@ pub(crate) fn handle_response(
             leader.advance();
             return Ok(false);
         }
+        (ReplicaResponse::FinalEnd(epoch, end), _) => {
+            if let Some(replica) = manager.replica(leader.partition.log.id()) {
+                leader.record_final_end(&replica, LeaderEpoch(epoch), Offset(end));
+                leader.advance();
+            }
+            return Ok(false);
+        }
         (ReplicaResponse::LogStart(start), _) => {
             follower.start.set(Offset(start));
             leader.advance();

@@ -214,6 +214,11 @@ impl UsedTopics {
         }
     }
 
+    /// Returns whether no topic has been added.
+    pub fn is_empty(&self) -> bool {
+        self.sorted.borrow().is_empty()
+    }
+
     /// Returns whether the set has a topic.
     pub fn contains(&self, topic: Uuid) -> bool {
         self.sorted.borrow().binary_search(&Self::key_of(topic)).is_ok()

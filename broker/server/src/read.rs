@@ -26,7 +26,7 @@ use broker_metadata::client_quotas::Quota;
 use broker_metadata::session::Session;
 use broker_metadata::view::{AccessError, Operation, PartitionAccess, TopicRef};
 use broker_shard::budgets::permit::RequestPermit;
-use broker_shard::fetching::{FetchLimits, FetchProgress, ReadAllowance};
+use broker_shard::fetching::{AckWait, FetchLimits, FetchProgress, ReadAllowance};
 use broker_shard::partition::{Isolation, RackReplica, ReadOutcome, ReadSpec};
 use futures_channel::oneshot;
 use futures_util::FutureExt;
@@ -107,6 +107,7 @@ pub async fn read<'a>(
 ) -> ReadResult {
     let (mut items, acl_edition) = (Vec::with_capacity(partitions.len()), context.shard.acl_edition());
     let mut yield_budget = YieldBudget::every(32);
+    let ack_wait = if caller.peer.read_topics.is_empty() { AckWait::Always } else { AckWait::AtEnd };
     let mut bytes_max = request.bytes_max.min(context.config.network.fetch_max_bytes as usize);
     let (mut has_namespace_rate, mut largest_turn) = (false, None);
     for mut partition in partitions {
@@ -129,6 +130,7 @@ pub async fn read<'a>(
         bytes_max,
         deadline: caller.peer.deadline(request.timeout),
         cold_read_deadline: None,
+        ack_wait,
     };
     let park_failed = permit.has_working_memory();
     if park_failed {
@@ -293,6 +295,7 @@ async fn read_or_wait(
         wait_for_more(context, liveness, shard_reads, &mut progress, fetch_limits).await;
         if progress.needs_reread() {
             let shard_reads = self::group_by_shard(items).await;
+            let fetch_limits = FetchLimits { ack_wait: AckWait::Never, ..fetch_limits };
             return read_all(context, items, &shard_reads, fetch_limits).await.outcomes;
         }
         trim(&mut progress.outcomes, fetch_limits.bytes_max).await;
@@ -442,7 +445,8 @@ async fn reread_released(
             .filter(|(index, _)| needs_reread(index))
             .unzip();
         let bytes = indexes.iter().map(|index| outcomes.borrow()[*index].bytes).sum();
-        let allowance = ReadAllowance { bytes, has_records: false, cold_read_deadline };
+        let allowance =
+            ReadAllowance { bytes, has_records: false, cold_read_deadline, ack_wait: AckWait::Never };
         let read = context.on_shard_cancelable(*shard, move |owner| async move {
             owner.shard.read_many(&specs, allowance).await
         });

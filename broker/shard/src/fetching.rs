@@ -6,6 +6,7 @@
 //! that exceeds the time spent by this and all other polling fetches
 //! ([`crate::budgets::fetch_backoff`]).
 
+mod acks;
 mod filtered;
 mod next_visible;
 
@@ -25,6 +26,8 @@ use storage::types::Offset;
 use storage::{ReadPart, Watch};
 use wire::kafka::error_code::ErrorCode;
 
+use self::acks::PostponedReads;
+pub use self::acks::{AckSignal, AckWait, AckWatch};
 use self::filtered::FilteredReads;
 use super::budgets::part_lists::MinimumRead;
 use super::partition::{Partition, ReadOutcome, ReadSpec};
@@ -42,6 +45,8 @@ pub struct FetchLimits {
     pub deadline: Instant,
     /// See [`ReadAllowance::cold_read_deadline`].
     pub cold_read_deadline: Option<Instant>,
+    /// When the first read waits for acknowledged records. That wait can exceed `deadline`.
+    pub ack_wait: AckWait,
 }
 
 impl FetchLimits {
@@ -51,6 +56,7 @@ impl FetchLimits {
             bytes: self.bytes_max,
             has_records: false,
             cold_read_deadline: self.cold_read_deadline,
+            ack_wait: self.ack_wait,
         }
     }
 }
@@ -66,6 +72,8 @@ pub struct ReadAllowance {
     /// When to stop waiting for cold reads from disk, which can be slow. `None` if the client can wait and
     /// the request holds no contended memory.
     pub cold_read_deadline: Option<Instant>,
+    /// When to wait for acknowledged records that are not visible yet.
+    pub ack_wait: AckWait,
 }
 
 /// The results that the partitions of a fetch have produced so far.
@@ -137,7 +145,7 @@ async fn release_records(outcomes: &mut [ReadOutcome]) {
 
 /// Awaits a partition read while the records of other partitions are held in `held`. Releases those records
 /// if the read is slow, as a queued cold read can be.
-async fn read_or_release(read: impl Future<Output = ReadOutcome>, held: &mut [ReadOutcome]) -> ReadOutcome {
+async fn read_or_release<T>(read: impl Future<Output = T>, held: &mut [ReadOutcome]) -> T {
     // Boxed to keep the future of every connection small.
     let mut read = Box::pin(read);
     if let Poll::Ready(outcome) = poll_fn(|context| Poll::Ready(read.as_mut().poll(context))).await {
@@ -169,7 +177,8 @@ impl Shard {
         specs: impl IntoIterator<Item = &ReadSpec>,
         allowance: ReadAllowance,
     ) -> Vec<ReadOutcome> {
-        let ReadAllowance { bytes: mut remaining, mut has_records, cold_read_deadline } = allowance;
+        let ReadAllowance { bytes: mut remaining, mut has_records, cold_read_deadline, ack_wait } = allowance;
+        let mut postponed = PostponedReads::default();
         let (mut parts, mut uncharged) = (0, limits::FETCH_PARTS_UNCHARGED.count());
         let (mut scarce_files, mut filtered) = (0, FilteredReads::default());
         let specs: Vec<&ReadSpec> = specs.into_iter().collect();
@@ -196,7 +205,7 @@ impl Shard {
             };
             let at_part_limit = parts >= limits::FETCH_PARTS_MAX;
             let limit = if at_part_limit { limit.min(1) } else { limit };
-            let filter = filter.as_ref();
+            let (filter, acks) = (filter.as_ref(), partition.invisible_acks());
             let mut outcome = match cold_read_deadline {
                 None if has_records => {
                     read_or_release(
@@ -216,6 +225,13 @@ impl Shard {
             if has_records && (outcome.bytes > remaining || (at_part_limit && outcome.bytes > 0)) {
                 outcome.omit_records();
             }
+            if let Some(acks) = acks.filter(|_| ack_wait.applies_to(spec, &outcome)) {
+                has_records |= outcome.counted_bytes() > 0;
+                remaining = remaining.saturating_sub(outcome.counted_bytes());
+                postponed.push(outcomes.len(), partition, acks, outcome.counted_bytes());
+                outcomes.push(ReadOutcome::failed(ErrorCode::None));
+                continue;
+            }
             parts += outcome.parts.len();
             let is_scarce = |part: &ReadPart| matches!(part, ReadPart::File { file, .. } if file.uses_scarce_descriptor());
             scarce_files += usize::from(outcome.parts.iter().any(is_scarce));
@@ -224,6 +240,9 @@ impl Shard {
             has_records |= outcome.counted_bytes() > 0;
             remaining = remaining.saturating_sub(outcome.counted_bytes());
             outcomes.push(outcome);
+        }
+        if !postponed.is_empty() {
+            Box::pin(self.read_postponed(&specs, &mut outcomes, postponed, allowance)).await;
         }
         if outcomes.iter().any(ReadOutcome::needs_reread) {
             Box::pin(self.reread_released(&specs, &mut outcomes)).await;
@@ -308,7 +327,7 @@ impl Shard {
             backoff = self.fetch_backoff.delay(ClientKey::current(), started.elapsed());
         }
         if progress.needs_reread() {
-            return self.read_many(&specs, allowance).await;
+            return self.read_many(&specs, ReadAllowance { ack_wait: AckWait::Never, ..allowance }).await;
         }
         progress.outcomes
     }
@@ -355,6 +374,7 @@ impl Shard {
         changed: Vec<u32>,
         allowance: ReadAllowance,
     ) -> Vec<(u32, ReadOutcome)> {
+        let allowance = ReadAllowance { ack_wait: AckWait::Never, ..allowance };
         let read = self.read_many(changed.iter().map(|token| &specs[*token as usize]), allowance).await;
         changed.into_iter().zip(read).collect()
     }
@@ -412,8 +432,13 @@ mod tests {
 
     #[test]
     fn error_truncation_or_divergence_completes_fetch() {
-        let fetch_limits =
-            FetchLimits { bytes_min: 1, bytes_max: 1, deadline: reactor::now(), cold_read_deadline: None };
+        let fetch_limits = FetchLimits {
+            bytes_min: 1,
+            bytes_max: 1,
+            deadline: reactor::now(),
+            cold_read_deadline: None,
+            ack_wait: AckWait::Never,
+        };
         let empty = || ReadOutcome::failed(ErrorCode::None);
         assert!(!FetchProgress::new(vec![empty()]).is_satisfied(&fetch_limits));
         let completing = [

@@ -1,8 +1,11 @@
 //! `durability=async`: which batches are acknowledged early, what a crash leaves, and where the setting applies.
 
+use std::time::Duration;
+
 use testkit::client::Client;
 use testkit::faults::Faults;
 use testkit::links::contents;
+use testkit::share::{ShareGroup, delivered};
 use testkit::{Broker, Bucket, Cluster, eventually, metrics};
 use wire::kafka::ErrorCode;
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord, Producer};
@@ -85,6 +88,19 @@ fn latest_offset_covers_every_acknowledged_record() {
             assert_eq!(client.call(6, &request).topics[0].partitions[0].offset, i64::from(sequence) + 2);
         }
         assert!(counted(leader, "batches_total") > 0);
+    }
+}
+
+#[test]
+fn share_group_finds_every_acknowledged_record() {
+    let broker = Broker::spawn(&SMALL);
+    warm_up(&broker);
+    let group = ShareGroup::create(&broker, 1, &[("durability", "async")], &[]);
+    let (mut producer, mut consumer) = (Client::connect(broker.bootstrap()), group.consumer("reader"));
+    consumer.assert_idle();
+    for sequence in 0..50 {
+        assert_eq!(produce(&mut producer, &group.topic, sequence), ErrorCode::None);
+        assert_eq!(delivered(&consumer.fetch(Duration::ZERO)).len(), 1, "record {sequence}");
     }
 }
 

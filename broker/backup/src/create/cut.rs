@@ -178,8 +178,8 @@ pub(crate) async fn defer_commits(context: &Context) -> Result<Deferring> {
 /// Performs step 2 for some partitions that this shard leads.
 pub(crate) async fn record_offsets(context: &Context, job: &Job, wanted: Vec<Wanted>) -> Result {
     let ids = wanted.iter().map(|&(topic, index, _)| PartitionId { topic: Uuid(topic), index });
-    if !context.shard.settle_early_acks(ids).await.is_empty() {
-        return Err(failed("Acknowledged records were not synced in time. See `corelane status`."));
+    if !context.shard.settle_early_acks(ids).await {
+        return Err(failed("Acknowledged records were not committed in time. See `corelane status`."));
     }
     job.check(context)?;
     let image = context.shard.image();
@@ -200,7 +200,7 @@ pub(crate) async fn record_offsets(context: &Context, job: &Job, wanted: Vec<Wan
 
 fn cut_partition(topic: &Topic, partition: &Partition, leader_epoch: i32) -> Result<CutPartition, ErrorCode> {
     partition.check_epoch(leader_epoch)?;
-    partition.check_established()?;
+    partition.check_end_known()?;
     let (log, end, pointer) = (&partition.log, partition.high_watermark(), partition.remote_pointer());
     let start = log.staged_start_offset().0.min(end);
     // Until tiering has reconciled the log with its pointer, they would not form one log after a restore.

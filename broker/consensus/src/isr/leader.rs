@@ -4,6 +4,9 @@
 //! replicas holds its records, synced or not (decision 0111). A crash makes one of them unconfirmed, so the
 //! [election](super::election) waits for another. Every later ISR of the epoch has such a quorum too, or consists
 //! of the leader, which has then synced the records.
+//!
+//! Clients may be told only an end of the log that is committed, and that no earlier leader has exceeded. A leader
+//! that cannot commit its marker can still learn one from its predecessors (decision 0122).
 
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use storage::types::{LeaderEpoch, LogId, Offset};
@@ -27,6 +30,8 @@ pub struct IsrTracker {
     /// log id.
     durable_ends: Vec<(LogId, Offset)>,
     high_watermark: Option<Offset>,
+    /// A committed offset that no earlier leader's high watermark can exceed.
+    inherited_end: Option<Offset>,
     /// The highest receipt of each replica, even if it has restarted since. Sorted by log id.
     received_ends: Vec<(LogId, Offset)>,
     early_end: Offset,
@@ -71,6 +76,7 @@ impl IsrTracker {
             pending_change: None,
             durable_ends: Vec::new(),
             high_watermark: None,
+            inherited_end: None,
             received_ends: Vec::new(),
             early_end: Offset::ZERO,
         }
@@ -97,6 +103,32 @@ impl IsrTracker {
     /// predecessors acknowledged.
     pub fn high_watermark(&self) -> Option<Offset> {
         self.high_watermark
+    }
+
+    /// Returns the end of the log that clients may be told, or `None` if an earlier leader may have reported a higher
+    /// one than is known to be committed.
+    pub fn known_end(&self) -> Option<Offset> {
+        self.high_watermark.max(self.inherited_end)
+    }
+
+    /// Records the high watermark that this replica knew before it became the leader.
+    ///
+    /// That can be outdated, unless it covers the whole log: an elected leader has every record that its
+    /// predecessors can ever commit.
+    pub fn inherit_high_watermark(&mut self, high_watermark: Offset) {
+        if high_watermark >= self.epoch_start {
+            self.inherited_end = Some(self.epoch_start);
+        }
+    }
+
+    /// Records the [known end](Self::known_end) with which the leader of `epoch` stopped leading.
+    ///
+    /// Only the previous epoch counts, because a leader in between may have committed more. The caller must leave this
+    /// out after an election that may have lost records.
+    pub fn record_final_end(&mut self, epoch: LeaderEpoch, end: Offset) {
+        if epoch.0.checked_add(1) == Some(self.epoch.0) && end <= self.epoch_start {
+            self.inherited_end = self.inherited_end.max(Some(end));
+        }
     }
 
     /// Returns the offset below which records may be acknowledged early. It never passes the leader's own
@@ -325,6 +357,25 @@ mod tests {
         sync(&mut tracker, SLOW, 7);
         assert_eq!((tracker.early_end(), tracker.high_watermark()), (Offset(5), Some(Offset::ZERO)));
         assert!(!tracker.has_all_acknowledged(FAST, Offset(4)));
+    }
+
+    #[test]
+    fn end_is_known_without_a_commit_only_if_no_predecessor_can_have_exceeded_it() {
+        let elected =
+            || IsrTracker::new(LEADER, LeaderEpoch(5), Offset(9), Isr::new(0, [LEADER, SLOW]).unwrap(), 2);
+        for (inherited, known) in [(8, None), (9, Some(Offset(9)))] {
+            let mut tracker = elected();
+            tracker.inherit_high_watermark(Offset(inherited));
+            assert_eq!((tracker.known_end(), tracker.high_watermark()), (known, None));
+        }
+        for (epoch, end, known) in [(3, 7, None), (4, 10, None), (4, 7, Some(Offset(7)))] {
+            let mut tracker = elected();
+            tracker.record_final_end(LeaderEpoch(epoch), Offset(end));
+            assert_eq!((tracker.known_end(), tracker.high_watermark()), (known, None));
+            sync(&mut tracker, LEADER, 9);
+            sync(&mut tracker, SLOW, 9);
+            assert_eq!(tracker.known_end(), Some(Offset(9)));
+        }
     }
 
     #[test]

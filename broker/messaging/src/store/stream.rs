@@ -87,13 +87,14 @@ pub(super) async fn open(
 ) -> Result<Rc<dyn Store>, StoreError> {
     let id = PartitionId { topic: queue.topic().ok_or(StoreError::Deleted)?, index };
     let partition = messaging.context.shard.partition(id).ok_or(StoreError::Unavailable)?;
-    // Until a new leader is established, its end may be below offsets that consumers have already received.
-    let established = async {
-        while partition.check_epoch(-1).is_ok() && partition.check_established().is_err() {
+    // At first, the end of a new leader may be below offsets that consumers have already received.
+    partition.settle_early_acks().await?;
+    let end_known = async {
+        while partition.check_epoch(-1).is_ok() && partition.check_end_known().is_err() {
             reactor::sleep(STREAM_OPEN_POLL_INTERVAL).await;
         }
     };
-    reactor::timeout(STREAM_OPEN_TIMEOUT, established).await.map_err(|_| StoreError::Unavailable)?;
+    reactor::timeout(STREAM_OPEN_TIMEOUT, end_known).await.map_err(|_| StoreError::Unavailable)?;
     partition.check_epoch(-1)?;
     let filter = queue.settings.filter.as_deref().map(Filter::parse).transpose();
     let watch = Watch::new(1);

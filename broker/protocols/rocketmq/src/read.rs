@@ -54,7 +54,7 @@ impl Reads {
         let found = self.context.shard.partition_or_source(pull.queue.id());
         let (partition, view) = found.ok_or(ErrorCode::NotLeaderOrFollower)?;
         partition.check_epoch(-1)?;
-        // A pull that reaches the end must not report it before the acknowledged messages. One with a backlog goes ahead.
+        // A pull must not report the end before the acknowledged messages. One with a backlog does not wait.
         let acks = partition.invisible_acks();
         let reaches_end = |next: i64| next >= partition.log.last_stable_offset().0;
         if reaches_end(pull.offset.saturating_add(pull.count_max.into())) {

@@ -41,6 +41,10 @@ impl SharePartition {
         skips_backlog: bool,
     ) -> Result<Self, ErrorCode> {
         let (owner, group) = (Owner::load(context, partition).await?, definition.group());
+        if skips_backlog && owner.queue(&group).is_none() {
+            owner.partition.settle_early_acks().await?;
+            owner.journal.check_open()?;
+        }
         if context.shard.image().messaging().queue_by_id(&definition.id).is_none() {
             return Err(ErrorCode::GroupIdNotFound);
         }

@@ -124,7 +124,10 @@ async fn apply(context: &Rc<Context>, owner: &Owner, group: &Str, command: Queue
     };
     let mut before = None;
     match command {
-        QueueCommand::Describe => return Ok(describe(owner, group).await),
+        QueueCommand::Describe => {
+            partition.settle_early_acks().await?;
+            return Ok(describe(owner, group).await);
+        }
         QueueCommand::Initialize(stamp, start) => {
             let offset = start_offset(context, partition, group, start).await?;
             let stamp = check_stamp(owner, group, stamp)?;
@@ -204,6 +207,7 @@ async fn start_offset(
 ) -> Result<i64, ErrorCode> {
     let config = resolve_config(context, group);
     let isolation = if config.reads_committed { Isolation::Committed } else { Isolation::Uncommitted };
+    partition.settle_early_acks().await?;
     let latest = partition.boundary(LogBoundary::Latest, isolation)?.offset;
     // Starting at the end of such a topic would delete its backlog, so a group must ask for that.
     let keeps_backlog = partition.config().retention_consumed && !config.has_offset_reset;

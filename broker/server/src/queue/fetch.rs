@@ -86,19 +86,14 @@ pub async fn fetch(
     let acl_edition = context.shard.acl_edition();
     let mut fetched = Fetched::new();
     let located = locate_all(context, caller, &session.partitions, request, &mut fetched).await;
-    for run in located.chunk_by(|a, b| a.0 == b.0) {
-        let (consumer, ids): (_, Vec<_>) = (Arc::clone(consumer), run.iter().map(|(_, id)| *id).collect());
-        let acquire = move |leader| async move { acquire_locally(&leader, &consumer, &ids, budget).await };
-        let found = context.on_shard(run[0].0, acquire).await;
-        let found = found.unwrap_or_else(|_| vec![(run[0].1, Err(ErrorCode::NotLeaderOrFollower))]);
-        deliveries(&found).for_each(|delivery| budget.spend(delivery));
-        fetched.extend(found);
-        if budget.is_spent() {
-            break;
-        }
-    }
+    let has_invisible_acks =
+        acquire_on_shards(context, consumer, &located, false, &mut budget, &mut fetched).await;
     if fetched.is_empty() && reactor::now() < deadline && !liveness.is_expedited() {
         fetched = wait_on_shards(context, caller, consumer, &located, &mut budget, deadline).await;
+    }
+    // An empty response would suggest that the queue has nothing of what was acknowledged before the fetch.
+    if fetched.is_empty() && has_invisible_acks {
+        Box::pin(acquire_on_shards(context, consumer, &located, true, &mut budget, &mut fetched)).await;
     }
     if !budget.has_records {
         if !fetched.is_empty() {
@@ -165,6 +160,39 @@ async fn locate_all(
         located.sort_by_key(|(shard, _)| shard.0.wrapping_sub(first.0));
     }
     located
+}
+
+/// Visits the shards in turn, and adds the available records to `fetched`. With `awaits_acks`, each shard first waits
+/// until its acknowledged records are visible. Returns whether some were not.
+async fn acquire_on_shards(
+    context: &Rc<Context>,
+    consumer: &Arc<Consumer>,
+    located: &[(ShardId, PartitionId)],
+    awaits_acks: bool,
+    budget: &mut Budget,
+    fetched: &mut Fetched,
+) -> bool {
+    let mut has_invisible_acks = false;
+    for run in located.chunk_by(|a, b| a.0 == b.0) {
+        let (consumer, ids): (_, Vec<_>) = (Arc::clone(consumer), run.iter().map(|(_, id)| *id).collect());
+        let left = *budget;
+        let acquire = move |leader: Rc<Context>| async move {
+            if awaits_acks {
+                Box::pin(leader.shard.settle_early_acks(ids.iter().copied())).await;
+            }
+            acquire_locally(&leader, &consumer, &ids, left).await
+        };
+        let found = context.on_shard(run[0].0, acquire).await;
+        let (found, is_invisible) =
+            found.unwrap_or_else(|_| (vec![(run[0].1, Err(ErrorCode::NotLeaderOrFollower))], false));
+        has_invisible_acks |= is_invisible;
+        deliveries(&found).for_each(|delivery| budget.spend(delivery));
+        fetched.extend(found);
+        if budget.is_spent() {
+            break;
+        }
+    }
+    has_invisible_acks
 }
 
 /// Waits until any partition has records or an error, or until the deadline.
@@ -241,20 +269,25 @@ async fn cancel(
     let _ = context.on_shard(shard, cancel).await;
 }
 
-/// Acquires the records that are available now from partitions of this shard, in order.
+/// Acquires the records that are available now from partitions of this shard, in order. Also returns whether a
+/// queue without records has acknowledged ones that are not visible yet.
 async fn acquire_locally(
     context: &Rc<Context>,
     consumer: &Consumer,
     ids: &[PartitionId],
     mut budget: Budget,
-) -> Fetched {
+) -> (Fetched, bool) {
+    let mut has_invisible_acks = false;
     let (mut fetched, lookup_deadline) = (Fetched::new(), reactor::now() + QUEUE_LOOKUP_TIMEOUT);
     let mut yield_budget = YieldBudget::every(PARTITIONS_PER_YIELD);
     for &id in ids {
         yield_budget.step().await;
         let queue = match find_unless_loading(context, id, consumer, lookup_deadline).await {
             Ok(Some(queue)) if queue.is_ready(&consumer.name) => queue,
-            Ok(_) => continue,
+            Ok(queue) => {
+                has_invisible_acks |= queue.is_some_and(|queue| queue.partition.invisible_acks().is_some());
+                continue;
+            }
             Err(code) => {
                 fetched.push((id, Err(code)));
                 continue;
@@ -278,7 +311,7 @@ async fn acquire_locally(
             break;
         }
     }
-    fetched
+    (fetched, has_invisible_acks)
 }
 
 /// Like [`find`], but a partition whose coordinators are unavailable does not hold up the others.
@@ -342,7 +375,7 @@ async fn wait_locally(
         };
         // Other consumers must not wait behind this one while it reads.
         drop(waits);
-        let fetched = acquire_locally(context, consumer, &ids, budget).await;
+        let (fetched, _) = acquire_locally(context, consumer, &ids, budget).await;
         if !fetched.is_empty() {
             return fetched;
         }

@@ -36,8 +36,8 @@ use crate::rpc;
 const MAINTENANCE_INTERVAL_MS: i64 = 1_000;
 /// The longest time between two runs of the maintenance task of an [idle](Owner::is_idle) owner.
 const IDLE_MAINTENANCE_INTERVAL_MS: i64 = 60_000;
-/// The interval at which a new leader checks whether its high watermark is established.
-const ESTABLISHED_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The interval at which a new leader checks whether it knows the end of its log.
+const END_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The queues of one partition.
 pub(super) struct Owner {
@@ -147,9 +147,10 @@ impl Owner {
     async fn store(&self, context: &Rc<Context>) -> Option<()> {
         let (mut writer, writes) =
             StateWriter::open(context, self.partition.id, self.leadership.epoch).await.ok()?;
-        // Until it is established, the high watermark can be below records that the previous owner has delivered.
-        while self.partition.check_established().is_err() {
-            reactor::sleep(ESTABLISHED_POLL_INTERVAL).await;
+        // At first, the high watermark can be below records that the previous owner has delivered.
+        self.partition.settle_early_acks().await.ok()?;
+        while self.partition.check_end_known().is_err() {
+            reactor::sleep(END_POLL_INTERVAL).await;
         }
         let Some(stored) = self.decode(&writes).await else { return std::future::pending().await };
         drop(writes);

@@ -6,7 +6,8 @@
 //!
 //! The connection keeps the offsets from those results. If its next fetch starts at the end of every partition,
 //! there is nothing to read yet, and it only leaves a [`Waiter`] in the task's inbox. The task does not wait on
-//! its inbox, so this wakes nothing.
+//! its inbox, so this wakes nothing. Records that are acknowledged but not yet visible raise an [`AckSignal`], and the
+//! next fetch then subscribes anew, which waits for them.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -16,7 +17,7 @@ use std::rc::{Rc, Weak};
 use std::task::{self, Poll};
 
 use broker_config::ids::ShardId;
-use broker_shard::fetching::{FetchLimits, ReadAllowance, completes_fetch};
+use broker_shard::fetching::{AckSignal, AckWatch, FetchLimits, ReadAllowance, completes_fetch};
 use broker_shard::partition::{Isolation, ReadOutcome, ReadSpec};
 use broker_shard::shard::Shard;
 use futures_channel::oneshot;
@@ -31,6 +32,9 @@ use crate::limits;
 
 /// New results, each with the partition's index in its subscription.
 type Changes = Vec<(u32, ReadOutcome)>;
+
+/// The first results of a subscription, and the signal of its partitions if they need one.
+type Snapshot = (Vec<ReadOutcome>, Option<AckSignal>);
 
 /// The subscriptions that a connection keeps between fetches. A timer task owns the slot, and frees it after
 /// [`limits::SUBSCRIPTION_TTL`].
@@ -51,7 +55,8 @@ struct Subscription {
     specs: Vec<(ReadSpec, usize)>,
     /// The snapshot index of each partition of the current fetch. Clients rotate their partitions.
     order: Vec<usize>,
-    snapshot_rx: oneshot::Receiver<Vec<ReadOutcome>>,
+    snapshot_rx: oneshot::Receiver<Snapshot>,
+    ack_signal: Option<AckSignal>,
     /// The latest results without their records. `None` before the snapshot, and if they must not be reused.
     offsets: Option<Vec<ReadOutcome>>,
     inbox: async_channel::Sender<Waiter>,
@@ -178,6 +183,7 @@ impl Subscription {
             specs,
             order,
             snapshot_rx,
+            ack_signal: None,
             offsets: None,
             inbox,
             changes_rx,
@@ -188,6 +194,9 @@ impl Subscription {
 
     /// Attaches the next fetch. Returns `None` if it asks for something else, or if a partition has changed.
     fn resume(mut self, specs: &[ReadSpec], allowance: ReadAllowance) -> Option<Self> {
+        if self.ack_signal.as_ref().is_some_and(AckSignal::is_raised) {
+            return None;
+        }
         let offsets = self.offsets.as_ref().filter(|offsets| offsets.len() == specs.len())?;
         let mut reordered = specs.to_vec();
         for ((watched, index), (wanted, position)) in self.specs.iter().zip(sort_by_id(specs)) {
@@ -212,9 +221,12 @@ impl Subscription {
 
     /// Detaches the fetch, and returns the snapshot with the changes that have arrived.
     async fn outcomes(&mut self) -> Vec<ReadOutcome> {
-        let mut outcomes = match self.offsets.take() {
-            Some(offsets) => offsets,
-            None => (&mut self.snapshot_rx).await.unwrap_or_default(),
+        let mut outcomes = if let Some(offsets) = self.offsets.take() {
+            offsets
+        } else {
+            let (snapshot, ack_signal) = (&mut self.snapshot_rx).await.unwrap_or_default();
+            self.ack_signal = ack_signal;
+            snapshot
         };
         // If the owner sends changes after this, it notices and ends the subscription.
         self.changes_rx.close();
@@ -263,23 +275,35 @@ fn without_records(outcome: &ReadOutcome) -> ReadOutcome {
 async fn serve(
     shard: &Shard,
     first: Waiter,
-    snapshot_tx: oneshot::Sender<Vec<ReadOutcome>>,
+    snapshot_tx: oneshot::Sender<Snapshot>,
     inbox: async_channel::Receiver<Waiter>,
 ) {
     let snapshot = shard.read_many(&first.specs, first.allowance).await;
     if snapshot.iter().any(completes_fetch) {
-        return drop(snapshot_tx.send(snapshot));
+        return drop(snapshot_tx.send((snapshot, None)));
     }
     let watch =
         shard.watch(first.specs.iter().zip(snapshot.iter().map(|outcome| outcome.high_watermark))).await;
     let is_empty = snapshot.iter().all(|outcome| outcome.bytes == 0);
-    let _ = snapshot_tx.send(snapshot);
+    let mut acks = shard.watch_acks(&first.specs, &snapshot);
+    let _ = snapshot_tx.send((snapshot, acks.as_ref().map(AckWatch::signal)));
     let mut first = is_empty.then_some(first);
     loop {
         let changed = watch.grown().await;
         let waiter = inbox.try_recv().ok().or(first.take()).filter(|waiter| !waiter.changes_tx.is_canceled());
         let Some(Waiter { specs, allowance, changes_tx }) = waiter else { break };
-        if changes_tx.send(shard.read_changed(&specs, changed, allowance).await).is_err() {
+        let changes = shard.read_changed(&specs, changed, allowance).await;
+        let lacks_signal = changes.iter().any(|(index, _)| {
+            !acks.as_ref().is_some_and(|acks| acks.covers(*index))
+                && shard.has_acked_early(&specs[*index as usize])
+        });
+        if lacks_signal {
+            // The next fetch must not attach.
+            inbox.close();
+        } else if let Some(acks) = &mut acks {
+            acks.record_sent(&changes);
+        }
+        if changes_tx.send(changes).is_err() || lacks_signal {
             break;
         }
     }

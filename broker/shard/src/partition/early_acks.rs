@@ -1,16 +1,13 @@
 //! Acknowledgements that precede the sync, for `durability=async` (decision 0111).
 //!
-//! Only producers see the difference. The high watermark still waits for syncs, so an acknowledged record may not be
-//! visible yet, and a crash can leave a gap in the sequence numbers of an idempotent producer.
+//! The high watermark still waits for syncs, so an acknowledged record may not be [visible](super::visibility) yet,
+//! and a crash can leave a gap in the sequence numbers of an idempotent producer.
 
 use std::cell::Cell;
 use std::pin::pin;
-use std::time::Duration;
 
 use futures_util::future::select;
-use storage::types::{LeaderEpoch, Offset, ProducerId};
-use storage::{DurabilityTicket, Purpose};
-use wire::kafka::ErrorCode;
+use storage::types::{Offset, ProducerId};
 use wire::kafka::record_batch::BatchHeader;
 
 use super::{AppendHandle, Leadership, Partition, Role};
@@ -22,21 +19,13 @@ use crate::{Acks, limits};
 pub(super) struct EarlyAcks {
     /// The log end offset when the leadership or the process began. No later record has been lost.
     start: Offset,
-    /// The end and the commit of the last batch that may be acknowledged early.
-    last: Option<(Offset, DurabilityTicket)>,
-}
-
-/// The records that were acknowledged, but not yet visible, at some moment.
-#[derive(Clone, Copy)]
-pub(crate) struct InvisibleAcks {
+    /// The end of the last batch that may be acknowledged early.
     end: Offset,
-    ticket: DurabilityTicket,
-    epoch: LeaderEpoch,
 }
 
 impl EarlyAcks {
     pub(super) fn starting_at(start: Offset) -> Cell<Self> {
-        Cell::new(Self { start, last: None })
+        Cell::new(Self { start, end: Offset::ZERO })
     }
 }
 
@@ -48,25 +37,7 @@ impl Partition {
 
     /// Returns the end of the last batch of this leadership that may have been acknowledged early, or 0.
     pub fn early_acked_end(&self) -> Offset {
-        self.early_acks.get().last.map_or(Offset(0), |(end, _)| end)
-    }
-
-    /// Returns whether [`Self::wait_acknowledged_visible`] would wait.
-    pub fn has_invisible_acks(&self) -> bool {
-        self.invisible_acks().is_some()
-    }
-
-    /// Waits until the records that were acknowledged early before this call are below the high watermark. As with
-    /// `fsync`, this does not cover `acks=1` on a replicated partition. The caller must apply a timeout.
-    ///
-    /// # Errors
-    /// Fails like [`Self::wait_for_acks`] if the records cannot be committed.
-    pub async fn wait_acknowledged_visible(&self) -> Result<(), AppendError> {
-        match self.invisible_acks() {
-            // Boxed to keep the future of every connection small.
-            Some(acks) => Box::pin(self.wait_visible(acks)).await,
-            None => Ok(()),
-        }
+        self.early_acks.get().end
     }
 
     /// Returns whether a batch follows a sequence gap that the loss of acknowledged records can explain: the topic is
@@ -95,8 +66,9 @@ impl Partition {
         {
             return appended;
         }
-        if end > self.early_acked_end() {
-            self.early_acks.update(|acks| EarlyAcks { last: Some((end, appended.ticket)), ..acks });
+        self.early_acks.update(|acks| EarlyAcks { end: acks.end.max(end), ..acks });
+        if !self.log.is_replicated() {
+            self.expect_visible(end, limits::VISIBILITY_TIMEOUT);
         }
         if let (Acks::All, Some(status)) = (appended.acks, &*self.leader_status.borrow()) {
             status.receipts_wanted_end.update(|wanted| wanted.max(end));
@@ -128,42 +100,5 @@ impl Partition {
             self.wait_for_syncs(appended).await
         };
         select(pin!(received), pin!(committed)).await.factor_first().0
-    }
-
-    pub(crate) fn invisible_acks(&self) -> Option<InvisibleAcks> {
-        let (mut end, ticket) = self.early_acks.get().last?;
-        if let Some(status) = self.leader_status.borrow().as_ref().filter(|_| self.log.is_replicated()) {
-            end = status.receipts_wanted_end.get().min(status.early_end.get());
-        }
-        (end > self.log.high_watermark()).then(|| InvisibleAcks {
-            end,
-            ticket,
-            epoch: self.leadership().epoch,
-        })
-    }
-
-    async fn wait_visible(&self, acks: InvisibleAcks) -> Result<(), AppendError> {
-        let durable = pin!(self.log.wait_durable(acks.ticket));
-        self.while_leading(acks.epoch, Purpose::Data, durable).await?.map_err(AppendError::Storage)?;
-        self.wait_for_commit_as(Purpose::Data, acks.end, acks.epoch).await
-    }
-
-    /// Returns whether `acks` become visible within `timeout`, or are beyond this leader's reach: it was replaced, or
-    /// the only replica has failed. Records that lack followers will be committed later, so they are not settled.
-    pub(crate) async fn settles_within(&self, acks: InvisibleAcks, timeout: Duration) -> bool {
-        reactor::timeout(timeout, Box::pin(self.wait_visible(acks))).await.is_ok_and(|visible| {
-            visible.is_ok() || !self.log.is_replicated() || self.leadership().epoch != acks.epoch
-        })
-    }
-
-    /// Like [`Self::wait_acknowledged_visible`], before a request looks at the high watermark. Fails with
-    /// `on_timeout` if the syncs are slow, or if too few followers are left to commit the records.
-    pub async fn settle_early_acks(&self, on_timeout: ErrorCode) -> Result<(), ErrorCode> {
-        let Some(acks) = self.invisible_acks() else { return Ok(()) };
-        if self.settles_within(acks, limits::VISIBILITY_TIMEOUT).await {
-            self.check_epoch(-1)
-        } else {
-            Err(on_timeout)
-        }
     }
 }

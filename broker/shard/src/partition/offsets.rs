@@ -59,7 +59,7 @@ impl Partition {
         let tiered = || self.remote_pointer().filter(|pointer| !pointer.is_empty());
         match boundary {
             LogBoundary::Latest => {
-                self.check_established().map(|()| self.result_at(self.visible_end(isolation).0))
+                self.check_end_known().map(|()| self.result_at(self.visible_end(isolation).0))
             }
             LogBoundary::Earliest => Ok(self.result_at(self.log_start_offset())),
             LogBoundary::EarliestLocal => {
@@ -92,12 +92,12 @@ impl Partition {
                 | OffsetQuery::MaxTimestamp
                 | OffsetQuery::AtOrAfter(_)
         ) {
-            self.settle_early_acks(ErrorCode::OffsetNotAvailable).await?;
+            self.settle_early_acks().await?;
         }
         let bound = self.visible_end(isolation);
         let result = match query {
             OffsetQuery::Boundary(boundary) => return self.boundary(boundary, isolation),
-            _ if self.check_established().is_err() => return Err(ErrorCode::OffsetNotAvailable),
+            _ if self.check_end_known().is_err() => return Err(ErrorCode::OffsetNotAvailable),
             OffsetQuery::MaxTimestamp => self.log.on_behalf_of(reader).max_timestamp(bound).await,
             OffsetQuery::AtOrAfter(time) => {
                 self.log.on_behalf_of(reader).offset_for_timestamp(Timestamp(time), bound).await
@@ -129,8 +129,10 @@ impl Partition {
 
     /// Validates the offset of a `DeleteRecords` request, and replaces -1 by the high watermark.
     pub async fn resolve_deletion(&self, offset: i64) -> Result<i64, ErrorCode> {
-        if !(0..=self.high_watermark()).contains(&offset) {
-            self.settle_early_acks(ErrorCode::RequestTimedOut).await?;
+        if !(0..=self.high_watermark()).contains(&offset) && self.settle_early_acks().await? > 0 {
+            // Acknowledged records would appear after the deletion.
+            self.check_end_known().map_err(|_| ErrorCode::LeaderNotAvailable)?;
+            return Err(ErrorCode::RequestTimedOut);
         }
         // A newer leader may have a higher high watermark.
         if !(0..=self.high_watermark()).contains(&offset)
@@ -142,7 +144,7 @@ impl Partition {
         let high_watermark = self.high_watermark();
         let before = if offset == -1 { high_watermark } else { offset };
         if offset == -1 || before > high_watermark {
-            self.check_established().map_err(|_| ErrorCode::LeaderNotAvailable)?;
+            self.check_end_known().map_err(|_| ErrorCode::LeaderNotAvailable)?;
         }
         if before < 0 || before > high_watermark {
             return Err(ErrorCode::OffsetOutOfRange);

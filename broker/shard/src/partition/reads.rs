@@ -93,6 +93,8 @@ pub struct ReadOutcome {
     pub position: Option<ReadPosition>,
     /// Whether available records were omitted because of limits shared with other partitions.
     pub is_truncated: bool,
+    /// Whether the records end before the last one that is visible.
+    pub has_more: bool,
     /// Whether the data is only a transaction marker in place of records that the consumer must not see.
     pub is_filler: bool,
 }
@@ -113,6 +115,7 @@ impl ReadOutcome {
             first_batch_bytes: 0,
             position: None,
             is_truncated: false,
+            has_more: false,
             is_filler: false,
         }
     }
@@ -120,6 +123,15 @@ impl ReadOutcome {
     /// Returns the bytes that count towards the minimum and maximum size of a fetch.
     pub fn counted_bytes(&self) -> usize {
         if self.is_filler { 0 } else { self.bytes }
+    }
+
+    /// Returns whether a consumer that has read this outcome of `spec` may find itself at the end of the partition.
+    pub(crate) fn reaches_end(&self, spec: &ReadSpec) -> bool {
+        let end = match spec.isolation {
+            Isolation::Uncommitted => self.high_watermark,
+            Isolation::Committed => self.last_stable_offset,
+        };
+        !self.is_truncated && !self.has_more && (self.bytes > 0 || spec.fetch_offset >= end)
     }
 
     /// Drops the record data but keeps its size, so that it can be read again later. This releases the shared
@@ -241,6 +253,7 @@ impl Partition {
                 ReadOutcome {
                     aborted,
                     is_truncated: more && bytes < spec.bytes_max,
+                    has_more: more,
                     parts,
                     bytes,
                     first_batch_bytes: first_bytes,

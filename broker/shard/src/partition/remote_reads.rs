@@ -127,6 +127,7 @@ impl Partition {
             })
             .collect();
         Ok(ReadOutcome {
+            has_more: end < self.visible_end(isolation).0,
             aborted,
             bytes: batches.len(),
             first_batch_bytes,

@@ -1,8 +1,8 @@
 //! The state of `durability=async` that the partitions of a shard share (decision 0111).
 
 use std::cell::Cell;
-use std::collections::HashSet;
 
+use reactor::YieldBudget;
 use reactor::sync::Notify;
 
 use super::Shard;
@@ -19,14 +19,9 @@ pub struct EarlyAckGate {
 impl EarlyAckGate {
     /// Returns whether the gate is open, and requests that otherwise.
     pub fn try_pass(&self) -> bool {
-        if !self.is_open() {
+        if !self.is_open.get() {
             self.requested.notify_one();
         }
-        self.is_open()
-    }
-
-    /// Returns whether the shard may have acknowledged records early.
-    pub fn is_open(&self) -> bool {
         self.is_open.get()
     }
 
@@ -42,27 +37,29 @@ impl EarlyAckGate {
 }
 
 impl Shard {
-    /// Waits until the records that these partitions or views have acknowledged are visible.
-    /// Returns the partitions for which that does not happen within [`limits::VISIBILITY_TIMEOUT`].
-    pub async fn settle_early_acks(&self, ids: impl Iterator<Item = PartitionId>) -> HashSet<PartitionId> {
-        let (mut pending, mut timed_out) = (Vec::new(), HashSet::new());
-        if !self.early_ack_gate.is_open() {
-            return timed_out;
-        }
+    /// Like [`Partition::settle_early_acks`] for many partitions. Returns whether all of their acknowledged records are
+    /// visible.
+    ///
+    /// [`Partition::settle_early_acks`]: crate::partition::Partition::settle_early_acks
+    pub async fn settle_early_acks(&self, ids: impl Iterator<Item = PartitionId>) -> bool {
+        let (mut pending, mut yield_budget) = (Vec::new(), YieldBudget::every(limits::PARTITIONS_PER_YIELD));
         // All offsets are taken first. Under load, each partition would otherwise wait for a sync of its own.
         for id in ids {
-            if let Some(Some(acks)) = self.query_partition(id, crate::partition::Partition::invisible_acks) {
-                pending.extend(self.partition_or_source(id).map(|(partition, _)| (id, partition, acks)));
+            if let Some(partition) = self.partition_if_open(id)
+                && partition.expected_end() > partition.log.high_watermark()
+            {
+                pending.push((partition.expected_end(), partition.invisible_acks(), partition));
             }
-            reactor::yield_if_needed().await;
+            yield_budget.step().await;
         }
-        let deadline = reactor::now() + self.disk_timeout(limits::VISIBILITY_TIMEOUT);
-        for (id, partition, acks) in pending {
-            if !partition.settles_within(acks, deadline.since(reactor::now())).await {
-                timed_out.insert(id);
+        let mut is_visible = true;
+        for (end, acks, partition) in pending {
+            if let Some(acks) = acks {
+                partition.wait_visible(acks).await;
             }
-            reactor::yield_if_needed().await;
+            is_visible &= partition.log.high_watermark() >= end;
+            yield_budget.step().await;
         }
-        timed_out
+        is_visible
     }
 }

@@ -5,6 +5,7 @@
 //! [early acknowledgements](early_acks), and their reports arrive immediately.
 
 mod early_acks;
+mod known_end;
 mod timed;
 
 use broker_consensus::isr::divergence::{Divergence, EpochHistory, find_divergence};
@@ -17,6 +18,7 @@ use storage::types::{LeaderEpoch, LogId, Offset};
 
 use super::model_checker::{Model, Transitions, assert_safe, assert_violated};
 use early_acks::EarlyAcks;
+use known_end::KnownEnds;
 use timed::Wait;
 
 /// A requirement of the replication rules that storage or the controller violates.
@@ -35,10 +37,15 @@ enum Fault {
     TimedElectionUnmarked,
     LossJudgedByMarker,
     ReportsBeforeSync,
+    OutdatedWatermarkTrusted,
+    AnyFormerLeaderTrusted,
+    FinalEndBeforeFence,
+    FinalEndWithoutKnownEnd,
 }
 
 /// The remaining budget of events, and the model's options.
 #[derive(Clone, Copy, Hash)]
+#[expect(clippy::struct_excessive_bools, reason = "the options are independent")]
 struct Bounds {
     /// The highest leader epoch to explore.
     epoch: i32,
@@ -55,6 +62,8 @@ struct Bounds {
     stepwise_election: bool,
     /// Whether the partition has `durability=async`.
     acks_early: bool,
+    /// Whether replicas exchange the [ends](known_end) that they know.
+    reports_ends: bool,
     wait: Wait,
     fault: Option<Fault>,
 }
@@ -70,6 +79,7 @@ const SMALL: Bounds = Bounds {
     separate_sync: false,
     stepwise_election: false,
     acks_early: false,
+    reports_ends: false,
     wait: Wait::Unlimited,
     fault: None,
 };
@@ -89,6 +99,7 @@ struct Replica {
     /// With an unlimited wait and no early acknowledgements, only a restored replica is unconfirmed. Other
     /// restarts would merely rule out some elections.
     is_confirmed: bool,
+    ends: KnownEnds,
 }
 
 impl Replica {
@@ -104,6 +115,7 @@ impl Replica {
             tracker: None,
             session: None,
             is_confirmed: true,
+            ends: KnownEnds::default(),
         }
     }
 
@@ -132,6 +144,7 @@ impl Replica {
     /// Fences all epochs before `epoch`, which the replica has just learned of.
     fn fence_before(&mut self, epoch: LeaderEpoch, bounds: Bounds) {
         if epoch > self.fence {
+            self.record_final_end(bounds);
             (self.fence, self.tracker, self.session) = (epoch, None, None);
             if !bounds.acks_early {
                 self.synced = self.records.len();
@@ -167,6 +180,8 @@ struct Partition {
     /// The records that were acknowledged before that epoch, one bit for each value.
     at_risk: u8,
     early: EarlyAcks,
+    /// The highest end that the leader of each epoch has reported.
+    reported_ends: [u8; 6],
     /// The index of a replica, and the state in which it would restart from its snapshot.
     snapshot: Option<(usize, Replica)>,
     bounds: Bounds,
@@ -178,6 +193,8 @@ enum Step {
     Append(usize),
     Sync(usize),
     Replicate(usize, usize),
+    SendHighWatermark(usize, usize),
+    SendFinalEnd(usize, usize),
     Crash(usize),
     LoseDisk(usize),
     TakeSnapshot(usize),
@@ -211,6 +228,7 @@ impl Partition {
             unproven_epoch: LeaderEpoch::NONE,
             at_risk: 0,
             early: EarlyAcks::default(),
+            reported_ends: [0; 6],
             snapshot: None,
             bounds,
         };
@@ -270,7 +288,7 @@ impl Partition {
             self.committed.extend(values.into_iter().skip(self.committed.len()));
             self.replicas[index].tracker = Some(leader);
         }
-        Ok(())
+        self.check_known_ends()
     }
 
     fn lead(&mut self, index: usize) {
@@ -285,6 +303,7 @@ impl Partition {
             self.isr.clone(),
             self.bounds.min_isr,
         ));
+        replica.inherit_end(self.bounds);
         self.elected = Some((replica.id, true));
     }
 
@@ -453,7 +472,7 @@ impl Partition {
         let replica = &mut self.replicas[index];
         replica.records.truncate(replica.synced);
         let epoch_start = replica.tracker.take().map(|leader| leader.epoch_start());
-        replica.session = None;
+        (replica.session, replica.ends.final_end) = (None, None);
         replica.is_confirmed &= self.bounds.wait == Wait::Unlimited;
         if forgets {
             replica.fence = replica.marker_epoch;
@@ -490,6 +509,7 @@ impl Partition {
         let mut copy = self.replicas[index].clone();
         copy.records.truncate(copy.synced);
         (copy.tracker, copy.session, copy.fence, copy.is_confirmed) = (None, None, LeaderEpoch::NONE, false);
+        copy.ends.final_end = None;
         self.snapshot = Some((index, copy));
     }
 
@@ -552,6 +572,7 @@ impl Model for Partition {
         for (index, replica) in self.replicas.iter().enumerate() {
             if let Some(leader) = &replica.tracker {
                 self.leader_steps(index, leader, &mut out);
+                self.known_end_steps(index, leader, &mut out);
             }
             if replica.synced < replica.records.len() {
                 self.push_infallible_step(Step::Sync(index), &mut out, |next| {

@@ -385,8 +385,9 @@ impl RoutingClient {
     fn record_ack(&self, base: i64, (writer, first): Stamp, count: u32) {
         let records = (base..).zip((first..first + count).map(|number| (writer, number)));
         if self.shared.ledger.borrow().is_async {
-            let epoch = inspect::epoch(self.partition);
-            let acks = records.map(|(offset, stamp)| Ack { offset, stamp, epoch });
+            let (epoch, version, arrived_at) =
+                (inspect::epoch(self.partition), inspect::version(), reactor::now());
+            let acks = records.map(|(offset, stamp)| Ack { offset, stamp, epoch, version, arrived_at });
             self.shared.ledger.borrow_mut().partitions[self.partition as usize].early_acks.extend(acks);
         } else {
             self.record_committed(records);
@@ -434,6 +435,7 @@ impl RoutingClient {
             rack_id: self.rack.clone(),
             ..Default::default()
         };
+        let early_acks = self.shared.ledger.borrow().partitions[partition as usize].early_acks.len();
         let is_out_of_range = Cell::new(false);
         let code = |response: &wire::kafka::fetch::FetchResponse| match response.responses[0].partitions[0]
             .error_code
@@ -482,6 +484,11 @@ impl RoutingClient {
                 records.push((record.offset, (writer, number)));
                 *next += 1;
             }
+        }
+        // A follower may not have heard of an acknowledged record.
+        let end = response.responses[0].partitions[0].high_watermark;
+        if self.rack.is_empty() && *next == end {
+            self.check_acks_visible(early_acks, current_leader_epoch, end);
         }
         records
     }

@@ -186,6 +186,20 @@ pub(super) fn epoch(index: i32) -> i32 {
     shards().iter().filter_map(|shard| epoch_on(shard)).max().unwrap_or(i32::MAX)
 }
 
+/// Returns whether some shard may have seen partition `index` of the main topic below `min.insync.replicas` since the
+/// metadata had the given version.
+pub(super) fn may_have_lacked_min_isr(index: i32, version: u64) -> bool {
+    let may_have_lacked = |image: &MetadataImage| {
+        let topic = image.topic(TOPIC)?;
+        let partition = topic.partition(index)?;
+        let is_live = |node| image.nodes().any(|it| it.id == node && !it.is_fenced);
+        let live = partition.replicas.iter().filter(|replica| replica.in_sync && is_live(replica.node));
+        let min_isr = topic.min_isr(partition);
+        Some(min_isr > 1 && (image.version() > version || live.count() < min_isr))
+    };
+    shards().iter().any(|shard| may_have_lacked(&shard.image()).unwrap_or(false))
+}
+
 /// Returns the newest metadata image on any shard.
 pub(super) fn newest_image() -> Option<Arc<MetadataImage>> {
     shards().iter().map(|shard| shard.image()).max_by_key(|image| image.version())

@@ -18,6 +18,9 @@ pub(super) struct Ack {
     pub(super) offset: i64,
     pub(super) stamp: Stamp,
     pub(super) epoch: i32,
+    /// The newest metadata version when it arrived.
+    pub(super) version: u64,
+    pub(super) arrived_at: reactor::Instant,
 }
 
 #[derive(Default)]

@@ -64,7 +64,11 @@ impl Position {
         selected.partitions.retain(|partition| wanted.contains(&partition.partition_index));
         let topic = &selected;
         let earliest: BTreeMap<_, _> = offsets(cluster, topic, EARLIEST)?.into_iter().collect();
-        let latest: BTreeMap<_, _> = offsets(cluster, topic, LATEST)?.into_iter().collect();
+        // A leader that cannot commit may not know its end, but still serves the committed records.
+        let latest: BTreeMap<_, _> = match self {
+            Self::Beginning => BTreeMap::new(),
+            _ => offsets(cluster, topic, LATEST)?.into_iter().collect(),
+        };
         let at_time: BTreeMap<_, _> = match self {
             Self::Time(ms) => offsets(cluster, topic, ms)?.into_iter().collect(),
             _ => BTreeMap::new(),

@@ -19,24 +19,24 @@ use super::{
 };
 
 /// The number of records that are committed when a case starts.
-const OLD: i32 = 2;
+pub(super) const OLD: i32 = 2;
 /// The number of records after [`produce_unsynced`].
-const ALL: i32 = 8;
+pub(super) const ALL: i32 = 8;
 /// The time within which an early acknowledgement arrives.
-const AT_ONCE: Duration = Duration::from_millis(50);
-const STALL: Duration = Duration::from_millis(400);
+pub(super) const AT_ONCE: Duration = Duration::from_millis(50);
+pub(super) const STALL: Duration = Duration::from_millis(400);
 /// The time for an election and for catching up, which is below the wait of a timed election.
-const RECOVERY: Duration = Duration::from_secs(8);
+pub(super) const RECOVERY: Duration = Duration::from_secs(8);
 
 /// Runs `case` with the indexes of the leader and its two followers.
-fn run<T: 'static>(
+pub(super) fn run<T: 'static>(
     injected: Option<InjectedBug>,
     case: impl AsyncFnOnce(&TestCluster, [usize; 3]) -> T + 'static,
 ) -> T {
     run_with(injected, &[("durability", "async"), ("min.insync.replicas", "1")], case)
 }
 
-fn run_with<T: 'static>(
+pub(super) fn run_with<T: 'static>(
     injected: Option<InjectedBug>,
     configs: &'static [(&str, &str)],
     case: impl AsyncFnOnce(&TestCluster, [usize; 3]) -> T + 'static,
@@ -66,7 +66,7 @@ async fn is_acknowledged_at_once(request: &ProduceRequest) -> bool {
 }
 
 /// Gets records acknowledged that no replica syncs for `stall`. Other disk operations are not delayed afterward.
-async fn produce_unsynced(cluster: &TestCluster, acks: i16, stall: Duration) {
+pub(super) async fn produce_unsynced(cluster: &TestCluster, acks: i16, stall: Duration) {
     delay_disks(cluster, stall).await;
     for sequence in OLD..ALL {
         assert!(is_acknowledged_at_once(&record(1, sequence, acks)).await, "record {sequence}");
@@ -84,7 +84,7 @@ async fn crash_while_unsynced(cluster: &TestCluster, node: usize, behind: usize,
     cluster.apply(move |sim, machines| sim.set_all_links(machines[node], Link::Healthy)).await;
 }
 
-async fn latest_offset(node: usize) -> Result<i32, i16> {
+pub(super) async fn latest_offset(node: usize) -> Result<i32, i16> {
     let partitions = vec![ListOffsetsPartition { timestamp: -1, ..Default::default() }];
     let topics = vec![ListOffsetsTopic { name: TOPIC.into(), partitions }];
     let request = ListOffsetsRequest { replica_id: -1, topics, ..Default::default() };
@@ -103,7 +103,7 @@ fn reported_losses() -> Vec<i64> {
 }
 
 /// Heals all faults, and returns the high watermark on which the replicas then agree.
-async fn recover(cluster: &TestCluster) -> i32 {
+pub(super) async fn recover(cluster: &TestCluster) -> i32 {
     delay_disks(cluster, Duration::ZERO).await;
     for node in 0..3 {
         cluster
@@ -127,21 +127,6 @@ fn unsynced_records_are_acknowledged_and_invisible_but_count_toward_the_latest_o
         assert_eq!(high_watermarks(), [OLD; 3]);
         assert_eq!(latest_offset(leader).await, Ok(ALL));
     });
-}
-
-#[test]
-fn latest_offset_is_unavailable_while_early_acks_lack_followers() {
-    run_with(
-        None,
-        &[("durability", "async"), ("min.insync.replicas", "3")],
-        async |cluster, [leader, follower, _]| {
-            produce_unsynced(cluster, -1, STALL).await;
-            cluster.power_cut(follower).await;
-            sleep(RECOVERY).await;
-            assert_eq!(latest_offset(leader).await, Err(ErrorCode::OffsetNotAvailable.code()));
-            assert_eq!(recover(cluster).await, ALL);
-        },
-    );
 }
 
 #[test]

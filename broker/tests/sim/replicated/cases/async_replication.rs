@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use broker_node::start::simulated::shards;
-use broker_shard::limits::{UNREPLICATED_AGE_MAX, VISIBILITY_TIMEOUT};
+use broker_shard::limits::UNREPLICATED_AGE_MAX;
 use futures_util::future::join;
 use reactor::sim::{Link, Simulation};
 use reactor::sleep;
@@ -233,8 +233,6 @@ fn old_backlog_holds_back_its_publishers_but_no_readers() {
                 Method::QueueDeclareOk(declared) => declared.message_count,
                 other => panic!("{other:?}"),
             };
-        // Readers wait longer for a new leader.
-        sleep(VISIBILITY_TIMEOUT).await;
         assert_eq!(count().await, 0);
         delay_followers(cluster, QUEUE, 2 * UNREPLICATED_AGE_MAX).await;
         publisher.publish().await;

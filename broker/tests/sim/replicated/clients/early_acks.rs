@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use broker_shard::limits::VISIBILITY_TIMEOUT;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use wire::kafka::ErrorCode;
@@ -78,11 +79,17 @@ impl RoutingClient {
         produce_request(TOPIC, self.partition, batch, -1)
     }
 
-    /// Checks that the log end offset `end`, from the leader of `epoch`, covers the first `count` acknowledgements.
+    /// Checks that the log end offset `end`, from the leader of `epoch`, covers the first `count` acknowledgements
+    /// unless their commit may have stalled.
     pub(super) fn check_acks_visible(&self, count: usize, epoch: i32, end: i64) {
         let invisible = self.shared.ledger.borrow().partitions[self.partition as usize].early_acks[..count]
             .iter()
-            .find(|ack| ack.offset >= end && ack.epoch <= epoch && !self.may_be_lost(ack))
+            .find(|ack| {
+                ack.offset >= end
+                    && ack.epoch <= epoch
+                    && !self.may_be_lost(ack)
+                    && !self.may_have_stalled(ack)
+            })
             .copied();
         if let Some(ack) = invisible {
             self.fail(format!("the leader of epoch {epoch} ends at {end}, but {ack:?} was acknowledged"));
@@ -105,6 +112,13 @@ impl RoutingClient {
                 self.record_committed(std::iter::once((ack.offset, ack.stamp)));
             }
         }
+    }
+
+    /// Returns whether the leader may have stopped waiting for a record, because it is overdue or lacks followers.
+    fn may_have_stalled(&self, ack: &Ack) -> bool {
+        // The response can have taken two request timeouts to arrive.
+        ack.arrived_at.elapsed() + 2 * REQUEST_TIMEOUT >= VISIBILITY_TIMEOUT
+            || inspect::may_have_lacked_min_isr(self.partition, ack.version)
     }
 
     fn may_be_lost(&self, ack: &Ack) -> bool {

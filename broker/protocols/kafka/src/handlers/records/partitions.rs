@@ -49,8 +49,8 @@ where
 /// Runs the non-blocking `query` on many partitions, with one call per owning shard. Returns the results in
 /// the order of `requested`.
 ///
-/// If `reads_end` is true for its argument, a query first waits until acknowledged records are visible. It fails with
-/// `OFFSET_NOT_AVAILABLE` if that takes too long.
+/// If `reads_end` is true for its argument, a query first waits until acknowledged records are visible, unless
+/// commits have stalled.
 pub async fn query_partitions<A, T>(
     context: &Rc<Context>,
     requested: impl Iterator<Item = Result<(ResolvedPartition, A), ErrorCode>>,
@@ -58,7 +58,7 @@ pub async fn query_partitions<A, T>(
     query: fn(&Partition, A) -> Result<T, ErrorCode>,
 ) -> Vec<Result<T, ErrorCode>>
 where
-    A: Send + 'static,
+    A: Copy + Send + 'static,
     T: Send + 'static,
 {
     let mut results = Vec::with_capacity(requested.size_hint().0);
@@ -77,23 +77,34 @@ where
     }
     let calls = by_owner.into_iter().map(|(shard, requested)| {
         context.on_shard(shard, move |owner| async move {
-            let at_end = requested.iter().filter(|(.., argument)| reads_end(argument)).map(|(_, id, _)| *id);
-            let unsettled = owner.shard.settle_early_acks(at_end).await;
-            let mut found = Vec::with_capacity(requested.len());
+            let (mut found, mut postponed) = (Vec::with_capacity(requested.len()), Vec::new());
             let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
             for (index, id, argument) in requested {
-                let result = if unsettled.contains(&id) {
-                    Some(Err(ErrorCode::OffsetNotAvailable))
-                } else {
-                    owner.shard.query_partition(id, |partition| query(partition, argument))
-                };
-                found.push((index, result.unwrap_or(Err(ErrorCode::NotLeaderOrFollower))));
+                let result = owner.shard.query_partition(id, |partition| {
+                    match partition.invisible_acks().filter(|_| reads_end(&argument)) {
+                        Some(acks) => Err(acks),
+                        None => Ok(query(partition, argument)),
+                    }
+                });
+                match result {
+                    Some(Ok(result)) => found.push((index, result)),
+                    // Under load, each partition would wait for a sync of its own if it waited here.
+                    Some(Err(acks)) => postponed.push((index, id, argument, acks)),
+                    None => {}
+                }
+                yield_budget.step().await;
+            }
+            for (index, id, argument, acks) in postponed {
+                if let Some((partition, _)) = owner.shard.partition_or_source(id) {
+                    partition.wait_visible(acks).await;
+                    found.push((index, query(&partition, argument)));
+                }
                 yield_budget.step().await;
             }
             found
         })
     });
-    // Partitions of a stopped shard keep their `NOT_LEADER_OR_FOLLOWER` placeholder.
+    // Partitions that are gone, or on a stopped shard, keep their `NOT_LEADER_OR_FOLLOWER` placeholder.
     for (index, result) in join_all(calls).await.into_iter().flatten().flatten() {
         results[index] = result;
         yield_budget.step().await;
