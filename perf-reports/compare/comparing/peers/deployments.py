@@ -21,8 +21,8 @@ class OnSlowDisk:
 
     def prepare(self):
         self.disk = slow_disk.SlowDisk()
-        self.disk.mount(self.data, self.directory / "image", self.deployment == PARALLEL_DISK)
-        self.conditions = slow_disk.calibrate(self.data, self.directory)
+        self.disk.mount(self.config.work, self.data, self.directory / "image", self.deployment == PARALLEL_DISK)
+        self.conditions = slow_disk.calibrate(self.config.work, self.data)
         super().prepare()
 
     def kill(self):
