@@ -88,6 +88,12 @@ fn later_sources_take_precedence() {
 }
 
 #[test]
+fn direct_segment_writes_require_direct_io() {
+    let error = error_of("storage.segment.writes=direct\nstorage.o_direct=false\n");
+    assert!(error.contains("must be buffered with storage.o_direct=false"), "{error}");
+}
+
+#[test]
 fn log_format_is_available_despite_invalid_configuration() {
     let set = |texts: &[&str]| Sources {
         set: texts.iter().map(|text| (*text).to_owned()).collect(),

@@ -64,7 +64,8 @@ fn ci_runs_every_slow_target() {
         FILES.iter().filter(|path| path.ends_with("/Cargo.toml")).map(|path| read(path) + "\n").collect();
     for table in tables(&manifests, "[[test]]").filter(|table| table.contains("\ntest = false")) {
         let name = table.split('"').nth(1).unwrap();
-        let is_run = words.windows(2).any(|call| matches!(call[0], "suite" | "simulate") && call[1] == name);
+        let is_runner = |word| matches!(word, "suite" | "disk_suite" | "simulate");
+        let is_run = words.windows(2).any(|call| is_runner(call[0]) && call[1] == name);
         assert!(is_run, "no stage of .ci/run or .ci/long runs the target {name}");
     }
     // Cargo does not discover the targets in this directory.
