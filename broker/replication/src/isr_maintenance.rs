@@ -692,7 +692,9 @@ pub(crate) async fn hand_over_all(manager: &ReplicaManager) {
     let mut last_progress = reactor::now();
     for leader in handovers {
         let (log, mut has_waited) = (leader.partition.log.id(), false);
-        while started.elapsed() < SHUTDOWN_REPLICATION_TIMEOUT {
+        // Stopping would lose confirmed messages, while a supervisor's kill loses nothing more.
+        let waited = || manager.unreplicated.last_progress().map_or(started, |at| at.max(started)).elapsed();
+        while waited() < SHUTDOWN_REPLICATION_TIMEOUT {
             let is_done = !leader.is_current()
                 && !manager.leaderless.borrow().contains(&log)
                 && !leader.owes_final_end(manager);

@@ -164,7 +164,7 @@ pub(crate) fn become_leader(manager: &Rc<ReplicaManager>, replica: &Rc<HostedRep
         lowest_in_sync_end: Cell::new(Offset::ZERO),
         receipts_wanted_end: Cell::new(Offset::ZERO),
         early_end: Cell::new(Offset::ZERO),
-        unreplicated_acks: UnreplicatedAcks::default(),
+        unreplicated_acks: UnreplicatedAcks::new(Rc::clone(&manager.unreplicated)),
         checks_requested: Cell::new(0),
         checks_confirmed: Cell::new(0),
         checks_awaited: Cell::new(0),
@@ -476,6 +476,7 @@ impl LeaderState {
             self.status.is_end_known.set(true);
             if committed > log.high_watermark() {
                 self.partition.advance_high_watermark(committed);
+                self.status.unreplicated_acks.on_commit(log.high_watermark());
             }
         }
         let in_sync = self.followers.iter().filter(|follower| tracker.isr().contains(follower.log));

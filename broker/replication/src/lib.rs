@@ -53,6 +53,7 @@ use broker_metadata::topic_name;
 use broker_shard::leader_status::{ChangedLogs, CorruptLogs};
 use broker_shard::partition::{Leadership, Partition, Role};
 use broker_shard::shard::Shard;
+use broker_shard::unreplicated::UnreplicatedBacklog;
 use reactor::sync::{Notify, Semaphore};
 use reactor::{Instant, Priority};
 use storage::StorageError;
@@ -84,6 +85,7 @@ pub struct ReplicaManager {
     replicas: RefCell<BTreeMap<LogId, Rc<HostedReplica>>>,
     outgoing: RefCell<BTreeMap<ShardAddress, Rc<LeaderStream>>>,
     grown: Rc<ChangedLogs>,
+    unreplicated: Rc<UnreplicatedBacklog>,
     damaged: Rc<CorruptLogs>,
     /// Held while a chunk of a replica is verified, so that only one is read at a time.
     verify_permit: Semaphore,
@@ -225,6 +227,7 @@ impl ReplicaManager {
             replicas: RefCell::default(),
             outgoing: RefCell::default(),
             grown: Rc::default(),
+            unreplicated: Rc::default(),
             damaged: Rc::default(),
             verify_permit: Semaphore::new(1),
             watched: RefCell::default(),
@@ -496,6 +499,10 @@ impl ReplicaManager {
     pub async fn hand_over(&self) {
         self.is_stopping.set(true);
         isr_maintenance::hand_over_all(self).await;
+        let bytes = self.unreplicated.bytes();
+        if bytes > 0 {
+            tracing::warn!(bytes, "stopping before all confirmed messages were replicated");
+        }
     }
 
     /// Drops the replica's leader state if its leadership has ended.

@@ -21,7 +21,7 @@ pub const METADATA_LEASE_DURATION: Duration = Duration::from_secs(3);
 /// reach.
 pub const ISOLATION_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a node that is shutting down keeps replicating records that only it has. Containers are killed
-/// after ten seconds.
+/// after ten seconds. The time restarts whenever records that were confirmed with `replication=async` are committed.
 pub const SHUTDOWN_REPLICATION_TIMEOUT: Duration = Duration::from_secs(7);
 /// How often the replicas of compacted partitions report their compaction progress, if it has changed.
 pub const COMPACTION_REPORT_INTERVAL: Duration = Duration::from_secs(1);

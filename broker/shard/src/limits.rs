@@ -203,8 +203,9 @@ pub const REMOTE_RETRY_DELAY: Duration = Duration::from_secs(1);
 pub const SEND_PART_BYTES: usize = 256;
 /// The number of a request's partitions that are processed between yield checks.
 pub const PARTITIONS_PER_YIELD: u32 = 16;
-/// The size of the uncommitted batches that a partition may acknowledge with `replication=async`.
-pub const UNREPLICATED_BYTES_MAX: usize = 4 << 20;
+/// The size of the uncommitted batches that a shard may acknowledge with `replication=async`. A partition gets at most
+/// half of it.
+pub const UNREPLICATED_BYTES_MAX: usize = 8 << 20;
 /// How long such a batch may stay uncommitted before later ones wait for the followers, and readers no longer wait.
 pub const UNREPLICATED_AGE_MAX: Duration = Duration::from_secs(1);
 /// How long an early acknowledgement waits for receipts alone, before it also waits for the commit or a failure.

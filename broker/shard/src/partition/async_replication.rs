@@ -17,9 +17,8 @@ impl Partition {
         let end = Offset(appended.last_offset.0 + 1);
         let is_added = !appended.is_duplicate
             && self.leadership() == (Leadership { role: Role::Leader, epoch: appended.epoch })
-            && self.status_is(|status| {
-                status.unreplicated_acks.try_add(end, bytes, self.log.high_watermark(), reactor::now())
-            });
+            && end > self.log.high_watermark()
+            && self.status_is(|status| status.unreplicated_acks.try_add(end, bytes, reactor::now()));
         if is_added {
             self.expect_visible(end, UNREPLICATED_AGE_MAX);
         }
@@ -28,6 +27,6 @@ impl Partition {
 
     /// Returns whether a batch that has passed [`Self::try_ack_unreplicated`] is not committed yet.
     pub fn has_unreplicated_acks(&self) -> bool {
-        self.status_is(|status| status.unreplicated_acks.is_pending(self.log.high_watermark()))
+        self.status_is(|status| status.unreplicated_acks.is_pending())
     }
 }
