@@ -42,7 +42,7 @@ pub const ROCKETMQ_GROUP: &str = "rocketmq.group";
 pub const DURABILITY: &str = "durability";
 
 /// The setting that selects whether publishers without `acks` wait for the followers.
-const REPLICATION: &str = "replication";
+pub const REPLICATION: &str = "replication";
 
 /// The lowest `flush.ms` that early acknowledgements satisfy. They stop once a record has been unsynced for so long.
 const ASYNC_FLUSH_MS_MIN: i64 = 100;

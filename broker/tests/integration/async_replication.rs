@@ -35,6 +35,8 @@ fn setting_that_cannot_take_effect_is_rejected() {
         ("topic create t -c replication=async -c dedup.window.ms=1000", "cannot be combined"),
         ("topic create __consumer_offsets -c replication=async", "internal topic"),
         ("topic alter jobs -c replication=async", "with a policy"),
+        ("topic alter jobs -c replication=sync", "with a policy"),
+        ("topic alter jobs -c durability=async", "with a policy"),
         ("amqp policy set p . replication=leader", "not a valid replication value"),
         ("amqp policy set p . replication=async max-length=10", "cannot be combined"),
         ("amqp policy set p . replication=async max-length-bytes=10", "cannot be combined"),

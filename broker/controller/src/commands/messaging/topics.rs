@@ -42,6 +42,9 @@ const PROTECTED_SETTINGS: [&str; 13] = [
     "unclean.leader.election.enable",
 ];
 
+/// The settings that a queue takes from its policy, and that would have no effect on its topic.
+const POLICY_SETTINGS: [&str; 2] = [topic_config::DURABILITY, topic_config::REPLICATION];
+
 type Setting = (&'static str, String);
 
 /// Rejects a Kafka request if the topic belongs to a queue. `advice` ends the error message.
@@ -63,15 +66,12 @@ pub(in crate::commands) fn check_change(
     topic: &Topic,
     updated: &Overrides,
 ) -> Result<(), CommandError> {
-    if topic_config::has_async_replication(updated) && !topic.config.has_async_replication() {
-        check_unowned(
-            image,
-            topic,
-            ErrorCode::InvalidConfig,
-            "Set replication=async with a policy instead.",
-        )?;
+    let is_changed = |name: &&str| updated.get(*name) != topic.overrides.get(*name);
+    if let Some(name) = POLICY_SETTINGS.into_iter().find(is_changed) {
+        let advice = format!("Set its {name} with a policy instead.");
+        check_unowned(image, topic, ErrorCode::InvalidConfig, &advice)?;
     }
-    match PROTECTED_SETTINGS.into_iter().find(|name| updated.get(*name) != topic.overrides.get(*name)) {
+    match PROTECTED_SETTINGS.into_iter().find(is_changed) {
         Some(name) => {
             check_unowned(image, topic, ErrorCode::InvalidConfig, &format!("Its {name} cannot be changed."))
         }
