@@ -123,7 +123,7 @@ export function overview() {
     const internal =
       status.internal_partitions > 0 && h("small", {}, ` + ${count(status.internal_partitions)} internal`);
     const asyncCounts = [
-      status.async_topics > 0 && `${count(status.async_topics)} async`,
+      status.async_topics > 0 && `${count(status.async_topics)} with async durability`,
       status.async_replication_topics > 0 && `${count(status.async_replication_topics)} with async replication`,
     ].filter(Boolean);
     const asyncTopics = asyncCounts.length > 0 && h("small", {}, ` (${asyncCounts.join(", ")})`);

@@ -10,8 +10,13 @@ const REPLICATION_HINT =
 
 /** Returns the mark of a topic or queue whose durability or replication is asynchronous. */
 export function asyncNote({ durability, replication }) {
-  const hints = [durability === "async" && ASYNC_HINT, replication === "async" && REPLICATION_HINT].filter(Boolean);
-  return hints.length > 0 ? h("small", { title: hints.join(" ") }, " async") : "";
+  const modes = [
+    durability === "async" && ["durability", ASYNC_HINT],
+    replication === "async" && ["replication", REPLICATION_HINT],
+  ].filter(Boolean);
+  if (modes.length === 0) return "";
+  const title = modes.map(([, hint]) => hint).join(" ");
+  return h("small", { title }, ` async ${modes.map(([name]) => name).join(" and ")}`);
 }
 
 /** Returns the summary tiles of such a topic or queue. */

@@ -325,7 +325,8 @@ pub(super) const FAMILIES: &[Family] = &[
             section: Section::Traffic,
             name: "corelane_fetch_read_bytes_total",
             help: "bytes returned to fetch requests, by `source`: `tail` (the broker's memory), `page_cache`, `disk` \
-             (direct I/O, or a read with pages that were not resident) or `remote` (tiered storage)",
+             (direct I/O, or a read with pages that were neither resident nor read ahead) or `remote` (tiered \
+             storage)",
             alert_hint: "the proportion of `disk` grows: consumers lag by more than the \
              [page cache](../operations/cpu-and-memory.md#the-tail-cache-and-the-page-cache) holds",
         },
