@@ -11,14 +11,14 @@ use crate::limits::{UNREPLICATED_AGE_MAX, UNREPLICATED_BYTES_MAX};
 /// The sum of the [`UnreplicatedAcks`] of a shard, all of which a planned stop has to replicate.
 #[derive(Default)]
 pub struct UnreplicatedBacklog {
-    bytes: Cell<usize>,
+    record_bytes: Cell<usize>,
     last_progress: Cell<Option<Instant>>,
 }
 
 impl UnreplicatedBacklog {
     /// Returns an upper bound of the size of the backlog.
     pub fn bytes(&self) -> usize {
-        self.bytes.get()
+        self.record_bytes.get()
     }
 
     /// Returns when a partition with a backlog last committed records.
@@ -99,7 +99,7 @@ impl UnreplicatedAcks {
     fn set_groups(&self, groups: [Option<Group>; 2]) {
         let others = self.shard.bytes() - self.bytes();
         self.groups.set(groups);
-        self.shard.bytes.set(others + self.bytes());
+        self.shard.record_bytes.set(others + self.bytes());
     }
 }
 

@@ -9,7 +9,7 @@ const BATCHES_PER_PARTITION: usize = 16;
 const RECORD_BYTES: usize = 64 << 10;
 const STALLED_CLIENTS: usize = 40;
 /// Enough fetches to fill the socket buffers of a client that does not read.
-const PIPELINED_FETCHES: usize = 4;
+const PIPELINED_FETCHES_MAX: usize = 64;
 
 fn peak_resident_bytes(broker: &Broker) -> usize {
     let status = std::fs::read_to_string(format!("/proc/{}/status", broker.pid())).unwrap();
@@ -50,13 +50,13 @@ fn assert_stalled_clients_hold_little(broker: &Broker, topic: &str) {
     }
     let before = peak_resident_bytes(broker);
     let request = fetch_request(topic, Uuid::ZERO, &[0; PARTITIONS], Duration::ZERO);
-    let stall = |_| {
-        let mut client = connect(broker);
-        (0..PIPELINED_FETCHES).for_each(|_| _ = client.connection().send(12, &request).unwrap());
-        client
-    };
-    let stalled: Vec<_> = (0..STALLED_CLIENTS).map(stall).collect();
+    let mut stalled: Vec<_> = (0..STALLED_CLIENTS).map(|_| connect(broker)).collect();
+    // On a busy machine, the time limit of filtering shortens the responses, and more of them fit into the sockets.
+    let mut rounds = 0..PIPELINED_FETCHES_MAX;
     eventually("the copies are charged", || {
+        if rounds.next().is_some() {
+            stalled.iter_mut().for_each(|client| _ = client.connection().send(12, &request));
+        }
         ["responses", "unread"].iter().all(|kind| used_bytes(broker, kind) > 1 << 20)
     });
     assert_eq!(read_to_end(broker, topic), 2 * PARTITIONS * BATCHES_PER_PARTITION);

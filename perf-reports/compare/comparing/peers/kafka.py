@@ -6,6 +6,8 @@ import urllib.request
 
 from testkit import servers
 from testkit.environment import BINARY
+from testkit.polling import eventually
+from testkit.protocol import ProtocolError
 
 from .. import host
 from ..workloads import BATCHED
@@ -86,10 +88,12 @@ class KafkaProtocolPeer(Peer):
         with self.broker.client() as client:
             client.create_topic(topic, partitions, overrides, replicas=self.node_count)
             actual = client.topic_configs(topic).get("durability") if is_corelane else None
+            if not is_corelane and self.node_count == 1:
+                # Kafka creates the logs after it has responded, and an idempotent producer that starts before can hang.
+                eventually(lambda: client.offsets(topic, range(partitions), -1), topic, tolerate=ProtocolError)
         self.topics.add(topic)
         if is_corelane and actual != (durability or "fsync"):
             raise PeerError(f"the topic has durability={actual}, expected {durability or 'fsync'}")
-        # Kafka creates the partition logs after it has responded to CreateTopics.
         self.wait_until_idle()
 
     def discard_messages(self):
