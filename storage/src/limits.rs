@@ -269,6 +269,12 @@ pub const COLD_SEGMENTS_MAX: usize = 512;
 pub const COLD_FILE_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of validated byte ranges tracked per cached segment.
 pub const VALIDATED_RANGES_MAX: usize = 64;
+/// Maximum number of holes in those ranges. Beyond it, the ranges are forgotten.
+pub const HOLES_MAX: Knob = Knob::new("HOLES_MAX", 128, 1..20);
+/// The precision with which holes are located, in blocks.
+pub const HOLE_PROBE_BLOCKS: Knob = Knob::new("HOLE_PROBE_BLOCKS", 64, 1..4);
+/// The largest hole that its first reader loads back into the page cache.
+pub const REFILLED_HOLE_BYTES_MAX: u64 = 16 << 20;
 /// How long a validated range of a segment is trusted while it appears to stay in the page cache.
 pub const VALIDATION_TTL: Duration = Duration::from_secs(60);
 /// Minimum bytes charged to the scrubber's rate limit for one read. This limits its I/O operations per second

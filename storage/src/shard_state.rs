@@ -8,6 +8,7 @@ pub(crate) mod checkpoint_progress;
 pub(crate) mod cleaner;
 pub(crate) mod cold_segments;
 pub(crate) mod handle;
+mod holes;
 pub(crate) mod memory_logs;
 pub(crate) mod metrics;
 pub(crate) mod read_ahead;

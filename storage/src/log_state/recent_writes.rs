@@ -44,6 +44,13 @@ impl RecentWrites {
             _ => None,
         }
     }
+
+    /// Returns a time that precedes all writes from [`Self::start`] on.
+    pub(crate) fn earliest(self, now: Instant) -> Instant {
+        let has_previous = period(now) == self.period && self.previous_from < self.current_from;
+        let period = u64::from(self.period.saturating_sub(2 + u32::from(has_previous)));
+        Instant::from_ns(period * (VALIDATION_TTL / 2).as_nanos() as u64)
+    }
 }
 
 /// Returns the number of the period at `now`. The first is 2, so that period 0 is never recent.
@@ -74,6 +81,7 @@ mod tests {
             assert!(second - oldest < 60 && oldest <= 100.max(second - 30), "{oldest} at {second}");
         }
         assert_eq!([300, 329, 330].map(|second| writes.start(at(second))), [Some(270), Some(270), None]);
+        assert_eq!([299, 300].map(|second| writes.earliest(at(second))), [at(240), at(270)]);
         writes.record(300, at(331));
         assert_eq!(writes.start(at(331)), Some(300));
     }

@@ -121,7 +121,7 @@ impl<'a> SegmentReader<'a> {
         let header = self.next_header(position, expected).await?;
         let batch = BatchRange::of_batch(position, &header);
         if self.is_in_file(position)
-            && self.validated_range(position).is_none_or(|checked| checked.to < batch.to)
+            && self.validated_range(position..batch.to).is_none_or(|checked| checked.to < batch.to)
         {
             self.verify_crc(position, &header).await?;
             self.log
@@ -212,10 +212,17 @@ impl<'a> SegmentReader<'a> {
     }
 
     /// Chooses how to read the unvalidated batches in `range` of `file`. Data that is read for the first time
-    /// bypasses the page cache, unless it is already there, or the range is small and commits are rare.
+    /// bypasses the page cache, unless it is already there, it fills a small hole, or the range is small and commits
+    /// are rare.
     pub(crate) fn buffered_read_mode(&self, file: &SharedFile, range: Range<u64>) -> ReadMode {
         let is_large = range.end - range.start >= DIRECT_READ_BYTES_MIN;
-        let (is_cached, is_first) = (file.is_cached(range.clone()), !self.was_read(range.start));
+        let is_refill = self
+            .log
+            .store
+            .cold
+            .with_validation(self.key(), |state| state.has_only_small_holes(range.clone()));
+        let is_first = !self.was_read(range.start) && is_refill != Some(true);
+        let is_cached = file.is_cached(range.clone());
         let mut is_direct = is_first && self.are_commits_frequent();
         self.log.store.cold.update_validation(self.key(), |state| {
             if is_cached {
@@ -272,13 +279,13 @@ impl<'a> SegmentReader<'a> {
         self.log.store.cold.file(self.log, self.segment_id, mode).await
     }
 
-    /// Returns the validated range that contains `position`, if any. It is reliable only for the part of the
-    /// file that was just passed to [`Self::expire_validation`].
-    pub(crate) fn validated_range(&self, position: u64) -> Option<BatchRange> {
+    /// Returns the validated range in which `wanted` starts, if any. It is reliable only within `wanted`, and only for
+    /// the part of the file that was just passed to [`Self::expire_validation`].
+    pub(crate) fn validated_range(&self, wanted: Range<u64>) -> Option<BatchRange> {
         let core = self.log.cell.core.borrow();
-        let recent = core.segment(self.segment_id)?.recent_batches(position, reactor::now());
+        let recent = core.segment(self.segment_id)?.recent_batches(wanted.start, reactor::now());
         recent.or_else(|| {
-            self.log.store.cold.with_validation(self.key(), |state| state.validated_range(position))?
+            self.log.store.cold.with_validation(self.key(), |state| state.validated_range(wanted))?
         })
     }
 
@@ -287,7 +294,7 @@ impl<'a> SegmentReader<'a> {
         expire_validation(&self.log.store, &self.log.cell, self.segment_id, file, range.clone());
         // A range that is still validated has just been found in the page cache.
         let is_validated =
-            self.validated_range(range.start).is_some_and(|validated| validated.to >= range.end);
+            self.validated_range(range.clone()).is_some_and(|validated| validated.to >= range.end);
         self.has_used_device.update(|has_used| has_used || !(is_validated || file.is_cached(range)));
     }
 
@@ -367,8 +374,8 @@ impl<'a> SegmentReader<'a> {
     }
 }
 
-/// Forgets a segment's validated ranges and recent writes if they are too old, or if reading `range` could load them
-/// from the disk again. Call this before every read through the page cache.
+/// Ends the validation of a segment's ranges and recent writes if they are too old, and of the parts that reading
+/// `range` could load from the disk again. Call this before every read through the page cache.
 pub(crate) fn expire_validation(
     store: &StoreInner,
     cell: &LogCell,
@@ -376,26 +383,30 @@ pub(crate) fn expire_validation(
     file: &SharedFile,
     range: Range<u64>,
 ) {
-    let (now, mut core) = (reactor::now(), cell.core.borrow_mut());
-    if let Some(segment) = core.segment_mut(segment_id)
-        && let Some(start) = segment.recent_writes.start(now)
-    {
-        let in_file = segment.written.max(segment.synced);
-        let is_cached = |range: Range<u64>| {
-            range.is_empty() || file.is_cached(range) || is_injected(InjectedBug::EvictedWritesTrusted)
-        };
-        if range.start >= start && is_cached(range.clone()) {
-            return;
-        }
-        // The kernel evicts the oldest pages first, so the writes beyond the reach of this read stay valid.
-        let loaded = validation::may_load(range.clone());
-        let loaded = loaded.start.max(start)..loaded.end.min(in_file);
-        if !is_cached(loaded.clone()) {
-            segment.recent_writes.forget_below(loaded.end);
+    let (key, now, mut core) = ((cell.id, segment_id), reactor::now(), cell.core.borrow_mut());
+    let mut file_end = u64::MAX;
+    if let Some(segment) = core.segment_mut(segment_id) {
+        file_end = segment.written.max(segment.synced);
+        if let Some(start) = segment.recent_writes.start(now) {
+            let is_cached = |range: Range<u64>| {
+                range.is_empty() || file.is_cached(range) || is_injected(InjectedBug::EvictedWritesTrusted)
+            };
+            if range.start >= start && is_cached(range.clone()) {
+                return;
+            }
+            let loaded = validation::may_load(range.clone());
+            let loaded = loaded.start.max(start)..loaded.end.min(file_end);
+            if !is_cached(loaded.clone()) {
+                if let Some(recent) = segment.recent_batches(start, now) {
+                    let written = segment.recent_writes.earliest(now);
+                    store.cold.update_validation(key, |state| state.add_recent_writes(recent, written, now));
+                }
+                segment.recent_writes.forget_below(loaded.end);
+            }
         }
     }
-    store.cold.with_validation((cell.id, segment_id), |state| {
-        state.expire(range, now, |validated| file.is_cached(validated));
+    store.cold.with_validation(key, |state| {
+        state.expire(range, file_end, now, |validated| file.is_cached(validated));
     });
 }
 

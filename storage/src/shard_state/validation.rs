@@ -1,19 +1,20 @@
 //! Tracks which parts of a segment file may be sent without being validated again (decision 0043).
 //!
-//! Validation vouches for the copy in the page cache, not for the disk. It therefore ends when the kernel
-//! evicts any of the pages. The kernel does not report evictions, so every read checks for them before it
-//! relies on a range or can load one back into the cache. Another process can load pages too, which is why
+//! Validation vouches for the copy in the page cache, not for the disk. It therefore ends for the pages that the kernel
+//! evicts, which become [holes](super::holes). The kernel does not report evictions, so every read checks for them
+//! before it relies on a range or can load one back into the cache. Another process can load pages too, which is why
 //! validation also ends after [`VALIDATION_TTL`].
 //!
 //! This module holds the ranges that readers have validated. [Recent writes](crate::log_state::recent_writes) count as
-//! validated too, under the same rules.
+//! validated too. They have no holes, so they are moved here when a read finds some of them evicted.
 
 use std::ops::Range;
 
 use reactor::Instant;
 use reactor::limits::READ_AHEAD_BYTES_MAX;
 
-use crate::limits::{BLOCK, VALIDATED_RANGES_MAX, VALIDATION_TTL};
+use super::holes::Holes;
+use crate::limits::{BLOCK, HOLES_MAX, REFILLED_HOLE_BYTES_MAX, VALIDATED_RANGES_MAX, VALIDATION_TTL};
 use crate::log_state::batch_range::BatchRange;
 
 /// The validation state of one segment.
@@ -21,6 +22,8 @@ use crate::log_state::batch_range::BatchRange;
 pub(crate) struct Validation {
     /// The ranges whose copy in the page cache has been validated.
     cached: RangeSet,
+    /// The exceptions from `cached`.
+    holes: Holes,
     /// When the oldest range in `cached` was validated.
     since: Option<Instant>,
     /// The ranges that have had their [first read](crate::segments::first_read).
@@ -30,15 +33,33 @@ pub(crate) struct Validation {
 }
 
 impl Validation {
-    /// Returns the validated range that contains `position`, if any.
-    pub(crate) fn validated_range(&self, position: u64) -> Option<BatchRange> {
-        self.cached.containing(position)
+    /// Returns the validated range in which `wanted` starts, unless there is a hole in `wanted`. It may end before
+    /// `wanted` does, and may have holes after it.
+    pub(crate) fn validated_range(&self, wanted: Range<u64>) -> Option<BatchRange> {
+        let validated = self.cached.containing(wanted.start)?;
+        self.holes.overlapping(&(wanted.start..wanted.end.min(validated.to))).is_empty().then_some(validated)
     }
 
     /// Records that a range was read through the page cache and is valid.
     pub(crate) fn mark_validated(&mut self, range: BatchRange, now: Instant) {
         self.since.get_or_insert(now);
         self.cached.insert(range);
+        self.holes.remove(range.from..range.to);
+    }
+
+    /// Adds recent writes, none of which preceded `written`. The caller must then call [`Self::expire`].
+    pub(crate) fn add_recent_writes(&mut self, range: BatchRange, written: Instant, now: Instant) {
+        self.expire_if_old(now);
+        self.since = Some(self.since.map_or(written, |since| since.min(written)));
+        self.cached.insert(range);
+    }
+
+    /// Returns whether `range` lies in validated data, of which only small parts were evicted. Loading those again
+    /// does not displace recent data as a scan would.
+    pub(crate) fn has_only_small_holes(&self, range: Range<u64>) -> bool {
+        let is_small = |hole: &Range<u64>| hole.end - hole.start <= REFILLED_HOLE_BYTES_MAX;
+        self.cached.containing(range.start).is_some_and(|validated| validated.to >= range.end)
+            && self.holes.overlapping(&range).iter().all(is_small)
     }
 
     /// Returns whether the batch at `position` has had its first read.
@@ -51,24 +72,41 @@ impl Validation {
         self.read.insert(range);
     }
 
-    /// Forgets all validated ranges if they have expired, or if reading `range` could load one of them from
-    /// the disk again.
-    pub(crate) fn expire(&mut self, range: Range<u64>, now: Instant, is_cached: impl Fn(Range<u64>) -> bool) {
-        let Some(since) = self.since else { return };
+    /// Forgets all validated ranges if they have expired, and records as holes the parts of them that reading `range`
+    /// could load from the disk again. The file holds the segment up to `file_end`.
+    pub(crate) fn expire(
+        &mut self,
+        range: Range<u64>,
+        file_end: u64,
+        now: Instant,
+        is_cached: impl Fn(Range<u64>) -> bool,
+    ) {
+        self.expire_if_old(now);
         let is_validated =
-            self.validated_range(range.start).is_some_and(|validated| validated.to >= range.end);
-        let loaded = if is_validated { range } else { may_load(range) };
-        let mut overlaps = self
-            .cached
-            .0
-            .iter()
-            .map(|validated| validated.from.max(loaded.start)..validated.to.min(loaded.end));
-        if now.since(since) >= VALIDATION_TTL
-            || overlaps.any(|overlap| !overlap.is_empty() && !is_cached(overlap))
-        {
-            self.cached.0.clear();
-            self.since = None;
+            self.validated_range(range.clone()).is_some_and(|validated| validated.to >= range.end);
+        if range.is_empty() || (is_validated && is_cached(range.clone())) {
+            return;
         }
+        let loaded = may_load(range.clone());
+        // The bytes before the read are probed separately, because it will not validate them.
+        for part in [loaded.start..range.start, range.start..loaded.end.min(file_end)] {
+            for validated in &self.cached.0 {
+                self.holes.probe(validated.from.max(part.start)..validated.to.min(part.end), &is_cached);
+            }
+        }
+        if self.holes.len() > HOLES_MAX.count() {
+            self.clear();
+        }
+    }
+
+    fn expire_if_old(&mut self, now: Instant) {
+        if self.since.is_some_and(|since| now.since(since) >= VALIDATION_TTL) {
+            self.clear();
+        }
+    }
+
+    fn clear(&mut self) {
+        (self.cached, self.holes, self.since) = Default::default();
     }
 }
 
@@ -147,18 +185,33 @@ mod tests {
         assert_eq!(ranges.0.len(), VALIDATED_RANGES_MAX);
     }
 
+    const MIB: u64 = 1 << 20;
+
+    /// Validates the second and third MiB, and reads `read` while the byte at `evicted` is not cached.
+    fn after_read(read: Range<u64>, now: Instant, evicted: u64) -> Validation {
+        let mut validation = Validation::default();
+        validation.mark_validated(range(MIB, 3 * MIB), START);
+        validation.expire(read, u64::MAX, now, |probed| !probed.contains(&evicted));
+        validation
+    }
+
     #[test]
     fn validation_ends_on_eviction_or_expiry() {
-        const MIB: u64 = 1 << 20;
-        let survives = |read: Range<u64>, now: Instant, evicted: u64| {
-            let mut validation = Validation::default();
-            validation.mark_validated(range(MIB, 3 * MIB), START);
-            validation.expire(read, now, |probed| !probed.contains(&evicted));
-            validation.validated_range(MIB).is_some()
-        };
+        let survives =
+            |read, now, evicted| after_read(read, now, evicted).validated_range(MIB..3 * MIB).is_some();
         assert!(survives(MIB..2 * MIB, START, 2 * MIB), "the read does not touch the evicted page");
         assert!(!survives(MIB..2 * MIB, START, MIB + 1));
         assert!(!survives(0..100, START, 2 * MIB), "readahead would load the evicted page");
         assert!(!survives(MIB..2 * MIB, START + VALIDATION_TTL, 0));
+    }
+
+    #[test]
+    fn eviction_excludes_only_its_hole_until_that_is_validated_again() {
+        let mut validation = after_read(0..100, START, 2 * MIB);
+        let is_validated = |validation: &Validation, wanted| validation.validated_range(wanted).is_some();
+        assert!(is_validated(&validation, MIB..2 * MIB) && is_validated(&validation, 5 * MIB / 2..3 * MIB));
+        assert!(!is_validated(&validation, MIB..2 * MIB + 1));
+        validation.mark_validated(range(2 * MIB, 5 * MIB / 2), START);
+        assert!(is_validated(&validation, MIB..3 * MIB));
     }
 }

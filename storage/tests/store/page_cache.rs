@@ -83,6 +83,27 @@ fn recent_batches_are_validated_after_they_leave_the_page_cache() {
 }
 
 #[test]
+fn eviction_costs_one_validation_of_the_evicted_part() {
+    let simulation = Rc::new(Simulation::new(Options::new(1)));
+    let (machine, evicting) = (simulation.machine(u64::MAX, None), Rc::clone(&simulation));
+    run_on(&simulation, machine, move || async move {
+        let (store, _) = open(options(Path::new("/data")), &[spec(1)]).await;
+        let log = fill(&store, 1).await;
+        let (path, position) = (segment(&log), 15 * BATCH_BYTES);
+        evicting.evict(machine, path.to_str().unwrap(), position..position + 10_000);
+        for expected in [[true, false, true], [true; 3]] {
+            for (from, is_zero_copy) in [0, 10, 20].into_iter().zip(expected) {
+                assert_eq!(is_file_range(&read_ten(&log, from).await), is_zero_copy, "from {from}");
+            }
+        }
+        evicting.corrupt(machine, path.to_str().unwrap(), position + 5_000);
+        evicting.evict(machine, path.to_str().unwrap(), position..position + 10_000);
+        assert_eq!(read_ten(&log, 10).await.bytes / BATCH_BYTES, 5);
+        assert!(log.read(Offset(15), 1, Offset::MAX).await.is_err());
+    });
+}
+
+#[test]
 fn rewriting_a_partial_block_does_not_vouch_for_bytes_from_the_disk() {
     let dir = temp_dir();
     let (first, second) = (options(dir.path()), options(dir.path()));
