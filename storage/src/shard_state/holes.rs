@@ -54,7 +54,8 @@ impl Holes {
         }
     }
 
-    fn insert(&mut self, new: Range<u64>) {
+    /// Adds a non-empty range.
+    pub(super) fn insert(&mut self, new: Range<u64>) {
         let touching = self.indexes(&(new.start.saturating_sub(1)..new.end + 1));
         let joined = self.0[touching.clone()]
             .iter()

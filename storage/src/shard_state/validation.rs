@@ -94,6 +94,18 @@ impl Validation {
                 self.holes.probe(validated.from.max(part.start)..validated.to.min(part.end), &is_cached);
             }
         }
+        self.bound_holes();
+    }
+
+    /// Ends the validation of a non-empty range, whether or not it is cached.
+    pub(crate) fn invalidate(&mut self, range: Range<u64>) {
+        if self.cached.0.iter().any(|validated| validated.from < range.end && range.start < validated.to) {
+            self.holes.insert(range);
+            self.bound_holes();
+        }
+    }
+
+    fn bound_holes(&mut self) {
         if self.holes.len() > HOLES_MAX.count() {
             self.clear();
         }

@@ -275,6 +275,12 @@ fn corruption_behind_evicted_pages_is_never_returned() {
     assert_holds(corrupt_behind_cache);
 }
 
+/// In this run, a validated page was evicted just before writeback read it to extend its block.
+#[test]
+fn extending_a_block_ends_its_validation() {
+    assert_eq!(corrupt_behind_cache(498, None), Ok(()));
+}
+
 mod injected_bugs {
     use super::*;
 
