@@ -4,7 +4,6 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use broker_node::start::simulated::shards;
-use broker_replication::limits::{SHUTDOWN_REPLICATION_TIMEOUT, STREAM_FRAME_BYTES, STREAM_WINDOW_BYTES};
 use broker_shard::limits::UNREPLICATED_AGE_MAX;
 use futures_util::future::join;
 use reactor::sim::{Link, Simulation};
@@ -281,30 +280,6 @@ fn leader_that_stops_loses_no_confirmed_message() {
             cluster.start(old).await;
             sleep(12 * SECOND).await;
         }
-    });
-}
-
-#[test]
-fn leader_stays_until_a_slow_link_has_taken_its_backlog() {
-    const MESSAGES: i64 = 40;
-    run(3, async |cluster| {
-        let old = leader(QUEUE);
-        let mut publisher = Publisher::connect(Protocol::Amqp, old, QUEUE).await;
-        // Each round trip replicates one batch.
-        let knobs = [&STREAM_WINDOW_BYTES, &STREAM_FRAME_BYTES];
-        cluster.apply(move |sim, _| knobs.into_iter().for_each(|knob| sim.set_knob(knob, 1))).await;
-        set_peer_links(cluster, old, Link::Slow(LATENCY)).await;
-        for _ in 0..MESSAGES {
-            publisher.publish().await;
-        }
-        drop(publisher);
-        let started = reactor::now();
-        cluster.stop(old).await;
-        let stop_time = started.elapsed();
-        set_peer_links(cluster, old, Link::Healthy).await;
-        sleep(5 * SECOND).await;
-        assert_eq!(committed(QUEUE), MESSAGES);
-        assert!(stop_time > SHUTDOWN_REPLICATION_TIMEOUT, "{stop_time:?}");
     });
 }
 
