@@ -291,11 +291,9 @@ impl FollowerStream {
 
     async fn handle_request(&self, item: &Item<ReplicaRequest>, bytes: Bytes) -> Option<PendingResponse> {
         let Some(session) = self.resolve_session(item) else {
-            return Some(PendingResponse::Ready(Item {
-                log: item.log,
-                session_id: item.session_id,
-                body: ReplicaResponse::Rejected,
-            }));
+            let rejected =
+                Item { log: item.log, session_id: item.session_id, body: ReplicaResponse::Rejected };
+            return Some(PendingResponse::Ready(rejected));
         };
         if let ReplicaRequest::Open(epoch) = item.body
             && let Some((led_epoch, end)) = session.replica.final_end.get()

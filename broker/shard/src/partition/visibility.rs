@@ -66,7 +66,7 @@ impl Partition {
             // The signals are still raised for the earlier records.
             Some(_) if pending.is_some() => {}
             Some(signals) => {
-                signals.retain(|signal| !signal.try_send(()).is_err_and(|error| error.is_closed()))
+                signals.retain(|signal| !signal.try_send(()).is_err_and(|error| error.is_closed()));
             }
             None => {
                 *signals = Some(Vec::new());

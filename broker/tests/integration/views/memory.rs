@@ -55,7 +55,9 @@ fn assert_stalled_clients_hold_little(broker: &Broker, topic: &str) {
     let mut rounds = 0..PIPELINED_FETCHES_MAX;
     eventually("the copies are charged", || {
         if rounds.next().is_some() {
-            stalled.iter_mut().for_each(|client| _ = client.connection().send(12, &request));
+            for client in &mut stalled {
+                _ = client.connection().send(12, &request);
+            }
         }
         ["responses", "unread"].iter().all(|kind| used_bytes(broker, kind) > 1 << 20)
     });
