@@ -92,7 +92,7 @@ impl Run {
         let bytes = batch(self.random.range(100..bytes_max) as usize);
         let admitted =
             reactor::timeout(Duration::from_secs(1), store.admit(bytes.len(), Weight::Heavy)).await;
-        if matches!(admitted, Ok(Ok(_)))
+        if matches!(admitted, Ok(Ok(())))
             && let Ok(staged) = stage_now(&logs[index], &bytes)
             && logs[index].wait_durable(staged.ticket).await.is_ok()
         {

@@ -122,7 +122,9 @@ fn write_logs(options: StoreOptions, batches: Vec<u64>) -> Vec<LogSpec> {
             segments.push(log.dir().join("00000000000000000000.log"));
         }
         store.close().await.unwrap();
-        segments.iter().for_each(|segment| evict_from_page_cache(segment));
+        for segment in &segments {
+            evict_from_page_cache(segment);
+        }
     });
     specs
 }

@@ -39,7 +39,9 @@ fn fill(dir: &Path) -> Vec<PathBuf> {
             segments.push(log.dir().join("00000000000000000000.log"));
         }
         store.close().await.unwrap();
-        segments.iter().for_each(|segment| evict_from_page_cache(segment));
+        for segment in &segments {
+            evict_from_page_cache(segment);
+        }
         segments
     })
 }

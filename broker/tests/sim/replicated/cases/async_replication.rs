@@ -88,7 +88,7 @@ async fn delay_followers(cluster: &TestCluster, topic: &str, delay: Duration) {
     let leader = leader(topic);
     cluster
         .apply(move |sim, machines| {
-            (1..3).for_each(|step| sim.delay_syncs(machines[(leader + step) % 3], delay))
+            (1..3).for_each(|step| sim.delay_syncs(machines[(leader + step) % 3], delay));
         })
         .await;
 }
@@ -96,7 +96,7 @@ async fn delay_followers(cluster: &TestCluster, topic: &str, delay: Duration) {
 async fn set_peer_links(cluster: &TestCluster, node: usize, link: Link) {
     cluster
         .apply(move |sim, machines| {
-            (1..3).for_each(|step| sim.set_links(machines[node], machines[(node + step) % 3], link))
+            (1..3).for_each(|step| sim.set_links(machines[node], machines[(node + step) % 3], link));
         })
         .await;
 }
@@ -141,7 +141,9 @@ fn confirm_waits_for_the_sync_of_the_leader_unless_the_durability_is_async() {
                 publisher.publish().await;
                 cluster
                     .apply(|sim, machines| {
-                        machines.iter().for_each(|it| sim.delay_syncs(*it, Duration::ZERO))
+                        for machine in machines {
+                            sim.delay_syncs(*machine, Duration::ZERO);
+                        }
                     })
                     .await;
                 started.elapsed() >= STALL

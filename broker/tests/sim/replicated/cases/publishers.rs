@@ -99,7 +99,7 @@ impl Publisher {
                 socket.call_stomp(&frames, "RECEIPT").await;
             }
             Link::RocketMq(_) => {
-                self.publish_with_properties("TRAN_MSG\x01true\x02PGROUP\x01producers\x02").await
+                self.publish_with_properties("TRAN_MSG\x01true\x02PGROUP\x01producers\x02").await;
             }
         }
     }
