@@ -54,7 +54,7 @@ impl Validation {
         self.cached.insert(range);
     }
 
-    /// Returns whether `range` lies in validated data, of which only small parts were evicted. Loading those again
+    /// Returns whether `range` is within validated data, of which only small parts were evicted. Loading those again
     /// does not displace recent data as a scan would.
     pub(crate) fn has_only_small_holes(&self, range: Range<u64>) -> bool {
         let is_small = |hole: &Range<u64>| hole.end - hole.start <= REFILLED_HOLE_BYTES_MAX;

@@ -7,7 +7,7 @@
 //! The connection keeps the offsets from those results. If its next fetch starts at the end of every partition,
 //! there is nothing to read yet, and it only leaves a [`Waiter`] in the task's inbox. The task does not wait on
 //! its inbox, so this wakes nothing. Records that are acknowledged but not yet visible raise an [`AckSignal`], and the
-//! next fetch then subscribes anew, which waits for them.
+//! next fetch then subscribes again, which waits for them.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -180,7 +180,7 @@ fn successor_of_a_crashed_leader_serves_records_but_does_not_guess_the_end() {
     });
 }
 
-/// The leader resigns before it has synced the last record, which it may or may not go on to commit.
+/// The leader resigns before it has synced the last record, which it may or may not commit later.
 #[test]
 fn stopping_leader_hands_over_the_end_below_min_isr() {
     run_with(None, ASYNC_ON_ALL, async |cluster, _| {
