@@ -41,10 +41,13 @@ pub(crate) async fn run(manager: Rc<ReplicaManager>) {
         for log in logs {
             match manager.replica(log).filter(|replica| replica.metadata.borrow().0.leader.is_none()) {
                 Some(replica) => {
-                    reports.extend(
+                    let report =
                         reactor::timeout(deadline.since(reactor::now()), build_report(&manager, &replica))
-                            .await,
-                    );
+                            .await;
+                    // The log handle of a replica that has moved in the meantime no longer describes the log.
+                    if manager.replica(log).is_some_and(|current| Rc::ptr_eq(&current, &replica)) {
+                        reports.extend(report);
+                    }
                 }
                 None => drop(manager.leaderless.borrow_mut().remove(&log)),
             }

@@ -54,6 +54,9 @@ struct FollowerStream {
     checkpoint_requested: Notify,
     /// The sessions of compacted logs, with the compaction progress that each last reported.
     cleaned: RefCell<BTreeMap<LogId, (FollowerSession, Option<Offset>)>>,
+    /// The newest `Open` request of each replica that is moving to or from this shard.
+    deferred_opens: RefCell<BTreeMap<LogId, Item<ReplicaRequest>>>,
+    open_deferred: Notify,
 }
 
 /// A response, or what it is waiting for.
@@ -236,20 +239,18 @@ pub(crate) async fn accept(manager: Rc<ReplicaManager>, inbound: Receiver<Inboun
             cleaned: RefCell::default(),
             awaiting_checkpoint: RefCell::default(),
             checkpoint_requested: Notify::new(),
+            deferred_opens: RefCell::default(),
+            open_deferred: Notify::new(),
             has_progress: Cell::new(false),
             has_frame: Notify::new(),
         };
         let serve = async move {
             let (receiving, responding) =
                 (pin!(follower_stream.receive_loop()), pin!(follower_stream.respond_loop()));
-            select(
-                select(receiving, responding),
-                select(
-                    pin!(follower_stream.report_periodically()),
-                    pin!(follower_stream.report_checkpoints()),
-                ),
-            )
-            .await;
+            let (reporting, checkpointing) =
+                (pin!(follower_stream.report_periodically()), pin!(follower_stream.report_checkpoints()));
+            let opening = pin!(follower_stream.open_after_moves());
+            select(select(receiving, responding), select(select(reporting, checkpointing), opening)).await;
         };
         reactor::spawn(Priority::Latency, "follower-stream", serve).detach();
     }
@@ -281,11 +282,45 @@ impl FollowerStream {
                     }
                     _ => Bytes::new(),
                 };
-                pending.extend(self.handle_request(&item, bytes).await);
+                if let Some(item) = self.defer_open(item) {
+                    pending.extend(self.handle_request(&item, bytes).await);
+                }
                 budget.step().await;
             }
             self.frames.borrow_mut().push_back(pending);
             self.has_frame.notify_one();
+        }
+    }
+
+    /// Keeps an `Open` request until the move of its replica has ended, and returns any other item. A rejection would
+    /// make the leader back off, and waiting in place would block the other replicas on the stream.
+    fn defer_open(&self, item: Item<ReplicaRequest>) -> Option<Item<ReplicaRequest>> {
+        if matches!(item.body, ReplicaRequest::Open(_)) {
+            let (log, mut deferred) = (LogId(item.log), self.deferred_opens.borrow_mut());
+            if self.manager.shard.is_moving(log) {
+                deferred.insert(log, item);
+                self.open_deferred.notify_one();
+                return None;
+            }
+            deferred.remove(&log);
+        }
+        Some(item)
+    }
+
+    /// Serves the deferred `Open` requests. The replicas that move at one time also arrive together.
+    async fn open_after_moves(&self) {
+        loop {
+            let Some(log) = self.deferred_opens.borrow().keys().next().copied() else {
+                self.open_deferred.notified().await;
+                continue;
+            };
+            self.manager.shard.wait_for_move(log).await;
+            let Some(item) = self.deferred_opens.borrow_mut().remove(&log) else { continue };
+            if let Some(pending) = self.handle_request(&item, Bytes::new()).await {
+                let response = pending.resolve().await;
+                self.unsolicited.borrow_mut().push(response);
+                self.has_frame.notify_one();
+            }
         }
     }
 
@@ -409,6 +444,7 @@ impl FollowerStream {
         let replica = self.manager.replica(LogId(item.log))?;
         if let ReplicaRequest::Open(epoch) = item.body
             && replica.has_role(Role::Follower, LeaderEpoch(epoch))
+            && !replica.partition.is_leaving()
         {
             replica.session.set(Some((self.id, item.session_id, LeaderEpoch(epoch))));
         }

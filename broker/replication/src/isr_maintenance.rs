@@ -201,7 +201,7 @@ fn observe_followers<'a>(manager: &ReplicaManager, leader: &'a LeaderState) -> V
     let (log, now) = (&leader.partition.log, reactor::now());
     let end = log.end_offset();
     let observe = |follower: &'_ Rc<FollowerProgress>| {
-        let stream = manager.stream(follower.peer);
+        let stream = manager.stream(follower.peer.get());
         let is_due = match follower.state.get() {
             SessionState::Closed(until) => until <= now,
             _ => {
@@ -229,7 +229,7 @@ fn observe_followers<'a>(manager: &ReplicaManager, leader: &'a LeaderState) -> V
         follower.stalled_since.set(follower.stalled_since.get().or(Some(now)).filter(|_| !is_replicating));
         let stalled_for = follower.stalled_since.get().map_or(Duration::ZERO, |since| now.since(since));
         let lag_time = if stalled_for >= manager.lag_max() { stalled_for } else { lag_time };
-        let stream = manager.stream(follower.peer);
+        let stream = manager.stream(follower.peer.get());
         views.push(FollowerView {
             follower,
             timeouts: manager.timeouts.clone(),
@@ -271,7 +271,10 @@ fn check_leader(manager: &ReplicaManager, leader: &LeaderState) -> Activity {
         .sum();
     manager.shard.metrics.followers_lag.change(leader.lag.replace(lag), lag);
     let nearly_caught_up = views.iter().filter(|view| view.in_isr && view.is_nearly_caught_up());
-    leader.status.caught_up_nodes.replace(nearly_caught_up.map(|view| view.follower.peer.node).collect());
+    leader
+        .status
+        .caught_up_nodes
+        .replace(nearly_caught_up.map(|view| view.follower.peer.get().node).collect());
     adjust_isr(manager, leader, &views, stalled_for);
     hand_over(manager, leader, &views);
     maybe_elect_self_unclean(manager, leader, &views);
@@ -611,7 +614,7 @@ fn hand_over(manager: &ReplicaManager, leader: &LeaderState, views: &[FollowerVi
         };
         if manager.is_stopping.get() {
             others_can_elect
-                && view.follower.state.get().has_cursor()
+                && view.follower.is_following()
                 && (view.is_replicating || !is_injected(InjectedBug::StopsBeforeEpochMarker))
         } else {
             view.is_replicating && is_eligible
@@ -719,7 +722,7 @@ fn is_draining(leader: &LeaderState) -> bool {
     leader.is_current()
         && (leader.awaits_unreplicated_acks()
             || members().all(|follower| follower.end.get() < Some(leader.acknowledged_end())))
-        && members().any(|follower| follower.state.get().has_cursor())
+        && members().any(|follower| follower.is_following())
 }
 
 impl ReplicaManager {

@@ -23,7 +23,7 @@ use storage::{Log, ReadError, StorageError};
 use tracing::warn;
 use wire::kafka::record_batch::Batches;
 
-use crate::limits::{HIGH_WATERMARK_STALL_TIMEOUT, UNREACHABLE_FOLLOWER_TIMEOUT};
+use crate::limits::{HIGH_WATERMARK_STALL_TIMEOUT, SESSION_RESUME_TIMEOUT, UNREACHABLE_FOLLOWER_TIMEOUT};
 use crate::verification::Verification;
 use crate::{HostedReplica, ReplicaManager, leader_stream};
 
@@ -31,7 +31,8 @@ use crate::{HostedReplica, ReplicaManager, leader_stream};
 const TAIL_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 const TAIL_CHECK_CHUNK_BYTES: usize = 16 << 10;
 
-/// The leader's state for one leader epoch of a replicated partition.
+/// The leader's state for one leader epoch of a replicated partition. A field that cannot be rebuilt must be carried
+/// in [`crate::moves`].
 pub(crate) struct LeaderState {
     pub(crate) partition: Rc<Partition>,
     pub(crate) status: Rc<LeaderStatus>,
@@ -74,10 +75,11 @@ pub(crate) struct LeaderState {
     pub(crate) last_alone: Cell<Option<(Instant, Offset)>>,
 }
 
-/// The leader's view of one follower.
+/// The leader's view of one follower. A field that outlives a session must be carried in [`crate::moves`].
 pub(crate) struct FollowerProgress {
     pub(crate) log: LogId,
-    pub(crate) peer: ShardAddress,
+    /// The follower's shard, which changes when it moves.
+    pub(crate) peer: Cell<ShardAddress>,
     pub(crate) session_id: Cell<u64>,
     pub(crate) state: Cell<SessionState>,
     /// Whether the follower has synced the epoch start marker in this session.
@@ -113,6 +115,8 @@ pub(crate) struct FollowerProgress {
     pub(crate) is_corrupt: Cell<bool>,
     /// Since when the follower has not been replicating.
     pub(crate) stalled_since: Cell<Option<Instant>>,
+    /// When the last session ended that was sending records and had no failure before it.
+    pub(crate) interrupted_at: Cell<Option<Instant>>,
     pub(crate) producers: RefCell<ProducerSync>,
     /// The offset below which the follower has compacted.
     pub(crate) cleaned: Cell<Offset>,
@@ -144,15 +148,30 @@ pub(crate) enum SessionState {
 }
 
 impl SessionState {
-    pub(crate) fn has_cursor(self) -> bool {
+    fn has_cursor(self) -> bool {
         matches!(self, Self::Replicating(_) | Self::WritingMarker(_))
     }
 }
 
-/// Starts leading in `epoch`. Appends are held until the epoch start marker is durable.
-pub(crate) fn become_leader(manager: &Rc<ReplicaManager>, replica: &Rc<HostedReplica>, epoch: LeaderEpoch) {
+impl FollowerProgress {
+    /// Ends the session. The next one opens at `reopen_at`.
+    pub(crate) fn end_session(&self, reopen_at: Instant) {
+        if self.state.replace(SessionState::Closed(reopen_at)).has_cursor() && self.backoff.get().is_zero() {
+            self.interrupted_at.set(Some(reactor::now()));
+        }
+    }
+
+    /// Returns whether the follower is being sent records, or is expected to resume after a move of either end.
+    pub(crate) fn is_following(&self) -> bool {
+        self.state.get().has_cursor()
+            || self.interrupted_at.get().is_some_and(|at| at.elapsed() < SESSION_RESUME_TIMEOUT)
+    }
+}
+
+/// Returns the status of a leader that has yet to write its marker.
+pub(crate) fn new_status(manager: &ReplicaManager, replica: &HostedReplica) -> LeaderStatus {
     let min_start_offset = replica.metadata.borrow().0.min_start_offset;
-    let status = Rc::new(LeaderStatus {
+    LeaderStatus {
         changed_logs: Rc::clone(&manager.grown),
         append_mode: Cell::new(AppendMode::Paused),
         is_hidden: Cell::new(replica.partition.log.start_offset() < min_start_offset),
@@ -178,7 +197,13 @@ pub(crate) fn become_leader(manager: &Rc<ReplicaManager>, replica: &Rc<HostedRep
             .iter()
             .all(|assigned| assigned.is_adding || assigned.log == replica.partition.log.id()),
         has_follower_readers: Cell::new(false),
-    });
+    }
+}
+
+/// Starts leading in `epoch`. Appends are held until the epoch start marker is durable.
+pub(crate) fn become_leader(manager: &Rc<ReplicaManager>, replica: &Rc<HostedReplica>, epoch: LeaderEpoch) {
+    let min_start_offset = replica.metadata.borrow().0.min_start_offset;
+    let status = Rc::new(new_status(manager, replica));
     replica.partition.set_leader_status(Rc::clone(&status));
     manager.shard.metrics.leader_elections.add(u64::from(epoch.0 > 0));
     let (manager, replica) = (Rc::clone(manager), Rc::clone(replica));
@@ -265,75 +290,94 @@ fn start_replication(
     epoch: LeaderEpoch,
     epoch_start: Offset,
 ) {
-    let (metadata, peers) = replica.metadata.borrow().clone();
-    let (local_log, now, min_isr) = (replica.partition.log.id(), reactor::now(), replica.min_isr.get());
-    let Some(isr) = metadata.isr() else { unreachable!("the leader is in the ISR") };
-    let follower = |(log, peer)| FollowerProgress {
-        log,
-        peer,
-        session_id: Cell::new(0),
-        state: Cell::new(SessionState::Closed(now)),
-        has_marker: Cell::new(false),
-        end: Cell::new(None),
-        receipt_requested: Cell::new(Offset::ZERO),
-        sent_caught_up: Cell::new(false),
-        start: Cell::new(Offset::ZERO),
-        is_start_tentative: Cell::new(false),
-        sent_offsets: Cell::new((Offset::ZERO, Offset::ZERO)),
-        catch_up_target: Cell::new((epoch_start, now)),
-        check_sent: Cell::new(0),
-        check_confirmed: Cell::new(0),
-        backoff: Cell::new(Duration::ZERO),
-        is_adding: Cell::new(false),
-        is_removing: Cell::new(false),
-        is_offline: Cell::new(false),
-        is_corrupt: Cell::new(false),
-        stalled_since: Cell::new(None),
-        producers: RefCell::new(ProducerSync::UpToDate),
-        cleaned: Cell::new(Offset::ZERO),
-        sent_cleaned: Cell::new(None),
-    };
-    let others =
-        metadata.replicas.iter().map(|replica| replica.log).zip(peers).filter(|(log, _)| *log != local_log);
+    let log = &replica.partition.log;
+    let Some(isr) = replica.metadata.borrow().0.isr() else { unreachable!("the leader is in the ISR") };
+    let mut tracker = IsrTracker::new(log.id(), epoch, epoch_start, isr, replica.min_isr.get());
+    tracker.inherit_high_watermark(log.high_watermark());
     status.is_hidden.set(false);
     replica.confirm(epoch);
-    let leader = Rc::new(LeaderState {
-        partition: Rc::clone(&replica.partition),
-        status,
-        tracker: RefCell::new(IsrTracker::new(local_log, epoch, epoch_start, isr, min_isr)),
-        followers: others.map(follower).map(Rc::new).collect(),
-        preferred: Cell::new(local_log),
-        preferred_election_requested: Cell::new(false),
-        next_to_remove: Cell::new(None),
-        lag: Cell::new(0),
-        cleaned: Cell::new(None),
-        min_isr: Cell::new(min_isr),
-        initial_log_start: replica.partition.log.start_offset(),
-        commit_target: Cell::new((epoch_start, now)),
-        paused_for_isr_change: Cell::new(None),
-        handover_since: Cell::new(None),
-        started_at: now,
-        verification: Cell::new(Verification::NotNeeded),
-        rebuild_verification: Cell::new(Verification::NotNeeded),
-        is_tail_healthy: OnceCell::new(),
-        not_before: Cell::new(now),
-        blameless_at: Cell::new(None),
-        was_blameless: Cell::new(false),
-        last_alone: Cell::new(None),
-    });
-    replica.leader.replace(Some(Rc::clone(&leader)));
-    leader.tracker.borrow_mut().inherit_high_watermark(replica.partition.log.high_watermark());
+    let leader = LeaderState::new(replica, status, tracker);
     if let Some((led_epoch, end)) = replica.final_end.get() {
         leader.record_final_end(replica, led_epoch, end);
     }
+    start_sessions(manager, replica, leader);
+}
+
+/// Installs the state of a leadership that has begun or has moved to this shard, and contacts the followers.
+pub(crate) fn start_sessions(manager: &Rc<ReplicaManager>, replica: &HostedReplica, leader: LeaderState) {
+    let leader = Rc::new(leader);
+    replica.leader.replace(Some(Rc::clone(&leader)));
     for follower in &leader.followers {
-        leader_stream::stream_to(manager, follower.peer).add(&leader, follower);
+        leader_stream::stream_to(manager, follower.peer.get()).add(&leader, follower);
     }
-    leader.update_metadata(replica);
-    manager.check_now(local_log);
+    leader.update_metadata(manager, replica);
+    manager.check_now(replica.partition.log.id());
 }
 
 impl LeaderState {
+    /// Returns the state of a leader that knows nothing about its followers except what `tracker` holds.
+    pub(crate) fn new(replica: &HostedReplica, status: Rc<LeaderStatus>, tracker: IsrTracker) -> Self {
+        let (metadata, peers) = replica.metadata.borrow().clone();
+        let (local_log, now, epoch_start) =
+            (replica.partition.log.id(), reactor::now(), tracker.epoch_start());
+        let follower = |(log, peer)| FollowerProgress {
+            log,
+            peer: Cell::new(peer),
+            session_id: Cell::new(0),
+            state: Cell::new(SessionState::Closed(now)),
+            has_marker: Cell::new(false),
+            end: Cell::new(None),
+            receipt_requested: Cell::new(Offset::ZERO),
+            sent_caught_up: Cell::new(false),
+            start: Cell::new(Offset::ZERO),
+            is_start_tentative: Cell::new(false),
+            sent_offsets: Cell::new((Offset::ZERO, Offset::ZERO)),
+            catch_up_target: Cell::new((epoch_start, now)),
+            check_sent: Cell::new(0),
+            check_confirmed: Cell::new(0),
+            backoff: Cell::new(Duration::ZERO),
+            is_adding: Cell::new(false),
+            is_removing: Cell::new(false),
+            is_offline: Cell::new(false),
+            is_corrupt: Cell::new(false),
+            stalled_since: Cell::new(None),
+            interrupted_at: Cell::new(None),
+            producers: RefCell::new(ProducerSync::UpToDate),
+            cleaned: Cell::new(Offset::ZERO),
+            sent_cleaned: Cell::new(None),
+        };
+        let others = metadata
+            .replicas
+            .iter()
+            .map(|replica| replica.log)
+            .zip(peers)
+            .filter(|(log, _)| *log != local_log);
+        Self {
+            partition: Rc::clone(&replica.partition),
+            status,
+            tracker: RefCell::new(tracker),
+            followers: others.map(follower).map(Rc::new).collect(),
+            preferred: Cell::new(local_log),
+            preferred_election_requested: Cell::new(false),
+            next_to_remove: Cell::new(None),
+            lag: Cell::new(0),
+            cleaned: Cell::new(None),
+            min_isr: Cell::new(replica.min_isr.get()),
+            initial_log_start: replica.partition.log.start_offset(),
+            commit_target: Cell::new((epoch_start, now)),
+            paused_for_isr_change: Cell::new(None),
+            handover_since: Cell::new(None),
+            started_at: now,
+            verification: Cell::new(Verification::NotNeeded),
+            rebuild_verification: Cell::new(Verification::NotNeeded),
+            is_tail_healthy: OnceCell::new(),
+            not_before: Cell::new(now),
+            blameless_at: Cell::new(None),
+            was_blameless: Cell::new(false),
+            last_alone: Cell::new(None),
+        }
+    }
+
     /// Returns whether this leadership is still in effect. Once it is not, nothing may be done on its behalf,
     /// because the log may be truncated.
     pub(crate) fn is_current(&self) -> bool {
@@ -341,9 +385,9 @@ impl LeaderState {
             == (Leadership { role: Role::Leader, epoch: self.tracker.borrow().epoch() })
     }
 
-    /// Applies a changed ISR, reassignment or configuration. The replica set is fixed within an epoch.
-    pub(crate) fn update_metadata(&self, replica: &HostedReplica) {
-        let metadata = replica.metadata.borrow().0.clone();
+    /// Applies a changed ISR, reassignment, configuration or follower shard. The replica set is fixed within an epoch.
+    pub(crate) fn update_metadata(self: &Rc<Self>, manager: &Rc<ReplicaManager>, replica: &HostedReplica) {
+        let (metadata, peers) = replica.metadata.borrow().clone();
         self.preferred.set(metadata.replicas[0].log);
         self.next_to_remove.set(metadata.next_to_remove().map(|removed| removed.log));
         let becomes_sole_replica = metadata.reassignment.as_ref().zip(metadata.leader_replica()).is_some_and(
@@ -363,11 +407,13 @@ impl LeaderState {
         if !self.preferred_election_requested.replace(is_requested) && is_requested {
             self.not_before.set(reactor::now());
         }
-        for (follower, assigned) in self
-            .followers
-            .iter()
-            .filter_map(|follower| Some((follower, metadata.replica_on(follower.peer.node)?)))
-        {
+        for (assigned, peer) in metadata.replicas.iter().zip(peers) {
+            let Some(follower) = self.followers.iter().find(|follower| follower.log == assigned.log) else {
+                continue;
+            };
+            if peer != follower.peer.get() && !is_injected(InjectedBug::MovedFollowerKeepsStream) {
+                leader_stream::switch_stream(manager, self, follower, peer);
+            }
             follower.is_adding.set(assigned.is_adding);
             follower.is_removing.set(metadata.is_removing(assigned));
         }
@@ -423,10 +469,9 @@ impl LeaderState {
     /// the end of the log. The other replicas are too few to find it out with a commit.
     pub(crate) fn owes_final_end(&self, manager: &ReplicaManager) -> bool {
         let (tracker, image) = (self.tracker.borrow(), manager.shard.image());
-        let live = self
-            .followers
-            .iter()
-            .filter(|follower| tracker.isr().contains(follower.log) && image.is_shard_live(follower.peer));
+        let live = self.followers.iter().filter(|follower| {
+            tracker.isr().contains(follower.log) && image.is_shard_live(follower.peer.get())
+        });
         live.count() < self.min_isr.get()
             && manager.replica(self.partition.log.id()).is_some_and(|replica| {
                 replica.session.get().is_none_or(|(.., epoch)| epoch <= tracker.epoch())

@@ -27,7 +27,7 @@ use crate::ReplicaManager;
 use crate::leader_state::{FollowerProgress, LeaderState, SessionState};
 use crate::limits::{
     DIAL_BACKOFF, FOLLOWER_STARTUP_GRACE_PERIOD, PARTITIONS_PER_YIELD, PEER_FRAME_BYTES_MAX,
-    STREAM_COLD_WINDOW_DIVISOR, STREAM_WINDOW_BYTES, WRITE_FAULT_REPORT_TTL,
+    STREAM_COLD_WINDOW_DIVISOR, STREAM_IDLE_TIMEOUT, STREAM_WINDOW_BYTES, WRITE_FAULT_REPORT_TTL,
 };
 use crate::protocol::{FollowerFrame, ReplicaResponse};
 use crate::session::{self, Backlog, ColdRead, FrameBuilder};
@@ -69,6 +69,10 @@ pub(crate) struct LeaderStream {
     write_fault_at: Cell<Option<Instant>>,
     /// Closes the connection when notified.
     pub(crate) disconnect: Notify,
+    /// Notified when the connection has opened.
+    opened: Notify,
+    /// Notified when the stream gains its first follower or loses its last one, and when a move is about to add one.
+    use_changed: Notify,
 }
 
 /// Returns the stream to `peer`, creating it if necessary.
@@ -84,6 +88,21 @@ pub(crate) fn stream_to(manager: &Rc<ReplicaManager>, peer: ShardAddress) -> Rc<
         stream
     };
     Rc::clone(manager.outgoing.borrow_mut().entry(peer).or_insert_with(create))
+}
+
+/// Puts a follower that has moved on the stream to its new shard, and opens a session there at once. Responses that are
+/// still under way on the old stream are ignored.
+pub(crate) fn switch_stream(
+    manager: &Rc<ReplicaManager>,
+    leader: &Rc<LeaderState>,
+    follower: &Rc<FollowerProgress>,
+    peer: ShardAddress,
+) {
+    manager.stream(follower.peer.replace(peer)).inspect(|old| old.remove(follower.log));
+    follower.end_session(reactor::now());
+    // The old shard may have rejected sessions before this node learned of the move.
+    follower.backoff.set(Duration::ZERO);
+    stream_to(manager, peer).add(leader, follower);
 }
 
 impl LeaderStream {
@@ -105,11 +124,36 @@ impl LeaderStream {
 
     pub(crate) fn add(&self, leader: &Rc<LeaderState>, follower: &Rc<FollowerProgress>) {
         self.followers.borrow_mut().insert(follower.log, (Rc::clone(leader), Rc::clone(follower)));
+        if self.follower_count() == 1 {
+            self.use_changed.notify_all();
+        }
         self.schedule(follower.log);
     }
 
     pub(crate) fn remove(&self, log: LogId) {
         self.followers.borrow_mut().remove(&log);
+        if self.follower_count() == 0 {
+            self.use_changed.notify_all();
+        }
+    }
+
+    /// Waits until the stream is connected, and restarts its idle timeout.
+    pub(crate) async fn wait_until_open(&self) {
+        self.use_changed.notify_all();
+        while self.open_since.get().is_none() {
+            self.opened.notified().await;
+        }
+    }
+
+    /// Waits until the stream has had no followers for [`STREAM_IDLE_TIMEOUT`].
+    async fn wait_until_idle(&self) {
+        loop {
+            if self.follower_count() > 0 {
+                self.use_changed.notified().await;
+            } else if reactor::timeout(STREAM_IDLE_TIMEOUT, self.use_changed.notified()).await.is_err() {
+                return;
+            }
+        }
     }
 
     pub(crate) fn follower_count(&self) -> usize {
@@ -273,9 +317,9 @@ impl LeaderStream {
     }
 }
 
-/// Keeps the stream connected, reconnecting as needed, until it has no followers left.
+/// Connects the stream, and reconnects it for as long as it has followers.
 async fn maintain_stream(manager: Rc<ReplicaManager>, stream: Rc<LeaderStream>, peer: ShardAddress) {
-    while !stream.followers.borrow().is_empty() {
+    loop {
         let is_live = manager.shard.image().is_shard_live(peer);
         let incarnation = manager.shard.image().incarnation_of(peer.node);
         if stream.incarnation.replace(incarnation).is_some_and(|before| Some(before) != incarnation)
@@ -291,14 +335,18 @@ async fn maintain_stream(manager: Rc<ReplicaManager>, stream: Rc<LeaderStream>, 
             let connection = Transport::attach(connection);
             stream.open_since.set(Some(reactor::now()));
             stream.is_reachable.set(true);
+            stream.opened.notify_all();
             stream.for_each(|_, follower| stream.schedule(follower.log)).await;
             let (sending, receiving) = (
                 pin!(stream.send_loop(&manager, &connection)),
                 pin!(stream.receive_loop(&manager, &connection)),
             );
-            let (reading, disconnected) =
-                (pin!(stream.cold_read_loop(&manager)), pin!(stream.disconnect.notified()));
-            select(select(receiving, sending), select(reading, disconnected)).await;
+            let (reading, disconnected, idle) = (
+                pin!(stream.cold_read_loop(&manager)),
+                pin!(stream.disconnect.notified()),
+                pin!(stream.wait_until_idle()),
+            );
+            select(select(receiving, sending), select(reading, select(disconnected, idle))).await;
         }
         stream.is_reachable.set(stream.open_since.get().is_some());
         if stream.open_since.take().is_some() {
@@ -312,6 +360,9 @@ async fn maintain_stream(manager: Rc<ReplicaManager>, stream: Rc<LeaderStream>, 
                 manager.check_after_stream_change(&stream, leader.partition.log.id());
             };
             stream.for_each(close).await;
+        }
+        if stream.follower_count() == 0 {
+            break;
         }
         reactor::sleep(DIAL_BACKOFF).await;
     }

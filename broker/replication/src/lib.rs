@@ -13,6 +13,7 @@
 //! - `election_reports` takes part in leader elections.
 //! - `truncated_records` saves records that may have been committed before a follower truncates them.
 //! - `compaction_progress` tracks how far each replica has compacted.
+//! - `moves` carries a replica's state to another shard of its node.
 #![forbid(unsafe_code)]
 
 mod compaction_progress;
@@ -24,6 +25,7 @@ mod isr_maintenance;
 mod leader_state;
 mod leader_stream;
 pub mod limits;
+mod moves;
 mod protocol;
 mod routing_lease;
 pub mod rpc;
@@ -66,6 +68,7 @@ use crate::limits::{
 };
 use leader_state::LeaderState;
 use leader_stream::LeaderStream;
+pub use moves::{Leaving, ReleasedReplica};
 use timeouts::{CommitProbe, ShardTimeouts};
 use unique_queue::UniqueQueue;
 
@@ -125,7 +128,8 @@ pub struct ReplicaManager {
     rpc: rpc::RpcState,
 }
 
-/// A replica of a replicated partition that this shard hosts.
+/// A replica of a replicated partition that this shard hosts. A field that cannot be rebuilt must be carried in
+/// [`moves`].
 struct HostedReplica {
     partition: Rc<Partition>,
     /// The partition's metadata in the newest image, and the shard of each of its replicas.
@@ -387,49 +391,23 @@ impl ReplicaManager {
         topic: &Topic,
         metadata: &described::Partition,
     ) {
-        let (log, is_internal) = (partition.log.id(), topic_name::has_coordinator(&topic.name));
-        let min_isr = topic.min_isr(metadata);
-        let existing = self.replica(log);
+        let log = partition.log.id();
         if metadata.is_unreplicated() {
             return self.remove_replica(log);
         }
         if partition.log.config().compaction.is_some() {
             self.compacted.borrow_mut().insert(log);
         }
-        if existing.as_ref().is_some_and(|existing| {
-            existing.metadata.borrow().0 == *metadata && existing.min_isr.get() == min_isr
-        }) {
+        let min_isr = topic.min_isr(metadata);
+        let Some(replica) = self.replica(log) else {
+            let is_internal = topic_name::has_coordinator(&topic.name);
+            let added = self.add_replica(partition, with_addresses(image, metadata), min_isr, is_internal);
+            return self.apply_metadata(&added);
+        };
+        if replica.min_isr.replace(min_isr) == min_isr && replica.metadata.borrow().0 == *metadata {
             return;
         }
-        let current = (
-            metadata.clone(),
-            metadata.replicas.iter().map(|replica| image.address_of(replica)).collect::<Vec<_>>(),
-        );
-        let replica = existing.unwrap_or_else(|| {
-            let (metadata, lock) = (RefCell::new(current.clone()), Semaphore::new(1));
-            let (min_isr, session, last_epoch_as_leader, leaderless_since, last_step_down, cleaned, leader) =
-                Default::default();
-            let replica = Rc::new(HostedReplica {
-                partition: Rc::clone(partition),
-                metadata,
-                min_isr,
-                is_internal,
-                confirming_epoch: Cell::new((log >= self.first_new_log).then_some(LeaderEpoch::NONE)),
-                uncleanable_until: Cell::new(None),
-                lock,
-                session,
-                last_epoch_as_leader,
-                final_end: Cell::new(None),
-                leaderless_since,
-                last_step_down,
-                cleaned,
-                leader,
-            });
-            self.replicas.borrow_mut().insert(log, Rc::clone(&replica));
-            partition.report_corruption_to(&self.damaged);
-            replica
-        });
-        let (before, _) = replica.metadata.replace(current);
+        let (before, _) = replica.metadata.replace(with_addresses(image, metadata));
         if before.reassignment.is_some()
             && metadata.reassignment.is_none()
             && !replica.stepped_down_within(ELECTION_ABSTAIN_DURATION)
@@ -437,8 +415,44 @@ impl ReplicaManager {
             // Reset the backoff: it was the reassignment that kept returning the leadership to this replica.
             replica.last_step_down.set(None);
         }
-        replica.min_isr.set(min_isr);
-        self.drop_stale_leadership(&replica);
+        self.apply_metadata(&replica);
+    }
+
+    /// Registers a replica that is new to this shard. The caller must [`Self::apply_metadata`].
+    fn add_replica(
+        &self,
+        partition: &Rc<Partition>,
+        metadata: (described::Partition, Vec<ShardAddress>),
+        min_isr: usize,
+        is_internal: bool,
+    ) -> Rc<HostedReplica> {
+        let log = partition.log.id();
+        let replica = Rc::new(HostedReplica {
+            partition: Rc::clone(partition),
+            metadata: RefCell::new(metadata),
+            min_isr: Cell::new(min_isr),
+            is_internal,
+            confirming_epoch: Cell::new((log >= self.first_new_log).then_some(LeaderEpoch::NONE)),
+            uncleanable_until: Cell::new(None),
+            lock: Semaphore::new(1),
+            session: Cell::new(None),
+            last_epoch_as_leader: Cell::new(None),
+            final_end: Cell::new(None),
+            leaderless_since: Cell::new(None),
+            last_step_down: Cell::new(None),
+            cleaned: Cell::default(),
+            leader: RefCell::new(None),
+        });
+        self.replicas.borrow_mut().insert(log, Rc::clone(&replica));
+        partition.report_corruption_to(&self.damaged);
+        replica
+    }
+
+    /// Ends, starts or updates the replica's leadership and its part in an election, according to its metadata.
+    fn apply_metadata(self: &Rc<Self>, replica: &Rc<HostedReplica>) {
+        let (partition, metadata) = (&replica.partition, &replica.metadata.borrow().0);
+        let log = partition.log.id();
+        self.drop_stale_leadership(replica);
         let Leadership { role, epoch } = partition.leadership();
         let leaderless_since = replica.leaderless_since.replace(
             metadata.leader.is_none().then(|| replica.leaderless_since.get().unwrap_or_else(reactor::now)),
@@ -448,9 +462,9 @@ impl ReplicaManager {
                 .metrics
                 .elections_us
                 .add(leaderless_since.map_or(0, |at| at.elapsed().as_micros() as u64));
-            leader_state::become_leader(self, &replica, epoch);
+            leader_state::become_leader(self, replica, epoch);
         } else if let Some(leader) = self.leader(log) {
-            leader.update_metadata(&replica);
+            leader.update_metadata(self, replica);
             self.check_now(log);
         }
         if metadata.leader.is_none()
@@ -510,9 +524,14 @@ impl ReplicaManager {
         let Some(leader) = replica.leader.borrow_mut().take_if(|leader| !leader.is_current()) else { return };
         let (epoch, end) = (leader.tracker.borrow().epoch(), leader.tracker.borrow().known_end());
         replica.final_end.set(end.map(|end| (epoch, end)));
+        self.disconnect_leader(&leader);
+    }
+
+    /// Removes a leader from this shard's streams and metrics.
+    fn disconnect_leader(&self, leader: &LeaderState) {
         self.shard.metrics.followers_lag.change(leader.lag.take(), 0);
         for follower in &leader.followers {
-            self.stream(follower.peer).inspect(|stream| stream.remove(follower.log));
+            self.stream(follower.peer.get()).inspect(|stream| stream.remove(follower.log));
         }
     }
 
@@ -549,7 +568,7 @@ impl ReplicaManager {
     /// Schedules each follower that has something pending on its stream.
     fn schedule_followers(&self, leader: &LeaderState) {
         for follower in leader.followers.iter().filter(|follower| session::has_pending(leader, follower)) {
-            self.stream(follower.peer).inspect(|stream| stream.schedule(follower.log));
+            self.stream(follower.peer.get()).inspect(|stream| stream.schedule(follower.log));
         }
     }
 
@@ -602,4 +621,12 @@ impl ReplicaManager {
         self.last_id.set(self.last_id.get() + 1);
         self.last_id.get()
     }
+}
+
+/// Returns a partition's metadata with the shard of each of its replicas.
+fn with_addresses(
+    image: &MetadataImage,
+    metadata: &described::Partition,
+) -> (described::Partition, Vec<ShardAddress>) {
+    (metadata.clone(), metadata.replicas.iter().map(|replica| image.address_of(replica)).collect())
 }

@@ -43,6 +43,12 @@ pub const STREAM_COLD_WINDOW_DIVISOR: usize = 8;
 pub const STREAM_RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a follower waits for its leader's metadata image version before it rejects the leader's request.
 pub const IMAGE_WAIT_TIMEOUT: Duration = Duration::from_millis(100);
+/// How long a replication stream without followers stays connected. Moves leave such streams behind.
+pub const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a follower whose healthy session has ended, as in a move, still counts as following.
+pub const SESSION_RESUME_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long the target of a leader's move waits for connections to the followers before the move proceeds.
+pub const MOVE_DIAL_TIMEOUT: Duration = Duration::from_millis(500);
 /// The number of leaders without outstanding records that a shard checks per [`ISR_CHECK_INTERVAL`]. This also
 /// paces their ISR changes and handovers.
 pub const WAITING_LEADERS_PER_CHECK: usize = 1_000;

@@ -416,7 +416,7 @@ fn first_corrupt_batch(
 
 /// Closes the session. It is reopened after a backoff that grows with each consecutive failure.
 fn close_session(manager: &ReplicaManager, leader: &LeaderState, follower: &FollowerProgress) {
-    follower.state.set(SessionState::Closed(reactor::now() + follower.backoff.get()));
+    follower.end_session(reactor::now() + follower.backoff.get());
     manager.shard.metrics.replication_reopenings.add(1);
     follower.backoff.set((2 * follower.backoff.get()).clamp(ISR_CHECK_INTERVAL, STREAM_RESPONSE_TIMEOUT));
     manager.watch(leader.partition.log.id());
@@ -555,7 +555,7 @@ fn check_for_lost_records(
     if let Some(acknowledged) = follower.end.get().filter(|known| *known > end.max(log.start_offset())) {
         follower.end.set(None);
         if manager.shard.log_limiter.allows() {
-            let node = follower.peer.node;
+            let node = follower.peer.get().node;
             warn!(partition = %log.name(), %node, %acknowledged, %end, "a follower has lost records that it had acknowledged");
         }
     }

@@ -168,6 +168,11 @@ impl TruncatedRecords {
         }
     }
 
+    /// Returns whether records of `log` are being saved.
+    pub(crate) fn is_saving(&self, log: LogId) -> bool {
+        self.pending.borrow().get(&log) == Some(&None)
+    }
+
     /// Forgets the pending truncation of a log that has been truncated or removed.
     pub(crate) fn forget(&self, log: LogId) {
         self.pending.borrow_mut().remove(&log);

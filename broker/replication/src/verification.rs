@@ -66,7 +66,7 @@ pub(crate) fn sole_follower_to_rebuild(manager: &ReplicaManager, leader: &Leader
     let is_wanted = follower.is_corrupt.get()
         && leader.min_isr.get() == 1
         && !leader.partition.retains_corrupt_records()
-        && manager.shard.image().is_shard_live(follower.peer)
+        && manager.shard.image().is_shard_live(follower.peer.get())
         && manager
             .replica(leader.partition.log.id())
             .is_some_and(|replica| replica.metadata.borrow().0.reassignment.is_none());

@@ -58,7 +58,7 @@ impl ReplicaManager {
     pub fn lacks_writable_followers(&self, log: LogId) -> bool {
         let has_fault = |peer| self.stream(peer).is_some_and(|stream| stream.writable_for().is_none());
         self.leader(log).is_some_and(|leader| {
-            let faulty = leader.followers.iter().filter(|follower| has_fault(follower.peer)).count();
+            let faulty = leader.followers.iter().filter(|follower| has_fault(follower.peer.get())).count();
             faulty > 0 && 1 + leader.followers.len() - faulty < leader.min_isr.get()
         })
     }

@@ -56,6 +56,11 @@ impl UnreplicatedAcks {
         self.is_closed.set(true);
     }
 
+    /// Returns whether [`Self::close`] has been called.
+    pub fn is_closed(&self) -> bool {
+        self.is_closed.get()
+    }
+
     /// Removes the batches below `high_watermark`. Call this whenever it has advanced.
     pub fn on_commit(&self, high_watermark: Offset) {
         if self.is_pending() {

@@ -82,6 +82,13 @@ impl IsrTracker {
         }
     }
 
+    /// Returns the tracker with which the leader continues this epoch after a move to another shard.
+    #[must_use]
+    pub fn for_other_shard(&self) -> Self {
+        let keeps_change = !is_injected(InjectedBug::MoveForgetsIsrChange);
+        Self { pending_change: self.pending_change.clone().filter(|_| keeps_change), ..self.clone() }
+    }
+
     /// Returns the leader epoch.
     pub fn epoch(&self) -> LeaderEpoch {
         self.epoch
