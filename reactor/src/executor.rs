@@ -205,6 +205,11 @@ impl Reactor {
         self.yielded.borrow_mut().push(waker);
     }
 
+    /// Returns whether the reactor busy-polls before it sleeps.
+    pub(crate) fn spins(&self) -> bool {
+        !self.spin.is_zero()
+    }
+
     pub(crate) fn is_budget_exhausted(&self) -> bool {
         time::now() >= self.yield_deadline.get()
     }
@@ -313,7 +318,7 @@ impl Reactor {
             let ready = running.body.as_mut().poll(&mut Context::from_waker(&waker)).is_ready();
             #[cfg(feature = "simulator")]
             crate::sim::charge_poll();
-            let name = running.name;
+            let (name, is_for_connection) = (running.name, running.is_for_connection);
             let finished = {
                 let mut tasks = self.tasks.borrow_mut();
                 tasks.flush_cpu_meter();
@@ -328,6 +333,9 @@ impl Reactor {
             let before = now;
             now = time::now();
             self.counters.record_poll(name, before, now);
+            let elapsed_ns = now.as_ns().saturating_sub(before.as_ns());
+            self.counters.task_ns.add(elapsed_ns);
+            self.counters.connection_task_ns.add(if is_for_connection { elapsed_ns } else { 0 });
             if now >= end {
                 return now;
             }

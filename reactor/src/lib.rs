@@ -81,6 +81,7 @@ pub mod sync;
 mod syncfs;
 mod sys;
 mod task;
+mod thread_times;
 mod time;
 mod timer;
 mod wake;
@@ -105,6 +106,7 @@ pub use task::{
     Priority, PriorityBoost, SchedulingContext, Task, boost_priority, scheduling_context, scheduling_group,
     set_scheduling_group, spawn, spawn_in_group, spawn_with_context,
 };
+pub use thread_times::{ThreadTimes, thread_times};
 pub use time::{Elapsed, Instant, Sleep, now, sleep, sleep_until, timeout, wall_clock_ms};
 
 /// Returns `true` if the time budget of the current loop iteration is used up. A long loop should then await

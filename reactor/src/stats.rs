@@ -41,6 +41,10 @@ crate::metrics! {
         cpu: Cell<Option<(Instant, Duration)>>,
         /// How long the thread has slept since that sample.
         slept: Cell<Duration>,
+        /// See [`ThreadTimes::in_tasks`](crate::ThreadTimes::in_tasks).
+        pub(crate) task_ns: Counter,
+        /// See [`ThreadTimes::in_connection_tasks`](crate::ThreadTimes::in_connection_tasks).
+        pub(crate) connection_task_ns: Counter,
     }
     /// A snapshot of the current reactor's counters since it started. The driver fills in the I/O fields.
     #[derive(Clone, Debug, Default)]

@@ -34,6 +34,8 @@ struct Slot {
     generation: u32,
     queued: bool,
     cancelled: bool,
+    /// See [`Task::for_connection`].
+    is_for_connection: bool,
     priority: Priority,
     /// The scheduler's index of the task's group.
     group_index: u32,
@@ -65,6 +67,7 @@ pub(crate) struct Tasks {
 pub(crate) struct RunningTask {
     pub(crate) id: TaskId,
     pub(crate) name: &'static str,
+    pub(crate) is_for_connection: bool,
     pub(crate) body: Body,
 }
 
@@ -112,6 +115,7 @@ impl Tasks {
                 generation,
                 queued: false,
                 cancelled: false,
+                is_for_connection: false,
                 priority,
                 group_index,
                 boosts: 0,
@@ -128,6 +132,7 @@ impl Tasks {
             generation: id.generation,
             queued: false,
             cancelled: false,
+            is_for_connection: false,
             priority,
             group_index,
             boosts: is_boosted.into(),
@@ -180,7 +185,12 @@ impl Tasks {
                 self.running = Some(index);
                 self.metered_until = slot.cpu_meter.is_some().then(time::thread_cpu);
                 let id = TaskId { slot: index, generation: slot.generation };
-                return Some(RunningTask { id, name: slot.name, body });
+                return Some(RunningTask {
+                    id,
+                    name: slot.name,
+                    is_for_connection: slot.is_for_connection,
+                    body,
+                });
             }
         }
     }
@@ -363,6 +373,16 @@ pub struct Task<T> {
 }
 
 impl<T> Task<T> {
+    /// Marks a task that was just spawned as serving a connection, so that its time is reported separately in
+    /// [`ThreadTimes`](crate::ThreadTimes). The tasks that it spawns do not inherit the mark.
+    #[must_use]
+    pub fn for_connection(self) -> Self {
+        executor::with(|reactor| {
+            reactor.tasks().borrow_mut().slots[self.id.slot as usize].is_for_connection = true;
+        });
+        self
+    }
+
     /// Detaches the task, which keeps running in the background.
     pub fn detach(self) {}
 

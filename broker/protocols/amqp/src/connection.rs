@@ -47,7 +47,8 @@ pub(crate) async fn serve<P: Protocol>(
     session.messaging.stats.add_connection(Rc::clone(&session.info));
     session.put_method(0, ConnectionOpenOk::default());
     let mut writer =
-        reactor::spawn(Priority::Latency, "amqp-writer", write(Rc::clone(session), connection.clone()));
+        reactor::spawn(Priority::Latency, "amqp-writer", write(Rc::clone(session), connection.clone()))
+            .for_connection();
     let heartbeats = (session.info.tuning.2 > 0).then(|| {
         let exchange = exchange_heartbeats(Rc::clone(session), Rc::clone(connection.stream.socket()));
         reactor::spawn(Priority::Latency, "amqp-heartbeats", exchange)

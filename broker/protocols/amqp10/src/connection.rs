@@ -49,7 +49,8 @@ async fn serve_open(Opened { peer, idle_timeout, claim }: Opened, mut input: Inp
     input.authenticated(&peer.gateway, &peer.client.owner);
     peer.messaging.stats.add_connection(Rc::clone(&peer.info));
     peer.gateway.register(id, Rc::<Peer>::downgrade(&peer));
-    let mut writer = reactor::spawn(Priority::Latency, "amqp10-writer", write(Rc::clone(&peer)));
+    let mut writer =
+        reactor::spawn(Priority::Latency, "amqp10-writer", write(Rc::clone(&peer))).for_connection();
     let heartbeats = exchange_heartbeats(Rc::clone(&peer), idle_timeout, Rc::clone(&is_paused));
     let heartbeats = reactor::spawn(Priority::Latency, "amqp10-heartbeats", heartbeats);
 

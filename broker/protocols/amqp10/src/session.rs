@@ -165,7 +165,7 @@ impl Sessions {
             latest: RefCell::default(),
         });
         self.open.insert(client_channel, Rc::clone(&session));
-        reactor::spawn(Priority::Latency, "amqp10-session", session.run()).detach();
+        reactor::spawn(Priority::Latency, "amqp10-session", session.run()).for_connection().detach();
         Ok(())
     }
 }

@@ -33,8 +33,10 @@ impl MqttConnection {
         if let Err(exception) = self.client().check_still_allowed(&gateway.messaging) {
             self.force_close(ForcedClose::AccessRevoked(exception));
         }
-        let deliveries = reactor::spawn(Priority::Latency, "mqtt-delivery", delivery::run(Rc::clone(self)));
-        let writer = reactor::spawn(Priority::Latency, "mqtt-writer", Rc::clone(self).write());
+        let deliveries = reactor::spawn(Priority::Latency, "mqtt-delivery", delivery::run(Rc::clone(self)))
+            .for_connection();
+        let writer =
+            reactor::spawn(Priority::Latency, "mqtt-writer", Rc::clone(self).write()).for_connection();
         let token_expiry = self.client().user.expires_at.map(|deadline| {
             reactor::spawn(Priority::Latency, "mqtt-token", Rc::clone(self).close_at_token_expiry(deadline))
         });

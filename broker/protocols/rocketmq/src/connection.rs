@@ -178,7 +178,8 @@ impl Protocol for Acceptor {
         let client = Client::new(connection, Rc::clone(&self.endpoint), Rc::clone(&shard.metrics));
         reactor::set_scheduling_group(scheduling_group_for(client.key()));
         shard.clients.borrow_mut().insert(client.id(), Rc::clone(&client));
-        let writer = reactor::spawn(Priority::Latency, "connection-writer", write_frames(Rc::clone(&client)));
+        let writer = reactor::spawn(Priority::Latency, "connection-writer", write_frames(Rc::clone(&client)))
+            .for_connection();
         shard.read_requests(&client).await;
         client.peer().liveness.mark_closed();
         client.wait_until_idle().await;

@@ -79,6 +79,7 @@ impl RocketMq {
             "rocketmq-request",
             serve,
         )
+        .for_connection()
         .detach();
     }
 

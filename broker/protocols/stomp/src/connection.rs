@@ -63,7 +63,8 @@ async fn serve(gateway: &Rc<Gateway>, stream: &ByteStream, mut input: Input, neg
     gateway.register(id, Rc::<Outlet>::downgrade(&outlet));
     let _open = gateway.messaging.stats.stomp.connections.enter();
     let mut writer =
-        reactor::spawn(Priority::Latency, "stomp-writer", write(Rc::clone(&outlet), stream.clone()));
+        reactor::spawn(Priority::Latency, "stomp-writer", write(Rc::clone(&outlet), stream.clone()))
+            .for_connection();
     let beating = heartbeats.broker.map(|interval| {
         reactor::spawn(Priority::Latency, "stomp-heartbeats", send_heartbeats(Rc::clone(&outlet), interval))
     });

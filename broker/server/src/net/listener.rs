@@ -294,7 +294,9 @@ pub async fn accept<P: Protocol>(
                         connection::serve(&context, stream, peer, id, &protocol).await;
                     }
                 };
-                reactor::spawn_in_group(group, Priority::Latency, "connection-reader", serve).detach();
+                reactor::spawn_in_group(group, Priority::Latency, "connection-reader", serve)
+                    .for_connection()
+                    .detach();
                 // Do not let a burst of new connections starve existing ones.
                 if reactor::should_yield() {
                     reactor::yield_now().await;

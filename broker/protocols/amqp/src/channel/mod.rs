@@ -72,7 +72,7 @@ impl Channels {
                 Some(work) => {
                     channel.backlog.replace(Some(Vec::new()));
                     let task = Rc::clone(self).catch_up(Rc::clone(&channel), work);
-                    reactor::spawn(Priority::Latency, "amqp-channel", task).detach();
+                    reactor::spawn(Priority::Latency, "amqp-channel", task).for_connection().detach();
                 }
             }
         }

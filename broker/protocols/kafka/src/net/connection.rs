@@ -86,7 +86,8 @@ impl Protocol for KafkaProtocol {
             Priority::Latency,
             "connection-writer",
             write_responses(self.clone(), connection.clone(), queue.clone()),
-        );
+        )
+        .for_connection();
         read_requests(ReaderTask { protocol: self, connection, queue: &queue }).await;
         if !is_injected(InjectedBug::WaitsAfterDisconnect) {
             connection.peer().liveness.mark_closed();
