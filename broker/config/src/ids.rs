@@ -74,6 +74,13 @@ impl ShardSlot {
     pub fn shard(self, shards: u32) -> ShardId {
         ShardId((self.0 % u64::from(shards.max(1))) as u32)
     }
+
+    /// Returns the lowest slot from this one on that maps to `shard` on a node with `shards` shards.
+    #[must_use]
+    pub fn next_on(self, shard: ShardId, shards: u32) -> ShardSlot {
+        let shards = u64::from(shards.max(1));
+        ShardSlot(self.0 + (u64::from(shard.0) + shards - self.0 % shards) % shards)
+    }
 }
 
 impl ShardId {

@@ -75,6 +75,10 @@ settings! {
         "default.replication.factor" => default_replication_factor: i16 = Some("3"), check: Check::AtLeast(1);
         /// Whether a topic is created automatically when a client first uses it.
         "auto.create.topics.enable" => auto_create_topics: bool = Some("true");
+        /// Whether a new topic is packed onto one shard of each disk, and a shard that stays near a limit moves
+        /// partitions to idler shards. If false, new topics are spread over all shards, and partitions move only
+        /// when an operator orders it. Nodes with listen=direct always behave that way.
+        "auto.shard.balance.enable" => balances_shards: bool = Some("true"), scope: Scope::ClusterWide;
         /// Whether topics can be deleted.
         "delete.topic.enable" => delete_topics: bool = Some("true");
         /// The maximum size of a record batch after compression, checked on arrival and again after

@@ -211,6 +211,9 @@ settings! {
         /// Whether records are indexed by their key and by their x-keys and x-msg-id headers, so that queries need
         /// not scan the log and commands can name a record by its message ID.
         "index.keys" => index_keys: bool = Some("false"), scope: Scope::Topic;
+        /// Whether the topic's partitions stay on their shards when those are overloaded. An operator can still
+        /// move them.
+        "shard.pinned" => is_pinned: bool = Some("false"), scope: Scope::Topic;
         /// Makes a new topic a view: a read-only topic that stores nothing, and shows those records of this other
         /// topic that match view.filter. It cannot be changed later, and a view has no other settings.
         "view.source" => view_source: Option<String> = None, scope: Scope::Topic, check: Check::NotEmpty;

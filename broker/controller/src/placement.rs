@@ -1,5 +1,5 @@
-//! Assigns each partition a slot on its nodes, which determines its shard ([`ShardSlot::shard`]). See decision
-//! 0020.
+//! Spreads the partitions of a topic over all shards, by assigning each a slot on its nodes ([`ShardSlot::shard`]). See
+//! decision 0020. This applies to the topics that are not [packed](broker_metadata::packing).
 //!
 //! Slots are numbered consecutively per leader node, so they spread evenly over any number of cores. Numbers
 //! are skipped where that balances the current shards: first within the topic, then by total load, which
@@ -8,12 +8,13 @@
 //! Unreplicated internal partitions stay on a node's first disk, which the node cannot run without anyway. Another
 //! disk would take groups, transactions and queues with it whose records are on healthy disks (decision 0061).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use broker_config::ids::{NodeId, ShardAddress, ShardId, ShardSlot};
 use broker_metadata::image::{MetadataImage, Topic};
+use broker_metadata::packing::packed_shards;
 use broker_metadata::records::Record;
-use broker_metadata::topic_name::internal_topics;
 use wire::kafka::Uuid;
 
 use crate::limits::{IMBALANCE_TOLERANCE_DIVISOR, PREFERRED_SHARD_EXCESS_MAX};
@@ -46,7 +47,7 @@ impl<'a> Placer<'a> {
         let loads =
             self.by_leader.entry(leader).or_insert_with(|| shard_loads(self.image, self.topic, leader));
         let (shards, disks) = (loads.len(), self.image.disks_of(leader));
-        // Only the local node's loads are known, so the shards of another node take turns.
+        // The shards of another node take turns, because its followers would hide where its leaders are.
         let is_remote = leader != self.image.local_node();
         let rank = |load: &ShardLoad| (load.topic_partitions, load.total, is_remote.then_some(load.next));
         let least_loaded = || {
@@ -55,7 +56,8 @@ impl<'a> Placer<'a> {
                 .filter(|&shard| !self.needs_first_disk || disks.disk_of(loads[shard].next) == 0)
                 .min_by_key(|&shard| rank(&loads[shard]))
         };
-        let shard = wanted.map(ShardId::index).or_else(least_loaded).unwrap_or(0);
+        let shard =
+            wanted.map(ShardId::index).filter(|shard| *shard < shards).or_else(least_loaded).unwrap_or(0);
         let load = &mut loads[shard];
         let slot = load.next;
         *load = ShardLoad {
@@ -68,8 +70,8 @@ impl<'a> Placer<'a> {
     }
 }
 
-/// Returns whether a shard may get a partition although it is not the least loaded one. Only the loads of the local
-/// node are known.
+/// Returns whether a shard may get a partition although it is not the least loaded one. Only the shards of the
+/// local node may.
 pub(crate) fn has_room(image: &MetadataImage, address: ShardAddress) -> bool {
     let loads = shard_loads(image, None, address.node);
     let even = loads.iter().map(|load| load.total as usize).sum::<usize>() / loads.len();
@@ -83,12 +85,12 @@ pub(crate) fn has_room(image: &MetadataImage, address: ShardAddress) -> bool {
 
 fn shard_loads(image: &MetadataImage, topic: Option<&Topic>, node: NodeId) -> Vec<ShardLoad> {
     let shards = u64::from(image.node(node).map_or(1, |node| node.shards.max(1)));
-    let from = image.next_slot(node).0;
+    let from = image.next_slot(node);
     let totals = if node == image.local_node() { image.shard_loads() } else { &[] };
     let load = |shard: u64| ShardLoad {
         topic_partitions: 0,
         total: totals.get(shard as usize).copied().unwrap_or(0),
-        next: ShardSlot(from + (shard + shards - from % shards) % shards),
+        next: from.next_on(ShardId(shard as u32), shards as u32),
     };
     let mut loads: Vec<ShardLoad> = (0..shards).map(load).collect();
     for replica in
@@ -98,7 +100,7 @@ fn shard_loads(image: &MetadataImage, topic: Option<&Topic>, node: NodeId) -> Ve
     }
     // Internal partitions are small, so they must not keep other topics off the first disk.
     if image.disks_of(node).count > 1 {
-        for (_, _, slot) in unreplicated_internal_partitions(image) {
+        for (_, _, slot) in image.unreplicated_internal_partitions() {
             let load = &mut loads[slot.shard(shards as u32).index()];
             load.total = load.total.saturating_sub(1);
         }
@@ -106,64 +108,77 @@ fn shard_loads(image: &MetadataImage, topic: Option<&Topic>, node: NodeId) -> Ve
     loads
 }
 
-/// Returns the topic, index and slot of each internal partition whose only replica is on the local node.
-fn unreplicated_internal_partitions(image: &MetadataImage) -> impl Iterator<Item = (Uuid, i32, ShardSlot)> {
-    let topics = internal_topics().filter_map(|name| image.topic(name));
-    topics.flat_map(move |topic| {
-        topic.partitions.iter().filter(|partition| partition.replicas.len() == 1).filter_map(
-            move |partition| {
-                Some((topic.id, partition.index, partition.replica_on(image.local_node())?.slot))
-            },
-        )
-    })
+/// Returns the local replicas of a topic by their slot. Each is given by its partition index.
+fn local_slots(image: &MetadataImage, topic: &Topic) -> BTreeMap<ShardSlot, Vec<i32>> {
+    let mut slots = BTreeMap::<_, Vec<_>>::new();
+    for partition in &topic.partitions {
+        if let Some(replica) = partition.replica_on(image.local_node()) {
+            slots.entry(replica.slot).or_default().push(partition.index);
+        }
+    }
+    slots
 }
 
 /// Returns the records that keep the internal partitions of a standalone node on its first disk when the number of
-/// disks changes to `disks`. A rebalance places the logs as if these records were applied, and the next start writes
-/// them together with the new number.
+/// disks changes to `disks`, and that pack its packed topics onto every disk. A rebalance places the logs as if these
+/// records were applied, and the next start writes them together with the new number.
 pub(crate) fn rebalance_records(image: &MetadataImage, disks: u32) -> Vec<Record> {
     let local = image.local_node();
     if disks == 1 || disks == image.disks_of(local).count {
         return Vec::new();
     }
-    let to_first_disk = |(topic, index, _): (Uuid, i32, ShardSlot)| Record::Slot {
-        topic: topic.0,
-        index,
-        node: local.0,
-        slot: index as u64 * u64::from(disks),
-    };
-    unreplicated_internal_partitions(image).map(to_first_disk).collect()
+    let record = |topic: Uuid, index, slot| Record::Slot { topic: topic.0, index, node: local.0, slot };
+    let to_first_disk = |(topic, index, _)| record(topic, index, index as u64 * u64::from(disks));
+    let mut records: Vec<Record> = image.unreplicated_internal_partitions().map(to_first_disk).collect();
+    let mut next = 0;
+    for topic in image.topics().filter(|topic| !topic.internal) {
+        let count = topic.partitions.len();
+        if local_slots(image, topic).len() < count {
+            let width = count.min(disks as usize * packed_shards(count.div_ceil(disks as usize)));
+            records.extend(
+                (0..count).map(|index| record(topic.id, index as i32, (next + index % width) as u64)),
+            );
+            next += width;
+        }
+    }
+    records
 }
 
 /// Returns the records that change the local node's shard count.
 ///
-/// Usually that is a single record. The slots are also renumbered if some are shared, as after a rebalance
-/// of the disks, or if the shards would be unbalanced, which deletions can cause.
+/// Usually that is a single record. The slots are also renumbered if unrelated replicas share one, as after a
+/// rebalance of the disks, or if the shards would be unbalanced, which deletions can cause. The replicas of a packed or
+/// pinned topic that share a slot stay together.
 pub fn reshard_records(image: &MetadataImage, shards: u32) -> Vec<Record> {
     let local = image.local_node();
-    let local_replicas = || {
-        let partitions =
-            image.topics().flat_map(|topic| topic.partitions.iter().map(move |partition| (topic, partition)));
-        partitions.filter_map(|(topic, partition)| {
-            Some((topic, partition.index, partition.replica_on(local)?.slot))
+    let groups = || {
+        image.topics().flat_map(|topic| {
+            let stays_together =
+                image.is_movable(topic, local) && (image.packs_topics(local) || topic.config.is_pinned);
+            local_slots(image, topic).into_iter().flat_map(move |(slot, indexes)| {
+                let groups = indexes.chunks(if stays_together { indexes.len() } else { 1 });
+                groups.map(|indexes| (topic.id, slot, indexes.to_vec())).collect::<Vec<_>>()
+            })
         })
     };
     let (mut loads, mut slots) = (vec![0_usize; shards.max(1) as usize], BTreeSet::new());
-    for (_, _, slot) in local_replicas() {
-        loads[slot.shard(shards).index()] += 1;
-        slots.insert(slot);
+    let (mut is_shared, mut largest) = (false, 1);
+    for (_, slot, indexes) in groups() {
+        loads[slot.shard(shards).index()] += indexes.len();
+        is_shared |= !slots.insert(slot);
+        largest = largest.max(indexes.len());
     }
-    let total: usize = loads.iter().sum();
-    let even = total.div_ceil(loads.len());
+    let even = loads.iter().sum::<usize>().div_ceil(loads.len());
     let mut records = vec![Record::Shards { node: local.0, count: shards }];
-    if slots.len() < total || loads.iter().any(|load| *load > even + even / IMBALANCE_TOLERANCE_DIVISOR) {
-        let moved = local_replicas().zip(0..).filter(|((_, _, old_slot), slot)| old_slot.0 != *slot);
-        records.extend(moved.map(|((topic, index, _), slot)| Record::Slot {
-            topic: topic.id.0,
-            index,
-            node: local.0,
-            slot,
-        }));
+    if is_shared || loads.iter().any(|load| *load >= even + even / IMBALANCE_TOLERANCE_DIVISOR + largest) {
+        // The load and the next slot of each shard.
+        let mut targets: BinaryHeap<_> = (0..loads.len() as u64).map(|slot| Reverse((0, slot))).collect();
+        for (topic, old_slot, indexes) in groups() {
+            let Reverse((load, slot)) = targets.pop().unwrap_or_default();
+            targets.push(Reverse((load + indexes.len(), slot + loads.len() as u64)));
+            let moved = indexes.into_iter().filter(|_| old_slot.0 != slot);
+            records.extend(moved.map(|index| Record::Slot { topic: topic.0, index, node: local.0, slot }));
+        }
     }
     records
 }

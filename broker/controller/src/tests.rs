@@ -3,6 +3,7 @@
 mod bounds;
 mod compatibility;
 mod messaging;
+mod packing;
 
 use std::future::Future;
 use std::path::Path;
@@ -309,7 +310,7 @@ fn partition_count_can_only_increase() {
     grow("p", 5, Some(vec![vec![1]])).unwrap();
     control.stop();
     let image = Arc::clone(start(dir.path(), 2, &[]).image());
-    assert_eq!(image.shard_loads(), [3, 2]);
+    assert_eq!(image.shard_loads(), [5]);
 }
 
 #[test]
@@ -388,7 +389,7 @@ fn topic_deletion_can_be_disabled() {
 #[test]
 fn resharding_spreads_partitions_evenly() {
     let dir = tempfile::tempdir().unwrap();
-    let control = start(dir.path(), 2, &[]);
+    let control = start(dir.path(), 2, &[("auto.shard.balance.enable", "false")]);
     create(&control, topic("a", 8, 1)).unwrap();
     control.stop();
     for (shards, loads) in [(4, vec![2, 2, 2, 2]), (1, vec![8, 0, 0, 0]), (3, vec![3, 3, 2, 0])] {

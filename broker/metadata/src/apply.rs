@@ -22,7 +22,7 @@ use storage::types::{LeaderEpoch, LogId, Offset};
 use wire::kafka::{Str, Uuid};
 
 use crate::client_quotas::{Quota, QuotaEntity};
-use crate::image::{InconsistentMetadata, MetadataImage, Topic, TopicChange};
+use crate::image::{InconsistentMetadata, MetadataImage, ShardLoads, Topic, TopicChange};
 use crate::min_isr::REPLICATED_MIN_ISR;
 use crate::partition::{Partition, Replica};
 use crate::records::access::ForwardId;
@@ -147,21 +147,28 @@ enum LoadChange {
 }
 
 impl MetadataImage {
-    /// Updates the shard load for this node's replica of `partition`, if it has one.
-    fn update_shard_load(&mut self, partition: &Partition, change: &LoadChange) {
-        let Some(replica) = partition.replica_on(self.local.node) else { return };
-        let shard = self.shard_of(replica).index();
-        if self.shard_loads.len() <= shard {
-            self.shard_loads.resize(shard + 1, 0);
-        }
-        match change {
-            LoadChange::Increment => self.shard_loads[shard] += 1,
-            LoadChange::Decrement => {
-                assert!(
-                    self.shard_loads[shard] > 0,
-                    "removed a replica that was not counted in the shard load"
-                );
-                self.shard_loads[shard] -= 1;
+    /// Updates the shard loads for the replicas of `partition`, or only for the one on node `only`.
+    fn update_shard_loads(&mut self, partition: &Partition, only: Option<NodeId>, change: &LoadChange) {
+        for (position, replica) in partition.replicas.iter().enumerate() {
+            if only.is_some_and(|node| node != replica.node) {
+                continue;
+            }
+            let shard = self.shard_of(replica).index();
+            let ShardLoads { replicas, leaders } = self.shard_loads.entry(replica.node).or_default();
+            for (counts, amount) in [(replicas, 1), (leaders, u32::from(position == 0))] {
+                if counts.len() <= shard {
+                    counts.resize(shard + 1, 0);
+                }
+                match change {
+                    LoadChange::Increment => counts[shard] += amount,
+                    LoadChange::Decrement => {
+                        assert!(
+                            counts[shard] >= amount,
+                            "removed a replica that was not counted in the shard load"
+                        );
+                        counts[shard] -= amount;
+                    }
+                }
             }
         }
     }
@@ -177,7 +184,7 @@ impl MetadataImage {
         let Replica { node, slot, .. } = partition.replicas[0];
         let next = self.next_slots.entry(node).or_default();
         *next = ShardSlot(slot.0 + 1).max(*next);
-        self.update_shard_load(partition, &LoadChange::Increment);
+        self.update_shard_loads(partition, None, &LoadChange::Increment);
         self.partition_count += 1;
         Ok(())
     }
@@ -188,13 +195,13 @@ impl MetadataImage {
             let was_live = self.live_logs.remove(&log).is_some();
             assert!(was_live, "log {log} of a partition is not live");
         }
-        self.update_shard_load(partition, &LoadChange::Decrement);
+        self.update_shard_loads(partition, None, &LoadChange::Decrement);
         self.partition_count -= 1;
     }
 
     /// Asserts that the redundant indexes and counters agree.
     fn assert_consistent(&self) {
-        let local_replicas: usize = self.shard_loads.iter().map(|load| *load as usize).sum();
+        let local_replicas: usize = self.shard_loads().iter().map(|load| *load as usize).sum();
         assert!(local_replicas <= self.partition_count && self.partition_count <= self.live_logs.len());
         assert!((self.live_logs.len() as u64) < self.next_log.0, "a log id was allocated twice");
     }
@@ -419,16 +426,13 @@ impl<'a> ImageBuilder<'a> {
         }
         // Leaders of this node's partitions have replication streams to its old shards.
         self.bump_epochs(|partition| partition.replica_on(node).is_some());
-        if node != self.image.local.node {
-            return Ok(());
-        }
-        // The local slots now map to different shards.
-        self.image.shard_loads.clear();
+        // The node's slots now map to different shards.
+        self.image.shard_loads.remove(&node);
         let before = self.image.topics.clone();
         let untouched =
             before.unordered().map(Arc::as_ref).filter(|topic| !self.touched.contains_key(&topic.id));
         for partition in untouched.chain(self.touched.values()).flat_map(|topic| &topic.partitions) {
-            self.image.update_shard_load(partition, &LoadChange::Increment);
+            self.image.update_shard_loads(partition, Some(node), &LoadChange::Increment);
         }
         Ok(())
     }

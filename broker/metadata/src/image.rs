@@ -189,10 +189,17 @@ pub struct MetadataImage {
     pub(crate) next_log: LogId,
     pub(crate) partition_count: usize,
     pub(crate) accounted_bytes: u64,
-    /// The number of replicas on each shard of the local node.
-    pub(crate) shard_loads: Vec<u32>,
+    pub(crate) shard_loads: BTreeMap<NodeId, ShardLoads>,
     /// For each preferred leader, a slot above those of all its partitions.
     pub(crate) next_slots: BTreeMap<NodeId, ShardSlot>,
+}
+
+/// The number of replicas on each shard of a node. Trailing shards without replicas may be omitted.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ShardLoads {
+    pub(crate) replicas: Vec<u32>,
+    /// Those of the replicas that are preferred leaders.
+    pub(crate) leaders: Vec<u32>,
 }
 
 /// Records that contradict the image, which indicates a bug or a corrupt file.
@@ -249,7 +256,7 @@ impl MetadataImage {
             next_log: LogId(1),
             partition_count: 0,
             accounted_bytes: 0,
-            shard_loads: Vec::new(),
+            shard_loads: BTreeMap::new(),
             next_slots: BTreeMap::new(),
         })
     }
@@ -507,7 +514,7 @@ impl MetadataImage {
 
     /// Returns the number of replicas on each local shard. Trailing shards without replicas may be omitted.
     pub fn shard_loads(&self) -> &[u32] {
-        &self.shard_loads
+        self.shard_loads.get(&self.local.node).map_or(&[], |loads| &loads.replicas)
     }
 
     /// Overrides the partition count, for testing limits.

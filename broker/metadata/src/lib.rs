@@ -22,6 +22,7 @@ pub mod messaging;
 pub mod min_isr;
 pub mod namespaces;
 mod override_sets;
+pub mod packing;
 pub mod partition;
 mod persistent_map;
 pub mod quota_buckets;

@@ -35,3 +35,5 @@ pub const PATTERN_BYTES_MAX: usize = 4 << 10;
 pub const TOPIC_PERMISSION_FILTERS_MAX: usize = 128;
 /// The number of loss reports whose details the metadata keeps. Further ones are only counted.
 pub const LOSS_REPORTS_MAX: usize = 100;
+/// The number of a topic's replicas that are packed onto one shard, and that share one slot.
+pub const PACKED_REPLICAS_MAX: usize = 64;

@@ -15,6 +15,7 @@ use storage::types::{LogId, Offset};
 use wire::kafka::Uuid;
 
 use crate::image::MetadataImage;
+use crate::packing::{NewReplica, Packer};
 use crate::partition::{LostReplica, Partition, Reassignment, Replica};
 use crate::records::Record;
 
@@ -26,6 +27,7 @@ pub struct PartitionChanges<'a> {
     /// The records collected so far.
     pub records: Vec<Record>,
     next_log: LogId,
+    packer: Packer<'a>,
 }
 
 impl Partition {
@@ -203,7 +205,7 @@ impl Partition {
 impl<'a> PartitionChanges<'a> {
     /// Starts an empty batch.
     pub fn new(image: &'a MetadataImage) -> Self {
-        Self { image, records: Vec::new(), next_log: image.next_log() }
+        Self { image, records: Vec::new(), next_log: image.next_log(), packer: Packer::new(image) }
     }
 
     /// Returns the version of the image that the batch will produce.
@@ -224,7 +226,7 @@ impl<'a> PartitionChanges<'a> {
             if self.image.topic_by_id(&topic).is_some_and(|topic| topic.config.is_in_memory()) {
                 self.move_without_records(&mut after, reassignment.to[0]);
             } else {
-                self.advance_reassignment(&mut after, &reassignment);
+                self.advance_reassignment(topic, &mut after, &reassignment);
             }
         }
         let same_replicas = after.replicas.len() == before.replicas.len()
@@ -262,16 +264,26 @@ impl<'a> PartitionChanges<'a> {
     }
 
     /// Drops finished replicas, adds the next target replica, and ends the reassignment once it is complete.
-    fn advance_reassignment(&mut self, partition: &mut Partition, Reassignment { from, to }: &Reassignment) {
+    fn advance_reassignment(
+        &mut self,
+        topic: Uuid,
+        partition: &mut Partition,
+        Reassignment { from, to }: &Reassignment,
+    ) {
         partition.drop_removed_replicas();
         let (image, mut replicas) = (self.image, partition.replicas.to_vec());
         let is_busy = partition.next_to_remove().is_some()
             || replicas.iter().any(|replica| replica.is_adding && image.is_replica_live(replica));
         let next = to.iter().find(|node| partition.replica_on(**node).is_none() && image.is_live(**node));
         if let Some(&node) = next.filter(|_| !is_busy) {
-            let (slot, log, in_sync) =
-                (replicas[0].slot, self.allocate_log(), is_injected(InjectedBug::ReassignedInSync));
-            let slot = image.disks_of(node).usable_slot(slot);
+            let (log, in_sync) = (self.allocate_log(), is_injected(InjectedBug::ReassignedInSync));
+            let is_internal = image.topic_by_id(&topic).is_none_or(|topic| topic.internal);
+            let slot = if image.packs_topics(node) && !is_internal {
+                let leader = Some((replicas[0].node, replicas[0].slot));
+                self.packer.place(NewReplica { topic, node, remaining: 0, leader, shard: None })
+            } else {
+                image.disks_of(node).usable_slot(replicas[0].slot)
+            };
             replicas.push(Replica { node, slot, log, in_sync, is_adding: !in_sync });
         }
         partition.replicas = replicas.into();

@@ -92,7 +92,9 @@ impl Command for CreatePartitions {
         };
         context.partitions_left -= added;
         context.mutated_partitions = added;
-        let records = partition_records(image, topic.id, &topic.name, Some(topic), replicas).collect();
+        let is_in_memory = topic.config.is_in_memory();
+        let records =
+            partition_records(image, topic.id, &topic.name, Some(topic), is_in_memory, replicas).collect();
         Ok(Decision { records, response: () })
     }
 }

@@ -135,7 +135,14 @@ pub(super) fn create_near(
         context.mutated_partitions = replicas.len();
     }
     let mut records = vec![Record::Topic { topic: id.0, name: name.to_owned() }];
-    records.extend(partition_records(context.image, id, name, None, replicas));
+    records.extend(partition_records(
+        context.image,
+        id,
+        name,
+        None,
+        memory_topics::is_requested(topic),
+        replicas,
+    ));
     records.extend(overrides.iter().map(|(name, value)| Record::TopicConfig {
         topic: id.0,
         name: name.clone(),

@@ -17,6 +17,7 @@ pub mod forwards;
 pub mod losses;
 pub mod memory_topics;
 pub mod messaging;
+pub mod move_replicas;
 pub mod namespaces;
 pub mod new_partitions;
 pub mod reassign_partitions;

@@ -1,10 +1,11 @@
 //! Logic shared by topic and partition creation: partition limits, replica assignment and the records of new
 //! partitions.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use broker_config::ids::{NodeId, ShardAddress, ShardId, ShardSlot};
 use broker_metadata::image::{MetadataImage, Node, Topic};
+use broker_metadata::packing::{NewReplica, Packer};
 use broker_metadata::records::{PartitionRecord, Record, ReplicaRecord};
 use broker_metadata::topic_name;
 use wire::kafka::{ErrorCode, Uuid};
@@ -155,19 +156,36 @@ pub(super) fn partition_records<'a>(
     id: Uuid,
     name: &str,
     topic: Option<&'a Topic>,
+    is_in_memory: bool,
     assignments: Assignments,
 ) -> impl Iterator<Item = Record> + use<'a> {
     let (first_index, first_log) = (topic.map_or(0, |topic| topic.partitions.len()), image.next_log().0);
     let needs_first_disk =
         topic_name::is_internal(name) && assignments.iter().all(|assignment| assignment.nodes.len() == 1);
     let (mut placer, count) = (Placer::new(image, topic, needs_first_disk), assignments.len());
+    let (mut packer, may_pack) = (Packer::new(image), !is_in_memory && !topic_name::is_internal(name));
+    let mut remaining = BTreeMap::<NodeId, usize>::new();
+    for node in assignments.iter().flat_map(|assignment| &assignment.nodes) {
+        *remaining.entry(*node).or_default() += 1;
+    }
     assignments.into_iter().enumerate().map(move |(index, assignment)| {
-        let slot = placer.next(assignment.nodes[0], assignment.shard);
         let logs =
             assignment.nodes.iter().map(|node| node.0).zip((first_log + index as u64..).step_by(count));
-        let mut state = PartitionRecord::new(logs, slot.0);
+        let mut state = PartitionRecord::new(logs, 0);
+        let (mut leader, mut spread_slot) = (None, None);
         for replica in &mut state.replicas {
-            replica.slot = image.disks_of(NodeId(replica.node)).usable_slot(slot).0;
+            let node = NodeId(replica.node);
+            let slot = if may_pack && image.packs_topics(node) {
+                let remaining = *remaining.entry(node).and_modify(|remaining| *remaining -= 1).or_default();
+                let shard = assignment.shard.filter(|_| leader.is_none());
+                packer.place(NewReplica { topic: id, node, remaining, leader, shard })
+            } else {
+                let slot =
+                    spread_slot.get_or_insert_with(|| placer.next(assignment.nodes[0], assignment.shard));
+                image.disks_of(node).usable_slot(*slot)
+            };
+            replica.slot = slot.0;
+            leader.get_or_insert((node, slot));
         }
         let is_live = |replica: &ReplicaRecord| {
             let node = NodeId(replica.node);

@@ -176,6 +176,7 @@ impl ImageBuilder<'_> {
         }
         self.image.node_overrides.remove(&node);
         self.image.next_slots.remove(&node);
+        self.image.shard_loads.remove(&node);
         self.image.terms.remove(&node);
         self.image.nodes.remove(&node).map(drop).ok_or_else(|| inconsistent("cannot remove an unknown node"))
     }
