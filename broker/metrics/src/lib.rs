@@ -136,6 +136,17 @@ impl CloseReason {
     }
 }
 
+/// How the move of a replica between shards has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MoveOutcome {
+    /// The replica is on the target, and its requests were held for this long.
+    Moved(Duration),
+    /// The move was refused before anything changed.
+    Refused,
+    /// The move had begun, but the replica continues on the source.
+    Abandoned,
+}
+
 reactor::metrics! {
     /// The metrics of one shard.
     #[derive(Debug, Default)]
@@ -355,6 +366,8 @@ reactor::metrics! {
         latencies: Latencies,
         errors: RefCell<BTreeMap<(ApiKey, i16), u64>>,
         closed: [Counter; CloseReason::ALL.len()],
+        moves: RefCell<BTreeMap<(&'static str, &'static str), u64>>,
+        move_pauses: Histogram,
         protocols: ByProtocol<ProtocolTraffic<Counter>>,
         fetch_reads: [Counter; ReadSource::ALL.len()],
         fetch_bytes: [Counter; ReadSource::ALL.len()],
@@ -369,6 +382,10 @@ reactor::metrics! {
             metrics.errors.borrow().iter().map(|((key, code), count)| (*key, *code, *count)).collect();
         /// The number of closed connections, indexed by [`CloseReason`].
         closed: [u64; CloseReason::ALL.len()] = metrics.closed.each_ref().map(Counter::get);
+        /// The number of moves between shards, by reason and outcome.
+        moves: BTreeMap<(&'static str, &'static str), u64> = metrics.moves.borrow().clone();
+        /// The pauses of the completed moves.
+        move_pauses: HistogramSnapshot = metrics.move_pauses.snapshot();
         /// The traffic of each protocol.
         protocols: ByProtocol<ProtocolTraffic<u64>> = metrics.traffic_by_protocol();
         /// The partition reads that were returned to fetches, indexed by their slowest [`ReadSource`].
@@ -422,6 +439,19 @@ impl Metrics {
     /// Records that the broker rejected or closed a connection.
     pub fn record_close(&self, reason: CloseReason) {
         self.closed[reason as usize].add(1);
+    }
+
+    /// Records the end of a replica's move between shards. Only one shard of a node may call this.
+    pub fn record_move(&self, reason: &'static str, outcome: MoveOutcome) {
+        let outcome = match outcome {
+            MoveOutcome::Moved(pause) => {
+                self.move_pauses.observe(pause);
+                "moved"
+            }
+            MoveOutcome::Refused => "refused",
+            MoveOutcome::Abandoned => "abandoned",
+        };
+        *self.moves.borrow_mut().entry((reason, outcome)).or_default() += 1;
     }
 
     /// Records that a fetch returns `bytes` bytes of one partition. An empty read does not count.

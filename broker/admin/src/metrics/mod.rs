@@ -4,6 +4,7 @@ mod amqp_families;
 mod backup_families;
 mod cluster_families;
 mod families;
+mod move_families;
 mod namespace_families;
 mod open_metrics;
 mod queue_families;

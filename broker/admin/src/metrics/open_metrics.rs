@@ -17,6 +17,7 @@ use super::amqp_families::AMQP_FAMILIES;
 use super::backup_families::BACKUP_FAMILIES;
 use super::cluster_families::CLUSTER_FAMILIES;
 use super::families::{FAMILIES, Family, Reader, Scrape, Series, by_shard, sum, unlabeled};
+use super::move_families::MOVE_FAMILIES;
 use super::namespace_families::NAMESPACE_FAMILIES;
 use super::queue_families::QUEUE_FAMILIES;
 use super::timer_families::TIMER_FAMILIES;
@@ -99,6 +100,7 @@ fn families() -> impl Iterator<Item = &'static Family> {
         FAMILIES,
         CLUSTER_FAMILIES,
         BACKUP_FAMILIES,
+        MOVE_FAMILIES,
         NAMESPACE_FAMILIES,
         QUEUE_FAMILIES,
         AMQP_FAMILIES,
