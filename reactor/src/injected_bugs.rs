@@ -38,6 +38,16 @@ pub enum InjectedBug {
     WritebackIgnoresBypass,
     /// Recovery truncates a segment before batches that bypassed the commit log.
     SpillTruncatesBypassed,
+    /// A log is released before its handover file is synced.
+    HandoverNotSynced,
+    /// A log is released although the directory entries of its segments are not durable.
+    HandoverSkipsDirSync,
+    /// A handover file is unlinked as soon as one of its shards has written a checkpoint.
+    HandoverRemovedEarly,
+    /// A log continues after its release has failed, although the handover file may be valid.
+    FailedHandoverKept,
+    /// Recovery replays the commit log entries from before a log was released.
+    ReleasedEntriesReplayed,
     /// A parked request remains charged for its frame.
     ParkedKeepsFrame,
     /// A request keeps waiting for its timeout after the client has closed the connection.
@@ -419,6 +429,24 @@ pub enum InjectedBug {
     ReportBeforeSync,
     /// A forward to a queue with `durability=async` is acknowledged before it is committed.
     ForwardAckedEarly,
+    /// A leader that moves to another shard forgets its pending ISR change.
+    MoveForgetsIsrChange,
+    /// A restarted replica counts as confirmed once it has moved to another shard.
+    MoveConfirmsReplica,
+    /// A leader keeps addressing the shard from which a follower has moved.
+    MovedFollowerKeepsStream,
+    /// A partition that moves to another shard arrives with an empty deduplication window.
+    MoveForgetsMessageIds,
+    /// A partition that moves to another shard arrives without the timers that are due.
+    MoveOmitsDueTimers,
+    /// A queue moves to another shard while its dead letters are in flight.
+    MoveInterruptsForwarding,
+    /// A partition is handed over to another shard without waiting for the batches that are on their way to it.
+    MoveSkipsBarrier,
+    /// The target of a move opens an empty log for a replica that has not arrived.
+    MoveOpensOnTarget,
+    /// An append that was complete before its partition moved fails if it is awaited afterwards.
+    MoveFailsLateWaiter,
 }
 
 impl InjectedBug {
@@ -455,6 +483,15 @@ impl InjectedBug {
         InjectedBug::CheckpointSkipsTruncation,
         InjectedBug::ProducerStateCommittedEarly,
         InjectedBug::WatermarkIgnored,
+    ];
+
+    /// The bugs that only storage runs with moving logs can trigger.
+    pub const HANDOVER: [InjectedBug; 5] = [
+        InjectedBug::HandoverNotSynced,
+        InjectedBug::HandoverSkipsDirSync,
+        InjectedBug::HandoverRemovedEarly,
+        InjectedBug::FailedHandoverKept,
+        InjectedBug::ReleasedEntriesReplayed,
     ];
 
     /// The bugs that only runs with compacted logs can trigger.

@@ -83,6 +83,22 @@ pub const OFFSET_RESERVATION_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a shard waits before it tries again to create its marker for `durability=async`.
 pub const ASYNC_MARKER_RETRY_DELAY: Duration = Duration::from_secs(10);
 
+/// The most replicas that move between shards with one metadata commit and one pause.
+pub const MOVE_BATCH_MAX: usize = 32;
+
+/// How long a replica is prepared for a move, which may wait for a checkpoint. It is served meanwhile.
+pub const MOVE_PREPARE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a move waits for the commit of its slot. A later commit starts the move again.
+pub const MOVE_COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a move holds a partition's requests while it waits for the earlier ones, before it is abandoned.
+pub const MOVE_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+const _: () = assert!(MOVE_DRAIN_TIMEOUT.as_nanos() < broker_shard::limits::MOVE_WAIT_MAX.as_nanos());
+
+/// The first and the longest pause before a move is tried again, if its slot could not be restored after a failure.
+pub const MOVE_RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
+
 #[cfg(test)]
 mod tests {
 
@@ -97,3 +113,27 @@ mod tests {
         assert!(page.contains(&connections), "docs/reference/memory.md lacks {connections:?}");
     }
 }
+/// How often the load of every shard is sampled for automatic moves.
+pub const LOAD_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// How long one sample may take before it is discarded.
+pub const LOAD_SAMPLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The fraction of a resource from which a shard is near its limit.
+pub const SATURATED_LOAD: f32 = 0.8;
+/// The number of consecutive samples near a limit after which a shard gives partitions away.
+pub const SATURATED_SAMPLES: usize = 3;
+/// The fraction of a shard's capacity by which automatic moves must lower the highest load.
+pub const MOVE_GAIN_MIN: f32 = 0.1;
+/// The lightest partitions of a saturated shard stay there, as long as they add up to this share of its partitions' load.
+pub const LIGHT_PARTITIONS_SHARE: f32 = 0.01;
+/// The number of samples for which a partition is not moved again automatically.
+pub const MOVED_REST_SAMPLES: u64 = 60;
+/// The number of samples after which a failed automatic move may be tried again.
+pub const FAILED_MOVE_REST_SAMPLES: u64 = 5;
+/// The most samples that pass between two measurements of the partitions of a shard that no move can relieve.
+pub const PROFILE_BACKOFF_SAMPLES_MAX: u64 = 7;
+/// The number of a shard's heaviest partitions that are considered for a move, and thus the most that move at once.
+pub const PROFILED_PARTITIONS_MAX: usize = 1_024;
+/// When the CPU time of a shard is divided among its partitions, an appended record counts like this many bytes.
+pub const RECORD_WORK_BYTES: u64 = 256;
+/// The bytes per sample below which the partitions of a shard cannot be the cause of its CPU or commit load.
+pub const ACTIVE_WORK_BYTES_MIN: u64 = 32 << 10;

@@ -9,6 +9,7 @@
 
 mod async_marker;
 mod backups;
+mod balancer;
 mod bring_up;
 mod check;
 mod directories;
@@ -18,6 +19,7 @@ pub mod error;
 pub(crate) mod io_backend;
 mod joining;
 mod layout;
+mod moves;
 mod object_storage;
 mod observe;
 mod offset_reservations;

@@ -2,7 +2,8 @@
 //!
 //! [`append`] authorizes and validates each batch (CRC, records and timestamps) on the connection's shard,
 //! which spreads that work across cores. Batches for local partitions are staged immediately. The rest are
-//! sent as one call per owner, over a mesh that preserves their order.
+//! sent as one call per owner, over a mesh that preserves their order. A batch whose partition is being handed
+//! over to another shard waits here, after its validation.
 //!
 //! The result is a [`Pending`], which waits for the commits. It retains few request bytes, except for batches
 //! that are in transit to other shards, for which the request stays charged here.
@@ -36,7 +37,7 @@ use broker_shard::budgets::producer_rate::ProducerRate;
 use broker_shard::budgets::validation_limiter::{Overloaded, ValidationBudget, WorkSize};
 use broker_shard::partition::{AppendHandle, Partition};
 use broker_shard::rejected_batches::{BatchSequence, OversizePolicy, ProduceStream};
-use broker_shard::shard::ResolvedPartition;
+use broker_shard::shard::{GatePass, MoveStamp, ResolvedPartition};
 use broker_shard::validate::{self, PreparedBatch, Rejection, RejectionStage, ValidationDepth};
 use broker_shard::{Acks, PartitionId};
 use bytes::Bytes;
@@ -54,7 +55,7 @@ use crate::peer::Caller;
 use crate::route::{self, Reach, RoutingError};
 use crate::transactions::verification::TxnVerification;
 use crate::{limits, throttle};
-use call::ProduceCall;
+use call::{AppendCall, ProduceCall};
 pub use errors::PartitionError;
 use in_flight::{InFlight, RemoteCall};
 use in_order::BatchSource;
@@ -207,6 +208,10 @@ struct Staging<'a> {
     remote: Vec<(ShardId, RemoteBatches)>,
     /// The total size of the batches in `remote`.
     remote_bytes: usize,
+    /// Makes a handover wait for the batches in `remote`, until they are sent.
+    gate_pass: Option<GatePass>,
+    /// The moment before the request's first partition was resolved.
+    move_stamp: MoveStamp,
     /// The calls that have already been sent to other shards.
     calls: Vec<RemoteCall>,
     /// How many more invalid records the response may list.
@@ -241,6 +246,8 @@ impl<'a> Staging<'a> {
             producer_rate: permit.producer_rate.clone(),
             remote: Vec::new(),
             remote_bytes: 0,
+            gate_pass: None,
+            move_stamp: context.shard.move_stamp(),
             calls: Vec::new(),
             record_errors_left: limits::PRODUCE_ERROR_DETAILS_MAX,
             checks_left: limits::LEADERSHIP_CHECKS_PER_REQUEST,
@@ -352,11 +359,18 @@ impl<'a> Staging<'a> {
         {
             return Slot::Done(Err(NAMESPACE_FULL.into()));
         }
-        if let Err(code) = self.verified.check(&prepared.header, target.shard) {
+        if let Err(code) = self.verified.check(&prepared.header, target.id) {
             return Slot::failed(code.into());
         }
-        if target.shard != self.context.shard.index {
-            let slot = self.defer(target.shard, (target.id, prepared), growth);
+        let owner = if self.context.shard.has_moved(target.id, self.move_stamp) {
+            // Boxed to keep the future of every connection small.
+            Box::pin(self.pass_gate(target.id)).await
+        } else {
+            Some(target.shard)
+        };
+        let Some(owner) = owner else { return Slot::failed(ErrorCode::NotLeaderOrFollower.into()) };
+        if owner != self.context.shard.index {
+            let slot = self.defer(owner, (target.id, prepared), growth);
             if self.remote_bytes >= limits::PRODUCE_CALL_BYTES {
                 self.send_remote().await;
             }
@@ -378,6 +392,13 @@ impl<'a> Staging<'a> {
                 Slot::append_failed(&AppendFailure::new(&partition, error))
             }
         }
+    }
+
+    /// Waits for a partition's handover, and returns its owner. Before that, sends the queued remote batches, for
+    /// which the handover waits.
+    async fn pass_gate(&mut self, id: PartitionId) -> Option<ShardId> {
+        self.send_remote().await;
+        self.context.shard.pass_gate(id).await
     }
 
     /// Reserves the growth budget for a batch that will be recompressed. Before waiting, sends the queued
@@ -407,9 +428,9 @@ impl<'a> Staging<'a> {
             RejectionStage::Records if self.lookups_left > 0 => {
                 self.lookups_left -= 1;
                 let start = move |owner: Rc<Context>| async move {
-                    owner.shard.partition(id).map_or(-1, |partition| partition.log_start_offset())
+                    Ok(owner.shard.partition(id).ok_or(ErrorCode::NotLeaderOrFollower)?.log_start_offset())
                 };
-                self.context.on_shard(target.shard, start).await.unwrap_or(-1)
+                Box::pin(self.context.on_owner(id, start)).await.unwrap_or(-1)
             }
             RejectionStage::Records | RejectionStage::Request => -1,
         };
@@ -428,6 +449,7 @@ impl<'a> Staging<'a> {
             self.remote.push((shard, RemoteBatches::default()));
             self.remote.len() - 1
         });
+        self.gate_pass.get_or_insert_with(|| self.context.shard.gate_pass());
         self.remote_bytes += append.1.bytes.len();
         let deferred = &mut self.remote[call].1;
         deferred.appends.push(append);
@@ -448,7 +470,7 @@ impl<'a> Staging<'a> {
             let (client_key, weight) = (self.client_key, self.weight);
             let (source_shard, has_evicted) =
                 (self.context.shard.index, self.context.shard.rejected_batches.has_evicted(self.client_key));
-            let call = ProduceCall {
+            let call = AppendCall {
                 is_awaited: self.is_awaited,
                 cpu_meter: CpuMeter::current(),
                 source_shard,
@@ -465,9 +487,10 @@ impl<'a> Staging<'a> {
             };
             // If the shard has stopped, the call is dropped and the receiver reports the cancellation.
             self.context.shard.metrics.hops.add(1);
-            let _ = self.context.produce_mesh.send(shard, call).await;
+            let _ = self.context.produce_mesh.send(shard, ProduceCall::Append(call)).await;
             self.calls.push(RemoteCall::new(result_rx, durable_rx));
         }
+        self.gate_pass = None;
     }
 }
 

@@ -73,6 +73,8 @@ pub struct Context {
     pub key_indexes: KeyIndexes,
     /// The uploads of this shard's tiered partitions.
     pub tiering: crate::tiering::Tiering,
+    /// The moves of replicas between the node's shards.
+    pub moves: crate::moves::Moves,
     /// The state of the messaging layer, the MQTT sessions and the RocketMQ front end, and the calls that they serve.
     pub services: Services,
     /// The handlers of the administrative operations for which Kafka has no API.

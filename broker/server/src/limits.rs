@@ -207,6 +207,10 @@ pub(crate) const OPERATION_BYTES_MAX: usize = 4 << 20;
 pub(crate) const UNPRIVILEGED_OPERATION_BYTES_MAX: usize = 64 << 10;
 /// How long an administrative operation waits for the replies of all shards.
 pub(crate) const GATHER_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long an operator's request waits for a node to move replicas. It is below the request timeout of the CLI.
+pub(crate) const ORDERED_MOVE_TIMEOUT: Duration = Duration::from_secs(25);
+/// The number of replicas that one request to pack or spread a topic moves on each node.
+pub(crate) const ARRANGE_MOVES_MAX: usize = 128;
 /// The largest request or reply that the shards exchange for an administrative operation.
 pub(crate) const OPERATION_CALL_BYTES_MAX: usize = 60 << 20;
 
@@ -220,6 +224,11 @@ pub(crate) const NAMESPACE_USAGE_INTERVAL_MAX: Duration = Duration::from_secs(10
 pub(crate) const NAMESPACE_TURNS_PER_SECOND: u64 = 4;
 /// The largest batch with a commit, rollback or cancel command that a full namespace accepts.
 pub(crate) const NAMESPACE_COMMAND_BYTES_MAX: usize = 1 << 10;
+
+/// The number of requests for moves between shards that the driver's queue holds. Further callers wait.
+pub(crate) const MOVE_REQUESTS_MAX: usize = 16;
+/// The number of moves between shards that a node remembers for `corelane topic moves`.
+pub(crate) const RECENT_MOVES_MAX: usize = 64;
 
 /// The size of one read of a log that is being uploaded.
 pub const TIERING_READ_BYTES: usize = 512 << 10;

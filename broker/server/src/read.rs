@@ -6,6 +6,8 @@
 //! only the shards on which it has fallen behind. The remaining fetches take one mesh call if a single shard owns
 //! all partitions, and otherwise two calls per shard.
 //!
+//! A partition that moves to another shard wakes its fetches, which then start over. The client does not notice.
+//!
 //! A client that has closed its side still gets a response, because it may be reading. It gets only what can
 //! be read quickly, because most such clients are gone.
 //!
@@ -28,6 +30,7 @@ use broker_metadata::view::{AccessError, Operation, PartitionAccess, TopicRef};
 use broker_shard::budgets::permit::RequestPermit;
 use broker_shard::fetching::{AckWait, FetchLimits, FetchProgress, ReadAllowance};
 use broker_shard::partition::{Isolation, RackReplica, ReadOutcome, ReadSpec};
+use broker_shard::shard::{MoveStamp, Shard};
 use futures_channel::oneshot;
 use futures_util::FutureExt;
 use futures_util::future::{Either, join_all, select};
@@ -106,7 +109,7 @@ pub async fn read<'a>(
     request: &ReadRequest,
 ) -> ReadResult {
     let (mut items, acl_edition) = (Vec::with_capacity(partitions.len()), context.shard.acl_edition());
-    let mut yield_budget = YieldBudget::every(32);
+    let (move_stamp, mut yield_budget) = (context.shard.move_stamp(), YieldBudget::every(32));
     let ack_wait = if caller.peer.read_topics.is_empty() { AckWait::Always } else { AckWait::AtEnd };
     let mut bytes_max = request.bytes_max.min(context.config.network.fetch_max_bytes as usize);
     let (mut has_namespace_rate, mut largest_turn) = (false, None);
@@ -140,7 +143,7 @@ pub async fn read<'a>(
     let liveness = &caller.peer.liveness;
     let read = {
         // Pin the future here. Passing it by value would store it twice in every connection's future.
-        let reading = pin!(read_or_wait(context, caller, &items, fetch_limits));
+        let reading = pin!(read_across_moves(context, caller, &mut items, move_stamp, fetch_limits));
         liveness.timeout_after_close(limits::HALF_CLOSED_READ_TIMEOUT, reading).await
     };
     let mut outcomes = if let Some(read) = read { read } else { error_outcomes(&items).await };
@@ -170,13 +173,8 @@ impl ReadItem {
 
     /// Returns where the records of this item's `outcome` can be read again if the client is slow.
     pub fn source(&self, outcome: &ReadOutcome) -> Option<RecordSource> {
-        let (shard, spec) = self.target.as_ref().ok()?;
-        Some(RecordSource {
-            shard: *shard,
-            partition: spec.id,
-            position: outcome.position?,
-            reader: spec.reader,
-        })
+        let (_, spec) = self.target.as_ref().ok()?;
+        Some(RecordSource { partition: spec.id, position: outcome.position?, reader: spec.reader })
     }
 
     fn error_outcome(&self) -> ReadOutcome {
@@ -251,6 +249,55 @@ async fn reauthorize(context: &Context, session: &Session, items: &[ReadItem], o
         }
     })
     .await;
+}
+
+/// Like [`read_or_wait`], but starts over within the same deadline if a partition has moved to another shard since
+/// `stamp`, which precedes the resolution of `items`.
+async fn read_across_moves(
+    context: &Rc<Context>,
+    caller: &Caller<'_>,
+    items: &mut [ReadItem],
+    mut stamp: MoveStamp,
+    fetch_limits: FetchLimits,
+) -> Vec<ReadOutcome> {
+    loop {
+        let outcomes = read_or_wait(context, caller, items, fetch_limits).await;
+        // Boxed to keep the future of every connection small.
+        if !context.shard.may_have_moved(stamp)
+            || !Box::pin(follow_moves(&context.shard, items, &outcomes, &mut stamp)).await
+        {
+            return outcomes;
+        }
+    }
+}
+
+/// Waits for the handovers that have failed some of the reads, and returns whether to read again. If so, it routes all
+/// items again and advances `stamp`.
+async fn follow_moves(
+    shard: &Shard,
+    items: &mut [ReadItem],
+    outcomes: &[ReadOutcome],
+    stamp: &mut MoveStamp,
+) -> bool {
+    let mut has_moved = false;
+    for (item, outcome) in items.iter().zip(outcomes) {
+        if let (Ok((_, spec)), ErrorCode::NotLeaderOrFollower) = (&item.target, outcome.error)
+            && shard.has_moved(spec.id, *stamp)
+        {
+            if shard.pass_gate(spec.id).await.is_none() {
+                return false;
+            }
+            has_moved = true;
+        }
+        reactor::yield_if_needed().await;
+    }
+    if has_moved {
+        *stamp = shard.move_stamp();
+        let targets = items.iter_mut().filter_map(|item| item.target.as_mut().ok());
+        yielding::for_each(targets, |(owner, spec)| *owner = shard.holder_of(spec.id).unwrap_or(*owner))
+            .await;
+    }
+    has_moved
 }
 
 /// Reads until the fetch is satisfied. Without subscriptions, a sole owner reads and waits in a single call.

@@ -5,7 +5,7 @@ use broker_metadata::image::MetadataImage;
 use broker_metadata::partition::Partition;
 use broker_metadata::session::Session;
 use broker_metadata::view::PartitionAccess;
-use broker_shard::shard::ResolvedPartition;
+use broker_shard::shard::{ResolvedPartition, Shard};
 use storage::types::LeaderEpoch;
 use wire::kafka::ErrorCode;
 
@@ -54,6 +54,11 @@ impl Leader {
     /// Returns the leader of `partition`, if it is live.
     pub fn of(image: &MetadataImage, partition: &Partition) -> Option<Self> {
         Some(Self { address: image.leader_address(partition)?, epoch: partition.leader_epoch })
+    }
+
+    /// Like [`Self::of`], but a leader on this node has the shard that holds it, which can differ during a move.
+    pub fn located(shard: &Shard, image: &MetadataImage, partition: &Partition) -> Option<Self> {
+        Some(Self { address: shard.leader_address(image, partition)?, epoch: partition.leader_epoch })
     }
 }
 

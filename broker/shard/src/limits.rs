@@ -216,6 +216,11 @@ pub const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(5);
 /// For this long after a leadership change, a sequence gap gets a retriable error instead of an out-of-order
 /// error.
 pub const SEQUENCE_GAP_GRACE_PERIOD: Duration = Duration::from_secs(5);
+/// How long a request waits for a partition that is being handed over to another shard. Only a hung disk takes this
+/// long, because a handover that cannot drain is abandoned sooner.
+pub const MOVE_WAIT_MAX: Duration = Duration::from_secs(5);
+/// How many handovers a shard remembers. A failed call that is older is repeated, whichever partitions have moved.
+pub const OPENED_GATES_MAX: usize = 256;
 /// How long an offset commit waits for replicas, as in Kafka.
 pub const OFFSET_COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a leader pauses appends during a handover so that its successor can catch up. This is also the

@@ -13,6 +13,7 @@ mod filtering;
 mod invisible_ranges;
 mod memory;
 mod mirror;
+mod moves;
 mod offsets;
 mod reads;
 mod remote_reads;
@@ -48,6 +49,7 @@ use super::validate::PreparedBatch;
 use super::{Acks, PartitionId};
 use crate::limits;
 pub use mirror::{AbortedBatches, MirrorError, MirrorWriter};
+pub use moves::{AppendInProgress, Drained, ReleasedPartition};
 pub use offsets::{LogBoundary, OffsetQuery, TimestampAndOffset};
 pub use reads::{Isolation, RackReplica, ReadOutcome, ReadSpec};
 pub use verification::{IdDigest, PendingVerification};
@@ -80,6 +82,7 @@ pub struct Partition {
     invisible: invisible_ranges::InvisibleRanges,
     tier: tiering::TierState,
     memory: memory::MemoryState,
+    moves: moves::MoveState,
     remote_reader: OnceCell<Rc<crate::remote::RemoteReader>>,
 }
 
@@ -201,6 +204,7 @@ impl Partition {
             corruption: corruption::CorruptionState::default(),
             invisible: invisible_ranges::InvisibleRanges::default(),
             tier: tiering::TierState::default(),
+            moves: moves::MoveState::default(),
             remote_reader: OnceCell::new(),
         }
     }
@@ -265,6 +269,11 @@ impl Partition {
     /// Wakes waiters so that they recheck the leader status.
     pub fn notify_status_changed(&self) {
         self.state_changed.notify_all();
+    }
+
+    /// Waits for the next change of the high watermark, the leader status or the leadership.
+    pub async fn status_changed(&self) {
+        self.state_changed.notified().await;
     }
 
     /// Schedules replication of the log's start and end offsets to the followers, if there are any.
@@ -410,6 +419,10 @@ impl Partition {
         options: AppendOptions,
         precondition: impl Fn() -> bool,
     ) -> Result<AppendHandle, AppendError> {
+        if self.is_leaving() {
+            return Err(AppendError::NotLeader);
+        }
+        let _in_progress = self.begin_append();
         while self.appends_paused() {
             self.state_changed.notified().await;
         }
@@ -577,7 +590,8 @@ impl Partition {
     /// those replicas hold the batch in memory.
     pub async fn wait_for_acks(&self, appended: AppendHandle) -> Result<(), AppendError> {
         if !appended.is_early {
-            self.wait_for_syncs(appended).await
+            let synced = self.wait_for_syncs(appended).await;
+            if synced.is_err() && self.was_acknowledged_at_release(appended) { Ok(()) } else { synced }
         } else if self.is_acknowledged_early(appended) {
             Ok(())
         } else {

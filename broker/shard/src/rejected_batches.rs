@@ -164,6 +164,9 @@ pub struct RejectedBatches {
     expires_at: Cell<Option<Instant>>,
 }
 
+/// The entries of a partition that moves to another shard, and the evictions that may have affected it.
+pub struct ReleasedRejections(Vec<(Client, ClientEntries)>);
+
 impl RejectedBatches {
     /// Returns whether there are no live entries, so that lookups can be skipped. Clears the table if
     /// everything has expired.
@@ -323,6 +326,40 @@ impl RejectedBatches {
         self.count.set(clients.values().map(|client| client.entries.len()).sum());
     }
 
+    /// Removes the entries that this shard has recorded as the owner of `partition`.
+    pub(crate) fn release(&self, partition: PartitionId) -> ReleasedRejections {
+        let (topic, mut released) = (hash(&partition.topic), Vec::new());
+        self.by_client.borrow_mut().retain(|client, kept| {
+            let is_moving = |(stream, _): &(ProduceStream, ProducerId), _: &mut RejectedEntry| {
+                (stream.topic, stream.index) == (topic, partition.index)
+            };
+            let entries: BTreeMap<_, _> = kept.entries.extract_if(.., is_moving).collect();
+            self.count.set(self.count.get() - entries.len());
+            if !entries.is_empty() || kept.evicted_until.is_some() {
+                released.push((*client, ClientEntries { entries, evicted_until: kept.evicted_until }));
+            }
+            !kept.entries.is_empty() || kept.evicted_until.is_some()
+        });
+        ReleasedRejections(released)
+    }
+
+    /// Adds the entries of a partition that has moved to this shard.
+    pub(crate) fn adopt(&self, released: ReleasedRejections) {
+        for (client, ClientEntries { mut entries, evicted_until }) in released.0 {
+            let expires_at = entries.values().map(|entry| entry.expires_at).max().max(evicted_until);
+            self.expires_at.set(self.expires_at.get().max(expires_at));
+            let mut clients = self.by_client.borrow_mut();
+            let kept = clients.entry(client).or_default();
+            let before = kept.entries.len();
+            kept.entries.append(&mut entries);
+            kept.evicted_until = kept.evicted_until.max(evicted_until);
+            self.count.set(self.count.get() + kept.entries.len() - before);
+        }
+        while self.count.get() > REJECTED_BATCHES_MAX.count() {
+            self.evict();
+        }
+    }
+
     /// Removes the producer's entry, so that none of its batches is blocked.
     pub fn remove(&self, (client_key, stream): (ClientKey, ProduceStream), producer: ProducerId) {
         let mut clients = self.by_client.borrow_mut();
@@ -364,6 +401,23 @@ mod tests {
         assert!(!rejected.blocks(stream(1), &batch(7, 0, 1)));
         rejected.record(stream(1), batch(7, 0, i32::MAX), RETRIABLE);
         assert!(rejected.blocks(stream(1), &batch(7, 0, 0)), "sequence numbers wrap around");
+    }
+
+    #[test]
+    fn entries_move_with_their_partition() {
+        let (source, target) = (RejectedBatches::default(), RejectedBatches::default());
+        let moving = PartitionId { topic: wire::kafka::types::Uuid::ZERO, index: 0 };
+        let staying =
+            (stream(1).0, ProduceStream::by_id(PartitionId { index: 1, ..moving }, (ShardId(0), 1)));
+        for key in [stream(1), staying] {
+            source.record(key, batch(7, 0, 0), RETRIABLE);
+        }
+        target.adopt(source.release(moving));
+        let blocked = |shard: &RejectedBatches| {
+            [stream(1), staying].map(|key| !shard.is_empty() && shard.blocks(key, &batch(7, 0, 1)))
+        };
+        assert_eq!([&source, &target].map(blocked), [[false, true], [true, false]]);
+        assert_eq!((source.count.get(), target.count.get()), (1, 1));
     }
 
     #[test]

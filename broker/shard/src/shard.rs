@@ -2,6 +2,7 @@
 
 mod early_acks;
 mod log_sizes;
+mod moves;
 mod on_demand;
 
 use std::cell::{Cell, OnceCell, RefCell};
@@ -18,7 +19,7 @@ use broker_filter::Filter;
 use broker_ledger::{Budget, Ledger};
 use broker_metadata::acls::AclGeneration;
 use broker_metadata::client_quotas::{EffectiveQuota, Quota};
-use broker_metadata::image::{MetadataImage, Owner};
+use broker_metadata::image::MetadataImage;
 use broker_metadata::session::Session;
 use broker_metadata::view::{PartitionAccess, View};
 use broker_metrics::Metrics;
@@ -45,6 +46,7 @@ use crate::limits;
 use crate::remote::RemoteReader;
 pub use early_acks::EarlyAckGate;
 pub use log_sizes::{LogSelection, LogSize, OTHER_LOGS};
+pub use moves::{GatePass, MoveStamp};
 pub use on_demand::{OpenReplica, can_open_on_demand};
 
 /// The data plane of one core.
@@ -85,8 +87,12 @@ pub struct Shard {
     pub early_ack_gate: EarlyAckGate,
     /// The extra time that [`Self::disk_timeout`] grants. It is zero unless most nodes of a cluster have slow disks.
     pub disk_allowance: Cell<Duration>,
+    /// Held while an image is applied to the replicas, and while a move removes or adds one.
+    pub replicas_lock: Semaphore,
     image: RefCell<Arc<MetadataImage>>,
+    /// Notified for each image, and when a gate opens.
     image_changed: Notify,
+    locations: moves::Locations,
     partitions: RefCell<IndexMap<PartitionId, Rc<Partition>>>,
     on_demand: on_demand::OnDemand,
     remote_reader: OnceCell<Rc<RemoteReader>>,
@@ -144,6 +150,8 @@ impl Shard {
             disk_allowance: Cell::default(),
             image: RefCell::new(image),
             image_changed: Notify::new(),
+            replicas_lock: Semaphore::new(1),
+            locations: moves::Locations::default(),
             partitions: RefCell::default(),
             on_demand: on_demand::OnDemand::default(),
             remote_reader: OnceCell::new(),
@@ -261,6 +269,7 @@ impl Shard {
             "metadata images must be applied in order"
         );
         self.on_demand.ahead_of_image.take();
+        self.forget_settled_locations();
         self.image_changed.notify_all();
     }
 
@@ -328,10 +337,14 @@ impl Shard {
 
     /// Removes a partition from the shard. Tasks that wait for its high watermark fail.
     pub fn remove(&self, id: PartitionId) {
-        let removed = self.partitions.borrow_mut().swap_remove(&id);
-        if let Some(partition) = removed {
+        if let Some(partition) = self.unlist(id) {
             partition.set_leadership(Leadership { role: Role::Removed, ..partition.leadership() });
         }
+    }
+
+    /// Takes a partition out of the shard's map without changing it.
+    pub(crate) fn unlist(&self, id: PartitionId) -> Option<Rc<Partition>> {
+        self.partitions.borrow_mut().swap_remove(&id)
     }
 
     /// Adds a partition to the shard.
@@ -355,12 +368,13 @@ impl Shard {
         let image = self.image.borrow();
         let (topic, partition) =
             image.view_for(session).find_partition(requested).map_err(|denied| denied.code)?;
-        let Owner::Shard(shard) = image.owner_of(partition) else {
+        let Some(leader) = image.live_leader(partition).filter(|leader| leader.node == image.local_node())
+        else {
             return Err(ErrorCode::NotLeaderOrFollower);
         };
         Ok(ResolvedPartition {
             id: PartitionId { topic: topic.id, index: requested.index },
-            shard,
+            shard: self.location_of(&image, leader),
             leader_epoch: partition.leader_epoch,
             config: topic.config.clone(),
         })

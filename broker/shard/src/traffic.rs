@@ -14,17 +14,18 @@ use reactor::YieldBudget;
 use storage::Removal;
 use wire::kafka::Uuid;
 
-use crate::partition::Role;
+use crate::limits;
 use crate::shard::Shard;
-use crate::{PartitionId, limits};
 
 /// The traffic of one partition replica.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone)]
 pub struct TrafficMeter {
     since_scan: Cell<Traffic>,
     rates: Cell<Rates>,
     /// The bytes that filtered reads have scanned and returned since the last scan.
     filtered_bytes: Cell<(u64, u64)>,
+    /// The value of [`Self::read_bytes`] at the last scan.
+    read_before_scan: Cell<u64>,
 }
 
 /// Scans the partitions of one shard.
@@ -50,6 +51,11 @@ impl TrafficMeter {
             .update(|(scanned, returned)| (scanned + scanned_bytes as u64, returned + returned_bytes as u64));
     }
 
+    /// Returns the total bytes that have been returned to clients or scanned by their filters.
+    pub fn read_bytes(&self) -> u64 {
+        self.read_before_scan.get() + self.since_scan.get().bytes_out + self.filtered_bytes.get().0
+    }
+
     /// Returns the rates between the last two scans.
     pub fn rates(&self) -> Rates {
         self.rates.get()
@@ -64,6 +70,7 @@ impl PartitionScanner {
         let mut budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
         // A partition that takes over the slot of a removed one may be skipped until the next scan.
         while let Some(partition) = shard.partition_at(scan.sizes.len()) {
+            partition.traffic.read_before_scan.set(partition.traffic.read_bytes());
             let traffic = partition.traffic.since_scan.take();
             partition.traffic.rates.set(traffic.rates_since(Traffic::default(), elapsed));
             if traffic != Traffic::default() {
@@ -97,7 +104,7 @@ impl PartitionScanner {
     }
 }
 
-/// Counts the records that the store has removed from the partitions that the shard leads.
+/// Counts the records that the store has removed from the partitions that the node leads.
 async fn count_removals(shard: &Shard) {
     for ((log, removal), records) in shard.store.take_removals() {
         let reason = match removal {
@@ -105,14 +112,11 @@ async fn count_removals(shard: &Shard) {
             Removal::Retention => Reason::Retention,
             Removal::Eviction => Reason::Evicted,
         };
-        let id = shard
-            .image()
-            .partition_of(log)
-            .map(|(topic, at)| PartitionId { topic: topic.id, index: at.index });
-        if let Some(partition) = id.and_then(|id| shard.partition_if_open(id))
-            && partition.leadership().role == Role::Leader
+        // The partition may have moved to another shard since.
+        if let Some((topic, partition)) = shard.image().partition_of(log)
+            && partition.leader == Some(log)
         {
-            shard.count_discards(reason, partition.id.topic, records);
+            shard.count_discards(reason, topic.id, records);
         }
         reactor::yield_if_needed().await;
     }

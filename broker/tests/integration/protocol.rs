@@ -2,6 +2,7 @@
 //! Kafka 4.3.
 
 mod admin;
+mod moves;
 mod settings;
 mod tailing;
 

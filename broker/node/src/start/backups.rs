@@ -133,6 +133,8 @@ pub(super) async fn run_on_shard(context: Rc<Context>, requests: Receiver<Backup
         // This checkpoint is only an optimization: it leaves little data to copy and much free space in the
         // commit log.
         let _ = store.checkpoint().await;
+        // No shard freezes before all have reported below, so every log is in a store throughout.
+        let _no_moves = context.moves.lock().await;
         let steps = async {
             let freeze = store.freeze().await.ok()?;
             let is_healthy = context.shard.failed_files(&LogSelection::All).await.is_empty()

@@ -70,17 +70,16 @@ pub(super) async fn apply_initial_image(context: &Rc<Context>, image: &Arc<Metad
     for topic in image.topics_unordered() {
         // Take a shortcut for what most of a very large number of topics look like.
         if let [partition] = &topic.partitions[..]
-            && image
-                .replica_at(partition, parts.shard.index)
+            && parts
+                .shard
+                .held_replica(image, partition)
                 .is_none_or(|_| stays_closed(parts.shard, topic, partition))
         {
             budget.step().await;
             continue;
         }
         reconcile_replicas(parts, image, None, topic).await;
-        timers::start_for_topic(context, topic).await;
-        key_index::update_for_topic(context, topic).await;
-        tiering::start_for_topic(context, topic).await;
+        update_features(context, topic).await;
     }
     key_index::remove_disabled(context, image);
     parts.replica_manager.inspect(|replica_manager| replica_manager.send_election_reports());
@@ -95,12 +94,11 @@ pub(super) async fn apply_initial_image(context: &Rc<Context>, image: &Arc<Metad
 /// `CreateTopics` completes only once the topic is usable.
 pub(super) async fn apply_image_updates(context: Rc<Context>, updates: Receiver<ImageUpdate>) {
     while let Ok(update) = updates.recv().await {
+        let _lock = context.shard.replicas_lock.acquire(1).await;
         for change in update.changes.iter() {
             apply(ShardParts::new(&context), &update.image, change).await;
             if let TopicChange::Created(topic) | TopicChange::Changed { after: topic, .. } = change {
-                timers::start_for_topic(&context, topic).await;
-                key_index::update_for_topic(&context, topic).await;
-                tiering::start_for_topic(&context, topic).await;
+                update_features(&context, topic).await;
             }
         }
         tiering::update_pointers(&context, &update.image).await;
@@ -121,6 +119,25 @@ pub(super) async fn apply_image_updates(context: Rc<Context>, updates: Receiver<
         }
         update.applied();
     }
+}
+
+/// Brings a replica that has just moved to this shard up to date with the shard's image. Its role and configuration
+/// are current after the first poll.
+pub(super) async fn update_adopted(
+    context: &Rc<Context>,
+    image: &MetadataImage,
+    topic: &Topic,
+    partition: &described::Partition,
+) {
+    reconcile_replica(ShardParts::new(context), image, None, topic, partition);
+    update_features(context, topic).await;
+}
+
+/// Starts or stops the timers, key indexes and uploads of a topic's open replicas.
+async fn update_features(context: &Rc<Context>, topic: &Topic) {
+    timers::start_for_topic(context, topic).await;
+    key_index::update_for_topic(context, topic).await;
+    tiering::start_for_topic(context, topic).await;
 }
 
 /// Applies the dynamic settings of the log cleaner, the scrubber and logging.
@@ -158,44 +175,55 @@ async fn reconcile_replicas(
     before: Option<&Topic>,
     topic: &Topic,
 ) {
-    let shard = parts.shard;
     let same_config = before.filter(|before| {
         Arc::ptr_eq(&before.config, &topic.config) && Arc::ptr_eq(&before.overrides, &topic.overrides)
     });
     for partition in &topic.partitions {
         reactor::yield_if_needed().await;
-        let Some(replica) = image.replica_at(partition, shard.index) else { continue };
-        let role = if partition.leader == Some(replica.log) { Role::Leader } else { Role::Follower };
-        let leadership = Leadership { role, epoch: partition.leader_epoch };
-        let id = PartitionId { topic: topic.id, index: partition.index };
-        if let Some(existing) = shard.partition_if_open(id) {
-            assert!(existing.log.id() == replica.log, "the previous replica must have been removed");
-            if same_config.is_some_and(|before| before.partition(partition.index) == Some(partition)) {
-                continue;
-            }
-            // Change the leadership before the configuration. Otherwise a produce that is still waiting in
-            // the previous leader epoch could be acknowledged merely because there are now fewer replicas.
-            let skips_epoch_bump = is_injected(InjectedBug::AcceptsAfterElectionResponse)
-                && partition.leader.is_none()
-                && existing.leadership().role == Role::Follower;
-            if !skips_epoch_bump && existing.set_leadership(leadership) {
-                parts.stop_coordinator(topic, partition.index);
-            }
-            existing.set_config(topic.config.clone(), layout::log_config(topic, partition));
-        } else if !stays_closed(shard, topic, partition) {
-            let forgets_epoch_bump =
-                is_injected(InjectedBug::EpochBumpForgotten) && partition.leader.is_none();
-            let epoch = storage::types::LeaderEpoch(leadership.epoch.0 - i32::from(forgets_epoch_bump));
-            open_replica(shard, topic, partition, replica, Leadership { epoch, ..leadership });
+        reconcile_replica(parts, image, same_config, topic, partition);
+    }
+}
+
+/// Does the work of [`reconcile_replicas`] for one partition. `same_config` is the topic as the shard last applied it,
+/// if its configuration has not changed since.
+fn reconcile_replica(
+    parts: ShardParts<'_>,
+    image: &MetadataImage,
+    same_config: Option<&Topic>,
+    topic: &Topic,
+    partition: &described::Partition,
+) {
+    let shard = parts.shard;
+    let Some(replica) = shard.held_replica(image, partition) else { return };
+    let role = if partition.leader == Some(replica.log) { Role::Leader } else { Role::Follower };
+    let leadership = Leadership { role, epoch: partition.leader_epoch };
+    let id = PartitionId { topic: topic.id, index: partition.index };
+    if let Some(existing) = shard.partition_if_open(id) {
+        assert!(existing.log.id() == replica.log, "the previous replica must have been removed");
+        if same_config.is_some_and(|before| before.partition(partition.index) == Some(partition)) {
+            return;
         }
-        if topic.config.remote_storage {
-            shard.partition_if_open(id).inspect(|existing| existing.update_remote_pointer(image));
+        // Change the leadership before the configuration. Otherwise a produce that is still waiting in
+        // the previous leader epoch could be acknowledged merely because there are now fewer replicas.
+        let skips_epoch_bump = is_injected(InjectedBug::AcceptsAfterElectionResponse)
+            && partition.leader.is_none()
+            && existing.leadership().role == Role::Follower;
+        if !skips_epoch_bump && existing.set_leadership(leadership) {
+            parts.stop_coordinator(topic, partition.index);
         }
-        if let Some(replica_manager) = parts.replica_manager
-            && let Some(existing) = shard.partition_if_open(id)
-        {
-            replica_manager.update_replica(&existing, image, topic, partition);
-        }
+        existing.set_config(topic.config.clone(), layout::log_config(topic, partition));
+    } else if !stays_closed(shard, topic, partition) {
+        let forgets_epoch_bump = is_injected(InjectedBug::EpochBumpForgotten) && partition.leader.is_none();
+        let epoch = storage::types::LeaderEpoch(leadership.epoch.0 - i32::from(forgets_epoch_bump));
+        open_replica(shard, topic, partition, replica, Leadership { epoch, ..leadership });
+    }
+    if topic.config.remote_storage {
+        shard.partition_if_open(id).inspect(|existing| existing.update_remote_pointer(image));
+    }
+    if let Some(replica_manager) = parts.replica_manager
+        && let Some(existing) = shard.partition_if_open(id)
+    {
+        replica_manager.update_replica(&existing, image, topic, partition);
     }
 }
 
@@ -252,14 +280,16 @@ async fn remove_unassigned(
     for partition in &before.partitions {
         budget.step().await;
         let current = after.and_then(|after| after.partition(partition.index));
-        let local_log = |partition| Some(image.replica_at(partition, shard.index)?.log);
+        let local_log = |partition| Some(shard.held_replica(image, partition)?.log);
         if local_log(partition).is_some_and(|log| current.and_then(local_log) != Some(log)) {
             parts.stop_coordinator(before, partition.index);
             let id = PartitionId { topic: before.id, index: partition.index };
             // If the replica was never opened, a request may already have opened its successor.
-            if shard.partition_if_open(id).map(|open| open.log.id()) == local_log(partition) {
+            if let Some(open) =
+                shard.partition_if_open(id).filter(|open| Some(open.log.id()) == local_log(partition))
+            {
                 if after.is_none() {
-                    count_deleted_records(shard, id);
+                    shard.count_discards(Reason::Deleted, id.topic, records_lost_by_deletion(shard, &open));
                 }
                 shard.remove(id);
             }
@@ -276,22 +306,22 @@ async fn remove_unassigned(
         retired.extend(removed.filter_map(|log| shard.store.detach_log(log)));
         reactor::yield_if_needed().await;
     }
+    remove_in_background(retired);
+}
+
+/// Deletes the files of logs without making image updates wait. The next start removes any that remain at shutdown.
+pub(super) fn remove_in_background(retired: Vec<DetachedLog>) {
     if !retired.is_empty() {
-        // Delete in the background so that image updates do not wait. The next start removes any files that
-        // remain at shutdown.
         reactor::spawn(Priority::Background, "deletion", remove_files(retired)).detach();
     }
 }
 
-/// Counts the records of a partition whose topic is being deleted, and is still in the shard's image.
-fn count_deleted_records(shard: &Shard, id: PartitionId) {
-    let Some(partition) = shard.partition_if_open(id) else { return };
+/// Returns the records that a replica counts as discarded if its topic, which is still in the shard's image, is deleted.
+pub(super) fn records_lost_by_deletion(shard: &Shard, partition: &Partition) -> u64 {
     let records = (partition.high_watermark() - partition.log_start_offset()).max(0) as u64;
     // The host of an AMQP queue counts its messages, without the acknowledged ones.
-    let is_queue = shard.image().messaging().owner_of_topic(&id.topic).is_some();
-    if partition.leadership().role == Role::Leader && !is_queue {
-        shard.count_discards(Reason::Deleted, id.topic, records);
-    }
+    let is_queue = shard.image().messaging().owner_of_topic(&partition.id.topic).is_some();
+    if partition.leadership().role == Role::Leader && !is_queue { records } else { 0 }
 }
 
 async fn remove_files(retired: Vec<DetachedLog>) {
@@ -333,6 +363,8 @@ fn start_coordinators(
 
 #[cfg(test)]
 mod tests {
+    use broker_config::ids::ShardId;
+    use futures_util::FutureExt as _;
     use storage::types::{LeaderEpoch, LogId};
     use wire::kafka::{ErrorCode, Uuid};
 
@@ -383,6 +415,59 @@ mod tests {
 
             begin(Record::RemoveTopic { topic: ID.topic.0 });
             assert!(shard.partition(PartitionId { index: 1, ..ID }).is_none());
+        };
+        reactor::Builder::new("test").run(run).unwrap();
+    }
+
+    #[test]
+    fn new_slots_leave_replicas_where_they_are_until_their_gates_open() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().to_path_buf();
+        let run = move || async move {
+            let mut records = vec![Record::Node { node: 1, rack: None, endpoints: Vec::new() }];
+            records.push(Record::Shards { node: 1, count: 3 });
+            records.extend([0, 1].map(|index| {
+                let state = Box::new(PartitionRecord::new([(1, index as u64 + 1)], index as u64));
+                Record::Partition { topic: ID.topic.0, index, state }
+            }));
+            let shard =
+                shard_with(&path, Arc::new(image(&[("orders", 1)]).apply(&records).unwrap().image)).await;
+            shard.open_on_demand_with(open_sole_replica);
+            let set_slot = |index, slot| {
+                let applied =
+                    shard.image().apply(&[Record::Slot { topic: ID.topic.0, index, node: 1, slot }]).unwrap();
+                shard.begin_change(&applied.changes[0]);
+                shard.set_image(Arc::new(applied.image));
+            };
+            let (leaving, arriving) = (ID, PartitionId { index: 1, ..ID });
+            for (index, slot) in [(0, 1), (1, 3), (0, 2)] {
+                set_slot(index, slot);
+            }
+            assert!(shard.partition(leaving).is_some() && !shard.is_moving(LogId(1)));
+            assert!(shard.partition(arriving).is_none() && shard.is_moving(LogId(2)));
+            let displaced =
+                [(1, 0, 2), (2, 1, 0)].map(|(log, at, to)| (LogId(log), ShardId(at), ShardId(to)));
+            assert_eq!(shard.displaced_replicas(), displaced);
+
+            // One move is undone. The other is handed to a shard whose slot this shard does not know yet.
+            let stamp = shard.move_stamp();
+            set_slot(0, 3);
+            shard.close_gate(LogId(2), ShardId(1));
+            assert!(shard.pass_gate(arriving).now_or_never().is_none());
+            shard.open_gate(LogId(2), ShardId(2));
+            assert_eq!(shard.owner_after_move(leaving, stamp).await, None);
+            assert_eq!(shard.owner_after_move(arriving, stamp).await, Some(ShardId(2)));
+            set_slot(1, 5);
+            assert!(shard.displaced_replicas().is_empty() && !shard.may_have_moved(shard.move_stamp()));
+
+            // A handover also waits for the passes that an abandoned one has left behind.
+            let pass = shard.gate_pass();
+            assert!(shard.wait_for_passes().now_or_never().is_none());
+            let mut waiting = std::pin::pin!(shard.wait_for_passes());
+            assert!(waiting.as_mut().now_or_never().is_none());
+            let _later = shard.gate_pass();
+            drop(pass);
+            assert!(waiting.now_or_never().is_some());
         };
         reactor::Builder::new("test").run(run).unwrap();
     }

@@ -63,7 +63,7 @@ use storage::{
 use tracing::{error, info, warn};
 
 use super::error::StartError;
-use super::{async_marker, disk_watchdog, layout, observe, producer_expiry, replicas};
+use super::{async_marker, disk_watchdog, layout, moves, observe, producer_expiry, replicas};
 use crate::limits;
 
 /// Everything that a shard needs to start.
@@ -147,6 +147,8 @@ pub(super) async fn run(setup: ShardSetup) {
     broker_server::namespaces::start(&context);
     broker_server::discards::start(&context);
     broker_server::replication_admin::register(&context);
+    broker_server::shard_admin::register(&context);
+    super::balancer::spawn(&context);
     let listeners = match bind_all(&setup.addresses) {
         Ok(listeners) => listeners,
         Err(error) => {
@@ -162,10 +164,12 @@ pub(super) async fn run(setup: ShardSetup) {
     broker_server::tiering::start(&context);
     broker_link::start(&context, link_metrics);
     broker_backup::start(&context);
+    moves::start(&context);
     let Some(started_gateway) = accept_clients(&setup, &messaging, &mqtt, &rocketmq, &listeners).await else {
         return;
     };
     let _ = stop.recv().await;
+    moves::stop(&context).await;
     // These connections close first, because their last requests need running queues and coordinators.
     let close_gateway = async {
         if let Some(gateway) = started_gateway.get() {
@@ -342,6 +346,7 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, ShardRecovery), Sta
         deduplication: Deduplication::default(),
         key_indexes: KeyIndexes::default(),
         tiering: broker_server::tiering::Tiering::default(),
+        moves: broker_server::moves::Moves::default(),
         services: Services::default(),
         paused_forwards: broker_server::forwards::LocalPauses::default(),
         operations: broker_server::operations::Operations::default(),

@@ -10,8 +10,16 @@ use storage::Weight;
 
 use super::result::AppendResult;
 
-/// A mesh call that carries batches for the partitions of one other shard.
-pub struct ProduceCall {
+/// A call on the produce mesh.
+pub enum ProduceCall {
+    /// Stages batches.
+    Append(AppendCall),
+    /// Drops the sender once all earlier calls from the same shard are staged.
+    Barrier(oneshot::Sender<()>),
+}
+
+/// Batches for the partitions of one other shard.
+pub struct AppendCall {
     /// The shard that sent the call.
     pub(super) source_shard: ShardId,
     /// The ID of the connection on that shard.

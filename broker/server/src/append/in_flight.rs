@@ -29,7 +29,7 @@ pub(super) struct InFlight {
 /// A call that appends batches on another shard, and its results once they have arrived.
 pub(super) struct RemoteCall {
     result_rx: Receiver<Vec<AppendResult>>,
-    /// See [`ProduceCall::durable_tx`](super::ProduceCall::durable_tx).
+    /// See [`AppendCall::durable_tx`](super::AppendCall::durable_tx).
     durable_rx: Option<Receiver<()>>,
     outcomes: Option<Vec<AppendResult>>,
 }

@@ -43,6 +43,8 @@ pub(super) async fn append(
     if ProducerId(batch.header.producer_id).is_internal() {
         return Err(AppendError::UnknownProducer);
     }
+    // The batch may wait for its inspection, and a move must not reject it afterwards.
+    let _in_progress = partition.begin_append();
     let is_async = is_async(context, partition);
     let options = AppendOptions {
         may_ack_early: is_async && !batch.header.attributes.is_transactional(),
@@ -147,13 +149,13 @@ pub(super) async fn may_append_after_rejection(
 ) -> Option<bool> {
     let (id, header) = (target.id, BatchHeader::peek(records?).ok()?);
     let check = move |owner: Rc<Context>| async move {
-        let partition = owner.shard.partition(id)?;
+        let partition = owner.shard.partition(id).ok_or(ErrorCode::NotLeaderOrFollower)?;
         let log = &partition.log;
         let is_known =
             log.has_producer(ProducerId(header.producer_id)) && !partition.may_follow_lost_batches(&header);
-        Some(is_known && !(owner.replica_manager.is_some() && log.is_out_of_order(&header)))
+        Ok(is_known && !(owner.replica_manager.is_some() && log.is_out_of_order(&header)))
     };
-    context.on_shard(target.shard, check).await.ok().flatten()
+    context.on_owner(id, check).await.ok()
 }
 
 /// Records the rejection of a batch whose partition is not on this shard.

@@ -23,7 +23,7 @@ use reactor::{Priority, SchedulingGroup, YieldBudget};
 use storage::Weight;
 use wire::kafka::reserved_headers::ReservedHeaders;
 
-use super::call::ProduceCall;
+use super::call::{AppendCall, ProduceCall};
 use super::in_order::{self, BatchSource};
 use super::{AppendFailure, AppendResult, AppendSuccess, record_produce_metrics};
 use crate::client_keys::scheduling_group_for;
@@ -40,7 +40,15 @@ pub(super) type StageResult = Option<(Rc<Partition>, Result<AppendHandle, Append
 #[derive(Default)]
 struct SlowCalls {
     /// The queued calls per connection. A queue stays in the map while its last call is being staged.
-    by_connection: RefCell<BTreeMap<u64, VecDeque<ProduceCall>>>,
+    by_connection: RefCell<BTreeMap<u64, VecDeque<Queued>>>,
+}
+
+enum Queued {
+    Call(AppendCall),
+    /// A [`ProduceCall::Barrier`], which is reached when every queue has dropped it.
+    Barrier {
+        _reached_tx: Rc<oneshot::Sender<()>>,
+    },
 }
 
 impl SlowCalls {
@@ -48,11 +56,18 @@ impl SlowCalls {
         self.by_connection.borrow().contains_key(&connection)
     }
 
-    fn push(self: &Rc<Self>, context: &Rc<Context>, call: ProduceCall) {
+    fn push_barrier(&self, reached_tx: oneshot::Sender<()>) {
+        let reached_tx = Rc::new(reached_tx);
+        for queue in self.by_connection.borrow_mut().values_mut() {
+            queue.push_back(Queued::Barrier { _reached_tx: Rc::clone(&reached_tx) });
+        }
+    }
+
+    fn push(self: &Rc<Self>, context: &Rc<Context>, call: AppendCall) {
         let (connection, group) = (call.connection, scheduling_group_for(call.client_key));
         match self.by_connection.borrow_mut().entry(connection) {
-            Entry::Occupied(calls) => return calls.into_mut().push_back(call),
-            Entry::Vacant(entry) => entry.insert(VecDeque::from([call])),
+            Entry::Occupied(calls) => return calls.into_mut().push_back(Queued::Call(call)),
+            Entry::Vacant(entry) => entry.insert(VecDeque::from([Queued::Call(call)])),
         };
         let serving = self.clone().serve(context.clone(), connection);
         reactor::spawn_in_group(group, Priority::Latency, "mesh-produce-slow", serving).detach();
@@ -72,13 +87,16 @@ impl SlowCalls {
         }
     }
 
-    fn next(&self, connection: u64) -> Option<ProduceCall> {
+    fn next(&self, connection: u64) -> Option<AppendCall> {
         let mut queues = self.by_connection.borrow_mut();
-        let next = queues.get_mut(&connection)?.pop_front();
-        if next.is_none() {
-            queues.remove(&connection);
+        let queue = queues.get_mut(&connection)?;
+        while let Some(next) = queue.pop_front() {
+            if let Queued::Call(call) = next {
+                return Some(call);
+            }
         }
-        next
+        queues.remove(&connection);
+        None
     }
 }
 
@@ -88,6 +106,13 @@ pub async fn serve_produce_calls(context: Rc<Context>, calls: Receiver<ProduceCa
     // Yield across calls too, because the channel may hold many small ones.
     let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
     while let Ok(call) = calls.recv().await {
+        let call = match call {
+            ProduceCall::Append(call) => call,
+            ProduceCall::Barrier(reached_tx) => {
+                slow_calls.push_barrier(reached_tx);
+                continue;
+            }
+        };
         let has_large_append = |(id, _): &(PartitionId, PreparedBatch)| {
             context.shard.partition(*id).is_some_and(|partition| partition.log.is_staging_large_batch())
         };
@@ -120,13 +145,13 @@ pub async fn serve_produce_calls(context: Rc<Context>, calls: Receiver<ProduceCa
 /// Stages a call's batches. Returns `None` if the results needed no wait and have been sent.
 async fn stage(
     context: &Rc<Context>,
-    call: ProduceCall,
+    call: AppendCall,
     yield_budget: &mut YieldBudget,
 ) -> Option<StagedCall> {
     let _awaited = call.is_awaited.then(reactor::boost_priority);
     CpuMeter::set_current(call.cpu_meter);
-    let ProduceCall { source_shard, connection, has_evicted, oversize_policy, client_key, weight, .. } = call;
-    let ProduceCall { appends, acks, result_tx, growth, durable_tx, .. } = call;
+    let AppendCall { source_shard, connection, has_evicted, oversize_policy, client_key, weight, .. } = call;
+    let AppendCall { appends, acks, result_tx, growth, durable_tx, .. } = call;
     let mut staged = Vec::with_capacity(appends.len());
     for (id, batch) in appends {
         yield_budget.step().await;
@@ -159,7 +184,7 @@ async fn stage(
     Some(StagedCall { staged, group: scheduling_group_for(client_key), result_tx, durable_tx })
 }
 
-/// A call whose batches are staged. The senders are those of [`ProduceCall`].
+/// A call whose batches are staged. The senders are those of [`AppendCall`].
 struct StagedCall {
     staged: Vec<StageResult>,
     group: SchedulingGroup,

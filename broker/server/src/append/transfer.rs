@@ -37,7 +37,8 @@ pub(crate) async fn append_once(
 
 /// Serves [`append_once`] on the shard that leads the target.
 pub(crate) async fn serve(context: &Context, request: TransferRequest) -> Result<(), ErrorCode> {
-    let partition = context.shard.partition(request.target.into()).ok_or(ErrorCode::NotLeaderOrFollower)?;
+    let partition = context.shard.partition_after_move(request.target.into()).await;
+    let partition = partition.ok_or(ErrorCode::NotLeaderOrFollower)?;
     let appended = reactor::timeout(
         context.shard.disk_timeout(APPEND_TIMEOUT),
         append_unless_repeated(context, &partition, request.batch),

@@ -4,7 +4,6 @@
 use std::io;
 use std::ops::Range;
 
-use broker_config::ids::ShardId;
 use broker_shard::PartitionId;
 use broker_shard::budgets::permit::RequestPermit;
 use broker_shard::shard::Shard;
@@ -54,8 +53,6 @@ pub struct Records {
 /// The location of records in a log. It stays valid until they are deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecordSource {
-    /// The shard that owns the partition.
-    pub shard: ShardId,
     /// The partition that holds the records.
     pub partition: PartitionId,
     /// The position in the partition's log.

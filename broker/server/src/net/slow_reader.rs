@@ -14,6 +14,7 @@ use broker_shard::budgets::part_lists::MinimumRead;
 use bytes::{Buf as _, Bytes};
 use reactor::SharedFile;
 use reactor::limits::SEND_PARTS_MAX;
+use wire::kafka::ErrorCode;
 
 use super::bulk;
 use super::connection::Connection;
@@ -162,15 +163,16 @@ async fn reread_and_send(
     let (skipped, len) = (range.start, (range.end - range.start) as usize);
     let RecordSource { partition, position: read_position, reader, .. } = *source;
     let read = move |owner: Rc<Context>| async move {
-        let partition = owner.shard.partition(partition)?;
-        let mut read = partition.log.on_behalf_of(reader).reread(read_position, skipped, len).await.ok()?;
+        let partition = owner.shard.partition(partition).ok_or(ErrorCode::NotLeaderOrFollower)?;
+        let read = partition.log.on_behalf_of(reader).reread(read_position, skipped, len).await;
+        let mut read = read.map_err(|_| ErrorCode::NotLeaderOrFollower)?;
         let minimum = MinimumRead { parts: limits::FETCH_PARTS_UNCHARGED.count(), bytes: 0 };
         read.bytes -= owner.shard.memory.reads.charge_or_truncate(reader, &mut read.parts, minimum);
-        Some(read)
+        Ok(read)
     };
-    let read = context.on_shard(source.shard, read).await.ok().flatten();
+    let read = context.on_owner(partition, read).await;
     // The records were deleted after the response length was sent, so the response cannot be completed.
-    let read = read.ok_or(io::ErrorKind::NotFound)?;
+    let read = read.map_err(|_| io::ErrorKind::NotFound)?;
     source.position = read.at.unwrap_or(read_position);
     let mut sent = 0;
     let mut parts = read.parts.into_iter().peekable();
@@ -227,12 +229,13 @@ pub(super) async fn report_file_error(
     source: Option<RecordSource>,
     error: io::Error,
 ) -> io::Error {
-    if let Some(RecordSource { shard, partition, .. }) = source.filter(|_| storage::is_data_loss(&error)) {
+    if let Some(RecordSource { partition, .. }) = source.filter(|_| storage::is_data_loss(&error)) {
         let report = move |owner: Rc<Context>| async move {
-            owner.shard.partition(partition).inspect(|partition| partition.record_corruption());
+            owner.shard.partition(partition).ok_or(ErrorCode::NotLeaderOrFollower)?.record_corruption();
+            Ok(())
         };
         // Boxed to keep the future of every connection small.
-        let _ = Box::pin(context.on_shard(shard, report)).await;
+        let _ = Box::pin(context.on_owner(partition, report)).await;
     }
     error
 }

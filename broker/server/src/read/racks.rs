@@ -51,6 +51,7 @@ impl Rack {
         } else {
             candidates.find(|replica| *replica == local).map(|_| RackReplica::Local)?
         };
-        Some((PartitionId { topic: topic.id, index: requested.index }, image.shard_of(local), selected))
+        let shard = context.shard.location_of(&image, local);
+        Some((PartitionId { topic: topic.id, index: requested.index }, shard, selected))
     }
 }

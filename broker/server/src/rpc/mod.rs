@@ -39,18 +39,25 @@ pub trait HasLeader {
 
     /// Waits until the leader may have changed.
     async fn changed(&self, context: &Context) {
-        context.shard.wait_for_image(context.shard.image_version() + 1).await;
+        context.shard.routing_changed().await;
     }
+
+    /// Waits while the leader is being handed over to another shard of this node.
+    async fn settled(&self, _context: &Context) {}
 }
 
 impl HasLeader for PartitionId {
     fn leader(&self, context: &Context) -> Option<Leader> {
         let image = context.shard.image();
-        Leader::of(&image, image.topic_by_id(&self.topic)?.partition(self.index)?)
+        Leader::located(&context.shard, &image, image.topic_by_id(&self.topic)?.partition(self.index)?)
+    }
+
+    async fn settled(&self, context: &Context) {
+        context.shard.pass_gate(*self).await;
     }
 }
 
-/// A topic name and a partition index.
+/// The name of an internal topic, whose partitions never move between shards, and a partition index.
 impl HasLeader for (&str, i32) {
     fn leader(&self, context: &Context) -> Option<Leader> {
         let image = context.shard.image();
@@ -85,6 +92,7 @@ pub async fn call_leader<R: Request>(
     target: impl HasLeader,
     request: R,
 ) -> Option<R::Response> {
+    target.settled(context).await;
     let leader = target.leader(context)?;
     let replaced = async {
         while target.leader(context) == Some(leader) {

@@ -95,7 +95,7 @@ async fn query_lags(
             && let Some(leader) = image
                 .source_of(topic)
                 .partition(key.partition)
-                .and_then(|partition| image.leader_address(partition))
+                .and_then(|partition| context.shard.leader_address(&image, partition))
             && !unresponsive.contains(&leader)
         {
             by_leader.entry(leader).or_default().extend([(slot, (topic.id.0, key.partition, offset))]);

@@ -18,6 +18,7 @@ use broker_metadata::image::MetadataImage;
 use broker_metadata::session::Session;
 use broker_metadata::view::{Operation, PartitionAccess, TopicRef};
 use broker_shard::PartitionId;
+use broker_shard::shard::Shard;
 use broker_shard::transactions::{Marker, MarkerRequest, MarkerResult, ObservedTxnState};
 use futures_util::future::join_all;
 use reactor::Priority;
@@ -97,11 +98,9 @@ pub async fn write(
         Some(if Some(Uuid(topic)) == offsets_topic_id {
             Box::pin(owner.groups.get(index)?.write_marker(marker, confirmed)).await
         } else {
-            owner
-                .shard
-                .partition(PartitionId { topic: Uuid(topic), index })?
-                .write_marker(&marker, confirmed, Purpose::Data)
-                .await
+            let partition =
+                owner.shard.partition_after_move(PartitionId { topic: Uuid(topic), index }).await?;
+            partition.write_marker(&marker, confirmed, Purpose::Data).await
         })
     };
     let (mut outcomes, mut timeout) =
@@ -179,7 +178,7 @@ async fn send(context: &Rc<Context>, marker: Marker, markers: Vec<PendingMarker>
         (context.shard.image(), BTreeMap::<_, Vec<_>>::new(), Vec::new());
     let knows_all_topics =
         context.replica_manager.as_ref().is_none_or(|replica_manager| replica_manager.is_metadata_current());
-    yielding::for_each(markers, |pending| match pending.locate(&image) {
+    yielding::for_each(markers, |pending| match pending.locate(&context.shard, &image) {
         Some((topic, Some(leader))) => by_leader.entry(leader).or_default().push((topic, pending)),
         None if knows_all_topics => {}
         _ => remaining.push(pending),
@@ -210,7 +209,7 @@ async fn send_to(
             reactor::sleep(LEADER_CHECK_INTERVAL).await;
             let image = context.shard.image();
             yielding::for_each(&markers, |(topic, pending)| {
-                leads_all &= pending.locate(&image) == Some((*topic, Some(leader)));
+                leads_all &= pending.locate(&context.shard, &image) == Some((*topic, Some(leader)));
             })
             .await;
         }
@@ -228,7 +227,7 @@ async fn send_to(
 
 impl PendingMarker {
     /// Returns the topic ID and the current leader, or `None` if the partition has been deleted.
-    fn locate(&self, image: &MetadataImage) -> Option<(Uuid, Option<ShardAddress>)> {
+    fn locate(&self, shard: &Shard, image: &MetadataImage) -> Option<(Uuid, Option<ShardAddress>)> {
         let (lookup, session) = (
             PartitionAccess {
                 topic: TopicRef::Name(&self.topic),
@@ -241,7 +240,7 @@ impl PendingMarker {
             .view_for(&session)
             .find_partition(lookup)
             .ok()
-            .map(|(topic, partition)| (topic.id, image.leader_address(partition)))
+            .map(|(topic, partition)| (topic.id, shard.leader_address(image, partition)))
     }
 
     fn seen(&self) -> Option<ObservedTxnState> {

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker_config::ids::ShardId;
 use broker_coordinator::producer_ids;
 use broker_coordinator::transaction::limits::{PARTITION_BYTES, TRANSACTION_BYTES_MAX, VERIFICATION_TIMEOUT};
 use broker_coordinator::transaction::state::{Partitions, TxnRequest};
@@ -40,7 +39,7 @@ const TXN_V2_MIN_VERSION: i16 = 12;
 pub struct TxnVerification {
     /// The request's producer. `None` if it has no transactional batch or may not use its transactional ID.
     writer: Option<TxnProducer>,
-    rejected: Vec<(ShardId, ErrorCode)>,
+    rejected: BTreeMap<PartitionId, ErrorCode>,
 }
 
 impl TxnVerification {
@@ -57,6 +56,7 @@ impl TxnVerification {
         if check_transactional_id(context, caller.session, id, Access::Write).is_err() {
             return Self::default();
         }
+        let mut stamp = context.shard.move_stamp();
         let (mut writer, mut by_shard) = (None, BTreeMap::<_, Vec<_>>::new());
         yielding::for_each(batches, |(requested, records)| {
             let header = BatchHeader::peek(records).ok();
@@ -69,7 +69,7 @@ impl TxnVerification {
         })
         .await;
         let Some(writer) = writer else { return Self::default() };
-        let calls = by_shard.into_iter().map(|(shard, partitions)| async move {
+        let verify = |shard, partitions| async move {
             let txn = TxnContext {
                 client_key: caller.key.to_bits(),
                 transactional_id: id.to_owned(),
@@ -79,7 +79,7 @@ impl TxnVerification {
             let verified = context.on_shard(shard, move |owner| async move {
                 verify_partitions(&owner, txn, partitions).await
             });
-            let code = match verified.await.ok()?.err()? {
+            Some(match verified.await.ok()?.err()? {
                 ErrorCode::TransactionAbortable if version < ABORTABLE_MIN_VERSION => {
                     ErrorCode::InvalidTxnState
                 }
@@ -89,17 +89,34 @@ impl TxnVerification {
                 // All clients retry the batch on this error.
                 code if code.is_retriable() => ErrorCode::NotEnoughReplicas,
                 code => code,
-            };
-            Some((shard, code))
-        });
-        Self { writer: Some(writer), rejected: join_all(calls).await.into_iter().flatten().collect() }
+            })
+        };
+        let mut rejected = BTreeMap::new();
+        while !by_shard.is_empty() {
+            let codes = join_all(by_shard.iter().map(|(shard, ids)| verify(*shard, ids.clone()))).await;
+            let since = std::mem::replace(&mut stamp, context.shard.move_stamp());
+            let results = std::mem::take(&mut by_shard).into_values().zip(codes);
+            for (ids, code) in
+                results.filter(|(_, code)| code.is_some() || context.shard.may_have_moved(since))
+            {
+                for id in ids {
+                    // A partition that has moved has only the verifications that were complete at its release.
+                    match context.shard.owner_after_move(id, since).await {
+                        Some(owner) => by_shard.entry(owner).or_default().push(id),
+                        None => rejected.extend(code.map(|code| (id, code))),
+                    }
+                    reactor::yield_if_needed().await;
+                }
+            }
+        }
+        Self { writer: Some(writer), rejected }
     }
 
     /// Checks a batch against the verification result.
     ///
     /// Call this only after the CRC check: these errors are fatal to a client, while a corrupt batch only
     /// needs a retry.
-    pub(crate) fn check(&self, header: &BatchHeader, leader: ShardId) -> Result<(), ErrorCode> {
+    pub(crate) fn check(&self, header: &BatchHeader, partition: PartitionId) -> Result<(), ErrorCode> {
         let Some(writer) = TxnProducer::from_header(header) else {
             // A non-transactional batch with this producer ID and a high epoch would fence the producer
             // permanently.
@@ -112,7 +129,7 @@ impl TxnVerification {
         if self.writer.ok_or(ErrorCode::TransactionalIdAuthorizationFailed)? != writer {
             return Err(ErrorCode::InvalidProducerIdMapping);
         }
-        self.rejected.iter().find(|(shard, _)| *shard == leader).map_or(Ok(()), |(_, code)| Err(*code))
+        self.rejected.get(&partition).map_or(Ok(()), |code| Err(*code))
     }
 }
 

@@ -33,6 +33,24 @@ struct ReadFailure {
     offline: bool,
 }
 
+/// The part of a [`CorruptionState`] that moves to another shard with its replica.
+pub(super) struct Findings {
+    unreadable: Option<Box<ReadFailure>>,
+    below: Option<Offset>,
+}
+
+impl CorruptionState {
+    pub(super) fn take_findings(&self) -> Findings {
+        Findings { unreadable: self.unreadable.take(), below: self.below.take() }
+    }
+}
+
+impl From<Findings> for CorruptionState {
+    fn from(Findings { unreadable, below }: Findings) -> Self {
+        Self { unreadable: unreadable.into(), below: below.into(), ..Self::default() }
+    }
+}
+
 impl Partition {
     /// Sets where this partition reports corruption. Used only if it has other replicas.
     pub fn report_corruption_to(&self, corrupt_logs: &Rc<CorruptLogs>) {

@@ -78,8 +78,10 @@ impl Partition {
 
     /// Returns whether a batch may be acknowledged early, and enough replicas hold it.
     pub(super) fn is_acknowledged_early(&self, appended: AppendHandle) -> bool {
+        if self.leadership() != (Leadership { role: Role::Leader, epoch: appended.epoch }) {
+            return appended.is_early && self.was_acknowledged_at_release(appended);
+        }
         appended.is_early
-            && self.leadership() == (Leadership { role: Role::Leader, epoch: appended.epoch })
             && (appended.acks != Acks::All
                 || !self.log.is_replicated()
                 || self.log.high_watermark() > appended.last_offset

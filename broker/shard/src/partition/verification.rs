@@ -10,6 +10,7 @@
 //! case the leader reports the open transaction to the coordinator, which makes sure that no later
 //! transaction has started and then resends the marker.
 
+use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::rc::Rc;
 
@@ -168,6 +169,12 @@ impl Partition {
         let (header, bytes) = parsed.map_err(|_| AppendError::Stage(StageError::Invalid))?;
         let options = AppendOptions::new(ClientKey::UNKNOWN, Weight::Light, Acks::All, Purpose::Coordination);
         self.append_if(&PreparedBatch::internal(bytes, header), options, precondition).await
+    }
+
+    /// Removes all verifications, and returns the completed ones for another shard. Pending ones are repeated there.
+    pub(super) fn take_completed_verifications(&self) -> BTreeMap<i64, VerificationState> {
+        let completed = self.verifications.take().into_iter().filter(|(_, state)| state.verified.is_some());
+        completed.map(|(producer, state)| (producer, VerificationState { pending: 0, ..state })).collect()
     }
 
     fn verification(&self, producer: TxnProducer) -> Option<(Stamp, i16)> {

@@ -46,6 +46,12 @@ impl Visibility {
         let deadline = reactor::now() + limits::VISIBILITY_TIMEOUT;
         self.expected.set((role == Role::Leader).then_some((log_end, deadline)));
     }
+
+    /// Returns a copy without the signals, whose subscriptions end when the partition moves.
+    pub(super) fn for_other_shard(&self) -> Self {
+        let signals = self.signals.borrow().is_some().then(Vec::new);
+        Self { expected: self.expected.clone(), signals: RefCell::new(signals) }
+    }
 }
 
 impl Partition {

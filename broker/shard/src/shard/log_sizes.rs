@@ -42,7 +42,7 @@ impl Shard {
                 let image = self.image();
                 for topic in image.topics_unordered() {
                     for partition in &topic.partitions {
-                        if let Some(replica) = image.replica_at(partition, self.index) {
+                        if let Some(replica) = self.held_replica(&image, partition) {
                             let id = PartitionId { topic: topic.id, index: partition.index };
                             let is_unopened =
                                 || can_open_on_demand(topic, partition) && self.store.is_unused(replica.log);

@@ -47,11 +47,13 @@ impl Shard {
 
     /// Announces a change of the next image. Call this before applying the change to the open replicas.
     pub fn begin_change(&self, change: &TopicChange) {
+        self.begin_location_changes();
         let (before, after) = match change {
             TopicChange::Created(_) => return,
             TopicChange::Changed { before, after } => (before, Some(after)),
             TopicChange::Removed(before) => (before, None),
         };
+        after.inspect(|after| self.keep_locations(before, after));
         // Skip fully replicated topics, of which a failover changes very many.
         let mut partitions = after.into_iter().chain([before]).flat_map(|topic| &topic.partitions);
         if partitions.any(described::Partition::is_unreplicated) {
@@ -78,7 +80,7 @@ impl Shard {
         let (image, ahead) = (self.image.borrow(), self.on_demand.ahead_of_image.borrow());
         let topic = ahead.get(&id.topic).map_or_else(|| image.topic_by_id(&id.topic), Option::as_ref)?;
         let partition = topic.partition(id.index).filter(|partition| can_open_on_demand(topic, partition))?;
-        let replica = image.replica_at(partition, self.index)?;
+        let replica = self.held_replica(&image, partition)?;
         self.store.is_unused(replica.log).then(|| Arc::clone(topic))
     }
 

@@ -68,13 +68,13 @@ async fn delete(
 ) -> Result<i64, ErrorCode> {
     let (offset, index) = (requested.offset, requested.partition_index);
     let target = PartitionAccess { topic: TopicRef::Name(topic), index, operation: Operation::DeleteRecords };
-    let target = context.resolve(&request.session, target).map_err(|error| error.code)?;
-    let result = context.on_shard(target.shard, move |owner| async move {
-        let partition = owner.shard.partition(target.id).ok_or(ErrorCode::NotLeaderOrFollower)?;
+    let id = context.resolve(&request.session, target).map_err(|error| error.code)?.id;
+    let result = context.on_owner(id, move |owner| async move {
+        let partition = owner.shard.partition(id).ok_or(ErrorCode::NotLeaderOrFollower)?;
         let deletion = broker_server::tiering::delete_records(&owner, &partition, offset);
         owner.shard.count_deletion(Reason::Trimmed, &partition, deletion).await
     });
-    let log_start = result.await.unwrap_or(Err(ErrorCode::NotLeaderOrFollower))?;
+    let log_start = result.await?;
     context
         .shard
         .with_view(&request.session, |view| view.audit_deletion("deleted records", Resource::Topic, topic));

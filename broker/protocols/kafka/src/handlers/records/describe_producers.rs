@@ -11,7 +11,7 @@ use broker_metadata::topic_name;
 use broker_metadata::view::{AccessError, Operation, PartitionAccess, TopicRef};
 use broker_server::join::join_all;
 use broker_shard::PartitionId;
-use broker_shard::partition::Partition;
+use broker_shard::partition::{Partition, Role};
 use reactor::YieldBudget;
 use storage::producer_state::ActiveProducer;
 use storage::types::{ProducerId, Sequence, Timestamp};
@@ -24,7 +24,7 @@ use wire::kafka::describe_producers::{
 use crate::handlers::brokers::AsBroker as _;
 use crate::handlers::error_messages::ErrorMessages;
 use crate::handlers::response::{Response, respond_yielding};
-use crate::handlers::{Context, IncomingRequest, RequestError, yielding};
+use crate::handlers::{Context, IncomingRequest, RequestError};
 use crate::limits;
 
 /// The position of a partition in the response: its topic's index, and its index within that topic.
@@ -48,7 +48,7 @@ pub async fn handle(
     let partition_count: usize = body.topics.iter().map(|topic| topic.partition_indexes.len()).sum();
     // Preallocate, because rehashing a large table would stall the shard.
     let seen = HashSet::with_capacity(partition_count.min(context.shard.image().partition_count()));
-    let mut plan = Plan { seen, ..Plan::default() };
+    let (mut plan, stamp) = (Plan { seen, ..Plan::default() }, context.shard.move_stamp());
     for topic in body.topics {
         plan.add(context, request, topic).await;
         reactor::yield_if_needed().await;
@@ -58,19 +58,22 @@ pub async fn handle(
         context.on_shard(shard, move |owner| async move {
             let mut found = Vec::with_capacity(requested.len());
             for (position, id) in requested {
-                if let Some(partition) = owner.shard.partition(id) {
-                    found.push((position, list_producers(&partition).await));
-                }
+                found.push((position, id, describe(Rc::clone(&owner), id).await));
                 reactor::yield_if_needed().await;
             }
             found
         })
     });
-    let fill = |((topic, partition), producers): (ResponseIndex, _)| {
-        let entry = &mut topics[topic].partitions[partition];
-        (entry.error_code, entry.active_producers) = (0, producers);
-    };
-    yielding::for_each(join_all(calls).await.into_iter().flatten().flatten(), fill).await;
+    for ((topic, partition), id, mut found) in join_all(calls).await.into_iter().flatten().flatten() {
+        if found.is_err() && context.shard.has_moved(id, stamp) {
+            found = Box::pin(context.on_owner(id, move |owner| describe(owner, id))).await;
+        }
+        if let Ok(producers) = found {
+            let entry = &mut topics[topic].partitions[partition];
+            (entry.error_code, entry.active_producers) = (0, producers);
+        }
+        reactor::yield_if_needed().await;
+    }
     respond_yielding(request, DescribeProducersResponse { topics, ..Default::default() }).await
 }
 
@@ -105,6 +108,17 @@ impl Plan {
             });
         }
         self.topics.push(TopicResponse { name: requested.name, partitions });
+    }
+}
+
+/// Lists the producers of a partition, and fails unless `owner` has it throughout.
+async fn describe(owner: Rc<Context>, id: PartitionId) -> Result<Vec<ProducerState>, ErrorCode> {
+    let partition = owner.shard.partition(id).ok_or(ErrorCode::NotLeaderOrFollower)?;
+    let producers = list_producers(&partition).await;
+    if partition.leadership().role == Role::Removed {
+        Err(ErrorCode::NotLeaderOrFollower)
+    } else {
+        Ok(producers)
     }
 }
 

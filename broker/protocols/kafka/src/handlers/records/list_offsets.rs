@@ -8,7 +8,6 @@ use std::rc::Rc;
 
 use broker_metadata::view::{Operation, PartitionAccess, TopicRef};
 use broker_shard::partition::{Isolation, LogBoundary, OffsetQuery, Partition, TimestampAndOffset};
-use futures_channel::oneshot;
 use futures_util::future::{Either, select};
 use reactor::resource::ClientKey;
 use reactor::{Instant, YieldBudget};
@@ -192,24 +191,20 @@ impl OffsetSearch<'_> {
         let lookup =
             PartitionAccess { topic: TopicRef::Name(topic), index, operation: Operation::ListOffsets };
         if asks_for_next_visible(requested) {
-            let target = self.context.resolve(&self.request.session, lookup).map_err(|error| error.code)?;
+            let id = self.context.resolve(&self.request.session, lookup).map_err(|error| error.code)?.id;
             let (from, deadline) = (requested.visible_from, self.hidden_scan_deadline);
-            let next = self.context.on_shard(target.shard, move |owner| async move {
-                owner.shard.next_visible_offset(target.id, from, reader, deadline).await
+            let next = self.context.on_owner(id, move |owner| async move {
+                let next = owner.shard.next_visible_offset(id, from, reader, deadline).await;
+                owner.shard.query_partition(id, |_| next).ok_or(ErrorCode::NotLeaderOrFollower)
             });
             if let Ok(Some(offset)) = Box::pin(next).await {
                 return Ok(TimestampAndOffset { offset, ..TimestampAndOffset::NONE });
             }
         }
-        // Dropping the sender cancels the search on the owning shard.
-        let (_interest, canceled) = oneshot::channel::<()>();
         let (session, isolation) = (&self.request.session, self.isolation);
         let found = pin!(on_partition(self.context, session, lookup, move |partition| async move {
             partition.check_epoch(epoch)?;
-            match select(pin!(partition.lookup_offset(query, isolation, reader)), canceled).await {
-                Either::Left((found, _)) => found,
-                Either::Right(_) => Err(ErrorCode::NetworkException),
-            }
+            partition.lookup_offset(query, isolation, reader).await
         }));
         if !is_search(query) {
             return found.await;

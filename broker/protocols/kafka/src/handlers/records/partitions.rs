@@ -23,7 +23,8 @@ use crate::handlers::Context;
 use crate::handlers::brokers::AsBroker as _;
 use crate::limits;
 
-/// Authorizes the operation and runs `work` on the shard that owns the partition.
+/// Authorizes the operation and runs `work` on the shard that owns the partition, again if that changes meanwhile.
+/// Dropping the future cancels `work`.
 pub async fn on_partition<T, F, Fut>(
     context: &Rc<Context>,
     session: &Session,
@@ -32,18 +33,16 @@ pub async fn on_partition<T, F, Fut>(
 ) -> Result<T, ErrorCode>
 where
     T: Send + 'static,
-    F: FnOnce(Rc<Partition>) -> Fut + Send + 'static,
+    F: FnOnce(Rc<Partition>) -> Fut + Clone + Send + 'static,
     Fut: Future<Output = Result<T, ErrorCode>> + 'static,
 {
-    let target = context.resolve(session, requested).map_err(|error| error.code)?;
+    let id = context.resolve(session, requested).map_err(|error| error.code)?.id;
     context
-        .on_shard(target.shard, move |owner| async move {
-            let (partition, _) =
-                owner.shard.partition_or_source(target.id).ok_or(ErrorCode::NotLeaderOrFollower)?;
+        .on_owner_cancelable(id, move |owner| async move {
+            let (partition, _) = owner.shard.partition_or_source(id).ok_or(ErrorCode::NotLeaderOrFollower)?;
             work(partition).await
         })
         .await
-        .unwrap_or(Err(ErrorCode::NotLeaderOrFollower))
 }
 
 /// Runs the non-blocking `query` on many partitions, with one call per owning shard. Returns the results in
@@ -62,8 +61,9 @@ where
     T: Send + 'static,
 {
     let mut results = Vec::with_capacity(requested.size_hint().0);
-    let mut by_owner: BTreeMap<ShardId, Vec<(usize, PartitionId, A)>> = BTreeMap::new();
-    let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+    let mut by_owner: BTreeMap<ShardId, Vec<Query<A>>> = BTreeMap::new();
+    let (mut stamp, mut yield_budget) =
+        (context.shard.move_stamp(), YieldBudget::every(limits::PARTITIONS_PER_YIELD));
     for item in requested {
         let index = results.len();
         results.push(Err(match item {
@@ -75,41 +75,62 @@ where
         }));
         yield_budget.step().await;
     }
-    let calls = by_owner.into_iter().map(|(shard, requested)| {
-        context.on_shard(shard, move |owner| async move {
-            let (mut found, mut postponed) = (Vec::with_capacity(requested.len()), Vec::new());
-            let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
-            for (index, id, argument) in requested {
-                let result = owner.shard.query_partition(id, |partition| {
-                    match partition.invisible_acks().filter(|_| reads_end(&argument)) {
-                        Some(acks) => Err(acks),
-                        None => Ok(query(partition, argument)),
-                    }
-                });
-                match result {
-                    Some(Ok(result)) => found.push((index, result)),
-                    // Under load, each partition would wait for a sync of its own if it waited here.
-                    Some(Err(acks)) => postponed.push((index, id, argument, acks)),
-                    None => {}
-                }
-                yield_budget.step().await;
+    while !by_owner.is_empty() {
+        let calls = std::mem::take(&mut by_owner).into_iter().map(|(shard, requested)| {
+            context.on_shard(shard, move |owner| query_locally(owner, requested, reads_end, query))
+        });
+        let found = join_all(calls).await;
+        let since = std::mem::replace(&mut stamp, context.shard.move_stamp());
+        // Partitions on a stopped shard keep their `NOT_LEADER_OR_FOLLOWER` placeholder.
+        for (request @ (index, id, _), result) in found.into_iter().flatten().flatten() {
+            if matches!(result, Err(ErrorCode::NotLeaderOrFollower))
+                && let Some(owner) = context.shard.owner_after_move(id, since).await
+            {
+                by_owner.entry(owner).or_default().push(request);
             }
-            for (index, id, argument, acks) in postponed {
-                if let Some((partition, _)) = owner.shard.partition_or_source(id) {
-                    partition.wait_visible(acks).await;
-                    found.push((index, query(&partition, argument)));
-                }
-                yield_budget.step().await;
-            }
-            found
-        })
-    });
-    // Partitions that are gone, or on a stopped shard, keep their `NOT_LEADER_OR_FOLLOWER` placeholder.
-    for (index, result) in join_all(calls).await.into_iter().flatten().flatten() {
-        results[index] = result;
-        yield_budget.step().await;
+            results[index] = result;
+            yield_budget.step().await;
+        }
     }
     results
+}
+
+/// A query's index in its request, its partition and its argument.
+type Query<A> = (usize, PartitionId, A);
+
+/// The owner's part of [`query_partitions`].
+async fn query_locally<A: Copy, T>(
+    owner: Rc<Context>,
+    requested: Vec<Query<A>>,
+    reads_end: fn(&A) -> bool,
+    query: fn(&Partition, A) -> Result<T, ErrorCode>,
+) -> Vec<(Query<A>, Result<T, ErrorCode>)> {
+    let (mut found, mut postponed) = (Vec::with_capacity(requested.len()), Vec::new());
+    let mut yield_budget = YieldBudget::every(limits::PARTITIONS_PER_YIELD);
+    for request @ (_, id, argument) in requested {
+        let result = owner.shard.query_partition(id, |partition| {
+            match partition.invisible_acks().filter(|_| reads_end(&argument)) {
+                Some(acks) => Err(acks),
+                None => Ok(query(partition, argument)),
+            }
+        });
+        match result.unwrap_or(Ok(Err(ErrorCode::NotLeaderOrFollower))) {
+            Ok(result) => found.push((request, result)),
+            // Under load, each partition would wait for a sync of its own if it waited here.
+            Err(acks) => postponed.push((request, acks)),
+        }
+        yield_budget.step().await;
+    }
+    for (request @ (_, id, argument), acks) in postponed {
+        let mut result = Err(ErrorCode::NotLeaderOrFollower);
+        if let Some((partition, _)) = owner.shard.partition_or_source(id) {
+            partition.wait_visible(acks).await;
+            result = query(&partition, argument);
+        }
+        found.push((request, result));
+        yield_budget.step().await;
+    }
+    found
 }
 
 /// Detects duplicate partitions in a request.

@@ -167,17 +167,16 @@ async fn on_leader<T, Fut>(
     context: &Rc<Context>,
     request: &IncomingRequest,
     access: PartitionAccess<'_>,
-    work: impl FnOnce(Rc<Context>, PartitionId) -> Fut + Send + 'static,
+    work: impl FnOnce(Rc<Context>, PartitionId) -> Fut + Clone + Send + 'static,
 ) -> Result<T, ErrorCode>
 where
     T: Send + 'static,
     Fut: Future<Output = Result<T, ErrorCode>> + 'static,
 {
-    let target = context.resolve(&request.session, access).map_err(|error| error.code)?;
-    let id = target.id;
-    let call = context.on_shard_cancelable(target.shard, move |leader| Box::pin(work(leader, id)));
+    let id = context.resolve(&request.session, access).map_err(|error| error.code)?.id;
+    let call = context.on_owner_cancelable(id, move |leader| Box::pin(work(leader, id)));
     match request.wait_while_connected(reactor::timeout(limits::QUERY_TIMEOUT, call)).await {
-        Ok(Ok(result)) => result.unwrap_or(Err(ErrorCode::NotLeaderOrFollower)),
+        Ok(Ok(result)) => result,
         Ok(Err(_)) | Err(_) => Err(ErrorCode::RequestTimedOut),
     }
 }

@@ -10,6 +10,7 @@ use broker_metadata::session::Session;
 use broker_metadata::view::{Access, Operation, PartitionAccess, TopicRef};
 use broker_server::transactions::markers;
 use broker_shard::PartitionId;
+use broker_shard::shard::ResolvedPartition;
 use broker_shard::transactions::{Marker, MarkerRequest, MarkerResult, Stamp, TxnProducer};
 use tracing::warn;
 use wire::kafka::ErrorCode;
@@ -62,14 +63,10 @@ pub async fn handle(
                 let code = match allowed
                     .and_then(|()| context.resolve(&Session::INTERNAL, lookup).map_err(|error| error.code))
                 {
-                    Ok(target) if reactor::now() < deadline => {
-                        let aborted = Box::pin(
-                            context.on_shard(target.shard, move |owner| abort(owner, target.id, marker)),
-                        );
-                        reactor::timeout(deadline.since(reactor::now()), aborted)
-                            .await
-                            .ok()
-                            .and_then(Result::ok)
+                    Ok(ResolvedPartition { id, .. }) if reactor::now() < deadline => {
+                        let aborted = Box::pin(context.on_owner(id, move |owner| abort(owner, id, marker)));
+                        let aborted = reactor::timeout(deadline.since(reactor::now()), aborted).await;
+                        aborted.ok().map(|result| result.err().unwrap_or(ErrorCode::None))
                     }
                     other => other.err(),
                 };
@@ -89,19 +86,21 @@ pub async fn handle(
 }
 
 /// Aborts the producer's open transaction in a partition. Writes nothing if there is none.
-async fn abort(owner: Rc<Context>, id: PartitionId, marker: Marker) -> ErrorCode {
-    let Some(partition) = owner.shard.partition(id) else { return ErrorCode::NotLeaderOrFollower };
+async fn abort(owner: Rc<Context>, id: PartitionId, marker: Marker) -> Result<(), ErrorCode> {
+    let partition = owner.shard.partition(id).ok_or(ErrorCode::NotLeaderOrFollower)?;
     let seen = partition.transaction_state(marker.producer);
-    let Some(offset) = seen.first_offset else { return ErrorCode::None };
+    let Some(offset) = seen.first_offset else { return Ok(()) };
     let mark = MarkerRequest { marker, partitions: vec![(id.topic.0, id.index, Some(seen))] };
     match markers::write(&owner, mark).await[0] {
         MarkerResult::Committed => {
             if owner.shard.log_limiter.allows() {
                 warn!(partition = %partition.log.name(), producer_id = marker.producer.id, offset, "transaction aborted by WriteTxnMarkers request");
             }
-            ErrorCode::None
+            Ok(())
         }
-        MarkerResult::Failed(code) => ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError),
-        MarkerResult::NeedsConfirmation(_) => ErrorCode::ConcurrentTransactions,
+        MarkerResult::Failed(code) => {
+            Err(ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError))
+        }
+        MarkerResult::NeedsConfirmation(_) => Err(ErrorCode::ConcurrentTransactions),
     }
 }
