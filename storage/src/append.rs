@@ -210,7 +210,7 @@ impl Log {
         match core.health {
             Health::Serving => drop(core),
             Health::Offline => return Err(StageError::Offline),
-            Health::Gone => return Err(StageError::Gone),
+            Health::Leaving | Health::Gone => return Err(StageError::Gone),
         }
         let incoming = IncomingBatch {
             bytes: append.bytes.len() as u64,

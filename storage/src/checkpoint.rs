@@ -47,7 +47,7 @@ use crate::limits::{
 use log_record::LogRecord;
 
 const MAGIC: u64 = u64::from_le_bytes(*b"CLcheckp");
-const VERSION: u32 = 4;
+const VERSION: u32 = 5;
 const HEADER_BYTES: usize = 48;
 const CRC_POSITION: usize = 12;
 const FLAG_FULL: u32 = 1;
@@ -71,10 +71,12 @@ pub(crate) struct RingSummary {
 #[derive(Archive, Serialize, Deserialize, Default, Debug)]
 pub(crate) struct Frame {
     pub(crate) logs: Vec<LogRecord>,
-    /// The ids of the logs that were deleted since the previous checkpoint.
+    /// The ids of the logs that were deleted or released since the previous checkpoint.
     pub(crate) removed: Vec<u64>,
     /// Present only in the last frame of a checkpoint.
     pub(crate) summary: Option<RingSummary>,
+    /// All of [`Snapshot::released`], in the frame with the summary.
+    pub(crate) released: BTreeMap<u64, u64>,
 }
 
 /// The state loaded from a slot: its full checkpoint with all deltas applied.
@@ -83,6 +85,8 @@ pub(crate) struct Snapshot {
     pub(crate) sequence: u64,
     pub(crate) summary: RingSummary,
     pub(crate) logs: BTreeMap<u64, LogRecord>,
+    /// By id of a [released](crate::handover) log, the sequence up to which its commit log entries are obsolete.
+    pub(crate) released: BTreeMap<u64, u64>,
     /// Whether the commit log has a commit of the summary's incarnation or a later one.
     pub(crate) ring_started: bool,
     generation: u64,
@@ -275,6 +279,7 @@ pub(crate) async fn write_full(
     reserve: Option<&Path>,
     records: impl Iterator<Item = LogRecord>,
     summary: RingSummary,
+    released: &BTreeMap<u64, u64>,
 ) -> Result<(), StorageError> {
     let (path, ..) = slots.plan(CheckpointKind::Full);
     let file = open_full(&path, reserve).await?;
@@ -293,7 +298,7 @@ pub(crate) async fn write_full(
             reactor::yield_now().await;
         }
     }
-    frame.summary = Some(summary);
+    (frame.summary, frame.released) = (Some(summary), released.clone());
     writer.write(&frame).await.map_err(failed)?;
     writer.sync().await.map_err(failed)?;
     slots.complete(writer);
@@ -481,7 +486,7 @@ fn apply(snapshot: &mut Snapshot, frame: Frame) -> bool {
         snapshot.logs.insert(log.id, log);
     }
     if let Some(summary) = frame.summary {
-        snapshot.summary = summary;
+        (snapshot.summary, snapshot.released) = (summary, frame.released);
     }
     true
 }
@@ -528,7 +533,7 @@ mod tests {
             let mut slots = CheckpointSlots::new(&path, None);
             for reclaimed in 1..=2 {
                 let summary = RingSummary { reclaimed, ..RingSummary::default() };
-                write_full(&mut slots, None, std::iter::empty(), summary).await.unwrap();
+                write_full(&mut slots, None, std::iter::empty(), summary, &BTreeMap::new()).await.unwrap();
             }
             let (loaded, bytes) = load_with_bytes(&path).await.unwrap().unwrap();
             assert_eq!(loaded.summary.reclaimed, 2);

@@ -14,7 +14,7 @@
 //! 5. Reuse ring files.
 //! 6. For a compacted log, wait until the header of a durable commit names (*advertises*) this checkpoint.
 //!    From then on, recovery refuses to fall back to an older one.
-//! 7. Unlink deleted segments.
+//! 7. Unlink deleted segments, and the [handover files](crate::handover) that no shard needs any more.
 //!
 //! The per-log work of the first step is in [`drain`](crate::writeback::drain), and the file format is in
 //! [`checkpoint`](crate::checkpoint). The [crate documentation](crate#terms) defines the other terms.
@@ -89,6 +89,7 @@ async fn try_checkpoint(inner: &Rc<StoreInner>, goal: CheckpointGoal) -> Result<
         }
     };
     let number = inner.checkpoint_progress.begin();
+    let handover_needs = inner.handovers.needs.borrow().len();
     let cells = Rc::new(dirty_logs(inner).await);
     let shared = Rc::clone(inner);
     // If a log cannot be written back, its commits are not reclaimed. The checkpoint still proceeds, to
@@ -117,9 +118,12 @@ async fn try_checkpoint(inner: &Rc<StoreInner>, goal: CheckpointGoal) -> Result<
     }
     let mut yield_budget = YieldBudget::every(LOGS_PER_STEP);
     for cell in cells.iter() {
-        aborted_file::write_due(inner, cell).await;
+        if let Some(_files) = inner.use_files(cell) {
+            aborted_file::write_due(inner, cell).await;
+        }
         yield_budget.step().await;
     }
+    let covered_needs = inner.handovers.covered_needs(handover_needs);
     if let Err(error) = sync_dirs(inner).await {
         // Without a file descriptor no sync was attempted, so a retry is safe.
         if error.is_out_of_descriptors() {
@@ -133,6 +137,10 @@ async fn try_checkpoint(inner: &Rc<StoreInner>, goal: CheckpointGoal) -> Result<
     inner.counters.checkpoints.add(1);
     let cleaned = clean_up(inner, &cells).await;
     drop_incrementally(Rc::unwrap_or_clone(cells)).await;
+    // Without the handover files, recovery must not fall back to an older checkpoint.
+    if covered_needs.contains(&true) && inner.commit.advertise_checkpoint().await? {
+        inner.handovers.end_needs(covered_needs).await;
+    }
     drained.and(cleaned)
 }
 
@@ -158,6 +166,7 @@ async fn clean_up(inner: &Rc<StoreInner>, cells: &[Rc<LogCell>]) -> Result<(), S
     let mut yield_budget = YieldBudget::every(LOGS_PER_STEP);
     for cell in cells {
         yield_budget.step().await;
+        let Some(_files) = inner.use_files(cell) else { continue };
         // A file that cannot be removed only wastes space. A later checkpoint retries.
         if let Err(error) = unlink_deleted_segments(inner, cell, &mut unlinks).await {
             tracing::warn!(%error, "failed to delete an old segment; will retry");
@@ -199,7 +208,9 @@ async fn write_with_reserve(
     reclaim_to: u64,
 ) -> Result<(), StorageError> {
     let _files = inner.checkpoint_files.acquire(1).await;
-    let removed = std::mem::take(&mut *inner.removed.borrow_mut());
+    let mut removed = std::mem::take(&mut *inner.removed.borrow_mut());
+    // A released log may be back, and the previous checkpoint may already have its new record.
+    removed.retain(|id| !inner.logs.borrow().contains_key(id));
     let slot = inner.slots.borrow().next_slot();
     let is_full_checkpoint = inner.slots.borrow().next_kind() == CheckpointKind::Full;
     // The file of the most recent attempt, or `None` if that was a delta in the current slot.
@@ -384,7 +395,8 @@ async fn write(
     // Stop before the oldest commit that is still needed, but never move backwards.
     let reclaimed = reclaim_to.min(oldest_needed.saturating_sub(1)).max(inner.summary.get().reclaimed);
     let summary = RingSummary { reclaimed, ..inner.summary.get() };
-    frame.summary = Some(summary);
+    (frame.summary, frame.released) = (Some(summary), inner.handovers.released.borrow().clone());
+    frame.released.retain(|_, obsolete_to| *obsolete_to > reclaimed);
     writer.write(&frame).await.map_err(StorageError::io("write", &path))?;
     writer.sync().await.map_err(StorageError::io("sync", &path))?;
     drop_incrementally(all).await;
@@ -392,6 +404,7 @@ async fn write(
     new_segments.set(new_segments.get() - covered_segments);
     assert!(reclaim_to <= inner.commit.durable_sequence(), "cannot reclaim commits that are not durable");
     inner.summary.set(summary);
+    inner.handovers.released.borrow_mut().retain(|_, obsolete_to| *obsolete_to > reclaimed);
     inner.commit.reclaim(sequence, reclaimed);
     Ok(())
 }
@@ -472,7 +485,9 @@ async fn unlink_deleted_segments(
         return Ok(());
     }
     let (mut unlinked, mut any_existed, mut result) = (0, false, Ok(()));
-    while unlinked < pending.len() && unlinks.remaining > 0 && inner.check_not_closing().is_ok() {
+    let is_interrupted =
+        || inner.check_not_closing().is_err() || cell.core.borrow().health == Health::Leaving;
+    while unlinked < pending.len() && unlinks.remaining > 0 && !is_interrupted() {
         let segment_id = pending[unlinked];
         assert!(cell.core.borrow().segment(segment_id).is_none(), "segment id was reused");
         inner.cold.evict(cell.id, segment_id);
@@ -485,7 +500,7 @@ async fn unlink_deleted_segments(
     }
     // The unlinks must be durable before a checkpoint drops these segments.
     if any_existed {
-        inner.unsynced_dirs.borrow_mut().insert(dir.into());
+        inner.add_unsynced_dir(cell, &dir);
     } else if unlinked > 0 {
         // The files never existed, or a killed process already removed them. The directory may not exist
         // either, and writeback assumes that every entry in `unsynced_dirs` exists, so sync it here.

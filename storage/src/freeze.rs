@@ -8,7 +8,7 @@
 //!
 //! The snapshots of several stores are consistent if all stores [pause](FrozenStore::pause) before the first
 //! snapshot and none resumes before the last. No snapshot then contains an effect whose cause is missing from
-//! another.
+//! another. No log may [move](crate::handover) between them from the first freeze to the last snapshot.
 
 use std::ops::Bound;
 use std::path::PathBuf;
@@ -44,7 +44,10 @@ pub struct RingFileExtent {
 
 impl FrozenStore {
     pub(crate) async fn new(inner: &Rc<StoreInner>) -> Result<Self, StorageError> {
-        Ok(Self { _lock: lock_maintenance(inner).await?, inner: Rc::clone(inner) })
+        let lock = lock_maintenance(inner).await?;
+        // A backup has no handover files.
+        crate::maintenance::settle_handovers(inner).await?;
+        Ok(Self { _lock: lock, inner: Rc::clone(inner) })
     }
 
     /// Makes appends wait until [`Self::resume`] is called.

@@ -11,7 +11,8 @@
 //! `writeback` (segment files) and `read::reader` (reads from files).
 //!
 //! The write order that makes a crash safe is documented in the modules that enforce it: `commit_log`,
-//! `writeback`, `writeback::drain`, `checkpointer`, `recovery`, `truncate`, `compaction` and `deletion`.
+//! `writeback`, `writeback::drain`, `checkpointer`, `recovery`, `truncate`, `compaction`, `deletion` and
+//! `handover`.
 //!
 //! # Terms
 //!
@@ -79,6 +80,8 @@
 //! * **Claim**: space or inodes that pending work will need, and that therefore no longer count as free (see
 //!   [`DiskClaims`]).
 //! * **Maintenance lock**: the per-shard lock that serializes writeback, checkpoints and deletion.
+//! * **Handover file**: holds the logs that one shard has **released**, until the checkpoints of that shard and
+//!   of the ones that **adopt** them reflect the move.
 //! * **Catalog**: the logs that exist according to the metadata log ([`Catalog`]).
 #![forbid(unsafe_code)]
 
@@ -102,6 +105,8 @@ mod flagged;
 mod format;
 mod forwarding_space;
 mod freeze;
+mod handover;
+mod handover_file;
 mod hold;
 mod incremental_free;
 pub mod limits;
@@ -145,6 +150,8 @@ pub use disks::{Disk, DiskStatus, Disks, RebalanceReport, inspect_disks, prepare
 pub use error::{ReadError, StageError, StorageError, is_data_loss};
 pub use format::{FORMAT_VERSION, explain_incompatible_format};
 pub use freeze::{FrozenStore, RingFileExtent};
+pub use handover::startup::LogExchange;
+pub use handover::{HandoverError, ReleaseGuard, ReleasedLog};
 pub use log_state::cleaner_state::{CleaningStatus, NeededOffsets};
 pub use log_state::leader_epochs::EpochEnd;
 pub use log_state::live_records::{LiveRecords, LiveWord};

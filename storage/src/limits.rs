@@ -523,6 +523,13 @@ pub const KEY_MAP_BITMAP_DIVISOR: usize = 32;
 pub const KEY_MAP_CLEAR_STEP_BYTES: usize = 64 << 10;
 /// Number of chunks dropped from the tail cache between yields.
 pub const CHUNKS_DROPPED_PER_STEP: usize = 2048;
+/// Size to which a handover file is filled with zeros in advance. Syncing a release that fits changes no metadata.
+pub const HANDOVER_PREALLOCATED_BYTES: usize = 64 << 10;
+/// Unsynced bytes above which a release writes its logs back first, instead of putting those bytes in the
+/// handover file.
+pub const HANDOVER_TAIL_BYTES_MAX: Knob = Knob::new("HANDOVER_TAIL_BYTES_MAX", 8 << 20, 4096..200_000);
+/// Fraction of the producer state budget that must remain free after a shard has adopted logs.
+pub const HANDOVER_PRODUCER_HEADROOM_DIVISOR: usize = 4;
 
 // Relationships between these limits that the code relies on.
 const _: () = {

@@ -116,7 +116,7 @@ impl Log {
         crate::log_state::notifier::prune_watchers(&self.cell).await;
     }
 
-    /// Returns whether the log was deleted or its store was closed.
+    /// Returns whether the log was deleted or released, or its store was closed.
     pub fn is_gone(&self) -> bool {
         self.cell.core.borrow().health == Health::Gone
     }

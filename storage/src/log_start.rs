@@ -40,7 +40,9 @@ impl Log {
         let use_commit_log = self.store.commit.has_space_for_internal()?;
         let (entry, before, start) = {
             let core = self.cell.core.borrow();
-            Self::check_not_gone(core.health)?;
+            if core.health != Health::Offline {
+                self.check_alive(core.health)?;
+            }
             let Some(before) = decide(&core) else {
                 return Ok(StartAdvanced { start: core.start, deleted_bytes: 0 });
             };

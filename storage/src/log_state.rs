@@ -11,6 +11,7 @@ pub(crate) mod flagged;
 pub(crate) mod index_budget;
 pub(crate) mod leader_epochs;
 pub(crate) mod live_records;
+mod moves;
 pub(crate) mod notifier;
 pub(crate) mod offset_index;
 pub(crate) mod open_indexes;
@@ -54,6 +55,7 @@ use watch::Watcher;
 pub(crate) struct LogCell {
     pub(crate) id: LogId,
     pub(crate) core: RefCell<LogCore>,
+    pub(crate) moves: moves::MoveState,
     /// Notified when the readable range or the log start offset advances, or the log is deleted.
     watchers: Cell<Watchers>,
     /// Whether the readable range has grown since the watchers were last notified.
@@ -85,7 +87,9 @@ pub(crate) enum Health {
     Serving,
     /// The log's files have failed.
     Offline,
-    /// The log was deleted, or the store was closed.
+    /// The log is being [released](crate::handover). It can be read, but neither it nor its files may change.
+    Leaving,
+    /// The log was deleted or released, or the store was closed.
     Gone,
 }
 
@@ -166,6 +170,8 @@ pub(crate) struct LogCore {
     /// How many leading entries of `pending_deletion` are in the log's last checkpoint record.
     pub(crate) checkpointed_deletions: usize,
     pub(crate) cleaner: Option<Box<CleanerState>>,
+    /// How often the log has been released by a shard.
+    pub(crate) move_count: u32,
 }
 
 /// The byte position and offsets assigned to a batch.
@@ -195,6 +201,7 @@ impl LogCell {
         Rc::new(Self {
             id,
             core: RefCell::new(core),
+            moves: moves::MoveState::default(),
             watchers: Cell::default(),
             grown: Cell::new(false),
             last_retained_sequence: Cell::new(0),
@@ -299,6 +306,7 @@ impl LogCore {
             pending_deletion: Vec::new(),
             checkpointed_deletions: 0,
             cleaner: None,
+            move_count: 0,
         }
     }
 
@@ -738,13 +746,4 @@ impl LogCore {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn idle_log_uses_less_than_one_kib() {
-        let heap = size_of::<Segment>() + "topic-of-usual-length-17".len() + size_of::<LogConfig>();
-        let total = size_of::<LogCell>() + 16 + heap;
-        assert!(total < 1024, "{total} bytes");
-    }
-}
+mod tests;

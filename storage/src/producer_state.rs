@@ -32,6 +32,7 @@
 
 mod active;
 mod budget;
+mod clients;
 mod content;
 mod expiry;
 mod producer;
@@ -52,6 +53,7 @@ use crate::types::{Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 
 pub use active::ActiveProducer;
 pub use budget::ProducerBudget;
+pub(crate) use clients::ProducerClients;
 pub use content::ContentCrc;
 pub use expiry::ProducerExpiry;
 pub use producer::BATCHES_RETAINED;

@@ -1,9 +1,10 @@
-//! Recovers a shard's state from its checkpoint, its commit log and the salvage files of failed logs.
+//! Recovers a shard's state from its checkpoint, its commit log, the salvage files of failed logs, and the
+//! [handover files](crate::handover) of recent moves.
 //!
 //! Nothing else is trusted. Whether the segment files match this state is checked afterwards (see
 //! [`lost_segments`](crate::lost_segments)). The steps are:
 //!
-//! 1. Load the latest complete checkpoint.
+//! 1. Load the latest complete checkpoint, without the logs that the shard has released since.
 //! 2. Scan every block of the commit log for commits (`scan`).
 //! 3. Check that the checkpoint and the commit log belong together, then rewrite and sync the checkpoint. It
 //!    may exist only in the page cache, and the following steps modify files that the previous checkpoint
@@ -65,6 +66,7 @@ use crate::data_dir::slot_files::slot_path;
 use crate::data_dir::temp_files::remove_temp_files;
 use crate::dir_listing::{DirListing, Orphans};
 use crate::error::StorageError;
+use crate::handover_file::FoundHandovers;
 use crate::limits::{
     BLOCK, CHECKPOINT_FRAME_BYTES, CHECKPOINT_RESERVE_BYTES, COMMIT_BYTES_MAX, COMMITS_IN_FLIGHT_MAX,
     RING_FILE_BYTES_MIN, RING_FILES_MAX, RING_FILES_MIN,
@@ -74,6 +76,7 @@ use crate::log_state::index_budget::IndexBudget;
 use crate::options::{Catalog, DirectIo, ShardPresence, StoreOptions};
 use crate::producer_state::ProducerBudget;
 use crate::shard_state::SyncProbe;
+use crate::shard_state::handovers::Handovers;
 use crate::shard_state::space::{Reserve, create_replacement_slot, with_reserves};
 use crate::sweep;
 use crate::types::{LogId, Lsn};
@@ -91,6 +94,7 @@ pub(crate) struct Recovered {
     pub(crate) logs: BTreeMap<LogId, Rc<LogCell>>,
     /// The logs that have a directory, but appear in neither the checkpoint nor the commit log.
     pub(crate) orphans: Orphans,
+    pub(crate) handovers: Handovers,
     /// The directories of deleted logs that remain to be removed.
     pub(crate) leftovers: Vec<String>,
     pub(crate) budget: Rc<ProducerBudget>,
@@ -144,7 +148,10 @@ pub(crate) async fn recover(
     let age_clock = AgeClock::load(&options.data_dir).await;
     prepare_dirs(&options).await?;
     let shard_dir = options.shard_dir();
-    let (snapshot, checkpoint_bytes) = load_with_bytes(&shard_dir).await?.unzip();
+    let (mut snapshot, checkpoint_bytes) = load_with_bytes(&shard_dir).await?.unzip();
+    let handovers = FoundHandovers::load(&options.data_dir).await?;
+    snapshot.iter_mut().for_each(|snapshot| handovers.apply_to(snapshot));
+    let released = snapshot.as_ref().map(|snapshot| snapshot.released.clone()).unwrap_or_default();
     let summary = snapshot.as_ref().map(|snapshot| snapshot.summary);
     let mut scan = scan_and_check(&options, catalog, snapshot.as_ref()).await?;
     let options = fit_existing_files(options, &scan.files);
@@ -152,7 +159,8 @@ pub(crate) async fn recover(
         make_checkpoint_durable(&options, loaded, &bytes).await?;
     }
     let (budget, index_memory) = budgets(&options);
-    let replay = Replay::new(catalog, Rc::clone(&budget), Rc::clone(&index_memory), age_clock.reading());
+    let mut replay = Replay::new(catalog, Rc::clone(&budget), Rc::clone(&index_memory), age_clock.reading());
+    restore_logs(&options, &mut replay, snapshot.as_ref(), &handovers).await?;
     let mut replayed = replay_all(&options, replay, snapshot.as_ref(), &mut scan, &mut report).await?;
     scan.make_durable().await?;
     report.deleted = replayed.deleted;
@@ -168,7 +176,7 @@ pub(crate) async fn recover(
     slots.set_ring_started(ring_started);
     let next_lsn = Lsn { sequence: replayed.chain.sequence + 1, entry: 0 };
     recreate_next_slot(&options, &slots, snapshot.as_ref()).await?;
-    write_checkpoint(&mut slots, &replayed.logs, next_lsn, summary, &shard_dir).await?;
+    write_checkpoint(&mut slots, &replayed.logs, next_lsn, summary, &released, &shard_dir).await?;
     let probe = probe::probe(&options, &ring).await?;
     let dirs = partition_dirs(&options, catalog)?;
     let leftovers = sweep::leftovers(&options, catalog, &dirs.not_live);
@@ -197,6 +205,7 @@ pub(crate) async fn recover(
         probe,
         logs: replayed.logs,
         orphans,
+        handovers: Handovers::new(released, handovers.latest.into_keys().collect()),
         leftovers,
         budget,
         index_memory,
@@ -209,7 +218,10 @@ pub(crate) async fn recover(
 
 /// Runs the steps of [`recover`] that only read: it follows the chain of commits, but does not replay their entries.
 pub(crate) async fn check(options: &StoreOptions, catalog: &Catalog) -> Result<(), StorageError> {
-    let loaded = load(&options.shard_dir()).await?;
+    let mut loaded = load(&options.shard_dir()).await?;
+    if let Some(snapshot) = &mut loaded {
+        FoundHandovers::load(&options.data_dir).await?.apply_to(snapshot);
+    }
     let snapshot = loaded.as_ref();
     let scan = scan_and_check(options, catalog, snapshot).await?;
     let mut records = snapshot.into_iter().flat_map(|snapshot| snapshot.logs.values());
@@ -217,7 +229,7 @@ pub(crate) async fn check(options: &StoreOptions, catalog: &Catalog) -> Result<(
         .find(|record| LogId(record.id) > catalog.issued_max)
         .map(|record| (LogId(record.id), record.name.as_str()));
     let start = Chain::new(snapshot.map_or(0, |snapshot| snapshot.summary.reclaimed));
-    let end = scan.find_end(start, |entry, _| {
+    let end = scan.find_end(start, |_, entry, _| {
         unknown = unknown.or((entry.log > catalog.issued_max).then_some((entry.log, "unknown")));
     });
     let end = end.await?;
@@ -464,28 +476,18 @@ fn check_checkpoint(
     }
 }
 
-/// Restores the logs from the checkpoint and the salvage files, then replays the chain of commits on top.
-async fn replay_all(
+/// Restores the logs from the checkpoint, the handover files and the salvage files.
+async fn restore_logs(
     options: &StoreOptions,
-    mut replay: Replay<'_>,
+    replay: &mut Replay<'_>,
     snapshot: Option<&Snapshot>,
-    scan: &mut Scan,
-    report: &mut RecoveryReport,
-) -> Result<Replayed, StorageError> {
-    let dir = scan.dir().to_path_buf();
-    let to_storage_error = |error| match error {
-        ReplayError::Corrupt(reason) => StorageError::corrupt(&dir, reason),
-        ReplayError::UnknownLog { id, name } => StorageError::UnknownLog { id, name },
-    };
+    handovers: &FoundHandovers,
+) -> Result<(), StorageError> {
     for record in snapshot.into_iter().flat_map(|snapshot| snapshot.logs.values()) {
-        replay.restore_log(record).map_err(to_storage_error)?;
-        for part in record.producer_parts() {
-            replay.restore_producers(record, part).map_err(to_storage_error)?;
-            reactor::yield_if_needed().await;
-        }
-        replay.restore_uncommitted(record).map_err(to_storage_error)?;
+        replay.restore_record(record).await.map_err(|error| error.at(&options.ring_dir()))?;
         reactor::yield_if_needed().await;
     }
+    // A salvage file matters only to a log that has a record, so it comes before those that handover files add.
     for salvaged in salvage::load_all(options).await? {
         let (log, path) = (salvaged.log, salvaged.path);
         if replay.restore_salvaged(log, salvaged.pieces) {
@@ -494,6 +496,26 @@ async fn replay_all(
             salvage::remove(options, log).await?;
         }
     }
+    for handover in handovers.latest.values() {
+        replay.restore_handover(handover).await.map_err(|error| error.at(&options.data_dir))?;
+    }
+    Ok(())
+}
+
+/// Replays the chain of commits on top of the restored logs.
+async fn replay_all(
+    options: &StoreOptions,
+    mut replay: Replay<'_>,
+    snapshot: Option<&Snapshot>,
+    scan: &mut Scan,
+    report: &mut RecoveryReport,
+) -> Result<Replayed, StorageError> {
+    let dir = scan.dir().to_path_buf();
+    let to_storage_error = |error: ReplayError| error.at(&dir);
+    let is_obsolete = |sequence: u64, log: LogId| {
+        let obsolete_to = snapshot.and_then(|snapshot| snapshot.released.get(&log.0));
+        obsolete_to.is_some_and(|to| sequence <= *to) && !is_injected(InjectedBug::ReleasedEntriesReplayed)
+    };
     let mut chain = Chain::new(snapshot.map_or(0, |snapshot| snapshot.summary.reclaimed));
     let mut spill = Spill::new(options, scan.advertised_durable);
     // The commits whose buffers are still in memory: sequence, size, and the logs that hold slices of them.
@@ -506,7 +528,9 @@ async fn replay_all(
         for (number, (entry, payload)) in found.entries.into_iter().enumerate() {
             let lsn = Lsn { sequence: found.sequence, entry: number as u32 };
             report.references += u64::from(entry.kind == EntryKind::Reference);
-            if replay.entry(lsn, &entry, payload).map_err(to_storage_error)? {
+            if !is_obsolete(found.sequence, entry.log)
+                && replay.entry(lsn, &entry, payload).map_err(to_storage_error)?
+            {
                 ids.push(entry.log);
             }
         }
@@ -516,8 +540,12 @@ async fn replay_all(
             if !std::mem::replace(&mut is_chain_checked, true) {
                 // Check the whole chain before the first spill. Segments may hold data that a corrupt commit
                 // log lacks, and a failed recovery must leave them untouched.
-                let end =
-                    scan.find_end(chain.clone(), |entry, payload| spill.preview(entry, payload)).await?;
+                let end = scan.find_end(chain.clone(), |sequence, entry, payload| {
+                    if !is_obsolete(sequence, entry.log) {
+                        spill.preview(entry, payload);
+                    }
+                });
+                let end = end.await?;
                 check_chain_complete(options, snapshot, scan, &end).await?;
             }
             spill.spill(&mut replay, found.sequence).await?;
@@ -617,6 +645,7 @@ async fn write_checkpoint(
     logs: &BTreeMap<LogId, Rc<LogCell>>,
     lsn: Lsn,
     summary: RingSummary,
+    released: &BTreeMap<u64, u64>,
     shard_dir: &Path,
 ) -> Result<(), StorageError> {
     let records = || {
@@ -632,6 +661,6 @@ async fn write_checkpoint(
             )
         })
     };
-    let write = async |reserve: Option<&Path>| write_full(slots, reserve, records(), summary).await;
+    let write = async |reserve: Option<&Path>| write_full(slots, reserve, records(), summary, released).await;
     with_reserves(shard_dir, &Reserve::ALL, write).await
 }

@@ -20,6 +20,9 @@
 //! next start sees that resharding is unfinished and repeats it, whatever its shard count. Shard directories
 //! at or above the count in `shards` are leftovers: a start never reads them, and removes them first.
 //!
+//! [Handover files](crate::handover) do not depend on the layout. They stay, and a log that only such a file has
+//! is claimed when the stores open.
+//!
 //! Every step that can run out of disk space comes before step 2, so that on failure the directory can still
 //! be used with its current shard count. The checkpoint files are therefore preallocated up front.
 
@@ -34,6 +37,7 @@ use crate::data_dir::shard_removal::shard_number;
 use crate::data_dir::slot_files::slot_path;
 use crate::data_dir::{DataDir, Layout};
 use crate::error::StorageError;
+use crate::handover_file;
 use crate::limits::{CHECKPOINT_FRAME_BYTES, CHECKPOINT_HEADROOM_DIVISOR, CHECKPOINT_RESERVE_BYTES};
 use crate::options::{Catalog, ShardPresence, StoreOptions};
 use crate::recovery;
@@ -59,6 +63,7 @@ pub async fn begin_reshard(
     shards: u32,
     shard_of: impl Fn(LogId) -> u32,
 ) -> Result<(), StorageError> {
+    handover_file::make_durable(dir.path()).await?;
     let layout = dir.layout().await?;
     let old_count = match layout {
         Layout::New => return Ok(()),
@@ -155,6 +160,7 @@ pub async fn reshard(
     shards: u32,
     shard_of: impl Fn(LogId) -> u32,
 ) -> Result<usize, StorageError> {
+    handover_file::make_durable(dir.path()).await?;
     let Some(old_count) = prepare_reshard(dir, options, catalog, shards, &shard_of).await? else {
         return Ok(0);
     };
@@ -336,8 +342,9 @@ pub(crate) async fn rewrite(
         let chosen = ids.iter().filter_map(|id| records.get(id).cloned());
         chosen.flat_map(|record| record.split(CHECKPOINT_FRAME_BYTES.count()))
     };
-    let write =
-        async |reserve: Option<&Path>| write_full(&mut slots, reserve, chosen(), snapshot.summary).await;
+    let write = async |reserve: Option<&Path>| {
+        write_full(&mut slots, reserve, chosen(), snapshot.summary, &snapshot.released).await
+    };
     with_reserves(&dir, &Reserve::ALL, write).await?;
     let read = load(&dir).await?;
     *snapshot = read

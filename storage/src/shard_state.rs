@@ -8,6 +8,7 @@ pub(crate) mod checkpoint_progress;
 pub(crate) mod cleaner;
 pub(crate) mod cold_segments;
 pub(crate) mod handle;
+pub(crate) mod handovers;
 mod holes;
 pub(crate) mod memory_logs;
 pub(crate) mod metrics;
@@ -45,6 +46,7 @@ use crate::types::LogId;
 use checkpoint_progress::CheckpointProgress;
 use cleaner::Cleaner;
 use cold_segments::ColdSegments;
+use handovers::Handovers;
 use memory_logs::MemoryLogs;
 use metrics::Counters;
 use removals::Removals;
@@ -71,7 +73,8 @@ pub(crate) struct StoreInner {
     pub(crate) orphans: Orphans,
     /// The most recently used log configuration, kept for deduplication.
     pub(crate) last_config: RefCell<Rc<LogConfig>>,
-    /// Deleted logs that are still in the last checkpoint.
+    pub(crate) handovers: Handovers,
+    /// Deleted or released logs that are still in the last checkpoint.
     pub(crate) removed: RefCell<Vec<LogId>>,
     /// Deleted logs whose directory concurrent writeback may have recreated.
     pub(crate) recreated_dirs: RefCell<BTreeSet<LogId>>,

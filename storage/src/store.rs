@@ -174,6 +174,7 @@ impl Store {
             removals: Removals::default(),
             dirty_logs: RefCell::default(),
             orphans: recovered.orphans,
+            handovers: recovered.handovers,
             last_config: RefCell::default(),
             removed: RefCell::default(),
             recreated_dirs: RefCell::default(),
@@ -227,6 +228,7 @@ impl Store {
     /// * [`StorageError::Gone`] if the store is closed.
     /// * [`StorageError::Corrupt`] if the log has segments that are unknown to both the checkpoint and the
     ///   commit log.
+    /// * [`StorageError::ForeignDirectory`] if the log is known to be on another shard.
     pub fn create_log(&self, spec: LogSpec) -> Result<Log, StorageError> {
         let inner = self.inner();
         if inner.is_closed() {
@@ -238,6 +240,10 @@ impl Store {
             let dir = inner.log_dir(spec.id, &spec.name);
             let reason = "it has segments that are unknown to both the checkpoint and the commit log";
             return Err(StorageError::corrupt(dir, reason));
+        }
+        if inner.handovers.elsewhere.borrow().contains(&spec.id) && !logs.contains_key(&spec.id) {
+            let reason = "another shard has not handed over its log";
+            return Err(StorageError::foreign_dir(inner.log_dir(spec.id, &spec.name), reason));
         }
         let cell = logs.entry(spec.id).or_insert_with(|| {
             let (budget, index_memory) = (Rc::clone(&inner.budget), Rc::clone(&inner.index_memory));
@@ -323,7 +329,10 @@ impl Store {
     /// Returns whether the store has neither a log nor files with this id, so that [`Self::create_log`] would
     /// create an empty one.
     pub fn is_unused(&self, id: LogId) -> bool {
-        !self.inner().logs.borrow().contains_key(&id) && !self.inner().orphans.contains(id)
+        let inner = self.inner();
+        !inner.logs.borrow().contains_key(&id)
+            && !inner.orphans.contains(id)
+            && !inner.handovers.elsewhere.borrow().contains(&id)
     }
 
     /// Returns the ids of all logs.
@@ -334,6 +343,7 @@ impl Store {
     /// Takes a log out of service immediately. Its deletion must already be durable in the metadata log. The
     /// caller removes its files later, through the returned value. Returns `None` if there is no such log.
     pub fn detach_log(&self, id: LogId) -> Option<DetachedLog> {
+        self.inner().handovers.elsewhere.borrow_mut().remove(&id);
         crate::deletion::detach(self.inner(), id)
     }
 
@@ -546,7 +556,7 @@ impl Store {
             let cells: Vec<Rc<LogCell>> = inner.logs.borrow().values().cloned().collect();
             for cell in &cells {
                 let health = &mut cell.core.borrow_mut().health;
-                if *health == Health::Serving {
+                if matches!(*health, Health::Serving | Health::Leaving) {
                     *health = Health::Gone;
                 }
             }

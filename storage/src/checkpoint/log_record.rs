@@ -222,6 +222,25 @@ impl LogRecord {
         SplitRecord { index_snapshot, ..SplitRecord::new(records, core.producers.parts(core.end, max_bytes)) }
     }
 
+    /// Captures the full state with which another shard continues the log, except for producers. The shard's own
+    /// checkpoints continue as if this had not been called.
+    pub(crate) fn capture_for_move(id: LogId, core: &mut LogCore) -> Self {
+        let before = (core.checkpointed_below, core.checkpointed_deletions);
+        let entries: Vec<_> =
+            core.segments.iter().filter_map(|segment| Some(segment.indexes.as_ref()?.checkpointed)).collect();
+        let mut record = Self::capture(id, core, Lsn::default(), RecordScope::Full);
+        record.extras.get_or_insert_default().move_count += 1;
+        (core.checkpointed_below, core.checkpointed_deletions) = before;
+        let indexes = core.segments.iter_mut().filter_map(|segment| segment.indexes.as_mut());
+        indexes.zip(entries).for_each(|(indexes, entries)| indexes.checkpointed = entries);
+        record
+    }
+
+    /// Returns how often the log has been released by a shard.
+    pub(crate) fn move_count(&self) -> u32 {
+        self.extras.as_ref().map_or(0, |extras| extras.move_count)
+    }
+
     /// Returns whether the segments and their indexes are small enough not to be split.
     fn fits(&self, max_bytes: usize) -> bool {
         self.segments.iter().map(SegmentRecord::size_hint).sum::<usize>() <= 2 * max_bytes

@@ -297,6 +297,11 @@ impl CommitLog {
         logs.get(&cell.id).cloned()
     }
 
+    /// Drops the bypass state of a log that was released, and may come back.
+    pub(crate) fn remove_bypass_log(&self, id: LogId) {
+        self.inner.bypass.logs.borrow_mut().remove(&id);
+    }
+
     /// Drops the bypass state of logs that were deleted, or have not been in a group for a while.
     pub(crate) fn expire_bypass_logs(&self) {
         self.inner.bypass.logs.borrow_mut().retain(|_, log| {

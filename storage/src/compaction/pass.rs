@@ -53,7 +53,7 @@ impl Pass {
     /// eligible is finalized.
     pub(super) fn plan(log: &Log) -> Option<Pass> {
         let mut core = log.cell.core.borrow_mut();
-        let due = eligibility::evaluate(&core, &log.store)?;
+        let due = eligibility::evaluate(&core, &log.store).filter(|_| !log.cell.moves.is_prepared.get())?;
         let count = due.segments.min(core.first_unfinalized());
         let (end, cleaned) = (core.segments[count].id.offset(), core.cleaned_up_to());
         let runs = core.live_records().map(|live| sparse::runs(&core, live, count, log.store.no_space()));
@@ -89,6 +89,7 @@ impl Pass {
     /// already replaced stay replaced.
     pub(super) async fn run(self) -> Result<(), StorageError> {
         let start = self.log().start_offset();
+        let _files = self.log().store.use_files(&self.log().cell).ok_or(StorageError::Gone)?;
         let result = self.clean().await;
         // An I/O error on files that were deleted during the pass is not a failure.
         let is_aborted = self.throttle.check_valid().is_err() || self.log().start_offset() != start;
@@ -319,7 +320,7 @@ impl Pass {
             inherit_timestamps(&mut new, group.inputs.iter().filter_map(|old| core.segment(old.id)));
             core.replace_segments(new);
         }
-        inner.unsynced_dirs.borrow_mut().insert(dir.clone().into());
+        inner.add_unsynced_dir(cell, &dir);
         inner.checkpoint_progress.require_checkpoint();
         inner.schedule_deletion(cell);
         if is_injected(InjectedBug::UnlinkBeforeCheckpoint) {

@@ -52,6 +52,7 @@ impl Throttle {
         if is_enabled
             && inner.cleaner.has_config_lease()
             && is_serving
+            && !self.log.cell.moves.is_prepared.get()
             && core.active().id.generation == self.planned_generation
         {
             inner.check_not_closing()

@@ -14,8 +14,18 @@ const TEMP_SUFFIX: &str = ".new";
 const BACKUP_SUFFIX: &str = ".old";
 
 /// The names of the files that are written this way. An entry that ends in a dash is a prefix.
-const KNOWN_NAMES: [&str; 9] =
-    ["format", "shards", "topics-apart", "clock", "id", "owner", "ring-", "salvage-", "checkpoint-"];
+const KNOWN_NAMES: [&str; 10] = [
+    "format",
+    "shards",
+    "topics-apart",
+    "clock",
+    "id",
+    "owner",
+    "ring-",
+    "salvage-",
+    "checkpoint-",
+    "handover-",
+];
 
 /// Returns the temporary path for `path`.
 pub(crate) fn temp_path(path: &Path) -> PathBuf {

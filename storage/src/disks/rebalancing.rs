@@ -26,6 +26,7 @@ use crate::data_dir::label::{Label, LabelState};
 use crate::data_dir::{DataDir, read_format};
 use crate::deletion::remove_dir;
 use crate::error::StorageError;
+use crate::handover::startup::absorb_files;
 use crate::limits::{BLOCK, REBALANCE_CONCURRENCY};
 use crate::options::{Catalog, ShardPresence, StoreOptions};
 use crate::resharding::{drain_shard, reshard, rewrite};
@@ -169,6 +170,7 @@ impl DrainedDisk {
         let presence = if list.members.contains(&id) { options.presence } else { ShardPresence::MayBeNew };
         let options = first_shard(options, dir.path(), presence);
         reshard(&dir, &options, catalog, 1, |_| 0).await?;
+        absorb_files(&options, catalog).await?;
         let snapshot = drain_shard(options.clone(), catalog).await?;
         Ok(Self { id, dir, options, snapshot })
     }

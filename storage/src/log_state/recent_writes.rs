@@ -22,7 +22,7 @@ pub(crate) struct RecentWrites {
 impl RecentWrites {
     /// Records a buffered write that starts at `position`.
     pub(crate) fn record(&mut self, position: u64, now: Instant) {
-        let elapsed = period(now) - self.period;
+        let elapsed = period(now).saturating_sub(self.period);
         if elapsed > 0 {
             let from = self.current_from.max(narrow(position));
             self.previous_from = if elapsed == 1 { self.current_from } else { from };
@@ -38,7 +38,7 @@ impl RecentWrites {
 
     /// Returns the position from which every byte of the segment was either written recently or is only in memory.
     pub(crate) fn start(self, now: Instant) -> Option<u64> {
-        match period(now) - self.period {
+        match period(now).saturating_sub(self.period) {
             0 => Some(self.previous_from.into()),
             1 => Some(self.current_from.into()),
             _ => None,

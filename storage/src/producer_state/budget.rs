@@ -13,7 +13,10 @@ use reactor::Instant;
 use reactor::resource::{ClientKey, ClientUsage};
 
 use super::table::{ProducerTable, SLOT_BYTES};
-use crate::limits::{PRODUCER_BYTES_MAX, PRODUCER_LOW_MEMORY_DIVISOR, PRODUCER_LOW_USAGE_DIVISOR};
+use crate::limits::{
+    HANDOVER_PRODUCER_HEADROOM_DIVISOR, PRODUCER_BYTES_MAX, PRODUCER_LOW_MEMORY_DIVISOR,
+    PRODUCER_LOW_USAGE_DIVISOR,
+};
 
 /// How much of the memory a client holds, which determines how soon a shortage affects it.
 ///
@@ -128,6 +131,12 @@ impl ProducerBudget {
     /// Returns the number of producers that expired before `producer.id.expiration.ms`.
     pub(crate) fn expired_early(&self) -> u64 {
         self.expired_early.total.get()
+    }
+
+    /// Returns whether another shard's state of `bytes` fits, without causing new producers to be rejected.
+    pub(crate) fn has_room_for(&self, bytes: usize) -> bool {
+        let limit = self.limit_bytes();
+        self.used_bytes() + bytes <= limit - limit / HANDOVER_PRODUCER_HEADROOM_DIVISOR
     }
 
     /// Returns whether this client may add another producer.

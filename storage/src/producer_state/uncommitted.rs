@@ -102,6 +102,11 @@ impl UncommittedBatches {
         self.batches.len() >= UNCOMMITTED_BATCHES_MAX.count()
     }
 
+    /// Returns the client of each batch, oldest first.
+    pub(super) fn clients(&self) -> impl Iterator<Item = ClientKey> {
+        self.batches.iter().map(|(batch, ..)| batch.client)
+    }
+
     pub(super) fn into_batches(self) -> VecDeque<UncommittedBatch> {
         self.batches
     }

@@ -18,6 +18,7 @@ use crate::data_dir::age_clock::AgeClock;
 use crate::dir_listing::Orphans;
 use crate::options::StoreOptions;
 use crate::shard_state::SyncProbe;
+use crate::shard_state::handovers::Handovers;
 
 /// Returns the state for [`Store::offline`](crate::Store::offline).
 pub(crate) async fn empty(clock_dir: &Path) -> Recovered {
@@ -42,6 +43,7 @@ pub(crate) async fn empty(clock_dir: &Path) -> Recovered {
         probe: SyncProbe { method, latency: Duration::ZERO },
         logs: BTreeMap::new(),
         orphans: Orphans::default(),
+        handovers: Handovers::new(BTreeMap::new(), Vec::new()),
         leftovers: Vec::new(),
         budget,
         index_memory,

@@ -6,9 +6,11 @@
 //! offsets, indexes, producers, epochs and the log start offset is applied only if its [`Lsn`] shows that the
 //! log's checkpoint record does not include it.
 
+mod handed_over;
 mod unwritten;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::path::Path;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -20,6 +22,7 @@ use crate::commit_log::format::{Entry, EntryKind};
 use crate::commit_log::reference::Reference;
 use crate::corrupt::Corrupt;
 use crate::data_dir::age_clock::ClockReading;
+use crate::error::StorageError;
 use crate::log_state::index_budget::IndexBudget;
 use crate::log_state::segment::Segment;
 use crate::log_state::tail::{Chunk, Edges, LogPosition};
@@ -30,6 +33,7 @@ use crate::producer_state::{ProducerBatch, ProducerBudget};
 use crate::types::{LeaderEpoch, LogId, Lsn, Offset, SegmentId, Timestamp};
 use crate::writeback::salvage::Piece;
 use crate::writeback::salvage::SALVAGED_SEQUENCE;
+pub(crate) use handed_over::restore_released;
 pub(super) use unwritten::{SegmentRun, UnwrittenData};
 
 /// The reason why replay failed. The caller adds the path.
@@ -37,6 +41,16 @@ pub(super) use unwritten::{SegmentRun, UnwrittenData};
 pub(crate) enum ReplayError {
     Corrupt(String),
     UnknownLog { id: LogId, name: String },
+}
+
+impl ReplayError {
+    /// Converts the error, for data in the directory `dir`.
+    pub(crate) fn at(self, dir: &Path) -> StorageError {
+        match self {
+            Self::Corrupt(reason) => StorageError::corrupt(dir, reason),
+            Self::UnknownLog { id, name } => StorageError::UnknownLog { id, name },
+        }
+    }
 }
 
 /// A log that is being rebuilt.
@@ -57,6 +71,8 @@ struct RecoveringLog {
     no_spill: bool,
     /// The bytes that stayed in memory when commit buffers were last released.
     retained_bytes: u64,
+    /// Whether the shard has a checkpoint record or an entry of the log, and not only a handover file.
+    is_ours: bool,
 }
 
 /// The state of a shard's replay.
@@ -96,23 +112,6 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    /// Restores one part of a log's producer snapshot.
-    pub(crate) fn restore_producers(&mut self, record: &LogRecord, part: &[u8]) -> Result<(), ReplayError> {
-        let Some(log) = self.logs.get_mut(&LogId(record.id)) else { return Ok(()) };
-        log.core.producers.restore_part(part, log.core.end).map_err(|error| corrupt_record(record, &error))
-    }
-
-    /// Restores a log's uncommitted batches. Must be called after [`Self::restore_producers`].
-    pub(crate) fn restore_uncommitted(&mut self, record: &LogRecord) -> Result<(), ReplayError> {
-        let Some((log, extras)) = self.logs.get_mut(&LogId(record.id)).zip(record.extras.as_ref()) else {
-            return Ok(());
-        };
-        log.core
-            .producers
-            .restore_uncommitted(&extras.uncommitted, log.core.end)
-            .map_err(|error| corrupt_record(record, &error))
-    }
-
     /// Thins the indexes to fit their budget. It may be smaller than when they were written.
     fn thin_indexes(&mut self) {
         while self.index_memory.is_low() && self.index_memory.widen() {
@@ -134,22 +133,20 @@ impl<'a> Replay<'a> {
         Ok(None)
     }
 
-    /// Restores the salvaged bytes of a log, before any entry is replayed. Returns `false` if the log was
-    /// deleted.
+    /// Restores the salvaged bytes of a log, before any entry is replayed. Returns `false` if they are not needed.
     ///
-    /// The checkpoint record already accounts for these bytes. If the log has no record, they are still in
-    /// the commit log.
+    /// The checkpoint record already accounts for these bytes. A log without a record was deleted or released, or
+    /// still has them in the commit log or a handover file.
     pub(crate) fn restore_salvaged(&mut self, id: LogId, pieces: Vec<Piece>) -> bool {
-        if let Some(log) = self.logs.get_mut(&id) {
-            for piece in pieces {
-                log.fill_gaps(piece.at, &piece.bytes, SALVAGED_SEQUENCE);
-            }
-            // This log's files have failed before.
-            log.no_spill = true;
-            log.core.salvage = Salvage::Restored;
-            log.core.changed = true;
+        let Some(log) = self.logs.get_mut(&id) else { return false };
+        for piece in pieces {
+            log.fill_gaps(piece.at, &piece.bytes, SALVAGED_SEQUENCE);
         }
-        self.catalog.live.contains(id)
+        // This log's files have failed before.
+        log.no_spill = true;
+        log.core.salvage = Salvage::Restored;
+        log.core.changed = true;
+        true
     }
 
     /// Replays one entry. Returns whether a log now holds its payload.
@@ -165,6 +162,7 @@ impl<'a> Replay<'a> {
             self.logs.insert(entry.log, RecoveringLog::new(core, Lsn::default()));
         }
         let Some(log) = self.logs.get_mut(&entry.log) else { return Ok(false) };
+        log.is_ours = true;
         let corrupt = |reason| {
             let at = format!("commit {}, entry {}, log {}", lsn.sequence, lsn.entry, entry.log);
             ReplayError::Corrupt(format!("{at}: {reason}"))
@@ -192,7 +190,7 @@ impl<'a> Replay<'a> {
             let core = log.finish().map_err(|reason| ReplayError::Corrupt(format!("log {id}: {reason}")))?;
             Ok((id, core))
         };
-        self.logs.into_iter().map(finish).collect()
+        self.logs.into_iter().filter(|(_, log)| log.is_ours).map(finish).collect()
     }
 }
 
@@ -212,6 +210,7 @@ impl RecoveringLog {
             spilled: synced_end,
             no_spill: false,
             retained_bytes: 0,
+            is_ours: true,
         }
     }
 

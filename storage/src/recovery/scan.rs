@@ -224,15 +224,16 @@ impl Scan {
         Ok(Some(found))
     }
 
-    /// Returns the end of the chain. This reads all remaining commits, and passes their entries to `visit`.
+    /// Returns the end of the chain. This reads all remaining commits, and passes each entry to `visit`, with the
+    /// sequence of its commit.
     pub(crate) async fn find_end(
         &self,
         mut chain: Chain,
-        mut visit: impl FnMut(&Entry, Bytes),
+        mut visit: impl FnMut(u64, &Entry, Bytes),
     ) -> Result<Chain, StorageError> {
         while let Some((commit, _)) = self.follow(&mut chain).await? {
             for (entry, payload) in commit.entries {
-                visit(&entry, payload);
+                visit(commit.sequence, &entry, payload);
             }
         }
         Ok(chain)

@@ -52,6 +52,7 @@ async fn rebuild(log: &Log, segment_id: SegmentId) -> Result<Rc<ColdIndexes>, St
     if log.cell.core.borrow().segment(segment_id).is_none() {
         return Err(StorageError::Gone);
     }
+    let _files = log.store.use_files(&log.cell).ok_or(StorageError::Gone)?;
     let dir = log.store.log_dir(key.0, &log.name());
     let written = async {
         let files = index_file::write(&dir, segment_id, &indexes.offsets, &indexes.times).await?;

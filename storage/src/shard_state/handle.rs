@@ -142,7 +142,7 @@ impl Log {
         match health {
             Health::Serving => Ok(()),
             Health::Offline => Err(StorageError::Offline(self.cell.id)),
-            Health::Gone => Err(StorageError::Gone),
+            Health::Leaving | Health::Gone => Err(StorageError::Gone),
         }
     }
 }

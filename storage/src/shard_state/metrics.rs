@@ -155,8 +155,8 @@ reactor::metrics! {
         /// The memory limit for those indexes, in bytes.
         index_bytes_max: u64 = (store.index_memory.limit_bytes() + COLD_INDEX_BYTES_MAX) as u64;
         logs: usize = store.logs.borrow().len() => Storage ByShard "corelane_logs"
-            "partitions on the shard"
-            "very uneven across shards";
+            "partitions on the shard; it is uneven while topics are packed"
+            "";
         corrupt_logs: usize = store.corrupt_log_count() => Storage ByShard "corelane_logs_corrupt"
             "partitions in which the scrubber has found corruption that is not repaired yet; `corelane status` \
              lists them"

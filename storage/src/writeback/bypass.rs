@@ -97,7 +97,7 @@ async fn prepare(inner: &Rc<StoreInner>, log: &BypassLog) -> Result<(), StorageE
 }
 
 /// Syncs a directory. As in a checkpoint, a failure poisons the commit log, because a retry proves nothing.
-async fn sync_dir(inner: &StoreInner, dir: &Path) -> Result<(), StorageError> {
+pub(crate) async fn sync_dir(inner: &StoreInner, dir: &Path) -> Result<(), StorageError> {
     let Err(error) = reactor::fs::sync_dir(dir).await else { return Ok(()) };
     let was_deleted = error.kind() == ErrorKind::NotFound;
     let error = StorageError::io("sync", dir)(error);

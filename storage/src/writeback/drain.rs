@@ -319,7 +319,20 @@ pub(crate) async fn write_rolled(inner: &Rc<StoreInner>) -> Result<(), StorageEr
             due.push(Rc::clone(&cell));
         }
     }
-    let (written, result) = write_all(inner, due, WritebackExtent::Blocks).await;
+    write_logs(inner, due, WritebackExtent::Blocks).await
+}
+
+/// Durably writes back some logs. The caller must hold the maintenance lock.
+///
+/// # Errors
+/// As for [`write_back`].
+pub(crate) async fn write_logs(
+    inner: &Rc<StoreInner>,
+    cells: Vec<Rc<LogCell>>,
+    extent: WritebackExtent,
+) -> Result<(), StorageError> {
+    let (written, result) = write_all(inner, cells, extent).await;
+    let mut yield_budget = YieldBudget::every(LOGS_PER_STEP);
     for cell in written {
         yield_budget.step().await;
         drop_evicted(inner, &cell);
@@ -419,8 +432,8 @@ enum CarryOutcome {
 fn carry(inner: &Rc<StoreInner>, cell: &Rc<LogCell>, reclaim_to: u64) -> CarryOutcome {
     let mut core = cell.core.borrow_mut();
     // Carrying after a staged truncation would resurrect the truncated bytes. They keep their ring files
-    // until the next checkpoint.
-    if core.truncation.is_some() {
+    // until the next checkpoint. A log that is being released gets no further entry.
+    if core.truncation.is_some() || matches!(core.health, Health::Leaving | Health::Gone) {
         return CarryOutcome::Done;
     }
     let from = core.unsynced_from();

@@ -47,12 +47,14 @@ impl NewSegments {
         sync: SyncPolicy<'_>,
     ) -> Vec<Rc<LogCell>> {
         let (mut taken, mut keys, mut files) = (Vec::new(), Vec::new(), Vec::new());
+        let mut in_use = Vec::new();
         let mut yield_budget = YieldBudget::every(LOGS_PER_STEP);
         while files.len() < CREATE_FILES_BATCH_MAX {
             let Some(cell) = logs.next() else { break };
             if let Some((segment_id, file)) = new_segment(inner, &cell, extent, sync) {
                 keys.push((cell.id, segment_id));
                 files.push(file);
+                in_use.extend(inner.use_files(&cell));
             }
             taken.push(cell);
             yield_budget.step().await;

@@ -33,7 +33,7 @@ use crate::options::StoreOptions;
 use crate::shard_state::StoreInner;
 use crate::types::{LogId, SegmentId};
 
-/// The commit sequence assigned to salvaged bytes. It is older than any real commit.
+/// The commit sequence assigned to bytes from a salvage or handover file. It is older than any real commit.
 pub(crate) const SALVAGED_SEQUENCE: u64 = 0;
 
 const MAGIC: u64 = u64::from_le_bytes(*b"CLsalvag");
@@ -71,7 +71,7 @@ pub(crate) fn mark_offline(inner: &StoreInner, cell: &Rc<LogCell>, cause: &Stora
     inner.options.claims.file_errors.fetch_add(1, Ordering::Relaxed);
     {
         let mut core = cell.core.borrow_mut();
-        if core.health == Health::Serving {
+        if matches!(core.health, Health::Serving | Health::Leaving) {
             core.health = Health::Offline;
             inner.counters.offline_logs.set(inner.counters.offline_logs.get() + 1);
             tracing::error!(log = &*core.name, error = %cause, "partition is offline because its files have failed");
@@ -143,7 +143,7 @@ async fn previous_pieces(inner: &StoreInner, cell: &LogCell) -> Result<Vec<Piece
 
 /// Returns a log's data from its first unsynced byte onwards. Later segments are included in full even if
 /// partly synced, as recovery expects.
-fn unsynced_pieces(core: &LogCore) -> Vec<Piece> {
+pub(crate) fn unsynced_pieces(core: &LogCore) -> Vec<Piece> {
     let first = core.unsynced_from();
     let segments = core.segments.iter().filter(|segment| segment.id >= first.segment);
     let pieces = segments.flat_map(|segment| {

@@ -7,7 +7,7 @@ use storage::StoreOptions;
 
 /// Coverage counters. Each must be non-zero across a set of runs, to prove that the simulation exercised that
 /// path.
-pub(crate) const COVERAGE_EVENTS: [&str; 43] = [
+pub(crate) const COVERAGE_EVENTS: [&str; 46] = [
     "acknowledged",
     "duplicates",
     "reads",
@@ -30,6 +30,9 @@ pub(crate) const COVERAGE_EVENTS: [&str; 43] = [
     "closes",
     "crashes during recovery",
     "shard changes",
+    "logs moved",
+    "failed moves",
+    "logs claimed at startup",
     "commit log wraps",
     "commits gathered",
     "commits overlapped",

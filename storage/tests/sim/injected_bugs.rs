@@ -7,7 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use reactor::injected_bugs::InjectedBug;
 
-use crate::{compaction, run};
+use crate::{compaction, moves, run};
 
 /// Each injected bug must be detected within this many seeds.
 const INJECTED_BUG_SEEDS: u64 = 2000;
@@ -21,8 +21,10 @@ fn every_injected_bug_is_found() {
     let selected = std::env::var("INJECTED_BUGS").ok();
     let is_selected =
         |bug: &InjectedBug| selected.as_ref().is_none_or(|selected| *selected == format!("{bug:?}"));
-    for bug in InjectedBug::STORAGE.into_iter().chain(InjectedBug::COMPACTION).filter(is_selected) {
+    let bugs = InjectedBug::STORAGE.into_iter().chain(InjectedBug::COMPACTION).chain(InjectedBug::HANDOVER);
+    for bug in bugs.filter(is_selected) {
         let seed = (1..=INJECTED_BUG_SEEDS)
+            .map(|seed| if InjectedBug::HANDOVER.contains(&bug) { seed | moves::WITH_MOVES } else { seed })
             .filter(|seed| {
                 !InjectedBug::COMPACTION.contains(&bug)
                     || compaction::CompactionPlan::from_seed(*seed).is_some()

@@ -2,6 +2,7 @@
 //!
 //! * `SEED=<n> cargo sim` runs one seed and prints the last events if it fails.
 //! * `SIM_SEEDS=<n> cargo sim` runs that many new seeds.
+//! * `SIM_MOVES=1` makes all new seeds move logs between shards, instead of two in five.
 //! * `SIM_POWER_CUTS=<n> cargo sim` runs new seeds until that many power cuts have occurred.
 //!
 //! The seed determines the settings, durations and faults of a run (`plan`). The expected state is tracked in
@@ -19,6 +20,7 @@ mod fd_exhaustion;
 mod injected_bugs;
 mod missing_files;
 mod model;
+mod moves;
 mod obsolete_files;
 mod page_cache;
 mod plan;
@@ -68,7 +70,8 @@ const FRESH_SEEDS: u64 = 3;
 /// The number of new seeds from which every common event must have been covered.
 const SEEDS_FOR_COVERAGE: u64 = 20;
 /// Coverage counters for rare events. They must be non-zero only in runs of at least `SEEDS_FOR_RARE` seeds.
-const RARE_EVENTS: [&str; 15] = [
+const RARE_EVENTS: [&str; 16] = [
+    "failed moves",
     "replays with references and writeback",
     "compaction passes",
     "windows of cleaned logs",
@@ -138,6 +141,8 @@ fn nothing_acknowledged_is_lost_and_nothing_unflushed_is_shown() {
         (first..).map(|seed| if seed.is_multiple_of(3) { seed | run::WITHOUT_FALLOCATE } else { seed });
     let fresh =
         fresh.map(|seed| if seed.is_multiple_of(4) { seed | compaction::WITH_LIVE_RECORDS } else { seed });
+    let all_move = std::env::var_os("SIM_MOVES").is_some();
+    let fresh = fresh.map(|seed| if all_move || seed % 5 < 2 { seed | moves::WITH_MOVES } else { seed });
     for seed in REGRESSION_SEEDS.into_iter().chain(fresh) {
         let coverage = run_seed(seed).coverage;
         match &mut total {
@@ -160,7 +165,7 @@ fn nothing_acknowledged_is_lost_and_nothing_unflushed_is_shown() {
 
 #[test]
 fn same_seed_gives_same_trace() {
-    for seed in 1..6 {
+    for seed in (1..6).chain([1 | moves::WITH_MOVES]) {
         assert_eq!(run(seed, None).hash, run(seed, None).hash, "seed {seed}");
     }
     assert_ne!(run(1, None).hash, run(2, None).hash);

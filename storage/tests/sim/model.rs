@@ -161,6 +161,10 @@ pub(crate) struct Model {
     pub(crate) next_crc_salt: u64,
     pub(crate) next_producer: i64,
     pub(crate) has_live_records: bool,
+    /// The shard that the metadata names for each log that has been moved.
+    pub(crate) named: BTreeMap<u64, u32>,
+    /// The shard that has each log in this incarnation, if it is not the one of [`shard_of`].
+    pub(crate) holders: BTreeMap<u64, u32>,
 }
 
 impl Model {
@@ -201,11 +205,18 @@ impl Model {
     }
 
     pub(crate) fn on_shard(&self, shard: u32, shards: u32) -> Vec<u64> {
-        self.live.keys().copied().filter(|id| shard_of(*id, shards) == shard).collect()
+        let holder = |id: &u64| self.holders.get(id).copied().unwrap_or(shard_of(*id, shards));
+        self.live.keys().copied().filter(|id| holder(id) == shard).collect()
+    }
+
+    /// Returns the shard that each log has to be on after a start with `shards` shards.
+    pub(crate) fn placement(&self, shards: u32) -> BTreeMap<u64, u32> {
+        let named = |id: u64| shard_of(self.named.get(&id).map_or(id, |shard| u64::from(*shard)), shards);
+        self.live.keys().map(|id| (*id, named(*id))).collect()
     }
 }
 
-/// Returns the shard that owns log `id`.
+/// Returns the shard that owns log `id` until it is moved.
 pub(crate) fn shard_of(id: u64, shards: u32) -> u32 {
     (id % u64::from(shards)) as u32
 }

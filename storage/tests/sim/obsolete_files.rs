@@ -28,8 +28,8 @@ pub(crate) fn max_lifetime() -> Duration {
     Duration::from_millis(DELETE_DELAY_MS_MAX.get()) + REMOVAL_GRACE
 }
 
-/// Returns the segment files that no longer belong to any log. `all_deleted` means that every empty log has
-/// been asked to drop its last segment too.
+/// Returns the handover files, and the segment files that no longer belong to any log. `all_deleted` means that
+/// every empty log has been asked to drop its last segment too.
 pub(crate) fn find(files: &[(String, u64)], model: &Model, all_deleted: bool) -> Vec<String> {
     let mut logs: BTreeMap<(u64, &str), BTreeSet<(i64, u32)>> = BTreeMap::new();
     for (path, _) in files {
@@ -45,7 +45,8 @@ pub(crate) fn find(files: &[(String, u64)], model: &Model, all_deleted: bool) ->
             .or_default()
             .insert(base.expect("segment file name"));
     }
-    let mut obsolete = Vec::new();
+    let handover_files = files.iter().map(|(path, _)| path).filter(|path| path.contains("/handover-"));
+    let mut obsolete: Vec<String> = handover_files.cloned().collect();
     for ((id, dir), bases) in logs {
         let log = model.live.get(&id);
         if log.is_some_and(|log| log.offline || log.truncating.is_some()) {

@@ -23,6 +23,8 @@ pub(crate) enum DiskFault {
     SegmentFails,
     /// The writeback of a partition's dirty pages fails, in the background or for a write-out.
     WritebackFails,
+    /// Writing, syncing or removing a handover file fails.
+    HandoverFails,
     /// Nothing new fails, but the kernel may still report a writeback error of an earlier incarnation.
     UnreportedError,
     Full,
@@ -183,6 +185,7 @@ impl Plan {
                 incarnation.disk_fault = DiskFault::WritebackFails;
             }
         }
+        add_moves(seed, &mut incarnations);
         let fua = *random.pick(&[None, Some(false), Some(true)]);
         let active_logs = random.range(1..7);
         let idle_logs = *random.pick(&[0, 3, 40]);
@@ -212,6 +215,17 @@ impl Plan {
             segment_ms,
             remedy,
             compaction: CompactionPlan::from_seed(seed),
+        }
+    }
+}
+
+/// Gives the incarnations of a run with moves several shards, and lets some of their handover files fail.
+fn add_moves(seed: u64, incarnations: &mut [Incarnation]) {
+    let random = Random::new(seed, "moves");
+    for incarnation in incarnations.iter_mut().filter(|_| seed & crate::moves::WITH_MOVES != 0) {
+        incarnation.shards = incarnation.shards.max(2);
+        if incarnation.disk_fault == DiskFault::None && random.one_in(6) {
+            incarnation.disk_fault = DiskFault::HandoverFails;
         }
     }
 }

@@ -170,6 +170,7 @@ fn apply_result<T>(
     let model_log = model.live.get_mut(&log.id().0)?;
     match result {
         Ok(value) => on_success(model_log, value),
+        Err(StorageError::Gone) if shard.is_gone_by_move() => {}
         Err(StorageError::Poisoned(_) | StorageError::Gone) => return None,
         Err(error @ StorageError::Corrupt { .. }) if !shard.controls.segments_fail.get() => {
             panic!("log {}: {error}", log.id())

@@ -17,7 +17,8 @@ use crate::checks;
 use crate::coverage::Coverage;
 use crate::crash_point::CrashPointWatcher;
 use crate::directories::{self, RemovalWatcher};
-use crate::model::{Model, shard_of};
+use crate::model::Model;
+use crate::moves::{self, Moves};
 use crate::obsolete_files;
 use crate::plan::{CrashPoint, DiskFault, Exit, Incarnation, Plan, Remedy, log_config, pick_clock_skew_ms};
 use crate::workload::{self, Controls, Shard};
@@ -36,6 +37,7 @@ struct Run {
     simulation: Simulation,
     machine: MachineId,
     plan: Plan,
+    has_moves: bool,
     model: Rc<RefCell<Model>>,
     coverage: Rc<RefCell<Coverage>>,
     random: Rc<Random>,
@@ -90,6 +92,7 @@ pub(crate) fn run(seed: u64, injected_bug: Option<InjectedBug>) -> Outcome {
         coverage,
         random: Rc::new(Random::new(seed, "workload")),
         plan,
+        has_moves: seed & moves::WITH_MOVES != 0,
         previous_shards: Cell::new(0),
         recovered: Cell::new(false),
         dir_random: Random::new(seed, "intruders"),
@@ -292,6 +295,15 @@ impl Run {
                 let on = if self.random.one_in(2) { FaultOp::Write } else { FaultOp::Sync };
                 self.simulation.fail(self.machine, fault(on, "ring-"));
             }
+            DiskFault::HandoverFails => {
+                let on = *self.random.pick(&[FaultOp::Write, FaultOp::Sync, FaultOp::Sync]);
+                let (after, errno) = (self.random.below(12), self.plan.segment_errno);
+                self.simulation.fail(self.machine, Fault { after, errno, ..fault(on, "handover-") });
+                if self.random.one_in(4) {
+                    self.simulation
+                        .fail(self.machine, Fault { after: 0, ..fault(FaultOp::Unlink, "handover-") });
+                }
+            }
             DiskFault::SegmentFails => {
                 let on = if self.random.one_in(2) { FaultOp::Write } else { FaultOp::Sync };
                 let after = self.random.below(20);
@@ -421,13 +433,14 @@ impl Run {
         let done = Rc::new(Cell::new(false));
         let (layout_done, options) = (done.clone(), self.options());
         let (catalog, shards) = (self.model.borrow().catalog(), incarnation.shards);
+        let placement = self.model.borrow().placement(shards);
+        self.model.borrow_mut().holders = placement.clone();
         let (may_fail_startup, startup_failed) =
             (self.may_fail_startup(incarnation), self.startup_failed.clone());
         self.simulation.start(self.machine, move || async move {
             let layout = async {
                 let dir = directories::lock(&options).await?;
-                let placement = |id: LogId| shard_of(id.0, shards);
-                reshard(&dir, &options, &catalog, shards, placement).await?;
+                reshard(&dir, &options, &catalog, shards, |id: LogId| placement[&id.0]).await?;
                 Ok::<_, StorageError>(dir)
             };
             match layout.await {
@@ -451,6 +464,8 @@ impl Run {
         closed: &Rc<Cell<u32>>,
         stop: &Rc<Cell<bool>>,
     ) {
+        let is_healthy = matches!(incarnation.disk_fault, DiskFault::None | DiskFault::Slow);
+        let moves = self.has_moves.then(|| Moves::new(&self.model.borrow(), incarnation.shards, is_healthy));
         for index in 0..incarnation.shards {
             let shared = (opened.clone(), closed.clone(), stop.clone());
             let (model, coverage, random) = (self.model.clone(), self.coverage.clone(), self.random.clone());
@@ -458,7 +473,7 @@ impl Run {
             let (shards, producers, timestamps) =
                 (incarnation.shards, self.plan.producers, self.plan.timestamps);
             let (duration_us, compaction) = (incarnation.duration_us, self.plan.compaction);
-            let controls = self.controls.clone();
+            let (controls, moves) = (self.controls.clone(), moves.clone());
             let (may_fail_startup, startup_failed) =
                 (self.may_fail_startup(incarnation), self.startup_failed.clone());
             self.simulation.start(self.machine, move || async move {
@@ -473,8 +488,24 @@ impl Run {
                 };
                 checks::bounds::recovery(&report, &options);
                 coverage.borrow_mut().add_recovery(&report);
-                let shard =
-                    Shard { index, shards, store, model, random, coverage, timestamps, compaction, controls };
+                let shard = Shard {
+                    index,
+                    shards,
+                    store,
+                    model,
+                    random,
+                    coverage,
+                    timestamps,
+                    compaction,
+                    controls,
+                    moves,
+                };
+                if let Some(moves) = &shard.moves
+                    && let Err(error) = moves::exchange_logs(&shard, moves, &catalog).await
+                {
+                    assert!(may_fail_startup, "shard {index} failed to claim its logs: {error}");
+                    return startup_failed.set(true);
+                }
                 check_recovered_shard(&shard).await;
                 shard.store.set_cleaner(compaction.map(|compaction| compaction.cleaner));
                 let is_final = duration_us == 0;
@@ -482,30 +513,7 @@ impl Run {
                     reactor::sleep(Duration::from_millis(1)).await;
                 }
                 opened.set(opened.get() + 1);
-                for _ in 0..if is_final { 0 } else { producers } {
-                    spawn(Priority::Latency, "produce", workload::produce(shard.clone())).detach();
-                }
-                for _ in 0..2 {
-                    spawn(Priority::Latency, "consume", workload::consume(shard.clone())).detach();
-                }
-                if !is_final {
-                    spawn(Priority::Latency, "maintenance", workload::run_maintenance(shard.clone()))
-                        .detach();
-                    if shard.model.borrow().has_live_records {
-                        spawn(
-                            Priority::Latency,
-                            "release",
-                            crate::compaction::release_records(shard.clone()),
-                        )
-                        .detach();
-                    }
-                    for _ in 0..2 {
-                        spawn(Priority::Latency, "replicate", crate::replica::replicate(shard.clone()))
-                            .detach();
-                    }
-                    spawn(Priority::Latency, "delete-all", workload::delete_all_on_request(shard.clone()))
-                        .detach();
-                }
+                spawn_workload(&shard, if is_final { 0 } else { producers }, is_final);
                 let mut stats = StoreStats::default();
                 while !stop.get() {
                     reactor::sleep(Duration::from_millis(if shard.controls.paused.get() { 20 } else { 1 }))
@@ -549,6 +557,30 @@ impl Run {
                 producer.busy = false;
             }
         }
+    }
+}
+
+/// Spawns the workload of a shard. The final incarnation only reads.
+fn spawn_workload(shard: &Shard, producers: u64, is_final: bool) {
+    for _ in 0..producers {
+        spawn(Priority::Latency, "produce", workload::produce(shard.clone())).detach();
+    }
+    for _ in 0..2 {
+        spawn(Priority::Latency, "consume", workload::consume(shard.clone())).detach();
+    }
+    if is_final {
+        return;
+    }
+    spawn(Priority::Latency, "maintenance", workload::run_maintenance(shard.clone())).detach();
+    if shard.model.borrow().has_live_records {
+        spawn(Priority::Latency, "release", crate::compaction::release_records(shard.clone())).detach();
+    }
+    for _ in 0..2 {
+        spawn(Priority::Latency, "replicate", crate::replica::replicate(shard.clone())).detach();
+    }
+    spawn(Priority::Latency, "delete-all", workload::delete_all_on_request(shard.clone())).detach();
+    if let Some(moves) = &shard.moves {
+        moves::start(shard, moves);
     }
 }
 
@@ -640,6 +672,9 @@ fn update_coverage(shard: &Shard, before: &mut StoreStats) {
 
 /// Closes the store. After a clean close, all staged batches must be durable.
 async fn close(shard: &Shard) {
+    if let Some(moves) = &shard.moves {
+        moves.stop().await;
+    }
     let ids = shard.model.borrow().on_shard(shard.index, shard.shards);
     if shard.store.close().await.is_err() {
         return;

@@ -19,6 +19,7 @@ use crate::checks;
 use crate::compaction::CompactionPlan;
 use crate::coverage::Coverage;
 use crate::model::{Model, Outstanding};
+use crate::moves::Moves;
 use crate::plan::{Timestamps, log_config};
 use crate::run::trace;
 
@@ -34,6 +35,7 @@ pub(crate) struct Shard {
     pub(crate) timestamps: Timestamps,
     pub(crate) compaction: Option<CompactionPlan>,
     pub(crate) controls: Rc<Controls>,
+    pub(crate) moves: Option<Rc<Moves>>,
 }
 
 /// Flags with which the runner controls all workload tasks.
@@ -64,6 +66,12 @@ impl Shard {
 
     pub(crate) fn log(&self, id: u64) -> Option<Log> {
         self.store.log(LogId(id))
+    }
+
+    /// Returns whether `Gone` means that a log which still exists is moving or has moved, and not that the store is
+    /// closing.
+    pub(crate) fn is_gone_by_move(&self) -> bool {
+        self.moves.as_ref().is_some_and(|moves| !moves.is_stopping.get())
     }
 
     pub(crate) async fn pause(&self, us: std::ops::Range<u64>) {
@@ -306,7 +314,7 @@ async fn read_some(shard: &Shard, id: u64) {
     let Ok(bytes) = read.into_bytes().await else { return };
     let mut model = shard.model.borrow_mut();
     let Some(model_log) = model.live.get_mut(&id) else { return };
-    if model_log.truncations != truncations || log.is_gone() {
+    if model_log.truncations != truncations || (log.is_gone() && !shard.is_gone_by_move()) {
         return;
     }
     let next = if model_log.is_compacted() {

@@ -11,6 +11,7 @@ mod data_path;
 mod empty_batches;
 mod first_reads;
 mod flagged;
+mod handover;
 mod indexes;
 mod leftovers;
 mod logs;

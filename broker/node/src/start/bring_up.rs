@@ -29,6 +29,7 @@ use broker_shard::mesh::mesh;
 use storage::{Disks, SharedDirListing};
 
 use super::error::StartError;
+use super::log_exchange::ExchangeEnd;
 use super::shard_lifecycle::{ShardRecovery, ShardSetup};
 use super::{check, joining, layout, shard_counts};
 use crate::limits;
@@ -214,6 +215,7 @@ fn shard_setups(
         .map(|(index, (listener, bound))| (index, Endpoint::resolve(listener, bound.shared.port())))
         .collect();
     let dir_listings: Vec<_> = disks.all().iter().map(|_| SharedDirListing::default()).collect();
+    let exchange = ExchangeEnd::new(count, config.disk_count());
     let bucket = super::object_storage::open(config, count, open_bucket)?;
     let client_key_hasher = ClientKeyHasher::new(reactor::random_u64());
     let mesh_ends = mesh::<MeshCall>(count, limits::MESH_CALLS_MAX.count());
@@ -244,6 +246,7 @@ fn shard_setups(
             endpoints: endpoints.clone(),
             security: security.to_vec(),
             dir_listing: dir_listings[disk].clone(),
+            exchange: Cell::new(Some(exchange.clone())),
             catalog: Cell::new(None),
             client_key_hasher,
             recovered: recovered_tx.clone(),

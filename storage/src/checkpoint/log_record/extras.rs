@@ -30,6 +30,8 @@ pub(crate) struct LogExtras {
     pub(crate) transactions: Option<Vec<u8>>,
     /// The offsets of the [`FlaggedBatches`].
     pub(crate) flagged: Option<Range<i64>>,
+    /// How often the log has been [released](crate::handover) by a shard.
+    pub(crate) move_count: u32,
 }
 
 /// The on-disk form of a [`SegmentId`].
@@ -61,6 +63,7 @@ impl LogExtras {
             uncommitted: core.producers.uncommitted_records(),
             transactions: core.transactions.as_deref().map(Transactions::encode),
             flagged: core.flagged.as_ref().map(|flagged| flagged.offsets.start.0..flagged.offsets.end.0),
+            move_count: core.move_count,
             ..Self::default()
         };
         if let Some(cleaner) = &core.cleaner {
@@ -104,6 +107,7 @@ impl LogExtras {
                 return corrupt("the range of hidden records does not match the log");
             }
         }
+        core.move_count = self.move_count;
         core.latest_marked_epoch = self.latest_marked_epoch.map_or(LeaderEpoch::NONE, LeaderEpoch);
         core.pending_deletion.extend(self.pending_outputs.iter().map(SegmentId::from));
         if let Some(up_to) = self.cleaned_up_to.map(Offset) {
