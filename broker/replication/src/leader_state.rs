@@ -64,7 +64,7 @@ pub(crate) struct LeaderState {
     /// The verification before the only follower is discarded and rebuilt from this replica.
     pub(crate) rebuild_verification: Cell<Verification>,
     /// The result of the tail check, which starts on demand. See [`Self::may_continue_alone`].
-    is_tail_healthy: OnceCell<Rc<Cell<bool>>>,
+    pub(crate) is_tail_healthy: OnceCell<Rc<Cell<bool>>>,
     /// The earliest time for the next high watermark pause or handover.
     pub(crate) not_before: Cell<Instant>,
     /// The last time at which no other leader could have done better.
@@ -259,7 +259,11 @@ async fn write_epoch_marker(
         reactor::sleep(crate::limits::ISR_CHECK_INTERVAL).await;
     }
     let (_guard, log) = (replica.lock.acquire(1).await, &replica.partition.log);
-    if replica.has_role(Role::Leader, epoch) && log.start_offset() < min_start_offset {
+    // The log of a replica that has been released for a move is not fenced.
+    if !replica.has_role(Role::Leader, epoch) {
+        return Err(StorageError::Fenced);
+    }
+    if log.start_offset() < min_start_offset {
         log.delete_records(min_start_offset.min(log.flushed_offset())).await?;
     }
     log.write_epoch_marker(epoch).await?.ok_or(StorageError::Fenced)

@@ -12,17 +12,19 @@ use std::time::Duration;
 
 use broker_config::ids::{NodeId, ShardAddress};
 use broker_consensus::isr::leader::IsrTracker;
+use broker_controller::commands::alter_partitions::LeaderRequest;
 use broker_metadata::partition as described;
 use broker_shard::leader_status::{AppendMode, IsrHealth, LeaderStatus};
-use broker_shard::partition::{Leadership, Partition};
+use broker_shard::partition::{Leadership, Partition, Role};
+use futures_channel::oneshot;
 use futures_util::future::join_all;
-use reactor::Instant;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::sync::Permit;
+use reactor::{Instant, Priority};
 use storage::types::{LeaderEpoch, LogId, Offset};
 
 use crate::leader_state::{self, FollowerProgress, LeaderState, ProducerSync};
-use crate::limits::MOVE_DIAL_TIMEOUT;
+use crate::limits::{HIGH_WATERMARK_STALL_TIMEOUT, MOVE_DIAL_TIMEOUT, UNREACHABLE_FOLLOWER_TIMEOUT};
 use crate::{HostedReplica, ReplicaManager, leader_stream};
 
 const STOPPING: &str = "the node is shutting down";
@@ -55,6 +57,8 @@ struct ReplicaState {
     /// `None` for a follower, and for a leader without a durable marker. That leader has accepted no appends, so it
     /// starts over on the target.
     leader: Option<ReleasedLeader>,
+    /// See [`resign_unless_adopted`].
+    adopted_tx: oneshot::Sender<()>,
 }
 
 /// The carried fields of a [`LeaderState`]. Verifications start over.
@@ -166,6 +170,7 @@ impl ReplicaManager {
         assert!(self.replica(log).is_none(), "log {log} was replicated before its adoption");
         assert_eq!(partition.leadership(), state.leadership, "log {log} was adopted in another role");
         assert!(partition.log.end_offset() >= state.log_end, "log {log} has lost records in a move");
+        let _ = state.adopted_tx.send(());
         let replica = self.add_replica(partition, state.metadata, state.min_isr, state.is_internal);
         let confirms = is_injected(InjectedBug::MoveConfirmsReplica);
         replica.confirming_epoch.set(if confirms { Some(LeaderEpoch::NONE) } else { state.confirming_epoch });
@@ -225,9 +230,14 @@ impl Leaving {
         manager.leaderless.borrow_mut().remove(&log);
         manager.unreported.borrow_mut().remove(&log);
         let leader = replica.leader.take().inspect(|leader| manager.disconnect_leader(leader));
-        let metadata = replica.metadata.borrow().clone();
+        let (metadata, leadership) = (replica.metadata.borrow().clone(), replica.partition.leadership());
+        let (adopted_tx, adopted_rx) = oneshot::channel();
+        if leadership.role == Role::Leader && metadata.0.isr().is_some_and(|isr| isr.members().len() > 1) {
+            let watching = resign_unless_adopted(Rc::clone(manager), log, leadership.epoch, adopted_rx);
+            reactor::spawn(Priority::Latency, "released-leader", watching).detach();
+        }
         ReleasedReplica(Some(Box::new(ReplicaState {
-            leadership: replica.partition.leadership(),
+            leadership,
             log_end: replica.partition.log.end_offset(),
             metadata,
             min_isr: replica.min_isr.get(),
@@ -238,7 +248,30 @@ impl Leaving {
             last_step_down: replica.last_step_down.get(),
             cleaned: replica.cleaned.get(),
             leader: leader.as_deref().map(ReleasedLeader::new),
+            adopted_tx,
         })))
+    }
+}
+
+/// Ends the epoch of a released leader if the disk hangs or fails before its adoption. ISR maintenance does not cover
+/// it meanwhile, and its node is still live.
+async fn resign_unless_adopted(
+    manager: Rc<ReplicaManager>,
+    log: LogId,
+    epoch: LeaderEpoch,
+    mut adopted_rx: oneshot::Receiver<()>,
+) {
+    let is_leader = || {
+        let image = manager.shard.image();
+        image.partition_of(log).is_some_and(|(_, partition)| partition.leader_epoch == epoch)
+    };
+    let timeout = manager.timeouts.scale(HIGH_WATERMARK_STALL_TIMEOUT);
+    if reactor::timeout(timeout, &mut adopted_rx).await.is_ok_and(|sent| sent.is_ok()) {
+        return;
+    }
+    while is_leader() && adopted_rx.try_recv() != Ok(Some(())) {
+        manager.request_from_controller(log, LeaderRequest::Resign(epoch));
+        reactor::sleep(UNREACHABLE_FOLLOWER_TIMEOUT).await;
     }
 }
 

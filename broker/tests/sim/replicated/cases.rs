@@ -7,6 +7,7 @@ mod faulty_leader;
 mod healthy_leader;
 mod links;
 mod lost_data;
+mod moves;
 mod publishers;
 mod readers;
 mod slow_disks;
