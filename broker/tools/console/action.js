@@ -23,7 +23,8 @@ export const closeButton = (name) =>
  * - `args(values, previewRows)`: builds the command's arguments from the form values.
  * - `input(values)`: builds the command's standard input.
  * - `preview`: columns for the result of a dry run. If set, the first submit runs `args` without
- *   `previewRows` and displays the result, and the second submit passes the displayed rows.
+ *   `previewRows` and displays the result, and the second submit passes the displayed rows. With `report`, which
+ *   then displays the result, it is just `true`.
  * - `warning`: describes effects that cannot be undone.
  * - `prepare()`: loads current facts before the dialog opens, and returns `fields` and the elements `details`.
  * - `stepMs`: runs the command in steps of this length, each with the `cursor` that the previous one printed,
@@ -108,8 +109,9 @@ function confirmAction(name, title, spec) {
     close.focus();
     if (code !== 0) return;
     if (isDryRun()) {
-      const changes = table("Planned changes", preview, { empty: "No changes." });
       updateCommand(values.flat().filter((item) => !item.message));
+      if (report) return;
+      const changes = table("Planned changes", preview, { empty: "No changes." });
       changes.show(previewRows);
       return outcome.replaceChildren(changes);
     }

@@ -3,7 +3,8 @@
 import { action } from "./action.js";
 import { command } from "./call.js";
 import { stateLabel } from "./health.js";
-import { count, h, internalTopicsNote, link, table } from "./view.js";
+import { recentMoves } from "./shards.js";
+import { count, h, internalTopicsNote, link, size, table } from "./view.js";
 
 /** Maximum number of replicas drawn per topic and node. */
 const REPLICAS_DRAWN_MAX = 64;
@@ -37,6 +38,34 @@ function replicas({ partitions, isKnown }, node) {
   );
 }
 
+/** Describes the output of `cluster balance`: the load of each node, the reassignments and the closing message. */
+function balanceReport(results) {
+  const summary = results.find((result) => result.nodes);
+  if (!summary) return [];
+  const change = (key, title, format) => ({
+    key,
+    title,
+    show: (row) => [...new Set([row[key], row[`new_${key}`]].map(format))].join(" → "),
+  });
+  const toCopy = { key: "copy_bytes", title: "To copy" };
+  const loads = table("Load before and after", [
+    "node",
+    change("replicas", "Replicas", count),
+    change("leaders", "Leaders", count),
+    change("stored_bytes", "Stored", size),
+    change("traffic_byte_rate", "Traffic per second", size),
+    toCopy,
+  ]);
+  loads.show(summary.nodes);
+  const changes = table("Planned changes", ["topic", "partition", "replicas", "new_replicas", toCopy], {
+    empty: "No changes.",
+  });
+  changes.show(results.filter((result) => result.topic));
+  const notes = summary.notes.map((note) => h("p", { class: "warning" }, `Note: ${note}.`));
+  const messages = results.filter((result) => result.message).map(({ message }) => h("p", {}, `${message}.`));
+  return [loads, changes, ...notes, ...messages];
+}
+
 export function nodes() {
   const state = { key: "state", show: (row) => stateLabel(row.state, row.leaving ? ", decommissioning" : "") };
   const list = table(
@@ -49,9 +78,10 @@ export function nodes() {
   const legend = Object.entries(STATES).map(([state, label]) =>
     h("small", {}, h("span", { class: `replica ${state}` }), ` ${label}`),
   );
-  const balance = action("Balance", "Balance replicas and leaders", {
+  const balance = action("Balance", "Balance the nodes", {
     args: (_, previewRows) => command("cluster balance", [], previewRows ? [] : "--dry-run"),
-    preview: ["topic", "partition", "replicas", "new_replicas"],
+    preview: true,
+    report: balanceReport,
   });
   const clear = action("Clear", "Clear loss reports", {
     args: () => command("cluster clear-losses", [], "--yes"),
@@ -63,7 +93,7 @@ export function nodes() {
     { tools: [clear] },
   );
   const losses = h("div", { hidden: true }, lossList);
-  const map = h("div");
+  const [map, moves] = [h("div"), recentMoves()];
   const omitted = h("p", { hidden: true });
   async function refresh(read) {
     const [{ nodes, disks, partitions, partitions_omitted, controller, loss_reports }] = await read([
@@ -99,7 +129,9 @@ export function nodes() {
         (a, b) => b.underReplicated - a.underReplicated || a.topic.startsWith("__") - b.topic.startsWith("__"),
       ),
     );
+    // An unresponsive node delays this list, so the page does not wait for it.
+    moves.load(read);
   }
-  const parts = [list, losses, diskList, omitted, map];
+  const parts = [list, losses, diskList, omitted, map, moves];
   return { title: "Nodes", tools: [balance], parts, refresh, readsHealth: true };
 }

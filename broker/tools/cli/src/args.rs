@@ -18,6 +18,7 @@ pub mod queries;
 pub mod queues;
 pub mod remote;
 pub mod settings;
+pub mod shards;
 pub mod user;
 
 use std::path::PathBuf;
@@ -74,7 +75,7 @@ pub struct Args {
 pub enum Command {
     /// Start the broker (default)
     Serve(ServeArgs),
-    /// Create, list, describe, alter, trim and delete topics
+    /// Create, list, describe, alter, trim and delete topics, and move them between shards
     Topic(CommandGroup<TopicCommand>),
     /// Produce records from standard input or files, one record per line
     Produce(ProduceArgs),
@@ -393,9 +394,9 @@ pub enum ClusterCommand {
         #[arg(long, value_name = "N")]
         nodes: Option<usize>,
     },
-    /// Balance replicas and leaders across nodes with few reassignments, for example after adding a node
+    /// Even out stored bytes, traffic, replicas and leaders across nodes, for example after adding a node
     Balance {
-        /// Show the planned reassignments without starting them
+        /// Show the planned reassignments and the resulting load without starting them
         #[arg(long)]
         dry_run: bool,
         /// Also increase the replication factor of every partition to at least N
@@ -576,6 +577,9 @@ pub enum TopicCommand {
         #[arg(long)]
         force: bool,
     },
+    /// The subcommands that concern shards.
+    #[command(flatten)]
+    Shard(shards::ShardCommand),
 }
 
 /// Options of `corelane topic create`.

@@ -60,13 +60,7 @@ pub(crate) fn run(command: &ClusterCommand) -> Result<(), CliError> {
             HEALTHY_MESSAGE.to_owned()
         }
         ClusterCommand::Balance { memory_topics, dry_run, replicas } => {
-            let moves = balance::start(server, *replicas, *memory_topics, *dry_run)?;
-            if *dry_run {
-                return output::print_message(&format!("{moves} would be reassigned"));
-            }
-            wait(server, u64::MAX, ClusterState::operation_in_progress)?;
-            balance::elect_preferred_leaders(server)?;
-            format!("{moves} reassigned; the cluster is balanced and the preferred leaders are elected")
+            balance::run(server, *replicas, *memory_topics, *dry_run)?
         }
         ClusterCommand::Remove { node, cancel: true } => decommission::cancel_removal(server, *node)?,
         ClusterCommand::Remove { node, .. } => {

@@ -1,93 +1,313 @@
-//! `corelane cluster balance`: plans a small set of reassignments that evens out replicas and leaders across
-//! nodes, both per topic and overall.
+//! `corelane cluster balance`: plans a small set of reassignments that evens out stored bytes, traffic, replicas and
+//! leaders across nodes (decision 0125).
 //!
 //! The plan is computed on the client and executed with Kafka's reassignment API, so the cluster never moves
 //! data without being asked.
 
-use std::collections::BTreeMap;
+mod figures;
+mod planner;
 
 use broker_client::connection::Connection;
 use broker_client::error::CliError;
-use broker_client::output::{self, pluralize};
+use broker_client::output::{self, format_size, note, pluralize};
+use broker_client::{interrupt, progress};
+use serde_json::{Value, json};
 use wire::kafka::ErrorCode;
 use wire::kafka::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
 };
 use wire::kafka::elect_leaders::ElectLeadersRequest;
 
-use super::state::ClusterState;
+use self::figures::Reading;
+use self::planner::{NoRoom, Node, Partition, Plan};
+use super::state::{ClusterState, PartitionState};
+use super::survey::Survey;
 
 const PARTITIONS_PER_REQUEST: usize = 1_000;
+/// The number of readings that must all call for a plan in a cluster with traffic. The last one covers an interval
+/// that began after the command did, so a reassignment that has just ended does not distort it.
+const READINGS: usize = 3;
+/// A cluster whose clients produce and fetch fewer bytes per second is read only once.
+const IDLE_BYTE_RATE: u64 = 16 << 10;
+const NODE_COLUMNS: [&str; 10] = [
+    "node",
+    "replicas",
+    "new_replicas",
+    "leaders",
+    "new_leaders",
+    "stored_bytes",
+    "new_stored_bytes",
+    "traffic_byte_rate",
+    "new_traffic_byte_rate",
+    "copy_bytes",
+];
 
-/// The rack of each node, by node ID.
-type Racks = BTreeMap<i32, Option<String>>;
+/// The cluster in the planner's terms.
+struct Model {
+    /// The ID of each of `nodes`, in ascending order.
+    node_ids: Vec<i32>,
+    nodes: Vec<Node>,
+    /// The position of each of `partitions` in [`ClusterState::partitions`].
+    positions: Vec<usize>,
+    partitions: Vec<Partition>,
+    has_sizes: bool,
+    has_rates: bool,
+    /// Explanations of the figures that the plan lacks.
+    notes: Vec<String>,
+}
 
-/// Prints the planned reassignments and, unless this is a dry run, submits them. Returns their count as text,
-/// such as "3 partitions".
-pub(crate) fn start(
+/// A partition and the IDs of its new nodes, preferred leader first.
+struct Reassignment<'a> {
+    current: &'a PartitionState,
+    replicas: Vec<i32>,
+}
+
+/// Prints a plan and, unless this is a dry run, executes it. Returns the closing message.
+pub(crate) fn run(
     server: &str,
     min_replicas: usize,
     memory_topics: bool,
     is_dry_run: bool,
 ) -> Result<String, CliError> {
-    let mut state = ClusterState::fetch_every_partition(server)?;
+    let state = ClusterState::fetch_every_partition(server)?;
     if let Some(reason) = state.operation_in_progress().or_else(|| state.worst_problem()) {
         return Err(CliError::Failed(format!(
             "cannot balance now: {reason}; run `corelane cluster wait` first"
         )));
     }
-    // Moving a memory partition drops its records, so the user must ask for that.
-    state.partitions.retain(|partition| partition.is_in_memory == memory_topics);
-    let racks: Racks = state
-        .nodes
-        .iter()
-        .filter(|(_, node)| !node.is_voter_only)
-        .map(|(id, node)| (*id, node.rack.clone()))
-        .collect();
-    if let Some(misplaced) = state
-        .partitions
-        .iter()
-        .find(|partition| partition.replicas.iter().any(|node| !racks.contains_key(node)))
-    {
-        return Err(CliError::Failed(format!(
-            "{}-{} has a replica on a voter-only node; add a node, or reassign the partition to fewer \
-             replicas",
-            misplaced.topic, misplaced.index
-        )));
-    }
-    if min_replicas > racks.len() {
+    let mut model = Model::new(&state, memory_topics)?;
+    if min_replicas > model.nodes.len() {
         return Err(CliError::Usage(format!(
             "--replicas {min_replicas} exceeds the {} that can host replicas",
-            pluralize(racks.len(), "node")
+            pluralize(model.nodes.len(), "node")
         )));
     }
-    let topics = state.partitions.chunk_by(|one, next| one.topic == next.topic);
-    let mut topics: Vec<ReplicaLists> = topics
-        .map(|partitions| partitions.iter().map(|partition| partition.replicas.clone()).collect())
-        .collect();
-    plan(&racks, &mut topics, min_replicas);
-    let moves: Vec<_> = state
-        .partitions
-        .iter()
-        .zip(topics.into_iter().flatten())
-        .filter(|(current, replicas)| current.replicas != *replicas)
-        .collect();
-    for (current, replicas) in &moves {
-        let reassignment = serde_json::json!({ "topic": current.topic, "partition": current.index, "replicas": current.replicas, "new_replicas": replicas });
-        output::print(&reassignment, |_| {
-            format!("{}-{}  {:?} -> {replicas:?}\n", current.topic, current.index, current.replicas)
-        })?;
+    let mut survey = Survey::of(state);
+    if memory_topics {
+        model.notes.push(
+            "memory topics are balanced by counts only, because a moved partition loses its records"
+                .to_owned(),
+        );
+    } else {
+        model.measure(&mut survey)?;
     }
-    for chunk in moves.chunks(PARTITIONS_PER_REQUEST).filter(|_| !is_dry_run) {
-        let topics = chunk.chunk_by(|one, next| one.0.topic == next.0.topic).map(|group| ReassignableTopic {
-            name: group[0].0.topic.as_str().into(),
-            partitions: group
-                .iter()
-                .map(|(current, replicas)| ReassignablePartition {
-                    partition_index: current.index,
-                    replicas: Some(replicas.iter().map(|node| state.broker(*node)).collect()),
-                })
-                .collect(),
+    let state = &survey.state;
+    let plan = planner::plan(&model.nodes, &model.partitions, min_replicas).map_err(|NoRoom(index)| {
+        let PartitionState { topic, index, .. } = &state.partitions[model.positions[index]];
+        CliError::Failed(format!(
+            "no node has enough free disk space for another replica of {topic}-{index}; delete records, or \
+             add disk space or a node"
+        ))
+    })?;
+    let reassignments = model.print_reassignments(state, &plan)?;
+    model.print_loads(state, &plan)?;
+    let count = pluralize(reassignments.len(), "partition");
+    let size = format_size(plan.copy_bytes.iter().sum::<u64>() as i64);
+    if is_dry_run {
+        return Ok(format!("{count} would be reassigned, with {size} to copy"));
+    }
+    submit(server, state, &reassignments)?;
+    super::wait(server, u64::MAX, ClusterState::operation_in_progress)?;
+    elect_preferred_leaders(server)?;
+    let extent = if plan.short_of_room.is_empty() { "" } else { " as far as disk space allows," };
+    Ok(format!(
+        "{count} reassigned and {size} copied; the cluster is balanced{extent} and the preferred leaders are \
+         elected"
+    ))
+}
+
+impl Model {
+    /// Describes the placement of either the memory topics or all others, without any figures.
+    fn new(state: &ClusterState, memory_topics: bool) -> Result<Self, CliError> {
+        let hosts = state.nodes.iter().filter(|(_, node)| !node.is_voter_only);
+        let (node_ids, racks): (Vec<i32>, Vec<_>) = hosts.map(|(id, node)| (*id, &node.rack)).unzip();
+        let nodes = racks.iter().map(|rack| Node {
+            rack: racks.iter().take_while(|other| *other != rack).count(),
+            ..Node::default()
+        });
+        let (mut positions, mut partitions, mut topic) = (Vec::new(), Vec::new(), 0);
+        for (position, partition) in state.partitions.iter().enumerate() {
+            // Moving a memory partition drops its records, so the user must ask for that.
+            if partition.is_in_memory != memory_topics {
+                continue;
+            }
+            if state.partitions[topic].topic != partition.topic {
+                topic = position;
+            }
+            let replicas = partition.replicas.iter().map(|id| node_ids.binary_search(id));
+            let replicas = replicas.collect::<Result<_, _>>().map_err(|_| {
+                CliError::Failed(format!(
+                    "{}-{} has a replica on a voter-only node; add a node, or reassign the partition to fewer \
+                     replicas",
+                    partition.topic, partition.index
+                ))
+            })?;
+            positions.push(position);
+            partitions.push(Partition { topic, replicas, ..Partition::default() });
+        }
+        Ok(Self {
+            node_ids,
+            nodes: nodes.collect(),
+            positions,
+            partitions,
+            has_sizes: false,
+            has_rates: false,
+            notes: Vec::new(),
+        })
+    }
+
+    /// Adds the free space of the nodes and the usage of the partitions.
+    ///
+    /// Rates cover only a few seconds. If the cluster has traffic and seems unbalanced, they are therefore read
+    /// again, until it seems balanced or there are enough [`READINGS`] for a median.
+    fn measure(&mut self, survey: &mut Survey) -> Result<(), CliError> {
+        (self.has_sizes, self.has_rates) = (true, figures::has_rates(survey));
+        if !self.has_rates {
+            self.notes.push("the brokers do not report traffic, so the plan ignores it".to_owned());
+        }
+        for (id, node) in self.node_ids.iter().zip(&mut self.nodes) {
+            node.room_bytes = figures::room_bytes(survey, *id).unwrap_or_else(|| {
+                self.notes.push(format!("node {id} does not report its free space, so the plan ignores it"));
+                u64::MAX
+            });
+        }
+        let mut readings = Vec::new();
+        let reading = loop {
+            let reading = figures::read(survey)?;
+            self.set_usage(&survey.state, &reading);
+            let rates = reading.iter().flatten().map(|usage| usage.in_byte_rate + usage.out_byte_rate);
+            if rates.sum::<u64>() < IDLE_BYTE_RATE || planner::is_balanced(&self.nodes, &self.partitions) {
+                break reading;
+            }
+            readings.push(reading);
+            if readings.len() == READINGS {
+                break figures::with_median_rates(&readings);
+            }
+            progress::set_status("measuring traffic".to_owned());
+            std::thread::sleep(figures::RATE_INTERVAL);
+            interrupt::check()?;
+        };
+        self.set_usage(&survey.state, &reading);
+        let unknown = self.positions.iter().filter(|position| reading[**position].is_none()).count();
+        if unknown > 0 {
+            let partitions = pluralize(unknown, "partition");
+            self.notes.push(format!("no size was reported for {partitions}, which the plan treats as empty"));
+        }
+        Ok(())
+    }
+
+    fn set_usage(&mut self, state: &ClusterState, reading: &Reading) {
+        for (partition, position) in self.partitions.iter_mut().zip(&self.positions) {
+            partition.usage = reading[*position].unwrap_or_default();
+        }
+        // Memory partitions stay where they are and use no disk, but their traffic loads their node.
+        for node in &mut self.nodes {
+            node.other_byte_rate = 0;
+        }
+        for (partition, usage) in state.partitions.iter().zip(reading).filter(|(it, _)| it.is_in_memory) {
+            if let (Ok(node), Some(usage)) = (self.node_ids.binary_search(&partition.leader), usage) {
+                self.nodes[node].other_byte_rate += usage.in_byte_rate + usage.out_byte_rate;
+            }
+        }
+    }
+
+    /// Prints and returns the partitions whose replicas or preferred leader change.
+    fn print_reassignments<'a>(
+        &self,
+        state: &'a ClusterState,
+        plan: &Plan,
+    ) -> Result<Vec<Reassignment<'a>>, CliError> {
+        let mut reassignments = Vec::new();
+        for ((partition, position), planned) in
+            self.partitions.iter().zip(&self.positions).zip(&plan.replicas)
+        {
+            if partition.replicas == *planned {
+                continue;
+            }
+            let current = &state.partitions[*position];
+            let replicas: Vec<i32> = planned.iter().map(|node| self.node_ids[*node]).collect();
+            let copies = planned.iter().filter(|node| !partition.replicas.contains(node)).count();
+            let copy_bytes = copies as u64 * partition.usage.size_bytes;
+            let cost = match copies {
+                0 => "leader change".to_owned(),
+                _ if current.is_in_memory => "loses its records".to_owned(),
+                _ => format!("{} to copy", format_size(copy_bytes as i64)),
+            };
+            let row = json!({
+                "topic": current.topic,
+                "partition": current.index,
+                "replicas": current.replicas,
+                "new_replicas": replicas,
+                "copy_bytes": copy_bytes,
+            });
+            output::print(&row, |_| {
+                format!(
+                    "{}-{}  {:?} -> {replicas:?}  {cost}\n",
+                    current.topic, current.index, current.replicas
+                )
+            })?;
+            reassignments.push(Reassignment { current, replicas });
+        }
+        Ok(reassignments)
+    }
+
+    /// Prints the load of each node before and after the plan, and the notes. Unknown figures are null.
+    fn print_loads(&self, state: &ClusterState, plan: &Plan) -> Result<(), CliError> {
+        // The plan starts from the preferred leaders, but the load is now on the actual ones.
+        let actual = self.partitions.iter().zip(&self.positions).map(|(partition, position)| {
+            let mut replicas = partition.replicas.clone();
+            replicas.sort_by_key(|node| self.node_ids[*node] != state.partitions[*position].leader);
+            replicas
+        });
+        let before = planner::node_loads(&self.nodes, &self.partitions, &actual.collect::<Vec<_>>());
+        let after = planner::node_loads(&self.nodes, &self.partitions, &plan.replicas);
+        let rows = self.node_ids.iter().enumerate().map(|(node, id)| {
+            json!({
+                "node": id,
+                "replicas": before[node].replicas,
+                "new_replicas": after[node].replicas,
+                "leaders": before[node].leaders,
+                "new_leaders": after[node].leaders,
+                "stored_bytes": self.has_sizes.then_some(before[node].stored_bytes),
+                "new_stored_bytes": self.has_sizes.then_some(after[node].stored_bytes),
+                "traffic_byte_rate": self.has_rates.then_some(before[node].traffic_byte_rate),
+                "new_traffic_byte_rate": self.has_rates.then_some(after[node].traffic_byte_rate),
+                "copy_bytes": plan.copy_bytes[node],
+            })
+        });
+        let short_of_room = plan.short_of_room.iter().map(|node| {
+            let id = self.node_ids[*node];
+            format!(
+                "node {id} has too little free disk space to take its share; balance again when it has more"
+            )
+        });
+        let notes: Vec<String> = self.notes.iter().cloned().chain(short_of_room).collect();
+        let summary = json!({
+            "nodes": rows.collect::<Value>(),
+            "copy_bytes": plan.copy_bytes.iter().sum::<u64>(),
+            "notes": notes,
+        });
+        output::print(&summary, |summary| output::table(&summary["nodes"], &NODE_COLUMNS))?;
+        for text in notes.iter().filter(|_| !output::is_json()) {
+            note(text);
+        }
+        Ok(())
+    }
+}
+
+fn submit(server: &str, state: &ClusterState, reassignments: &[Reassignment<'_>]) -> Result<(), CliError> {
+    for chunk in reassignments.chunks(PARTITIONS_PER_REQUEST) {
+        let topics = chunk.chunk_by(|one, next| one.current.topic == next.current.topic).map(|group| {
+            ReassignableTopic {
+                name: group[0].current.topic.as_str().into(),
+                partitions: group
+                    .iter()
+                    .map(|Reassignment { current, replicas }| ReassignablePartition {
+                        partition_index: current.index,
+                        replicas: Some(replicas.iter().map(|node| state.broker(*node)).collect()),
+                    })
+                    .collect(),
+            }
         });
         let response = Connection::open(server)?
             .call(&AlterPartitionReassignmentsRequest { topics: topics.collect(), ..Default::default() })?;
@@ -108,11 +328,11 @@ pub(crate) fn start(
             )?;
         }
     }
-    Ok(pluralize(moves.len(), "partition"))
+    Ok(())
 }
 
 /// Runs a preferred leader election for all partitions.
-pub(crate) fn elect_preferred_leaders(server: &str) -> Result<(), CliError> {
+fn elect_preferred_leaders(server: &str) -> Result<(), CliError> {
     let response = Connection::open(server)?
         .call(&ElectLeadersRequest { topic_partitions: None, ..Default::default() })?;
     CliError::check(|| "cannot elect preferred leaders".to_owned(), response.error_code, None)?;
@@ -132,145 +352,4 @@ pub(crate) fn elect_preferred_leaders(server: &str) -> Result<(), CliError> {
         }
     }
     Ok(())
-}
-
-/// The replica list of each partition of a topic, with the preferred leader first.
-type ReplicaLists = Vec<Vec<i32>>;
-/// Number of replicas or leaders per node.
-type Loads = BTreeMap<i32, usize>;
-/// Scores moving a replica or leadership from one node to another. Returns `None` if the move does not
-/// improve the balance.
-type Gain<'a> = &'a dyn Fn(i32, i32) -> Option<(usize, isize)>;
-
-/// Rebalances the replica lists in place, first growing each to `min_replicas`. No partition ends up spanning
-/// fewer racks.
-fn plan(racks: &Racks, topics: &mut [ReplicaLists], min_replicas: usize) {
-    let mut loads = count_per_node(racks, topics.iter().flatten().flatten());
-    let count_in_rack = |row: &[i32], node: i32, excluded: i32| {
-        row.iter().filter(|other| **other != excluded && racks.get(other) == racks.get(&node)).count()
-    };
-    for row in topics.iter_mut().flatten() {
-        while row.len() < min_replicas {
-            let free = racks.keys().copied().filter(|node| !row.contains(node));
-            let Some(node) = free.min_by_key(|node| (count_in_rack(row, *node, -1), loads[node])) else {
-                break;
-            };
-            row.push(node);
-            *loads.entry(node).or_default() += 1;
-        }
-    }
-    even_out(racks, topics, usize::MAX, |row, gain| {
-        let pairs =
-            row.iter().enumerate().flat_map(|(index, from)| racks.keys().map(move |to| (index, *from, *to)));
-        let candidates = pairs.filter(|(_, from, to)| {
-            !row.contains(to) && count_in_rack(row, *to, *from) <= count_in_rack(row, *from, *from)
-        });
-        let (_, index, to) =
-            candidates.filter_map(|(index, from, to)| Some((gain(from, to)?, index, to))).max()?;
-        Some((std::mem::replace(&mut row[index], to), to))
-    });
-    even_out(racks, topics, 1, |row, gain| {
-        let (_, index) = (1..row.len()).filter_map(|index| Some((gain(row[0], row[index])?, index))).max()?;
-        row.swap(0, index);
-        Some((row[index], row[0]))
-    });
-}
-
-fn count_per_node<'a>(racks: &Racks, nodes: impl Iterator<Item = &'a i32>) -> Loads {
-    let mut loads: Loads = racks.keys().map(|node| (*node, 0)).collect();
-    nodes.for_each(|node| *loads.entry(*node).or_default() += 1);
-    loads
-}
-
-/// Applies `shift` to the replica lists for as long as that makes a topic more even, or makes the cluster
-/// more even without making the topic less even. Only the first `counted_replicas` nodes of each list count
-/// as load.
-///
-/// Balance within a topic has priority, because topics differ in load while the partitions of one topic
-/// usually do not. The first pass moves only from nodes above the mean to nodes below it, which takes the
-/// fewest moves.
-fn even_out(
-    racks: &Racks,
-    topics: &mut [ReplicaLists],
-    counted_replicas: usize,
-    shift: impl Fn(&mut Vec<i32>, Gain<'_>) -> Option<(i32, i32)>,
-) {
-    let loads_of = |topics: &[ReplicaLists]| {
-        count_per_node(racks, topics.iter().flatten().flat_map(|row| row.iter().take(counted_replicas)))
-    };
-    let mut cluster_loads = loads_of(topics);
-    for is_direct in [true, false] {
-        let mut has_moved = true;
-        while std::mem::take(&mut has_moved) {
-            for rows in &mut *topics {
-                let mut topic_loads = loads_of(std::slice::from_ref(rows));
-                let (sum, nodes) = (topic_loads.values().sum::<usize>(), topic_loads.len().max(1));
-                for row in rows {
-                    let gain = |from, to| {
-                        let (topic_gain, cluster_gain) = (
-                            topic_loads[&from].checked_sub(topic_loads[&to])?,
-                            cluster_loads[&from] as isize - cluster_loads[&to] as isize,
-                        );
-                        let crosses_mean =
-                            topic_loads[&from] > sum / nodes && topic_loads[&to] < sum.div_ceil(nodes);
-                        let helps = if is_direct {
-                            topic_gain > 1 && crosses_mean
-                        } else {
-                            topic_gain > 1 || (topic_gain == 1 && cluster_gain > 1)
-                        };
-                        helps.then_some((topic_gain, cluster_gain))
-                    };
-                    let Some((from, to)) = shift(row, &gain) else { continue };
-                    for loads in [&mut topic_loads, &mut cluster_loads] {
-                        loads.entry(from).and_modify(|load| *load -= 1);
-                        loads.entry(to).and_modify(|load| *load += 1);
-                    }
-                    has_moved = true;
-                }
-            }
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Plans a topic with 24 partitions on the first three nodes. Returns the resulting replicas and leaders
-    /// per node, and the number of new replicas.
-    fn planned(
-        racks: &[&str],
-        replication_factor: i32,
-        min_replicas: usize,
-    ) -> (Vec<usize>, Vec<usize>, usize) {
-        let racks: Racks = (1..).zip(racks.iter().map(|rack| Some((*rack).to_owned()))).collect();
-        let before: Vec<Vec<i32>> = (0..24)
-            .map(|partition| (0..replication_factor).map(|step| 1 + (partition + step) % 3).collect())
-            .collect();
-        // A second topic is planned first and must not absorb all the moves.
-        let mut topics = [before.clone(), before.clone()];
-        plan(&racks, &mut topics, min_replicas);
-        let mut again = topics.clone();
-        plan(&racks, &mut again, min_replicas);
-        assert_eq!(again, topics, "planning again must change nothing");
-        let [_, rows] = topics;
-        let new = rows
-            .iter()
-            .zip(&before)
-            .map(|(planned, original)| planned.iter().filter(|node| !original.contains(node)).count())
-            .sum();
-        let [replicas, leaders] = [
-            count_per_node(&racks, rows.iter().flatten()),
-            count_per_node(&racks, rows.iter().map(|row| &row[0])),
-        ];
-        (replicas.into_values().collect(), leaders.into_values().collect(), new)
-    }
-
-    #[test]
-    fn new_node_is_balanced_with_minimal_rack_aware_moves() {
-        assert_eq!(planned(&["a"; 3], 3, 1), (vec![24; 3], vec![8; 3], 0));
-        assert_eq!(planned(&["a"; 4], 3, 1), (vec![18; 4], vec![6; 4], 18));
-        assert_eq!(planned(&["a", "b", "c", "a"], 3, 1), (vec![12, 24, 24, 12], vec![6; 4], 12));
-        assert_eq!(planned(&["a"; 3], 1, 3), (vec![24; 3], vec![8; 3], 48));
-    }
 }

@@ -50,7 +50,8 @@ pub(crate) struct BrokerSettings {
     pub(crate) shards: Option<usize>,
     /// The combined maximum size of the broker's commit logs on each disk.
     pub(crate) commit_logs_bytes: Option<i64>,
-    free_bytes_min: Option<i64>,
+    /// The value of `free.bytes.min`.
+    pub(crate) free_bytes_min: Option<i64>,
 }
 
 /// Runs `corelane cluster status`.
