@@ -31,10 +31,13 @@ pub fn start(context: &Rc<Context>, metrics: Rc<metrics::LinkMetrics>) {
     let task = async move {
         let supervise = async {
             loop {
-                let version = context.shard.image_version();
+                let routing = || (context.shard.image_version(), context.shard.move_stamp());
+                let seen = routing();
                 links.copiers.reconcile(&context, &metrics).await;
                 links.controllers.reconcile(&context, &metrics);
-                context.shard.wait_for_image(version + 1).await;
+                while routing() == seen {
+                    context.shard.routing_changed().await;
+                }
                 reactor::sleep(limits::RECONCILE_DELAY).await;
             }
         };

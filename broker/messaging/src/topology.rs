@@ -16,6 +16,7 @@ use broker_metadata::messaging::vhost::Vhost;
 use broker_server::context::Context;
 use broker_server::route::Leader;
 use broker_server::rpc::HasLeader;
+use broker_shard::PartitionId;
 use futures_util::future::select;
 use rkyv::{Archive, Deserialize, Serialize};
 use storage::types::LeaderEpoch;
@@ -32,6 +33,24 @@ pub struct QueuePart {
     pub queue: [u8; 16],
     /// The partition index. It is 0 unless the queue has `x-source`.
     pub partition: i32,
+}
+
+/// The period during which one shard hosts a part. A leader change starts a new one, and so does a move between shards.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct HostTerm {
+    /// The leader epoch of the part's partition.
+    pub epoch: i32,
+    /// The shard slot of its leader, which increases with every move.
+    pub slot: u64,
+}
+
+/// The host of a part.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct HostLocation {
+    /// The shard that the metadata names. During a move, the partition may not have arrived there yet.
+    pub address: ShardAddress,
+    /// Distinguishes the host from the earlier and later ones.
+    pub term: HostTerm,
 }
 
 /// Addresses an RPC to whichever shard hosts a part.
@@ -68,6 +87,14 @@ impl Messaging {
         Topology { image: Arc::new(image), temporary, forwards: Decisions::new(&self.context.config) }
     }
 
+    /// Waits until the partition of a part is not moving between two shards, for a few seconds at most.
+    pub(crate) async fn wait_for_move(&self, part: QueuePart) {
+        let topic = self.topology().queue_by_id(&Uuid(part.queue)).and_then(|queue| queue.topic());
+        if let Some(topic) = topic {
+            self.context.shard.partition_after_move(PartitionId { topic, index: part.partition }).await;
+        }
+    }
+
     /// Waits for the next change to the topology.
     pub async fn topology_changed(&self) {
         let shard = &self.context.shard;
@@ -81,7 +108,8 @@ impl Messaging {
 
 impl HasLeader for HostOf<'_> {
     fn leader(&self, _: &Context) -> Option<Leader> {
-        self.0.topology().host_of(self.1)
+        let HostLocation { address, term } = self.0.topology().host_of(self.1)?;
+        Some(Leader { address, epoch: LeaderEpoch(term.epoch) })
     }
 
     async fn changed(&self, _: &Context) {
@@ -183,14 +211,17 @@ impl Topology {
 
     /// Returns the host of a part, or `None` if the queue does not exist or its partition has no live leader.
     ///
-    /// A change of the address or of the epoch starts a new host. A temporary queue has epoch 0.
-    pub fn host_of(&self, part: QueuePart) -> Option<Leader> {
+    /// A change of the address or of the term starts a new host. A temporary queue has the default term.
+    pub fn host_of(&self, part: QueuePart) -> Option<HostLocation> {
         match self.queue_by_id(&Uuid(part.queue))?.storage {
             QueueStorage::Temporary { node, shard, .. } => {
-                Some(Leader { address: ShardAddress::new(node, shard), epoch: LeaderEpoch(0) })
+                Some(HostLocation { address: ShardAddress::new(node, shard), term: HostTerm::default() })
             }
             QueueStorage::Topic(topic) | QueueStorage::Source(topic) => {
-                Leader::of(&self.image, self.image.topic_by_id(&topic)?.partition(part.partition)?)
+                let partition = self.image.topic_by_id(&topic)?.partition(part.partition)?;
+                let leader = self.image.live_leader(partition)?;
+                let term = HostTerm { epoch: partition.leader_epoch.0, slot: leader.slot.0 };
+                Some(HostLocation { address: self.image.address_of(leader), term })
             }
         }
     }

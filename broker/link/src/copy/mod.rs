@@ -11,7 +11,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use broker_metadata::image::{MetadataImage, Owner};
+use broker_metadata::image::MetadataImage;
 use broker_metadata::links::Link;
 use broker_metadata::records::link::LinkState;
 use broker_server::context::Context;
@@ -71,6 +71,13 @@ struct Plan {
     byte_rate: Option<u64>,
 }
 
+impl Running {
+    /// Returns whether a partition has left the shard. If it has come back, the plan is the same as before.
+    fn has_removed_partition(&self) -> bool {
+        self.assignments.values().any(|assignment| assignment.partition.leadership().role == Role::Removed)
+    }
+}
+
 impl Default for Copiers {
     fn default() -> Self {
         Self { running: RefCell::default(), memory: Rc::new(Semaphore::new(FETCHED_BYTES_MAX as u64)) }
@@ -87,7 +94,8 @@ impl Copiers {
         }
         for link in image.links().all() {
             let (plan, assignments) = plan(context, &image, link).await;
-            if self.running.borrow().get(&link.name).is_some_and(|running| running.plan == plan) {
+            let is_current = |running: &Running| running.plan == plan && !running.has_removed_partition();
+            if self.running.borrow().get(&link.name).is_some_and(is_current) {
                 continue;
             }
             self.cancel(&link.name);
@@ -171,7 +179,7 @@ async fn plan(
         for described in topic.partitions.iter().filter(|described| !mirror.is_stopped(described.index)) {
             total += 1;
             let id = PartitionId { topic: topic.id, index: described.index };
-            if matches!(image.owner_of(described), Owner::Shard(shard) if shard == context.shard.index)
+            if context.shard.leader_address(image, described) == Some(context.address())
                 && let Some(partition) = context.shard.partition(id)
             {
                 partitions.push((id, partition.leadership(), mirror.generation, mirror.skips_gaps));

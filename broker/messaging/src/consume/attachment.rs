@@ -56,7 +56,7 @@ pub(crate) fn serve_recall(messaging: &Messaging, recall: Recall) -> Recalled {
         return Recalled::Restarted;
     }
     // A successor of the caller may have received the state already.
-    if messaging.topology().host_of(recall.part).is_none_or(|host| host.epoch.0 != recall.epoch) {
+    if messaging.topology().host_of(recall.part).is_none_or(|host| host.term != recall.term) {
         return Recalled::Pending;
     }
     let Some(attachment) = Attachment::existing(messaging, recall.part) else { return Recalled::Complete };
@@ -240,7 +240,7 @@ impl Attachment {
         let mut subscriptions = Vec::new();
         self.for_each_subscription(|channel, id| subscriptions.extend(channel.resume(id, route)));
         let (settlements, epoch) = (self.log.borrow().to_vec(), self.delivery_epoch.get());
-        let resume = Resume { part: self.part, host_epoch: route.epoch(), epoch, settlements, subscriptions };
+        let resume = Resume { part: self.part, host_term: route.term(), epoch, settlements, subscriptions };
         let Reply::Resumed { is_accepted, instance } = route.resume(resume).await else { return None };
         self.instance.set(Some(instance));
         if !is_accepted {

@@ -11,7 +11,7 @@ use crate::Message;
 use crate::host::ConsumerStatus;
 use crate::limits::ITEM_OVERHEAD_BYTES;
 use crate::store::{Settlement, StoredMessage};
-use crate::topology::QueuePart;
+use crate::topology::{HostTerm, QueuePart};
 
 /// The bits of a [`SubscriptionId`] that count the subscriptions of one process.
 const SUBSCRIPTION_NUMBER_BITS: u32 = 40;
@@ -93,8 +93,8 @@ pub(crate) enum Command {
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
 pub(crate) struct Resume {
     pub(crate) part: QueuePart,
-    /// The leader epoch of the host that the gateway expects. Any other host replies [`Reply::Unavailable`].
-    pub(crate) host_epoch: i32,
+    /// The term of the host that the gateway expects. Any other host replies [`Reply::Unavailable`].
+    pub(crate) host_term: HostTerm,
     /// The leader epoch to whose log the offsets refer.
     pub(crate) epoch: i32,
     /// The settlements that no host is known to have committed.
@@ -114,9 +114,9 @@ pub(crate) struct Settled {
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy)]
 pub(crate) struct Recall {
     pub(crate) part: QueuePart,
-    /// The leader epoch of the host.
-    pub(crate) epoch: i32,
-    /// The instance number of the host.
+    /// The term of the host.
+    pub(crate) term: HostTerm,
+    /// The instance number of the host, which orders the hosts of one term.
     pub(crate) instance: u64,
     /// The run of the gateway that the previous host has served.
     pub(crate) process: ProcessId,

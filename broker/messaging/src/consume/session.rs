@@ -6,7 +6,6 @@ use std::pin::pin;
 use std::rc::{Rc, Weak};
 
 use broker_config::ids::ShardAddress;
-use broker_server::route::Leader;
 use futures_util::future::select;
 use reactor::sync::{self, Notify, oneshot};
 
@@ -14,7 +13,7 @@ use super::channel::Channel;
 use super::endpoint::{self, Endpoint};
 use super::protocol::{Batch, Command, Event, Reply, RequestId, Resume, SubscriptionId};
 use crate::limits::SESSION_KEEP_ALIVE_INTERVAL;
-use crate::topology::QueuePart;
+use crate::topology::{HostLocation, HostTerm, QueuePart};
 use crate::{Messaging, host};
 
 /// The subscriptions and pending requests of this shard at the hosts on one other shard, or on itself.
@@ -32,7 +31,7 @@ type WithTarget<T> = (Rc<Target>, T);
 /// The host to which a route and its clones lead.
 struct Target {
     part: QueuePart,
-    location: Leader,
+    location: HostLocation,
     phase: Cell<Phase>,
     abandoned: Notify,
 }
@@ -75,7 +74,11 @@ impl Route {
 
     /// Returns the leader epoch of the host.
     pub(super) fn epoch(&self) -> i32 {
-        self.target.location.epoch.0
+        self.term().epoch
+    }
+
+    pub(super) fn term(&self) -> HostTerm {
+        self.target.location.term
     }
 
     pub(super) fn send(&self, command: Command) {

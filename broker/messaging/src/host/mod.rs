@@ -8,6 +8,7 @@ pub(crate) mod browse;
 mod dispatch;
 mod lifetime;
 pub(crate) mod metrics;
+pub mod moves;
 mod queue;
 mod recovery;
 mod registry;
@@ -143,6 +144,9 @@ pub(crate) async fn store_batch(
     may_ack_early: bool,
 ) -> Result<(), StoreError> {
     let host = registry::host(messaging, part)?;
+    if host.store().is_none() {
+        Box::pin(messaging.wait_for_move(part)).await;
+    }
     if host.store().is_none()
         && let Some(partition) = store::stateless_target(messaging, &host.queue(), part.partition)
     {

@@ -24,12 +24,12 @@ use crate::consume::arguments;
 use crate::consume::protocol::{Credit, Event, Settled, Subscribe, SubscriptionId};
 use crate::limits::SOLE_CONSUMER_LEASE;
 use crate::store::{HolderId, Settlement, Store, StoreError, StoredMessage};
-use crate::topology::QueuePart;
+use crate::topology::{HostTerm, QueuePart};
 
-/// One part of a queue on this shard, for one leader epoch and one store.
+/// One part of a queue on this shard, for one term and one store.
 pub(super) struct Host {
     pub(super) part: QueuePart,
-    pub(super) epoch: i32,
+    pub(super) term: HostTerm,
     /// Distinguishes this host from earlier and later ones for the same part.
     pub(super) instance: u64,
     pub(super) state: RefCell<State>,
@@ -127,7 +127,7 @@ impl Host {
     pub(super) fn new(
         queue: &Arc<QueueDefinition>,
         part: QueuePart,
-        epoch: i32,
+        term: HostTerm,
         instance: u64,
         default_timeout_ms: Option<i64>,
     ) -> Self {
@@ -137,7 +137,7 @@ impl Host {
             _ => Sharing::Competing,
         };
         let mut lifetime = Lifetime::new(reactor::now());
-        if epoch > 0 {
+        if term.epoch > 0 {
             lifetime.expect_resubscriptions(reactor::now());
         }
         let state = State {
@@ -159,7 +159,7 @@ impl Host {
         };
         Self {
             part,
-            epoch,
+            term,
             instance,
             state: RefCell::new(state),
             wake: Notify::new(),

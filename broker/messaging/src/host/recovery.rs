@@ -107,7 +107,7 @@ pub(super) async fn recover(messaging: &Messaging, host: &Host, store: &dyn Stor
 /// Waits until a gateway has resumed. Returns [`Recalled::Pending`] if it is fenced or does not do so in time.
 async fn recall(messaging: &Messaging, host: &Host, Gateway { address, process }: Gateway) -> Recalled {
     let (context, shard) = (&messaging.context, &messaging.context.shard);
-    let recall = Recall { part: host.part, epoch: host.epoch, instance: host.instance, process };
+    let recall = Recall { part: host.part, term: host.term, instance: host.instance, process };
     let is_live = || rpc::live_shards(context).contains(&address);
     let attempts = async {
         let mut backoff = Backoff::default();

@@ -22,7 +22,7 @@ use crate::Messaging;
 use crate::consume::endpoint;
 use crate::limits::{HOST_RETRY_PAUSE_MAX, HOSTS_LOADING_MAX};
 use crate::store::{self, Store, StoreError};
-use crate::topology::{QueuePart, Topology};
+use crate::topology::{HostTerm, QueuePart, Topology};
 
 /// The pause after a scan, for each part that it has checked.
 const SCAN_PAUSE_PER_PART: Duration = Duration::from_micros(50);
@@ -80,31 +80,31 @@ pub(super) fn host(messaging: &Rc<Messaging>, part: QueuePart) -> Result<Rc<Host
     let (assignment, running) = (assignment(messaging, &topology, part), messaging.hosts.running(part));
     if let Some(host) = running {
         match assignment {
-            Ok((queue, epoch)) if epoch == host.epoch && !host.is_closed() => {
+            Ok((queue, term)) if term == host.term && !host.is_closed() => {
                 host.set_definition(queue);
                 return Ok(host);
             }
             _ => host.close(assignment.err().unwrap_or(StoreError::Unavailable)),
         }
     }
-    let (queue, epoch) = assignment?;
+    let (queue, term) = assignment?;
     let timeout_ms = messaging.context.config.amqp.consumer_timeout_ms;
-    let host = Rc::new(Host::new(queue, part, epoch, messaging.hosts.next_id(), timeout_ms));
+    let host = Rc::new(Host::new(queue, part, term, messaging.hosts.next_id(), timeout_ms));
     messaging.hosts.running.borrow_mut().insert(part, Rc::downgrade(&host));
     messaging.hosts.loading_count.update(|count| count + 1);
     endpoint::spawn("host", run(Rc::clone(messaging), Rc::clone(&host))).detach();
     Ok(host)
 }
 
-/// Returns the queue and the leader epoch of a part, if this shard is to host it.
+/// Returns the queue and the term of a part, if this shard is to host it.
 fn assignment<'a>(
     messaging: &Messaging,
     topology: &'a Topology,
     part: QueuePart,
-) -> Result<(&'a Arc<QueueDefinition>, i32), StoreError> {
+) -> Result<(&'a Arc<QueueDefinition>, HostTerm), StoreError> {
     let queue = topology.queue_by_id(&Uuid(part.queue)).ok_or(StoreError::Deleted)?;
     let location = topology.host_of(part).filter(|location| location.address == messaging.context.address());
-    Ok((queue, location.ok_or(StoreError::Unavailable)?.epoch.0))
+    Ok((queue, location.ok_or(StoreError::Unavailable)?.term))
 }
 
 /// Loads and serves a host. Afterwards, another one is started if this shard should still have one.
@@ -138,6 +138,7 @@ async fn run(messaging: Rc<Messaging>, host: Rc<Host>) {
 
 /// Opens and recovers the store of a host.
 async fn load(messaging: &Rc<Messaging>, host: &Host) -> Result<Rc<dyn Store>, StoreError> {
+    messaging.wait_for_move(host.part).await;
     let queue = host.queue();
     let store = store::open(messaging, Arc::clone(&queue), host.part.partition).await?;
     host.set_store(&store)?;

@@ -114,7 +114,7 @@ impl Session {
                 let responder = responder(request);
                 // A reassignment starts a new host on the same shard, and either node may learn of it first.
                 if let Ok(host) = registry::host(messaging, resume.part)
-                    && host.epoch == resume.host_epoch
+                    && host.term == resume.host_term
                 {
                     let is_accepted = self.resume(messaging, &host, *resume);
                     responder.respond(Reply::Resumed { is_accepted, instance: host.instance });

@@ -66,10 +66,12 @@ pub(crate) struct Forwarding {
     inherited: RefCell<Checkpoint>,
     /// The memory of `lanes`.
     memory: RefCell<Option<Charge>>,
-    /// Notified when a lane stalls or ends.
+    /// Notified when a lane stalls or ends, and when `is_held` changes.
     changed: Notify,
     /// See [`Self::has_paused_backlog`].
     has_paused: Cell<bool>,
+    /// Whether no message may be routed, because the source is about to move to another shard.
+    is_held: Cell<bool>,
 }
 
 /// Counts the copies that [`send_once`] has failed to store.
@@ -101,6 +103,21 @@ impl Forwarding {
     /// the source discards the waiting messages then.
     pub(crate) fn has_paused_backlog(&self) -> bool {
         self.has_paused.get()
+    }
+
+    /// Returns whether any message is in the lane of a target.
+    pub(crate) fn has_routed_messages(&self) -> bool {
+        self.lanes.borrow().has_routed_messages()
+    }
+
+    pub(crate) fn is_held(&self) -> bool {
+        self.is_held.get()
+    }
+
+    /// Stops or resumes the routing of messages.
+    pub(crate) fn set_held(&self, is_held: bool) {
+        self.is_held.set(is_held);
+        self.changed.notify_all();
     }
 
     /// Waits until all pushed messages have been routed.

@@ -31,7 +31,7 @@ pub(crate) mod routing;
 pub mod rules;
 mod sender;
 mod shoveled;
-mod stamped;
+pub(crate) mod stamped;
 mod validation;
 
 use std::cell::{Cell, RefCell};
@@ -74,7 +74,7 @@ use crate::{Message, Messaging, Topology, mqtt};
 #[derive(Default)]
 pub(crate) struct Publishing {
     outboxes: Outboxes,
-    stamped: stamped::StampedAppends,
+    pub(crate) stamped: stamped::StampedAppends,
     /// See [`mqtt::fenced_messages`].
     pub(crate) fenced_messages: Cell<u64>,
     /// The hosts that have rejected a batch because their disk is full, and have not recovered since.

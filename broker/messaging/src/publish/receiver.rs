@@ -123,6 +123,8 @@ async fn admit(messaging: &Rc<Messaging>, request: Append) -> Result<(), StoreEr
     let _admission = if stamps.is_empty() {
         None
     } else {
+        // The fences of the previous shard arrive with the partition.
+        Box::pin(messaging.wait_for_move(part)).await;
         let admission = messaging.publishing.stamped.admit(part, stamps, reactor::wall_clock_ms());
         let admission = admission.ok_or(StoreError::Failed(ErrorCode::FencedInstanceId.code()))?;
         admission.wait_for_predecessors().await;

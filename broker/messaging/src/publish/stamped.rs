@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 
 use reactor::sync::Notify;
 
-use super::fences::{Fences, Stamp};
+use super::fences::{FenceChange, Fences, Stamp};
 use crate::topology::QueuePart;
 
 /// The fences of one shard, and its appends that have passed them.
 #[derive(Default)]
-pub(super) struct StampedAppends {
+pub(crate) struct StampedAppends {
     fences: RefCell<Fences>,
     /// The stamps of the appends in progress, numbered in the order of their admission to each part.
     running: RefCell<BTreeMap<(QueuePart, u64), Vec<Stamp>>>,
@@ -42,6 +42,18 @@ impl StampedAppends {
         let key = (part, last.map_or(0, |((_, number), _)| number + 1));
         running.insert(key, stamps);
         Some(Admission { appends: self, key })
+    }
+
+    /// Returns all fences, for the shard to which a queue moves.
+    pub(crate) fn fences(&self) -> Vec<FenceChange> {
+        let fences = self.fences.borrow();
+        std::iter::successors(fences.next_after(None), |last| fences.next_after(Some(*last))).collect()
+    }
+
+    /// Adds the fences of the shard from which a queue has arrived.
+    pub(crate) fn add_fences(&self, changes: &[FenceChange]) {
+        let mut fences = self.fences.borrow_mut();
+        changes.iter().for_each(|change| fences.apply(change));
     }
 }
 
@@ -87,5 +99,11 @@ mod tests {
         drop(straggler);
         assert!(!successor.has_predecessor());
         assert!(admit(0, old).is_none() && admit(0, Stamp { client: 2, ..old }).is_some());
+
+        let target = StampedAppends::default();
+        target.add_fences(&appends.fences());
+        let admits =
+            |stamp| target.admit(QueuePart { queue: [1; 16], partition: 0 }, vec![stamp], 0).is_some();
+        assert_eq!([old, new].map(admits), [false, true], "the fence must survive a move");
     }
 }

@@ -21,10 +21,11 @@ use crate::stats::report::{
 use crate::store::{
     Browse, Cursor, Depth, Page, PagedOut, Settlement, StoreCounters, StoreError, StoredMessage,
 };
-use crate::topology::QueuePart;
+use crate::topology::{HostTerm, QueuePart};
 use crate::{Message, changes, consume, host, publish, stats, temporary};
 
 const PART: QueuePart = QueuePart { queue: [1; 16], partition: 2 };
+const TERM: HostTerm = HostTerm { epoch: 3, slot: 9 };
 const GATEWAY: ShardAddress = ShardAddress { node: NodeId(3), shard: ShardId(4) };
 const REQUEST: RequestId = RequestId(5);
 const SUBSCRIPTION: SubscriptionId = SubscriptionId(6);
@@ -90,7 +91,7 @@ fn service_messages_keep_their_format() {
     let requests = [
         Request::Publish(publish::Request::CheckDisk),
         Request::Consume(consume::Request { from: GATEWAY, batch }),
-        Request::Recall(Recall { part: PART, epoch: 3, instance: 4, process: ProcessId(5) }),
+        Request::Recall(Recall { part: PART, term: TERM, instance: 4, process: ProcessId(5) }),
         Request::Host(host::Request::Open(GATEWAY)),
         Request::Temporary(temporary::Request::Overflow),
         Request::Stats(stats::Request::Totals),
@@ -136,7 +137,7 @@ fn session_commands_keep_their_format() {
     };
     let resume = Resume {
         part: PART,
-        host_epoch: 3,
+        host_term: TERM,
         epoch: 4,
         settlements: vec![Settled { offsets: 5..6, settlement: Settlement::Reject }],
         subscriptions: vec![(subscribe.clone(), vec![7..8, 9..10])],

@@ -145,7 +145,7 @@ pub(crate) struct TakeLimits {
 
 pub(crate) type StoreFuture<'a, T> = LocalBoxFuture<'a, Result<T, StoreError>>;
 
-/// The messages of one queue part, for one leader epoch.
+/// The messages of one queue part, for one host.
 pub(crate) trait Store {
     /// Returns the store's support for consumers that outlive a host, if it stores its delivery state.
     fn recoverable(&self) -> Option<&dyn Recoverable> {
@@ -241,6 +241,14 @@ pub(crate) trait Store {
 
     /// Returns whether dead letters wait because of a paused forward. The queue does not count as unused then.
     fn has_paused_backlog(&self) -> bool {
+        false
+    }
+
+    /// Stops or resumes the routing of messages that the store forwards. Those that are routed already continue.
+    fn hold_forwards(&self, _is_held: bool) {}
+
+    /// Returns whether a target may have stored a forwarded message that the store has not finished.
+    fn is_forwarding(&self) -> bool {
         false
     }
 

@@ -27,7 +27,8 @@ pub(crate) async fn serve(
     request: Append,
     on_staged: impl FnOnce(),
 ) -> Outcome<Appended> {
-    let partition = context.shard.partition(request.queue.id()).ok_or(ErrorCode::NotLeaderOrFollower)?;
+    let partition = context.shard.partition_after_move(request.queue.id()).await;
+    let partition = partition.ok_or(ErrorCode::NotLeaderOrFollower)?;
     let pool = context.shard.ledger.pool(Budget::MessagingIncoming);
     if !pool.has_room() {
         return Err(Failure::system("too many messages are waiting for the leader's disk"));

@@ -320,7 +320,12 @@ impl From<PartitionId> for Queue {
 impl HasLeader for Queue {
     fn leader(&self, context: &Context) -> Option<Leader> {
         let image = context.shard.image();
-        Leader::of(&image, image.source_of(image.topic_by_id(&Uuid(self.topic))?).partition(self.index)?)
+        let partition = image.source_of(image.topic_by_id(&Uuid(self.topic))?).partition(self.index)?;
+        Leader::located(&context.shard, &image, partition)
+    }
+
+    async fn settled(&self, context: &Context) {
+        self.id().settled(context).await;
     }
 }
 

@@ -10,10 +10,12 @@ use std::time::Duration;
 use broker_metadata::client_quotas::Quota;
 use broker_metadata::view::{Access, Operation, TopicRef};
 use broker_metrics::protocols::ClientProtocol;
+use broker_server::context::Context;
 use broker_server::namespaces::{self, Subject};
+use broker_server::route::Leader;
 use broker_server::rpc::HasLeader;
 use broker_server::throttle;
-use futures_util::future::select;
+use futures_util::future::{Either, select};
 use reactor::Instant;
 use wire_rocketmq::body::Subscription;
 use wire_rocketmq::limits::BODY_BYTES_MAX;
@@ -185,11 +187,7 @@ impl Pulls {
             if !keeps_waiting || reactor::now() >= deadline {
                 return Ok(pulled);
             }
-            let replaced = pin!(async {
-                while queue.leader(context) == leader {
-                    queue.changed(context).await;
-                }
-            });
+            let replaced = pin!(replaced(context, queue, leader));
             let (woken, closed) = (pin!(waiter.woken()), pin!(liveness.closed()));
             let timeout = PULL_POLL_INTERVAL.min(deadline.since(reactor::now()));
             let _ = reactor::timeout(timeout, select(woken, select(replaced, closed))).await;
@@ -209,7 +207,8 @@ impl Pulls {
         loop {
             let permit = client.reserve_output(pull.reserved_bytes as usize).await?;
             // A single attempt, so that a queue without a leader does not keep the permit from other queues.
-            let attempt_deadline = reactor::now() + CALL_BACKOFF_MIN;
+            let (attempt_deadline, leader) =
+                (reactor::now() + CALL_BACKOFF_MIN, queue.leader(client.context()));
             let failure = match self
                 .data_calls
                 .leader(queue, client.key(), pull.clone(), attempt_deadline)
@@ -236,8 +235,13 @@ impl Pulls {
             drop(permit);
             // A deleted topic has no leader either.
             access::recheck(client, queue, Operation::Fetch)?;
-            if failure.code != response_code::SYSTEM_ERROR
-                || !pause(client, PULL_RETRY_BACKOFF, deadline).await
+            if failure.code != response_code::SYSTEM_ERROR {
+                return Err(failure);
+            }
+            // A new leader is tried at once.
+            let paused = pin!(pause(client, PULL_RETRY_BACKOFF, deadline));
+            if let Either::Left((false, _)) =
+                select(paused, pin!(replaced(client.context(), queue, leader))).await
             {
                 return Err(failure);
             }
@@ -273,6 +277,13 @@ fn allowed_bytes(client: &Client, queue: Queue) -> usize {
         Subject::Topic(TopicRef::Id(queue.id().topic)),
     );
     quota.map(|quota| quota.rate as usize).into_iter().chain(turn).fold(PULL_BYTES_MAX, usize::min)
+}
+
+/// Waits until the leader of a queue is no longer `leader`.
+async fn replaced(context: &Context, queue: Queue, leader: Option<Leader>) {
+    while queue.leader(context) == leader {
+        queue.changed(context).await;
+    }
 }
 
 /// Sleeps for `duration`. Returns `false` if `deadline` or the closing of the connection cuts that short.

@@ -73,6 +73,10 @@ impl Reads {
         if let Some(acks) = acks.filter(|_| next > start && reaches_end(next)) {
             Box::pin(partition.wait_visible(acks)).await;
         }
+        // A partition that has left the shard during the read knows no later offsets, and would wake no gateway.
+        if count == 0 {
+            partition.check_epoch(-1)?;
+        }
         let (min, max) = (partition.log_start_offset(), partition.log.last_stable_offset().0);
         // An error after some progress is left for the next pull.
         let code = match result {

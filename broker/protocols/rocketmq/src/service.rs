@@ -83,6 +83,12 @@ impl RocketMq {
     pub fn snapshot(context: &Context) -> RocketMqSnapshot {
         context.services.get::<Self>().map(|it| RocketMqSnapshot::of(&it.metrics)).unwrap_or_default()
     }
+
+    /// Returns the front end once a queue is not moving. Other nodes call the target of a move before it has the queue.
+    async fn after_move(&self, queue: Queue) -> &Self {
+        self.context.shard.partition_after_move(queue.id()).await;
+        self
+    }
 }
 
 /// Declares each call once: its type in [`calls`], the value of its response, and its handler.
@@ -116,13 +122,13 @@ macro_rules! serve_calls {
 serve_calls! { |shard, call|
     Append -> append::Appended = append::serve(&shard.context, call, || ()).await;
 
-    Pull -> Pulled = shard.reads.pull(call).await;
+    Pull -> Pulled = shard.after_move(call.queue).await.reads.pull(call).await;
     Wake -> () = { shard.pulls.wake(&call); Ok(()) };
-    Inspect -> Position = inspect::serve(&shard.context, call).await;
+    Inspect -> Position = inspect::serve(&shard.after_move(call.queue).await.context, call).await;
 
-    Find -> Vec<Found> = find::serve(&shard.context, call).await;
-    Search -> Vec<calls::Match> = find::search(&shard.context, call).await;
-    Decide -> bool = transactions::decide(&shard.context, call).await;
+    Find -> Vec<Found> = find::serve(&shard.after_move(call.queue).await.context, call).await;
+    Search -> Vec<calls::Match> = find::search(&shard.after_move(call.queue).await.context, call).await;
+    Decide -> bool = transactions::decide(&shard.after_move(call.queue).await.context, call).await;
     FindProducers -> Vec<bool> = Ok(shard.checks.find_producers(call).await);
     Check -> () = { shard.checks.check(call).await; Ok(()) };
 

@@ -62,4 +62,17 @@ impl Queue {
             }
         });
     }
+
+    /// Like [`Self::unlock_all`], but forgets first deliveries, as if they had never been written. They count again if
+    /// their locks are restored, so a record that has not reached its consumer is not delivered as a redelivery.
+    pub fn unlock_for_restoration(&mut self) {
+        self.for_each_range(ALL, |queue, range, entry| {
+            if entry.state == State::Acquired {
+                let deliveries = if entry.deliveries > 1 { entry.deliveries } else { 0 };
+                let unlocked = Entry { deliveries, ..entry.in_state(State::Available) };
+                queue.transition(range.clone(), Some(entry), Some(unlocked));
+                queue.make_available(range, unlocked);
+            }
+        });
+    }
 }

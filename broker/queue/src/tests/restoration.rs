@@ -40,6 +40,20 @@ fn unlocking_keeps_a_record_at_its_delivery_limit() {
 }
 
 #[test]
+fn unlocking_for_restoration_counts_only_the_restored_first_deliveries() {
+    let mut harness = Harness::new(Policy::default());
+    harness.append_plain(1);
+    harness.fetch("a", 1);
+    harness.queue.unlock_all();
+    harness.append_plain(2);
+    assert_eq!(harness.fetch("a", 3), [0, 1, 2]);
+    harness.queue.unlock_for_restoration();
+    assert!(harness.queue.restore_lock(&"a".into(), 1..2, 0));
+    harness.queue.unlock_all();
+    assert_eq!(harness.queue.ready_records().collect::<Vec<_>>(), [(0, 2), (1, 1), (2, 0)]);
+}
+
+#[test]
 fn driver_state_survives_updates_and_snapshots() {
     let mut harness = Harness::new(Policy::default());
     for (state, is_snapshot) in [(&b"one"[..], false), (b"one", true), (b"", false)] {

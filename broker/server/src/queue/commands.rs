@@ -48,7 +48,7 @@ pub async fn execute(
         match image.topic_by_id(&id.topic).and_then(|topic| topic.partition(id.index)) {
             None => results[index] = Err(ErrorCode::UnknownTopicOrPartition),
             Some(partition) => {
-                if let Some(leader) = image.leader_address(partition) {
+                if let Some(leader) = context.shard.leader_address(&image, partition) {
                     by_leader.entry(leader).or_default().push(index);
                 }
             }
@@ -85,6 +85,7 @@ pub(super) async fn serve(
 ) -> Vec<Result<Option<QueueStats>, i16>> {
     let run = async |(partition, command): (PartitionKey, QueueCommand)| {
         let applied = async {
+            context.shard.partition_after_move(partition.into()).await;
             let owner = Owner::load(context, partition.into()).await?;
             apply(context, &owner, group, command).await
         };

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker_config::ids::ShardId;
-use broker_metadata::image;
 use broker_metadata::view::{Operation, PartitionAccess, TopicRef};
 use broker_shard::PartitionId;
 use futures_util::future::join_all;
@@ -94,8 +93,9 @@ pub async fn release(
     let mut yield_budget = YieldBudget::every(PARTITIONS_PER_YIELD);
     for id in partitions {
         let partition = image.topic_by_id(&id.topic).and_then(|topic| topic.partition(id.index));
-        if let Some(image::Owner::Shard(shard)) = partition.map(|partition| image.owner_of(partition)) {
-            by_shard.entry(shard).or_default().push(*id);
+        let leader = partition.and_then(|partition| context.shard.leader_address(&image, partition));
+        if let Some(leader) = leader.filter(|leader| leader.node == context.address().node) {
+            by_shard.entry(leader.shard).or_default().push(*id);
         }
         yield_budget.step().await;
     }

@@ -17,6 +17,7 @@ use broker_metadata::view::Access;
 use broker_metrics::activity::Traffic;
 use broker_shard::PartitionId;
 use broker_shard::limits::COPIES_UNCHARGED_BYTES;
+use broker_shard::shard::MoveStamp;
 use bytes::Bytes;
 use futures_channel::oneshot;
 use futures_util::StreamExt;
@@ -85,16 +86,23 @@ pub async fn fetch(
     let error_deadline = deadline.min(reactor::now() + QUEUE_ERROR_DELAY);
     let acl_edition = context.shard.acl_edition();
     let mut fetched = Fetched::new();
-    let located = locate_all(context, caller, &session.partitions, request, &mut fetched).await;
-    let has_invisible_acks =
-        acquire_on_shards(context, consumer, &located, false, &mut budget, &mut fetched).await;
-    if fetched.is_empty() && reactor::now() < deadline && !liveness.is_expedited() {
-        fetched = wait_on_shards(context, caller, consumer, &located, &mut budget, deadline).await;
-    }
-    // An empty response would suggest that the queue has nothing of what was acknowledged before the fetch.
-    if fetched.is_empty() && has_invisible_acks {
-        Box::pin(acquire_on_shards(context, consumer, &located, true, &mut budget, &mut fetched)).await;
-    }
+    let located = loop {
+        let stamp = context.shard.move_stamp();
+        let located = locate_all(context, caller, &session.partitions, request, &mut fetched).await;
+        let has_invisible_acks =
+            acquire_on_shards(context, consumer, &located, false, &mut budget, &mut fetched).await;
+        if fetched.is_empty() && reactor::now() < deadline && !liveness.is_expedited() {
+            fetched = wait_on_shards(context, caller, consumer, &located, &mut budget, deadline).await;
+        }
+        // An empty response would suggest that the queue has nothing of what was acknowledged before the fetch.
+        if fetched.is_empty() && has_invisible_acks {
+            Box::pin(acquire_on_shards(context, consumer, &located, true, &mut budget, &mut fetched)).await;
+        }
+        let has_moved = remove_moved(context, stamp, &mut fetched).await;
+        if !has_moved || !fetched.is_empty() || reactor::now() >= deadline {
+            break located;
+        }
+    };
     if !budget.has_records {
         if !fetched.is_empty() {
             let _ = reactor::timeout(error_deadline.since(reactor::now()), liveness.expedited()).await;
@@ -134,6 +142,20 @@ impl Budget {
 
 fn deliveries(fetched: &Fetched) -> impl Iterator<Item = &Delivery> {
     fetched.iter().filter_map(|(_, result)| result.as_ref().ok())
+}
+
+/// Removes the errors of the partitions that have moved to another shard since `stamp`, once they have arrived. Returns
+/// whether there were any.
+async fn remove_moved(context: &Context, stamp: MoveStamp, fetched: &mut Fetched) -> bool {
+    let count = fetched.len();
+    for index in (0..count).rev() {
+        if let (id, Err(ErrorCode::NotLeaderOrFollower)) = fetched[index]
+            && Box::pin(context.shard.owner_after_move(id, stamp)).await.is_some()
+        {
+            drop(fetched.remove(index));
+        }
+    }
+    fetched.len() < count
 }
 
 /// Returns the partitions with their shards, in the order of their visits. Adds the others to `failed`.

@@ -3,7 +3,6 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-use broker_config::ids::ShardId;
 use broker_config::share_config::{ShareConfig, SharePriority};
 use broker_filter::Filter;
 use broker_metadata::messaging::queue::GROUP_PREFIX;
@@ -37,7 +36,6 @@ pub struct Queue {
     /// Whether the messaging layer drives the queue. The group's settings do not apply then.
     pub(super) is_amqp: bool,
     pub(super) partition: Rc<Partition>,
-    pub(super) shard: ShardId,
     pub(super) machine: RefCell<broker_queue::Queue>,
     pub(super) journal: Rc<Journal>,
     config: RefCell<Rc<ShareConfig>>,
@@ -69,7 +67,7 @@ pub struct Queue {
     pub(super) meter: Meter,
     pub(super) discards: DiscardCounter,
     pub(super) warnings: Warnings,
-    charged_bytes: Cell<usize>,
+    pub(super) charged_bytes: Cell<usize>,
     shard_bytes: Rc<Cell<usize>>,
     shard_bytes_max: usize,
 }
@@ -92,7 +90,6 @@ impl Queue {
             group,
             is_amqp,
             partition,
-            shard: context.shard.index,
             machine: RefCell::new(machine),
             journal,
             filter: RefCell::new(parse_filter(&config)),

@@ -67,6 +67,12 @@ impl Queues {
         self.used_bytes.get()
     }
 
+    /// Returns the estimated memory of the queues of one partition, in bytes.
+    pub fn bytes_of(&self, partition: PartitionId) -> usize {
+        let queues = self.owners.borrow().get(&partition).map(|owner| owner.queues());
+        queues.iter().flatten().map(|queue| queue.charged_bytes.get()).sum()
+    }
+
     /// Returns the queue of a group on a partition, if this shard has loaded it and still owns it.
     pub fn loaded(&self, partition: PartitionId, group: &str) -> Option<Rc<Queue>> {
         self.owners.borrow().get(&partition).filter(|owner| owner.is_current())?.queue(group)
@@ -75,6 +81,21 @@ impl Queues {
     /// Returns the latest metrics of all queues on the node. Only one shard has them.
     pub fn series(&self) -> Option<Arc<QueueSeries>> {
         self.series.borrow().clone()
+    }
+
+    /// Waits until all changes so far to a partition's queues are committed, or their owner is gone. This takes as long
+    /// as the share coordinator is unavailable. The call is cancel-safe.
+    pub async fn commit(&self, partition: PartitionId) {
+        let commit = self.owners.borrow().get(&partition).map(|owner| owner.journal.commit_changes());
+        if let Some(commit) = commit {
+            let _ = commit.wait().await;
+        }
+    }
+
+    /// Drops the queues of a partition that is leaving this shard. Its next owner loads their committed state.
+    pub fn release(&self, partition: PartitionId) {
+        let owner = self.owners.borrow_mut().remove(&partition);
+        owner.inspect(|owner| owner.close());
     }
 
     /// Drops all queues when the shard shuts down.

@@ -64,8 +64,10 @@ impl Owner {
         }
         let partition =
             context.shard.partition(id).filter(|partition| partition.leadership().role == Role::Leader);
+        // Within one leader epoch, an owner that opens the state late would fence the one on the next shard.
         let partition =
-            partition.filter(|_| !context.stopping.has_begun()).ok_or(ErrorCode::NotLeaderOrFollower)?;
+            partition.filter(|partition| !context.stopping.has_begun() && !partition.is_leaving());
+        let partition = partition.ok_or(ErrorCode::NotLeaderOrFollower)?;
         let owner = Rc::new(Self {
             leadership: partition.leadership(),
             partition,

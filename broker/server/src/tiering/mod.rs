@@ -119,6 +119,11 @@ pub async fn start_for_topic(context: &Rc<Context>, topic: &Topic) {
     }
 }
 
+/// Stops tiering a replica that is leaving this shard. A step in progress is fenced like that of a previous leader.
+pub fn release(context: &Context, id: PartitionId) {
+    context.tiering.replicas.borrow_mut().remove(&id);
+}
+
 /// Gives the shard's tiered replicas the pointers of the next image, after its topic changes have been applied.
 pub async fn update_pointers(context: &Context, image: &MetadataImage) {
     let mut needs_reconciling = false;

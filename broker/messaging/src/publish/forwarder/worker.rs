@@ -170,6 +170,9 @@ impl Worker {
                 self.stall();
                 reactor::sleep(PUBLISH_BACKOFF_MAX).await;
             }
+            while self.is_held() {
+                self.source.forwarding().changed.notified().await;
+            }
             if round.offsets.is_empty() {
                 sender.ready().await;
             }
@@ -177,7 +180,7 @@ impl Worker {
                 round.is_interrupted = true;
                 break;
             };
-            if !sender.is_ready() {
+            if !sender.is_ready() || self.is_held() {
                 break;
             }
             rest.start = offset + 1;
@@ -197,6 +200,11 @@ impl Worker {
             }
         }
         round
+    }
+
+    /// Returns whether this lane routes messages, and must not do so now.
+    fn is_held(&self) -> bool {
+        self.target == Target::Exchange && self.source.forwarding().is_held()
     }
 
     /// Returns whether the source has paused, and does not have its current definition yet. The owner that is recorded

@@ -52,6 +52,12 @@ pub(crate) trait RuleSource: Store {
     /// their end.
     fn read_first(&self, offsets: Range<i64>) -> StoreFuture<'_, (Option<Message>, i64)>;
 
+    /// Returns whether no record may be routed, because of [`Store::hold_forwards`].
+    fn is_held(&self) -> bool;
+
+    /// Reports the offset below which all records are routed, for [`Store::is_forwarding`].
+    fn set_routed_end(&self, offset: i64);
+
     /// Returns the stored checkpoint, which is empty if there is none.
     fn checkpoint(&self) -> Vec<u8>;
 
@@ -103,6 +109,7 @@ pub(crate) async fn run(
         fence: Cell::new(None),
         progress: Notify::new(),
     });
+    worker.store.set_routed_end(worker.lanes.borrow().routed_end);
     let registration = Registration { worker: &worker, wait: Rc::default() };
     messaging.rules.waits.borrow_mut().insert(worker.part, Rc::downgrade(&registration.wait));
     worker.lanes.borrow().coordinators().for_each(|coordinator| worker.start_lane(coordinator));
@@ -113,7 +120,7 @@ impl Worker {
     /// Adds new records to the lanes. It keeps pace with the healthy lanes, so that they find the records in the cache.
     async fn route(self: &Rc<Self>) {
         while !self.store.is_closed() {
-            if self.unrouted().is_empty() {
+            if self.unrouted().is_empty() || self.store.is_held() {
                 self.store.changed().await;
                 continue;
             }
@@ -143,6 +150,9 @@ impl Worker {
             }
             let (message, next) =
                 self.store.read_first(offsets.clone()).await.ok().filter(|_| self.may_run())?;
+            if self.store.is_held() {
+                break;
+            }
             if let Some(message) = message {
                 bytes += message.bytes();
                 for coordinator in self.coordinators_of(&message) {
@@ -152,6 +162,7 @@ impl Worker {
                 }
             }
             self.lanes.borrow_mut().routed_end = next;
+            self.store.set_routed_end(next);
             reactor::yield_if_needed().await;
         }
         Some(())

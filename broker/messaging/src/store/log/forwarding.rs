@@ -167,6 +167,14 @@ impl RuleSource for LogStore {
         })
     }
 
+    fn is_held(&self) -> bool {
+        self.forwarding.is_held()
+    }
+
+    fn set_routed_end(&self, offset: i64) {
+        self.rule_routed_end.set(offset);
+    }
+
     fn checkpoint(&self) -> Vec<u8> {
         self.driver_state().forwarding
     }

@@ -88,6 +88,8 @@ struct LogStore {
     record_bytes: Cell<usize>,
     has_dead_letters: Notify,
     forwarding: Forwarding,
+    /// The offset below which a rule to MQTT has routed the records.
+    rule_routed_end: Cell<i64>,
     published: Cell<u64>,
     is_closed: Cell<bool>,
 }
@@ -125,6 +127,7 @@ pub(super) async fn open(
         record_bytes: Cell::new(0),
         has_dead_letters: Notify::new(),
         forwarding: Forwarding::default(),
+        rule_routed_end: Cell::new(i64::MIN),
         published: Cell::new(0),
         is_closed: Cell::new(false),
     });
@@ -274,6 +277,16 @@ impl Store for LogStore {
         self.forwarding.has_paused_backlog()
     }
 
+    fn hold_forwards(&self, is_held: bool) {
+        self.forwarding.set_held(is_held);
+        self.share.changed().notify_all();
+    }
+
+    fn is_forwarding(&self) -> bool {
+        self.forwarding.has_routed_messages()
+            || self.share.machine().first_ready_offset() < self.rule_routed_end.get()
+    }
+
     fn depth(&self) -> Depth {
         let (ready, depth) = (self.ready_messages(), self.share.machine().depth(0));
         Depth {
@@ -313,7 +326,7 @@ impl Store for LogStore {
         // The consumers may resume at the next host, so their deliveries have not failed.
         self.holders.take();
         self.selections.clear();
-        self.share.update(|machine, _| machine.unlock_all());
+        self.share.update(|machine, _| machine.unlock_for_restoration());
         self.tally.borrow_mut().reset();
         self.cache.remove_below(self.id, i64::MAX);
         self.share.check_existence();

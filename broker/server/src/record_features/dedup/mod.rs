@@ -3,7 +3,7 @@
 //! The leader of a partition keeps the IDs of the window in memory. A record with a known ID is stored as a
 //! [hidden](wire::kafka::hidden) duplicate without its value. It follows its original in the same log, so its
 //! acknowledgement implies that of the original. A new leader loads the IDs from the end of its log before it
-//! appends another record that has one.
+//! appends another record that has one. A leader that moves to another shard takes its IDs along.
 
 mod message_ids;
 
@@ -57,8 +57,16 @@ struct Window {
     load_from: Cell<Option<i64>>,
     /// Held from the lookup of a batch's IDs until they are in `ids`.
     lock: Semaphore,
+    /// Whether `ids` have been taken to another shard.
+    is_released: Cell<bool>,
     /// Notified when `load_from` changes or the window closes.
     changed: Notify,
+}
+
+/// The recent message IDs of a partition that is between two shards.
+pub struct ReleasedWindow {
+    ids: MessageIds,
+    load_from: Option<i64>,
 }
 
 /// The exclusive right to append records with message IDs to a partition.
@@ -70,10 +78,44 @@ pub(crate) struct WindowLock {
 }
 
 impl Deduplication {
+    /// Returns the memory of one partition's message IDs, in bytes.
+    pub fn bytes_of(&self, id: PartitionId) -> usize {
+        self.windows
+            .borrow()
+            .get(&id)
+            .map_or(0, |window| window.ids.borrow().len() * limits::MESSAGE_ID_BYTES)
+    }
+
     /// Returns the number of message IDs in memory.
     pub fn id_count(&self) -> usize {
         self.windows.borrow().values().map(|window| window.ids.borrow().len()).sum()
     }
+
+    fn current(&self, id: PartitionId) -> Option<Rc<Window>> {
+        self.windows.borrow().get(&id).filter(|window| window.is_current()).cloned()
+    }
+}
+
+/// Takes the message IDs of a partition that is leaving this shard, and already rejects appends.
+pub async fn release(context: &Context, id: PartitionId) -> Option<ReleasedWindow> {
+    let window = context.deduplication.current(id)?;
+    // The last append may still be adding its IDs.
+    let _permit = window.lock.acquire(1).await;
+    let is_current = window.is_current();
+    window.is_released.set(true);
+    window.changed.notify_all();
+    let (ids, load_from) = (window.ids.take(), window.load_from.replace(Some(0)));
+    // A load that has found no ID yet may not know where to start either.
+    let is_usable = is_current && (load_from.is_none() || ids.len() > 0);
+    is_usable.then_some(ReleasedWindow { ids, load_from })
+}
+
+/// Continues the window of a partition that has arrived on this shard, with the leadership in which it was released.
+pub fn adopt(context: &Rc<Context>, partition: &Rc<Partition>, mut released: ReleasedWindow) {
+    if is_injected(InjectedBug::MoveForgetsMessageIds) {
+        released.ids = MessageIds::default();
+    }
+    Window::spawn(context, partition, Some(released));
 }
 
 /// Waits until the message IDs of a partition are loaded, and locks them. The call is cancel-safe.
@@ -165,15 +207,18 @@ impl Drop for WindowLock {
 
 impl Window {
     fn start(context: &Rc<Context>, partition: &Rc<Partition>) -> Rc<Self> {
-        let mut windows = context.deduplication.windows.borrow_mut();
-        if let Some(window) = windows.get(&partition.id).filter(|window| window.is_current()) {
-            return Rc::clone(window);
-        }
+        context.deduplication.current(partition.id).unwrap_or_else(|| Self::spawn(context, partition, None))
+    }
+
+    fn spawn(context: &Rc<Context>, partition: &Rc<Partition>, released: Option<ReleasedWindow>) -> Rc<Self> {
+        let is_new = released.is_none();
+        let ReleasedWindow { ids, load_from } =
+            released.unwrap_or(ReleasedWindow { ids: MessageIds::default(), load_from: Some(0) });
         let window = Rc::new(Self {
             partition: Rc::clone(partition),
             leadership: partition.leadership(),
             is_mirror: partition.is_mirror(),
-            ids: RefCell::default(),
+            ids: RefCell::new(ids),
             memory: RefCell::new(
                 context
                     .shard
@@ -181,12 +226,14 @@ impl Window {
                     .pool(Budget::MessageIds)
                     .empty_charge(&context.shard.memory_owner(partition.id)),
             ),
-            load_from: Cell::new(Some(0)),
+            load_from: Cell::new(load_from),
             lock: Semaphore::new(1),
+            is_released: Cell::new(false),
             changed: Notify::new(),
         });
-        windows.insert(partition.id, Rc::clone(&window));
-        let task = Rc::clone(&window).run(Rc::clone(context));
+        window.charge_ids();
+        context.deduplication.windows.borrow_mut().insert(partition.id, Rc::clone(&window));
+        let task = Rc::clone(&window).run(Rc::clone(context), is_new);
         reactor::spawn_in_group(SchedulingGroup::SYSTEM, Priority::Latency, "dedup", task).detach();
         window
     }
@@ -196,11 +243,14 @@ impl Window {
             && self.partition.leadership() == self.leadership
             && self.partition.is_mirror() == self.is_mirror
             && self.partition.config().dedup_window_ms > 0
+            && !self.is_released.get()
     }
 
     /// Loads and expires the IDs for as long as the window is needed.
-    async fn run(self: Rc<Self>, context: Rc<Context>) {
-        self.load_from.set(Some(self.first_offset_to_load(&context).await));
+    async fn run(self: Rc<Self>, context: Rc<Context>, is_new: bool) {
+        if is_new {
+            self.load_from.set(Some(self.first_offset_to_load(&context).await));
+        }
         while self.is_current() && !context.stopping.has_begun() {
             if let Some(offset) = self.load_from.get() {
                 self.load(&context, offset).await;

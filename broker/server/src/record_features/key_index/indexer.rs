@@ -79,7 +79,9 @@ impl KeyIndex {
                 Next::Retry => reactor::sleep(RETRY_DELAY).await,
                 Next::WaitForRecords => {
                     let _ = reactor::timeout(IDLE_SLEEP, self.watch.grown()).await;
-                    reactor::sleep(LINGER).await;
+                    if self.is_enabled() {
+                        reactor::sleep(LINGER).await;
+                    }
                 }
             }
         }

@@ -5,10 +5,13 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
+use futures_util::future::{Either, select};
 use reactor::Instant;
+use reactor::sync::Permit;
 
 use super::contents::Contents;
 use super::run::{MergeError, Run};
@@ -55,10 +58,15 @@ struct Maintenance<'a> {
 }
 
 impl KeyIndex {
-    /// Returns a future that maintains the index while the indexer runs. The contents must have just been loaded.
-    pub(super) fn maintain(self: Rc<Self>, context: Rc<Context>) -> impl Future<Output = ()> {
+    /// Returns a future that maintains the index while the indexer runs. The contents must have just been loaded
+    /// or, with `is_adopted`, have come from another shard. No snapshot is known to match those.
+    pub(super) fn maintain(
+        self: Rc<Self>,
+        context: Rc<Context>,
+        is_adopted: bool,
+    ) -> impl Future<Output = ()> {
         let position = self.contents.borrow().position;
-        let is_usable = self.fault.borrow().is_none() && position.is_in(&self.partition.log);
+        let is_usable = !is_adopted && self.fault.borrow().is_none() && position.is_in(&self.partition.log);
         let stored = is_usable.then(|| Summary::of(&self.contents.borrow()));
         async move {
             let now = reactor::now();
@@ -86,18 +94,33 @@ impl KeyIndex {
 impl Maintenance<'_> {
     /// Does at most one merge and one snapshot, and returns when the next step is due.
     async fn step(&mut self) -> Instant {
-        let (index, permits) = (self.index, &self.context.key_indexes.maintaining);
+        let index = self.index;
         index.contents.borrow_mut().drop_runs_below(index.partition.log.start_offset().0);
-        if self.merge_due().is_some_and(|due| due <= reactor::now()) {
-            let _permit = permits.acquire(1).await;
+        if self.merge_due().is_some_and(|due| due <= reactor::now())
+            && let Some(_permit) = self.permit().await
+        {
             self.merge().await;
         }
         index.update_usage(self.context);
-        if self.snapshot_due() <= reactor::now() {
-            let _permit = permits.acquire(1).await;
+        if self.snapshot_due() <= reactor::now()
+            && let Some(_permit) = self.permit().await
+        {
             self.write_snapshot().await;
         }
         self.merge_due().into_iter().fold(self.snapshot_due(), Instant::min)
+    }
+
+    /// Waits for the shard's permit, unless the indexer stops first. A move must not wait for the merges of other replicas.
+    async fn permit(&self) -> Option<Permit> {
+        let stopped = async {
+            while self.index.is_running.get() {
+                self.index.needs_maintenance.notified().await;
+            }
+        };
+        match select(pin!(stopped), pin!(self.context.key_indexes.maintaining.acquire(1))).await {
+            Either::Left(_) => None,
+            Either::Right((permit, _)) => Some(permit),
+        }
     }
 
     fn merge_due(&self) -> Option<Instant> {

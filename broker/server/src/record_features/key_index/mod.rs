@@ -30,8 +30,8 @@ use broker_metadata::image::{MetadataImage, Topic};
 use broker_metadata::topic_name::is_internal;
 use broker_shard::PartitionId;
 use broker_shard::partition::{Partition, Role};
-use futures_util::future::select;
-use reactor::sync::{Notify, Semaphore};
+use futures_util::future::{Either, select};
+use reactor::sync::{Notify, Semaphore, Sender, oneshot};
 use reactor::{Priority, SchedulingGroup};
 use storage::Watch;
 
@@ -73,7 +73,12 @@ pub struct KeyIndex {
     needs_maintenance: Notify,
     /// Notified after each step of the indexer.
     progress: Notify,
+    /// Set when the replica leaves the shard. The tasks then end, and send the contents here if they are usable.
+    successor: RefCell<Option<Sender<ReleasedIndex>>>,
 }
+
+/// The key index of a replica that is between two shards.
+pub struct ReleasedIndex(Contents);
 
 #[derive(Clone, Copy, Default)]
 struct Usage {
@@ -111,7 +116,7 @@ pub async fn update_for_topic(context: &Rc<Context>, topic: &Topic) {
         {
             match context.key_indexes.of(&partition) {
                 Some(index) => index.watch.mark(0),
-                None if topic.config.index_keys => KeyIndex::start(context, partition),
+                None if topic.config.index_keys => KeyIndex::start(context, partition, None),
                 None => {}
             }
         }
@@ -132,13 +137,29 @@ pub fn remove_disabled(context: &Rc<Context>, image: &Arc<MetadataImage>) {
                     && context.key_indexes.of(&replica).is_none()
                     && replica.leadership().role != Role::Removed
                 {
-                    KeyIndex::start(&context, replica);
+                    KeyIndex::start(&context, replica, None);
                 }
                 reactor::yield_if_needed().await;
             }
         }
     };
     reactor::spawn_in_group(SchedulingGroup::SYSTEM, Priority::Background, "key-index", task).detach();
+}
+
+/// Ends the index of a replica that is leaving this shard, if it has one. Returns once that no longer uses its files.
+pub async fn release(context: &Context, partition: &Partition) -> Option<ReleasedIndex> {
+    let (index, (successor, released)) = (context.key_indexes.of(partition)?, oneshot());
+    index.successor.replace(Some(successor));
+    index.watch.mark(0);
+    match select(released, pin!(context.stopping.wait())).await {
+        Either::Left((released, _)) => released.ok(),
+        Either::Right(_) => None,
+    }
+}
+
+/// Continues the index of a replica that has arrived on this shard.
+pub fn adopt(context: &Rc<Context>, partition: &Rc<Partition>, released: ReleasedIndex) {
+    KeyIndex::start(context, Rc::clone(partition), Some(released.0));
 }
 
 /// Spawns a background task that ends when the shutdown begins, at the latest.
@@ -154,11 +175,16 @@ fn spawn(
 }
 
 impl KeyIndex {
-    fn start(context: &Rc<Context>, partition: Rc<Partition>) {
-        let owner = context.shard.memory_owner(partition.id);
+    /// Starts the tasks. Without `contents`, they load the snapshot first.
+    fn start(context: &Rc<Context>, partition: Rc<Partition>, contents: Option<Contents>) {
+        // A second index would change the files that the first one has passed on.
+        if partition.is_leaving() {
+            return;
+        }
+        let (owner, is_adopted) = (context.shard.memory_owner(partition.id), contents.is_some());
         let index = Rc::new(Self {
             partition,
-            contents: RefCell::default(),
+            contents: RefCell::new(contents.unwrap_or_default()),
             fault: RefCell::new(None),
             is_running: Cell::new(false),
             new_run: Cell::new(None),
@@ -167,31 +193,37 @@ impl KeyIndex {
             watch: Watch::new(1),
             needs_maintenance: Notify::new(),
             progress: Notify::new(),
+            successor: RefCell::new(None),
         });
         index.partition.watch(&index.watch, 0);
         context.key_indexes.replicas.borrow_mut().insert(index.partition.id, Rc::clone(&index));
-        spawn(context, "key-index", index.run(Rc::clone(context))).detach();
+        spawn(context, "key-index", index.run(Rc::clone(context), is_adopted)).detach();
     }
 
     /// Keeps the index for as long as it is enabled, and then removes it.
-    async fn run(self: Rc<Self>, context: Rc<Context>) {
+    async fn run(self: Rc<Self>, context: Rc<Context>, mut is_adopted: bool) {
+        let mut released = None;
         loop {
             if self.is_enabled() {
-                self.load(&context).await;
+                if !is_adopted {
+                    self.load(&context).await;
+                }
                 self.is_running.set(true);
-                let maintenance = Rc::clone(&self).maintain(Rc::clone(&context));
+                let maintenance = Rc::clone(&self).maintain(Rc::clone(&context), is_adopted);
                 let maintenance = spawn(&context, "key-index-merge", maintenance);
                 self.follow_log(&context).await;
                 self.is_running.set(false);
                 self.needs_maintenance.notify_one();
                 maintenance.await;
-                self.contents.take();
+                released = Some(self.contents.take()).filter(|_| self.fault.borrow().is_none());
                 self.set_usage(&context, Usage::default());
             }
+            is_adopted = false;
             // The files of a removed replica go with its directory. The snapshot is removed last, because
             // `remove_disabled` looks for it, and so retries a removal that has failed.
             let (dir, log) = (self.partition.log.dir(), &self.partition.log);
             if !log.is_gone() && !self.partition.config().index_keys {
+                released = None;
                 let _permit = context.key_indexes.maintaining.acquire(1).await;
                 if FILES.remove_unused_runs(&dir, |_| false).await.is_ok() {
                     let _ = FILES.remove_snapshot(&dir).await;
@@ -204,6 +236,9 @@ impl KeyIndex {
         if context.key_indexes.of(&self.partition).is_some() {
             context.key_indexes.replicas.borrow_mut().remove(&self.partition.id);
         }
+        if let Some((successor, contents)) = self.successor.take().zip(released) {
+            let _ = successor.send(ReleasedIndex(contents));
+        }
     }
 
     fn is_enabled(&self) -> bool {
@@ -211,6 +246,7 @@ impl KeyIndex {
         partition.config().index_keys
             && partition.leadership().role != Role::Removed
             && !partition.log.is_gone()
+            && self.successor.borrow().is_none()
     }
 
     /// Returns the offset below which the index covers the log.

@@ -179,7 +179,7 @@ impl<'a> StateReader<'a> {
     /// Returns the partition's timers, if it has any. They are current until the next await.
     async fn replayed_timers(&self) -> Result<Option<&ReplicaTimers>, ErrorCode> {
         match &self.timers {
-            Some(timers) => timers.wait_replayed(self.high_watermark).await,
+            Some(timers) => timers.wait_replayed(self.high_watermark).await?,
             None if self.partition.log.flagged_offsets().is_some() => {
                 return Err(ErrorCode::OffsetNotAvailable);
             }

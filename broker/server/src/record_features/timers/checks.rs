@@ -67,6 +67,13 @@ struct Target {
     message_bytes_max: usize,
 }
 
+/// The progress of [`Checks`] that were interrupted by a move to another shard.
+pub(super) struct History {
+    leadership: Leadership,
+    started: Instant,
+    schedule: CheckSchedule,
+}
+
 /// The check-backs of one partition, for as long as one leadership lasts and any half message is undecided.
 struct Checks<'a> {
     timers: &'a ReplicaTimers,
@@ -89,15 +96,13 @@ impl ReplicaTimers {
         let mut has_target = false;
         loop {
             if self.is_leader() && self.has_undecided() {
-                let (leadership, schedule) = (self.partition.leadership(), CheckSchedule::default());
-                let checks = Checks {
-                    timers: self,
-                    context,
-                    leadership,
-                    started: reactor::now(),
-                    schedule,
-                    last_producer: None,
+                let leadership = self.partition.leadership();
+                let (started, schedule) = match self.check_history.take() {
+                    Some(history) if history.leadership == leadership => (history.started, history.schedule),
+                    _ => (reactor::now(), CheckSchedule::default()),
                 };
+                let checks =
+                    Checks { timers: self, context, leadership, started, schedule, last_producer: None };
                 // Boxed to keep the task small for partitions without half messages.
                 Box::pin(checks.run()).await;
             } else if !has_target
@@ -317,6 +322,16 @@ impl Checks<'_> {
 
     fn now_ms(&self) -> i64 {
         self.started.elapsed().as_millis() as i64
+    }
+}
+
+impl Drop for Checks<'_> {
+    fn drop(&mut self) {
+        if self.timers.successor.borrow().is_some() {
+            let schedule = std::mem::take(&mut self.schedule);
+            let history = History { leadership: self.leadership, started: self.started, schedule };
+            self.timers.check_history.set(Some(history));
+        }
     }
 }
 

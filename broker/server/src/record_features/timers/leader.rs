@@ -127,9 +127,11 @@ impl DecisionLock<'_> {
     /// next await, the state and the staged outcomes then describe the whole log. The call is cancel-safe.
     ///
     /// # Errors
-    /// Fails with [`AppendError::NotLeader`] if this replica does not lead, or no longer does.
+    /// Fails with [`AppendError::NotLeader`] if this replica does not lead, no longer does, or leaves the shard.
     pub(super) async fn wait_until(&self, is_ready: impl Fn() -> bool) -> Result<(), AppendError> {
-        while self.timers.is_leader() && self.timers.partition.leadership() == self.leadership {
+        let partition = &self.timers.partition;
+        while self.timers.is_leader() && partition.leadership() == self.leadership && !partition.is_leaving()
+        {
             if self.timers.is_up_to_date() && is_ready() {
                 return Ok(());
             }

@@ -20,6 +20,7 @@ mod index;
 mod leader;
 pub(crate) mod marking;
 pub mod metrics;
+mod moves;
 mod parking;
 pub mod records;
 mod replay;
@@ -37,16 +38,19 @@ use broker_metadata::image::Topic;
 use broker_metrics::timers::TimersByTopic;
 use broker_shard::PartitionId;
 use broker_shard::partition::{Partition, Role};
-use futures_util::future::select;
+use futures_util::future::{Either, select};
 use reactor::injected_bugs::{InjectedBug, is_injected};
-use reactor::sync::{Notify, Semaphore};
+use reactor::sync::{Notify, Semaphore, Sender};
 use reactor::{Priority, SchedulingGroup};
-use wire::kafka::Uuid;
+use storage::Watch;
+use wire::kafka::{ErrorCode, Uuid};
 
 use crate::context::Context;
 use crate::limits;
 use crate::record_features::log_cache::ReplayPosition;
 use leader::Term;
+pub use moves::{ReleasedTimers, adopt, release};
+use replay::Files;
 pub use requests::check_header;
 use state::Timer;
 pub use state::{Status, TimerState};
@@ -90,7 +94,13 @@ pub struct ReplicaTimers {
     decision_lock: Semaphore,
     /// Whether the last attempt to write to the parking topic has failed.
     is_parking_stalled: Cell<bool>,
-    /// Notified after each step of the replay, and when the topic changes.
+    /// The check-backs so far, while no task is writing any.
+    check_history: Cell<Option<checks::History>>,
+    /// Wakes the replay.
+    watch: Watch,
+    /// Set when the replica leaves the shard. The task then ends, and sends its state here.
+    successor: RefCell<Option<Sender<ReleasedTimers>>>,
+    /// Notified after each step of the replay, when the topic changes, and when the task ends.
     changed: Notify,
 }
 
@@ -152,7 +162,16 @@ impl ReplicaTimers {
         {
             return running;
         }
-        let timers = Rc::new(Self {
+        let timers = Rc::new(Self::new(partition));
+        // A second task would change the files that the first one has passed on.
+        if !partition.is_leaving() {
+            timers.spawn(context, None);
+        }
+        timers
+    }
+
+    fn new(partition: &Rc<Partition>) -> Self {
+        Self {
             partition: Rc::clone(partition),
             state: RefCell::default(),
             position: Cell::default(),
@@ -161,21 +180,35 @@ impl ReplicaTimers {
             term: RefCell::new(None),
             decision_lock: Semaphore::new(1),
             is_parking_stalled: Cell::new(false),
+            check_history: Cell::new(None),
+            watch: Watch::new(1),
+            successor: RefCell::new(None),
             changed: Notify::new(),
-        });
-        context.timers.replicas.borrow_mut().insert(partition.id, Rc::clone(&timers));
-        let task = Rc::clone(&timers).run(Rc::clone(context));
-        reactor::spawn_in_group(SchedulingGroup::SYSTEM, Priority::Latency, "timers", task).detach();
-        timers
+        }
     }
 
-    async fn run(self: Rc<Self>, context: Rc<Context>) {
+    /// Starts the task. Without `files`, it loads the snapshot first.
+    fn spawn(self: &Rc<Self>, context: &Rc<Context>, files: Option<Files>) {
+        context.timers.replicas.borrow_mut().insert(self.partition.id, Rc::clone(self));
+        let task = Rc::clone(self).run(Rc::clone(context), files);
+        reactor::spawn_in_group(SchedulingGroup::SYSTEM, Priority::Latency, "timers", task).detach();
+    }
+
+    async fn run(self: Rc<Self>, context: Rc<Context>, files: Option<Files>) {
         let work = async {
             let (deliver, check_back) = (pin!(self.deliver(&context)), pin!(self.check_back(&context)));
-            let (replay, park) = (pin!(self.replay(&context)), pin!(self.complete_parking(&context)));
-            select(select(replay, deliver), select(check_back, park)).await;
+            let (replay, park) = (pin!(self.replay(&context, files)), pin!(self.complete_parking(&context)));
+            let others = select(select(deliver, check_back), select(park, Box::pin(context.stopping.wait())));
+            match select(replay, others).await {
+                Either::Left((files, _)) => Some(files),
+                Either::Right(_) => None,
+            }
         };
-        select(pin!(work), pin!(context.stopping.wait())).await;
+        let files = work.await;
+        if let Some((successor, files)) = self.successor.take().zip(files) {
+            let _ = successor.send(self.take_state(files));
+        }
+        self.changed.notify_all();
         let mut replicas = context.timers.replicas.borrow_mut();
         if replicas.get(&self.partition.id).is_some_and(|current| Rc::ptr_eq(current, &self)) {
             replicas.remove(&self.partition.id);
@@ -189,10 +222,17 @@ impl ReplicaTimers {
 
     /// Waits until the log is replayed up to `offset`, which takes as long as that offset is not committed. The
     /// caller should limit the wait.
-    pub async fn wait_replayed(&self, offset: i64) {
+    ///
+    /// # Errors
+    /// Fails with `NOT_LEADER_OR_FOLLOWER` if the replica is moving to another shard.
+    pub async fn wait_replayed(&self, offset: i64) -> Result<(), ErrorCode> {
         while self.replayed_offset() < offset {
+            if self.partition.is_leaving() {
+                return Err(ErrorCode::NotLeaderOrFollower);
+            }
             self.changed.notified().await;
         }
+        Ok(())
     }
 
     /// Returns a summary of the timers.

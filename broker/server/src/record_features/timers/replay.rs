@@ -11,7 +11,6 @@ use broker_ledger::{Budget, Charge};
 use broker_shard::batch_codec::RECORDS_PER_YIELD;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::{Instant, YieldBudget};
-use storage::Watch;
 use storage::types::Offset;
 use tracing::warn;
 use wire::kafka::hidden::{Mark, origin_offset};
@@ -37,6 +36,14 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const SLEEP_MS_MAX: i64 = 1_000;
 /// The longest sleep while no timer is pending.
 const IDLE_SLEEP: Duration = Duration::from_secs(30);
+
+/// The index of a replay that has ended, and the age of its snapshot.
+pub(super) struct Files {
+    index: TimerIndex,
+    bytes_since_snapshot: u64,
+    snapshot_at: Instant,
+    snapshot_offset: i64,
+}
 
 /// The state that only the replaying task uses.
 struct Replay<'a> {
@@ -76,8 +83,9 @@ impl ReplicaTimers {
         true
     }
 
-    /// Follows the log for as long as the replica needs timers.
-    pub(super) async fn replay(&self, context: &Context) {
+    /// Follows the log for as long as the replica needs timers and stays on this shard. It continues with the `files` of
+    /// the previous shard, if there are any.
+    pub(super) async fn replay(&self, context: &Context, files: Option<Files>) -> Files {
         let mut replay = Replay {
             timers: self,
             context,
@@ -96,13 +104,17 @@ impl ReplicaTimers {
             snapshot_offset: 0,
             copy_space: CopySpace::new(&self.partition.log),
         };
-        if let Err(error) = replay.load().await {
+        if let Some(Files { index, bytes_since_snapshot, snapshot_at, snapshot_offset }) = files {
+            replay = Replay { index, bytes_since_snapshot, snapshot_at, snapshot_offset, ..replay };
+        } else if let Err(error) = replay.load().await {
             replay.start_over(&error);
         }
-        let watch = Watch::new(1);
-        self.partition.watch(&watch, 0);
+        self.partition.watch(&self.watch, 0);
         let mut has_warned = false;
-        while needs_timers(&self.partition) && !self.partition.log.is_gone() {
+        while needs_timers(&self.partition)
+            && !self.partition.log.is_gone()
+            && self.successor.borrow().is_none()
+        {
             has_warned = has_warned || self.warn_if_not_compacted(context);
             let pause = replay.step().await;
             self.forget_replayed_outcomes();
@@ -110,9 +122,11 @@ impl ReplicaTimers {
             if pause.is_zero() {
                 reactor::yield_if_needed().await;
             } else {
-                let _ = reactor::timeout(pause, watch.grown()).await;
+                let _ = reactor::timeout(pause, self.watch.grown()).await;
             }
         }
+        let Replay { index, bytes_since_snapshot, snapshot_at, snapshot_offset, .. } = replay;
+        Files { index, bytes_since_snapshot, snapshot_at, snapshot_offset }
     }
 }
 
