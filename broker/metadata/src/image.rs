@@ -198,7 +198,7 @@ pub struct MetadataImage {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ShardLoads {
     pub(crate) replicas: Vec<u32>,
-    /// Those of the replicas that are preferred leaders.
+    /// The number of preferred leaders among the replicas.
     pub(crate) leaders: Vec<u32>,
 }
 

@@ -51,7 +51,7 @@ struct Candidate {
 #[derive(Debug, Default)]
 struct Share {
     replicas: usize,
-    /// Their highest slot, and the number of them that have it.
+    /// The slot that further replicas join, and the number of replicas that have it.
     newest: (ShardSlot, usize),
 }
 

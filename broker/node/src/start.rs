@@ -19,6 +19,7 @@ pub mod error;
 pub(crate) mod io_backend;
 mod joining;
 mod layout;
+mod log_exchange;
 mod moves;
 mod object_storage;
 mod observe;

@@ -63,6 +63,7 @@ use storage::{
 use tracing::{error, info, warn};
 
 use super::error::StartError;
+use super::log_exchange::ExchangeEnd;
 use super::{async_marker, disk_watchdog, layout, moves, observe, producer_expiry, replicas};
 use crate::limits;
 
@@ -87,6 +88,8 @@ pub(super) struct ShardSetup {
     pub(super) endpoints: BTreeMap<usize, Endpoint>,
     pub(super) security: Vec<Arc<ListenerSecurity>>,
     pub(super) dir_listing: SharedDirListing,
+    /// Recovery takes this, because dropping it lets the other shards continue.
+    pub(super) exchange: Cell<Option<ExchangeEnd>>,
     /// The logs of `image`, shared by all shards. Recovery takes it, so that it is freed afterwards.
     pub(super) catalog: Cell<Option<Arc<Catalog>>>,
     /// The definitions to import, which only the first shard has.
@@ -269,11 +272,15 @@ fn bind_all(addresses: &[(ListenerId, SocketAddr)]) -> Result<Listeners, StartEr
 }
 
 /// Recovers the shard's store. A shard whose disk is offline gets one without logs, and still serves connections.
-async fn open_store(setup: &ShardSetup) -> Result<(Store, RecoveryReport), StartError> {
+async fn open_store(
+    setup: &ShardSetup,
+    exchange: &mut ExchangeEnd,
+) -> Result<(Store, RecoveryReport), StartError> {
     let (disk, catalog) = (&setup.disk, setup.catalog.take().ok_or(StartError::ShardExited)?);
     if setup.config.disk_count() > 1 {
         reactor::use_disk_threads(disk.index as usize);
     }
+    let mut opened = None;
     if disk.failure().is_none() {
         let shards = setup.image.shards().max(1);
         let options = StoreOptions {
@@ -284,9 +291,13 @@ async fn open_store(setup: &ShardSetup) -> Result<(Store, RecoveryReport), Start
             ..layout::store_options(&setup.config, &disk.path, setup.index)
         };
         match disk_watchdog::unless_hung(&setup.config, disk, Store::open(options, &catalog)).await {
-            Ok(opened) => return Ok(opened),
+            Ok(recovered) => opened = Some(recovered),
             Err(error) => disk.fail_at_startup(error)?,
         }
+    }
+    let is_online = exchange.settle(setup, opened.as_ref().map(|(store, _)| store), &catalog).await?;
+    if let Some(opened) = opened.filter(|_| is_online) {
+        return Ok(opened);
     }
     let store = Store::offline(setup.config.data_dir(), disk.failure().unwrap_or_default()).await;
     Ok((store, RecoveryReport::default()))
@@ -316,12 +327,14 @@ async fn recover(setup: &ShardSetup) -> Result<(Rc<Context>, ShardRecovery), Sta
             "ACLs exist but are not enforced; set authorizer.class.name"
         );
     }
-    let (store, report) = open_store(setup).await?;
+    let mut exchange = setup.exchange.take().ok_or(StartError::ShardExited)?;
+    let (store, report) = open_store(setup, &mut exchange).await?;
     let recovery =
         ShardRecovery { report, sync: store.sync_probe(), commit_log_bytes: store.stats().ring_bytes };
     let frame_bytes_max = config.network.socket_request_max_bytes.unsigned_abs().into();
     let shard =
         Rc::new(Shard::new(setup.index, store, Arc::clone(image), frame_bytes_max, config.memory_scale));
+    exchange.misplaced().into_iter().for_each(|(log, holder)| shard.open_gate(log, holder));
     let is_first_on_disk = setup.index.0 < config.disk_count();
     if is_first_on_disk && setup.disk.failure().is_none() {
         async_marker::report_leftovers(&shard, &setup.disk.path).await;

@@ -1,0 +1,240 @@
+//! Decides which partitions leave a saturated shard. This is a pure state machine, whose clock is the number of samples.
+//!
+//! A shard is saturated if it has used [`SATURATED_LOAD`] of one resource in [`SATURATED_SAMPLES`] consecutive samples.
+//! A saturated shard hides how much more its partitions would use, so they are evened out over all shards of the disk
+//! at once. Several rules keep the result stable:
+//!
+//! - A plan must lower the highest load among the source and its targets by [`MOVE_GAIN_MIN`].
+//! - A target counts with its highest recent load, and the source with its lowest.
+//! - The heaviest partition stays, because it would only saturate another shard. So do the lightest ones.
+//! - A partition that has moved rests for a while, and all loads are sampled again after a move.
+//! - Nothing moves because a shard is idle, so topics are never packed again.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use broker_config::ids::ShardId;
+use broker_shard::PartitionId;
+
+use crate::limits::{
+    FAILED_MOVE_REST_SAMPLES, LIGHT_PARTITIONS_SHARE, MOVE_GAIN_MIN, MOVED_REST_SAMPLES,
+    PROFILE_BACKOFF_SAMPLES_MAX, SATURATED_LOAD, SATURATED_SAMPLES,
+};
+
+/// A limit of a shard that its partitions count against.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Resource {
+    /// The time of the shard's thread.
+    Cpu,
+    /// The throughput of the commit log and of writeback.
+    Commit,
+    /// The memory budget for idempotent producers.
+    Producers,
+    /// The memory budget for deduplication.
+    MessageIds,
+    /// The memory budget for queues.
+    Queues,
+}
+
+/// The used fraction of each [`Resource`], indexed by its discriminant.
+pub(super) type Load = [f32; Resource::ALL.len()];
+
+/// The partitions of a shard that are allowed to move, each with its part of the shard's load.
+#[derive(Debug)]
+pub(super) struct Profile {
+    pub(super) shard: ShardId,
+    pub(super) partitions: Vec<(PartitionId, Load)>,
+}
+
+/// The moves that relieve one shard.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Plan {
+    /// The saturated resource.
+    pub(super) resource: Resource,
+    /// Each partition with its target.
+    pub(super) moves: Vec<(PartitionId, ShardId)>,
+}
+
+/// The state of the policy for one node.
+#[derive(Debug)]
+pub(super) struct Policy {
+    disks: usize,
+    shards: Vec<ShardState>,
+    /// The number of samples so far.
+    now: u64,
+    /// The sample until which each recently moved partition stays where it is.
+    resting: BTreeMap<PartitionId, u64>,
+}
+
+#[derive(Debug, Default, Clone)]
+struct ShardState {
+    /// The latest consecutive samples, at most [`SATURATED_SAMPLES`].
+    samples: VecDeque<Load>,
+    /// The first sample after which the shard may be profiled again.
+    profile_from: u64,
+    /// The number of samples that were skipped after the last profile that led to no move.
+    backoff: u64,
+}
+
+impl Resource {
+    pub(super) const ALL: [Self; 5] =
+        [Self::Cpu, Self::Commit, Self::Producers, Self::MessageIds, Self::Queues];
+
+    /// Returns the reason of a move in the log and the metrics.
+    pub(super) fn reason(self) -> &'static str {
+        match self {
+            Self::Cpu => "cpu",
+            Self::Commit => "commit",
+            Self::Producers | Self::MessageIds | Self::Queues => "memory",
+        }
+    }
+}
+
+impl ShardState {
+    /// Combines the latest `count` samples of each resource, or returns `None` if there are fewer.
+    fn fold(&self, count: usize, combine: fn(f32, f32) -> f32) -> Option<Load> {
+        let skipped = self.samples.len().checked_sub(count)?;
+        let merge = |one: Load, other: Load| std::array::from_fn(|index| combine(one[index], other[index]));
+        self.samples.iter().skip(skipped).copied().reduce(merge)
+    }
+}
+
+impl Policy {
+    /// Creates the policy of a node on which shard `i` belongs to disk `i % disks`.
+    pub(super) fn new(shards: u32, disks: u32) -> Self {
+        let shards = vec![ShardState::default(); shards as usize];
+        Self { disks: disks as usize, shards, now: 0, resting: BTreeMap::new() }
+    }
+
+    /// Adds a sample of every shard. `None` stands for a shard that cannot write, and thus takes no part in moves.
+    pub(super) fn observe(&mut self, loads: impl IntoIterator<Item = Option<Load>>) {
+        self.now += 1;
+        self.resting.retain(|_, until| self.now < *until);
+        for (shard, load) in self.shards.iter_mut().zip(loads) {
+            let Some(load) = load else {
+                shard.samples.clear();
+                continue;
+            };
+            if shard.samples.len() == SATURATED_SAMPLES {
+                shard.samples.pop_front();
+            }
+            shard.samples.push_back(load);
+            if saturated(load).next().is_none() {
+                (shard.profile_from, shard.backoff) = (0, 0);
+            }
+        }
+    }
+
+    /// Discards the samples, after a gap or a move.
+    pub(super) fn forget_samples(&mut self) {
+        self.shards.iter_mut().for_each(|shard| shard.samples.clear());
+    }
+
+    /// Returns the shards whose partitions must be measured during the next sample: those that it may show to be
+    /// saturated, if another shard of their disk has room.
+    pub(super) fn shards_to_profile(&self) -> Vec<ShardId> {
+        let is_due = |&source: &usize| {
+            let state = &self.shards[source];
+            let Some(lowest) = state.fold(SATURATED_SAMPLES - 1, f32::min) else { return false };
+            let has_target = |resource: Resource| {
+                let mut peaks = self
+                    .neighbors(source)
+                    .filter_map(|other| self.shards[other].fold(SATURATED_SAMPLES - 1, f32::max));
+                peaks.any(|peak| peak[resource as usize] + 2.0 * MOVE_GAIN_MIN <= lowest[resource as usize])
+            };
+            state.profile_from <= self.now && saturated(lowest).any(has_target)
+        };
+        (0..self.shards.len()).filter(is_due).map(|shard| ShardId(shard as u32)).collect()
+    }
+
+    /// Returns a plan for each profiled shard that is saturated and can be relieved.
+    pub(super) fn plan(&mut self, profiles: Vec<Profile>) -> Vec<Plan> {
+        let mut peaks: Vec<_> =
+            self.shards.iter().map(|shard| shard.fold(SATURATED_SAMPLES, f32::max)).collect();
+        let mut plans = Vec::new();
+        for Profile { shard, partitions } in profiles {
+            let Some(lowest) = self.shards[shard.index()].fold(SATURATED_SAMPLES, f32::min) else { continue };
+            let plan = saturated(lowest).find_map(|resource| {
+                let targets = self.neighbors(shard.index()).filter_map(|other| Some((other, peaks[other]?)));
+                let mut targets: Vec<_> = targets.collect();
+                let moves = even_out(resource, lowest, self.candidates(resource, &partitions), &mut targets)?;
+                for (other, load) in targets {
+                    peaks[other] = Some(load);
+                }
+                Some(Plan { resource, moves })
+            });
+            let state = &mut self.shards[shard.index()];
+            state.backoff =
+                if plan.is_some() { 0 } else { (2 * state.backoff).clamp(1, PROFILE_BACKOFF_SAMPLES_MAX) };
+            state.profile_from = self.now + state.backoff;
+            plans.extend(plan);
+        }
+        plans
+    }
+
+    /// Records for each move of a plan whether it has succeeded.
+    pub(super) fn record_attempts(&mut self, attempts: impl IntoIterator<Item = (PartitionId, bool)>) {
+        for (id, has_moved) in attempts {
+            self.resting
+                .insert(id, self.now + if has_moved { MOVED_REST_SAMPLES } else { FAILED_MOVE_REST_SAMPLES });
+        }
+        self.forget_samples();
+    }
+
+    /// Returns the other shards of a shard's disk.
+    fn neighbors(&self, shard: usize) -> impl Iterator<Item = usize> + use<> {
+        (shard % self.disks..self.shards.len()).step_by(self.disks).filter(move |other| *other != shard)
+    }
+
+    /// Returns the partitions that are worth moving, heaviest first.
+    fn candidates(&self, resource: Resource, partitions: &[(PartitionId, Load)]) -> Vec<(PartitionId, Load)> {
+        let weight = |(_, load): &(PartitionId, Load)| load[resource as usize];
+        let mut candidates = partitions.to_vec();
+        candidates.sort_by(|one, other| weight(other).total_cmp(&weight(one)));
+        let mut left: f32 = candidates.iter().map(weight).sum();
+        let light = left * LIGHT_PARTITIONS_SHARE;
+        let heavy = candidates.into_iter().take_while(|candidate| {
+            let is_heavy = left > light;
+            left -= weight(candidate);
+            is_heavy
+        });
+        heavy.skip(1).filter(|(id, _)| !self.resting.contains_key(id)).collect()
+    }
+}
+
+fn saturated(load: Load) -> impl Iterator<Item = Resource> {
+    Resource::ALL.into_iter().filter(move |resource| load[*resource as usize] >= SATURATED_LOAD)
+}
+
+/// Gives each candidate to the least loaded target, if that then has less load than the source had. Returns the moves,
+/// or `None` if they gain too little. The loads in `targets` include the moves in either case.
+fn even_out(
+    resource: Resource,
+    before: Load,
+    candidates: Vec<(PartitionId, Load)>,
+    targets: &mut [(usize, Load)],
+) -> Option<Vec<(PartitionId, ShardId)>> {
+    let index = resource as usize;
+    let (mut source, mut highest_target, mut moves) = (before, 0.0_f32, Vec::new());
+    for (id, load) in candidates {
+        let fits = |target: &Load| {
+            let has_room = |other: usize| {
+                load[other] <= 0.0 || target[other] + load[other] < source[other].max(SATURATED_LOAD)
+            };
+            target[index] + load[index] < source[index] && (0..load.len()).all(has_room)
+        };
+        let fitting = targets.iter_mut().filter(|(_, target)| fits(target));
+        let Some((shard, target)) = fitting.min_by(|one, other| one.1[index].total_cmp(&other.1[index]))
+        else {
+            continue;
+        };
+        for ((source, target), load) in source.iter_mut().zip(&mut *target).zip(load) {
+            (*source, *target) = (*source - load, *target + load);
+        }
+        highest_target = highest_target.max(target[index]);
+        moves.push((id, ShardId(*shard as u32)));
+    }
+    (before[index] - source[index].max(highest_target) >= MOVE_GAIN_MIN).then_some(moves)
+}
+
+#[cfg(test)]
+mod tests;

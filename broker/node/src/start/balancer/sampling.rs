@@ -1,0 +1,256 @@
+//! Measures the load of a shard, and estimates each partition's part of it.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use broker_ledger::Budget;
+use broker_server::context::Context;
+use broker_shard::PartitionId;
+use broker_shard::partition::Partition;
+use reactor::{Instant, ThreadTimes, YieldBudget};
+use storage::limits::COMMIT_WINDOW_BYTES_MAX;
+
+use super::policy::{Load, Resource};
+use crate::limits::{
+    ACTIVE_WORK_BYTES_MIN, LOAD_SAMPLE_INTERVAL, PARTITIONS_PER_YIELD, PROFILED_PARTITIONS_MAX,
+    RECORD_WORK_BYTES,
+};
+
+/// The counters of one shard at one time.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Counters {
+    at: Instant,
+    times: ThreadTimes,
+    commits: u64,
+    commit_bytes: u64,
+    commit_latency_us: u64,
+    /// Whether appends are waiting for space in the commit log or for writeback.
+    has_waiting_appends: bool,
+    can_write: bool,
+    /// The used fraction of the budgets for producers, message IDs and queues.
+    budgets: [f32; 3],
+}
+
+/// The load of one shard between two readings of its [`Counters`].
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Interval {
+    load: Load,
+    can_write: bool,
+    /// The fraction of the CPU load that stays with the shard's connections.
+    connection_share: f32,
+}
+
+/// How much of each resource the partitions of a shard have used during one interval, in units that are comparable only
+/// within a resource.
+#[derive(Debug, Default)]
+pub(super) struct Activity {
+    /// The heaviest partitions that may move.
+    partitions: Vec<(PartitionId, Load)>,
+    /// The use of the whole shard.
+    total: Load,
+}
+
+/// The progress of one partition.
+#[derive(Clone, Copy, Default)]
+struct Progress {
+    end_offset: i64,
+    size_bytes: u64,
+    read_bytes: u64,
+}
+
+impl Counters {
+    pub(super) fn read(context: &Context) -> Self {
+        let (store, ledger) = (context.shard.store.stats(), &context.shard.ledger);
+        let budgets = [
+            (store.producer_bytes, store.producer_bytes_max),
+            (ledger.used(Budget::MessageIds) as u64, ledger.limit(Budget::MessageIds) as u64),
+            (context.queues.used_bytes() as u64, context.config.queue.bytes_max),
+        ];
+        Self {
+            at: reactor::now(),
+            times: reactor::thread_times(),
+            commits: store.commits.commits,
+            commit_bytes: store.commits.bytes,
+            commit_latency_us: store.commits.latency_us_sum,
+            has_waiting_appends: store.appends_waiting > 0,
+            can_write: !store.poisoned && !store.no_space,
+            budgets: budgets.map(|(used, limit)| fraction(used as f32, limit as f32)),
+        }
+    }
+
+    pub(super) fn since(&self, before: &Self) -> Interval {
+        let elapsed = self.at.since(before.at).as_secs_f32();
+        let seconds = |time: fn(&ThreadTimes) -> Duration| {
+            time(&self.times).saturating_sub(time(&before.times)).as_secs_f32()
+        };
+        let in_tasks = seconds(|times| times.in_tasks);
+        // A thread that is throttled or starved has no time to spare, however little CPU time it gets.
+        let busy = in_tasks.max(seconds(|times| times.running + times.runnable));
+        // A shard that waits for one small sync after another has room for far more, so this counts the mean bytes in
+        // flight instead of the time.
+        let mean_bytes = (self.commit_bytes - before.commit_bytes) / (self.commits - before.commits).max(1);
+        let byte_seconds =
+            mean_bytes as f32 * (self.commit_latency_us - before.commit_latency_us) as f32 / 1e6;
+        let in_flight = fraction(byte_seconds, elapsed * COMMIT_WINDOW_BYTES_MAX as f32);
+        let commit = if self.has_waiting_appends { 1.0 } else { in_flight };
+        let [producers, message_ids, queues] = self.budgets;
+        Interval {
+            load: [fraction(busy, elapsed), commit, producers, message_ids, queues],
+            can_write: self.can_write,
+            connection_share: fraction(seconds(|times| times.in_connection_tasks), in_tasks),
+        }
+    }
+}
+
+impl Interval {
+    /// Returns the shard's load, or `None` if it cannot write.
+    pub(super) fn load(&self) -> Option<Load> {
+        self.can_write.then_some(self.load)
+    }
+
+    /// Divides the shard's load among its partitions.
+    pub(super) fn attribute(&self, activity: &Activity) -> Vec<(PartitionId, Load)> {
+        let mut movable = self.load;
+        movable[Resource::Cpu as usize] *= 1.0 - self.connection_share;
+        if activity.total[Resource::Cpu as usize] < ACTIVE_WORK_BYTES_MIN as f32 {
+            (movable[Resource::Cpu as usize], movable[Resource::Commit as usize]) = (0.0, 0.0);
+        }
+        let part =
+            |used: &Load| std::array::from_fn(|at| movable[at] * fraction(used[at], activity.total[at]));
+        activity.partitions.iter().map(|(id, used)| (*id, part(used))).collect()
+    }
+}
+
+impl Progress {
+    fn of(partition: &Partition) -> Self {
+        Self {
+            end_offset: partition.log.end_offset().0,
+            size_bytes: partition.log.size_bytes(),
+            read_bytes: partition.traffic.read_bytes(),
+        }
+    }
+}
+
+/// Measures the open partitions of a shard for one interval. The log's growth counts, so followers are covered too.
+pub(super) async fn measure_partitions(context: Rc<Context>) -> Activity {
+    let (shard, mut budget) = (&context.shard, YieldBudget::every(PARTITIONS_PER_YIELD));
+    let mut baseline = Vec::with_capacity(shard.partition_count());
+    while let Some(partition) = shard.partition_at(baseline.len()) {
+        baseline.push((partition.id, Progress::of(&partition)));
+        budget.step().await;
+    }
+    reactor::sleep(LOAD_SAMPLE_INTERVAL).await;
+    let (mut total, mut active) = (Load::default(), Vec::new());
+    for (id, before) in baseline {
+        budget.step().await;
+        let Some(partition) = shard.partition_if_open(id) else { continue };
+        let used = usage(&context, &partition, before);
+        if used.iter().any(|amount| *amount > 0.0) {
+            total.iter_mut().zip(used).for_each(|(total, amount)| *total += amount);
+            active.extend(may_move(&context, id).then_some((id, used)));
+        }
+    }
+    // Share coordinators use this budget too.
+    total[Resource::Queues as usize] = context.queues.used_bytes() as f32;
+    let mut heaviest = BTreeMap::new();
+    for (id, used) in active {
+        let share =
+            used.iter().zip(total).map(|(amount, total)| fraction(*amount, total)).fold(0.0, f32::max);
+        // The bits of positive floats are ordered like their values.
+        heaviest.insert((share.to_bits(), id), used);
+        if heaviest.len() > PROFILED_PARTITIONS_MAX {
+            heaviest.pop_first();
+        }
+        budget.step().await;
+    }
+    Activity { partitions: heaviest.into_iter().map(|((_, id), used)| (id, used)).collect(), total }
+}
+
+fn usage(context: &Context, partition: &Partition, before: Progress) -> Load {
+    let after = Progress::of(partition);
+    let written = after.size_bytes.saturating_sub(before.size_bytes);
+    let records = (after.end_offset - before.end_offset).max(0) as u64;
+    let work = written + after.read_bytes.saturating_sub(before.read_bytes) + records * RECORD_WORK_BYTES;
+    [
+        work as f32,
+        written as f32,
+        partition.log.producer_count() as f32,
+        context.deduplication.bytes_of(partition.id) as f32,
+        context.queues.bytes_of(partition.id) as f32,
+    ]
+}
+
+fn may_move(context: &Context, id: PartitionId) -> bool {
+    context.shard.with_image(|image| {
+        image.topic_by_id(&id.topic).is_some_and(|topic| {
+            let is_settled =
+                topic.partition(id.index).is_some_and(|partition| partition.reassignment.is_none());
+            is_settled && !topic.config.is_pinned && image.is_movable(topic, image.local_node())
+        })
+    })
+}
+
+/// Returns `part / whole`, limited to 1. It is 0 if `whole` is.
+fn fraction(part: f32, whole: f32) -> f32 {
+    if whole > 0.0 { (part / whole).min(1.0) } else { 0.0 }
+}
+
+#[cfg(test)]
+mod tests {
+    use wire::kafka::Uuid;
+
+    use super::*;
+    use crate::limits::SATURATED_LOAD;
+
+    /// Returns the interval of one second that ends with these counters.
+    fn second(counters: Counters) -> Interval {
+        Counters { at: Instant::from_ns(1_000_000_000), ..counters }.since(&Counters::default())
+    }
+
+    fn with_times([in_tasks, in_connection_tasks, running, runnable]: [u64; 4]) -> Interval {
+        let ms = Duration::from_millis;
+        let times = ThreadTimes {
+            in_tasks: ms(in_tasks),
+            in_connection_tasks: ms(in_connection_tasks),
+            running: ms(running),
+            runnable: ms(runnable),
+        };
+        second(Counters { times, ..Counters::default() })
+    }
+
+    #[test]
+    fn throttled_or_blocked_thread_is_saturated() {
+        let is_saturated = |times| with_times(times).load[Resource::Cpu as usize] >= SATURATED_LOAD;
+        assert!(!is_saturated([400, 0, 500, 100]));
+        assert!(is_saturated([80, 0, 100, 800]) && is_saturated([900, 0, 100, 0]));
+    }
+
+    #[test]
+    fn waiting_for_small_syncs_does_not_saturate_the_commit_log() {
+        // Four commits are in flight all the time.
+        let is_saturated = |bytes: u64, has_waiting_appends| {
+            let counters = Counters {
+                commits: 4_000,
+                commit_bytes: 4_000 * bytes,
+                commit_latency_us: 4_000_000,
+                has_waiting_appends,
+                ..Counters::default()
+            };
+            second(counters).load[Resource::Commit as usize] >= SATURATED_LOAD
+        };
+        assert!(!is_saturated(200 << 10, false));
+        assert!(is_saturated(1 << 20, false) && is_saturated(4 << 10, true));
+    }
+
+    #[test]
+    fn partitions_are_charged_neither_for_connections_nor_while_they_are_idle() {
+        let per_mille = |work: f32| {
+            let partitions = vec![(PartitionId { topic: Uuid::ZERO, index: 0 }, [work, 0.0, 0.0, 0.0, 0.0])];
+            let activity = Activity { partitions, total: [2.0 * work, 0.0, 0.0, 0.0, 0.0] };
+            (with_times([800, 600, 1_000, 0]).attribute(&activity)[0].1[Resource::Cpu as usize] * 1e3).round()
+                as u32
+        };
+        assert_eq!([per_mille(1e6), per_mille(1e3)], [125, 0]);
+    }
+}
