@@ -50,6 +50,7 @@ pub(crate) const FILES: &[ConsoleFile] = &[
     asset!("route-test.js"),
     asset!("search.js"),
     asset!("settings.js"),
+    asset!("shards.js"),
     asset!("tiering.js"),
     asset!("timers.js"),
     asset!("topic-usage.js"),

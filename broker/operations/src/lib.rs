@@ -22,6 +22,7 @@ mod reference;
 pub mod remote;
 pub mod replication;
 pub mod route;
+pub mod shards;
 pub mod traffic;
 
 use serde::de::DeserializeOwned;

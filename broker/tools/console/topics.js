@@ -6,6 +6,7 @@ import { query } from "./query.js";
 import { records } from "./records.js";
 import { asyncNote, asyncTiles, flowButton } from "./resources.js";
 import { quantityField, quantityValue, settingsPanel } from "./settings.js";
+import { leaderShards, shards } from "./shards.js";
 import { halfMessages, timers } from "./timers.js";
 import { deleteTopic, usage } from "./topic-usage.js";
 import { RATE_COLUMNS, route, count, h, link, size, sum, table, tiles, statusLabel } from "./view.js";
@@ -109,7 +110,7 @@ export function topics(name, tab, tabState) {
   return { title: "Topics", tools: [create, createView], parts: [list], refresh };
 }
 
-function partitions() {
+function partitions(name) {
   const inSync = (row) =>
     row.in_sync
       ? statusLabel(row.in_sync.length === row.replicas.length, `${row.in_sync.length} of ${row.replicas.length}`)
@@ -121,11 +122,16 @@ function partitions() {
     "end",
     "size_bytes",
     leader,
+    { key: "shard", title: "Leader's shard" },
     "replicas",
     { key: "in_sync", show: inSync },
     ...RATE_COLUMNS,
   ]);
-  return { parts: [list], refresh: (_, topic) => list.show(topic.partitions) };
+  async function refresh(read, topic) {
+    const shardOf = await leaderShards(read, topic.view_of ?? name);
+    list.show(topic.partitions.map((row) => ({ ...row, shard: shardOf(row) })));
+  }
+  return { parts: [list], refresh };
 }
 
 function topic(name, requestedTab, tabState) {
@@ -137,6 +143,7 @@ function topic(name, requestedTab, tabState) {
     Timers: timers,
     "Half messages": halfMessages,
     Partitions: partitions,
+    Shards: shards,
     Settings: settings,
   };
   const segment = (tab) => tab.toLowerCase().replaceAll(" ", "-");
@@ -147,6 +154,7 @@ function topic(name, requestedTab, tabState) {
   const hiddenRecordLinks = links.filter((node) => ["Timers", "Half messages"].includes(node.textContent));
   for (const node of hiddenRecordLinks) node.hidden = !node.ariaCurrent;
   const [summary, tab, writeTools] = [tiles(), tabs[chosen](name), recordTools(name)];
+  const shardsLink = links.find((node) => node.textContent === "Shards");
   const usageLink = h("a", { href: usageRoute(name), hidden: true });
   async function refresh(read) {
     // Finding the readers searches all groups and connections, so only their own tab repeats it.
@@ -168,7 +176,7 @@ function topic(name, requestedTab, tabState) {
           In: rate("in_byte_rate"),
           Out: rate("out_byte_rate"),
         };
-    for (const node of writeTools) node.hidden = Boolean(topic.view_of);
+    for (const node of [...writeTools, shardsLink]) node.hidden = Boolean(topic.view_of);
     // The features are unknown without the right to describe the settings. Records stay pending after
     // delay.enable=false, so any value of that setting counts.
     const mayDelay = !topic.features || topic.settings.some((row) => row.setting === "delay.enable");

@@ -33,8 +33,22 @@ class Secured(ApiTest):
         self.call("PATCH topics/t-a/settings", {"settings": {"retention.ms": None, "retention.bytes": 5000}})
         topic = self.call("GET topics/t-a")
         self.assertEqual((len(topic["partitions"]), [row["value"] for row in topic["settings"]]), (3, ["5000"]))
+        self.use_shards()
         self.call("DELETE topics/t-a")
         self.call("GET topics/t-a", status=404)
+
+    def use_shards(self):
+        self.call("PUT topics/t-a/shards/spread", {})
+        self.call("PUT topics/t-a/shards/packed", {})
+        self.call("PUT topics/t-a/shards/pinned", {})
+        topic = self.call("GET topics/t-a/shards")
+        held = topic["shards"][0]
+        self.assertEqual((topic["pinned"], held["partitions"]), (True, [0, 1, 2]))
+        self.call("DELETE topics/t-a/shards/pinned")
+        move = {"partition": 1, "node": held["node"]}
+        self.call("PATCH topics/t-a/shards", move | {"shard": held["shard"]}, 400)
+        self.call("PATCH topics/t-a/shards", move | {"shard": 1 - held["shard"]})
+        self.assertEqual(self.column("GET moves?topic=t-a", "target")[-1], 1 - held["shard"])
 
     def use_groups(self):
         self.call("POST topics", {"topic": "events"})

@@ -20,7 +20,7 @@ from testkit.security import SECRET, SETTINGS, BrokerTestCase, Node, eventually
 
 from helpers import BackgroundLoop, await_ready, cli_json, cli_json_lines, leave_open, settle, transactional
 
-PAGES = "overview topics topics/orders topics/orders/partitions topics/orders/settings groups groups/billing queues queues/shipping queues/shipping/dead-letters queues/shipping/settings transactions connections users acls quotas nodes settings".split()
+PAGES = "overview topics topics/orders topics/orders/partitions topics/orders/shards topics/orders/settings groups groups/billing queues queues/shipping queues/shipping/dead-letters queues/shipping/settings transactions connections users acls quotas nodes settings".split()
 WITH_ACLS = {
     "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
     "super.users": "User:ANONYMOUS;User:pat",
@@ -321,6 +321,27 @@ class Console(ConsoleTestCase):
             self.run_action("Delete", outcome)
             self.assertEqual(len(cli_json(node, "topic list orders")), topics_left)
 
+    def test_topic_is_spread_packed_moved_and_pinned(self):
+        node = self.start_node(WITH_ACLS | {"cores": 2})
+        cli_json_lines(node, "topic create orders -p 4")
+        self.open_console(node)
+        self.log_in("pat")
+        self.navigate("topics/orders/shards")
+        for button, shards in ("Spread", 2), ("Pack", 1):
+            self.run_action(button)
+            expect(self.rows("Shards")).to_have_count(shards)
+        target = str(1 - cli_json(node, "topic shards orders")["shards"][0]["shard"])
+        self.run_action("Move", partition="3", shard=target)
+        expect(self.rows("Recent moves between shards")).to_have_count(5)
+        for button, is_pinned in ("Pin orders", True), ("Unpin", False):
+            self.run_action(button)
+            self.assertEqual(cli_json(node, "topic shards orders")["pinned"], is_pinned)
+        self.check_accessibility("shards")
+        self.navigate("topics/orders/partitions")
+        expect(self.rows("Partitions").last.locator("td").nth(5)).to_have_text(target)
+        self.navigate("nodes")
+        expect(self.rows("Recent moves between shards")).to_have_count(5)
+
     def test_produce_form_delays_records(self):
         node = self.start_node({})
         node.cli("topic", "create", "reminders", "-p", "1")
@@ -522,9 +543,10 @@ class Console(ConsoleTestCase):
         self.navigate("topics/plain/timers")
         self.assert_shows("topic plain does not have delay.enable=true")
         for topic, optional in (("paid", []), ("plain", []), ("cancel", ["Timers", "Half messages"])):
+            shards = [] if topic == "paid" else ["Shards"]
             self.navigate(f"topics/{topic}/query")
             expect(self.page.get_by_label("Topic tabs").get_by_role("link")).to_have_text(
-                ["Records", "Query", "Readers and writers", *optional, "Partitions", "Settings"]
+                ["Records", "Query", "Readers and writers", *optional, "Partitions", *shards, "Settings"]
             )
 
     def browse_records(self, node):

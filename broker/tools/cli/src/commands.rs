@@ -25,6 +25,7 @@ pub(crate) mod query;
 pub(crate) mod queue;
 pub(crate) mod quota;
 pub(crate) mod remote;
+mod shards;
 pub(crate) mod status;
 pub(crate) mod timers;
 pub(crate) mod topic;

@@ -57,6 +57,7 @@ pub(super) fn all() -> impl Iterator<Item = &'static Endpoint> {
 /// The endpoints by tag.
 pub(super) const SECTIONS: &[(&str, &[Endpoint])] = &[
     ("topics", TOPICS),
+    ("shards", SHARDS),
     ("groups", GROUPS),
     ("queues", QUEUES),
     ("users", USERS),
@@ -95,6 +96,7 @@ const FORCE: Parameter =
     option("force", Boolean, "Proceeds even for the last administrator, or if forwards would pause.");
 const TRANSFER_TO: Parameter = option("transfer_to", Name, "The new owner of the forwards that would pause.");
 const BROKER: Parameter = option("broker", Integer(0, INT_MAX), "The ID of a single broker.");
+const ONLY_NODE: Parameter = option("node", Integer(0, INT_MAX), "Changes only the node with this ID.");
 const SETTING: Parameter = argument("setting", Name, "Lists only this setting.").optional();
 const ALL: Parameter = option("all", Boolean, "Includes the settings that have their default value.");
 const INITIAL_SETTINGS: Parameter =
@@ -207,6 +209,70 @@ const TOPICS: &[Endpoint] = &[
         summary: "Change the settings of a topic",
         response: "Message",
         parameters: &[TOPIC.passed_as("topic"), CHANGES],
+    },
+];
+
+const SHARDS: &[Endpoint] = &[
+    Endpoint {
+        id: "listTopicShards",
+        route: "GET /v1/topics/{topic}/shards",
+        command: "topic shards",
+        summary: "List the shards that hold the replicas of a topic",
+        response: "TopicShards",
+        parameters: &[TOPIC],
+    },
+    Endpoint {
+        id: "movePartition",
+        route: "PATCH /v1/topics/{topic}/shards",
+        command: "topic move",
+        summary: "Move a replica to another shard of its node and disk",
+        response: "Message",
+        parameters: &[
+            TOPIC,
+            option("partition", Integer(0, INT_MAX), "The index of the partition.").required(),
+            option("shard", Integer(0, INT_MAX), "The target shard.").required(),
+            option("node", Integer(0, INT_MAX), "The ID of the replica's node; the leader's by default."),
+        ],
+    },
+    Endpoint {
+        id: "packTopic",
+        route: "PUT /v1/topics/{topic}/shards/packed",
+        command: "topic pack",
+        summary: "Move the replicas of a topic onto one shard per disk",
+        response: "Message",
+        parameters: &[TOPIC, ONLY_NODE],
+    },
+    Endpoint {
+        id: "spreadTopic",
+        route: "PUT /v1/topics/{topic}/shards/spread",
+        command: "topic spread",
+        summary: "Move the replicas of a topic evenly onto all shards",
+        response: "Message",
+        parameters: &[TOPIC, ONLY_NODE],
+    },
+    Endpoint {
+        id: "pinTopic",
+        route: "PUT /v1/topics/{topic}/shards/pinned",
+        command: "topic pin",
+        summary: "Exempt a topic from automatic moves",
+        response: "Message",
+        parameters: &[TOPIC],
+    },
+    Endpoint {
+        id: "unpinTopic",
+        route: "DELETE /v1/topics/{topic}/shards/pinned",
+        command: "topic unpin",
+        summary: "Allow automatic moves of a topic again",
+        response: "Message",
+        parameters: &[TOPIC],
+    },
+    Endpoint {
+        id: "listMoves",
+        route: "GET /v1/moves",
+        command: "topic moves",
+        summary: "List the latest moves between shards",
+        response: "[Move]",
+        parameters: &[argument("topic", Name, "Lists only the moves of this topic.").optional()],
     },
 ];
 

@@ -67,6 +67,10 @@ impl Parameter {
         Self { is_required: false, ..self }
     }
 
+    pub(super) const fn required(self) -> Self {
+        Self { is_required: true, ..self }
+    }
+
     pub(super) const fn passed_as(self, option: &'static str) -> Self {
         Self { option: Some(option), ..self }
     }

@@ -119,6 +119,7 @@ fn status_of_code(code: i16) -> u16 {
             E::TopicAlreadyExists
             | E::NonEmptyGroup
             | E::UnknownMemberId
+            | E::OperationNotAttempted
             | E::PolicyViolation
             | E::SecurityDisabled
             | E::TopicDeletionDisabled

@@ -112,6 +112,38 @@ const OBJECTS: &[(&str, &[Member<'static>])] = &[
         ],
     ),
     (
+        "TopicShards",
+        &[
+            ("topic", "string", "The name."),
+            ("pinned", "boolean", "Whether the topic is exempt from automatic moves."),
+            ("shards", "[ShardReplicas]", "The shards that hold its replicas."),
+        ],
+    ),
+    (
+        "ShardReplicas",
+        &[
+            ("node", "integer", "The ID of the node."),
+            ("shard", "integer", "The index of the shard within its node."),
+            ("node_shards", "integer", "The node's number of shards."),
+            ("disk", "integer", "The position of the shard's disk in log.dirs."),
+            ("partitions", "[integer]", "The indexes of the partitions."),
+        ],
+    ),
+    (
+        "Move",
+        &[
+            ("timestamp", "integer", "When the move ended, in milliseconds since the Unix epoch."),
+            ("topic", "string", "The name of the topic."),
+            ("partition", "integer", "The index of the partition."),
+            ("node", "integer", "The ID of the replica's node."),
+            ("source", "integer", "The source shard."),
+            ("target", "integer", "The target shard."),
+            ("reason", "string", "The cause, such as operator or cpu."),
+            ("pause_ms", "number?", "How long requests were held, if the replica has moved."),
+            ("error", "string?", "Why the replica did not move."),
+        ],
+    ),
+    (
         "GroupSummary",
         &[
             ("group", "string", "The group ID."),

@@ -64,6 +64,7 @@ pub(crate) fn run(command: &TopicCommand) -> Result<(), CliError> {
             output::confirm(*yes, &format!("Delete {} and all records?", names.join(", ")))?;
             delete(names, *if_exists)
         }
+        TopicCommand::Shard(command) => super::shards::run(command),
     }
 }
 
