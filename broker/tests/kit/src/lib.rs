@@ -25,6 +25,7 @@ pub mod faults;
 pub mod links;
 pub mod metrics;
 pub mod mounts;
+pub mod moves;
 pub mod mqtt_client;
 pub mod mqtt_packet;
 mod process;
