@@ -16,8 +16,9 @@ use storage::StoreStats;
 
 use crate::checkers::bounds::BoundsChecker;
 use crate::checkers::recovery::{self, StartupStats};
-use crate::checkers::{Verdict, budgets, directories};
+use crate::checkers::{Verdict, budgets, directories, ownership};
 use crate::history::{Counts, Phase, Shared};
+use crate::mover::Aim;
 use crate::plan::{Plan, Termination, pick_clock_skew_ms, pick_memory_pressure, writeback_without_space};
 use crate::workload;
 
@@ -29,6 +30,8 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 const STEPS_PER_CHECK: u64 = 64;
 /// Virtual time allowed for removing the files of deleted topics, in seconds.
 const DELETION_TIMEOUT_SECS: u32 = 20;
+/// How long a run waits for a move that it wants to interrupt.
+const AIM_TIMEOUT: Duration = Duration::from_millis(50);
 /// Virtual time allowed for any operation that must complete.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -219,6 +222,14 @@ impl Cluster {
         !self.is_down()
     }
 
+    /// Runs the simulation until a move has reached `aim`, if one does soon.
+    pub(crate) fn run_into_move(&mut self, aim: &Aim) {
+        let deadline = reactor::now() + AIM_TIMEOUT;
+        while !aim.is_reached() && reactor::now() < deadline && !self.is_down() && self.step() {}
+        self.run_for(aim.delay);
+        aim.count();
+    }
+
     fn run_until(&mut self, what: &str, done: impl Fn() -> bool) {
         let deadline = reactor::now() + TIMEOUT;
         while !done() && self.shared.history().violation.is_none() {
@@ -284,7 +295,7 @@ impl Cluster {
             }
         }
         drop(shards);
-        self.record_verdict(verdict);
+        self.record_verdict(verdict.and_then(|()| ownership::check_single_owners()));
         self.fail_on_violation();
     }
 

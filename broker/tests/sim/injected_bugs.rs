@@ -6,6 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use reactor::injected_bugs::InjectedBug;
 
+use crate::mover::without_moves;
 use crate::{env_number, replicated, run};
 
 /// Number of seeds within which an injected bug must be detected.
@@ -15,7 +16,7 @@ const MAX_SEEDS_PER_BUG: u64 = 200;
 const MAX_SEEDS_PER_RARE_BUG: u64 = 2_000;
 
 fn detects(seed: u64, bug: InjectedBug) -> bool {
-    catch_unwind(AssertUnwindSafe(|| run::run(seed, Some(bug)))).is_err()
+    without_moves(|| catch_unwind(AssertUnwindSafe(|| run::run(seed, Some(bug)))).is_err())
 }
 
 /// Returns the first seed that detects the injected `bug`.
@@ -159,11 +160,26 @@ fn detects_injected_mqtt_bugs() {
     }
 }
 
+#[test]
+fn detects_injected_move_bugs() {
+    for (scenario, bugs) in replicated::fault_free::SCENARIOS {
+        assert_detected_with_moves(bugs.iter().copied(), scenario);
+    }
+}
+
+/// Like [`assert_detected_with_moves`], for bugs that need no move.
+fn assert_detected<T>(bugs: impl IntoIterator<Item = InjectedBug>, run: fn(u64, Option<InjectedBug>) -> T) {
+    without_moves(|| assert_detected_with_moves(bugs, run));
+}
+
 /// Asserts that each of `bugs` makes `run` fail for some seed that passes without the bug.
 ///
 /// Set `INJECTED_BUGS` to a comma-separated list of bug names to test only those, and `INJECTED_BUG_SEEDS` to limit the
 /// number of seeds per bug.
-fn assert_detected<T>(bugs: impl IntoIterator<Item = InjectedBug>, run: fn(u64, Option<InjectedBug>) -> T) {
+fn assert_detected_with_moves<T>(
+    bugs: impl IntoIterator<Item = InjectedBug>,
+    run: fn(u64, Option<InjectedBug>) -> T,
+) {
     let selected = std::env::var("INJECTED_BUGS").ok();
     let is_selected = |bug: &InjectedBug| {
         selected.as_ref().is_none_or(|all| all.split(',').any(|name| name == format!("{bug:?}")))

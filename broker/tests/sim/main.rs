@@ -18,6 +18,7 @@ mod cluster;
 mod history;
 mod injected_bugs;
 mod model_check;
+mod mover;
 mod multi_disk;
 mod nodes;
 mod other_protocol;
@@ -94,7 +95,7 @@ pub(crate) fn run_batch(
     required_events: &[&str],
     run: impl Fn(u64) -> Counts,
 ) {
-    let (mut all, mut missing, mut count) = (Counts::default(), required_events.to_vec(), 0);
+    let (mut all, mut missing, mut count) = (Counts::default(), mover::required_events(required_events), 0);
     while count < count_min || (!missing.is_empty() && count < COVERAGE_SEEDS_MAX) {
         run(first + count).0.into_iter().for_each(|(what, times)| all.add(what, times));
         missing.retain(|what| all.0.get(*what).is_none_or(|times| *times == 0));

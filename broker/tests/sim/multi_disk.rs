@@ -1,9 +1,10 @@
-//! Simulates power cuts while nodes with several disks are created, rebalanced and repaired.
+//! Simulates power cuts while nodes with several disks are created, rebalanced and repaired, and while their
+//! partitions move between the shards of a disk.
 //!
 //! Directories on one simulated device stand in for the disks. `DISK_SEEDS` sets the number of seeds, and `SEED`
 //! selects one.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -24,7 +25,10 @@ use wire::kafka::produce::{PartitionProduceData, ProduceRequest, TopicProduceDat
 use wire::kafka::record_batch::Batches;
 use wire::kafka::{Records, record};
 
+use crate::checkers::ownership;
 use crate::client::Client;
+use crate::history::Counts;
+use crate::mover::{self, Aim, Moves, without_moves};
 
 const TOPIC: &str = "orders";
 const PARTITIONS: i32 = 6;
@@ -38,6 +42,7 @@ type Outcome<T> = Rc<RefCell<Option<T>>>;
 struct World {
     sim: Simulation,
     random: Random,
+    moves: Moves,
     nodes: Vec<MachineId>,
     client: MachineId,
     /// The partition, offset and value of each acknowledged record.
@@ -64,7 +69,8 @@ impl World {
             machine
         };
         let (client, nodes) = (machine(nodes), (0..nodes).map(machine).collect());
-        Self { sim, random: Random::new(seed, "disks"), nodes, client, acked: Vec::new() }
+        let moves = Moves::constant(seed);
+        Self { sim, random: Random::new(seed, "disks"), moves, nodes, client, acked: Vec::new() }
     }
 
     fn config(&self, node: usize, dirs: &str) -> BrokerConfig {
@@ -72,6 +78,8 @@ impl World {
         let mut set = |name, value: &str| settings.set(name, value, None).unwrap();
         set("log.dirs", dirs);
         set("listeners", &format!("PLAINTEXT://{}", address(node)));
+        let (name, value) = mover::placement_setting(self.moves.is_packed);
+        set(name, value);
         set("commit.log.bytes", "8388608");
         set("leader.imbalance.check.interval.seconds", "1");
         if self.nodes.len() > 1 {
@@ -89,6 +97,7 @@ impl World {
 
     fn wait<T>(&self, outcome: &Outcome<T>) -> T {
         self.sim.run_until(reactor::now() + TIMEOUT, || outcome.borrow().is_some());
+        assert_eq!(ownership::check_single_owners(), Ok(()));
         outcome.take().expect("the task should finish")
     }
 
@@ -130,6 +139,27 @@ impl World {
         self.sim
             .run_until(reactor::now() + TIMEOUT, || self.sim.events() >= last || outcome.borrow().is_some());
         if self.random.one_in(4) { self.sim.kill(self.nodes[0]) } else { self.sim.power_cut(self.nodes[0]) }
+    }
+
+    /// Moves partitions while records are produced to all, and stops the simulation in the middle of a handover of the
+    /// first node, if that has several shards per disk.
+    fn produce_into_move(&mut self) {
+        let (is_over, nodes) = (Rc::new(Cell::new(false)), (0..self.nodes.len()).map(address).collect());
+        let flag = Rc::clone(&is_over);
+        self.spawn(self.client, self.moves.run(nodes, move || flag.get()));
+        for _ in 0..3 {
+            self.produce_to_all();
+            self.sim.run_for(RETRY_DELAY);
+        }
+        is_over.set(true);
+        if self.moves.is_on() {
+            let (aim, random) = (Aim::new(&self.random), Random::new(self.random.next(), "order"));
+            self.spawn(self.client, async move { mover::move_any(address(0), &random).await });
+            self.sim.run_until(reactor::now() + RETRY_DELAY, || aim.is_reached());
+            self.sim.run_for(aim.delay);
+            aim.count();
+        }
+        println!("{:?}", mover::with_outcomes(Counts::default()).0);
     }
 
     fn create_topic(&self) {
@@ -230,7 +260,7 @@ fn interrupted_rebalance_can_be_finished_or_undone() {
         world.interrupt(|| world.start(0, before));
         world.wait(&world.start(0, before));
         world.create_topic();
-        world.produce_to_all();
+        world.produce_into_move();
         world.sim.power_cut(world.nodes[0]);
         world.interrupt(|| world.rebalance(after));
         // A disk whose removal has finished would have to be emptied before it is added again.
@@ -257,8 +287,10 @@ fn fail_and_replace_a_disk(mut world: World) {
     if world.random.one_in(2) {
         let on = *world.random.pick(&[FaultOp::Write, FaultOp::Sync]);
         world.sim.fail(machine, Fault { on, path: "/b/".to_owned(), errno: EIO, after: 0, times: u64::MAX });
-        world.produce_to_all();
+        world.produce_into_move();
         world.sim.run_for(Duration::from_millis(world.random.below(5_000)));
+    } else {
+        world.produce_into_move();
     }
     world.sim.power_cut(machine);
     world.sim.heal(machine);
@@ -289,7 +321,7 @@ fn replaced_disk_joins_the_isr_only_after_catching_up() {
 #[should_panic(expected = "an empty replica is in sync")]
 fn empty_replica_in_the_isr_is_detected() {
     for seed in 0..10 {
-        let world = World::new(seed, 3);
+        let world = without_moves(|| World::new(seed, 3));
         world.sim.inject_bug(InjectedBug::EmptyDiskInSync);
         fail_and_replace_a_disk(world);
     }

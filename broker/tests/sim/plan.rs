@@ -4,6 +4,8 @@
 use broker_config::{BrokerConfig, Settings};
 use reactor::sim::{Fault, FaultOp, Random};
 
+use crate::mover::{self, Moves};
+
 /// How an incarnation ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Termination {
@@ -71,16 +73,23 @@ pub(crate) struct Plan {
     pub(crate) long_pollers: u64,
     /// Whether a client uses a compacted topic.
     pub(crate) has_table: bool,
+    pub(crate) moves: Moves,
 }
 
 impl Plan {
+    /// Returns a plan in which no partition moves.
     pub(crate) fn new(seed: u64) -> Self {
+        Self::with_moves(seed, Moves::default())
+    }
+
+    pub(crate) fn with_moves(seed: u64, moves: Moves) -> Self {
         let random = Random::new(seed, "plan");
         let shards = random.range(1..4) as u32;
         let incarnations = (0..random.range(3..7)).map(|_| random_incarnation(&random, shards)).collect();
         Self {
             seed,
-            config: config(&random, seed),
+            moves,
+            config: config(&random, seed, moves),
             // These use separate random streams, so that adding them did not change what existing seeds do.
             disruptive_clients: *Random::new(seed, "crowd").pick(&[0, 2, 12]),
             long_pollers: *Random::new(seed, "waiting").pick(&[0, 4, 30]),
@@ -121,7 +130,7 @@ pub(crate) fn writeback_without_space() -> Fault {
     Fault { on: FaultOp::Writeback, path: "/topics/".to_owned(), errno: ENOSPC, after: 0, times: 1 }
 }
 
-fn config(random: &Random, seed: u64) -> BrokerConfig {
+fn config(random: &Random, seed: u64, moves: Moves) -> BrokerConfig {
     let mut settings = Settings::default();
     let commit_log_bytes = random.range(6..33) * (64 << 10);
     let segment_writes =
@@ -145,6 +154,8 @@ fn config(random: &Random, seed: u64) -> BrokerConfig {
     for (name, value) in overrides {
         settings.set(name, &value, None).expect("invalid setting");
     }
+    let (name, value) = mover::placement_setting(moves.is_packed);
+    settings.set(name, value, None).expect("invalid setting");
     let mut config = BrokerConfig::new(settings).expect("invalid configuration");
     // These are below the configurable minimums, so that commit logs wrap and budgets fill within a second.
     config.store.commit_log_bytes = commit_log_bytes;

@@ -3,7 +3,7 @@
 //! What a seed does changes with the plan and the workload, so these may no longer reproduce their bugs.
 //! [`scenarios`](crate::scenarios) recreates the same situations deliberately.
 
-use crate::{replicated, run};
+use crate::{mover, replicated, run};
 
 const SEEDS: [(u64, &str); 5] = [
     (
@@ -46,7 +46,7 @@ const MQTT_SEEDS: [u64; 2] = [1, 2];
 fn seeds_that_found_bugs_pass() {
     for (seed, description) in SEEDS {
         println!("seed {seed}: {description}");
-        run::run(seed, None);
+        mover::without_moves(|| run::run(seed, None));
     }
 }
 

@@ -7,6 +7,7 @@ use reactor::sim::Random;
 
 use crate::cluster::Cluster;
 use crate::history::{Counts, Phase};
+use crate::mover::{self, Aim, Moves};
 use crate::plan::{DiskFault, Incarnation, Plan, Termination};
 
 /// The result of a run without invariant violations.
@@ -20,7 +21,8 @@ pub(crate) struct Outcome {
 /// # Panics
 /// Panics at the first invariant violation, with instructions for reproducing it.
 pub(crate) fn run(seed: u64, injected: Option<InjectedBug>) -> Outcome {
-    let plan = Plan::new(seed);
+    let plan = Plan::with_moves(seed, Moves::frequent(seed));
+    let aims = plan.moves.is_on().then(|| Random::new(seed, "aims"));
     let random = Random::new(seed, "troubles");
     let mut cluster = Cluster::new(&plan);
     if let Some(bug) = injected {
@@ -30,6 +32,10 @@ pub(crate) fn run(seed: u64, injected: Option<InjectedBug>) -> Outcome {
     cluster.start_clients(plan);
     for incarnation in &incarnations {
         run_incarnation(&mut cluster, &random, incarnation);
+        if let Some(aims) = aims.as_ref().filter(|aims| !incarnation.ends_early && aims.one_in(2)) {
+            cluster.run_into_move(&Aim::new(aims));
+        }
+        cluster.terminate(incarnation.termination);
     }
     // No more faults are injected, so all pending operations must complete.
     let shards = incarnations[0].shards;
@@ -57,10 +63,10 @@ pub(crate) fn run(seed: u64, injected: Option<InjectedBug>) -> Outcome {
     }
     cluster.wait_until_resources_released();
     cluster.fail_on_violation();
-    Outcome { trace_hash: cluster.sim.trace_hash(), counts: cluster.counts() }
+    Outcome { trace_hash: cluster.sim.trace_hash(), counts: mover::with_outcomes(cluster.counts()) }
 }
 
-/// Runs one incarnation of the broker, including its faults and its termination.
+/// Runs one incarnation of the broker with its faults, until it must be terminated.
 fn run_incarnation(cluster: &mut Cluster, random: &Random, incarnation: &Incarnation) {
     tracing::info!(at_us = reactor::now().as_ns() / 1000, ?incarnation, "starting incarnation");
     cluster.start_broker(incarnation.shards);
@@ -69,16 +75,16 @@ fn run_incarnation(cluster: &mut Cluster, random: &Random, incarnation: &Incarna
     }
     if incarnation.ends_early {
         cluster.run_for(Duration::from_micros(incarnation.duration_us));
-        return cluster.terminate(incarnation.termination);
+        return;
     }
     if !cluster.wait_until_started_or_down() {
-        return cluster.terminate(incarnation.termination);
+        return;
     }
     let interval = Duration::from_micros(incarnation.duration_us / (incarnation.connection_cuts + 4));
     inject_fault(cluster, random, incarnation.fault);
     for step in 0..incarnation.connection_cuts + 4 {
         if !cluster.run_for(interval) {
-            return cluster.terminate(incarnation.termination);
+            return;
         }
         if step < incarnation.connection_cuts {
             cluster.sim.reset_random_connection();
@@ -89,7 +95,6 @@ fn run_incarnation(cluster: &mut Cluster, random: &Random, incarnation: &Incarna
             heal_fault(cluster, incarnation.fault);
         }
     }
-    cluster.terminate(incarnation.termination);
 }
 
 fn inject_fault(cluster: &mut Cluster, random: &Random, fault: DiskFault) {

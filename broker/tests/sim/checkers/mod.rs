@@ -10,6 +10,7 @@ pub(crate) mod duplicates;
 pub(crate) mod groups;
 pub(crate) mod log_start;
 pub(crate) mod order;
+pub(crate) mod ownership;
 pub(crate) mod recovery;
 pub(crate) mod tables;
 pub(crate) mod timestamps;

@@ -14,6 +14,7 @@ use std::panic::catch_unwind;
 
 use reactor::injected_bugs::InjectedBug;
 
+use crate::mover::without_moves;
 use world::World;
 
 type Scenario = fn(&World);
@@ -27,8 +28,12 @@ fn run_seeds(scenario: Scenario, default_count: u64) {
     let (first, count) =
         (variable("SIM_FROM").unwrap_or(1), variable("REMOTE_SEEDS").unwrap_or(default_count));
     let seeds = variable("SEED").map_or(first..first + count, |seed| seed..seed + 1);
-    let failed: Vec<u64> =
-        seeds.filter(|seed| catch_unwind(|| scenario(&World::new(*seed))).is_err()).collect();
+    let run = |seed| {
+        let world = World::new(seed);
+        scenario(&world);
+        world.check_moves();
+    };
+    let failed: Vec<u64> = seeds.filter(|seed| catch_unwind(|| run(*seed)).is_err()).collect();
     assert!(failed.is_empty(), "the seeds {failed:?} failed");
 }
 
@@ -36,7 +41,7 @@ fn run_seeds(scenario: Scenario, default_count: u64) {
 fn assert_detected(bug: InjectedBug, scenario: Scenario, violation: &str) {
     let detects = |seed: &u64| {
         let outcome = catch_unwind(|| {
-            let world = World::new(*seed);
+            let world = without_moves(|| World::new(*seed));
             world.sim.inject_bug(bug);
             scenario(&world);
         });
@@ -45,7 +50,7 @@ fn assert_detected(bug: InjectedBug, scenario: Scenario, violation: &str) {
     };
     let seed = (1..=SEEDS_PER_BUG_MAX).find(detects).unwrap_or_else(|| panic!("{bug:?} was not detected"));
     println!("{bug:?} found with seed {seed}");
-    scenario(&World::new(seed));
+    scenario(&without_moves(|| World::new(seed)));
 }
 
 #[test]

@@ -16,6 +16,9 @@ use tracing_subscriber::EnvFilter;
 
 use super::invariants::Observed;
 use super::ledger::Ledger;
+use crate::checkers::ownership;
+use crate::history::Counts;
+use crate::mover::{self, Moves};
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 /// The time allowed for a step that must finish because there are no faults.
@@ -46,6 +49,7 @@ pub(crate) struct World {
     pub(crate) seed: u64,
     pub(crate) random: Random,
     pub(crate) store: SimulatedStore,
+    moves: Moves,
     clusters: RefCell<Vec<Rc<Cluster>>>,
     /// The machine of the clients and the bucket, which never fails.
     client: MachineId,
@@ -89,14 +93,30 @@ impl World {
             std::future::pending::<()>().await;
         });
         sim.run_for(CHECK_INTERVAL);
-        Self { seed, random: Random::new(seed, "remote"), store, clusters: RefCell::default(), client, sim }
+        let moves = Moves::random(seed);
+        Self {
+            seed,
+            random: Random::new(seed, "remote"),
+            store,
+            moves,
+            clusters: RefCell::default(),
+            client,
+            sim,
+        }
+    }
+
+    /// Prints the outcomes of the run's moves, and asserts that one has completed if the run has a mover.
+    pub(crate) fn check_moves(&self) {
+        let counts = mover::with_outcomes(Counts::default()).0;
+        println!("seed {}: {counts:?}", self.seed);
+        assert!(!self.moves.is_on() || counts[mover::COMPLETED] > 0, "seed {}: nothing has moved", self.seed);
     }
 
     pub(crate) fn node_count(&self) -> usize {
         if self.seed.is_multiple_of(2) { 3 } else { 1 }
     }
 
-    /// Adds machines with empty disks, without starting their nodes.
+    /// Adds machines with empty disks, without starting their nodes. Their partitions may move for the rest of the run.
     pub(crate) fn add_cluster(&self, nodes: usize) -> Rc<Cluster> {
         let (subnet, mut cluster) = (self.clusters.borrow().len() as u8, Cluster::default());
         for host in 1..=nodes as u8 {
@@ -105,6 +125,9 @@ impl World {
             self.sim.set_address(machine, address.ip());
             cluster.machines.push(machine);
             cluster.addresses.push(address);
+        }
+        if self.moves.is_on() {
+            self.spawn(self.moves.run(cluster.addresses.clone(), || false));
         }
         let cluster = Rc::new(cluster);
         self.clusters.borrow_mut().push(Rc::clone(&cluster));
@@ -115,8 +138,8 @@ impl World {
     pub(crate) fn start(&self, cluster: &Cluster) {
         for (node, machine) in cluster.machines.iter().enumerate() {
             if cluster.running.borrow_mut().insert(node) {
-                let (config, address) = (cluster.config(node), cluster.addresses[node]);
-                let shards = self.random.range(1..3) as u32;
+                let (config, address) = (cluster.config(node, self.moves), cluster.addresses[node]);
+                let shards = self.moves.shards(self.random.range(1..3) as u32);
                 self.spawn_on(*machine, async move {
                     let _broker = Broker::start(config, address, shards).await.unwrap();
                     std::future::pending::<()>().await;
@@ -160,15 +183,16 @@ impl World {
             assert!(reactor::now() < deadline, "seed {}: timed out until {what}\n{}", self.seed, describe());
             self.sim.run_for(CHECK_INTERVAL);
             clusters.iter().for_each(|cluster| cluster.check_invariants(&self.store));
+            assert_eq!(ownership::check_single_owners(), Ok(()), "seed {}", self.seed);
         }
     }
 }
 
 impl Cluster {
-    fn config(&self, node: usize) -> BrokerConfig {
+    fn config(&self, node: usize, moves: Moves) -> BrokerConfig {
         let (mut settings, address) = (Settings::default(), self.addresses[node]);
         let mut set = |name, value: &str| settings.set(name, value, None).unwrap();
-        for (name, value) in SETTINGS {
+        for (name, value) in SETTINGS.into_iter().chain([mover::placement_setting(moves.is_packed)]) {
             set(name, value);
         }
         set("listeners", &format!("PLAINTEXT://{address}"));

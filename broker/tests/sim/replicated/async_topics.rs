@@ -24,6 +24,7 @@ use super::ledger::PartitionLedger;
 use super::operator::reassign_partitions;
 use super::test_cluster::{SECOND, spawn_all, until};
 use crate::history::Counts;
+use crate::mover::Moves;
 use crate::workload::pause;
 
 /// Events that must occur at least once in a batch of runs.
@@ -37,6 +38,7 @@ struct Plan {
     partitions: i32,
     has_reassignments: bool,
     has_short_election_wait: bool,
+    moves: Moves,
 }
 
 impl RunPlan for Plan {
@@ -49,6 +51,10 @@ impl RunPlan for Plan {
 
     fn nodes(&self) -> usize {
         harness::node_count(self.seed)
+    }
+
+    fn moves(&self) -> Moves {
+        self.moves
     }
 
     fn new_history(&self) {}
@@ -75,6 +81,7 @@ pub(crate) fn run(seed: u64, injected: Option<InjectedBug>) -> Counts {
         partitions: random.range(1..3) as i32,
         has_reassignments: harness::node_count(seed) > 1 && random.one_in(3),
         has_short_election_wait: random.one_in(3),
+        moves: Moves::random(seed),
     };
     let prepare = |_: &Simulation, options: &mut NodeOptions| {
         if plan.has_short_election_wait {

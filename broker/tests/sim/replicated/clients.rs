@@ -34,6 +34,7 @@ use wire::kafka::{ErrorCode, Request, Str};
 use super::inspect;
 use super::ledger::{Ack, Ledger, Stamp};
 use crate::client::Client;
+use crate::mover::Moves;
 use crate::workload::consumer::concat_records;
 use crate::workload::{is_retriable, pause};
 
@@ -102,7 +103,7 @@ pub(super) struct RoutingClient {
 }
 
 /// Creates the topics and runs all clients, until each has been served once more after the faults are healed.
-pub(super) async fn run(shared: Shared) {
+pub(super) async fn run(shared: Shared, moves: Moves) {
     let (admin, count) =
         (RoutingClient::new(&shared, 0, "admin"), shared.ledger.borrow().partitions.len() as i32);
     let factor = (*admin.random.pick(&[3, 3, 3, 3, 2, 5])).min(shared.data_nodes as i16);
@@ -121,6 +122,7 @@ pub(super) async fn run(shared: Shared) {
     clients.push(Box::pin(RoutingClient::new(&shared, 0, "beginners").run_new_producers()));
     clients.push(Box::pin(table::write(shared.clone())));
     clients.push(Box::pin(table::elect_uncleanly(shared.clone())));
+    clients.extend(shared.mover(moves));
     clients.extend((0..count).flat_map(|partition| of_partition(&shared, partition)));
     if shared.ledger.borrow().is_async {
         clients.push(Box::pin(super::operator::switch_to_async(shared.clone())));
@@ -312,16 +314,30 @@ impl RoutingClient {
         code: impl Fn(&R::Response) -> i16,
     ) -> Option<R::Response> {
         let (mut client, epoch) = self.route.take()?;
-        let response = reactor::timeout(REQUEST_TIMEOUT, client.call(version, request)).await.ok()?.ok()?;
+        let response = self.exchange(&mut client, version, request).await?;
         match code(&response) {
             0 => self.route = Some((client, epoch)),
             code if is_retriable_in_cluster(code) => {
+                self.shared.notice_error(R::API_KEY, code);
                 self.idle_connection = Some(client);
                 return None;
             }
             code => self.fail(format!("{:?} failed with {:?}", R::API_KEY, ErrorCode::from_code(code))),
         }
         Some(response).filter(|_| self.route.is_some())
+    }
+
+    /// Sends `request` once. Returns `None` if the connection is lost or the response is late.
+    async fn exchange<R: Request>(
+        &self,
+        client: &mut Client,
+        version: i16,
+        request: &R,
+    ) -> Option<R::Response> {
+        let sent = reactor::now();
+        let response = reactor::timeout(REQUEST_TIMEOUT, client.call(version, request)).await;
+        self.shared.notice_response::<R>(sent, matches!(response, Ok(Ok(_))));
+        response.ok()?.ok()
     }
 
     /// Sends a `Produce` request. Returns the base offset if it is acknowledged.

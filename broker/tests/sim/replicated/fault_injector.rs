@@ -1,8 +1,9 @@
 //! Injects random faults into a [`TestCluster`], aimed at the nodes that lead a workload's topics.
 
+use std::pin::pin;
 use std::time::Duration;
 
-use futures_util::future::LocalBoxFuture;
+use futures_util::future::{LocalBoxFuture, select};
 use reactor::sim::{Link, Random};
 use reactor::sleep;
 use wire::kafka::elect_leaders::{ElectLeadersRequest, TopicPartitions};
@@ -11,10 +12,13 @@ use super::clients::{RoutingClient, Shared, TOPIC};
 use super::faults::{DISK_BYTES, address};
 use super::inspect::{self, leader_of};
 use super::test_cluster::{SECOND, TestCluster, until};
+use crate::mover::{self, Aim, Moves};
 use crate::workload::pause;
 
 /// The type of an unclean election in `ElectLeaders`.
 const UNCLEAN: i8 = 1;
+/// The interval at which a fault that is aimed at a move polls for its moment.
+const AIM_INTERVAL: Duration = Duration::from_micros(50);
 
 /// The faults that suit a workload.
 pub(super) struct FaultProfile {
@@ -33,11 +37,20 @@ pub(super) struct Faults {
     pub(super) random: Random,
     shared: Shared,
     profile: FaultProfile,
+    /// The random stream for the faults that are aimed at moves, if the run has moves.
+    aims: Option<Random>,
 }
 
 impl Faults {
-    pub(super) fn new(cluster: TestCluster, shared: &Shared, profile: FaultProfile) -> Self {
-        Self { random: Random::new(cluster.seed, profile.name), cluster, shared: shared.clone(), profile }
+    pub(super) fn new(cluster: TestCluster, shared: &Shared, profile: FaultProfile, moves: Moves) -> Self {
+        let aims = moves.is_on().then(|| Random::new(cluster.seed, "aims"));
+        Self {
+            random: Random::new(cluster.seed, profile.name),
+            cluster,
+            shared: shared.clone(),
+            profile,
+            aims,
+        }
     }
 
     /// Runs several rounds of faults, and heals them after each.
@@ -52,6 +65,11 @@ impl Faults {
     /// Injects up to two faults after a pause, and lets them last for a while.
     pub(super) async fn inject_round(&self) {
         pause(&self.random, 2_000_000).await;
+        if let Some(aims) = self.aims.as_ref().filter(|aims| aims.one_in(3))
+            && self.interrupt_move(aims).await
+        {
+            return pause(aims, 1_500_000).await;
+        }
         for _ in 0..self.random.range(1..3) {
             let longest_us = if self.cluster.nodes == 1 {
                 self.inject_node_fault(0).await;
@@ -158,6 +176,28 @@ impl Faults {
             }
         };
         let _ = reactor::timeout(10 * SECOND, elect).await;
+    }
+
+    /// Orders a move, and ends its node during the handover. Returns `false` if no handover began.
+    async fn interrupt_move(&self, aims: &Random) -> bool {
+        let (node, aim) = (aims.below(self.cluster.nodes as u64) as usize, Aim::new(aims));
+        let wait = async {
+            while !aim.is_reached() {
+                sleep(AIM_INTERVAL).await;
+            }
+            sleep(aim.delay).await;
+        };
+        select(pin!(wait), Box::pin(mover::move_any(address(node), aims))).await;
+        if !aim.is_reached() {
+            return false;
+        }
+        aim.count();
+        match aims.below(5) {
+            0 => self.cluster.stop(node).await,
+            1 => self.cluster.kill(node).await,
+            _ => self.cluster.power_cut(node).await,
+        }
+        true
     }
 
     async fn inject_node_fault(&self, node: usize) {

@@ -26,6 +26,7 @@ use super::inspect::{self, Inspector};
 use super::ledger::{Ledger, PartitionLedger};
 use super::operator;
 use super::stale::StalenessChecker;
+use crate::mover::{self, Moves};
 use crate::plan::{Plan, pick_memory_pressure, writeback_without_space};
 use traps::Trap;
 
@@ -48,6 +49,9 @@ pub(super) struct World {
     stale: StalenessChecker,
     steps: u64,
     trap: Option<Trap>,
+    moves: Moves,
+    /// The random stream for the faults that are aimed at moves.
+    aims: Random,
 }
 
 struct Node {
@@ -111,6 +115,8 @@ pub(super) struct NodeOptions {
     may_upgrade: bool,
     is_direct: bool,
     is_witness: bool,
+    /// Whether new topics are packed. Otherwise they are spread.
+    pub(super) is_packed: bool,
     /// Whether the node has an AMQP listener, on which `guest` can log in.
     pub(super) has_amqp: bool,
     /// Whether the node has an MQTT listener, on which `guest` can log in.
@@ -164,7 +170,7 @@ pub(super) fn config(seed: u64, node: usize, count: usize, options: NodeOptions)
     ] {
         settings.set(name, &value, None).expect("invalid setting");
     }
-    for (name, value) in options.settings {
+    for (name, value) in [mover::placement_setting(options.is_packed)].iter().chain(options.settings) {
         settings.set(name, value, None).expect("invalid setting");
     }
     let mut config = BrokerConfig::new(settings).expect("invalid configuration");
@@ -191,6 +197,7 @@ impl World {
         // No data may be deleted because of this node's clock or the timestamps that it assigns.
         let skewed_node = (count > 2 && random.one_in(3)).then(|| random.below(count as u64) as usize);
         let years_ms = *random.pick(&[100_000_000_000, -100_000_000_000]);
+        let moves = Moves::random(seed);
         simulated::reset_votes();
         let node = |index| {
             let machine = sim.machine(DISK_BYTES, *random.pick(&[None, Some(true)]));
@@ -201,13 +208,8 @@ impl World {
                 random.below(120_000) as i64 - 60_000 + if skewed_node == Some(index) { years_ms } else { 0 },
                 random.below(1_000) as i64 - 500,
             );
-            let shards = random.range(1..3) as u32;
+            let shards = moves.shards(random.range(1..3) as u32);
             let options = NodeOptions {
-                has_amqp: false,
-                has_mqtt: false,
-                has_rocketmq: false,
-                has_stomp: false,
-                extra_lag_ms: 0,
                 settings: if has_short_election_wait(seed) {
                     &[("leader.election.wait.ms", "300")]
                 } else {
@@ -215,8 +217,9 @@ impl World {
                 },
                 is_upgraded: may_upgrade && index >= count,
                 may_upgrade,
-                is_direct: false,
                 is_witness: has_witness && index == 1,
+                is_packed: moves.is_packed,
+                ..NodeOptions::default()
             };
             let membership = if index < count { Membership::Member } else { Membership::Spare };
             Node {
@@ -261,9 +264,11 @@ impl World {
             stale: StalenessChecker::default(),
             steps: 0,
             trap: None,
+            moves,
+            aims: Random::new(seed, "aims"),
         };
         world.bootstrap();
-        world.sim.start(clients, move || clients::run(shared));
+        world.sim.start(clients, move || clients::run(shared, moves));
         world
     }
 

@@ -16,9 +16,10 @@ use super::clients::{RoutingClient, Shared};
 use super::fault_injector::{FaultProfile, Faults};
 use super::faults::{NodeOptions, address};
 use super::inspect;
-use super::test_cluster::{SECOND, TestCluster};
+use super::test_cluster::{SECOND, TestCluster, spawn_all};
 use crate::checkers::Verdict;
 use crate::history::Counts;
+use crate::mover::{self, Moves};
 use crate::{env_number, run_batch, seed_range};
 
 /// Time allowed for each step at the start and at the end of a run, when there are no faults.
@@ -40,6 +41,8 @@ pub(super) trait RunPlan: Debug + 'static {
     fn seed(&self) -> u64;
 
     fn nodes(&self) -> usize;
+
+    fn moves(&self) -> Moves;
 
     fn new_history(&self) -> Self::History;
 
@@ -68,13 +71,14 @@ pub(super) fn run<P: RunPlan>(
     prepare: impl FnOnce(&Simulation, &mut NodeOptions),
     body: impl AsyncFnOnce(&Rc<Workload<P>>, &mut Faults) + 'static,
 ) -> Counts {
-    let (seed, nodes) = (plan.seed(), plan.nodes());
+    let (seed, nodes, moves) = (plan.seed(), plan.nodes(), plan.moves());
     let prepare = |sim: &Simulation, options: &mut NodeOptions| {
         injected.inspect(|bug| sim.inject_bug(*bug));
         // In the smallest pools, the consumers that come first would exclude all others for the whole run.
         for pool in [&PARKED_BYTES_MAX, &SESSION_BYTES_MAX] {
             sim.set_knob(pool, pool.get().max(POOL_BYTES_MIN));
         }
+        options.is_packed = moves.is_packed;
         prepare(sim, options);
     };
     TestCluster::run_prepared(seed, nodes, prepare, 600 * SECOND, async move |cluster| {
@@ -83,9 +87,10 @@ pub(super) fn run<P: RunPlan>(
         let shared = Shared { seed, addresses, data_nodes: nodes, ledger: Rc::default() };
         shared.ledger.borrow_mut().crashes = Rc::clone(&cluster.crashes);
         let workload = Rc::new(Workload { history: RefCell::new(plan.new_history()), plan, shared });
-        let mut faults = Faults::new(cluster, &workload.shared, workload.plan.fault_profile());
+        let mut faults = Faults::new(cluster, &workload.shared, workload.plan.fault_profile(), moves);
+        let _mover = spawn_all(workload.shared.mover(moves));
         body(&workload, &mut faults).await;
-        workload.shared.ledger.borrow().counts.clone()
+        mover::with_outcomes(workload.shared.ledger.borrow().counts.clone())
     })
 }
 

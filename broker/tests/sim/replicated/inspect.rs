@@ -21,7 +21,7 @@ use storage::types::{LeaderEpoch, LogId, Offset};
 use super::clients::TOPIC;
 use super::committed::CommitChecker;
 use super::faults::address;
-use crate::checkers::Verdict;
+use crate::checkers::{Verdict, ownership};
 use crate::history::Counts;
 
 /// The internal state observed so far.
@@ -100,6 +100,7 @@ impl Inspector {
         if serves_uncommitted() {
             return Err("groups are served from a log with an uncommitted tail".to_owned());
         }
+        ownership::check_single_owners()?;
         self.check_followers(&shards)?;
         self.newest.as_ref().map_or(Ok(()), |image| self.committed.check(&shards, image))
     }

@@ -47,6 +47,8 @@ pub(super) struct Ledger {
     pub(super) reassignments_paused: bool,
     /// Whether all faults have been healed. Each client then completes one more operation and exits.
     pub(super) is_draining: bool,
+    /// The start of the current period without faults, in which clients must not notice moves.
+    pub(super) fault_free_since: Option<reactor::Instant>,
     pub(super) clients: u32,
     /// Whether the transactional workload is still running or has yet to be verified.
     pub(super) transactions_active: bool,

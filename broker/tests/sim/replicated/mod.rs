@@ -2,7 +2,7 @@
 //!
 //! Any broker may be killed, partitioned, paused or stopped, or may lose power. Meanwhile, clients follow the
 //! leaders and produce, consume, delete records, maintain a compacted table, commit offsets, create topics
-//! and, for even seeds, run transactions. Partitions are reassigned, and nodes join, leave, lose their disks
+//! and, for even seeds, run transactions. Partitions move and are reassigned, and nodes join, leave, lose their disks
 //! and are upgraded. In some runs the main topic has `durability=async`. At the end all faults are healed.
 //!
 //! * `CLUSTER_SEEDS=500 cargo test -p broker --test sim clusters_of_many` runs that many seeds, starting at
@@ -17,6 +17,7 @@ mod clients;
 mod committed;
 pub(crate) mod corruption;
 mod crashes;
+pub(crate) mod fault_free;
 mod fault_injector;
 mod faults;
 mod harness;
@@ -38,7 +39,7 @@ use reactor::injected_bugs::InjectedBug;
 use reactor::sim::Random;
 
 use crate::history::Counts;
-use crate::{env_number, init_logging, run_batch, seed_range};
+use crate::{env_number, init_logging, mover, run_batch, seed_range};
 use faults::World;
 
 /// Number of seeds in a default test run.
@@ -72,6 +73,7 @@ pub(crate) fn run(seed: u64, injected: Option<InjectedBug>) -> (u64, Counts) {
         .run_until(AVAILABILITY_TIMEOUT, "the topic to be created", |world| world.ledger.borrow().is_created);
     for _ in 0..world.random.range(8..30) {
         world.inject_next_fault();
+        world.maybe_interrupt_move();
     }
     world.heal();
     world.ledger.borrow_mut().is_draining = true;
@@ -99,7 +101,7 @@ pub(crate) fn run(seed: u64, injected: Option<InjectedBug>) -> (u64, Counts) {
     } else {
         world.restart_majority();
     }
-    let counts = world.ledger.borrow().counts.clone();
+    let counts = mover::with_outcomes(world.ledger.borrow().counts.clone());
     (world.sim.trace_hash(), counts)
 }
 

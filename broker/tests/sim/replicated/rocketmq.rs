@@ -12,28 +12,33 @@ use std::rc::Rc;
 use broker_metadata::topic_name::OFFSETS_TOPIC;
 use bytes::{Buf as _, Bytes};
 use futures_util::FutureExt as _;
+use reactor::Instant;
 use reactor::injected_bugs::InjectedBug;
 use reactor::sim::{Random, Simulation};
 use wire_rocketmq::{Command, Encoding, Fields, decode_stored, request_code, response_code};
 
 use super::clients::TOPIC;
-use super::fault_injector::FaultProfile;
+use super::fault_injector::{FaultProfile, Faults};
 use super::faults::{NodeOptions, rocketmq_address};
 use super::harness::{self, RunPlan, Workload};
 use super::test_cluster::{SECOND, spawn_all};
 use crate::client::{Client, Disconnected};
 use crate::history::Counts;
+use crate::mover::Moves;
 use crate::workload::pause;
 
 #[derive(Debug)]
 struct Plan {
     seed: u64,
+    moves: Moves,
 }
 
 #[derive(Default)]
 struct History {
     /// Bodies by offset, according to both acknowledgements and pulls.
     bodies: BTreeMap<i64, Bytes>,
+    /// The times at which the messages were sent, by their bodies.
+    sent_at: BTreeMap<Bytes, Instant>,
     lock_holder: Option<String>,
 }
 
@@ -46,6 +51,10 @@ impl RunPlan for Plan {
 
     fn nodes(&self) -> usize {
         harness::node_count(self.seed)
+    }
+
+    fn moves(&self) -> Moves {
+        self.moves
     }
 
     fn new_history(&self) -> History {
@@ -68,8 +77,24 @@ impl RunPlan for Plan {
 
 /// Runs one seed with random faults, and returns its event counters.
 fn run(seed: u64, injected: Option<InjectedBug>) -> Counts {
+    run_plan(Plan { seed, moves: Moves::random(seed) }, injected, async |_, faults| {
+        faults.inject_random().await
+    })
+}
+
+/// Runs one seed in which moves are the only disturbance.
+pub(super) fn run_fault_free(seed: u64, injected: Option<InjectedBug>) -> Counts {
+    let plan = Plan { seed, moves: Moves::constant(seed) };
+    run_plan(plan, injected, async |workload, _| workload.shared.run_without_faults().await)
+}
+
+fn run_plan(
+    plan: Plan,
+    injected: Option<InjectedBug>,
+    script: impl AsyncFnOnce(&Rc<Workload<Plan>>, &mut Faults) + 'static,
+) -> Counts {
     let prepare = |_: &Simulation, options: &mut NodeOptions| options.has_rocketmq = true;
-    harness::run(Plan { seed }, injected, prepare, async |workload, faults| {
+    harness::run(plan, injected, prepare, async move |workload, faults| {
         let admin = workload.client(0, "admin");
         let create = admin.create_with_retry(TOPIC, 1, workload.plan.nodes() as i16, &[]);
         workload.within("the topic to be created", create).await;
@@ -78,7 +103,7 @@ fn run(seed: u64, injected: Option<InjectedBug>) -> Counts {
         let rivals = (0..2).map(|index| client("rival", index).compete_for_lock().boxed_local());
         let clients =
             spawn_all(producers.chain(rivals).chain([client("consumer", 0).consume().boxed_local()]));
-        faults.inject_random().await;
+        script(workload, faults).await;
         workload.start_draining(faults).await;
         workload.within("all clients to be served", clients).await;
         workload.within("the queue to be read again", client("consumer", 1).consume()).await;
@@ -111,9 +136,12 @@ impl Application {
             let (body, is_last) = (format!("{} {number}", self.name), self.workload.is_draining());
             let fields =
                 queue_fields().with("producerGroup", "producers").with("bornTimestamp", 0).with("flag", 0);
+            let sent_at = reactor::now();
+            self.workload.history.borrow_mut().sent_at.insert(body.clone().into(), sent_at);
             if let Some(sent) = self.call(request_code::SEND_MESSAGE, fields.with("sysFlag", 0), &body).await
             {
                 self.observe(sent.fields.required("queueOffset").unwrap(), &Bytes::from(body));
+                self.workload.shared.notice_delay("a send", sent_at);
                 self.workload.count("acknowledged", 1);
                 if is_last {
                     return;
@@ -142,6 +170,7 @@ impl Application {
                 let size = pulled.body.clone().get_u32() as usize;
                 let body = decode_stored(pulled.body.split_to(size)).unwrap().body;
                 self.observe(offset, &body);
+                self.workload.shared.notice_delay("a pull", self.workload.history.borrow().sent_at[&body]);
                 if let Some(body) = seen.replace(body) {
                     self.workload.fail(&format!("{body:?} is repeated at offset {offset}"));
                 }
@@ -199,6 +228,7 @@ impl Application {
             tracing::info!(client = self.name, code = response.code, remark = ?response.remark, "request failed");
             self.workload.count("error responses", 1);
         }
+        self.workload.shared.notice(format_args!("request {code} of {} has failed", self.name));
         self.connection.close();
         pause(&self.random, 200_000).await;
         None

@@ -19,9 +19,12 @@ use reactor::{OpenOptions, Priority, blocking, sleep};
 use super::crashes::{self, Crashes};
 use super::faults::{DISK_BYTES, NodeOptions, address, config};
 use super::inspect;
+use crate::checkers::ownership;
 
 pub(super) const SECOND: Duration = Duration::from_secs(1);
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Number of simulator steps between two checks that every replica has one owner.
+const STEPS_PER_CHECK: u64 = 100;
 
 type Action = Box<dyn FnOnce(&Simulation, &[MachineId])>;
 
@@ -99,9 +102,13 @@ impl TestCluster {
             let result = case(handle).await;
             slot.replace(Some(result));
         });
-        let deadline = reactor::now() + timeout;
+        let (deadline, mut steps) = (reactor::now() + timeout, 0_u64);
         while outcome.borrow().is_none() {
             assert!(sim.step() && reactor::now() < deadline, "seed {seed}: {}", inspect::describe());
+            steps += 1;
+            if steps.is_multiple_of(STEPS_PER_CHECK) {
+                assert_eq!(ownership::check_single_owners(), Ok(()), "seed {seed}");
+            }
             cluster.pending_action.take().into_iter().for_each(|action| action(&sim, &machines));
         }
         outcome.take().unwrap()

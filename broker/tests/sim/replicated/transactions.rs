@@ -17,8 +17,10 @@ use super::CONVERGENCE_TIMEOUT;
 use super::clients::{Shared, copiers};
 use super::faults::{NodeOptions, address, config};
 use super::ledger::Ledger;
+use super::test_cluster::SECOND;
 use crate::history::Counts;
-use crate::{init_logging, seed_range};
+use crate::mover::{self, Aim, Moves};
+use crate::{init_logging, run_batch, seed_range};
 
 pub(crate) fn run(seed: u64, injected: Option<InjectedBug>) -> Counts {
     let (sim, random) = (Simulation::new(Options::new(seed)), Random::new(seed, "lone"));
@@ -37,9 +39,15 @@ pub(crate) fn run(seed: u64, injected: Option<InjectedBug>) -> Counts {
         let shared = shared.clone();
         sim.start(clients, move || copiers::commit_plain_offsets(shared));
     }
+    let (moves, aims) = (Moves::random(seed), Random::new(seed, "aims"));
+    if let Some(mover) = shared.mover(moves) {
+        sim.start(clients, move || mover);
+    }
     sim.start(clients, move || copiers::run(shared));
     for restarts_left in (0..random.range(6..16)).rev() {
-        let (mut config, shards) = (config(seed, 0, 2, NodeOptions::default()), random.range(1..4) as u32);
+        let mut options = NodeOptions::default();
+        options.is_packed = moves.is_packed;
+        let (mut config, shards) = (config(seed, 0, 2, options), random.range(1..4) as u32);
         config.cluster = None;
         sim.start(node, move || async move {
             let _broker = Broker::start(config, address(0), shards).await.unwrap();
@@ -49,6 +57,12 @@ pub(crate) fn run(seed: u64, injected: Option<InjectedBug>) -> Counts {
         if restarts_left > 0 {
             sim.slow_disks(random.range(1..100));
             sim.run_for(Duration::from_micros(random.below(500_000)));
+            if moves.is_on() && aims.one_in(2) {
+                let aim = Aim::new(&aims);
+                sim.run_until(reactor::now() + SECOND, || aim.is_reached());
+                sim.run_for(aim.delay);
+                aim.count();
+            }
             random.pick(&[Simulation::kill, Simulation::power_cut, Simulation::power_cut])(&sim, node);
             sim.slow_disks(1);
         }
@@ -62,16 +76,12 @@ pub(crate) fn run(seed: u64, injected: Option<InjectedBug>) -> Counts {
         "seed {seed}: {violation:?}, finished: {finished}\n{}",
         super::inspect::describe()
     );
-    counts
+    mover::with_outcomes(counts)
 }
 
 #[test]
 fn transactions_of_many_seeds_are_atomic_and_exactly_once() {
-    let ((first, count), mut all) = (seed_range("TRANSACTION_SEEDS", 4), Counts::default());
     init_logging();
-    for seed in first..first + count {
-        run(seed, None).0.into_iter().for_each(|(what, times)| all.add(what, times));
-    }
-    println!("{count} seeds from {first}: {:?}", all.0);
-    assert!(all.0["transactions committed"] > 0 && all.0["aborted records skipped"] > 0);
+    let required_events = ["transactions committed", "aborted records skipped"];
+    run_batch(seed_range("TRANSACTION_SEEDS", 4), &required_events, |seed| run(seed, None));
 }

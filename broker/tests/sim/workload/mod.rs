@@ -50,6 +50,10 @@ pub(crate) fn start(shared: &Shared, plan: &Plan) {
     if plan.has_table {
         start("table", Box::pin(table::run(shared.clone())));
     }
+    if plan.moves.is_on() {
+        let phase = shared.clone();
+        start("mover", Box::pin(plan.moves.run(vec![shared.address], move || !phase.is_busy())));
+    }
     shared.clients.set(clients);
     for index in 0..plan.disruptive_clients {
         reactor::spawn(Priority::Latency, "crowd", disruptive::run(shared.clone(), index)).detach();

@@ -55,7 +55,7 @@ pub(super) fn check_repetition(
 ) -> Verdict {
     let is_connected = history.is_running(gateway);
     let fate = history.copies.entry(copy).or_default();
-    if copy.is_dead_letter || copy.queue.is_forwarded_to() {
+    if (copy.is_dead_letter || copy.queue.is_forwarded_to()) && !plan.is_fault_free {
         return Ok(());
     }
     // The first delivery can arrive after the second, through a slow node.

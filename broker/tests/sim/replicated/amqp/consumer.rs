@@ -126,6 +126,9 @@ async fn run(workload: Rc<Workload>, index: usize, name: String, role: Role) {
                 departure => break departure,
             }
         };
+        if departure.is_err() {
+            workload.shared.notice(format_args!("{name} was disconnected"));
+        }
         if matches!(departure, Ok(Departure::FallsSilent)) {
             workload.history.borrow_mut().abandoned.push(connection);
             workload.count("consumers fallen silent", 1);

@@ -17,6 +17,7 @@ mod exclusive;
 mod history;
 mod logs;
 mod plan;
+mod prompt;
 mod publisher;
 pub(crate) mod scenarios;
 mod single_active;
@@ -38,6 +39,7 @@ use super::operator::reassign_partitions;
 use super::test_cluster::{spawn_all, until};
 use crate::checkers::{Verdict, budgets};
 use crate::history::Counts;
+use crate::mover::Moves;
 use history::History;
 use plan::Plan;
 use topology::Queue;
@@ -88,6 +90,10 @@ impl RunPlan for Plan {
         self.nodes
     }
 
+    fn moves(&self) -> Moves {
+        self.moves
+    }
+
     fn new_history(&self) -> History {
         History::default()
     }
@@ -111,6 +117,22 @@ impl RunPlan for Plan {
 /// Runs one seed with random faults, and returns its event counters.
 pub(crate) fn run(seed: u64, injected: Option<InjectedBug>) -> Counts {
     run_plan(Plan::random(seed), injected, async |_, faults| faults.inject_random().await)
+}
+
+/// Runs one seed in which moves are the only disturbance.
+pub(super) fn run_fault_free(seed: u64, injected: Option<InjectedBug>) -> Counts {
+    let plan = Plan {
+        moves: Moves::constant(seed),
+        has_churn: false,
+        has_reassignments: false,
+        has_single_active_consumer: true,
+        keeps_consumers: true,
+        is_fault_free: true,
+        ..Plan::random(seed)
+    };
+    run_plan(plan, injected, async |workload, _| {
+        Box::pin(prompt::run_during(workload, workload.shared.run_without_faults())).await;
+    })
 }
 
 /// Runs the clients of `plan` while `script` injects faults, and then verifies the history.

@@ -3,6 +3,7 @@
 use reactor::sim::Random;
 
 use super::super::harness::node_count;
+use crate::mover::Moves;
 
 /// The parameters of a run.
 #[derive(Debug)]
@@ -10,6 +11,7 @@ use super::super::harness::node_count;
 pub(super) struct Plan {
     pub(super) seed: u64,
     pub(super) nodes: usize,
+    pub(super) moves: Moves,
     /// The type of the exchange in front of two queues: `fanout` or `topic`.
     pub(super) exchange_type: &'static str,
     /// If set, the queue `orders` is a quorum queue with this `x-delivery-limit`.
@@ -26,6 +28,8 @@ pub(super) struct Plan {
     /// Whether the only faults are stops and crashes that the history records. Consumers on other nodes then keep their
     /// deliveries and their acknowledgements.
     pub(super) keeps_consumers: bool,
+    /// Whether moves are the only disturbance. Dead letters and delayed messages then do not repeat either.
+    pub(super) is_fault_free: bool,
     /// Whether a policy gives all queues `durability=async`.
     pub(super) is_async: bool,
     /// Whether a policy gives all queues `replication=async`. The checks allow no loss, so all stops must be planned.
@@ -47,8 +51,10 @@ impl Plan {
             has_churn: false,
             has_exclusive_queues: false,
             has_reassignments: false,
+            moves: Moves::default(),
             has_single_active_consumer: false,
             keeps_consumers: false,
+            is_fault_free: false,
             is_async: false,
             has_async_replication: false,
             has_selectors: false,
@@ -66,9 +72,11 @@ impl Plan {
             holds_messages: !random.one_in(4),
             has_churn: !random.one_in(4),
             has_exclusive_queues: !random.one_in(4),
+            moves: Moves::random(seed),
             has_reassignments: nodes > 1 && random.one_in(4),
             has_single_active_consumer: false,
             keeps_consumers: false,
+            is_fault_free: false,
             is_async: super::super::is_async(seed),
             has_async_replication: false,
             has_selectors: seed % 4 >= 2,

@@ -63,6 +63,7 @@ pub(super) async fn feed_starved_consumers(workload: &Workload) {
 async fn run(workload: Rc<Workload>, index: usize) {
     let random = Random::new(workload.plan.seed, &format!("publisher-{index}"));
     while publish(&workload, &mut Connection::to_any_node(&workload, &random).await, &random).await.is_err() {
+        workload.shared.notice(format_args!("publisher {index} was disconnected"));
         workload.count("publishers disconnected", 1);
     }
 }
@@ -150,6 +151,9 @@ impl<'a> Publisher<'a> {
             self.unconfirmed.remove(&resolved);
             tracing::debug!(number, is_confirmed, at = ?reactor::now(), "a message has a result");
             self.workload.history.borrow_mut().messages[number].is_confirmed = is_confirmed;
+            if !is_confirmed {
+                self.workload.shared.notice(format_args!("message {number} was nacked"));
+            }
             self.workload.count(if is_confirmed { "messages confirmed" } else { "messages nacked" }, 1);
         }
     }

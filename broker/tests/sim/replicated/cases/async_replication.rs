@@ -22,6 +22,7 @@ use super::{
     ErrorCode, SECOND, SEED, TOPIC, TestCluster, client_for, create_named_topic, inspect, produce,
     reassign_request,
 };
+use crate::mover;
 
 /// The asynchronous queue. [`TOPIC`] is the asynchronous topic.
 const QUEUE: &str = "fast";
@@ -311,6 +312,33 @@ fn leader_move_under_load_loses_and_repeats_no_message() {
             sleep(3 * SECOND).await;
             assert_eq!(committed(target), before + confirmed, "{protocol:?}");
             assert!(unreplicated_batches() > batches, "{protocol:?}");
+        }
+    });
+}
+
+#[test]
+fn moves_between_shards_under_load_lose_and_repeat_no_message() {
+    run(3, async |_| {
+        for (protocol, asynchronous, synchronous) in TARGETS {
+            for target in [asynchronous, synchronous] {
+                let (mut expected, has_moved) = (committed(target), Cell::new(false));
+                let mut publisher = Publisher::connect(protocol, 0, target).await;
+                let load = async {
+                    while !has_moved.get() {
+                        publisher.publish().await;
+                        expected += 1;
+                    }
+                };
+                let operator = async {
+                    for node in [0, 1, 2, 0, 1, 2] {
+                        mover::move_to_next_shard(super::address(node), target, 0).await;
+                    }
+                    has_moved.set(true);
+                };
+                Box::pin(join(load, operator)).await;
+                sleep(SECOND / 2).await;
+                assert_eq!(committed(target), expected, "{protocol:?} to {target}");
+            }
         }
     });
 }

@@ -29,7 +29,7 @@ use wire::kafka::txn_offset_commit::{
 };
 use wire::kafka::{ErrorCode, Request, Str};
 
-use super::{REQUEST_TIMEOUT, RoutingClient, Shared, commit_request, produce_request};
+use super::{RoutingClient, Shared, commit_request, produce_request};
 use crate::workload::consumer::concat_records;
 use crate::workload::pause;
 
@@ -127,14 +127,15 @@ impl RoutingClient {
                 None => _ = self.route().await,
             }
             let Some((mut client, epoch)) = self.route.take() else { continue };
-            let Ok(Ok(response)) = reactor::timeout(REQUEST_TIMEOUT, client.call(version, request)).await
-            else {
-                continue;
-            };
+            let Some(response) = self.exchange(&mut client, version, request).await else { continue };
             let code = ErrorCode::from_code(code(&response)).unwrap();
             if code.is_retriable()
                 && ![ErrorCode::ConcurrentTransactions, ErrorCode::UnstableOffsetCommit].contains(&code)
             {
+                // Coordinators are created on demand, and never move.
+                if coordinator.is_none() {
+                    self.shared.notice_error(R::API_KEY, code.code());
+                }
                 self.idle_connection = Some(client);
                 continue;
             }

@@ -5,11 +5,15 @@ use std::time::Duration;
 use broker_config::ids::NodeId;
 use broker_node::start::simulated::{self, shards};
 use broker_shard::partition::Role;
-use reactor::sim::{Link, Simulation};
+use reactor::sim::{Link, Random, Simulation};
 
 use super::super::clients::TOPIC;
 use super::super::inspect;
 use super::{World, address};
+use crate::mover::{self, Aim};
+
+/// How long a run waits for a move that it wants to interrupt.
+const AIM_TIMEOUT: Duration = Duration::from_millis(300);
 
 #[derive(Clone, Copy)]
 pub(super) enum Trap {
@@ -63,6 +67,27 @@ impl World {
         self.run_for(Duration::from_millis(self.random.range(1_500..4_000)));
         self.sim.resume(self.nodes[index].machine);
         self.nodes[index].is_paused = false;
+    }
+
+    /// Sometimes orders a move, and cuts the power of its node during the handover.
+    pub(in super::super) fn maybe_interrupt_move(&mut self) {
+        if !self.moves.is_on() || !self.aims.one_in(6) {
+            return;
+        }
+        let index = self.aims.below(self.nodes.len() as u64) as usize;
+        let (aim, random) = (Aim::new(&self.aims), Random::new(self.aims.next(), "order"));
+        self.sim.start(self.clients, move || async move {
+            mover::move_any(address(index), &random).await;
+        });
+        let deadline = reactor::now() + AIM_TIMEOUT;
+        while !aim.is_reached() && reactor::now() < deadline {
+            self.step();
+        }
+        if aim.is_reached() {
+            self.run_for(aim.delay);
+            aim.count();
+            self.power_cycle(index);
+        }
     }
 
     fn partition_from_controller(&self, index: usize) {

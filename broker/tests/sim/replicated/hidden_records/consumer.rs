@@ -213,7 +213,10 @@ impl<'a> Consumer<'a> {
                 self.position = self.log_start().await;
                 return None;
             }
-            code if code.is_retriable() && code != ErrorCode::CorruptMessage => return None,
+            code if code.is_retriable() && code != ErrorCode::CorruptMessage => {
+                workload.shared.notice(format_args!("a fetch has failed with {code:?}"));
+                return None;
+            }
             code => workload.fail(&format!("a fetch from {fetch_offset} failed with {code:?}")),
         }
         let is_follower =

@@ -37,6 +37,7 @@ use super::operator::{GROUP_RESOURCE, TOPIC_RESOURCE, alter_configs, reassign_pa
 use super::test_cluster::{POLL_INTERVAL, SECOND, spawn_all, until};
 use crate::checkers::{Verdict, budgets};
 use crate::history::Counts;
+use crate::mover::Moves;
 use history::History;
 use plan::{Deduplication, Plan, Retention};
 
@@ -82,6 +83,10 @@ impl RunPlan for Plan {
         self.nodes
     }
 
+    fn moves(&self) -> Moves {
+        self.moves
+    }
+
     fn new_history(&self) -> History {
         History::new(self)
     }
@@ -101,6 +106,19 @@ pub(crate) fn run(seed: u64, injected: Option<InjectedBug>) -> Counts {
     run_plan(Plan::random(seed), injected, async |workload, faults| {
         faults::inject_random(workload, faults).await;
     })
+}
+
+/// Runs one seed in which moves are the only disturbance. Every timer must then fire on time.
+pub(super) fn run_fault_free(seed: u64, injected: Option<InjectedBug>) -> Counts {
+    let plan = Plan {
+        moves: Moves::constant(seed),
+        allows_unclean: false,
+        has_reassignments: false,
+        skew_ms_max: 0,
+        lateness_ms_max: 300,
+        ..Plan::random(seed)
+    };
+    run_plan(plan, injected, async |workload, _| workload.shared.run_without_faults().await)
 }
 
 /// Runs the clients of `plan` while `script` injects faults, and then verifies the history.

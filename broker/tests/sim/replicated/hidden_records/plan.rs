@@ -4,6 +4,7 @@ use reactor::Knob;
 use reactor::sim::Random;
 
 use super::super::harness::{UNCLEAN_CONFIGS, node_count};
+use crate::mover::Moves;
 
 /// The `dedup.window.ms` of [`Deduplication::ShortWindow`].
 pub(super) const SHORT_WINDOW_MS: i64 = 3_000;
@@ -16,6 +17,7 @@ pub(super) const CHECKS_MAX: usize = 3;
 pub(super) struct Plan {
     pub(super) seed: u64,
     pub(super) nodes: usize,
+    pub(super) moves: Moves,
     pub(super) partitions: i32,
     pub(super) replicas: i16,
     pub(super) retention: Retention,
@@ -81,6 +83,7 @@ impl Plan {
             has_key_index: false,
             has_check_backs: false,
             has_reassignments: false,
+            moves: Moves::default(),
             uses_log_append_time: false,
             compression: "producer",
             skew_ms_max: 0,
@@ -114,6 +117,7 @@ impl Plan {
             has_view: random.one_in(2),
             has_key_index: !allows_unclean && random.one_in(2),
             has_check_backs: random.one_in(2),
+            moves: Moves::random(seed),
             has_reassignments: nodes > 1 && !allows_unclean && random.one_in(4),
             uses_log_append_time: random.one_in(4),
             compression: random.pick::<&str>(&["producer", "producer", "producer", "uncompressed", "lz4"]),

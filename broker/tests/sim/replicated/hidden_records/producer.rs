@@ -145,10 +145,14 @@ pub(super) async fn send_with_retry(
 
 /// Sends a batch once.
 pub(super) async fn send_once(workload: &Workload, connection: &mut Client, batch: &Prepared) -> Outcome {
-    match reactor::timeout(6 * SECOND, connection.call(12, &batch.request)).await {
+    let outcome = match reactor::timeout(6 * SECOND, connection.call(12, &batch.request)).await {
         Ok(Ok(response)) => record_response(workload, batch, &response),
         Ok(Err(_)) | Err(_) => Outcome::Unknown,
+    };
+    if matches!(outcome, Outcome::Unknown) {
+        workload.shared.notice(format_args!("the outcome of a batch is unknown"));
     }
+    outcome
 }
 
 /// Sends a batch from a new idempotent producer until it is stored or rejected.

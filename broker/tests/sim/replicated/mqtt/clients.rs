@@ -152,6 +152,7 @@ impl Device {
 
     /// Connects until a node accepts.
     pub(super) async fn reconnect(&mut self) {
+        self.workload.shared.notice(format_args!("{} has lost its connection", self.client_id));
         self.disconnect();
         while !self.try_connect().await {}
     }

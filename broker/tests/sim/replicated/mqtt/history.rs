@@ -38,10 +38,12 @@ impl Message {
         Packet::publish(PUBLISHERS[self.publisher], packet_id, &self.publisher.to_string(), &self.payload())
     }
 
+    /// Decodes a PUBLISH whose topic ends with the index of the publisher.
     pub(super) fn decode(packet: &Packet) -> Self {
         let mut fields = packet.payload().split(' ').map(|field| field.parse().unwrap());
         let (number, connection) = (fields.next().unwrap(), fields.next().unwrap());
-        let message = Self { publisher: packet.topic().parse().unwrap(), number, connection };
+        let publisher = packet.topic().rsplit('/').next().unwrap().parse().unwrap();
+        let message = Self { publisher, number, connection };
         assert_eq!(packet.payload(), message.payload(), "a payload has changed");
         message
     }

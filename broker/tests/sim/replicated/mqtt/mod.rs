@@ -16,6 +16,7 @@
 mod clients;
 mod history;
 mod probes;
+mod rules;
 pub(crate) mod scenarios;
 
 use std::collections::BTreeSet;
@@ -42,6 +43,7 @@ use super::harness::{self, RunPlan};
 use super::inspect;
 use super::test_cluster::{SECOND, spawn_all, until};
 use crate::history::Counts;
+use crate::mover::{Moves, times_reached};
 use crate::workload::pause;
 
 /// The longest time for which each subscriber stays offline, in seconds.
@@ -83,6 +85,14 @@ struct Plan {
     /// Whether clients keep their connections unless the script or the broker closes them.
     is_scripted: bool,
     settings: &'static [(&'static str, &'static str)],
+    moves: Moves,
+}
+
+impl Plan {
+    /// Returns the plan of a scenario.
+    fn scripted(seed: u64, nodes: usize) -> Self {
+        Self { seed, nodes, has_low_memory: true, is_scripted: true, settings: &[], moves: Moves::default() }
+    }
 }
 
 impl RunPlan for Plan {
@@ -94,6 +104,10 @@ impl RunPlan for Plan {
 
     fn nodes(&self) -> usize {
         self.nodes
+    }
+
+    fn moves(&self) -> Moves {
+        self.moves
     }
 
     fn new_history(&self) -> History {
@@ -121,9 +135,12 @@ impl RunPlan for Plan {
 pub(crate) fn run(seed: u64, injected: Option<InjectedBug>) -> Counts {
     let (nodes, has_low_memory) = (harness::node_count(seed), !seed.is_multiple_of(5));
     run_plan(
-        Plan { seed, nodes, has_low_memory, is_scripted: false, settings: &[] },
+        Plan { seed, nodes, has_low_memory, is_scripted: false, settings: &[], moves: Moves::random(seed) },
         injected,
         async move |workload, faults| {
+            // The topics of sessions are internal, so only the topic of a rule can move.
+            let echoes = if workload.plan.moves.is_on() { Some(rules::create(workload).await) } else { None };
+            let echoes = spawn_all(echoes);
             let mut subscribers = Vec::new();
             for (index, absence_max_s) in ABSENCES_MAX_S.into_iter().enumerate() {
                 let device = subscribed(workload, &format!("subscriber-{index}"), "+").await;
@@ -153,6 +170,7 @@ pub(crate) fn run(seed: u64, injected: Option<InjectedBug>) -> Counts {
                 .within("all messages to arrive", until(|| workload.history.borrow().has_delivered_all()))
                 .await;
             workload.within("the shared subscription to get all messages", group).await;
+            workload.within("all messages to return through the rules", echoes).await;
             workload.within("all probes to arrive", prober).await;
             for index in (0..PUBLISHERS.len()).filter(|index| PUBLISHERS[*index] & RETAIN != 0) {
                 let Some(last) = workload.history.borrow().published[index].checked_sub(1) else { continue };
@@ -170,6 +188,22 @@ pub(crate) fn run(seed: u64, injected: Option<InjectedBug>) -> Counts {
             workload.within("the subscribers to leave", subscribers).await;
         },
     )
+}
+
+/// Runs one seed in which moves of the topic between two [`rules`] are the only disturbance.
+pub(super) fn run_fault_free(seed: u64, injected: Option<InjectedBug>) -> Counts {
+    let nodes = harness::node_count(seed);
+    let plan = Plan { has_low_memory: false, moves: Moves::constant(seed), ..Plan::scripted(seed, nodes) };
+    run_plan(plan, injected, async |workload, faults| {
+        let echoes = spawn_all([rules::create(workload).await]);
+        let publisher =
+            |index| Device::new(workload, format!("publisher-{index}")).run_publisher(index).boxed_local();
+        let publishers = spawn_all((0..PUBLISHERS.len()).map(publisher));
+        workload.shared.run_without_faults().await;
+        workload.start_draining(faults).await;
+        workload.within("the publishers to finish", publishers).await;
+        workload.within("all messages to return through the rules", echoes).await;
+    })
 }
 
 /// Runs `script`, and returns the event counters together with the brokers' coverage marks.
@@ -241,10 +275,6 @@ async fn crash_after(workload: &Workload, faults: &mut Faults, event: &str, clie
     workload.count("crashes during paging", 1);
     pause(&faults.random, 2_000_000).await;
     faults.heal().await;
-}
-
-fn times_reached(event: &str) -> u64 {
-    coverage::counts().get(event).copied().unwrap_or(0)
 }
 
 /// Returns the number of replicas of the sessions topic that the cleaner has rewritten.

@@ -41,13 +41,7 @@ const UNREPLICATED: &[(&str, &str)] = &[("share.coordinator.state.topic.replicat
 
 /// A backlog of several times the memory is cleaned around, and loses its coordinator before and during its delivery.
 fn backlog_survives_cleaning(seed: u64, injected: Option<InjectedBug>) -> Counts {
-    let plan = Plan {
-        seed,
-        nodes: harness::node_count(seed),
-        has_low_memory: true,
-        is_scripted: true,
-        settings: &[],
-    };
+    let plan = Plan::scripted(seed, harness::node_count(seed));
     run_plan(plan, injected, async |workload, faults| {
         let mut sleeper = subscribed(workload, "sleeper", "0").await;
         workload
@@ -68,13 +62,7 @@ fn backlog_survives_cleaning(seed: u64, injected: Option<InjectedBug>) -> Counts
 
 /// The power fails whenever space has been released behind a subscriber that stays a constant distance behind.
 fn power_fails_after_releases(seed: u64, injected: Option<InjectedBug>) -> Counts {
-    let plan = Plan {
-        seed,
-        nodes: harness::node_count(seed),
-        has_low_memory: true,
-        is_scripted: true,
-        settings: &[],
-    };
+    let plan = Plan::scripted(seed, harness::node_count(seed));
     run_plan(plan, injected, async |workload, faults| {
         let (mut reader, shared) = (subscribed(workload, "reader", "0").await, Rc::clone(workload));
         let mut publisher = Device::new(workload, "publisher".to_owned());
@@ -103,7 +91,7 @@ fn power_fails_after_releases(seed: u64, injected: Option<InjectedBug>) -> Count
 
 /// A leader that is cut off ends a session, which it cannot commit. It later leads again, and needs that backlog.
 fn isolated_leader_ends_a_session(seed: u64, injected: Option<InjectedBug>) -> Counts {
-    let plan = Plan { seed, nodes: 3, has_low_memory: true, is_scripted: true, settings: &[] };
+    let plan = Plan::scripted(seed, 3);
     run_plan(plan, injected, async |workload, faults| {
         let mut sleeper = subscribed(workload, "sleeper", "0").await;
         workload
@@ -247,7 +235,7 @@ fn run_on_cluster(
     script: impl AsyncFnOnce(&Rc<Workload>, &mut Faults) + 'static,
 ) -> Counts {
     run_plan(
-        Plan { seed, nodes: 3, has_low_memory: false, is_scripted: true, settings },
+        Plan { has_low_memory: false, settings, ..Plan::scripted(seed, 3) },
         injected,
         async |workload, faults| {
             let (mut first, packet) =

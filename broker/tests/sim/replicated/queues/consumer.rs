@@ -280,6 +280,7 @@ impl Consumer {
             |index: &i32| (*index, history.borrow_mut().owners.before_request(node, self.name(), *index));
         let before: Vec<_> = session.partitions.iter().map(before).collect();
         let response = reactor::timeout(RESPONSE_TIMEOUT, session.connection.call(2, request)).await;
+        self.workload.shared.notice_response::<R>(sent, matches!(response, Ok(Ok(_))));
         let call = |(index, first)| {
             let last = history.borrow_mut().owners.after_response(node, self.name(), index);
             (index, Call { sent, received: reactor::now(), owners: first..=last })
@@ -315,6 +316,7 @@ impl Consumer {
 
     /// Fails the run on an error that a correct client does not recover from.
     fn check_expected(&self, code: i16) {
+        self.workload.shared.notice_error(ShareFetchRequest::API_KEY, code);
         let code = ErrorCode::from_code(code).unwrap();
         if code.is_error() && !code.is_retriable() {
             self.workload.fail(&format!("a share consumer received {code:?}"));

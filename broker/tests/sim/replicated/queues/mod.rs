@@ -33,6 +33,7 @@ use super::harness::{self, RunPlan, STEP_TIMEOUT};
 use super::test_cluster::{POLL_INTERVAL, spawn_all, until};
 use crate::checkers::budgets;
 use crate::history::Counts;
+use crate::mover::Moves;
 use history::History;
 use plan::Plan;
 
@@ -69,6 +70,10 @@ impl RunPlan for Plan {
         self.nodes
     }
 
+    fn moves(&self) -> Moves {
+        self.moves
+    }
+
     fn new_history(&self) -> History {
         History::new(self)
     }
@@ -85,6 +90,19 @@ impl RunPlan for Plan {
 /// Runs one seed with random faults, and returns its event counters.
 pub(crate) fn run(seed: u64, injected: Option<InjectedBug>) -> Counts {
     run_plan(Plan::random(seed), injected, async |_, faults| faults.inject_random().await)
+}
+
+/// Runs one seed in which moves are the only disturbance. They release locks, so records may be delivered again.
+pub(super) fn run_fault_free(seed: u64, injected: Option<InjectedBug>) -> Counts {
+    let random = Plan::random(seed);
+    let plan = Plan {
+        moves: Moves::constant(seed),
+        ttl: random.ttl,
+        has_transactions: random.has_transactions,
+        groups: random.groups,
+        ..Plan::plain(seed, random.nodes)
+    };
+    run_plan(plan, injected, async |workload, _| workload.shared.run_without_faults().await)
 }
 
 /// Runs the clients of `plan` while `script` injects faults, and then verifies the history.

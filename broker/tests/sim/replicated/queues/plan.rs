@@ -6,6 +6,7 @@ use reactor::sim::Random;
 
 use super::super::harness::{UNCLEAN_CONFIGS, node_count};
 use super::DEAD_LETTER_TOPIC;
+use crate::mover::Moves;
 
 /// The delivery limit of a group without a dead-letter topic. No record reaches it, so that every record which
 /// the group gives up has been seen to be rejected.
@@ -20,6 +21,7 @@ pub(super) type Placement = &'static [(&'static str, &'static [usize])];
 pub(super) struct Plan {
     pub(super) seed: u64,
     pub(super) nodes: usize,
+    pub(super) moves: Moves,
     pub(super) partitions: i32,
     pub(super) replicas: i16,
     /// The topic's `message.ttl.ms`. Every group then has a dead-letter topic, which shows what has expired.
@@ -77,6 +79,7 @@ impl Plan {
             has_dead_letter_outages: false,
             has_resets: false,
             has_reassignments: false,
+            moves: Moves::default(),
             changes_order: false,
             corrupts_state: false,
             placement: &[],
@@ -113,6 +116,7 @@ impl Plan {
             has_transactions: !allows_unclean && random.one_in(2),
             has_dead_letter_outages: random.one_in(2),
             has_resets: !allows_unclean && random.one_in(3),
+            moves: Moves::random(seed),
             has_reassignments: nodes > 1 && !allows_unclean && random.one_in(4),
             changes_order: Random::new(seed, "changes order").one_in(3),
             corrupts_state: false,

@@ -1,0 +1,68 @@
+//! Clients that publish a message as soon as the previous one is confirmed and delivered, so that they see every pause
+//! and every repetition. One uses a classic queue, and one a stream.
+
+use std::cell::Cell;
+
+use futures_util::future::join3;
+use reactor::sim::Random;
+use wire::amqp::Table;
+use wire::amqp::method::{
+    BasicAck, BasicConsume, BasicPublish, BasicQos, ConfirmSelect, Method, QueueDeclare, QueueDelete,
+};
+
+use super::super::test_cluster::SECOND;
+use super::Workload;
+use super::connection::Connection;
+use crate::client::Disconnected;
+use crate::workload::pause;
+
+/// Runs the clients until `script` has ended.
+pub(super) async fn run_during(workload: &Workload, script: impl Future<Output = ()>) {
+    let is_over = Cell::new(false);
+    let client = async |kind| {
+        if exchange_messages(workload, kind, &is_over).await.is_err() {
+            workload.fail(&format!("the prompt client of the {kind} queue was disconnected"));
+        }
+    };
+    let script = async {
+        script.await;
+        is_over.set(true);
+    };
+    join3(client("classic"), client("stream"), script).await;
+}
+
+async fn exchange_messages(
+    workload: &Workload,
+    kind: &str,
+    is_over: &Cell<bool>,
+) -> Result<(), Disconnected> {
+    let (queue, random) = (|| kind.into(), Random::new(workload.plan.seed, kind));
+    let mut connection = Connection::to_any_node(workload, &random).await;
+    let arguments = Table::default().with("x-queue-type", kind);
+    connection.call(QueueDeclare { queue: queue(), durable: true, arguments, ..Default::default() }).await?;
+    connection.call(ConfirmSelect::default()).await?;
+    connection.call(BasicQos { prefetch_count: 10, ..Default::default() }).await?;
+    connection.call(BasicConsume { queue: queue(), ..Default::default() }).await?;
+    for number in (0_u32..).take_while(|_| !is_over.get()) {
+        let (sent, publish) = (reactor::now(), BasicPublish { routing_key: queue(), ..Default::default() });
+        connection.publish(publish, &Table::default(), None, &number.to_be_bytes()).await?;
+        let (mut is_confirmed, mut delivery_tag) = (false, None);
+        while !is_confirmed || delivery_tag.is_none() {
+            let incoming = connection.receive(sent + 5 * SECOND).await?;
+            match incoming.as_ref().map(|it| (&it.method, it.body == number.to_be_bytes())) {
+                Some((Method::BasicAck(_), _)) => is_confirmed = true,
+                Some((Method::BasicDeliver(deliver), true))
+                    if delivery_tag.is_none() && !deliver.redelivered =>
+                {
+                    delivery_tag = Some(deliver.delivery_tag);
+                }
+                _ => workload.fail(&format!("message {number} of the {kind} queue got {incoming:?}")),
+            }
+        }
+        workload.shared.notice_delay(&format!("a message of the {kind} queue"), sent);
+        workload.count("prompt deliveries", 1);
+        pause(&random, 5_000).await;
+        connection.send(BasicAck { delivery_tag: delivery_tag.unwrap(), multiple: false }).await?;
+    }
+    connection.call(QueueDelete { queue: queue(), ..Default::default() }).await.map(drop)
+}
