@@ -8,14 +8,19 @@ In a run of 60 minutes (other durations scale):
   20-60  node 1 is no longer restarted, because restarts hide leaks
   36-60  its median resource use may grow by at most 10% from the first half of this period to the second
 
-The run also fails if an acknowledged message is missing, a message is corrupt or discarded, a node crashes, or a client
-stalls. Runs below 30 minutes report growth without failing, since retention and caches need time to settle.
+Throughout, a random replica moves to another shard every second, unless a fault holds up the previous move.
+
+The run also fails if an acknowledged message is missing, a message is corrupt or discarded, a node crashes, a client
+stalls, or few moves complete. Runs below 30 minutes report growth without failing, since retention and caches need
+time to settle.
 """
 
 import argparse
+import collections
 import contextlib
 import itertools
 import random
+import subprocess
 import sys
 import time
 import traceback
@@ -37,6 +42,9 @@ FAULTS = ("kill", "pause", "isolate", "restart", "cut a link of")
 RECOVERY_SECONDS = 180
 SAMPLE_SECONDS = 5
 SURVIVOR = 1
+MOVE_SECONDS = 1
+# The share of the planned moves that must complete. Faults, elections and a pending upgrade prevent the others.
+MOVES_COMPLETED_MIN = 0.2
 EXPECTED_DISCARDS = {"retention", "compaction"}
 # With these, a modest load fills every cache and log within minutes.
 SETTINGS = {
@@ -61,6 +69,7 @@ class Soak:
         self.nodes, self.network = dict(enumerate(self.broker.nodes, 1)), Network(self.broker.nodes)
         self.workload, self.resources = Workload(self.broker), Resources()
         self.started_at, self.events, self.levels, self.failures = time.monotonic(), [], [], []
+        self.moves, self.is_moving = collections.Counter(), True
         proxies = {number: free_port() for number in self.nodes}
         for number, node in self.nodes.items():
             self.network.add_proxy(node, proxies[number])
@@ -85,6 +94,7 @@ class Soak:
         in_background(self.sample)
         self.start_first_flows()
         self.heal()
+        in_background(self.move_replicas)
         for number, node in self.nodes.items():
             self.wait_until(minutes * number / 24)
             self.note(f"{'upgrade' if self.options.upgrade_from else 'restart'} node {number}")
@@ -104,6 +114,8 @@ class Soak:
             if self.minute >= minutes:
                 break
         self.levels = list(self.resources.levels(SURVIVOR, self.minute * 0.6, self.minute))
+        if self.moves["completed"] < MOVES_COMPLETED_MIN * self.minute * 60 / MOVE_SECONDS:
+            self.failures.append(f"too few moves have completed: {dict(self.moves)}")
         if minutes >= 30:
             self.failures += [f"{title} does not level off" for title, *_, is_level in self.levels if not is_level]
 
@@ -112,6 +124,22 @@ class Soak:
             for number, node in self.nodes.items():
                 self.resources.sample(self.minute, number, node)
             time.sleep(SAMPLE_SECONDS)
+
+    def move_replicas(self):
+        choices = random.Random(self.options.seed)
+        while self.is_moving:
+            next_move = time.monotonic() + MOVE_SECONDS
+            try:
+                topic = choices.choice(self.broker.json("topic", "list"))["topic"]
+                source = choices.choice(self.broker.json("topic", "shards", topic)["shards"])
+                replica = "--node", source["node"], "--partition", choices.choice(source["partitions"])
+                target = (source["shard"] + 1) % source["node_shards"]
+                self.broker.cli("topic", "move", topic, *replica, "--shard", target)
+                self.moves["completed"] += 1
+            except (AssertionError, subprocess.TimeoutExpired) as error:
+                self.moves["failed"] += 1
+                log(f"  a move has failed: {str(error).strip():.300}")
+            time.sleep(max(0, next_move - time.monotonic()))
 
     def start_flow(self, adapter, address):
         journal = self.workload.add_journal(address)
@@ -182,6 +210,7 @@ class Soak:
         self.resources.write(self.options.out, self.events)
 
     def drain(self):
+        self.is_moving = False
         for publisher in self.workload.publishers:
             publisher.is_stopping = True
         for publisher in self.workload.publishers:
@@ -200,6 +229,7 @@ class Soak:
         parts = [
             f"# Soak test: {'FAILED' if self.failures else 'passed'}",
             f"{self.minute:.0f} minutes with seed {self.options.seed}: {acknowledged:,} of {sent:,} messages acknowledged.",
+            f"{self.moves['completed']:,} replicas moved to another shard, and {self.moves['failed']:,} attempts failed.",
             *self.failures,
             table(*self.workload.rows()),
             table((f"Median of node {SURVIVOR}", "Fourth fifth of the run", "Last fifth", "Level"), *self.levels),
