@@ -3,6 +3,7 @@
 import contextlib
 import ctypes
 import os
+import pathlib
 import platform
 import re
 import resource
@@ -17,6 +18,9 @@ KTHREADD_PID = "2"
 SYS_CACHESTAT = 451
 # Linux reports free pages 2 s after they were freed, and then every 2 s until none are left.
 PAGE_REPORTING_QUIET_SECONDS = 2.5
+CPU_CGROUPS = pathlib.Path("/sys/fs/cgroup/cpu")
+# A short period makes a limited thread resemble a slow core. The kernel's smallest quota is 1 ms.
+CPU_PERIOD_US = 10_000
 
 
 def read(path):
@@ -41,6 +45,35 @@ def threads_cpu_seconds(pid, name):
         if head.endswith(f"({name}"):
             ticks += sum(map(int, rest.split()[11:13]))
     return ticks / TICKS_PER_SECOND
+
+
+@contextlib.contextmanager
+def limited_threads(pid, prefix, core_share):
+    """Limits each of a process's threads whose name is `prefix` and a number to a share of one core.
+
+    Requires root and the cpu controller of cgroup v1.
+    """
+    if not CPU_CGROUPS.is_dir():
+        raise RuntimeError(f"cannot limit threads: {CPU_CGROUPS} does not exist; mount the cpu controller of cgroup v1")
+
+    def remove(cgroup):
+        # The workers that a thread has started are members too, unless they have just exited.
+        for member in read(cgroup / "tasks").split():
+            with contextlib.suppress(ProcessLookupError):
+                (cgroup.parent / "tasks").write_text(member)
+        cgroup.rmdir()
+
+    own = re.search(r"[:,]cpu[,:][^/]*/(.*)", read(f"/proc/{pid}/cgroup"))[1]
+    with contextlib.ExitStack() as cleanup:
+        for thread in os.listdir(f"/proc/{pid}/task"):
+            with contextlib.suppress(FileNotFoundError):
+                if re.fullmatch(rf"{prefix}\d+\n", read(f"/proc/{pid}/task/{thread}/comm")):
+                    (cgroup := CPU_CGROUPS / own / f"corelane-thread-{thread}").mkdir()
+                    cleanup.callback(remove, cgroup)
+                    (cgroup / "cpu.cfs_period_us").write_text(str(CPU_PERIOD_US))
+                    (cgroup / "cpu.cfs_quota_us").write_text(str(int(core_share * CPU_PERIOD_US)))
+                    (cgroup / "tasks").write_text(thread)
+        yield
 
 
 def kernel_workers_cpu_seconds():

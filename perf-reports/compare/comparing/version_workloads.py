@@ -1,5 +1,7 @@
-"""The workloads that only `versions` runs. Each measures a cost together with its baseline, and reports the ratio."""
+"""The workloads that only `versions` runs."""
 
+import collections
+import contextlib
 import json
 import subprocess
 import time
@@ -13,7 +15,14 @@ COLUMNS = [
     ("baseline_cpu_s_per_gb", "baseline, CPU s/GB", 2),
     ("cpu_ratio", "CPU against the baseline", 2),
     ("baseline_disk_mb", "baseline, MB read from the disk", 0),
+    ("first_mb_s", "MB/s in the first second", 1),
+    ("first_move_s", "seconds until the first move", 1),
+    ("last_move_s", "seconds until the last move", 1),
+    ("moves", "moves", 0),
+    ("late_moves", "moves after 10 s", 0),
 ]
+# The totals of a load after `s` seconds.
+Progress = collections.namedtuple("Progress", "s records moves")
 
 
 def combine(first, second, baseline):
@@ -71,7 +80,51 @@ class ManyPartitions(FreshTopicWorkload):
         return {"MB_s": results["value_mb_per_s"], "cpu_s_per_gb": results["broker_cpu_s_per_gb"]}
 
 
+class SaturatedOwner(FreshTopicWorkload):
+    """Produces small batches to one topic, while each shard is limited to a share of a core.
+
+    The limit lets a small machine run the shards as if each had a slow core of its own. MB/s is the rate after the time
+    within which the topic should be spread.
+    """
+
+    partitions, producers, core_share = 16, 8, 0.15
+    spread_seconds, seconds, sample_seconds = 10, 30, 0.25
+    options = ["acks=all", "linger.ms=5", "batch.size=16384", "queue.buffering.max.kbytes=1024"]
+
+    def run(self, testbed, broker, variant, topic):
+        command = testbed.rkperf.command(broker, ["produce", topic, 100 * MILLION, KIB, 0, *self.options])
+        with contextlib.ExitStack() as cleanup:
+            cleanup.enter_context(host.limited_threads(broker.pid, "shard-", self.core_share))
+            client, moves_before = cleanup.enter_context(broker.client()), self.count_moves(broker)
+            for _ in range(self.producers):
+                cleanup.callback(cleanup.enter_context(subprocess.Popen(command)).kill)
+            started, samples = time.monotonic(), [Progress(0, 0, 0)]
+            while samples[-1].s < self.seconds:
+                time.sleep(self.sample_seconds)
+                records = sum(client.offsets(topic, range(self.partitions), -1))
+                samples.append(Progress(time.monotonic() - started, records, self.count_moves(broker) - moves_before))
+        return self.summarize(samples)
+
+    @staticmethod
+    def count_moves(broker):
+        return broker.metric("corelane_partition_move_pause_seconds_count")
+
+    def summarize(self, samples):
+        def at(seconds):
+            return next(sample for sample in samples if sample.s >= seconds)
+
+        def mb_s(first, last):
+            return (last.records - first.records) * KIB / 1e6 / (last.s - first.s)
+
+        settled, last = at(self.spread_seconds), samples[-1]
+        times = [after.s for before, after in zip(samples, samples[1:]) if after.moves > before.moves]
+        sample = {"MB_s": mb_s(settled, last), "first_mb_s": mb_s(at(0.5), at(1.5))}
+        sample |= {"moves": last.moves, "late_moves": last.moves - settled.moves}
+        return sample | ({"first_move_s": times[0], "last_move_s": times[-1]} if times else {})
+
+
 WORKLOADS = [
     FirstRead("first-read", "First read of old data, against a read from the page cache"),
     ManyPartitions("many-partitions", "Produce full batches to 5,000 partitions, against 6"),
+    SaturatedOwner("saturated-owner", "Produce to one topic on shards that are limited to 15% of a core"),
 ]

@@ -157,6 +157,9 @@ WORKLOADS = [
     ),
     idempotent("slow-sync", ", 1 ms syncs", deployment=SLOW_DISK),
     idempotent("slow-sync-async", ", 1 ms syncs, durability=async", "async", SLOW_DISK),
+    java_producers(
+        "slow-sync-java", "One Java producer with default settings, 1 ms syncs", 1, 300_000, deployment=SLOW_DISK
+    ),
     idempotent("slow-sync-parallel", ", 1 ms syncs in parallel", deployment=PARALLEL_DISK),
     java_producers(
         "replicated-tls",
