@@ -258,8 +258,9 @@ async fn read_across_moves(
     caller: &Caller<'_>,
     items: &mut [ReadItem],
     mut stamp: MoveStamp,
-    fetch_limits: FetchLimits,
+    mut fetch_limits: FetchLimits,
 ) -> Vec<ReadOutcome> {
+    let mut is_repeated = false;
     loop {
         let outcomes = read_or_wait(context, caller, items, fetch_limits).await;
         // Boxed to keep the future of every connection small.
@@ -267,6 +268,11 @@ async fn read_across_moves(
             || !Box::pin(follow_moves(&context.shard, items, &outcomes, &mut stamp)).await
         {
             return outcomes;
+        }
+        // The second handover has committed every record that was acknowledged before the request. Waiting for later
+        // ones would let frequent moves starve the fetch.
+        if std::mem::replace(&mut is_repeated, true) {
+            fetch_limits.ack_wait = AckWait::Never;
         }
     }
 }

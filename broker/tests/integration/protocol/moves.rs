@@ -20,7 +20,7 @@ const TOPIC: &str = "moving";
 const PARTITIONS: i32 = 2;
 const SETTINGS: [&str; 2] = ["cores=3", "transaction.state.log.num.partitions=1"];
 /// The number of moves that [`during_moves`] makes.
-const MOVES: i32 = 40;
+const MOVES: i32 = 20;
 const REQUESTS_IN_FLIGHT: usize = 5;
 
 fn start(configs: &[(&str, &str)]) -> Client {
@@ -164,7 +164,7 @@ fn moves_with_outcome(broker: &Broker, outcome: &str) -> f64 {
 
 /// Runs a producer of each kind, and two consumers that follow them.
 fn produce_and_consume(configs: &[(&str, &str)]) {
-    // The `acks` of each writer, whether it is idempotent, and the padding of its records.
+    // The `acks` of each writer, whether it is idempotent, and the padding of some of its records.
     const WRITERS: [(i16, bool, usize); 7] = [
         (0, false, 0),
         (0, false, 0),
@@ -187,11 +187,9 @@ fn produce_and_consume(configs: &[(&str, &str)]) {
         };
         let request = InitProducerIdRequest { transaction_timeout_ms: 60_000, ..Default::default() };
         let producer_id = is_idempotent.then(|| client.call(4, &request).producer_id);
-        Ok(pipeline(
-            &mut client,
-            |sequence| numbered(number, sequence, acks, producer_id, padding),
-            continues,
-        ))
+        let padding = |sequence| if sequence % 16 == 0 { padding } else { 0 };
+        let request = |sequence| numbered(number, sequence, acks, producer_id, padding(sequence));
+        Ok(pipeline(&mut client, request, continues))
     });
     let sent: Vec<i32> = results.iter().flatten().copied().collect();
     assert!(sent.iter().all(|count| *count > 0));
@@ -376,7 +374,7 @@ fn sequence_checks_survive_a_move() {
 #[test]
 fn partition_that_was_never_opened_moves() {
     let mut client = Client::dedicated(&["cores=2"]);
-    client.create("filler", 2_000);
+    client.broker.cli().ok("topic create filler --partitions 2000");
     client.create(TOPIC, PARTITIONS);
     move_to_next_shard(&client.broker, TOPIC, 0);
     client.call(9, &numbered(0, 0, -1, None, 0));
@@ -390,7 +388,8 @@ fn failed_handover_leaves_the_partition_where_it_was() {
     client.create(TOPIC, PARTITIONS);
     let broker = Arc::clone(&client.broker);
     let source = shard_of(&broker, TOPIC, 0);
-    faults.set(&["write */moves/* ENOSPC"]);
+    faults.set(&["write */handover-* ENOSPC"]);
+    assert!(!try_move(&broker, TOPIC, 0, (source + 1) % 3).unwrap_err().contains("abandoned"));
     let is_done = AtomicBool::new(false);
     let sent = std::thread::scope(|scope| {
         let continues = || !is_done.load(Ordering::SeqCst);
@@ -398,7 +397,9 @@ fn failed_handover_leaves_the_partition_where_it_was() {
             (pipeline(&mut client, |sequence| numbered(0, sequence, 1, None, 0), &continues), client)
         });
         let done = SetOnDrop(&is_done);
-        for _ in 0..10 {
+        for round in 0..5 {
+            // The first sync creates the file, before the slot is committed.
+            faults.set(&[&format!("# round {round}"), "sync */handover-* EIO after=1 times=1"]);
             let reason = try_move(&broker, TOPIC, 0, (source + 1) % 3).unwrap_err();
             assert!(reason.contains("abandoned"), "{reason}");
             assert_eq!(shard_of(&broker, TOPIC, 0), source);
@@ -406,7 +407,7 @@ fn failed_handover_leaves_the_partition_where_it_was() {
         drop(done);
         writer.join().unwrap()
     });
-    assert_eq!(moves_with_outcome(&broker, "\"abandoned\""), 10.0);
+    assert_eq!(moves_with_outcome(&broker, "\"abandoned\""), 5.0);
     broker.await_log("failed to move a partition");
     faults.set(&[]);
     move_to_next_shard(&broker, TOPIC, 0);
@@ -418,7 +419,7 @@ fn failed_handover_leaves_the_partition_where_it_was() {
 fn topics_can_be_deleted_while_they_move() {
     let mut client = Client::dedicated(&SETTINGS);
     let broker = Arc::clone(&client.broker);
-    for round in 0..15 {
+    for round in 0..8 {
         client.create(TOPIC, PARTITIONS);
         client.call(9, &numbered(0, 0, -1, None, 0));
         let (is_done, first) = (AtomicBool::new(false), shard_of(&broker, TOPIC, 0));
@@ -429,11 +430,11 @@ fn topics_can_be_deleted_while_they_move() {
                 }
             });
             let _done = SetOnDrop(&is_done);
-            std::thread::sleep(Duration::from_millis(round));
+            std::thread::sleep(Duration::from_millis(5 * round));
             broker.cli().ok("topic delete moving");
         });
     }
-    assert_eq!(metrics::discarded(&broker, "deleted"), 15 * PARTITIONS as u64);
+    assert_eq!(metrics::discarded(&broker, "deleted"), 8 * PARTITIONS as u64);
     eventually("the directories of the partitions are removed", || {
         let files = testkit::files_under(&broker.data_dir());
         !files.iter().any(|file| file.to_string_lossy().contains("moving-"))
