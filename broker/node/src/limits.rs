@@ -123,6 +123,8 @@ pub const SATURATED_LOAD: f32 = 0.8;
 pub const SATURATED_SAMPLES: usize = 3;
 /// The fraction of a shard's capacity by which automatic moves must lower the highest load.
 pub const MOVE_GAIN_MIN: f32 = 0.1;
+/// The number of idle CPUs that a machine needs for a shard that waits for a CPU to give partitions away.
+pub const SPARE_CPUS_MIN: f64 = 0.5;
 /// The lightest partitions of a saturated shard stay there, as long as they add up to this share of its partitions' load.
 pub const LIGHT_PARTITIONS_SHARE: f32 = 0.01;
 /// The number of samples for which a partition is not moved again automatically.

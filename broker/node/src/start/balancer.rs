@@ -48,7 +48,7 @@ async fn run(context: Rc<Context>) {
         };
         let intervals: Vec<_> =
             after.iter().zip(&before).map(|(after, before)| after.since(before)).collect();
-        policy.observe(intervals.iter().map(Interval::load));
+        policy.observe(intervals.iter().map(Interval::sample));
         let profile = |(shard, activity): (ShardId, Activity)| Profile {
             shard,
             partitions: intervals[shard.index()].attribute(&activity),

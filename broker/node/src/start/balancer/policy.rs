@@ -6,6 +6,7 @@
 //!
 //! - A plan must lower the highest load among the source and its targets by [`MOVE_GAIN_MIN`].
 //! - A target counts with its highest recent load, and the source with its lowest.
+//! - Targets are first assumed to be as throttled as the source, because a throttled thread looks idle below its limit.
 //! - The heaviest partition stays, because it would only saturate another shard. So do the lightest ones.
 //! - A partition that has moved rests for a while, and all loads are sampled again after a move.
 //! - Nothing moves because a shard is idle, so topics are never packed again.
@@ -19,6 +20,8 @@ use crate::limits::{
     FAILED_MOVE_REST_SAMPLES, LIGHT_PARTITIONS_SHARE, MOVE_GAIN_MIN, MOVED_REST_SAMPLES,
     PROFILE_BACKOFF_SAMPLES_MAX, SATURATED_LOAD, SATURATED_SAMPLES,
 };
+
+const CPU: usize = Resource::Cpu as usize;
 
 /// A limit of a shard that its partitions count against.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,6 +40,14 @@ pub(super) enum Resource {
 
 /// The used fraction of each [`Resource`], indexed by its discriminant.
 pub(super) type Load = [f32; Resource::ALL.len()];
+
+/// One sample of a shard.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ShardSample {
+    pub(super) load: Load,
+    /// The fraction of the time in which the thread was on a CPU, or 0 if that is unknown.
+    pub(super) running: f32,
+}
 
 /// The partitions of a shard that are allowed to move, each with its part of the shard's load.
 #[derive(Debug)]
@@ -69,6 +80,8 @@ pub(super) struct Policy {
 struct ShardState {
     /// The latest consecutive samples, at most [`SATURATED_SAMPLES`].
     samples: VecDeque<Load>,
+    /// The latest [`ShardSample::running`].
+    running: f32,
     /// The first sample after which the shard may be profiled again.
     profile_from: u64,
     /// The number of samples that were skipped after the last profile that led to no move.
@@ -106,11 +119,11 @@ impl Policy {
     }
 
     /// Adds a sample of every shard. `None` stands for a shard that cannot write, and thus takes no part in moves.
-    pub(super) fn observe(&mut self, loads: impl IntoIterator<Item = Option<Load>>) {
+    pub(super) fn observe(&mut self, samples: impl IntoIterator<Item = Option<ShardSample>>) {
         self.now += 1;
         self.resting.retain(|_, until| self.now < *until);
-        for (shard, load) in self.shards.iter_mut().zip(loads) {
-            let Some(load) = load else {
+        for (shard, sample) in self.shards.iter_mut().zip(samples) {
+            let Some(ShardSample { load, running }) = sample else {
                 shard.samples.clear();
                 continue;
             };
@@ -118,6 +131,7 @@ impl Policy {
                 shard.samples.pop_front();
             }
             shard.samples.push_back(load);
+            shard.running = running;
             if saturated(load).next().is_none() {
                 (shard.profile_from, shard.backoff) = (0, 0);
             }
@@ -153,9 +167,17 @@ impl Policy {
         let mut plans = Vec::new();
         for Profile { shard, partitions } in profiles {
             let Some(lowest) = self.shards[shard.index()].fold(SATURATED_SAMPLES, f32::min) else { continue };
-            let plan = saturated(lowest).find_map(|resource| {
-                let targets = self.neighbors(shard.index()).filter_map(|other| Some((other, peaks[other]?)));
-                let mut targets: Vec<_> = targets.collect();
+            let running = self.shards[shard.index()].running;
+            // The load that one unit of CPU time causes on the source.
+            let slowdown = if running > 0.0 { lowest[CPU] / running } else { 0.0 };
+            let mut attempts = saturated(lowest).flat_map(|resource| [(resource, slowdown), (resource, 0.0)]);
+            let plan = attempts.find_map(|(resource, slowdown)| {
+                let target = |other: usize| {
+                    let mut load = peaks[other]?;
+                    load[CPU] = load[CPU].max(self.shards[other].running * slowdown);
+                    Some((other, load))
+                };
+                let mut targets: Vec<_> = self.neighbors(shard.index()).filter_map(target).collect();
                 let moves = even_out(resource, lowest, self.candidates(resource, &partitions), &mut targets)?;
                 for (other, load) in targets {
                     peaks[other] = Some(load);

@@ -11,10 +11,10 @@ use broker_shard::partition::Partition;
 use reactor::{Instant, ThreadTimes, YieldBudget};
 use storage::limits::COMMIT_WINDOW_BYTES_MAX;
 
-use super::policy::{Load, Resource};
+use super::policy::{Load, Resource, ShardSample};
 use crate::limits::{
     ACTIVE_WORK_BYTES_MIN, LOAD_SAMPLE_INTERVAL, PARTITIONS_PER_YIELD, PROFILED_PARTITIONS_MAX,
-    RECORD_WORK_BYTES,
+    RECORD_WORK_BYTES, SATURATED_LOAD, SPARE_CPUS_MIN,
 };
 
 /// The counters of one shard at one time.
@@ -39,6 +39,8 @@ pub(super) struct Interval {
     can_write: bool,
     /// The fraction of the CPU load that stays with the shard's connections.
     connection_share: f32,
+    /// The fraction of the time in which the thread was on a CPU.
+    running: f32,
 }
 
 /// How much of each resource the partitions of a shard have used during one interval, in units that are comparable only
@@ -49,6 +51,8 @@ pub(super) struct Activity {
     partitions: Vec<(PartitionId, Load)>,
     /// The use of the whole shard.
     total: Load,
+    /// Whether the machine had hardly any idle CPU time.
+    is_machine_busy: bool,
 }
 
 /// The progress of one partition.
@@ -63,7 +67,8 @@ impl Counters {
     pub(super) fn read(context: &Context) -> Self {
         let (store, ledger) = (context.shard.store.stats(), &context.shard.ledger);
         let budgets = [
-            (store.producer_bytes, store.producer_bytes_max),
+            // Idle producers start to expire early when half of this budget is used, so that counts as saturated.
+            (store.producer_bytes, (store.producer_bytes_max as f32 / 2.0 / SATURATED_LOAD) as u64),
             (ledger.used(Budget::MessageIds) as u64, ledger.limit(Budget::MessageIds) as u64),
             (context.queues.used_bytes() as u64, context.config.queue.bytes_max),
         ];
@@ -99,20 +104,25 @@ impl Counters {
             load: [fraction(busy, elapsed), commit, producers, message_ids, queues],
             can_write: self.can_write,
             connection_share: fraction(seconds(|times| times.in_connection_tasks), in_tasks),
+            running: fraction(seconds(|times| times.running), elapsed),
         }
     }
 }
 
 impl Interval {
     /// Returns the shard's load, or `None` if it cannot write.
-    pub(super) fn load(&self) -> Option<Load> {
-        self.can_write.then_some(self.load)
+    pub(super) fn sample(&self) -> Option<ShardSample> {
+        self.can_write.then_some(ShardSample { load: self.load, running: self.running })
     }
 
     /// Divides the shard's load among its partitions.
     pub(super) fn attribute(&self, activity: &Activity) -> Vec<(PartitionId, Load)> {
         let mut movable = self.load;
         movable[Resource::Cpu as usize] *= 1.0 - self.connection_share;
+        // On a busy machine, another shard would wait for a CPU just like this one.
+        if activity.is_machine_busy && self.running < SATURATED_LOAD {
+            movable[Resource::Cpu as usize] = 0.0;
+        }
         if activity.total[Resource::Cpu as usize] < ACTIVE_WORK_BYTES_MIN as f32 {
             (movable[Resource::Cpu as usize], movable[Resource::Commit as usize]) = (0.0, 0.0);
         }
@@ -140,7 +150,11 @@ pub(super) async fn measure_partitions(context: Rc<Context>) -> Activity {
         baseline.push((partition.id, Progress::of(&partition)));
         budget.step().await;
     }
+    let (started_at, idle_before) = (reactor::now(), idle_cpu_seconds());
     reactor::sleep(LOAD_SAMPLE_INTERVAL).await;
+    let is_machine_busy = idle_before
+        .zip(idle_cpu_seconds())
+        .is_some_and(|(before, after)| after - before < SPARE_CPUS_MIN * started_at.elapsed().as_secs_f64());
     let (mut total, mut active) = (Load::default(), Vec::new());
     for (id, before) in baseline {
         budget.step().await;
@@ -164,7 +178,23 @@ pub(super) async fn measure_partitions(context: Rc<Context>) -> Activity {
         }
         budget.step().await;
     }
-    Activity { partitions: heaviest.into_iter().map(|((_, id), used)| (id, used)).collect(), total }
+    Activity {
+        partitions: heaviest.into_iter().map(|((_, id), used)| (id, used)).collect(),
+        total,
+        is_machine_busy,
+    }
+}
+
+/// Returns the time for which the machine's CPUs have been idle in total, or `None` if that is unknown.
+fn idle_cpu_seconds() -> Option<f64> {
+    // A simulated thread has no CPU time, and must not depend on the real machine.
+    if reactor::thread_times().running.is_zero() {
+        return None;
+    }
+    let statistics = std::fs::read_to_string("/proc/stat").ok()?;
+    // These fields are `idle` and `iowait`, in hundredths of a second.
+    let ticks = statistics.split_whitespace().skip(4).take(2).map(|field| field.parse::<f64>().ok());
+    Some(ticks.sum::<Option<f64>>()? / 100.0)
 }
 
 fn usage(context: &Context, partition: &Partition, before: Progress) -> Load {
@@ -201,7 +231,6 @@ mod tests {
     use wire::kafka::Uuid;
 
     use super::*;
-    use crate::limits::SATURATED_LOAD;
 
     /// Returns the interval of one second that ends with these counters.
     fn second(counters: Counters) -> Interval {
@@ -243,14 +272,22 @@ mod tests {
         assert!(is_saturated(1 << 20, false) && is_saturated(4 << 10, true));
     }
 
+    /// Returns the CPU load, in thousandths, of a partition that does half of its shard's work.
+    fn partition_load(times: [u64; 4], work: f32, is_machine_busy: bool) -> u32 {
+        let partitions = vec![(PartitionId { topic: Uuid::ZERO, index: 0 }, [work, 0.0, 0.0, 0.0, 0.0])];
+        let activity = Activity { partitions, total: [2.0 * work, 0.0, 0.0, 0.0, 0.0], is_machine_busy };
+        (with_times(times).attribute(&activity)[0].1[Resource::Cpu as usize] * 1e3).round() as u32
+    }
+
     #[test]
     fn partitions_are_charged_neither_for_connections_nor_while_they_are_idle() {
-        let per_mille = |work: f32| {
-            let partitions = vec![(PartitionId { topic: Uuid::ZERO, index: 0 }, [work, 0.0, 0.0, 0.0, 0.0])];
-            let activity = Activity { partitions, total: [2.0 * work, 0.0, 0.0, 0.0, 0.0] };
-            (with_times([800, 600, 1_000, 0]).attribute(&activity)[0].1[Resource::Cpu as usize] * 1e3).round()
-                as u32
-        };
-        assert_eq!([per_mille(1e6), per_mille(1e3)], [125, 0]);
+        assert_eq!([1e6, 1e3].map(|work| partition_load([800, 600, 1_000, 0], work, false)), [125, 0]);
+    }
+
+    #[test]
+    fn waiting_for_a_cpu_counts_only_if_the_machine_has_an_idle_one() {
+        let (starved, running) = ([400, 0, 500, 500], [800, 0, 900, 100]);
+        assert_eq!([false, true].map(|is_busy| partition_load(starved, 1e6, is_busy)), [500, 0]);
+        assert_eq!(partition_load(running, 1e6, true), 500);
     }
 }

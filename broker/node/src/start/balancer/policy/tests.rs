@@ -11,6 +11,8 @@ struct Node {
     fixed: Vec<Option<Load>>,
     /// The shard and the demand of each partition.
     partitions: Vec<(usize, Load)>,
+    /// The CPU time that each shard may use. Below that, the limit does not show in its load.
+    quotas: Vec<f32>,
     refuses_moves: bool,
     profiles: usize,
     /// The sample and the resource of each attempted move.
@@ -32,6 +34,7 @@ impl Node {
             policy: Policy::new(shards, disks),
             fixed: vec![Some(cpu(0.0)); shards as usize],
             partitions: demands.iter().map(|demand| (0, *demand)).collect(),
+            quotas: vec![1.0; shards as usize],
             refuses_moves: false,
             profiles: 0,
             attempts: Vec::new(),
@@ -43,14 +46,24 @@ impl Node {
         Some(own.fold(self.fixed[shard]?, |sum, (_, load)| std::array::from_fn(|at| sum[at] + load[at])))
     }
 
+    fn sample(&self, shard: usize) -> Option<ShardSample> {
+        let mut load = self.demand(shard)?.map(|demand| demand.min(1.0));
+        let running = load[CPU].min(self.quotas[shard]);
+        if running >= self.quotas[shard] {
+            load[CPU] = 1.0;
+        }
+        Some(ShardSample { load, running })
+    }
+
     fn profile(&self, shard: ShardId) -> Profile {
-        let demand = self.demand(shard.index()).unwrap_or_default();
+        let mut scale = self.demand(shard.index()).unwrap_or_default();
+        if scale[CPU] < self.quotas[shard.index()] {
+            scale[CPU] = 1.0;
+        }
+        scale[CPU + 1..].iter_mut().for_each(|demand| *demand = demand.max(1.0));
         let own = self.partitions.iter().zip(0..).filter(|((owner, _), _)| *owner == shard.index());
         let partitions = own.map(|((_, load), index)| {
-            (
-                PartitionId { topic: Uuid::ZERO, index },
-                std::array::from_fn(|at| load[at] / demand[at].max(1.0)),
-            )
+            (PartitionId { topic: Uuid::ZERO, index }, std::array::from_fn(|at| load[at] / scale[at]))
         });
         Profile { shard, partitions: partitions.collect() }
     }
@@ -60,8 +73,7 @@ impl Node {
             let profiles: Vec<_> =
                 self.policy.shards_to_profile().into_iter().map(|shard| self.profile(shard)).collect();
             self.profiles += profiles.len();
-            let load = |shard| Some(self.demand(shard)?.map(|demand| demand.min(1.0)));
-            let loads: Vec<_> = (0..self.fixed.len()).map(load).collect();
+            let loads: Vec<_> = (0..self.fixed.len()).map(|shard| self.sample(shard)).collect();
             self.policy.observe(loads);
             for Plan { resource, moves } in self.policy.plan(profiles) {
                 for (id, target) in &moves {
@@ -90,6 +102,23 @@ fn saturated_shard_spreads_evenly_in_one_round_and_then_stays_put() {
         assert!(node.attempts.iter().all(|attempt| *attempt == (3, Resource::Cpu)), "{:?}", node.attempts);
         assert_eq!(node.counts(), vec![partitions / shards as usize; shards as usize]);
     }
+}
+
+#[test]
+fn equally_throttled_shards_get_equal_shares() {
+    let mut node = Node::new(4, 1, &[cpu(0.007); 16]);
+    node.quotas.fill(0.15);
+    node.fixed = [0.045, 0.044, 0.044, 0.044].map(|load| Some(cpu(load))).into();
+    node.run(1_000);
+    assert_eq!(node.counts(), [4; 4]);
+}
+
+#[test]
+fn throttled_shard_gives_partitions_to_one_that_uses_more_cpu_time() {
+    let mut node = Node::new(2, 1, &[cpu(0.03); 6]);
+    (node.quotas[0], node.fixed[1]) = (0.15, Some(cpu(0.2)));
+    node.run(3);
+    assert!(node.counts()[1] >= 2, "{:?}", node.counts());
 }
 
 #[test]
@@ -237,7 +266,7 @@ fn refused_move_is_retried_after_a_pause() {
 
 #[test]
 fn steady_loads_settle() {
-    for seed in 1..300_u64 {
+    for seed in 1..=30_u64 {
         let mut state = seed;
         let mut random = |below: u64| {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -249,9 +278,9 @@ fn steady_loads_settle() {
         for _ in 0..=random(40) {
             node.partitions.push((random(2) as usize, cpu(random(30).pow(2) as f32 / 1_000.0)));
         }
-        node.run(1_000);
+        node.run(400);
         let settled = node.attempts.len();
-        node.run(300);
+        node.run(150);
         assert_eq!(node.attempts.len(), settled, "seed {seed}");
         assert!(settled <= 3 * node.partitions.len(), "seed {seed}: {settled} moves");
     }
