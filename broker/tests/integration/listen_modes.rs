@@ -221,6 +221,7 @@ fn long_poll_takes_one_mesh_call_unless_it_is_split_and_has_a_minimum_size() {
     let broker = Broker::spawn(&[]);
     let admin = Admin::new(&broker);
     let (one, both) = (admin.create("one", 1), admin.create("both", 2));
+    broker.cli().ok(&format!("topic spread {both}"));
     let mut seen = BTreeSet::new();
     // The kernel assigns each connection to a shard, so repeat until both have been hit.
     for _ in 0..24 {

@@ -10,7 +10,7 @@ from testkit.certificates import authority, jwks, signed_token
 from testkit.environment import TIMEOUT, WORK
 
 KEYS = WORK / "keys.json"
-TYPES = {"string": str, "integer": int, "boolean": bool, "array": list, "object": dict}
+TYPES = {"string": str, "integer": int, "number": float, "boolean": bool, "array": list, "object": dict}
 
 
 def bearer(user, seconds=3600):

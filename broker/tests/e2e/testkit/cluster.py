@@ -17,6 +17,7 @@ AMQP_PROTOCOLS = ("AMQP", "MANAGEMENT")
 MACHINE_SETTINGS = {
     "cores": 2,
     "cores.pin": "false",
+    "auto.shard.balance.enable": "false" if os.environ.get("PLACEMENT") == "spread" else None,
     "commit.log.bytes": 32 << 20,
     "storage.volatile": "true",
     # Short enough for failover tests, and long enough that a busy machine does not cause a failover.

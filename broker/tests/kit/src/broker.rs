@@ -5,6 +5,9 @@
 //!
 //! `BOOTSTRAP=host:port` points the tests that do not kill the broker at one that is already running, such as
 //! Apache Kafka, which must meet the same expectations. `CORELANE_BIN` selects a different binary.
+//!
+//! Unlike in production, topics are spread over all shards, so that even small ones use the paths between shards.
+//! `PLACEMENT=packed` restores the default, and so does the setting `auto.shard.balance.enable=true` in one test.
 
 use std::fs::{self, OpenOptions};
 use std::net::{TcpListener, TcpStream};
@@ -361,6 +364,8 @@ impl Process {
         set("storage.volatile=true".to_owned());
         // Use an ephemeral port, because many brokers run concurrently.
         set("admin.listener=127.0.0.1:0".to_owned());
+        let is_packed = std::env::var("PLACEMENT").is_ok_and(|placement| placement == "packed");
+        set(format!("auto.shard.balance.enable={is_packed}"));
         self.settings.iter().cloned().for_each(set);
         command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
         self.child = Some(KillOnDrop(command.spawn().expect("failed to spawn the broker")));
