@@ -181,8 +181,8 @@ fn orders_need_the_cluster_permission_and_are_audited() {
     );
 }
 
-/// Fills over half of a shard's smallest budget for idempotent producers. Unlike CPU time, that does not depend on what else
-/// the machine is doing.
+/// Fills most of one client's part of the budget for idempotent producers. Unlike CPU time, that does not depend on
+/// what else the machine is doing.
 #[test]
 fn shard_near_a_memory_limit_spreads_all_but_pinned_topics() {
     let broker = Broker::spawn(&[AUTOMATIC, "producer.state.bytes=1048576"]);
@@ -198,9 +198,9 @@ fn shard_near_a_memory_limit_spreads_all_but_pinned_topics() {
     };
     let mut client = Client::connect(broker.bootstrap());
     let mut producers = 0;
-    while used() < 600e3 {
-        producers += 1;
-        produce_as(&mut client, producers, 0);
+    while used() < 430e3 {
+        (producers + 1..=producers + 4).for_each(|id| produce_as(&mut client, id, 0));
+        producers += 4;
     }
     // An unpinned topic would have moved after three samples.
     std::thread::sleep(Duration::from_secs(5));

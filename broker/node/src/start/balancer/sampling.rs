@@ -67,8 +67,8 @@ impl Counters {
     pub(super) fn read(context: &Context) -> Self {
         let (store, ledger) = (context.shard.store.stats(), &context.shard.ledger);
         let budgets = [
-            // Idle producers start to expire early when half of this budget is used, so that counts as saturated.
-            (store.producer_bytes, (store.producer_bytes_max as f32 / 2.0 / SATURATED_LOAD) as u64),
+            // One client can use only half of this budget, and idle producers start to expire early there.
+            (store.producer_bytes, store.producer_bytes_max / 2),
             (ledger.used(Budget::MessageIds) as u64, ledger.limit(Budget::MessageIds) as u64),
             (context.queues.used_bytes() as u64, context.config.queue.bytes_max),
         ];
