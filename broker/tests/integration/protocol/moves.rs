@@ -416,6 +416,27 @@ fn failed_handover_leaves_the_partition_where_it_was() {
 }
 
 #[test]
+fn partition_follows_a_slot_that_is_committed_late_or_cannot_be_restored() {
+    let faults = Faults::none();
+    let mut client = Client::connect(Arc::new(Broker::spawn_in(None, &faults.env(), &SETTINGS)), "moves");
+    client.create(TOPIC, PARTITIONS);
+    let cases: [(&[&str], &str); 2] = [
+        (&["sync */metadata/* HELD=6000 times=1"], "could not be committed"),
+        (&["sync */handover-* EIO after=1 times=1", "sync */metadata/* EIO after=1 times=1"], "abandoned"),
+    ];
+    for (sequence, (rules, expected)) in (0..).zip(cases) {
+        let target = (shard_of(&client.broker, TOPIC, 0) + 1) % 3;
+        faults.set(rules);
+        let reason = try_move(&client.broker, TOPIC, 0, target).unwrap_err();
+        assert!(reason.contains(expected), "{reason}");
+        client.call(9, &numbered(0, sequence, -1, None, 0));
+        client.broker.await_log(&format!("target={target} reason=\"metadata\" pause_ms"));
+        assert_eq!(shard_of(&client.broker, TOPIC, 0), target);
+    }
+    Tail::new(client.restarted(), 1).expect(&[2]);
+}
+
+#[test]
 fn topics_can_be_deleted_while_they_move() {
     let mut client = Client::dedicated(&SETTINGS);
     let broker = Arc::clone(&client.broker);
