@@ -34,6 +34,27 @@ fn committed(cluster: &Cluster, group: &str) -> Option<(i64, i32)> {
 }
 
 #[test]
+fn mirror_is_filled_on_the_shard_to_which_it_moves() {
+    let pair = Pair::start(&[], &["cores=2"]);
+    pair.old.ok_with_input("produce t", "first\n");
+    pair.link("");
+    for round in 1..=4 {
+        eventually_within(LONG_TIMEOUT, "the mirror has all records", || {
+            pair.new.attempt("consume t --exit").is_ok_and(|text| text.lines().count() == round)
+        });
+        // After two moves, the link has the same plan as before.
+        for _ in 0..=round % 2 {
+            testkit::moves::move_to_next_shard(&pair.target.nodes[0], "t", 0);
+        }
+        pair.old.ok_with_input("produce t", "next\n");
+    }
+    eventually_within(LONG_TIMEOUT, "the mirror has the last record", || {
+        contents(&pair.new, "t").ends_with("4:next")
+    });
+    pair.assert_identical("t", 5);
+}
+
+#[test]
 fn mirror_keeps_offsets_through_codecs_transactions_and_restarts() {
     let mut pair = Pair::start(&[], &["cores=2"]);
     pair.old.ok_with_input("produce t", "trimmed\ntrimmed\nkept\n");

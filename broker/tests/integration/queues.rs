@@ -10,6 +10,7 @@ mod groups;
 mod kafka_parity;
 mod lifecycle;
 mod metrics;
+mod moves;
 mod sessions;
 mod state_log;
 

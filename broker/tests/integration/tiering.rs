@@ -39,6 +39,21 @@ fn delete_records_retention_and_topic_deletion_reach_the_bucket() {
 }
 
 #[test]
+fn tiering_continues_on_the_shard_to_which_the_partition_moves() {
+    let bucket = Bucket::new();
+    let cluster = Cluster::with_bucket(1, &bucket, &[&FAST[..], &["cores=2"]].concat());
+    let cli = cluster.cli();
+    cli.ok(&format!("topic create t {TIERED}"));
+    for first in (0..60).step_by(20) {
+        produce(&cli, "t", first..first + 10);
+        testkit::moves::move_to_next_shard(&cluster.nodes[0], "t", 0);
+        produce(&cli, "t", first + 10..first + 20);
+        wait_for(&cli, "t", "local_start", first + 20);
+        assert_records(&cli, "t", 0..first + 20);
+    }
+}
+
+#[test]
 fn tiering_can_be_paused_disabled_and_enabled_again() {
     let bucket = Bucket::new();
     let (_cluster, cli) = start_tiered(1, &bucket);

@@ -2,6 +2,7 @@
 
 mod dedup;
 mod delivery;
+mod moves;
 mod recovery;
 
 use std::time::{Duration, Instant};

@@ -84,6 +84,25 @@ fn restore_waits_for_a_damaged_object_and_resumes_after_crashes() {
 }
 
 #[test]
+fn backups_are_complete_although_partitions_keep_moving() {
+    let bucket = Bucket::new();
+    let cluster = Cluster::with_bucket(1, &bucket, &["cores=2"]);
+    let cli = cluster.cli();
+    cli.ok("topic create events -p 1");
+    testkit::moves::while_moving(&cluster.nodes[0], "events", 1, || {
+        for first in [0, 500, 1_000] {
+            produce(&cluster, "events", first..first + 500);
+            cli.ok("backup create --cluster");
+        }
+    });
+    let expected = dump(&cli, "events");
+    drop(cluster);
+    let restored = Cluster::with_bucket(1, &bucket, &[]);
+    restored.cli().ok("backup restore --cluster");
+    assert!(dump(&restored.cli(), "events") == expected);
+}
+
+#[test]
 fn unreachable_bucket_fails_a_backup_and_leaves_the_others() {
     let bucket = Bucket::new();
     let cluster = back_up_events(&bucket);

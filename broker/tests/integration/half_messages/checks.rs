@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use testkit::metrics;
+use testkit::moves::move_to_next_shard;
 use testkit::records::now_ms;
 use testkit::share::{GROUP_RESOURCE, try_set_configs};
 use wire::kafka::create_acls::{AclCreation, CreateAclsRequest};
@@ -54,6 +55,24 @@ fn undecided_half_message_is_checked_on_schedule_and_then_parked() {
     assert_rejected(shop.decide(COMMIT, offset), "already parked");
     shop.configure(TOPIC, "half.check.after.ms", "600000");
     shop.assert_delivers(&[]);
+}
+
+#[test]
+fn checks_keep_their_count_while_the_partition_moves() {
+    let broker = Broker::spawn(&[]);
+    let configs = [("half.check.after.ms", "1"), ("half.check.interval.ms", "200"), ("half.check.max", "4")];
+    let shop = Shop::create(&broker, &configs);
+    let offset = shop.half("undecided", &[]);
+    eventually("the half message is parked", || {
+        move_to_next_shard(&broker, TOPIC, 0);
+        // The move must not interrupt every attempt.
+        std::thread::sleep(Duration::from_millis(150));
+        metrics::sum(&broker, PARKED_METRIC) > 0.0
+    });
+    // A check-back that a move interrupts is written again.
+    let mut attempts = attempts(&shop.checks(offset));
+    attempts.dedup();
+    assert_eq!((attempts, shop.read(PARKED).len()), (vec![1, 2, 3, 4], 1));
 }
 
 #[test]

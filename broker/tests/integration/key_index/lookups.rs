@@ -213,3 +213,25 @@ fn follower_has_an_index_and_a_truncated_replica_rebuilds_its_own() {
     second.restart();
     eventually("the files are removed", || index_files(&second, "").is_empty());
 }
+
+#[test]
+fn index_moves_between_shards_without_a_rebuild() {
+    let mut broker = Broker::spawn(&[]);
+    create(&broker, &[INDEXED]);
+    let end = 12 * RECORDS_PER_RUN;
+    for first in (0..end).step_by(RECORDS_PER_RUN as usize / 2) {
+        fill(&broker, "k", first..first + RECORDS_PER_RUN / 2);
+        testkit::moves::move_to_next_shard(&broker, TOPIC, 0);
+    }
+    for is_restarted in [false, true] {
+        if is_restarted {
+            broker.kill();
+            broker.restart();
+        }
+        await_indexed(&broker);
+        for offset in (0..end).step_by(499) {
+            assert_eq!(find(&broker, &format!("k{offset}")), [offset]);
+        }
+        assert_eq!(metric(&broker, "index_rebuilds_total"), 0, "restarted: {is_restarted}");
+    }
+}
