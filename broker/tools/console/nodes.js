@@ -56,6 +56,7 @@ function balanceReport(results) {
     change("traffic_byte_rate", "Traffic per second", size),
     toCopy,
   ]);
+  loads.classList.add("wide");
   loads.show(summary.nodes);
   const changes = table("Planned changes", ["topic", "partition", "replicas", "new_replicas", toCopy], {
     empty: "No changes.",

@@ -11,12 +11,14 @@ use super::planner::Usage;
 use crate::commands::cluster::state::PartitionState;
 use crate::commands::cluster::survey::Survey;
 use crate::commands::disks;
+use crate::commands::status::records_bytes;
 
 /// The brokers update their rates at this interval.
 pub(super) const RATE_INTERVAL: Duration = Duration::from_secs(5);
 const PARTITIONS_PER_REQUEST: usize = 10_000;
-/// The share of a disk that a plan leaves free. The `CorelaneDiskFilling` alert fires below it.
-const FREE_PERCENT_MIN: i64 = 15;
+/// The share of a disk's space for records that a plan leaves free. It matches the `CorelaneDiskFilling` alert. Other
+/// programs' files do not count as such space.
+const FREE_PERCENT_MIN: u64 = 15;
 
 /// The usage of each of [`ClusterState::partitions`](crate::commands::cluster::state::ClusterState::partitions), or
 /// `None` if no broker has reported it.
@@ -94,25 +96,49 @@ pub(super) fn has_rates(survey: &Survey) -> bool {
 /// The node spreads new replicas over its disks without regard to their free space, so each disk counts with the
 /// room of the fullest.
 pub(super) fn room_bytes(survey: &Survey, node: i32) -> Option<u64> {
-    // With `listen=direct`, several brokers report the same disk.
-    let mut rooms: BTreeMap<&str, u64> = BTreeMap::new();
+    // With `listen=direct`, several brokers report the same disk, each with its own records.
+    let mut spaces: BTreeMap<&str, DiskSpace> = BTreeMap::new();
     let brokers = survey.state.brokers.iter().zip(&survey.details).filter(|(broker, _)| broker.node == node);
     for details in brokers.filter_map(|(_, details)| details.as_ref()) {
         let dirs = &details.dirs;
         for dir in dirs.iter().filter(|dir| !is_nested_failure(dir, dirs) && !disks::is_offline(dir, dirs)) {
-            // Writes stop shortly before the free space falls to `free.bytes.min`.
-            let write_reserve = details.settings.free_bytes_min.unwrap_or(0).saturating_mul(2);
-            let reserve = (dir.total_bytes / 100 * FREE_PERCENT_MIN).max(write_reserve);
-            let free = u64::try_from(dir.usable_bytes).ok()?;
-            rooms.insert(&dir.log_dir, free.saturating_sub(reserve as u64));
+            let space = spaces.entry(&*dir.log_dir).or_default();
+            space.stored_bytes += records_bytes(dir).max(0) as u64;
+            space.free_bytes = u64::try_from(dir.usable_bytes).ok()?;
+            space.free_bytes_min = details.settings.free_bytes_min.unwrap_or(0).max(0) as u64;
         }
     }
-    Some(rooms.values().min()? * rooms.len() as u64)
+    Some(spaces.values().map(DiskSpace::room_bytes).min()? * spaces.len() as u64)
+}
+
+#[derive(Default)]
+struct DiskSpace {
+    stored_bytes: u64,
+    free_bytes: u64,
+    /// The value of `free.bytes.min`.
+    free_bytes_min: u64,
+}
+
+impl DiskSpace {
+    fn room_bytes(&self) -> u64 {
+        let reserve = (self.stored_bytes + self.free_bytes) / 100 * FREE_PERCENT_MIN;
+        // Writes stop shortly before the free space falls to `free.bytes.min`.
+        self.free_bytes.saturating_sub(reserve.max(self.free_bytes_min.saturating_mul(2)))
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn room_leaves_a_reserve_free() {
+        let room = |stored_bytes, free_bytes, free_bytes_min| {
+            DiskSpace { stored_bytes, free_bytes, free_bytes_min }.room_bytes()
+        };
+        assert_eq!([room(0, 1000, 0), room(600, 400, 0), room(900, 100, 0)], [850, 250, 0]);
+        assert_eq!(room(0, 1000, 200), 600);
+    }
 
     #[test]
     fn median_hides_a_burst_and_keeps_the_last_size() {

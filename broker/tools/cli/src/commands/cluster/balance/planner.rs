@@ -179,6 +179,25 @@ struct Step {
     gain: f64,
 }
 
+/// The gain of a step in each measure, which falls linearly with the load of the target.
+#[derive(Default)]
+struct Gains {
+    at_zero: Measures,
+    slopes: Measures,
+}
+
+impl Gains {
+    #[inline]
+    fn of(&self, measure: usize, target: &Measures) -> f64 {
+        self.at_zero[measure] - self.slopes[measure] * target[measure]
+    }
+
+    #[inline]
+    fn of_leader_counts(&self, target: &Measures) -> f64 {
+        self.of(LEADERS, target) + self.of(TOPIC_LEADERS, target)
+    }
+}
+
 /// A placement that is being improved.
 struct Search<'a> {
     nodes: &'a [Node],
@@ -325,8 +344,10 @@ impl<'a> Search<'a> {
         let cost = margins.step_cost * self.weights[REPLICAS];
         let mut best: Option<Step> = None;
         if kind == StepKind::Lead {
+            let gains = self.gains(&leadership, replicas[0], margins);
             for &target in &replicas[1..] {
-                let gain = self.gains(&leadership, replicas[0], target, margins).iter().sum::<f64>() - cost;
+                let to = &self.loads[target];
+                let gain = gains.of(TRAFFIC, to) + gains.of_leader_counts(to) - cost;
                 if gain > best.map_or(0.0, |best| best.gain) {
                     best = Some(Step { position: 0, target, load: leadership, gain });
                 }
@@ -338,16 +359,17 @@ impl<'a> Search<'a> {
             if position == 0 {
                 add(&mut load, &leadership, 1.0);
             }
-            for target in (0..self.nodes.len()).filter(|node| !replicas.contains(node)) {
-                let gains = self.gains(&load, source, target, margins);
+            let gains = self.gains(&load, source, margins);
+            for (target, to) in self.loads.iter().enumerate() {
                 // More even numbers of leaders do not justify a copy.
-                let gain = gains[BYTES]
-                    + gains[TRAFFIC]
-                    + gains[REPLICAS]
-                    + gains[TOPIC_REPLICAS]
-                    + (gains[LEADERS] + gains[TOPIC_LEADERS]).min(0.0)
+                let gain = gains.of(BYTES, to)
+                    + gains.of(TRAFFIC, to)
+                    + gains.of(REPLICAS, to)
+                    + gains.of(TOPIC_REPLICAS, to)
+                    + gains.of_leader_counts(to).min(0.0)
                     - cost;
                 if gain > best.map_or(0.0, |best| best.gain)
+                    && !replicas.contains(&target)
                     && self.keeps_rack_spread(index, source, target)
                     && (kind == StepKind::CopyIgnoringRoom || self.has_room(index, target))
                 {
@@ -358,13 +380,17 @@ impl<'a> Search<'a> {
         best
     }
 
-    /// Returns the gain in each measure of passing `load` from one node to another.
-    fn gains(&self, load: &Measures, source: usize, target: usize, margins: &Margins) -> Measures {
-        let (source, target) = (&self.loads[source], &self.loads[target]);
-        std::array::from_fn(|measure| {
-            let (from, to, amount) = (source[measure], target[measure], load[measure]);
-            self.weights[measure] * amount * (from - to - amount - margins.loads[measure] * (from + to))
-        })
+    /// Returns the gains of passing `load` from `source` to any other node.
+    ///
+    /// Passing an amount between two loads lowers the sum of their squares by `2 * amount * (from - to - amount)`.
+    fn gains(&self, load: &Measures, source: usize, margins: &Margins) -> Gains {
+        let mut gains = Gains::default();
+        for (measure, amount) in load.iter().enumerate() {
+            let (weighted, margin) = (self.weights[measure] * amount, margins.loads[measure]);
+            gains.at_zero[measure] = weighted * (self.loads[source][measure] * (1.0 - margin) - amount);
+            gains.slopes[measure] = weighted * (1.0 + margin);
+        }
+        gains
     }
 
     fn take(&mut self, index: usize, step: &Step) {
