@@ -54,6 +54,7 @@ pub(crate) struct Cluster {
     previous_shards: u32,
     started_at: Instant,
     read_bytes_at_start: u64,
+    handover_bytes_at_start: u64,
     disk_slowdown: u32,
     steps: u64,
     bounds: BoundsChecker,
@@ -84,6 +85,7 @@ impl Cluster {
             previous_shards: 0,
             started_at: reactor::now(),
             read_bytes_at_start: 0,
+            handover_bytes_at_start: 0,
             disk_slowdown: 1,
             steps: 0,
             bounds: BoundsChecker::default(),
@@ -141,6 +143,9 @@ impl Cluster {
         self.shared.incarnations.set(self.shared.incarnations.get() + 1);
         self.started_at = reactor::now();
         self.read_bytes_at_start = self.sim.disk_stats(self.broker).read_bytes;
+        let handovers =
+            self.sim.files(self.broker).into_iter().filter(|(path, _)| path.contains("/handover-"));
+        self.handover_bytes_at_start = handovers.map(|(_, bytes)| bytes).sum();
         self.stats.clear();
         let (process, config, address) = (self.process.clone(), self.config.clone(), self.address);
         self.sim.start(self.broker, move || async move {
@@ -202,6 +207,7 @@ impl Cluster {
                     duration: self.started_at.elapsed(),
                     read_bytes: self.sim.disk_stats(self.broker).read_bytes - self.read_bytes_at_start,
                     commit_log_bytes: shards * self.config.store.commit_log_bytes,
+                    handover_bytes: shards * self.handover_bytes_at_start,
                     disk_slowdown: self.disk_slowdown,
                 };
                 self.record_verdict(recovery::check_bounded(start));

@@ -12,6 +12,8 @@ pub(crate) struct StartupStats {
     /// Maximum total size of the commit logs, for the shard count of this or the previous incarnation,
     /// whichever is larger.
     pub(crate) commit_log_bytes: u64,
+    /// Total size of the handover files that recent moves have left, times the shard count. Each shard reads them all.
+    pub(crate) handover_bytes: u64,
     /// The factor by which the disk was slowed down.
     pub(crate) disk_slowdown: u32,
 }
@@ -26,7 +28,7 @@ pub(crate) fn check_bounded(stats: StartupStats) -> Verdict {
     let mib = (stats.commit_log_bytes >> 20) as u32 + 1;
     let time_max = (TIME_BASE + TIME_PER_MIB * mib) * stats.disk_slowdown;
     // Each commit log is read twice: once to find its last commit, and once to replay it.
-    let bytes_max = BYTES_BASE + 4 * stats.commit_log_bytes;
+    let bytes_max = BYTES_BASE + 4 * stats.commit_log_bytes + stats.handover_bytes;
     if stats.duration > time_max || stats.read_bytes > bytes_max {
         return Err(format!("{stats:?} exceeds the limit of {time_max:?} or {bytes_max} bytes"));
     }

@@ -96,7 +96,7 @@ impl Shared {
     /// Reports that `what`, which waits for no other client, began at `started` and has just ended.
     pub(super) fn notice_delay(&self, what: &str, started: Instant) {
         let is_checked = self.ledger.borrow().fault_free_since.is_some_and(|since| since <= started);
-        if is_checked && started.elapsed() > env_number("PAUSE_MS").map_or(PAUSE_MAX, Duration::from_millis) {
+        if is_checked && started.elapsed() > PAUSE_MAX {
             self.notice(format_args!("{what} has taken {:?}", started.elapsed()));
         }
     }

@@ -239,6 +239,7 @@ impl Consumer {
         self.advance(session, &calls, response.as_ref().map(|response| response.error_code))?;
         for result in results {
             if result.error_code != 0 {
+                self.workload.shared.notice_error(ShareFetchRequest::API_KEY, result.error_code);
                 self.check_expected(result.error_code);
                 session.partitions.remove(&result.partition_index);
                 session.forgotten.push(result.partition_index);
@@ -297,6 +298,7 @@ impl Consumer {
     ) -> Result<(), SessionEnd> {
         self.check_expected(code.ok_or(SessionEnd::Abandoned)?);
         if code != Some(0) {
+            self.workload.shared.notice(format_args!("a share session has ended with {code:?}"));
             return Err(SessionEnd::Answered);
         }
         session.epoch += 1;
@@ -316,7 +318,6 @@ impl Consumer {
 
     /// Fails the run on an error that a correct client does not recover from.
     fn check_expected(&self, code: i16) {
-        self.workload.shared.notice_error(ShareFetchRequest::API_KEY, code);
         let code = ErrorCode::from_code(code).unwrap();
         if code.is_error() && !code.is_retriable() {
             self.workload.fail(&format!("a share consumer received {code:?}"));
@@ -339,6 +340,10 @@ impl Consumer {
             if code == Some(ErrorCode::InvalidRecordState.code()) {
                 self.workload.count("acknowledgements refused", 1);
                 continue;
+            }
+            // A move releases locks, so an acknowledgement that meets one fails as in a leader change.
+            if code != Some(ErrorCode::NotLeaderOrFollower.code()) {
+                self.workload.shared.notice_error(ShareAcknowledgeRequest::API_KEY, code.unwrap_or(0));
             }
             self.check_expected(code.unwrap_or(0));
             let (call, is_confirmed) = (calls[&position.0].clone(), code == Some(0));
