@@ -18,6 +18,7 @@ use crate::context::Context;
 use crate::limits::PARTITIONS_PER_YIELD;
 use crate::peer::Caller;
 use crate::route::{self, Reach, RoutingError};
+use crate::rpc::HasLeader as _;
 
 /// A member of a group that consumes from queues.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -127,6 +128,8 @@ async fn acknowledge_locally(
     let mut commits = Vec::with_capacity(partitions.len());
     let mut yield_budget = YieldBudget::every(PARTITIONS_PER_YIELD);
     for (index, id, acknowledgements) in partitions {
+        // An acknowledgement during a handover could be neither confirmed nor rejected.
+        context.shard.partition_after_move(id).await;
         commits.push((index, apply(&context, &consumer, id, &acknowledgements)));
         yield_budget.step().await;
     }
@@ -145,7 +148,12 @@ fn apply(
     id: PartitionId,
     acknowledgements: &[Acknowledgement],
 ) -> Result<Commit, ErrorCode> {
-    let owner = Owner::start(context, id)?;
+    // A move to another shard has released the locks.
+    let here = context.address();
+    let has_moved =
+        || id.leader(context).is_some_and(|it| it.address.node == here.node && it.address != here);
+    let owner = Owner::start(context, id)
+        .map_err(|code| if has_moved() { ErrorCode::InvalidRecordState } else { code })?;
     // If the queues are still loading, the locks were lost with their previous owner.
     let missing =
         if owner.is_loaded() { ErrorCode::UnknownTopicOrPartition } else { ErrorCode::InvalidRecordState };

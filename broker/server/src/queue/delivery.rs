@@ -122,7 +122,6 @@ impl Queue {
         let batches: Vec<_> = batches.into_values().collect();
         let is_trimmed = is_worth_trimming(&batches);
         let source = contiguous_position(&batches).filter(|_| !is_trimmed).map(|position| RecordSource {
-            shard: self.shard,
             partition: self.partition.id,
             position,
             reader: limits.client,

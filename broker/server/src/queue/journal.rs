@@ -70,6 +70,11 @@ impl Journal {
         Commit { journal: Rc::clone(self), write: self.started.get() }
     }
 
+    /// Returns the last commit that has been requested. This causes no write.
+    pub(super) fn requested_commit(self: &Rc<Self>) -> Commit {
+        Commit { journal: Rc::clone(self), write: self.started.get() + u64::from(self.is_urgent.get()) }
+    }
+
     /// Returns a commit that has already happened.
     pub(super) fn last_commit(self: &Rc<Self>) -> Commit {
         Commit { journal: Rc::clone(self), write: self.committed.get() }

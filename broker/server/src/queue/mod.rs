@@ -47,6 +47,7 @@ pub use handle::{Queue, resolve_config};
 pub use journal::{Commit, coalesced};
 
 use crate::context::Context;
+use crate::limits::QUEUE_RELEASE_TIMEOUT;
 use owner::Owner;
 
 /// The queues of the partitions that one shard leads.
@@ -92,10 +93,12 @@ impl Queues {
         }
     }
 
-    /// Drops the queues of a partition that is leaving this shard. Its next owner loads their committed state.
-    pub fn release(&self, partition: PartitionId) {
-        let owner = self.owners.borrow_mut().remove(&partition);
-        owner.inspect(|owner| owner.close());
+    /// Drops the queues of a partition that is leaving this shard, once the acknowledgements so far are committed or
+    /// [`QUEUE_RELEASE_TIMEOUT`] has passed. Its next owner loads their committed state.
+    pub async fn release(&self, partition: PartitionId) {
+        let Some(owner) = self.owners.borrow_mut().remove(&partition) else { return };
+        let _ = reactor::timeout(QUEUE_RELEASE_TIMEOUT, owner.journal.requested_commit().wait()).await;
+        owner.close();
     }
 
     /// Drops all queues when the shard shuts down.

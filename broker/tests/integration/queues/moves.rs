@@ -56,7 +56,7 @@ fn confirmed_acknowledgements_are_final_and_dead_letters_are_written_once() {
             match consumer.acknowledge(offset..=offset, if offset % 4 == 0 { REJECT } else { ACCEPT }) {
                 ErrorCode::None => _ = confirmed.insert(offset),
                 // The move has released the lock.
-                ErrorCode::InvalidRecordState | ErrorCode::NotLeaderOrFollower => {}
+                ErrorCode::InvalidRecordState => {}
                 code => panic!("offset {offset}: {code:?}"),
             }
         }

@@ -20,7 +20,7 @@ use broker_server::record_features::timers::{self, ReleasedTimers};
 use broker_server::tiering;
 use broker_shard::PartitionId;
 use broker_shard::partition::{Partition, Role};
-use futures_util::future::join3;
+use futures_util::future::join4;
 
 /// The features of a replica that is ready to move. Dropping it abandons the move.
 pub(super) struct Prepared {
@@ -91,9 +91,9 @@ impl Prepared {
     /// Ends the features of a replica that rejects appends. Returns once nothing else writes to its directory.
     pub(super) async fn release(self) -> Released {
         let (context, partition) = (&self.context, &self.partition);
-        context.queues.release(partition.id);
         tiering::release(context, partition.id);
-        let (timers, key_index, message_ids) = join3(
+        let ((), timers, key_index, message_ids) = join4(
+            context.queues.release(partition.id),
             timers::release(context, partition),
             key_index::release(context, partition),
             dedup::release(context, partition.id),
