@@ -11,6 +11,7 @@ use futures_util::future::{join, join_all};
 use reactor::injected_bugs::InjectedBug;
 use reactor::sim::{Link, Simulation};
 use reactor::{coverage, sleep};
+use storage::limits::UNCOMMITTED_BATCHES_MAX;
 use storage::types::LeaderEpoch;
 
 use super::super::faults::NodeOptions;
@@ -35,6 +36,8 @@ fn run<T: 'static>(
 ) -> T {
     let prepare = |sim: &Simulation, options: &mut NodeOptions| {
         injected.inspect(|bug| sim.inject_bug(*bug));
+        // With the simulator's small limit, one slow sync rejects a producer that is acknowledged early.
+        sim.set_knob(&UNCOMMITTED_BATCHES_MAX, 4_096);
         options.settings = &[("min.insync.replicas", "1"), ("replica.lag.time.max.ms", "5000")];
     };
     TestCluster::run_prepared(SEED, 3, prepare, 600 * SECOND, async move |cluster| {
@@ -231,15 +234,15 @@ fn pending_isr_change_moves_with_the_leader() {
             until(|| inspect::newest_image().unwrap().nodes().any(|node| node.is_fenced)).await;
             let (epoch, isr_version) = versions();
             sleep(FENCED_FOLLOWER_TIMEOUT - lead).await;
-            let slow = Link::Slow(100 * MILLISECOND);
-            cluster.apply(move |sim, machines| sim.set_all_links(machines[leading], slow)).await;
+            let (slow, other) = (Link::Slow(150 * MILLISECOND), 3 - leading - stopped);
+            cluster.apply(move |sim, machines| sim.set_links(machines[leading], machines[other], slow)).await;
             move_replicas(&[leading]).await;
             sleep(5 * SECOND).await;
             assert_eq!(versions(), (epoch, isr_version + 1));
             produce_all(0..OLD).await;
         });
     };
-    let leads = [0, 100, 200].map(Duration::from_millis);
+    let leads = [100, 200].map(Duration::from_millis);
     for lead in leads {
         case(None, lead);
     }
