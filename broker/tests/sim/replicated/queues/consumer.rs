@@ -341,10 +341,7 @@ impl Consumer {
                 self.workload.count("acknowledgements refused", 1);
                 continue;
             }
-            // A move releases locks, so an acknowledgement that meets one fails as in a leader change.
-            if code != Some(ErrorCode::NotLeaderOrFollower.code()) {
-                self.workload.shared.notice_error(ShareAcknowledgeRequest::API_KEY, code.unwrap_or(0));
-            }
+            self.workload.shared.notice_error(ShareAcknowledgeRequest::API_KEY, code.unwrap_or(0));
             self.check_expected(code.unwrap_or(0));
             let (call, is_confirmed) = (calls[&position.0].clone(), code == Some(0));
             deliveries[held.delivery].acknowledgements.push(Acknowledgement { outcome, call, is_confirmed });
