@@ -45,6 +45,7 @@ use crate::types::{LogId, SegmentId};
 use crate::writeback::drain::{CarryBudget, drain_log, drain_with_shared_sync, should_share_sync};
 use crate::writeback::salvage::SALVAGED_SEQUENCE;
 use crate::writeback::scheduling::{CheckpointGoal, dirty_logs, for_each, needs_writeback};
+use crate::writeback::shared_sync::retry_after_old_error;
 
 /// Writes a checkpoint. The caller must hold the maintenance lock.
 ///
@@ -56,19 +57,7 @@ pub(crate) fn checkpoint(
     inner: &Rc<StoreInner>,
     goal: CheckpointGoal,
 ) -> LocalBoxFuture<'_, Result<(), StorageError>> {
-    Box::pin(async move {
-        let file_errors = inner.file_errors_at_sync.get();
-        let written = try_checkpoint(inner, goal).await;
-        if written.is_err()
-            && inner.file_errors_at_sync.get() != file_errors
-            && inner.commit.poisoned().is_none()
-        {
-            // A file system sync may report a failure from before this process started, or one that has already
-            // taken its log offline. The data is rewritten, and the next sync reports only on the new writes.
-            return try_checkpoint(inner, goal).await;
-        }
-        written
-    })
+    Box::pin(retry_after_old_error(inner, move || try_checkpoint(inner, goal)))
 }
 
 async fn try_checkpoint(inner: &Rc<StoreInner>, goal: CheckpointGoal) -> Result<(), StorageError> {

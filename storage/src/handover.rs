@@ -24,13 +24,14 @@ pub(crate) mod startup;
 
 use std::rc::Rc;
 
-use futures_util::future::{LocalBoxFuture, join_all};
+use futures_util::future::{LocalBoxFuture, join};
+use futures_util::{StreamExt as _, stream};
 use reactor::injected_bugs::{InjectedBug, is_injected};
 
 use crate::checkpoint::log_record::{LogRecord, SegmentName};
 use crate::error::StorageError;
 use crate::handover_file::{BlankFile, Handover, TailPiece};
-use crate::limits::{CHECKPOINT_FRAME_BYTES, HANDOVER_TAIL_BYTES_MAX};
+use crate::limits::{CHECKPOINT_FRAME_BYTES, HANDOVER_DIR_SYNCS_MAX, HANDOVER_TAIL_BYTES_MAX};
 use crate::log_state::{DirtyListState, Health, LogCell, LogCore};
 use crate::options::LogConfig;
 use crate::recovery::replay::restore_released;
@@ -86,6 +87,7 @@ impl ReleaseGuard {
 impl Drop for ReleaseGuard {
     fn drop(&mut self) {
         self.log.cell.moves.is_prepared.set(false);
+        self.log.store.handovers.preparing.borrow_mut().remove(&self.id());
         self.log.store.handovers.guards.update(|guards| guards - 1);
     }
 }
@@ -112,7 +114,7 @@ impl Log {
 
 impl Store {
     /// Does the part of a release that is possible while the log serves: it stops compaction, writes the log back
-    /// and creates the handover file. This may wait for a checkpoint.
+    /// and creates the handover file. This may wait for a checkpoint. Concurrent calls share their syncs.
     ///
     /// # Errors
     /// Any [`HandoverError`] except `NoMemory`. It holds [`StorageError::Gone`] if the store has no such log.
@@ -127,6 +129,7 @@ impl Store {
                 return Err(HandoverError::AlreadyMoving);
             }
             inner.handovers.guards.update(|guards| guards + 1);
+            inner.handovers.preparing.borrow_mut().insert(id, Rc::clone(&log.cell));
             let guard = ReleaseGuard { log: log.clone() };
             // File operations must not be canceled, so they run in their own task.
             let preparing = async move { prepare(&guard.log).await.map(|()| guard) };
@@ -235,9 +238,9 @@ async fn prepare(log: &Log) -> Result<(), StorageError> {
         lock = lock_maintenance(inner).await?;
     }
     check()?;
-    write_logs(inner, vec![Rc::clone(cell)], WritebackExtent::Blocks).await?;
-    check()?;
-    sync_changed_dirs(inner, &[log]).await?;
+    if inner.handovers.preparing.borrow().contains_key(&cell.id) {
+        write_back_preparing(inner).await?;
+    }
     drop(lock);
     let _creating = inner.handovers.creating_blank.acquire(1).await;
     check()?;
@@ -248,19 +251,32 @@ async fn prepare(log: &Log) -> Result<(), StorageError> {
     Ok(())
 }
 
+/// Writes back all logs that are being prepared, so that none gathers a long tail while the others take their turns.
+/// The caller must hold the maintenance lock.
+async fn write_back_preparing(inner: &Rc<StoreInner>) -> Result<(), StorageError> {
+    let is_idle = |cell: &&Rc<LogCell>| cell.moves.file_users.get() == 0;
+    let cells: Vec<Rc<LogCell>> =
+        inner.handovers.preparing.borrow().values().filter(is_idle).cloned().collect();
+    write_logs(inner, &cells, WritebackExtent::Blocks).await?;
+    sync_changed_dirs(inner, &cells).await?;
+    for cell in cells {
+        inner.handovers.preparing.borrow_mut().remove(&cell.id);
+    }
+    Ok(())
+}
+
 /// See [`Store::release`]. The caller lets the logs that are not released serve again.
 async fn release_all(
     inner: &Rc<StoreInner>,
     logs: &[&Log],
 ) -> Result<Vec<Result<ReleasedLog, StorageError>>, StorageError> {
     check_running(inner)?;
-    if logs.iter().map(|log| log.cell.core.borrow().unsynced_bytes()).sum::<u64>()
-        > HANDOVER_TAIL_BYTES_MAX.get()
-    {
+    let cells: Vec<Rc<LogCell>> = logs.iter().map(|log| Rc::clone(&log.cell)).collect();
+    let tail_bytes: u64 = cells.iter().map(|cell| cell.core.borrow().unsynced_bytes()).sum();
+    if tail_bytes > HANDOVER_TAIL_BYTES_MAX.get() {
         inner.commit.wait_all_durable().await?;
         let _lock = lock_maintenance(inner).await?;
-        write_logs(inner, logs.iter().map(|log| Rc::clone(&log.cell)).collect(), WritebackExtent::Blocks)
-            .await?;
+        write_logs(inner, &cells, WritebackExtent::Blocks).await?;
     }
     for log in logs {
         replace_health(log, Health::Serving, Health::Leaving);
@@ -268,7 +284,7 @@ async fn release_all(
     let mut leaving = Vec::new();
     for log in logs.iter().copied().filter(|log| check_leaving(log).is_ok()) {
         wait_until_still(log).await?;
-        leaving.push(log);
+        leaving.push(Rc::clone(&log.cell));
     }
     sync_changed_dirs(inner, &leaving).await?;
     let mut captured = Vec::with_capacity(logs.len());
@@ -319,15 +335,25 @@ async fn wait_until_still(log: &Log) -> Result<(), StorageError> {
 }
 
 /// Makes the files of the logs durable in their directories. No task may be modifying those files.
-async fn sync_changed_dirs(inner: &StoreInner, logs: &[&Log]) -> Result<(), StorageError> {
-    let changed: Vec<&Log> =
-        logs.iter().copied().filter(|log| log.cell.moves.has_changed_dir.get()).collect();
+async fn sync_changed_dirs(inner: &StoreInner, cells: &[Rc<LogCell>]) -> Result<(), StorageError> {
+    let changed: Vec<&Rc<LogCell>> = cells.iter().filter(|cell| cell.moves.has_changed_dir.get()).collect();
     if changed.is_empty() || is_injected(InjectedBug::HandoverSkipsDirSync) {
         return Ok(());
     }
-    let dirs: Vec<_> = changed.iter().map(|log| log.dir()).chain([inner.options.topics_dir()]).collect();
-    join_all(dirs.iter().map(|dir| sync_dir(inner, dir))).await.into_iter().collect::<Result<(), _>>()?;
-    changed.iter().for_each(|log| log.cell.moves.has_changed_dir.set(false));
+    let sync_log_dir = async |cell: &Rc<LogCell>| {
+        let dir = inner.log_dir(cell.id, &cell.core.borrow().name);
+        // The directory of a deleted log is not needed, and may be gone.
+        sync_dir(inner, &dir).await.or_else(|error| match cell.core.borrow().health {
+            Health::Gone => Ok(()),
+            _ => Err(error),
+        })
+    };
+    let log_dirs =
+        stream::iter(changed.iter().copied()).map(sync_log_dir).buffer_unordered(HANDOVER_DIR_SYNCS_MAX);
+    let (log_dirs, topics) =
+        join(log_dirs.collect::<Vec<_>>(), sync_dir(inner, &inner.options.topics_dir())).await;
+    log_dirs.into_iter().fold(topics, Result::and)?;
+    changed.iter().for_each(|cell| cell.moves.has_changed_dir.set(false));
     Ok(())
 }
 

@@ -28,6 +28,8 @@ pub(crate) struct Handovers {
     pub(crate) found_at_startup: Cell<Vec<LogId>>,
     /// The store's shares in handover files, oldest first.
     pub(crate) needs: RefCell<Vec<FileNeed>>,
+    /// The logs that are being prepared for a release, and have yet to be written back.
+    pub(crate) preparing: RefCell<BTreeMap<LogId, Rc<LogCell>>>,
     /// The file for the next release.
     pub(crate) blank: RefCell<Option<BlankFile>>,
     /// Held while `blank` is created.
@@ -45,6 +47,7 @@ impl Handovers {
             elsewhere: RefCell::new(found.iter().copied().collect()),
             found_at_startup: Cell::new(found),
             needs: RefCell::default(),
+            preparing: RefCell::default(),
             blank: RefCell::default(),
             creating_blank: Semaphore::new(1),
             guards: Cell::new(0),

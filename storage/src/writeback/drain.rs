@@ -15,7 +15,7 @@ use reactor::{Task, YieldBudget};
 
 use super::scheduling::CheckpointGoal;
 use super::scheduling::{dirty_logs, for_each};
-use super::shared_sync::SharedSync;
+use super::shared_sync::{SharedSync, retry_after_old_error};
 use crate::commit_log::format::{ENTRY_BYTES, Entry, EntryKind};
 use crate::commit_log::ring;
 use crate::error::StorageError;
@@ -319,7 +319,7 @@ pub(crate) async fn write_rolled(inner: &Rc<StoreInner>) -> Result<(), StorageEr
             due.push(Rc::clone(&cell));
         }
     }
-    write_logs(inner, due, WritebackExtent::Blocks).await
+    write_logs(inner, &due, WritebackExtent::Blocks).await
 }
 
 /// Durably writes back some logs. The caller must hold the maintenance lock.
@@ -328,16 +328,19 @@ pub(crate) async fn write_rolled(inner: &Rc<StoreInner>) -> Result<(), StorageEr
 /// As for [`write_back`].
 pub(crate) async fn write_logs(
     inner: &Rc<StoreInner>,
-    cells: Vec<Rc<LogCell>>,
+    cells: &[Rc<LogCell>],
     extent: WritebackExtent,
 ) -> Result<(), StorageError> {
-    let (written, result) = write_all(inner, cells, extent).await;
-    let mut yield_budget = YieldBudget::every(LOGS_PER_STEP);
-    for cell in written {
-        yield_budget.step().await;
-        drop_evicted(inner, &cell);
-    }
-    result
+    let write = || async {
+        let (written, result) = write_all(inner, cells.to_vec(), extent).await;
+        let mut yield_budget = YieldBudget::every(LOGS_PER_STEP);
+        for cell in written {
+            yield_budget.step().await;
+            drop_evicted(inner, &cell);
+        }
+        result
+    };
+    retry_after_old_error(inner, write).await
 }
 
 /// Drops the copies of evicted data that the log's files now hold.

@@ -101,6 +101,19 @@ impl SharedSync {
     }
 }
 
+/// Runs `write`, and once more if its file system sync may have reported a failure from before this process started,
+/// or one that has already taken its log offline. The data is rewritten, and the next sync reports only on the new
+/// writes.
+pub(crate) async fn retry_after_old_error<F: Future<Output = Result<(), StorageError>>>(
+    inner: &StoreInner,
+    write: impl Fn() -> F,
+) -> Result<(), StorageError> {
+    let file_errors = inner.file_errors_at_sync.get();
+    let written = write().await;
+    let may_be_old = inner.file_errors_at_sync.get() != file_errors && inner.commit.poisoned().is_none();
+    if written.is_err() && may_be_old { write().await } else { written }
+}
+
 /// Marks all unsynced data to be written again.
 ///
 /// A failure is reported only once, and may concern anything written since the last sync. That includes files

@@ -2,10 +2,11 @@
 //! the workload keeps using them.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use reactor::{Priority, sleep, spawn};
 use storage::types::LogId;
 use storage::{Catalog, HandoverError, Log, LogExchange, ReleaseGuard, ReleasedLog, StorageError};
@@ -127,15 +128,13 @@ async fn release_logs(shard: Shard, moves: Rc<Moves>) {
 
 /// Prepares a few logs, commits their new shards, and usually releases them.
 async fn move_some(shard: &Shard, moves: &Moves) {
-    let mut guards: Vec<ReleaseGuard> = Vec::new();
-    for _ in 0..shard.random.range(1..4) {
-        let is_new = |id: &LogId| shard.log(id.0).is_some() && guards.iter().all(|guard| guard.id() != *id);
-        let Some(id) = shard.pick_log().map(LogId).filter(is_new) else { continue };
-        match shard.store.prepare_release(id).await {
-            Ok(guard) => guards.push(guard),
-            Err(error) => moves.check_failure(shard, id, &error),
-        }
-    }
+    let picked = (0..shard.random.range(1..4)).filter_map(|_| Some(shard.log(shard.pick_log()?)?.id()));
+    let prepare = async |id| {
+        let prepared = shard.store.prepare_release(id).await;
+        prepared.map_err(|error| moves.check_failure(shard, id, &error)).ok()
+    };
+    let prepared = join_all(picked.collect::<BTreeSet<LogId>>().into_iter().map(prepare)).await;
+    let guards: Vec<ReleaseGuard> = prepared.into_iter().flatten().collect();
     let ids: Vec<LogId> = guards.iter().map(ReleaseGuard::id).collect();
     let name = |id: LogId, owner: u32| shard.model.borrow_mut().named.insert(id.0, owner);
     let pick_target =

@@ -298,7 +298,8 @@ impl Run {
             DiskFault::HandoverFails => {
                 let on = *self.random.pick(&[FaultOp::Write, FaultOp::Sync, FaultOp::Sync]);
                 let (after, errno) = (self.random.below(12), self.plan.segment_errno);
-                self.simulation.fail(self.machine, Fault { after, errno, ..fault(on, "handover-") });
+                let times = *self.random.pick(&[1, u64::MAX]);
+                self.simulation.fail(self.machine, Fault { after, errno, times, ..fault(on, "handover-") });
                 if self.random.one_in(4) {
                     self.simulation
                         .fail(self.machine, Fault { after: 0, ..fault(FaultOp::Unlink, "handover-") });

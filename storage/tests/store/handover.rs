@@ -44,7 +44,8 @@ async fn release(source: &Store) -> ReleasedLog {
     source.release(vec![guard]).await.remove(0).unwrap()
 }
 
-async fn move_log(source: &Store, target: &Store) -> Log {
+/// Moves log 1.
+pub(crate) async fn move_log(source: &Store, target: &Store) -> Log {
     target.adopt(release(source).await).await.unwrap()
 }
 

@@ -10,6 +10,7 @@ use storage::{LogConfig, LogSpec, ScrubberConfig, Store, VerifyCursor, VerifyOut
 use wire::kafka::record_batch::HEADER_LEN;
 
 use crate::first_reads::cached_pages;
+use crate::handover::move_log;
 use crate::support::*;
 
 const BATCHES: u64 = 50;
@@ -142,5 +143,21 @@ fn verification_detects_a_flipped_bit_in_every_header_field() {
             );
             flip_bit_on_disk(&segments[0], batch_bytes() + byte);
         }
+    });
+}
+
+#[test]
+fn finding_moves_with_the_log() {
+    let dir = temp_dir();
+    let (segments, options) = (fill(dir.path()), options(dir.path()));
+    flip_bit_on_disk(&segments[0], 1_000);
+    run(move || async move {
+        let (source, _) = open(options.clone(), &specs()).await;
+        let (target, _) = open(storage::StoreOptions { shard: 1, ..options }, &specs()).await;
+        scrub(&source, 1 << 30, HOUR);
+        until(|| source.stats().scrub_completed_us > 0).await;
+        let log = move_log(&source, &target).await;
+        assert_eq!(log.corrupt_file().as_ref(), Some(&segments[0]));
+        assert_eq!(target.next_corrupt_log().await, (LogId(1), Offset(1)));
     });
 }

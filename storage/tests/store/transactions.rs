@@ -12,6 +12,7 @@ use wire::kafka::compression::Codec;
 use wire::kafka::marker::TransactionResult;
 use wire::kafka::record_batch::{BatchHeader, Batches};
 
+use crate::handover::move_log;
 use crate::support::*;
 
 /// The producer ID of each offset, with the outcome if that offset is a transaction marker.
@@ -141,6 +142,26 @@ fn read_committed_matches_model_and_fails_on_corrupt_index() {
         log.delete_records(log.high_watermark()).await.unwrap();
         store.checkpoint().await.unwrap();
         assert!(txn_index_files(&log).is_empty());
+    });
+}
+
+#[test]
+fn open_and_aborted_transactions_move_with_the_log() {
+    let dir = temp_dir();
+    let options = options(dir.path());
+    run(move || async move {
+        let (source, _) = open(options.clone(), &[replica()]).await;
+        let (target, _) = open(storage::StoreOptions { shard: 1, ..options }, &[replica()]).await;
+        let (mut model, random) = (Model::new(), Random::new(0, "transactions"));
+        let log = source.create_log(replica()).unwrap();
+        grow(&log, &mut model, &random).await;
+        source.checkpoint().await.unwrap();
+        grow(&log, &mut model, &random).await;
+        let log = move_log(&source, &target).await;
+        assert!(!txn_index_files(&log).is_empty() && log.last_stable_offset() < log.high_watermark());
+        assert!(consume_committed(&log, 30_000).await == expected(&log, &model));
+        grow(&log, &mut model, &random).await;
+        assert!(consume_committed(&log, 30_000).await == expected(&log, &model));
     });
 }
 
