@@ -193,7 +193,9 @@ mod tests {
     use broker_metadata::records::PartitionRecord;
 
     fn node_with_shards(shards: u32) -> MetadataImage {
-        let local = LocalContext { node: NodeId(1), settings: Arc::new(Settings::default()) };
+        let mut settings = Settings::default();
+        settings.set("auto.shard.balance.enable", "false", None).unwrap();
+        let local = LocalContext { node: NodeId(1), settings: Arc::new(settings) };
         let node = Record::Node { node: 1, rack: None, endpoints: Vec::new() };
         let records = [node, Record::Shards { node: 1, count: shards }];
         MetadataImage::empty(local).unwrap().apply(&records).unwrap().image
