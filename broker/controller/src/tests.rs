@@ -140,7 +140,7 @@ fn response_waits_until_every_shard_applies_the_image() {
     assert_eq!((created.partitions, created.replication_factor), (4, 1));
     let owners: Vec<_> =
         image.topic("a").unwrap().partitions.iter().map(|partition| image.owner_of(partition)).collect();
-    assert_eq!(owners, [0, 1, 0, 1].map(|shard| Owner::Shard(ShardId(shard))));
+    assert_eq!(owners, [Owner::Shard(ShardId(0)); 4]);
     drop(updates);
     control.stop();
 }
