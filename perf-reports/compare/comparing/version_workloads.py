@@ -118,7 +118,7 @@ class SaturatedOwner(FreshTopicWorkload):
 
         settled, last = at(self.spread_seconds), samples[-1]
         times = [after.s for before, after in zip(samples, samples[1:]) if after.moves > before.moves]
-        sample = {"MB_s": mb_s(settled, last), "first_mb_s": mb_s(at(0.5), at(1.5))}
+        sample = {"MB_s": mb_s(settled, last), "first_mb_s": mb_s(samples[1], at(samples[1].s + 1))}
         sample |= {"moves": last.moves, "late_moves": last.moves - settled.moves}
         return sample | ({"first_move_s": times[0], "last_move_s": times[-1]} if times else {})
 
