@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -9,6 +10,7 @@ use broker_ledger::{Budget, Charge};
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
 use broker_queue::RangeSet;
 use broker_server::join::join_all;
+use futures_util::future::select;
 use wire::amqp::{Exception, ReplyCode, Value};
 
 use super::attachment::Attachment;
@@ -379,6 +381,7 @@ impl Channel {
     async fn resubscribe(self: Rc<Self>, id: ConsumerId, part: QueuePart) {
         let mut backoff = Backoff::default();
         loop {
+            let host = self.messaging.topology().host_of(part);
             let result = self.subscribe(id, part).await;
             let consumer =
                 self.state.borrow().consumers.get(&id).map(|it| (Arc::clone(&it.queue), it.is_started));
@@ -390,7 +393,10 @@ impl Channel {
                 _ if is_started => return self.cancel_and_notify(id),
                 _ => {}
             }
-            backoff.wait().await;
+            // A new host is tried at once. Stream consumers take this path in every move between shards.
+            if self.messaging.topology().host_of(part) == host {
+                select(pin!(backoff.wait()), pin!(self.messaging.topology_changed())).await;
+            }
         }
     }
 
