@@ -1,9 +1,9 @@
 //! Clients that publish a message as soon as the previous one is confirmed and delivered, so that they see every pause
-//! and every repetition. One uses a classic queue, and one a stream.
+//! and every repetition. One uses a classic queue, one a stream, and one receives its messages as dead letters.
 
 use std::cell::Cell;
 
-use futures_util::future::join3;
+use futures_util::future::join4;
 use reactor::sim::Random;
 use wire::amqp::Table;
 use wire::amqp::method::{
@@ -15,6 +15,11 @@ use super::Workload;
 use super::connection::Connection;
 use crate::client::Disconnected;
 use crate::workload::pause;
+
+/// The queue that receives the messages of [`EXPIRED`].
+const DEAD_LETTERS: &str = "prompt-dead-letters";
+/// A queue in which every message expires at once.
+const EXPIRED: &str = "prompt-expired";
 
 /// Runs the clients until `script` has ended.
 pub(super) async fn run_during(workload: &Workload, script: impl Future<Output = ()>) {
@@ -28,7 +33,7 @@ pub(super) async fn run_during(workload: &Workload, script: impl Future<Output =
         script.await;
         is_over.set(true);
     };
-    join3(client("classic"), client("stream"), script).await;
+    join4(client("classic"), client("stream"), client(DEAD_LETTERS), script).await;
 }
 
 async fn exchange_messages(
@@ -38,13 +43,22 @@ async fn exchange_messages(
 ) -> Result<(), Disconnected> {
     let (queue, random) = (|| kind.into(), Random::new(workload.plan.seed, kind));
     let mut connection = Connection::to_any_node(workload, &random).await;
-    let arguments = Table::default().with("x-queue-type", kind);
+    let destination = if kind == DEAD_LETTERS { EXPIRED } else { kind };
+    if destination == EXPIRED {
+        let arguments = Table::default().with("x-message-ttl", 0_i64).with("x-dead-letter-exchange", "");
+        let arguments = arguments.with("x-dead-letter-routing-key", kind);
+        connection
+            .call(QueueDeclare { queue: EXPIRED.into(), durable: true, arguments, ..Default::default() })
+            .await?;
+    }
+    let arguments = Table::default().with("x-queue-type", if kind == "stream" { kind } else { "classic" });
     connection.call(QueueDeclare { queue: queue(), durable: true, arguments, ..Default::default() }).await?;
     connection.call(ConfirmSelect::default()).await?;
     connection.call(BasicQos { prefetch_count: 10, ..Default::default() }).await?;
     connection.call(BasicConsume { queue: queue(), ..Default::default() }).await?;
     for number in (0_u32..).take_while(|_| !is_over.get()) {
-        let (sent, publish) = (reactor::now(), BasicPublish { routing_key: queue(), ..Default::default() });
+        let (sent, publish) =
+            (reactor::now(), BasicPublish { routing_key: destination.into(), ..Default::default() });
         connection.publish(publish, &Table::default(), None, &number.to_be_bytes()).await?;
         let (mut is_confirmed, mut delivery_tag) = (false, None);
         while !is_confirmed || delivery_tag.is_none() {
@@ -59,10 +73,16 @@ async fn exchange_messages(
                 _ => workload.fail(&format!("message {number} of the {kind} queue got {incoming:?}")),
             }
         }
-        workload.shared.notice_delay(&format!("a message of the {kind} queue"), sent);
+        // Expiry waits for a timer.
+        if destination != EXPIRED {
+            workload.shared.notice_delay(&format!("a message of the {kind} queue"), sent);
+        }
         workload.count("prompt deliveries", 1);
         pause(&random, 5_000).await;
         connection.send(BasicAck { delivery_tag: delivery_tag.unwrap(), multiple: false }).await?;
+    }
+    if destination == EXPIRED {
+        connection.call(QueueDelete { queue: EXPIRED.into(), ..Default::default() }).await?;
     }
     connection.call(QueueDelete { queue: queue(), ..Default::default() }).await.map(drop)
 }

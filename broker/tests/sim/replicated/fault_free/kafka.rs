@@ -170,13 +170,19 @@ impl Leader {
         let data = |index: &i32| {
             let mut history = self.workload.history.borrow_mut();
             let sent_at = &mut history.entry((*index, producer)).or_default().sent_at;
-            let mut batch = BatchBuilder::new(Codec::None);
+            // Large batches wait for space, and compressed ones yield while they are validated.
+            let (codec, bytes) = match random.below(200) {
+                0 => (Codec::None, 20_000),
+                1 | 2 => (Codec::Lz4, 200_000),
+                _ => (Codec::None, 40),
+            };
+            let mut batch = BatchBuilder::new(codec);
             if is_idempotent {
                 batch =
                     batch.producer(Producer { id: 1 << 40, epoch: 0, base_sequence: sent_at.len() as i32 });
             }
             let mut value = [producer as u32, sent_at.len() as u32].map(u32::to_be_bytes).concat();
-            value.resize(if random.one_in(200) { 20_000 } else { 40 }, 0);
+            value.resize(bytes, 0);
             batch.push(&NewRecord {
                 timestamp: reactor::wall_clock_ms(),
                 value: Some(&value),
