@@ -432,7 +432,8 @@ fn completely_full_disk_without_fallocate_loses_nothing_and_recovers() {
 
 #[test]
 fn new_node_on_a_small_disk_fails_check_and_start() {
-    let Some(disk) = LoopDisk::mount(16 << 20) else { return };
+    // XFS has no file system of this size.
+    let Some(disk) = LoopDisk::mount_with(FileSystem::Ext4, 8 << 20, &[]) else { return };
     for options in [&["--check"][..], &[]] {
         let output = run_to_exit(serve_command(&disk.path(), &[]).args(options));
         let error = String::from_utf8_lossy(&output.stderr);
