@@ -672,7 +672,7 @@ fn maybe_elect_self_unclean(manager: &ReplicaManager, leader: &LeaderState, view
     }
 }
 
-/// Hands over all leaderships at shutdown, and waits a bounded time for the new leaders.
+/// Hands over all leaderships at shutdown, and waits for the new leaders while the followers make progress.
 pub(crate) async fn hand_over_all(manager: &ReplicaManager) {
     let (started, mut handovers) = (reactor::now(), Vec::new());
     let (mut last, mut budget) = (Bound::Unbounded, YieldBudget::every(PARTITIONS_PER_YIELD));
@@ -683,8 +683,7 @@ pub(crate) async fn hand_over_all(manager: &ReplicaManager) {
         if let Some(leader) = manager.leader(log) {
             leader.status.unreplicated_acks.close();
             check_leader(manager, &leader);
-            let must_wait = leader.handover_since.get().is_some() || leader.awaits_unreplicated_acks();
-            handovers.extend(must_wait.then_some(leader));
+            handovers.extend(leader.delays_shutdown().then_some(leader));
         }
         budget.step().await;
     }
@@ -692,9 +691,8 @@ pub(crate) async fn hand_over_all(manager: &ReplicaManager) {
     let mut last_progress = reactor::now();
     for leader in handovers {
         let (log, mut has_waited) = (leader.partition.log.id(), false);
-        // Stopping would lose confirmed messages, while a supervisor's kill loses nothing more.
-        let waited = || manager.unreplicated.last_progress().map_or(started, |at| at.max(started)).elapsed();
-        while waited() < SHUTDOWN_REPLICATION_TIMEOUT {
+        // Stopping would lose acknowledged records, while a supervisor's kill loses nothing more.
+        while manager.drain_progressed_at.get().max(started).elapsed() < SHUTDOWN_REPLICATION_TIMEOUT {
             let is_done = !leader.is_current()
                 && !manager.leaderless.borrow().contains(&log)
                 && !leader.owes_final_end(manager);

@@ -447,6 +447,11 @@ impl LeaderState {
         self.partition.has_unreplicated_acks() && self.status.isr_health.get() != IsrHealth::BelowMinIsr
     }
 
+    /// Returns whether a stopping node waits for this leader. The records that it waits for do not grow meanwhile.
+    pub(crate) fn delays_shutdown(&self) -> bool {
+        self.handover_since.get().is_some() || self.awaits_unreplicated_acks()
+    }
+
     /// Returns the offset below which records may have been acknowledged with `acks=1`.
     pub(crate) fn acknowledged_end(&self) -> Offset {
         self.partition.log.flushed_offset().max(self.partition.early_acked_end())

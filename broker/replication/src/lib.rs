@@ -109,6 +109,8 @@ pub struct ReplicaManager {
     /// The last id assigned to a connection, replication session or RPC.
     last_id: Cell<u64>,
     is_stopping: Cell<bool>,
+    /// When a member of the ISR last synced records of a leader that waits to step down.
+    drain_progressed_at: Cell<Instant>,
     /// The replicas of compacted topics.
     compacted: RefCell<BTreeSet<LogId>>,
     /// The time until which replicas that a reassignment is adding are throttled.
@@ -228,6 +230,7 @@ impl ReplicaManager {
             outgoing: RefCell::default(),
             grown: Rc::default(),
             unreplicated: Rc::default(),
+            drain_progressed_at: Cell::new(reactor::now()),
             damaged: Rc::default(),
             verify_permit: Semaphore::new(1),
             watched: RefCell::default(),

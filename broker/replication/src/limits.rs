@@ -20,8 +20,8 @@ pub const METADATA_LEASE_DURATION: Duration = Duration::from_secs(3);
 /// A node that has had no controller for this long considers itself isolated from the nodes that it cannot
 /// reach.
 pub const ISOLATION_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long a node that is shutting down keeps replicating records that only it has. Containers are killed
-/// after ten seconds. The time restarts whenever records that were confirmed with `replication=async` are committed.
+/// How long a node that is shutting down waits for a follower to sync more of the records that only it has.
+/// Containers are killed after ten seconds.
 pub const SHUTDOWN_REPLICATION_TIMEOUT: Duration = Duration::from_secs(7);
 /// How often the replicas of compacted partitions report their compaction progress, if it has changed.
 pub const COMPACTION_REPORT_INTERVAL: Duration = Duration::from_secs(1);

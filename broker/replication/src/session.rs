@@ -589,11 +589,14 @@ fn start_replicating(leader: &LeaderState, follower: &FollowerProgress, start: i
 }
 
 fn record_synced(manager: &ReplicaManager, leader: &LeaderState, follower: &FollowerProgress, end: Offset) {
+    let is_member = leader.tracker.borrow().isr().contains(follower.log);
+    if manager.is_stopping.get() && is_member && follower.end.get() < Some(end) && leader.delays_shutdown() {
+        manager.drain_progressed_at.set(reactor::now());
+    }
     leader.record_synced(follower, end);
     if leader.status.has_follower_readers.get() {
         manager.schedule_followers(leader);
     }
-    let is_member = leader.tracker.borrow().isr().contains(follower.log);
     if leader.handover_since.get().is_some() || (!is_member && end >= leader.partition.log.high_watermark()) {
         manager.check_now(leader.partition.log.id());
     }

@@ -12,18 +12,12 @@ use crate::limits::{UNREPLICATED_AGE_MAX, UNREPLICATED_BYTES_MAX};
 #[derive(Default)]
 pub struct UnreplicatedBacklog {
     record_bytes: Cell<usize>,
-    last_progress: Cell<Option<Instant>>,
 }
 
 impl UnreplicatedBacklog {
     /// Returns an upper bound of the size of the backlog.
     pub fn bytes(&self) -> usize {
         self.record_bytes.get()
-    }
-
-    /// Returns when a partition with a backlog last committed records.
-    pub fn last_progress(&self) -> Option<Instant> {
-        self.last_progress.get()
     }
 }
 
@@ -62,7 +56,6 @@ impl UnreplicatedAcks {
             let mut pending =
                 self.groups.get().into_iter().flatten().filter(|group| group.end > high_watermark);
             self.set_groups([pending.next(), pending.next()]);
-            self.shard.last_progress.set(Some(reactor::now()));
         }
     }
 

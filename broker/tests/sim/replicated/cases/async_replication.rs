@@ -4,10 +4,14 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use broker_node::start::simulated::shards;
+use broker_replication::limits::{
+    SHUTDOWN_REPLICATION_TIMEOUT, STREAM_COLD_BYTES, STREAM_FRAME_BYTES, STREAM_WINDOW_BYTES,
+};
 use broker_shard::limits::UNREPLICATED_AGE_MAX;
 use futures_util::future::join;
 use reactor::sim::{Link, Simulation};
 use reactor::sleep;
+use storage::limits::UNCOMMITTED_BATCHES_MAX;
 use wire::amqp::Table;
 use wire::amqp::method::{BasicGet, Method, QueueDeclare, QueuePurge};
 use wire::kafka::elect_leaders::ElectLeadersRequest;
@@ -20,7 +24,7 @@ use super::super::test_cluster::until;
 use super::publishers::{Protocol, Publisher};
 use super::{
     ErrorCode, SECOND, SEED, TOPIC, TestCluster, client_for, create_named_topic, inspect, produce,
-    reassign_request,
+    reassign_request, record, send,
 };
 
 /// The asynchronous queue. [`TOPIC`] is the asynchronous topic.
@@ -282,6 +286,52 @@ fn leader_that_stops_loses_no_confirmed_message() {
             cluster.start(old).await;
             sleep(12 * SECOND).await;
         }
+    });
+}
+
+/// Slows the replication of `topic` to one batch per round trip, calls `publish` for a backlog that outlasts the
+/// shutdown timeout, and checks that stopping the leader loses none of it.
+async fn check_stop_drains_backlog(cluster: &TestCluster, topic: &str, mut publish: impl AsyncFnMut(i32)) {
+    const MESSAGES: i32 = 40;
+    let old = leader(topic);
+    // The first message may need the controller, for a producer ID.
+    publish(0).await;
+    until(|| committed(topic) == 1).await;
+    let knobs = [&STREAM_WINDOW_BYTES, &STREAM_FRAME_BYTES, &STREAM_COLD_BYTES];
+    cluster.apply(move |sim, _| knobs.into_iter().for_each(|knob| sim.set_knob(knob, 1))).await;
+    cluster.apply(|sim, _| sim.set_knob(&UNCOMMITTED_BATCHES_MAX, MESSAGES as u64)).await;
+    set_peer_links(cluster, old, Link::Slow(LATENCY)).await;
+    for sequence in 1..MESSAGES {
+        publish(sequence).await;
+    }
+    drop(publish);
+    assert!(committed(topic) < i64::from(MESSAGES / 4), "{} are committed", committed(topic));
+
+    let started = reactor::now();
+    cluster.stop(old).await;
+    let stop_time = started.elapsed();
+    set_peer_links(cluster, old, Link::Healthy).await;
+    sleep(5 * SECOND).await;
+    assert_eq!(committed(topic), i64::from(MESSAGES));
+    assert!(stop_time > SHUTDOWN_REPLICATION_TIMEOUT, "{stop_time:?}");
+}
+
+#[test]
+fn stopping_leader_stays_until_its_confirmed_messages_are_replicated() {
+    run(3, async |cluster| {
+        let mut publisher = Publisher::connect(Protocol::Amqp, leader(QUEUE), QUEUE).await;
+        check_stop_drains_backlog(cluster, QUEUE, async move |_| publisher.publish().await).await;
+    });
+}
+
+#[test]
+fn stopping_leader_stays_until_its_records_with_acks_1_are_replicated() {
+    run(3, async |cluster| {
+        let mut client = client_for(leader(TOPIC));
+        let publish = async move |sequence| {
+            assert_eq!(send(&mut client, &record(1, sequence, 1)).await, ErrorCode::None);
+        };
+        check_stop_drains_backlog(cluster, TOPIC, publish).await;
     });
 }
 
