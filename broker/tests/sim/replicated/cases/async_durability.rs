@@ -220,6 +220,9 @@ fn failed_sync_on_the_leader_loses_nothing() {
         produce_unsynced(cluster, -1, STALL).await;
         let fault = Fault { on: FaultOp::Sync, path: "/ring-".into(), errno: 5, after: 0, times: 1 };
         cluster.apply(move |sim, machines| sim.fail(machines[old], fault)).await;
+        until(|| inspect::leader_of(TOPIC, 0) != Some(old)).await;
+        // The election needs the other follower's report, and the old leader may be the controller.
+        set_links(cluster, old, behind, Link::Healthy).await;
         until(|| inspect::leader_of(TOPIC, 0).is_some_and(|new| new != old)).await;
         cluster.power_cut(old).await;
         assert_eq!(recover(cluster).await, ALL);

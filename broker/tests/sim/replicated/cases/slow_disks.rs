@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use broker_node::start::simulated::shards;
+use broker_node::start::simulated::{controller, shards};
 use futures_util::future::{join, join_all};
 use reactor::sim::Simulation;
 use reactor::sleep;
@@ -107,7 +107,9 @@ fn slow_disks_fail_no_request_and_later_failovers_are_fast_again() {
             sleep(5 * sync + 6 * SECOND).await;
             assert!(shards().iter().all(|shard| shard.disk_allowance.get().is_zero()));
             assert!(is_healthy() && inspect::leader_epoch(TOPIC) == epoch, "{}", inspect::describe());
-            hang_leader(&cluster, 7 * SECOND).await;
+            // A controller notices its own hung disk only while it writes the resignation.
+            let is_controller = controller().is_some_and(|node| node.0 as usize - 1 == leader());
+            hang_leader(&cluster, if is_controller { 10 * SECOND } else { 7 * SECOND }).await;
         });
     }
 }
