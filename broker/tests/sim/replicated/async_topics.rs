@@ -19,7 +19,7 @@ use super::clients::{self, TOPIC};
 use super::fault_injector::{FaultProfile, Faults};
 use super::faults::NodeOptions;
 use super::harness::{self, RunPlan, Workload};
-use super::inspect::leader_of;
+use super::inspect::{leader_of, replicas};
 use super::ledger::PartitionLedger;
 use super::operator::reassign_partitions;
 use super::test_cluster::{SECOND, spawn_all, until};
@@ -111,7 +111,17 @@ async fn run_clients(workload: &Workload<Plan>, faults: &mut Faults) {
     }
     workload.start_draining(faults).await;
     workload.within("all clients to be served", clients).await;
+    // A deposed leader reports its own high watermark as the end.
+    workload.within("all replicas to agree", until(have_replicas_agreed)).await;
     workload.within("all partitions to be read", clients::read_partitions(shared)).await;
+}
+
+/// Returns whether every replica has committed as much as any replica of its partition holds.
+fn have_replicas_agreed() -> bool {
+    let all = replicas(TOPIC);
+    all.iter().all(|one| {
+        all.iter().all(|other| one.id != other.id || one.high_watermark() == other.log.end_offset().0)
+    })
 }
 
 /// Slows the disks and cuts a follower off from the leader. Then ends one of the two nodes that hold the latest
