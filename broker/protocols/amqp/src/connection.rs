@@ -10,7 +10,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker_gateway::ByteStream;
+use broker_gateway::{ByteStream, await_release};
 use broker_messaging::{publish, temporary};
 use broker_metrics::CloseReason;
 use broker_server::net::connection::Connection;
@@ -111,7 +111,7 @@ async fn close(session: &Rc<Session>, channels: &Rc<Channels>, ending: &Ending) 
                 let (peer, error) = (session.info.peer.address(), failure.exception.to_string());
                 info!(%peer, error, "closing AMQP connection");
             }
-            let _ = reactor::timeout(limits::DRAIN_TIMEOUT, released).await;
+            await_release(&session.messaging, released).await;
             // The client may have closed the connection in the meantime.
             if !session.output.is_sealed() {
                 session.put_last(failure.to_connection_close());

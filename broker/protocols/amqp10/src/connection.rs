@@ -9,7 +9,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker_gateway::{ByteStream, Gateway, Input, InputError};
+use broker_gateway::{ByteStream, Gateway, Input, InputError, await_release};
 use broker_messaging::stats::containers::ContainerClaim;
 use broker_messaging::temporary;
 use broker_metrics::CloseReason;
@@ -103,7 +103,7 @@ async fn close(peer: &Rc<Peer>, sessions: Sessions, claim: Option<ContainerClaim
                 let (peer, error) = (peer.info.peer.address(), failure.to_string());
                 info!(%peer, error, "closing AMQP connection");
             }
-            let _ = reactor::timeout(limits::DRAIN_TIMEOUT, released).await;
+            await_release(&peer.messaging, released).await;
             Some(failure.error.clone())
         }
     };

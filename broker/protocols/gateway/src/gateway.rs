@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::rc::{Rc, Weak};
 
 use broker_config::ids::ShardId;
@@ -13,6 +14,7 @@ use broker_server::context::Context;
 use broker_server::net::admission::AcceptRateLimiter;
 use broker_server::net::listener;
 use broker_server::net::protocol::Protocol;
+use futures_util::future::select;
 use reactor::{Priority, TcpListener, YieldBudget};
 use wire::amqp::{Exception, ReplyCode};
 
@@ -162,4 +164,13 @@ impl Gateway {
             yield_budget.step().await;
         }
     }
+}
+
+/// Waits for `released`, the cleanup of a connection that the broker closes, before its client is told.
+///
+/// The wait ends after [`limits::DRAIN_TIMEOUT`], or once the node is isolated. It can then commit nothing, and an
+/// exclusive or single active consumer must learn of the close before another node starts its successor.
+pub async fn await_release(messaging: &Messaging, released: impl Future<Output = ()>) {
+    let (released, isolated) = (pin!(released), pin!(temporary::disconnected(messaging)));
+    let _ = reactor::timeout(limits::DRAIN_TIMEOUT, select(released, isolated)).await;
 }

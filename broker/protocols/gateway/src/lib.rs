@@ -19,7 +19,7 @@ mod stream;
 mod transaction;
 mod websocket;
 
-pub use gateway::{ForcedClose, Gateway, OpenConnection};
+pub use gateway::{ForcedClose, Gateway, OpenConnection, await_release};
 pub use greeting::{plain_credentials, server_properties};
 pub use input::{Input, InputError};
 pub use output::Output;

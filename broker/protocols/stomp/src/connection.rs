@@ -8,7 +8,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker_gateway::{ByteStream, Gateway, Input, InputError};
+use broker_gateway::{ByteStream, Gateway, Input, InputError, await_release};
 use broker_messaging::publish;
 use broker_metrics::CloseReason;
 use broker_server::net::connection::Connection;
@@ -93,7 +93,7 @@ async fn close(session: Session, outlet: &Outlet, ending: Result<Option<Str>>) {
         released.await;
         outlet.put_receipt(receipt);
     } else {
-        let _ = reactor::timeout(limits::DRAIN_TIMEOUT, released).await;
+        await_release(&outlet.messaging, released).await;
     }
     let Some(failure) = outlet.failure().or(ending.err()) else { return };
     let shard = &outlet.messaging.context.shard;

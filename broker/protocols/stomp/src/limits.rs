@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 pub(crate) use broker_gateway::limits::{
-    BLOCKED_POLL_INTERVAL, CLOSE_TIMEOUT, CONTENT_OVERHEAD_BYTES, DRAIN_TIMEOUT, STEPS_PER_YIELD,
+    BLOCKED_POLL_INTERVAL, CLOSE_TIMEOUT, CONTENT_OVERHEAD_BYTES, STEPS_PER_YIELD,
 };
 pub(crate) use broker_messaging::limits::BODY_BYTES_MAX;
 
