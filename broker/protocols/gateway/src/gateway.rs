@@ -166,7 +166,7 @@ impl Gateway {
     }
 }
 
-/// Waits for `released`, the cleanup of a connection that the broker closes, before its client is told.
+/// Waits for `released`, the cleanup of a connection that the broker closes, before the close frame is sent.
 ///
 /// The wait ends after [`limits::DRAIN_TIMEOUT`], or once the node is isolated. It can then commit nothing, and an
 /// exclusive or single active consumer must learn of the close before another node starts its successor.
