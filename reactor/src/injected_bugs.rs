@@ -443,6 +443,8 @@ pub enum InjectedBug {
     MoveInterruptsForwarding,
     /// A partition is handed over to another shard without waiting for the batches that are on their way to it.
     MoveSkipsBarrier,
+    /// The other shards keep sending batches to a partition that is being handed over.
+    MoveSkipsGate,
     /// The target of a move opens an empty log for a replica that has not arrived.
     MoveOpensOnTarget,
     /// An append that was complete before its partition moved fails if it is awaited afterwards.

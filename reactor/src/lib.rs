@@ -81,7 +81,6 @@ pub mod sync;
 mod syncfs;
 mod sys;
 mod task;
-mod thread_times;
 mod time;
 mod timer;
 mod wake;
@@ -101,12 +100,11 @@ pub use knob::Knob;
 pub use net::{DetachedStream, ListenOptions, RecvBuf, Shutdown, TcpListener, TcpStream};
 pub use pool_buffer::{BufferPool, PoolBuffer, ReceiveBuffer};
 pub use scheduler::SchedulingGroup;
-pub use stats::{LongPolls, Stats, stats, take_longest_poll};
+pub use stats::{LongPolls, Stats, ThreadTimes, stats, take_longest_poll, thread_times};
 pub use task::{
     Priority, PriorityBoost, SchedulingContext, Task, boost_priority, scheduling_context, scheduling_group,
     set_scheduling_group, spawn, spawn_in_group, spawn_with_context,
 };
-pub use thread_times::{ThreadTimes, thread_times};
 pub use time::{Elapsed, Instant, Sleep, now, sleep, sleep_until, timeout, wall_clock_ms};
 
 /// Returns `true` if the time budget of the current loop iteration is used up. A long loop should then await

@@ -35,6 +35,7 @@ use crate::limits::{
     CHECKPOINT_FAILURES_MAX, CHECKPOINT_FRAME_BYTES, LOGS_PER_STEP, UNLINK_TIME_UNDER_LOAD_MAX,
     UNLINKS_PER_CHECKPOINT_MAX,
 };
+use crate::log_state::tail::SALVAGED_SEQUENCE;
 use crate::log_state::{DirtyListState, Health, LogCell, LogCore, Salvage, TruncationState};
 use crate::producer_state::SnapshotParts;
 use crate::segments::aborted_file;
@@ -43,7 +44,6 @@ use crate::shard_state::cold_segments::segment_path;
 use crate::shard_state::space::{Reserve, with_reserves};
 use crate::types::{LogId, SegmentId};
 use crate::writeback::drain::{CarryBudget, drain_log, drain_with_shared_sync, should_share_sync};
-use crate::writeback::salvage::SALVAGED_SEQUENCE;
 use crate::writeback::scheduling::{CheckpointGoal, dirty_logs, for_each, needs_writeback};
 use crate::writeback::shared_sync::retry_after_old_error;
 

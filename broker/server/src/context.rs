@@ -74,7 +74,7 @@ pub struct Context {
     /// The uploads of this shard's tiered partitions.
     pub tiering: crate::tiering::Tiering,
     /// The moves of replicas between the node's shards.
-    pub moves: crate::moves::Moves,
+    pub moves: crate::move_state::Moves,
     /// The state of the messaging layer, the MQTT sessions and the RocketMQ front end, and the calls that they serve.
     pub services: Services,
     /// The handlers of the administrative operations for which Kafka has no API.

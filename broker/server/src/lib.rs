@@ -17,6 +17,7 @@ pub mod forwards;
 pub mod join;
 pub mod limits;
 pub mod monitor;
+mod move_state;
 pub mod moves;
 pub mod namespaces;
 pub mod net;

@@ -16,6 +16,9 @@ use super::copies::CopyTracker;
 use crate::limits::CHUNKS_DROPPED_PER_STEP;
 use crate::types::{Offset, SegmentId};
 
+/// The commit sequence assigned to bytes from a salvage or handover file. It is older than any real commit.
+pub(crate) const SALVAGED_SEQUENCE: u64 = 0;
+
 /// A byte position in a log: a segment and a position within it. Positions sort in log order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct LogPosition {

@@ -25,14 +25,13 @@ use crate::data_dir::age_clock::ClockReading;
 use crate::error::StorageError;
 use crate::log_state::index_budget::IndexBudget;
 use crate::log_state::segment::Segment;
-use crate::log_state::tail::{Chunk, Edges, LogPosition};
+use crate::log_state::tail::{Chunk, Edges, LogPosition, SALVAGED_SEQUENCE};
 use crate::log_state::transactions::TransactionRole;
 use crate::log_state::{IncomingBatch, LogCore, Salvage};
 use crate::options::{Catalog, LogConfig};
 use crate::producer_state::{ProducerBatch, ProducerBudget};
 use crate::types::{LeaderEpoch, LogId, Lsn, Offset, SegmentId, Timestamp};
 use crate::writeback::salvage::Piece;
-use crate::writeback::salvage::SALVAGED_SEQUENCE;
 pub(crate) use handed_over::restore_released;
 pub(super) use unwritten::{SegmentRun, UnwrittenData};
 

@@ -13,9 +13,9 @@ use reactor::sync::{Notify, Semaphore};
 
 use super::StoreInner;
 use crate::handover_file::BlankFile;
+use crate::log_state::tail::SALVAGED_SEQUENCE;
 use crate::log_state::{Health, LogCell, Salvage};
 use crate::types::LogId;
-use crate::writeback::salvage::SALVAGED_SEQUENCE;
 
 /// The handover state of one store.
 pub(crate) struct Handovers {

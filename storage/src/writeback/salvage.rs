@@ -33,9 +33,6 @@ use crate::options::StoreOptions;
 use crate::shard_state::StoreInner;
 use crate::types::{LogId, SegmentId};
 
-/// The commit sequence assigned to bytes from a salvage or handover file. It is older than any real commit.
-pub(crate) const SALVAGED_SEQUENCE: u64 = 0;
-
 const MAGIC: u64 = u64::from_le_bytes(*b"CLsalvag");
 const VERSION: u32 = 2;
 const CRC_POSITION: usize = 12;

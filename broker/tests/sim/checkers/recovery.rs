@@ -27,8 +27,9 @@ const BYTES_BASE: u64 = 16 << 20;
 pub(crate) fn check_bounded(stats: StartupStats) -> Verdict {
     let mib = (stats.commit_log_bytes >> 20) as u32 + 1;
     let time_max = (TIME_BASE + TIME_PER_MIB * mib) * stats.disk_slowdown;
-    // Each commit log is read twice: once to find its last commit, and once to replay it.
-    let bytes_max = BYTES_BASE + 4 * stats.commit_log_bytes + stats.handover_bytes;
+    // Each commit log is read twice: once to find its last commit, and once to replay it. Handover files are
+    // read to make them durable, to check the directory, to recover, and to claim their logs.
+    let bytes_max = BYTES_BASE + 4 * stats.commit_log_bytes + 4 * stats.handover_bytes;
     if stats.duration > time_max || stats.read_bytes > bytes_max {
         return Err(format!("{stats:?} exceeds the limit of {time_max:?} or {bytes_max} bytes"));
     }

@@ -30,7 +30,7 @@ pub(crate) const SCENARIOS: [(Scenario, &[InjectedBug]); 6] = [
     (
         kafka::run,
         &[
-            InjectedBug::MoveSkipsBarrier,
+            InjectedBug::MoveSkipsGate,
             InjectedBug::MoveOpensOnTarget,
             InjectedBug::MoveFailsLateWaiter,
             InjectedBug::MovedFollowerKeepsStream,

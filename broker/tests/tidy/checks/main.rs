@@ -165,7 +165,7 @@ const STORAGE_LAYERS: [&[&str]; 13] = [
     ],
     &["data_dir", "producer_state"],
     &["log_state"],
-    &["commit_log", "checkpoint"],
+    &["commit_log", "checkpoint", "handover_file"],
     &["shard_state"],
     &["segments", "cache_files"],
     &["read", "writeback"],
@@ -174,7 +174,7 @@ const STORAGE_LAYERS: [&[&str]; 13] = [
     &["append", "truncate", "log_start", "retention", "log", "skip_corrupt"],
     &["compaction", "verify", "scrub", "flagged", "forwarding_space", "tiered", "memory_logs"],
     &["store"],
-    &["resharding", "disks", "hold", "dir_check"],
+    &["handover", "resharding", "disks", "hold", "dir_check"],
 ];
 
 fn check_layers(crate_name: &str, layers: &[&[&str]], all: &[(String, String)]) {

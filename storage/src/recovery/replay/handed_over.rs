@@ -9,11 +9,10 @@ use crate::checkpoint::log_record::LogRecord;
 use crate::handover_file::Handover;
 use crate::log_state::LogCore;
 use crate::log_state::index_budget::IndexBudget;
-use crate::log_state::tail::LogPosition;
+use crate::log_state::tail::{LogPosition, SALVAGED_SEQUENCE};
 use crate::options::LogConfig;
 use crate::producer_state::ProducerBudget;
 use crate::types::{LogId, Lsn, SegmentId};
-use crate::writeback::salvage::SALVAGED_SEQUENCE;
 
 impl Replay<'_> {
     /// Restores a log from a full checkpoint record, with its producers.

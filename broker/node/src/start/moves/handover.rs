@@ -220,13 +220,15 @@ async fn close_gates(context: Rc<Context>, logs: Vec<LogId>, source: ShardId, de
     if context.moves.is_stopping.get() || reactor::now() >= deadline {
         return false;
     }
-    if is_injected(InjectedBug::MoveSkipsBarrier) && context.shard.index != source {
+    if is_injected(InjectedBug::MoveSkipsGate) && context.shard.index != source {
         return true;
     }
     for log in logs {
         context.shard.close_gate(log, source);
     }
-    moves::wait_for_batches_in_flight(&context, source).await;
+    if !is_injected(InjectedBug::MoveSkipsBarrier) {
+        moves::wait_for_batches_in_flight(&context, source).await;
+    }
     true
 }
 

@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::panic::catch_unwind;
 use std::time::Duration;
 
+use broker_config::ids::ShardId;
 use broker_coordinator::limits::ISR_CHECK_INTERVAL;
 use broker_node::start::simulated::{self, shards};
 use broker_replication::limits::FENCED_FOLLOWER_TIMEOUT;
@@ -13,15 +14,18 @@ use reactor::sim::{Link, Simulation};
 use reactor::{coverage, sleep};
 use storage::limits::UNCOMMITTED_BATCHES_MAX;
 use storage::types::LeaderEpoch;
+use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
+use wire::kafka::compression::Codec;
+use wire::kafka::produce::ProduceRequest;
 
 use super::super::faults::NodeOptions;
 use super::super::test_cluster::until;
 use super::lost_data::{ALL, OLD, high_watermarks, partition, produce_all};
 use super::{
     ErrorCode, SECOND, SEED, TOPIC, TestCluster, address, client_for, create_named_topic, inspect, leader,
-    produce, reassign_request, record,
+    produce, produce_request, reassign_request, record,
 };
-use crate::mover::move_to_next_shard;
+use crate::mover::{move_to_next_shard, shard_of, try_move};
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 /// The steps of a move at which a fault can strike, by their coverage marks.
@@ -156,6 +160,72 @@ fn followers_move_without_errors_or_backoff() {
 #[test]
 fn leader_and_followers_move_together_without_errors_or_backoff() {
     assert_moves_are_invisible(|| [vec![leader()], followers()].concat());
+}
+
+/// The batches queue on the partition's shard, behind one that waits for a slow disk.
+#[test]
+fn batches_in_flight_are_staged_before_the_handover() {
+    let has_errors = |injected| {
+        run(injected, 1, &[], async |cluster| {
+            let (node, mut client, mut errors) = (leader(), client_for(leader()), 0);
+            let mut batch = BatchBuilder::new(Codec::None);
+            let (timestamp, value) = (reactor::wall_clock_ms(), vec![0; 900_000]);
+            batch.push(&NewRecord { timestamp, value: Some(&value), ..NewRecord::default() });
+            let request = produce_request(TOPIC, 0, batch, -1);
+            cluster.apply(move |sim, machines| sim.delay_syncs(machines[node], 10 * MILLISECOND)).await;
+            let is_done = Cell::new(false);
+            let load = async {
+                while !is_done.get() {
+                    let mut in_flight = Vec::new();
+                    for _ in 0..16 {
+                        in_flight.push(client.send(12, &request).await.unwrap());
+                    }
+                    for id in in_flight {
+                        let response = client.receive::<ProduceRequest>(12, id).await.unwrap();
+                        errors += usize::from(response.responses[0].partition_responses[0].error_code != 0);
+                    }
+                }
+            };
+            let operator = async {
+                for _ in 0..6 {
+                    move_replicas(&[node]).await;
+                }
+                is_done.set(true);
+            };
+            Box::pin(join(load, operator)).await;
+            errors > 0
+        })
+    };
+    assert_eq!([None, Some(InjectedBug::MoveSkipsBarrier)].map(has_errors), [false, true]);
+}
+
+/// The follower stops for longer than a move waits, but stays in the ISR.
+#[test]
+fn move_that_cannot_commit_its_records_is_abandoned_without_errors() {
+    run(None, 3, &[], async |cluster| {
+        let controller = simulated::controller().unwrap().0;
+        let is_controller = |node| {
+            inspect::node_at(&inspect::newest_image().unwrap(), address(node)).unwrap().0 == controller
+        };
+        let (node, follower) =
+            (leader(), followers().into_iter().find(|node| !is_controller(*node)).unwrap());
+        let (before, source) = (versions(), shard_of(address(node), TOPIC, 0).unwrap());
+        let work = async {
+            cluster.apply(move |sim, machines| sim.pause(machines[follower])).await;
+            let moving = try_move(address(node), TOPIC, 0, ShardId(1 - source.0));
+            let resuming = async {
+                sleep(1_800 * MILLISECOND).await;
+                cluster.apply(move |sim, machines| sim.resume(machines[follower])).await;
+            };
+            let reason = Box::pin(join(moving, resuming)).await.0.unwrap_err();
+            assert!(reason.contains("not committed in time"), "{reason}");
+            sleep(SECOND).await;
+        };
+        let (end, _) = produce_during(0, work).await;
+        sleep(SECOND).await;
+        assert_eq!(shard_of(address(node), TOPIC, 0), Some(source));
+        assert_eq!((versions(), high_watermarks()), (before, vec![end; 3]));
+    });
 }
 
 #[test]
