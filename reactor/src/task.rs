@@ -30,6 +30,7 @@ pub enum Priority {
 
 pub(crate) type Body = Pin<Box<dyn Future<Output = ()>>>;
 
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 struct Slot {
     generation: u32,
     queued: bool,
@@ -375,7 +376,6 @@ pub struct Task<T> {
 impl<T> Task<T> {
     /// Marks a task that was just spawned as serving a connection, so that its time is reported separately in
     /// [`ThreadTimes`](crate::ThreadTimes). The tasks that it spawns do not inherit the mark.
-    #[must_use]
     pub fn for_connection(self) -> Self {
         executor::with(|reactor| {
             reactor.tasks().borrow_mut().slots[self.id.slot as usize].is_for_connection = true;

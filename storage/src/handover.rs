@@ -353,7 +353,9 @@ async fn sync_changed_dirs(inner: &StoreInner, cells: &[Rc<LogCell>]) -> Result<
     let (log_dirs, topics) =
         join(log_dirs.collect::<Vec<_>>(), sync_dir(inner, &inner.options.topics_dir())).await;
     log_dirs.into_iter().fold(topics, Result::and)?;
-    changed.iter().for_each(|cell| cell.moves.has_changed_dir.set(false));
+    for cell in changed {
+        cell.moves.has_changed_dir.set(false);
+    }
     Ok(())
 }
 

@@ -150,7 +150,9 @@ pub(crate) async fn recover(
     let shard_dir = options.shard_dir();
     let (mut snapshot, checkpoint_bytes) = load_with_bytes(&shard_dir).await?.unzip();
     let handovers = FoundHandovers::load(&options.data_dir).await?;
-    snapshot.iter_mut().for_each(|snapshot| handovers.apply_to(snapshot));
+    if let Some(snapshot) = &mut snapshot {
+        handovers.apply_to(snapshot);
+    }
     let released = snapshot.as_ref().map(|snapshot| snapshot.released.clone()).unwrap_or_default();
     let summary = snapshot.as_ref().map(|snapshot| snapshot.summary);
     let mut scan = scan_and_check(&options, catalog, snapshot.as_ref()).await?;

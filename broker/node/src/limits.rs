@@ -99,20 +99,6 @@ const _: () = assert!(MOVE_DRAIN_TIMEOUT.as_nanos() < broker_shard::limits::MOVE
 /// The first and the longest pause before a move is tried again, if its slot could not be restored after a failure.
 pub const MOVE_RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
 
-#[cfg(test)]
-mod tests {
-
-    use broker_server::limits::{CONNECTION_BYTES, CONNECTION_SHARD_BYTES};
-
-    #[test]
-    fn documented_memory_of_connections_matches_the_limits() {
-        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/memory.md");
-        let page = std::fs::read_to_string(page).unwrap();
-        let (per_connection, shard) = (CONNECTION_BYTES / 1000, CONNECTION_SHARD_BYTES / 1000);
-        let connections = format!("{per_connection} KB each, plus {shard} KB per shard");
-        assert!(page.contains(&connections), "docs/reference/memory.md lacks {connections:?}");
-    }
-}
 /// How often the load of every shard is sampled for automatic moves.
 pub const LOAD_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long one sample may take before it is discarded.
@@ -139,3 +125,17 @@ pub const PROFILED_PARTITIONS_MAX: usize = 1_024;
 pub const RECORD_WORK_BYTES: u64 = 256;
 /// The bytes per sample below which the partitions of a shard cannot be the cause of its CPU or commit load.
 pub const ACTIVE_WORK_BYTES_MIN: u64 = 32 << 10;
+
+#[cfg(test)]
+mod tests {
+    use broker_server::limits::{CONNECTION_BYTES, CONNECTION_SHARD_BYTES};
+
+    #[test]
+    fn documented_memory_of_connections_matches_the_limits() {
+        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/memory.md");
+        let page = std::fs::read_to_string(page).unwrap();
+        let (per_connection, shard) = (CONNECTION_BYTES / 1000, CONNECTION_SHARD_BYTES / 1000);
+        let connections = format!("{per_connection} KB each, plus {shard} KB per shard");
+        assert!(page.contains(&connections), "docs/reference/memory.md lacks {connections:?}");
+    }
+}

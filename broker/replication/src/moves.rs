@@ -79,6 +79,7 @@ struct ReleasedLeader {
 
 /// The fields of a [`LeaderStatus`] that do not follow from the tracker. The drain has completed all leadership checks,
 /// and has committed the records that were acknowledged early.
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 struct ReleasedStatus {
     append_mode: AppendMode,
     is_isolated: bool,
@@ -91,6 +92,7 @@ struct ReleasedStatus {
 }
 
 /// The fields of a [`FollowerProgress`] that outlive a session.
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 struct ReleasedFollower {
     log: LogId,
     end: Option<Offset>,

@@ -92,7 +92,7 @@ impl Context {
             let stamp = self.shard.move_stamp();
             match call(shard).await {
                 Ok(Err(ErrorCode::NotLeaderOrFollower)) => {
-                    owner = self.shard.owner_after_move(id, stamp).await
+                    owner = self.shard.owner_after_move(id, stamp).await;
                 }
                 Ok(result) => return result,
                 Err(ShardGone) => break,

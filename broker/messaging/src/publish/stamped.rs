@@ -53,7 +53,9 @@ impl StampedAppends {
     /// Adds the fences of the shard from which a queue has arrived.
     pub(crate) fn add_fences(&self, changes: &[FenceChange]) {
         let mut fences = self.fences.borrow_mut();
-        changes.iter().for_each(|change| fences.apply(change));
+        for change in changes {
+            fences.apply(change);
+        }
     }
 }
 

@@ -55,7 +55,7 @@ pub(super) async fn describe(graph: &Graph<'_>, request: DescribeRecord) -> Repl
     // A queue has no state until its host has opened it, which a report does.
     gather::queues(messaging, &queues).await;
     let mut states = States::new();
-    if let Some(leader) = caller.context.shard.leader_address(&image, partition) {
+    if let Some(leader) = caller.context.shard.leader_address(image, partition) {
         states =
             operations::call(&caller.context, leader, &DescribeOnLeader(request)).await.unwrap_or_default();
     }
