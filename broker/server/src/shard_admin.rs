@@ -14,7 +14,6 @@ use broker_controller::command::CommandError;
 use broker_controller::commands::move_replicas::SlotError;
 use broker_metadata::access::audit;
 use broker_metadata::image::Topic;
-use broker_metadata::records::acl::Resource;
 use broker_metadata::view::{Access, Operation, TopicRef, View};
 use broker_operations::shards::{
     Arrange, Arranged, Describe, Layout, ListMoves, Move, MoveReplica, Moves, ShardReplicas, TopicShards,
@@ -73,8 +72,13 @@ async fn describe(caller: Caller, request: Describe) -> Reply<TopicShards> {
 
 async fn move_replica(caller: Caller, request: MoveReplica) -> Reply<Move> {
     let node = replica_node(&*find_topic(&caller, &request.topic)?, &request)?;
-    audit::done(&caller.session, "ordered a move", Resource::Topic.into(), &request.topic);
-    call_node(&caller.context, node, &MoveReplica { node: Some(node.0), ..request }).await
+    let moved = call_node(&caller.context, node, &MoveReplica { node: Some(node.0), ..request }).await?;
+    let Move { topic, partition, target, .. } = &moved;
+    audit::log_change(
+        &caller.session,
+        &format!("moved {topic}-{partition} to shard {target} on node {node}"),
+    );
+    Ok(moved)
 }
 
 async fn move_on_node(caller: Caller, request: MoveReplica) -> Reply<Move> {
@@ -85,9 +89,9 @@ async fn move_on_node(caller: Caller, request: MoveReplica) -> Reply<Move> {
     }
     let moves = vec![(PartitionId { topic: topic.id, index: request.partition }, ShardId(request.shard))];
     let result = move_partitions(&caller.context, moves, REASON).await.pop();
-    let moved = result.unwrap_or(Err(MoveError::Stopping)).map_err(|error| {
-        CommandError::new(error_code(&error), format!("The replica on node {node} did not move: {error}."))
-    })?;
+    let moved = result
+        .unwrap_or(Err(MoveError::Stopping))
+        .map_err(|error| CommandError::new(error_code(&error), format!("On node {node}, {error}.")))?;
     Ok(Move {
         timestamp: reactor::wall_clock_ms(),
         topic: request.topic,
@@ -119,8 +123,6 @@ async fn arrange(caller: Caller, request: Arrange) -> Reply<Arranged> {
         let cause = if topic.internal { SlotError::InternalTopic } else { SlotError::MemoryTopic };
         return Err(invalid(format!("Topic {} stays spread: {cause}.", request.topic)));
     }
-    let description = if request.layout == Layout::Packed { "ordered packing" } else { "ordered spreading" };
-    audit::done(&caller.session, description, Resource::Topic.into(), &request.topic);
     let mut total = Arranged::default();
     for reply in join_all(nodes.into_iter().map(|node| call_node(context, node, &request))).await {
         let of_node =
@@ -128,6 +130,11 @@ async fn arrange(caller: Caller, request: Arrange) -> Reply<Arranged> {
         total.moved += of_node.moved;
         total.remaining += of_node.remaining;
         total.failures.extend(of_node.failures);
+    }
+    if total.moved > 0 {
+        let verb = if request.layout == Layout::Packed { "pack" } else { "spread" };
+        let change = format!("moved {} replicas to {verb} topic {}", total.moved, request.topic);
+        audit::log_change(&caller.session, &change);
     }
     Ok(total)
 }
@@ -205,7 +212,12 @@ async fn list_on_node(Caller { context, .. }: Caller, _: ListOnNode) -> Reply<Ve
 /// Looks up a topic that the caller may describe, and that has partitions of its own.
 fn find_topic(caller: &Caller, name: &str) -> Reply<Arc<Topic>> {
     let find = |view: View<'_>| view.find(TopicRef::Name(name), Operation::Describe).cloned();
-    let topic = caller.context.shard.with_view(&caller.session, find)?;
+    let topic = caller.context.shard.with_view(&caller.session, find).map_err(|error| match error.code {
+        ErrorCode::UnknownTopicOrPartition => {
+            CommandError::new(error.code, format!("Topic {name} does not exist."))
+        }
+        _ => error.into(),
+    })?;
     match &topic.config.view_source {
         Some(source) => Err(invalid(format!("{name} is a view, which uses the shards of topic {source}."))),
         None => Ok(topic),

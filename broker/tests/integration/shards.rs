@@ -126,7 +126,7 @@ fn invalid_orders_are_explained() {
         ("pack quotes", "memory topics cannot move"),
         ("spread orders --node 2", "Node 2 has no replica"),
         ("spread paid", "uses the shards of topic orders"),
-        ("shards missing", "missing"),
+        ("shards missing", "missing does not exist"),
     ] {
         rejects(&cli, &format!("topic {line}"), reason);
     }
@@ -177,7 +177,9 @@ fn orders_need_the_cluster_permission_and_are_audited() {
     assert_eq!([moves(&alice, "").len(), moves(&admin, "").len()], [1, 2]);
     let log = cluster.logs();
     assert!(
-        log.lines().any(|line| ["ordered a move", "alice", "orders"].iter().all(|word| line.contains(word)))
+        log.lines().any(|line| ["alice", "moved orders-0 to shard 1 on node 1"]
+            .iter()
+            .all(|word| line.contains(word)))
     );
 }
 

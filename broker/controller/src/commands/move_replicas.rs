@@ -55,7 +55,7 @@ pub enum SlotError {
     #[error("the partitions of memory topics cannot move")]
     MemoryTopic,
     /// Each shard of the node is a broker, so clients would see the move as a change of leader.
-    #[error("partitions cannot move on a node with listen=direct; reassign the partition instead")]
+    #[error("partitions cannot move on a node with listen=direct, where each shard is a broker")]
     DirectListeners,
     /// The target is not a shard of the node.
     #[error("shard {shard} does not exist; the node has shards 0 to {}", .shards.saturating_sub(1))]

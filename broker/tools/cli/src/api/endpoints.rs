@@ -238,7 +238,7 @@ const SHARDS: &[Endpoint] = &[
         id: "packTopic",
         route: "PUT /v1/topics/{topic}/shards/packed",
         command: "topic pack",
-        summary: "Move the replicas of a topic onto one shard per disk",
+        summary: "Move the replicas of a topic onto as few shards as a new topic uses",
         response: "Message",
         parameters: &[TOPIC, ONLY_NODE],
     },

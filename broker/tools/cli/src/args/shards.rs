@@ -25,7 +25,7 @@ pub enum ShardCommand {
         #[arg(long, value_name = "ID")]
         node: Option<i32>,
     },
-    /// Move a topic's partitions onto one shard per disk, which makes a light load cheaper
+    /// Move a topic's partitions onto as few shards as a new topic uses, which makes a light load cheaper
     Pack(ArrangeArgs),
     /// Move a topic's partitions evenly onto all shards, ahead of a heavy load
     Spread(ArrangeArgs),

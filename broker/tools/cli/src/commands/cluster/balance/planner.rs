@@ -28,6 +28,9 @@ const TOPIC_LEADERS: usize = 5;
 
 /// Added to the load of every node, so that a difference between two small loads has little weight.
 const BASE_LOAD: Measures = [16.0 * 1024.0 * 1024.0, 256.0 * 1024.0, 8.0, 8.0, 8.0, 8.0];
+/// The numbers of leaders weigh less than the other measures. Otherwise, a small cluster could not begin an exchange of
+/// a busy leader for an idle one, whose first step makes those numbers uneven.
+const LEADERS_WEIGHT: f64 = 0.25;
 /// One node must store about 10% more than another, or have 50% more traffic, for planning to start.
 const START_MARGINS: Margins = Margins { loads: [0.05, 0.2, 0.0, 0.0, 0.0, 0.0], step_cost: 0.5 };
 /// Planning stops at differences of about 5% in stored bytes and 20% in traffic.
@@ -230,9 +233,11 @@ impl<'a> Search<'a> {
             add(&mut loads[replicas[0]], &usage.leadership_load(count), 1.0);
             add(&mut missing, &usage.replica_load(), (count - replicas.len()) as f64);
         }
-        let means = std::array::from_fn(|measure| {
+        let means: Measures = std::array::from_fn(|measure| {
             (missing[measure] + loads.iter().map(|load| load[measure]).sum::<f64>()) / nodes.len() as f64
         });
+        let mut weights = means.map(|mean| 1.0 / (mean * mean));
+        weights[LEADERS] *= LEADERS_WEIGHT;
         let mut end = 0;
         let topics = partitions.chunk_by(|one, next| one.topic == next.topic).map(|topic| {
             end += topic.len();
@@ -246,7 +251,7 @@ impl<'a> Search<'a> {
             copy_bytes: vec![0; nodes.len()],
             loads,
             means,
-            weights: means.map(|mean| 1.0 / (mean * mean)),
+            weights,
         }
     }
 
@@ -332,7 +337,7 @@ impl<'a> Search<'a> {
         // A topic weighs in proportion to its share of the partitions.
         for (measure, overall) in [(TOPIC_REPLICAS, REPLICAS), (TOPIC_LEADERS, LEADERS)] {
             let mean = self.loads.iter().map(|load| load[measure]).sum::<f64>() / self.loads.len() as f64;
-            self.weights[measure] = 1.0 / (mean * self.means[overall]);
+            self.weights[measure] = self.weights[overall] * self.means[overall] / mean;
         }
         indexes
     }
@@ -341,7 +346,7 @@ impl<'a> Search<'a> {
     fn best_step(&self, index: usize, kind: StepKind, margins: &Margins) -> Option<Step> {
         let (replicas, usage) = (&self.replicas[index], self.partitions[index].usage);
         let leadership = usage.leadership_load(replicas.len());
-        let cost = margins.step_cost * self.weights[REPLICAS];
+        let cost = margins.step_cost * self.weights[if kind == StepKind::Lead { LEADERS } else { REPLICAS }];
         let mut best: Option<Step> = None;
         if kind == StepKind::Lead {
             let gains = self.gains(&leadership, replicas[0], margins);

@@ -121,6 +121,15 @@ fn for_each_seed(check: impl Fn(&mut Rng)) {
 }
 
 #[test]
+fn small_cluster_exchanges_a_busy_leader_for_an_idle_one() {
+    let usage = |index| Usage { in_byte_rate: on_first_node(index, 340 << 10), ..Usage::default() };
+    let cluster = Cluster::new(&[0; 3]).with_topic(6, 3, 3, usage);
+    let plan = cluster.plan();
+    assert_eq!(cluster.loads(&plan, |load| load.traffic_byte_rate >> 10), [1360, 1360, 680]);
+    assert_eq!(cluster.loads(&plan, |load| load.leaders), [2; 3]);
+}
+
+#[test]
 fn empty_partitions_are_spread_by_count_with_the_fewest_copies() {
     let planned = |racks: &[usize], replicas, min_replicas| {
         let empty = |_| Usage::default();
