@@ -50,7 +50,7 @@ pub(crate) fn startup_record(config: &BrokerConfig, image: &MetadataImage) -> Op
 }
 
 /// Returns every image that may be the current one of a stopped node, oldest first. A cluster node has several if it
-/// does not know whether its last entries are committed. The image of a standalone node has the slots that it will have
+/// does not know whether its last entries are committed. The first image has the slots that the node will have
 /// after starting with the configured disks. The caller must hold the lock on the data directory.
 ///
 /// # Errors
@@ -82,5 +82,21 @@ pub fn stored_images(config: &BrokerConfig) -> Result<Vec<MetadataImage>, Contro
         image = next.map_err(ControlError::Inconsistent)?;
         images.push(image.clone());
     }
+    if let Some(rebalanced) = rebalanced_image(config, &images[0])? {
+        images[0] = rebalanced;
+    }
     Ok(images)
+}
+
+/// Returns the image by which a rebalance places the logs of a cluster node, given the committed image that the node
+/// has stored. Returns `None` unless the number of disks changes.
+pub(crate) fn rebalanced_image(
+    config: &BrokerConfig,
+    stored: &MetadataImage,
+) -> Result<Option<MetadataImage>, ControlError> {
+    if config.disk_count() == stored.disks_of(stored.local_node()).count {
+        return Ok(None);
+    }
+    let records = placement::disk_split_records(stored, config.disk_count());
+    stored.replay(&[records]).map(Some).map_err(ControlError::Inconsistent)
 }

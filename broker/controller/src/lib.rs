@@ -474,6 +474,9 @@ fn initial_image(
             startup_records.push(Record::Shards { node: node.0, count: wanted });
         }
     }
+    if !startup_records.iter().any(|record| matches!(record, Record::Slot { .. })) {
+        startup_records.extend(placement::direct_listener_records(&image, &options.config));
+    }
     startup_records.extend(placement::rebalance_records(&image, options.config.disk_count()));
     startup_records.extend(disks::startup_record(&options.config, &image));
     if image.topics_unordered().any(|topic| topic.config.is_in_memory()) {

@@ -11,9 +11,11 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
+use broker_config::BrokerConfig;
 use broker_config::ids::{NodeId, ShardAddress, ShardId, ShardSlot};
+use broker_config::server::ListenMode;
 use broker_metadata::image::{MetadataImage, Topic};
-use broker_metadata::packing::packed_shards;
+use broker_metadata::partition::Partition;
 use broker_metadata::records::Record;
 use wire::kafka::Uuid;
 
@@ -120,28 +122,88 @@ fn local_slots(image: &MetadataImage, topic: &Topic) -> BTreeMap<ShardSlot, Vec<
 }
 
 /// Returns the records that keep the internal partitions of a standalone node on its first disk when the number of
-/// disks changes to `disks`, and that pack its packed topics onto every disk. A rebalance places the logs as if these
-/// records were applied, and the next start writes them together with the new number.
+/// disks changes to `disks`, followed by [`disk_split_records`]. A rebalance places the logs as if these records were
+/// applied, and the next start writes them together with the new number.
 pub(crate) fn rebalance_records(image: &MetadataImage, disks: u32) -> Vec<Record> {
     let local = image.local_node();
     if disks == 1 || disks == image.disks_of(local).count {
         return Vec::new();
     }
-    let record = |topic: Uuid, index, slot| Record::Slot { topic: topic.0, index, node: local.0, slot };
-    let to_first_disk = |(topic, index, _)| record(topic, index, index as u64 * u64::from(disks));
-    let mut records: Vec<Record> = image.unreplicated_internal_partitions().map(to_first_disk).collect();
-    let mut next = 0;
+    let to_first_disk = |(topic, index, _): (Uuid, i32, _)| Record::Slot {
+        topic: topic.0,
+        index,
+        node: local.0,
+        slot: index as u64 * u64::from(disks),
+    };
+    image
+        .unreplicated_internal_partitions()
+        .map(to_first_disk)
+        .chain(disk_split_records(image, disks))
+        .collect()
+}
+
+/// Returns the records that divide each packed topic among the disks when the local node's number of them changes to
+/// `disks`. If that is a multiple of the old number, no replica goes to another of the old disks.
+pub(crate) fn disk_split_records(image: &MetadataImage, disks: u32) -> Vec<Record> {
+    let before = image.disks_of(image.local_node()).count;
+    let parts = (1..disks).find(|parts| (parts * before).is_multiple_of(disks)).unwrap_or(disks);
+    split_packed_slots(image, parts as usize, |_| None)
+}
+
+/// Returns the records that spread the packed topics over the shards of their disks, if the node starts with
+/// `listen=direct` and so cannot move them later. This waits for the next start if the number of disks changes.
+pub(crate) fn direct_listener_records(image: &MetadataImage, config: &BrokerConfig) -> Vec<Record> {
+    if config.server.listen != ListenMode::Direct
+        || config.disk_count() != image.disks_of(image.local_node()).count
+    {
+        return Vec::new();
+    }
+    // This order also spreads the leaders.
+    split_packed_slots(image, usize::MAX, |partition| Some(partition.replicas[0].node))
+}
+
+/// Deals the local replicas that are packed into one slot out to at most `parts` slots of their disk, in the order of
+/// `key` and then of their age.
+fn split_packed_slots(
+    image: &MetadataImage,
+    parts: usize,
+    key: fn(&Partition) -> Option<NodeId>,
+) -> Vec<Record> {
+    let (local, mut records) = (image.local_node(), Vec::new());
+    let step = u64::from(image.disks_of(local).count);
     for topic in image.topics().filter(|topic| !topic.internal) {
-        let count = topic.partitions.len();
-        if local_slots(image, topic).len() < count {
-            let width = count.min(disks as usize * packed_shards(count.div_ceil(disks as usize)));
-            records.extend(
-                (0..count).map(|index| record(topic.id, index as i32, (next + index % width) as u64)),
-            );
-            next += width;
+        for (slot, indexes) in local_slots(image, topic) {
+            let mut group: Vec<_> = indexes.iter().filter_map(|index| topic.partition(*index)).collect();
+            // Replicas of a spread topic share a slot too, but only if their preferred leaders differ.
+            let leaders: BTreeSet<_> = group.iter().map(|partition| partition.replicas[0].node).collect();
+            if leaders.len() == group.len() {
+                continue;
+            }
+            group.sort_by_key(|partition| (key(partition), partition.replica_on(local).map(|it| it.log)));
+            let moved = group.iter().enumerate().filter(|(rank, _)| rank % parts > 0);
+            records.extend(moved.map(|(rank, partition)| Record::Slot {
+                topic: topic.id.0,
+                index: partition.index,
+                node: local.0,
+                slot: slot.0 + step * (rank % parts) as u64,
+            }));
         }
     }
     records
+}
+
+/// Returns the records that give each local replica the slot that it has in `rebalanced`, the image by which a
+/// rebalance has placed the logs. A cluster may have changed its metadata since.
+pub(crate) fn rebalanced_slot_records(image: &MetadataImage, rebalanced: &MetadataImage) -> Vec<Record> {
+    let local = image.local_node();
+    let record = |(topic, partition): (Uuid, &Partition)| {
+        let replica = partition.replica_on(local)?;
+        let slot = rebalanced.partition_of(replica.log)?.1.replica_on(local)?.slot;
+        let index = partition.index;
+        (slot != replica.slot).then_some(Record::Slot { topic: topic.0, index, node: local.0, slot: slot.0 })
+    };
+    let partitions = image.topics().flat_map(|topic| topic.partitions.iter().map(|it| (topic.id, it)));
+    partitions.filter_map(record).collect()
 }
 
 /// Returns the records that change the local node's shard count.

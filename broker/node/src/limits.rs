@@ -92,12 +92,18 @@ pub const MOVE_PREPARE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a move waits for the commit of its slot. A later commit starts the move again.
 pub const MOVE_COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a move holds a partition's requests while it waits for the earlier ones, before it is abandoned.
+/// How long a move holds a partition's requests while it waits for the earlier ones, before it is abandoned. Twice
+/// the time in which the source currently stages its backlog is added.
 pub const MOVE_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
-const _: () = assert!(MOVE_DRAIN_TIMEOUT.as_nanos() < broker_shard::limits::MOVE_WAIT_MAX.as_nanos());
+/// The limit of that sum.
+pub const MOVE_DRAIN_TIMEOUT_MAX: Duration = Duration::from_secs(10);
+const _: () = assert!(MOVE_DRAIN_TIMEOUT_MAX.as_nanos() < broker_shard::limits::MOVE_WAIT_MAX.as_nanos());
 
 /// The first and the longest pause before a move is tried again, if its slot could not be restored after a failure.
 pub const MOVE_RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
+
+/// How often the rates of compaction and scrubbing are divided among the shards again.
+pub const STORED_SHARE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// How often the load of every shard is sampled for automatic moves.
 pub const LOAD_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);

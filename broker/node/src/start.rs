@@ -8,6 +8,7 @@
 //! the commit log.
 
 mod async_marker;
+mod background_rates;
 mod backups;
 mod balancer;
 mod bring_up;

@@ -72,12 +72,14 @@ pub struct MoveRequest {
     pub results_tx: sync::Sender<Vec<Result<Moved, MoveError>>>,
 }
 
-/// A shard's state of moves. Other shards than the driver's use only [`Self::is_stopping`].
+/// A shard's state of moves. Only the driver's shard uses the requests, the lock and the list.
 pub struct Moves {
     /// The requests for the driver.
     pub requests: Queue<MoveRequest>,
     /// Whether the shard takes part in no further move, because it is shutting down.
     pub is_stopping: Cell<bool>,
+    /// The fraction of the node's stored bytes that packing and moves have put on the shard, if that is known.
+    pub stored_share: Cell<Option<f64>>,
     lock: Semaphore,
     recent: RefCell<VecDeque<MoveRecord>>,
 }
@@ -87,6 +89,7 @@ impl Default for Moves {
         Self {
             requests: Queue::new(limits::MOVE_REQUESTS_MAX),
             is_stopping: Cell::new(false),
+            stored_share: Cell::new(None),
             lock: Semaphore::new(1),
             recent: RefCell::default(),
         }

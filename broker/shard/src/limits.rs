@@ -218,7 +218,7 @@ pub const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(5);
 pub const SEQUENCE_GAP_GRACE_PERIOD: Duration = Duration::from_secs(5);
 /// How long a request waits for a partition that is being handed over to another shard. Only a hung disk takes this
 /// long, because a handover that cannot drain is abandoned sooner.
-pub const MOVE_WAIT_MAX: Duration = Duration::from_secs(5);
+pub const MOVE_WAIT_MAX: Duration = Duration::from_secs(15);
 /// How many handovers a shard remembers. A failed call that is older is repeated, whichever partitions have moved.
 pub const OPENED_GATES_MAX: usize = 256;
 /// How long an offset commit waits for replicas, as in Kafka.

@@ -368,6 +368,29 @@ fn small_topics_of_a_cluster_are_spread_over_all_disks() {
 }
 
 #[test]
+fn added_disk_of_a_cluster_node_gets_half_of_a_packed_topic() {
+    let (_root, [added]) = new_dirs();
+    let mut nodes: [Broker; 3] = Broker::launch_cluster(|_| {
+        vec![SMALL_COMMIT_LOG.to_owned(), "auto.shard.balance.enable=true".to_owned()]
+    });
+    nodes.iter().for_each(Broker::wait_ready);
+    nodes[0].cli().ok("cluster wait --nodes 3");
+    // No other node could restore a replica that ends up on the wrong disk.
+    nodes[0].cli().ok(&format!("topic create {TOPIC} --partitions 12 --replicas 1"));
+    let records = produce(&nodes[0], TOPIC, 0..12);
+    let dirs = [nodes[0].data_dir(), added];
+    nodes[0].kill();
+    corelane(&format!("{REBALANCE} --data {}", join(&dirs))).unwrap();
+    nodes[0].set(&format!("log.dirs={}", join(&dirs)));
+    for _ in 0..2 {
+        nodes[0].restart();
+        assert_topic_contains(nodes[0].bootstrap(), TOPIC, 12, &records);
+        assert!(placement(&nodes[0], TOPIC).iter().map(Vec::len).eq([2, 2]));
+        nodes[0].kill();
+    }
+}
+
+#[test]
 fn cluster_node_gains_a_disk_loses_it_and_refills_its_replacement() {
     let (_root, [added]) = new_dirs();
     let mut nodes: [Broker; 3] = Broker::launch_cluster(|_| {
@@ -386,7 +409,7 @@ fn cluster_node_gains_a_disk_loses_it_and_refills_its_replacement() {
                 == 6
         });
     };
-    // A cluster node would keep a packed topic on one disk.
+    // The expected placements are those of a spread topic.
     nodes[0].cli().ok("config set auto.shard.balance.enable=false");
     create(&nodes[0], TOPIC);
     let mut records = produce(&nodes[0], TOPIC, 0..PARTITIONS);

@@ -144,6 +144,18 @@ fn direct_listeners_keep_topics_spread() {
 }
 
 #[test]
+fn restart_with_direct_listeners_spreads_a_packed_topic() {
+    let (mut broker, mut sent) = (Broker::spawn(&[AUTOMATIC, "cores=2"]), Vec::new());
+    broker.cli().ok("topic create orders -p 4");
+    produce(broker.bootstrap(), 4, &mut sent);
+    broker.kill();
+    broker.set("listen=direct");
+    broker.restart();
+    assert_eq!(counts(&broker.cli(), "orders", 1), [2, 2]);
+    assert_topic_contains(broker.bootstrap(), "orders", 4, &sent);
+}
+
+#[test]
 fn any_node_orders_moves_of_leaders_and_followers() {
     let cluster = Cluster::start(3, &[AUTOMATIC, "cores=2"]);
     let (cli, mut sent) = (cluster.nodes[0].cli(), Vec::new());

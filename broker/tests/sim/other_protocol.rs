@@ -191,6 +191,7 @@ async fn start_broker() -> (Broker, SocketAddr) {
         ("listener.name.sasl_plaintext.plain.sasl.jaas.config", jaas),
         ("log.dirs", "/data"),
         ("admin.listener", "none"),
+        ("auto.shard.balance.enable", "false"),
     ] {
         settings.set(name, value, None).unwrap();
     }

@@ -28,7 +28,6 @@ use tracing::{error, info, warn};
 use wire::kafka::ErrorCode;
 
 use super::{Controller, DISK_FULL_MESSAGE, Proposal, Round, exit_if_indeterminate, yield_now};
-use crate::bootstrap_user;
 use crate::cluster::messages::{
     ClusterEvent, ClusterRequest, ControllerState, DeferredResponse, NodeSummary,
 };
@@ -42,6 +41,7 @@ use crate::membership::{MemberIdentity, decode_entries, image_from_snapshot, loc
 use crate::metadata_log::{Capacity, MetadataLogError, decode_batches, encode_batches, split_into_frames};
 use crate::reconciler::Reconciler;
 use crate::registrar::Registrar;
+use crate::{bootstrap_user, placement};
 
 /// The cluster-specific state of the control thread.
 pub(crate) struct ClusterState {
@@ -63,6 +63,8 @@ pub(crate) struct ClusterState {
     /// The records that describe this node, and the channel that is notified of its first successful
     /// registration.
     registration: (Vec<Record>, Option<Sender<u64>>),
+    /// See [`RecoveredState::rebalanced`].
+    rebalanced: Option<MetadataImage>,
     reconciler: Reconciler,
     lease: LeaseState,
     /// Since when requests have been waiting for the lease.
@@ -76,6 +78,8 @@ pub(crate) struct RecoveredState {
     pub(crate) base: (Index, Arc<MetadataImage>),
     /// The index of the last committed entry.
     pub(crate) applied: Index,
+    /// The image by which `corelane disks rebalance` has placed the logs, if the number of disks has changed.
+    pub(crate) rebalanced: Option<MetadataImage>,
 }
 
 /// The state of this node's proposal lease.
@@ -123,7 +127,7 @@ impl ClusterState {
         registration: Vec<Record>,
         registered: Sender<u64>,
     ) -> Self {
-        let RecoveredState { identity, base, applied } = recovered;
+        let RecoveredState { identity, base, applied, rebalanced } = recovered;
         Self {
             cluster,
             events,
@@ -137,6 +141,7 @@ impl ClusterState {
             written_commit: applied,
             failed_write: None,
             registration: (registration, Some(registered)),
+            rebalanced,
             lease: LeaseState::Idle,
             waiting_since: None,
         }
@@ -395,7 +400,13 @@ impl ClusterController {
         records.extend((roles != current).then_some(Record::Roles { node, roles }));
         // A process that registers again after it was fenced has been using its disks since.
         if self.state.registration.1.is_some() {
-            records.extend(crate::disks::startup_record(&self.controller.config, image));
+            let config = &self.controller.config;
+            let has_new_count = config.disk_count() != image.disks_of(image.local_node()).count;
+            if let Some(rebalanced) = self.state.rebalanced.as_ref().filter(|_| has_new_count) {
+                records.extend(placement::rebalanced_slot_records(image, rebalanced));
+            }
+            records.extend(placement::direct_listener_records(image, config));
+            records.extend(crate::disks::startup_record(config, image));
         }
         records.push(Record::Liveness { node, is_live: true });
         records

@@ -14,7 +14,9 @@ use storage::types::{LeaderEpoch, LogId};
 use super::*;
 use crate::command::{Command, CommandContext};
 use crate::commands::move_replicas::{MoveReplicas, SlotChange, SlotError, check_move};
-use crate::placement::{rebalance_records, reshard_records};
+use crate::placement::{
+    direct_listener_records, disk_split_records, rebalance_records, rebalanced_slot_records, reshard_records,
+};
 
 struct Metadata {
     config: Arc<BrokerConfig>,
@@ -230,6 +232,39 @@ fn added_disks_each_get_a_part_of_a_packed_topic() {
     metadata.run(topic("a", 8, 1));
     metadata.apply(&rebalance_records(&metadata.image, 4));
     assert_eq!(metadata.shards("a", 1), (0..4).map(|shard| (shard, 2)).collect());
+}
+
+#[test]
+fn doubling_the_disks_moves_nothing_onto_the_old_ones() {
+    let mut metadata = Metadata::new(&[(4, 2); 3], &[]);
+    metadata.run(topic("a", 24, 3));
+    let slots = |metadata: &Metadata| (0..24).map(|index| metadata.replica("a", index).slot.0).collect();
+    let before: Vec<_> = slots(&metadata);
+    metadata.apply(&disk_split_records(&metadata.image, 4));
+    assert_eq!(metadata.counts("a", 1), [6; 4]);
+    assert!(before.iter().zip(slots(&metadata)).all(|(old, new)| old % 2 == new % 2));
+}
+
+#[test]
+fn cluster_node_commits_the_slots_by_which_its_logs_were_placed() {
+    let mut metadata = Metadata::new(&[(2, 1); 3], &[]);
+    metadata.run(topic("a", 6, 3));
+    let rebalanced = metadata.image.apply(&disk_split_records(&metadata.image, 2)).unwrap().image;
+    // The node has not stored these changes.
+    metadata.run(MoveReplicas(vec![metadata.change("a", 0, 1)]));
+    metadata.run(topic("b", 6, 3));
+    metadata.apply(&rebalanced_slot_records(&metadata.image, &rebalanced));
+    assert_eq!([metadata.counts("a", 1), metadata.counts("b", 1)], [vec![3, 3], vec![6]]);
+}
+
+#[test]
+fn direct_listeners_spread_packed_topics_and_their_leaders_once() {
+    let mut metadata = Metadata::new(&[(3, 1); 3], &[]);
+    metadata.run(topic("a", 9, 3));
+    let direct = options(Path::new(""), 3, &[("listen", "direct")]).config;
+    metadata.apply(&direct_listener_records(&metadata.image, &direct));
+    assert_eq!(metadata.image.placement_loads(NodeId(1)), [4; 3]);
+    assert_eq!(direct_listener_records(&metadata.image, &direct), []);
 }
 
 #[test]

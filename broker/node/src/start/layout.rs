@@ -190,13 +190,14 @@ pub(super) fn store_options(config: &BrokerConfig, data_dir: &Path, shard: Shard
     }
 }
 
-/// Returns each shard's share of the compaction budget, or `None` if compaction is disabled.
+/// Returns a shard's part of the compaction budget, with `rate_share` of the node's rate, or `None` if compaction is disabled.
 pub(super) fn cleaner_config(
     DynamicSettings { log, store, .. }: &DynamicSettings,
     shards: u32,
+    rate_share: f64,
     config: &BrokerConfig,
 ) -> Option<CleanerConfig> {
-    let (buffer, rate) = (log.cleaner_buffer_bytes as u64, log.cleaner_bytes_per_second / f64::from(shards));
+    let (buffer, rate) = (log.cleaner_buffer_bytes as u64, log.cleaner_bytes_per_second * rate_share);
     (log.cleaner_enable && store.retention).then(|| CleanerConfig {
         buffer_bytes: Plan::of(config, shards).part_of_shard(Budget::Compaction, buffer) as usize,
         bytes_per_second: Some(rate as u64).filter(|rate| *rate < u64::MAX),
@@ -205,13 +206,15 @@ pub(super) fn cleaner_config(
     })
 }
 
-/// Returns each shard's share of the scrubber's budget, or `None` if the scrubber is disabled.
+/// Returns a shard's scrubber settings, with `rate_share` of the node's rate, or `None` if the scrubber is disabled.
 pub(super) fn scrubber_config(
     DynamicSettings { store, .. }: &DynamicSettings,
-    shards: u32,
+    rate_share: f64,
 ) -> Option<ScrubberConfig> {
     Some(ScrubberConfig {
-        bytes_per_second: NonZeroU64::new(store.scrubber_bytes_per_second.div_ceil(shards.into()))?,
+        bytes_per_second: NonZeroU64::new(
+            (store.scrubber_bytes_per_second as f64 * rate_share).ceil() as u64
+        )?,
         interval: Duration::from_millis(store.scrubber_interval_ms),
     })
 }

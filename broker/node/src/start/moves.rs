@@ -38,6 +38,7 @@ struct Plan {
     log: LogId,
     slot: ShardSlot,
     leader_epoch: LeaderEpoch,
+    is_leader: bool,
     /// Whether the replica is a leader that has followers.
     has_followers: bool,
     source: ShardId,
@@ -223,6 +224,7 @@ impl Plan {
             log,
             slot: replica.slot,
             leader_epoch: partition.leader_epoch,
+            is_leader: partition.leader == Some(log),
             has_followers: partition.leader == Some(log) && !partition.is_unreplicated(),
             source: context.shard.location_of(&image, replica),
             target,

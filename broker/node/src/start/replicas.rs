@@ -142,12 +142,9 @@ async fn update_features(context: &Rc<Context>, topic: &Topic) {
 
 /// Applies the dynamic settings of the log cleaner, the scrubber and logging.
 fn apply_dynamic_settings(context: &Context) {
-    let (store, settings, shards) =
-        (&context.shard.store, context.shard.dynamic_settings(), context.mesh.shards());
-    store.set_cleaner(layout::cleaner_config(&settings, shards, &context.config));
-    store.set_scrubber(layout::scrubber_config(&settings, shards));
+    super::background_rates::apply(context);
     if context.shard.index.index() == 0 {
-        crate::log_level::apply(settings.log_level.as_deref());
+        crate::log_level::apply(context.shard.dynamic_settings().log_level.as_deref());
     }
 }
 

@@ -152,6 +152,7 @@ pub(super) async fn run(setup: ShardSetup) {
     broker_server::replication_admin::register(&context);
     broker_server::shard_admin::register(&context);
     super::balancer::spawn(&context);
+    super::background_rates::spawn(&context);
     let listeners = match bind_all(&setup.addresses) {
         Ok(listeners) => listeners,
         Err(error) => {

@@ -1,6 +1,7 @@
 //! Moves a batch of replicas away from the shard on which this runs, the *source*.
 //!
-//! 1. While the replicas are served, each layer prepares them and the targets check their room.
+//! 1. While the replicas are served, the source's backlog is measured, each layer prepares them, and the targets check
+//!    their room.
 //! 2. The new slots are committed.
 //! 3. The features finish their calls to other partitions.
 //! 4. Every shard closes the gates of the replicas, and waits until its batches in flight are staged.
@@ -74,16 +75,26 @@ pub(super) async fn run(
     let attempts: Vec<_> =
         plans.into_iter().map(|plan| Attempt { plan, error: RefCell::default() }).collect();
     let veto = if slots == Slots::Committed { MoveError::Abandoned } else { MoveError::Refused };
+    let (source, probed_at) = (context.shard.index, reactor::now());
+    let has_leader = attempts.iter().any(|attempt| attempt.plan.is_leader);
     // A shard forgets the location of a log that its image does not have yet.
     let is_ready = on_all_shards(&context, move |other| async move {
         other.shard.wait_for_image(version).await;
+        if has_leader {
+            moves::wait_for_batches_in_flight(&other, source).await;
+        }
         !other.moves.is_stopping.get()
     });
     match reactor::timeout(limits::MOVE_PREPARE_TIMEOUT, is_ready).await {
         Ok(true) => {}
         Ok(false) => return vec![Err(MoveError::Stopping); attempts.len()],
-        Err(_) => return vec![Err(veto("a shard does not respond".to_owned())); attempts.len()],
+        Err(_) => {
+            let cause = "a shard does not respond, or the appends in flight are not being staged";
+            return vec![Err(veto(cause.to_owned())); attempts.len()];
+        }
     }
+    // The clients of a saturated shard wait behind its backlog with or without a move.
+    let timeout = limits::MOVE_DRAIN_TIMEOUT_MAX.min(limits::MOVE_DRAIN_TIMEOUT + 2 * probed_at.elapsed());
     let preparing = attempts.iter().map(|attempt| async {
         let prepared =
             reactor::timeout(limits::MOVE_PREPARE_TIMEOUT, prepare(&context, attempt, &attempts)).await;
@@ -93,8 +104,8 @@ pub(super) async fn run(
     });
     let batch: Vec<_> = join_all(preparing).await.into_iter().flatten().collect();
     let pause = match slots {
-        Slots::Uncommitted if !batch.is_empty() => commit_and_hand_over(&context, batch).await,
-        Slots::Committed | Slots::Uncommitted => hand_over(&context, batch).await,
+        Slots::Uncommitted if !batch.is_empty() => commit_and_hand_over(&context, batch, timeout).await,
+        Slots::Committed | Slots::Uncommitted => hand_over(&context, batch, timeout).await,
     };
     attempts.into_iter().map(|attempt| attempt.error.into_inner().map_or(Ok(pause), Err)).collect()
 }
@@ -135,7 +146,7 @@ async fn prepare<'a>(
 }
 
 /// Steps 2 to 8. Returns the pause.
-async fn commit_and_hand_over(context: &Rc<Context>, batch: Vec<Leaving<'_>>) -> Duration {
+async fn commit_and_hand_over(context: &Rc<Context>, batch: Vec<Leaving<'_>>, timeout: Duration) -> Duration {
     let attempts: Vec<_> = batch.iter().map(|leaving| leaving.attempt).collect();
     let changes = attempts.iter().map(|Attempt { plan, .. }| SlotChange {
         log: plan.log,
@@ -155,7 +166,7 @@ async fn commit_and_hand_over(context: &Rc<Context>, batch: Vec<Leaving<'_>>) ->
         Either::Right(_) => None,
     };
     let are_assigned: Vec<_> = attempts.iter().map(|attempt| attempt.is_assigned(context)).collect();
-    let pause = hand_over(context, batch).await;
+    let pause = hand_over(context, batch, timeout).await;
     let response = if let Some(response) = response { response } else { commit.await };
     for (index, attempt) in attempts.iter().enumerate().filter(|(index, _)| !are_assigned[*index]) {
         match response.as_ref().map(|results| results[index]) {
@@ -167,8 +178,9 @@ async fn commit_and_hand_over(context: &Rc<Context>, batch: Vec<Leaving<'_>>) ->
     pause
 }
 
-/// Steps 3 to 8, for the replicas that the image assigns to their targets. Returns the pause.
-async fn hand_over(context: &Rc<Context>, mut batch: Vec<Leaving<'_>>) -> Duration {
+/// Steps 3 to 8, for the replicas that the image assigns to their targets. Step 3 may take `timeout`, and so may steps 4
+/// and 5 together. Returns the pause.
+async fn hand_over(context: &Rc<Context>, mut batch: Vec<Leaving<'_>>, timeout: Duration) -> Duration {
     batch.retain(|Leaving { attempt, .. }| {
         let is_assigned = attempt.is_assigned(context);
         if is_assigned {
@@ -179,7 +191,7 @@ async fn hand_over(context: &Rc<Context>, mut batch: Vec<Leaving<'_>>) -> Durati
         is_assigned
     });
     let finishing = batch.into_iter().map(|mut leaving| async move {
-        let finished = reactor::timeout(limits::MOVE_DRAIN_TIMEOUT, leaving.features.drain()).await;
+        let finished = reactor::timeout(timeout, leaving.features.drain()).await;
         leaving.attempt.check(finished.unwrap_or(Err("its queues could not be drained in time")))?;
         Some(leaving)
     });
@@ -189,19 +201,22 @@ async fn hand_over(context: &Rc<Context>, mut batch: Vec<Leaving<'_>>) -> Durati
     }
 
     let (source, started) = (context.shard.index, reactor::now());
-    let deadline = started + limits::MOVE_DRAIN_TIMEOUT;
+    let deadline = started + timeout;
+    let has_leader = batch.iter().any(|leaving| leaving.leadership.role == Role::Leader);
     let mut holders: BTreeMap<_, _> =
         batch.iter().map(|leaving| (leaving.attempt.plan.log, source)).collect();
     let logs: Vec<_> = holders.keys().copied().collect();
-    let closing = on_all_shards(context, move |other| close_gates(other, logs, source, deadline));
-    if matches!(reactor::timeout(limits::MOVE_DRAIN_TIMEOUT, closing).await, Ok(true)) {
+    let closing = on_all_shards(context, move |other| close_gates(other, logs, source, has_leader, deadline));
+    if matches!(reactor::timeout(timeout, closing).await, Ok(true)) {
         let drained = join_all(batch.into_iter().map(|leaving| drain(leaving, deadline))).await;
         holders.extend(transfer(context, drained.into_iter().flatten().collect()).await);
     } else {
-        for leaving in batch {
-            leaving
-                .attempt
-                .abandon("a shard is shutting down, or the appends in flight were not staged in time");
+        for Leaving { attempt, .. } in batch {
+            if reactor::now() < deadline {
+                attempt.abandon(MoveError::Stopping);
+            } else {
+                attempt.abandon("the appends in flight were not staged in time");
+            }
         }
     }
     let open_gates = move |other: Rc<Context>| async move {
@@ -215,7 +230,13 @@ async fn hand_over(context: &Rc<Context>, mut batch: Vec<Leaving<'_>>) -> Durati
 }
 
 /// Step 4 on one shard. Returns whether the handover can continue.
-async fn close_gates(context: Rc<Context>, logs: Vec<LogId>, source: ShardId, deadline: Instant) -> bool {
+async fn close_gates(
+    context: Rc<Context>,
+    logs: Vec<LogId>,
+    source: ShardId,
+    has_leader: bool,
+    deadline: Instant,
+) -> bool {
     // After the deadline, the call that opens the gates may have overtaken this one.
     if context.moves.is_stopping.get() || reactor::now() >= deadline {
         return false;
@@ -226,7 +247,8 @@ async fn close_gates(context: Rc<Context>, logs: Vec<LogId>, source: ShardId, de
     for log in logs {
         context.shard.close_gate(log, source);
     }
-    if !is_injected(InjectedBug::MoveSkipsBarrier) {
+    // No batch is on its way to a follower.
+    if has_leader && !is_injected(InjectedBug::MoveSkipsBarrier) {
         moves::wait_for_batches_in_flight(&context, source).await;
     }
     true

@@ -1,6 +1,7 @@
 //! Tests that replication continues in the same leader epoch when a leader or a follower moves to another shard.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::panic::catch_unwind;
 use std::time::Duration;
 
@@ -162,17 +163,18 @@ fn leader_and_followers_move_together_without_errors_or_backoff() {
     assert_moves_are_invisible(|| [vec![leader()], followers()].concat());
 }
 
-/// The batches queue on the partition's shard, behind one that waits for a slow disk.
+/// The batches queue on the partition's shard, behind one that waits for a slow disk. With the slower disk, that backlog
+/// takes more than a second.
 #[test]
 fn batches_in_flight_are_staged_before_the_handover() {
-    let has_errors = |injected| {
-        run(injected, 1, &[], async |cluster| {
-            let (node, mut client, mut errors) = (leader(), client_for(leader()), 0);
+    let errors = |injected, sync_ms: u32| {
+        run(injected, 1, &[], async move |cluster| {
+            let (node, mut client, mut errors) = (leader(), client_for(leader()), BTreeSet::new());
             let mut batch = BatchBuilder::new(Codec::None);
             let (timestamp, value) = (reactor::wall_clock_ms(), vec![0; 900_000]);
             batch.push(&NewRecord { timestamp, value: Some(&value), ..NewRecord::default() });
             let request = produce_request(TOPIC, 0, batch, -1);
-            cluster.apply(move |sim, machines| sim.delay_syncs(machines[node], 10 * MILLISECOND)).await;
+            cluster.apply(move |sim, machines| sim.delay_syncs(machines[node], sync_ms * MILLISECOND)).await;
             let is_done = Cell::new(false);
             let load = async {
                 while !is_done.get() {
@@ -182,7 +184,7 @@ fn batches_in_flight_are_staged_before_the_handover() {
                     }
                     for id in in_flight {
                         let response = client.receive::<ProduceRequest>(12, id).await.unwrap();
-                        errors += usize::from(response.responses[0].partition_responses[0].error_code != 0);
+                        errors.insert(response.responses[0].partition_responses[0].error_code);
                     }
                 }
             };
@@ -193,10 +195,11 @@ fn batches_in_flight_are_staged_before_the_handover() {
                 is_done.set(true);
             };
             Box::pin(join(load, operator)).await;
-            errors > 0
+            errors.into_iter().filter(|code| *code != 0).collect::<Vec<_>>()
         })
     };
-    assert_eq!([None, Some(InjectedBug::MoveSkipsBarrier)].map(has_errors), [false, true]);
+    assert_eq!([errors(None, 10), errors(None, 60)], [[0; 0]; 2]);
+    assert!(errors(Some(InjectedBug::MoveSkipsBarrier), 10).contains(&ErrorCode::NotLeaderOrFollower.code()));
 }
 
 /// The follower stops for longer than a move waits, but stays in the ISR.
@@ -214,7 +217,8 @@ fn move_that_cannot_commit_its_records_is_abandoned_without_errors() {
             cluster.apply(move |sim, machines| sim.pause(machines[follower])).await;
             let moving = try_move(address(node), TOPIC, 0, ShardId(1 - source.0));
             let resuming = async {
-                sleep(1_800 * MILLISECOND).await;
+                wait_for_step("move committed").await;
+                sleep(1_200 * MILLISECOND).await;
                 cluster.apply(move |sim, machines| sim.resume(machines[follower])).await;
             };
             let reason = Box::pin(join(moving, resuming)).await.0.unwrap_err();
