@@ -76,7 +76,9 @@ fn balance_spreads_stored_bytes_by_copying_and_traffic_by_changing_leaders() {
         let (cli, busy) = (&cli, &busy);
         scope.spawn(move || {
             while stopped.recv_timeout(Duration::from_millis(200)) == Err(RecvTimeoutError::Timeout) {
-                busy.iter().for_each(|partition| produce(cli, "busy", *partition, 4));
+                for partition in busy {
+                    produce(cli, "busy", *partition, 4);
+                }
             }
         });
         eventually_within(LONG_TIMEOUT, "the leaders of the busy partitions are spread", || {

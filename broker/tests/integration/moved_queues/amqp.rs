@@ -184,7 +184,7 @@ fn dead_letters_are_forwarded_once() {
             publisher.publish("", "jobs", &Table::default(), numbers(step));
             assert!(consumer.deliveries(MESSAGES_PER_STEP).into_iter().eq(numbers(step)), "step {step}");
             consumer.send(BasicNack { delivery_tag, multiple: true, requeue: false });
-            assert_eq!(sorted(letters.deliveries(MESSAGES_PER_STEP)), Vec::from_iter(numbers(step)));
+            assert_eq!(sorted(letters.deliveries(MESSAGES_PER_STEP)), numbers(step).collect::<Vec<_>>());
             letters.send(BasicAck { delivery_tag, multiple: true });
         });
     }
@@ -201,7 +201,7 @@ fn delayed_messages_are_forwarded_once() {
     let mut consumer = Channel::consumer(nodes.port(0), consume("reminders"), false);
     nodes.repeat_while_moving(&[topic.trim()], |step| {
         publisher.publish("later", "", &Table::default().with("x-delay", 2_i64), numbers(step));
-        assert_eq!(sorted(consumer.deliveries(MESSAGES_PER_STEP)), Vec::from_iter(numbers(step)));
+        assert_eq!(sorted(consumer.deliveries(MESSAGES_PER_STEP)), numbers(step).collect::<Vec<_>>());
         consumer.send(BasicAck { delivery_tag: numbers(step).end, multiple: true });
     });
 }

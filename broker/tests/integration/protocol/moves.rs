@@ -157,9 +157,9 @@ impl Tail {
     }
 }
 
-fn moves_with_outcome(broker: &Broker, outcome: &str) -> f64 {
+fn moves_with_outcome(broker: &Broker, outcome: &str) -> i32 {
     let samples = metrics::samples(broker, "corelane_partition_moves_total");
-    samples.iter().filter(|(labels, _)| labels.contains(outcome)).map(|(_, count)| count).sum()
+    samples.iter().filter(|(labels, _)| labels.contains(outcome)).map(|(_, count)| *count as i32).sum()
 }
 
 /// Runs a producer of each kind, and two consumers that follow them.
@@ -183,7 +183,7 @@ fn produce_and_consume(configs: &[(&str, &str)]) {
             while continues() {
                 tail.fetch(min_bytes, 200);
             }
-            return Err(tail);
+            return Err(Box::new(tail));
         };
         let request = InitProducerIdRequest { transaction_timeout_ms: 60_000, ..Default::default() };
         let producer_id = is_idempotent.then(|| client.call(4, &request).producer_id);
@@ -196,7 +196,7 @@ fn produce_and_consume(configs: &[(&str, &str)]) {
     for mut tail in results.into_iter().filter_map(Result::err) {
         tail.expect(&sent);
     }
-    assert_eq!(moves_with_outcome(&admin.broker, "\"moved\""), f64::from(MOVES));
+    assert_eq!(moves_with_outcome(&admin.broker, "\"moved\""), MOVES);
 }
 
 #[test]
@@ -407,7 +407,7 @@ fn failed_handover_leaves_the_partition_where_it_was() {
         drop(done);
         writer.join().unwrap()
     });
-    assert_eq!(moves_with_outcome(&broker, "\"abandoned\""), 5.0);
+    assert_eq!(moves_with_outcome(&broker, "\"abandoned\""), 5);
     broker.await_log("failed to move a partition");
     faults.set(&[]);
     move_to_next_shard(&broker, TOPIC, 0);

@@ -171,7 +171,7 @@ fn batches_in_flight_are_staged_before_the_handover() {
         run(injected, 1, &[], async move |cluster| {
             let (node, mut client, mut errors) = (leader(), client_for(leader()), BTreeSet::new());
             let mut batch = BatchBuilder::new(Codec::None);
-            let (timestamp, value) = (reactor::wall_clock_ms(), vec![0; 900_000]);
+            let (timestamp, value) = (reactor::wall_clock_ms(), vec![0; 50_000]);
             batch.push(&NewRecord { timestamp, value: Some(&value), ..NewRecord::default() });
             let request = produce_request(TOPIC, 0, batch, -1);
             cluster.apply(move |sim, machines| sim.delay_syncs(machines[node], sync_ms * MILLISECOND)).await;
@@ -179,7 +179,7 @@ fn batches_in_flight_are_staged_before_the_handover() {
             let load = async {
                 while !is_done.get() {
                     let mut in_flight = Vec::new();
-                    for _ in 0..16 {
+                    for _ in 0..32 {
                         in_flight.push(client.send(12, &request).await.unwrap());
                     }
                     for id in in_flight {
@@ -198,7 +198,7 @@ fn batches_in_flight_are_staged_before_the_handover() {
             errors.into_iter().filter(|code| *code != 0).collect::<Vec<_>>()
         })
     };
-    assert_eq!([errors(None, 10), errors(None, 60)], [[0; 0]; 2]);
+    assert_eq!([errors(None, 10), errors(None, 100)], [[0; 0]; 2]);
     assert!(errors(Some(InjectedBug::MoveSkipsBarrier), 10).contains(&ErrorCode::NotLeaderOrFollower.code()));
 }
 
@@ -229,6 +229,20 @@ fn move_that_cannot_commit_its_records_is_abandoned_without_errors() {
         sleep(SECOND).await;
         assert_eq!(shard_of(address(node), TOPIC, 0), Some(source));
         assert_eq!((versions(), high_watermarks()), (before, vec![end; 3]));
+    });
+}
+
+#[test]
+fn share_of_the_background_rates_follows_a_moved_partition() {
+    run(None, 3, &[], async |_| {
+        produce_all(0..ALL).await;
+        let log = partition().leader.unwrap();
+        for _ in 0..2 {
+            move_replicas(&[leader()]).await;
+            sleep(40 * SECOND).await;
+            let holder = simulated::contexts().into_iter().find(|it| it.shard.store.log(log).is_some());
+            assert!(holder.unwrap().moves.stored_share.get().unwrap() > 0.9);
+        }
     });
 }
 
