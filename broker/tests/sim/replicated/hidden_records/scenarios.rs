@@ -226,6 +226,9 @@ fn snapshot_lists_a_deleted_record(seed: u64, injected: Option<InjectedBug>) -> 
     let plan = Plan { retention: Retention::Time, knobs, ..scripted(seed, 1) };
     let log = tempfile::NamedTempFile::new().unwrap();
     let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().unwrap()).finish();
+    // While `tracing` knows only one subscriber, the first thread that reaches a log statement decides for all whether it
+    // is enabled. That may be the thread of another test.
+    let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new());
     let _logging = tracing::subscriber::set_default(subscriber);
     let counts = run_plan(plan, injected, async |workload, faults| {
         await_snapshots(workload, faults).await;
