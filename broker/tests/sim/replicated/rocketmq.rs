@@ -78,7 +78,7 @@ impl RunPlan for Plan {
 /// Runs one seed with random faults, and returns its event counters.
 fn run(seed: u64, injected: Option<InjectedBug>) -> Counts {
     run_plan(Plan { seed, moves: Moves::random(seed) }, injected, async |_, faults| {
-        faults.inject_random().await
+        faults.inject_random().await;
     })
 }
 

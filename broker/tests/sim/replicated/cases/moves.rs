@@ -321,7 +321,7 @@ fn pending_isr_change_moves_with_the_leader() {
             cluster.kill(stopped).await;
             until(|| inspect::newest_image().unwrap().nodes().any(|node| node.is_fenced)).await;
             let (epoch, isr_version) = versions();
-            sleep(FENCED_FOLLOWER_TIMEOUT - lead).await;
+            sleep(FENCED_FOLLOWER_TIMEOUT.saturating_sub(lead)).await;
             let (slow, other) = (Link::Slow(150 * MILLISECOND), 3 - leading - stopped);
             cluster.apply(move |sim, machines| sim.set_links(machines[leading], machines[other], slow)).await;
             move_replicas(&[leading]).await;
