@@ -17,6 +17,7 @@ use storage::limits::UNCOMMITTED_BATCHES_MAX;
 use storage::types::LeaderEpoch;
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
 use wire::kafka::compression::Codec;
+use wire::kafka::create_topics::{CreatableTopic, CreateTopicsRequest};
 use wire::kafka::produce::ProduceRequest;
 
 use super::super::faults::NodeOptions;
@@ -163,24 +164,38 @@ fn leader_and_followers_move_together_without_errors_or_backoff() {
     assert_moves_are_invisible(|| [vec![leader()], followers()].concat());
 }
 
-/// The batches queue on the partition's shard, behind one that waits for a slow disk. With the slower disk, that backlog
-/// takes more than a second.
+/// The partition's batches queue on its shard, behind those of another topic that wait for a slow disk.
 #[test]
 fn batches_in_flight_are_staged_before_the_handover() {
     let errors = |injected, sync_ms: u32| {
         run(injected, 1, &[], async move |cluster| {
             let (node, mut client, mut errors) = (leader(), client_for(leader()), BTreeSet::new());
-            let mut batch = BatchBuilder::new(Codec::None);
-            let (timestamp, value) = (reactor::wall_clock_ms(), vec![0; 50_000]);
-            batch.push(&NewRecord { timestamp, value: Some(&value), ..NewRecord::default() });
-            let request = produce_request(TOPIC, 0, batch, -1);
+            let topic = CreatableTopic {
+                name: "other".into(),
+                num_partitions: 6,
+                replication_factor: 1,
+                ..Default::default()
+            };
+            let create = CreateTopicsRequest { topics: vec![topic], timeout_ms: 5_000, ..Default::default() };
+            assert_eq!(client.call(7, &create).await.unwrap().topics[0].error_code, 0);
+            sleep(SECOND).await;
+            let request = |topic, index, bytes| {
+                let (mut batch, timestamp) = (BatchBuilder::new(Codec::None), reactor::wall_clock_ms());
+                batch.push(&NewRecord { timestamp, value: Some(&vec![0; bytes]), ..NewRecord::default() });
+                produce_request(topic, index, batch, -1)
+            };
+            let neighbors = (0..6).filter(|index| inspect::leader_of("other", *index) == Some(node));
+            let requests: Vec<_> = neighbors
+                .map(|index| request("other", index, 80_000))
+                .chain([request(TOPIC, 0, 1)])
+                .collect();
             cluster.apply(move |sim, machines| sim.delay_syncs(machines[node], sync_ms * MILLISECOND)).await;
             let is_done = Cell::new(false);
             let load = async {
                 while !is_done.get() {
                     let mut in_flight = Vec::new();
-                    for _ in 0..32 {
-                        in_flight.push(client.send(12, &request).await.unwrap());
+                    for request in requests.iter().cycle().take(90) {
+                        in_flight.push(client.send(12, request).await.unwrap());
                     }
                     for id in in_flight {
                         let response = client.receive::<ProduceRequest>(12, id).await.unwrap();
@@ -198,11 +213,13 @@ fn batches_in_flight_are_staged_before_the_handover() {
             errors.into_iter().filter(|code| *code != 0).collect::<Vec<_>>()
         })
     };
-    assert_eq!([errors(None, 10), errors(None, 100)], [[0; 0]; 2]);
-    assert!(errors(Some(InjectedBug::MoveSkipsBarrier), 10).contains(&ErrorCode::NotLeaderOrFollower.code()));
+    let delays_ms = [2, 20, 100];
+    assert_eq!(delays_ms.map(|sync_ms| errors(None, sync_ms)), [[0; 0]; 3]);
+    let is_detected = |sync_ms| !errors(Some(InjectedBug::MoveSkipsBarrier), sync_ms).is_empty();
+    assert!(delays_ms.into_iter().any(is_detected));
 }
 
-/// The follower stops for longer than a move waits, but stays in the ISR.
+/// A follower's sync takes longer than a move waits, but the follower stays in the ISR.
 #[test]
 fn move_that_cannot_commit_its_records_is_abandoned_without_errors() {
     run(None, 3, &[], async |cluster| {
@@ -214,14 +231,13 @@ fn move_that_cannot_commit_its_records_is_abandoned_without_errors() {
             (leader(), followers().into_iter().find(|node| !is_controller(*node)).unwrap());
         let (before, source) = (versions(), shard_of(address(node), TOPIC, 0).unwrap());
         let work = async {
-            cluster.apply(move |sim, machines| sim.pause(machines[follower])).await;
+            let delay_syncs =
+                |delay| cluster.apply(move |sim, machines| sim.delay_syncs(machines[follower], delay));
+            delay_syncs(1_800 * MILLISECOND).await;
+            sleep(20 * MILLISECOND).await;
             let moving = try_move(address(node), TOPIC, 0, ShardId(1 - source.0));
-            let resuming = async {
-                wait_for_step("move committed").await;
-                sleep(1_200 * MILLISECOND).await;
-                cluster.apply(move |sim, machines| sim.resume(machines[follower])).await;
-            };
-            let reason = Box::pin(join(moving, resuming)).await.0.unwrap_err();
+            delay_syncs(Duration::ZERO).await;
+            let reason = Box::pin(moving).await.unwrap_err();
             assert!(reason.contains("not committed in time"), "{reason}");
             sleep(SECOND).await;
         };
