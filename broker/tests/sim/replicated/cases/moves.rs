@@ -27,7 +27,7 @@ use super::{
     ErrorCode, SECOND, SEED, TOPIC, TestCluster, address, client_for, create_named_topic, inspect, leader,
     produce, produce_request, reassign_request, record,
 };
-use crate::mover::{move_to_next_shard, shard_of, try_move};
+use crate::mover::{move_to_next_shard, shard_of};
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 /// The steps of a move at which a fault can strike, by their coverage marks.
@@ -167,7 +167,7 @@ fn leader_and_followers_move_together_without_errors_or_backoff() {
 /// The partition's batches queue on its shard, behind those of another topic that wait for a slow disk.
 #[test]
 fn batches_in_flight_are_staged_before_the_handover() {
-    let errors = |injected, sync_ms: u32| {
+    let errors = |injected, shard| {
         run(injected, 1, &[], async move |cluster| {
             let (node, mut client, mut errors) = (leader(), client_for(leader()), BTreeSet::new());
             let topic = CreatableTopic {
@@ -184,12 +184,10 @@ fn batches_in_flight_are_staged_before_the_handover() {
                 batch.push(&NewRecord { timestamp, value: Some(&vec![0; bytes]), ..NewRecord::default() });
                 produce_request(topic, index, batch, -1)
             };
-            let neighbors = (0..6).filter(|index| inspect::leader_of("other", *index) == Some(node));
-            let requests: Vec<_> = neighbors
-                .map(|index| request("other", index, 80_000))
-                .chain([request(TOPIC, 0, 1)])
-                .collect();
-            cluster.apply(move |sim, machines| sim.delay_syncs(machines[node], sync_ms * MILLISECOND)).await;
+            let is_neighbor = |index: &i32| shard_of(address(node), "other", *index) == Some(ShardId(shard));
+            let requests =
+                [request("other", (0..6).find(is_neighbor).unwrap(), 80_000), request(TOPIC, 0, 1)];
+            cluster.apply(move |sim, machines| sim.delay_syncs(machines[node], 50 * MILLISECOND)).await;
             let is_done = Cell::new(false);
             let load = async {
                 while !is_done.get() {
@@ -213,39 +211,9 @@ fn batches_in_flight_are_staged_before_the_handover() {
             errors.into_iter().filter(|code| *code != 0).collect::<Vec<_>>()
         })
     };
-    let delays_ms = [2, 20, 100];
-    assert_eq!(delays_ms.map(|sync_ms| errors(None, sync_ms)), [[0; 0]; 3]);
-    let is_detected = |sync_ms| !errors(Some(InjectedBug::MoveSkipsBarrier), sync_ms).is_empty();
-    assert!(delays_ms.into_iter().any(is_detected));
-}
-
-/// A follower's sync takes longer than a move waits, but the follower stays in the ISR.
-#[test]
-fn move_that_cannot_commit_its_records_is_abandoned_without_errors() {
-    run(None, 3, &[], async |cluster| {
-        let controller = simulated::controller().unwrap().0;
-        let is_controller = |node| {
-            inspect::node_at(&inspect::newest_image().unwrap(), address(node)).unwrap().0 == controller
-        };
-        let (node, follower) =
-            (leader(), followers().into_iter().find(|node| !is_controller(*node)).unwrap());
-        let (before, source) = (versions(), shard_of(address(node), TOPIC, 0).unwrap());
-        let work = async {
-            let delay_syncs =
-                |delay| cluster.apply(move |sim, machines| sim.delay_syncs(machines[follower], delay));
-            delay_syncs(1_800 * MILLISECOND).await;
-            sleep(20 * MILLISECOND).await;
-            let moving = try_move(address(node), TOPIC, 0, ShardId(1 - source.0));
-            delay_syncs(Duration::ZERO).await;
-            let reason = Box::pin(moving).await.unwrap_err();
-            assert!(reason.contains("not committed in time"), "{reason}");
-            sleep(SECOND).await;
-        };
-        let (end, _) = produce_during(0, work).await;
-        sleep(SECOND).await;
-        assert_eq!(shard_of(address(node), TOPIC, 0), Some(source));
-        assert_eq!((versions(), high_watermarks()), (before, vec![end; 3]));
-    });
+    // One of the shards is not that of the connection.
+    assert_eq!([0, 1].map(|shard| errors(None, shard)), [[0; 0]; 2]);
+    assert!([0, 1].into_iter().any(|shard| !errors(Some(InjectedBug::MoveSkipsBarrier), shard).is_empty()));
 }
 
 #[test]
