@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use broker_config::BrokerConfig;
 use broker_config::ids::DiskSet;
+use broker_consensus::quorum::PersistentState;
 use broker_metadata::disks::NodeDisks;
 use broker_metadata::image::{LocalContext, MetadataImage};
 use broker_metadata::records::Record;
@@ -82,21 +83,25 @@ pub fn stored_images(config: &BrokerConfig) -> Result<Vec<MetadataImage>, Contro
         image = next.map_err(ControlError::Inconsistent)?;
         images.push(image.clone());
     }
-    if let Some(rebalanced) = rebalanced_image(config, &images[0])? {
-        images[0] = rebalanced;
+    if let Some(rebalanced) = rebalanced_image(config, &stored, &images[0])? {
+        images.insert(0, rebalanced);
     }
     Ok(images)
 }
 
-/// Returns the image by which a rebalance places the logs of a cluster node, given the committed image that the node
-/// has stored. Returns `None` unless the number of disks changes.
+/// Returns the image by which a rebalance places the logs of a cluster node, or `None` unless the number of disks
+/// changes. It includes the entries after `committed`, because the node may have applied them.
 pub(crate) fn rebalanced_image(
     config: &BrokerConfig,
-    stored: &MetadataImage,
+    stored: &PersistentState,
+    committed: &MetadataImage,
 ) -> Result<Option<MetadataImage>, ControlError> {
-    if config.disk_count() == stored.disks_of(stored.local_node()).count {
+    if config.disk_count() == committed.disks_of(committed.local_node()).count {
         return Ok(None);
     }
-    let records = placement::disk_split_records(stored, config.disk_count());
-    stored.replay(&[records]).map(Some).map_err(ControlError::Inconsistent)
+    let uncertain = membership::decode_entries(&stored.parts().0[stored.committed().len()..]);
+    let newest = uncertain.and_then(|batches| committed.replay(&batches));
+    let rebalanced =
+        newest.and_then(|image| image.replay(&[placement::disk_split_records(&image, config.disk_count())]));
+    rebalanced.map(Some).map_err(ControlError::Inconsistent)
 }

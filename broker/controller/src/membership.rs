@@ -329,7 +329,7 @@ impl Membership {
     ) -> Result<(ControlPlane, Receiver<u64>), ControlError> {
         let (identity, (stored, base)) = (self.identity()?, self.recover_raft_state(local_context(&config))?);
         let image = committed_image(&config, &stored, &base)?;
-        let rebalanced = crate::disks::rebalanced_image(&config, &image)?;
+        let rebalanced = crate::disks::rebalanced_image(&config, &stored, &image)?;
         let base = (stored.base().last.index, Arc::new(base));
         let applied = base.0 + stored.committed().len() as u64;
         let registrations = image.registrations().unwrap_or_default();
