@@ -141,7 +141,7 @@ impl Application {
             if let Some(sent) = self.call(request_code::SEND_MESSAGE, fields.with("sysFlag", 0), &body).await
             {
                 self.observe(sent.fields.required("queueOffset").unwrap(), &Bytes::from(body));
-                self.workload.shared.notice_delay("a send", after_backoffs(sent_at));
+                self.workload.shared.notice_delay("a send", sent_at);
                 self.workload.count("acknowledged", 1);
                 if is_last {
                     return;
@@ -170,9 +170,7 @@ impl Application {
                 let size = pulled.body.clone().get_u32() as usize;
                 let body = decode_stored(pulled.body.split_to(size)).unwrap().body;
                 self.observe(offset, &body);
-                self.workload
-                    .shared
-                    .notice_delay("a pull", after_backoffs(self.workload.history.borrow().sent_at[&body]));
+                self.workload.shared.notice_delay("a pull", self.workload.history.borrow().sent_at[&body]);
                 if let Some(body) = seen.replace(body) {
                     self.workload.fail(&format!("{body:?} is repeated at offset {offset}"));
                 }
@@ -263,10 +261,4 @@ fn rocketmq_runs_of_many_seeds_keep_their_guarantees() {
 #[test]
 fn one_rocketmq_seed() {
     harness::replay(run);
-}
-
-/// Returns the time from which the delay of a message counts. A send that meets a move is repeated after a doubling
-/// backoff, and with constant moves it can meet several.
-fn after_backoffs(sent_at: Instant) -> Instant {
-    reactor::now().min(sent_at + SECOND / 10)
 }
