@@ -369,14 +369,19 @@ impl Calls {
     ) -> Outcome<T> {
         let mut backoff = CALL_BACKOFF_MIN;
         loop {
+            let called = to.leader(&self.context);
             // Boxed to keep the future of a waiting pull small.
             match Box::pin(self.attempt(to.clone(), key, request.clone(), deadline)).await {
                 Err(Failure { code: response_code::SYSTEM_ERROR, .. })
                     if reactor::now() + backoff < deadline => {}
                 outcome => return outcome,
             }
-            reactor::sleep(backoff).await;
-            backoff = CALL_BACKOFF_MAX.min(2 * backoff);
+            // A leader that has only moved to another shard is called again at once.
+            let leaders = called.zip(to.leader(&self.context));
+            if !leaders.is_some_and(|(old, new)| old.epoch == new.epoch && old.address != new.address) {
+                reactor::sleep(backoff).await;
+                backoff = CALL_BACKOFF_MAX.min(2 * backoff);
+            }
         }
     }
 
