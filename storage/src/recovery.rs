@@ -489,7 +489,7 @@ async fn restore_logs(
         replay.restore_record(record).await.map_err(|error| error.at(&options.ring_dir()))?;
         reactor::yield_if_needed().await;
     }
-    // A salvage file matters only to a log that has a record, so it comes before those that handover files add.
+    // A salvage file applies only to a log with a checkpoint record, so handover files add their logs afterwards.
     for salvaged in salvage::load_all(options).await? {
         let (log, path) = (salvaged.log, salvaged.path);
         if replay.restore_salvaged(log, salvaged.pieces) {

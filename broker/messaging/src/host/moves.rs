@@ -24,7 +24,7 @@ pub struct HeldForwards(Vec<Rc<dyn Store>>);
 pub struct ReleasedFences(Vec<FenceChange>);
 
 /// Holds back the dead letters, delayed messages and rule records of a partition's queues, and waits until their targets
-/// have stored those that are in flight. Call this before the move is committed. Clients are served meanwhile.
+/// have stored the messages in flight. Call this before the move is committed. Clients are served meanwhile.
 ///
 /// Returns `None` if a queue is still loading or forwarding after one second. The call is cancel-safe.
 pub async fn prepare(messaging: &Rc<Messaging>, id: PartitionId) -> Option<HeldForwards> {
@@ -50,8 +50,8 @@ pub async fn prepare(messaging: &Rc<Messaging>, id: PartitionId) -> Option<HeldF
     Some(held)
 }
 
-/// Closes the hosts of a partition's queues that the metadata no longer assigns to this shard, and starts those that it
-/// does. Unlike the periodic scan, this has no delay.
+/// Closes the hosts of a partition's queues that the metadata no longer assigns to this shard, and starts the newly
+/// assigned hosts. Unlike the periodic scan, this has no delay.
 pub fn update_hosts(messaging: &Rc<Messaging>, id: PartitionId) {
     for part in parts_of(messaging, id) {
         // An error means that the part belongs to another shard.

@@ -244,7 +244,7 @@ pub(crate) trait Store {
         false
     }
 
-    /// Stops or resumes the routing of messages that the store forwards. Those that are routed already continue.
+    /// Stops or resumes the routing of messages that the store forwards. Messages that are already routed continue.
     fn hold_forwards(&self, _is_held: bool) {}
 
     /// Returns whether a target may have stored a forwarded message that the store has not finished.

@@ -143,8 +143,8 @@ impl Policy {
         self.shards.iter_mut().for_each(|shard| shard.samples.clear());
     }
 
-    /// Returns the shards whose partitions must be measured during the next sample: those that it may show to be
-    /// saturated, if another shard of their disk has room.
+    /// Returns the shards whose partitions must be measured during the next sample. A shard qualifies if that
+    /// sample may show it to be saturated, and another shard of its disk has room.
     pub(super) fn shards_to_profile(&self) -> Vec<ShardId> {
         let is_due = |&source: &usize| {
             let state = &self.shards[source];

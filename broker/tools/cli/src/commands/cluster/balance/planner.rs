@@ -297,7 +297,7 @@ impl<'a> Search<'a> {
 
     /// Takes steps until none has a gain at the [`STOP_MARGINS`]. This ends because each step lowers the imbalance.
     ///
-    /// Each pass over the partitions halves the gain that a step needs. That approximates taking the best step
+    /// Each scan of the partitions halves the gain that a step needs. That approximates taking the best step
     /// first, without a search of all partitions for each step.
     fn descend(&mut self, kinds: &[StepKind]) {
         let mut gain_min = f64::INFINITY;
