@@ -13,8 +13,7 @@ use std::time::Duration;
 
 use broker_consensus::isr::in_sync::IsrChange;
 use broker_consensus::isr::leader::{IsrChangeError, IsrTracker};
-use broker_controller::command::Mode;
-use broker_controller::commands::alter_partitions::{AlterPartitions, LeaderRequest};
+use broker_controller::commands::alter_partitions::LeaderRequest;
 use broker_shard::leader_status::{AppendMode, IsrHealth};
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::{Instant, YieldBudget};
@@ -25,8 +24,8 @@ use crate::leader_state::{FollowerProgress, LeaderState, ProducerSync, SessionSt
 use crate::leader_stream::LeaderStream;
 use crate::limits::{
     APPEND_PAUSE_MAX, ELECTION_PROGRESS_TIMEOUT, FENCED_FOLLOWER_TIMEOUT, FOLLOWER_STARTUP_GRACE_PERIOD,
-    HANDOVER_RETRY_DELAY, HIGH_WATERMARK_STALL_TIMEOUT, ISR_CHECK_INTERVAL, PARTITIONS_PER_CHANGE,
-    PARTITIONS_PER_YIELD, REBUILD_SOURCE_REPLICAS_MIN, SHUTDOWN_POLL_INTERVAL, SHUTDOWN_REPLICATION_TIMEOUT,
+    HANDOVER_RETRY_DELAY, HIGH_WATERMARK_STALL_TIMEOUT, ISR_CHECK_INTERVAL, PARTITIONS_PER_YIELD,
+    REBUILD_SOURCE_REPLICAS_MIN, SHUTDOWN_POLL_INTERVAL, SHUTDOWN_REPLICATION_TIMEOUT,
     STREAM_RESPONSE_TIMEOUT, UNCLEAN_ELECTION_DELAY, UNREACHABLE_FOLLOWER_TIMEOUT, WAITING_LEADERS_PER_CHECK,
 };
 use crate::timeouts::ShardTimeouts;
@@ -291,6 +290,7 @@ fn activity(manager: &ReplicaManager, leader: &LeaderState, views: &[FollowerVie
     };
     if log.high_watermark() < end
         || leader.handover_since.get().is_some()
+        || leader.preparation.is_started()
         || leader.paused_for_isr_change.get().is_some()
         || views.iter().any(needs_scheduling)
     {
@@ -554,6 +554,23 @@ fn replica_to_rebuild(
     }
 }
 
+/// Returns a corrupt replica that should be discarded now, with the request for that.
+fn rebuild_request(
+    manager: &ReplicaManager,
+    leader: &LeaderState,
+    views: &[FollowerView<'_>],
+) -> Option<(LogId, LeaderRequest)> {
+    let epoch = leader.tracker.borrow().epoch();
+    let rebuild = replica_to_rebuild(manager, leader, views)
+        .map(|log| (log, LeaderRequest::RebuildReplica(epoch, log)));
+    rebuild.or_else(|| {
+        let follower = verification::sole_follower_to_rebuild(manager, leader);
+        verification::update_rebuild_verification(leader, follower.is_some());
+        let log = follower.filter(|_| leader.rebuild_verification.get() == Verification::Passed)?;
+        Some((log, LeaderRequest::RebuildFromVerifiedLeader(epoch, log)))
+    })
+}
+
 /// Hands leadership over: to the preferred leader once it has been back for long enough or on request, and to
 /// any ISR member if this replica is being removed, stopping or unhealthy.
 ///
@@ -571,15 +588,7 @@ fn hand_over(manager: &ReplicaManager, leader: &LeaderState, views: &[FollowerVi
     if is_alone {
         leader.last_alone.set(Some((now, leader.acknowledged_end())));
     }
-    let rebuild = replica_to_rebuild(manager, leader, views)
-        .map(|log| (log, LeaderRequest::RebuildReplica(epoch, log)));
-    let rebuild = rebuild.or_else(|| {
-        let follower = verification::sole_follower_to_rebuild(manager, leader);
-        verification::update_rebuild_verification(leader, follower.is_some());
-        let log = follower.filter(|_| leader.rebuild_verification.get() == Verification::Passed)?;
-        Some((log, LeaderRequest::RebuildFromVerifiedLeader(epoch, log)))
-    });
-    if let Some((damaged, request)) = rebuild {
+    if let Some((damaged, request)) = rebuild_request(manager, leader, views) {
         if manager.shard.log_limiter.allows() {
             warn!(partition = %log.name(), log = %damaged, "discarding a corrupt replica and rebuilding it");
         }
@@ -624,10 +633,13 @@ fn hand_over(manager: &ReplicaManager, leader: &LeaderState, views: &[FollowerVi
         leader.status.append_mode.set(appends);
         leader.partition.notify_status_changed();
     };
+    let is_due = || {
+        members().any(|view| is_successor(&view))
+            && (now >= leader.not_before.get() || manager.is_stopping.get())
+    };
     match leader.handover_since.get() {
-        None if members().any(|view| is_successor(&view))
-            && (now >= leader.not_before.get() || manager.is_stopping.get()) =>
-        {
+        None if !is_due() => leader.preparation.abandon(),
+        None if leader.preparation.start(manager, &leader.partition) => {
             leader.handover_since.set(Some(now));
             set_appends(AppendMode::Paused);
         }
@@ -638,6 +650,7 @@ fn hand_over(manager: &ReplicaManager, leader: &LeaderState, views: &[FollowerVi
                     || (is_injected(InjectedBug::StoppingLeaderResumesAppends) && !is_draining(leader))) =>
         {
             leader.handover_since.set(None);
+            leader.preparation.abandon();
             leader.not_before.set(now + HANDOVER_RETRY_DELAY);
             set_appends(AppendMode::Accepting);
         }
@@ -699,7 +712,7 @@ pub(crate) async fn hand_over_all(manager: &ReplicaManager) {
             let is_done = !leader.is_current()
                 && !manager.leaderless.borrow().contains(&log)
                 && !leader.owes_final_end(manager);
-            if (is_done && has_waited) || is_draining(&leader) {
+            if (is_done && has_waited) || is_draining(&leader) || leader.preparation.is_running() {
                 last_progress = reactor::now();
             }
             if is_done || last_progress.elapsed() >= manager.timeouts.scale(2 * APPEND_PAUSE_MAX) {
@@ -721,25 +734,4 @@ fn is_draining(leader: &LeaderState) -> bool {
         && (leader.awaits_unreplicated_acks()
             || members().all(|follower| follower.end.get() < Some(leader.acknowledged_end())))
         && members().any(|follower| follower.is_following())
-}
-
-impl ReplicaManager {
-    pub(crate) fn request_from_controller(&self, log: LogId, request: LeaderRequest) {
-        self.controller_requests.borrow_mut().insert(log, request);
-        self.controller_wakeup.notify_one();
-    }
-}
-
-/// Forwards the leaders' requests to the control thread, batching all that have accumulated.
-pub(crate) async fn forward_requests(manager: Rc<ReplicaManager>) {
-    loop {
-        let requests: Vec<_> = std::iter::from_fn(|| manager.controller_requests.borrow_mut().pop_first())
-            .take(PARTITIONS_PER_CHANGE.count())
-            .collect();
-        if requests.is_empty() {
-            manager.controller_wakeup.notified().await;
-        } else if manager.control.propose(vec![AlterPartitions(requests)], Mode::Apply).await.is_err() {
-            return;
-        }
-    }
 }

@@ -24,6 +24,7 @@ use tracing::warn;
 use wire::kafka::record_batch::Batches;
 
 use crate::limits::{HIGH_WATERMARK_STALL_TIMEOUT, SESSION_RESUME_TIMEOUT, UNREACHABLE_FOLLOWER_TIMEOUT};
+use crate::preparation::Preparation;
 use crate::verification::Verification;
 use crate::{HostedReplica, ReplicaManager, leader_stream};
 
@@ -58,6 +59,7 @@ pub(crate) struct LeaderState {
     pub(crate) paused_for_isr_change: Cell<Option<Instant>>,
     /// Since when appends have been held for a leadership handover.
     pub(crate) handover_since: Cell<Option<Instant>>,
+    pub(crate) preparation: Preparation,
     pub(crate) started_at: Instant,
     /// The verification before a reassignment makes this the only replica.
     pub(crate) verification: Cell<Verification>,
@@ -371,6 +373,7 @@ impl LeaderState {
             commit_target: Cell::new((epoch_start, now)),
             paused_for_isr_change: Cell::new(None),
             handover_since: Cell::new(None),
+            preparation: Preparation::default(),
             started_at: now,
             verification: Cell::new(Verification::NotNeeded),
             rebuild_verification: Cell::new(Verification::NotNeeded),
@@ -498,7 +501,9 @@ impl LeaderState {
 
     /// Returns whether a stopping node waits for this leader. The records that it waits for do not grow meanwhile.
     pub(crate) fn delays_shutdown(&self) -> bool {
-        self.handover_since.get().is_some() || self.awaits_unreplicated_acks()
+        self.handover_since.get().is_some()
+            || self.preparation.is_started()
+            || self.awaits_unreplicated_acks()
     }
 
     /// Returns the offset below which records may have been acknowledged with `acks=1`.

@@ -9,6 +9,7 @@
 //!   messages.
 //! - `leader_state` holds the state of one leadership.
 //! - `isr_maintenance` checks the leaders that are not idle.
+//! - `preparation` lets features finish their work before a planned leader change.
 //! - `write_faults` detects that the shard cannot store records.
 //! - `election_reports` takes part in leader elections.
 //! - `truncated_records` saves records that may have been committed before a follower truncates them.
@@ -17,6 +18,7 @@
 #![forbid(unsafe_code)]
 
 mod compaction_progress;
+mod controller_requests;
 mod election_reports;
 mod failover;
 mod follower_stream;
@@ -26,6 +28,7 @@ mod leader_state;
 mod leader_stream;
 pub mod limits;
 mod moves;
+mod preparation;
 mod protocol;
 mod routing_lease;
 pub mod rpc;
@@ -36,9 +39,9 @@ mod unique_queue;
 mod verification;
 mod write_faults;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use async_channel::Receiver;
@@ -69,6 +72,7 @@ use crate::limits::{
 use leader_state::LeaderState;
 use leader_stream::LeaderStream;
 pub use moves::{Leaving, ReleasedReplica};
+pub use preparation::HandoverHook;
 use timeouts::{CommitProbe, ShardTimeouts};
 use unique_queue::UniqueQueue;
 
@@ -127,6 +131,7 @@ pub struct ReplicaManager {
     isolation: isolation::Isolation,
     write_faults: RefCell<write_faults::WriteFaultDetector>,
     routing_lease: routing_lease::RoutingLease,
+    handover_hook: OnceCell<(HandoverHook, Weak<Self>)>,
     rpc: rpc::RpcState,
 }
 
@@ -258,6 +263,7 @@ impl ReplicaManager {
             isolation: isolation::Isolation::default(),
             write_faults: RefCell::default(),
             routing_lease: routing_lease::RoutingLease::default(),
+            handover_hook: OnceCell::new(),
             rpc: rpc::RpcState::default(),
         });
         manager.recent_images.record(manager.shard.image().version());
@@ -276,7 +282,7 @@ impl ReplicaManager {
         reactor::spawn(
             Priority::Latency,
             "isr-requests",
-            isr_maintenance::forward_requests(Rc::clone(&manager)),
+            controller_requests::forward_requests(Rc::clone(&manager)),
         )
         .detach();
         reactor::spawn(Priority::Latency, "election-reports", election_reports::run(Rc::clone(&manager)))
@@ -314,7 +320,7 @@ impl ReplicaManager {
             let Some(status) = self.cluster.status().await else { return };
             let is_current = status.is_stable && self.shard.image().version() >= newest;
             if is_current {
-                self.routing_lease.expires_at.set(checked_at + METADATA_LEASE_DURATION);
+                self.routing_lease.renew(checked_at);
             }
             self.record_fenced_nodes();
             if is_current && status.clock_skew_ms <= 0 {
@@ -532,6 +538,7 @@ impl ReplicaManager {
 
     /// Removes a leader from this shard's streams and metrics.
     fn disconnect_leader(&self, leader: &LeaderState) {
+        leader.preparation.abandon();
         self.shard.metrics.followers_lag.change(leader.lag.take(), 0);
         for follower in &leader.followers {
             self.stream(follower.peer.get()).inspect(|stream| stream.remove(follower.log));

@@ -69,6 +69,8 @@ pub(super) struct QuorumDriver {
     last_heard: BTreeMap<NodeId, Instant>,
     /// The nodes that refuse connections, which means that their process is not running.
     down: BTreeSet<NodeId>,
+    /// The last incarnation of each node that has stopped in order.
+    left: BTreeMap<NodeId, u64>,
     applied_versions: BTreeMap<NodeId, u64>,
     /// Responses that wait until all live nodes have applied an image version, with the time they were
     /// queued.
@@ -131,6 +133,7 @@ impl QuorumDriver {
             wants_lease: false,
             nodes: NodeSummary::default(),
             down: BTreeSet::new(),
+            left: BTreeMap::new(),
             applied_versions: BTreeMap::new(),
             deferred: VecDeque::new(),
             tick_at: now,
@@ -185,6 +188,7 @@ impl QuorumDriver {
         for member in before.members().filter(|member| !self.registrations.contains(*member)) {
             self.applied_versions.remove(&member.node);
             self.down.remove(&member.node);
+            self.left.remove(&member.node);
             self.clocks.forget(member.node);
             self.peer_progress.remove(&member.node);
         }
@@ -227,6 +231,7 @@ impl QuorumDriver {
                 (self.writing_since, self.has_write_failed) = (None, false);
                 self.timed.raft.on_synced();
             }
+            ClusterRequest::Leave => self.leave(),
             ClusterRequest::WriteFailed => self.has_write_failed = true,
             ClusterRequest::DiskLatency(latency) => self.disks.record_local(latency, now),
             ClusterRequest::RequestLease => {
@@ -284,6 +289,15 @@ impl QuorumDriver {
         }
     }
 
+    /// Announces that this node stops. A controller hands over its role, which saves the others an election timeout.
+    fn leave(&mut self) {
+        let incarnation = self.local.identity.borrow().incarnation;
+        for member in self.registrations.members() {
+            self.links.send(member.node, PeerMessage::Left(incarnation), Bytes::new());
+        }
+        self.timed.raft.resign();
+    }
+
     fn handle_peer_message(&mut self, from: Member, payload: PeerMessage, body: Bytes) {
         let now = reactor::now();
         match payload {
@@ -315,6 +329,7 @@ impl QuorumDriver {
                 self.disks.record_peer(from.node, disk_latency_ms, now);
             }
             PeerMessage::Registrations(registrations) => self.local.merge_registrations(&registrations),
+            PeerMessage::Left(incarnation) => drop(self.left.insert(from.node, incarnation)),
             _ if !self.timed.raft.is_leader() => {}
             PeerMessage::RequestLease if self.leases.waiting.contains(&from.node) => {}
             PeerMessage::RequestLease => self.leases.waiting.push_back(from.node),
@@ -669,6 +684,7 @@ impl QuorumDriver {
                             .peer_progress
                             .get(&registration.node)
                             .is_some_and(|(at, _)| at.elapsed() < self.timeouts.session),
+                    left_incarnation: self.left.get(&registration.node).copied(),
                     supported_version: self.links.version_of(registration.node).map(|(version, _)| version),
                 })
                 .collect(),

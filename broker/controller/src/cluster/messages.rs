@@ -66,6 +66,8 @@ pub enum ClusterRequest {
     Received { from: Member, message: PeerMessage, body: Bytes },
     /// An outgoing connection to a member was established or refused.
     LinkChanged { to: Member, is_rejected: bool },
+    /// The node is stopping, and all of its shards have given up their routing leases.
+    Leave,
 }
 
 /// The purpose of a connection between two shards.
@@ -138,6 +140,8 @@ pub struct NodeStatus {
     pub supported_version: Option<u8>,
     /// Whether a status message from the node arrived recently.
     pub recently_heard: bool,
+    /// The last process of the node that has announced [`PeerMessage::Left`].
+    pub left_incarnation: Option<u64>,
 }
 
 /// State that only the active controller has.
@@ -226,6 +230,8 @@ pub enum PeerMessage {
     Registrations(Registrations),
     /// Forwards election reports to the controller.
     ElectionReports(Vec<ReplicaReport>),
+    /// Announces that the process with this incarnation is stopping, and will route no further message.
+    Left(u64),
 }
 
 #[cfg(test)]
@@ -282,5 +288,6 @@ mod tests {
         };
         let data = [1, 0, 2, 0, 1, 0, 3, 0, 4, 0, 5, 0, 0x1_0001, 0];
         assert_archive(&PeerMessage::ElectionReports(vec![report]), &data, &[6, -60, 1]);
+        assert_archive(&PeerMessage::Left(2), &[], &[7, 0, 2]);
     }
 }

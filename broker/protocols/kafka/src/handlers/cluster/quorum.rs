@@ -68,6 +68,7 @@ fn standalone_status(context: &Context) -> QuorumStatus {
         applied_version: version,
         supported_version: None,
         recently_heard: true,
+        left_incarnation: None,
     }];
     QuorumStatus {
         controller: Some(node),
