@@ -41,6 +41,27 @@ pub(crate) const STORED_PROPERTIES_BYTES_MAX: usize = 192 << 10;
 /// The longest `x-delay`, as in RabbitMQ's delayed message plugin.
 pub(crate) const DELAY_MS_MAX: i64 = u32::MAX as i64;
 
+// Backlogs of subscribers.
+
+/// The size below which an MQTT session or a durable subscription misses no message, however little space is free.
+pub(crate) const BACKLOG_BYTES_MIN: u64 = 16 << 20;
+/// That size is at most 1/N of the disk or the storage quota.
+pub(crate) const BACKLOG_MIN_DIVISOR: u64 = 16;
+/// How long a measurement of the free disk space is reused.
+pub const FREE_SPACE_CACHE_TIME: Duration = Duration::from_millis(50);
+/// The percentage of its limit from which a backlog counts as nearly full.
+pub const NEAR_LIMIT_PERCENT: usize = 80;
+/// The percentage of its limit from which rules and forwarders wait for a subscriber that acknowledges messages.
+pub const FORWARD_WAIT_PERCENT: usize = 50;
+/// The time without an acknowledgement after which a subscriber counts as stalled, and is no longer waited for.
+pub const SUBSCRIBER_STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// The number of messages that a rule or a forwarder sends between two checks of its MQTT subscribers' backlogs.
+pub(crate) const BACKLOG_CHECK_MESSAGES: usize = 256;
+/// The size from which a message counts as several for that purpose.
+pub(crate) const BACKLOG_CHECK_UNIT_BYTES: usize = 4 << 10;
+/// The delay before the check is repeated for a subscriber that is behind.
+pub(crate) const BACKLOG_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
 // Publishing.
 
 /// The largest `expiration` of a message: ten years, as in RabbitMQ.
@@ -64,7 +85,8 @@ pub(crate) const IDLE_CONFIRM_SLOTS: usize = 1 << 10;
 pub(crate) const OUTBOX_CONGESTED_DIVISOR: usize = 16;
 /// Above 1/N of that budget in all outboxes of a shard, this applies to every publisher.
 pub(crate) const SHARD_CONGESTED_DIVISOR: usize = 2;
-/// How long a batch is retried while its queue is unavailable. Its messages are then nacked.
+/// How long a batch is retried while its queue is unavailable. Its messages are then nacked, unless a connected
+/// publisher without confirms waits for one of them.
 pub(crate) const PUBLISH_TIMEOUT: Duration = Duration::from_secs(30);
 /// The delay before the first retry of a batch. It doubles with each further one.
 pub(crate) const PUBLISH_BACKOFF_MIN: Duration = Duration::from_millis(5);
@@ -155,10 +177,10 @@ pub(crate) const SOLE_CONSUMER_LEASE: Duration = Duration::from_secs(7);
 /// How long a new host waits for a gateway that is not fenced. A busy node can take seconds to learn of a move. This is
 /// below [`HOST_WAIT_MAX`] and [`PUBLISH_TIMEOUT`], so that no request fails because of the wait.
 pub(crate) const RECALL_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long a move between shards waits for the queues of its partition to load and to finish their forwards.
-pub(crate) const MOVE_PREPARE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a move between shards or a planned leader change waits for queues to load and to finish their forwards.
+pub(crate) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often it checks the forwards meanwhile.
-pub(crate) const MOVE_POLL_INTERVAL: Duration = Duration::from_millis(1);
+pub(crate) const HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// How long a gateway stays in the roster of a queue after its last subscription.
 pub(crate) const ROSTER_LINGER: Duration = Duration::from_secs(10);
 /// How long a node that is shutting down waits for hosts to remove it from their rosters.

@@ -5,6 +5,7 @@
 
 use std::rc::Rc;
 
+use futures_util::future::LocalBoxFuture;
 use smallvec::SmallVec;
 
 pub use crate::publish::{Fence, PendingCopy};
@@ -15,6 +16,10 @@ pub const EXCHANGE: &str = "amq.topic";
 
 /// Exists for as long as a session coordinator has no room for more messages of a virtual host.
 pub struct Block;
+
+/// Identifies the source of forwarded messages: a rule, a queue with dead letters, or a delayed exchange.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ForwardId(pub u64);
 
 /// Stands for whichever coordinator assigns a message to shared subscriptions. No partition has this index.
 pub const ASSIGNER: i32 = -1;
@@ -29,7 +34,15 @@ pub trait Subscribers: 'static {
 
     /// Returns the block that applies to a message, if any. Its sender must keep only a weak reference, and send nothing
     /// more until the block is gone.
-    fn block_for(&self, vhost: &str, message: &Message, copy: &PendingCopy) -> Option<Rc<Block>>;
+    fn block_for(self: Rc<Self>, vhost: &str, message: &Message, copy: &PendingCopy) -> Option<Rc<Block>>;
+
+    /// Returns whether a session that keeps acknowledging is far behind with the messages of a forward. This asks one
+    /// coordinator, or all of them for `None` and for [`ASSIGNER`]. One that does not respond has no such session.
+    fn are_behind(
+        self: Rc<Self>,
+        forward: ForwardId,
+        coordinator: Option<i32>,
+    ) -> LocalBoxFuture<'static, bool>;
 
     /// Sends a message of another protocol to the subscribers in a virtual host, in the order of the calls.
     fn publish(self: Rc<Self>, vhost: &str, message: &Message, copy: PendingCopy);

@@ -73,6 +73,8 @@ reasons! {
     SlowSubscriber "slow_subscriber" "A subscriber was disconnected because it was too far behind.",
     Truncated "truncated" "A new leader lacked committed records.",
     Corrupt "corrupt" "The messages could not be read from the disk.",
+    BacklogLimit "backlog_limit" "An MQTT session or a durable subscription was at the limit of its backlog.",
+    NotStored "not_stored" "A target did not store messages whose publisher could not be notified.",
     Denied "denied" "Topic permissions denied publishes, which MQTT 3 cannot reject.",
 }
 
@@ -207,6 +209,8 @@ impl Entry {
             | Reason::ForwardRefused
             | Reason::RuleSkipped
             | Reason::SlowSubscriber
+            | Reason::BacklogLimit
+            | Reason::NotStored
             | Reason::Denied
             | Reason::Truncated
             | Reason::Corrupt => true,

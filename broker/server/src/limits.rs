@@ -246,3 +246,5 @@ pub const ADOPTION_ATTEMPTS_MAX: usize = 5;
 pub const REMOTE_STATUS_ROWS_MAX: usize = 1_000;
 /// The time after which one request of `corelane remote check` starts on no further object.
 pub const REMOTE_CHECK_DURATION: Duration = Duration::from_secs(2);
+/// How long a check waits for the kernel to report that a client has closed its connection.
+pub const HANGUP_PROBE_TIME: Duration = Duration::from_millis(10);

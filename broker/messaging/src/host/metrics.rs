@@ -12,6 +12,7 @@ use crate::Messaging;
 
 /// Returns the state of every loaded part on this shard, and its events since the previous call.
 pub(crate) async fn report_queues(messaging: Rc<Messaging>) -> Vec<QueueReport> {
+    super::subscription::review(&messaging);
     let mut reports = Vec::new();
     for host in messaging.hosts.all() {
         reports.extend(report(&host));

@@ -15,6 +15,7 @@ mod registry;
 mod roster;
 mod schedule;
 mod session;
+mod subscription;
 
 use std::rc::Rc;
 
@@ -161,7 +162,9 @@ pub(crate) async fn store_batch(
         }
         return Ok(());
     }
-    host.loaded().await?.append(batch, client, may_ack_early).await
+    let store = host.loaded().await?;
+    subscription::admit(messaging, &host, &batch)?;
+    store.append(batch, client, may_ack_early).await
 }
 
 impl QueueStatus {

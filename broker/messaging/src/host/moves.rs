@@ -1,19 +1,22 @@
-//! Hands the queues of a partition over to another shard of this node.
+//! Hands the queues of a partition over to another shard of this node, or to the next leader in a planned change.
 //!
-//! The hosts follow the metadata, and the consumers resume at the target as they do after a leader change. Only two
-//! things would not survive that: a forward in flight would be repeated, and the MQTT fences are only in memory.
+//! The hosts follow the metadata, and the consumers resume at the target as they do after a failover. Only two things
+//! would not survive that: a forward in flight would be repeated, and the MQTT fences are only in memory.
 
 use std::rc::Rc;
 
 use broker_shard::PartitionId;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 
+use super::queue::Host;
 use super::registry;
 use crate::Messaging;
-use crate::limits::{MOVE_POLL_INTERVAL, MOVE_PREPARE_TIMEOUT};
+use crate::limits::{HANDOVER_POLL_INTERVAL, HANDOVER_TIMEOUT};
 use crate::publish::fences::FenceChange;
 use crate::store::Store;
 use crate::topology::QueuePart;
+use broker_ledger::Budget;
+use futures_util::future::join_all;
 
 /// Keeps the queues of a partition from forwarding further messages, until it is dropped.
 #[derive(Default)]
@@ -26,7 +29,7 @@ pub struct ReleasedFences(Vec<FenceChange>);
 /// Holds back the dead letters, delayed messages and rule records of a partition's queues, and waits until their targets
 /// have stored the messages in flight. Call this before the move is committed. Clients are served meanwhile.
 ///
-/// Returns `None` if a queue is still loading or forwarding after one second. The call is cancel-safe.
+/// Returns `None` if a queue is still loading or forwarding after two seconds. The call is cancel-safe.
 pub async fn prepare(messaging: &Rc<Messaging>, id: PartitionId) -> Option<HeldForwards> {
     let mut held = HeldForwards::default();
     if is_injected(InjectedBug::MoveInterruptsForwarding) {
@@ -35,19 +38,47 @@ pub async fn prepare(messaging: &Rc<Messaging>, id: PartitionId) -> Option<HeldF
     let finished = async {
         for part in parts_of(messaging, id) {
             if let Ok(host) = registry::host(messaging, part) {
-                let store = host.loaded().await.ok()?;
-                store.hold_forwards(true);
-                held.0.push(store);
+                held.add(host.loaded().await.ok()?);
             }
             reactor::yield_if_needed().await;
         }
-        while held.0.iter().any(|store| store.is_forwarding() && !store.is_closed()) {
-            reactor::sleep(MOVE_POLL_INTERVAL).await;
-        }
+        held.drain().await;
         Some(())
     };
-    reactor::timeout(MOVE_PREPARE_TIMEOUT, finished).await.ok()??;
+    reactor::timeout(HANDOVER_TIMEOUT, finished).await.ok()??;
     Some(held)
+}
+
+/// Starts to prepare the queues of a partition for a planned leader change, so that its next leader repeats no forward.
+/// Returns `None` if none of them forwards messages. The preparation takes a few seconds at most, and cannot fail.
+pub fn prepare_handover(
+    messaging: &Messaging,
+    id: PartitionId,
+) -> Option<impl Future<Output = HeldForwards> + use<>> {
+    // A stopping shard has done this for all of its queues.
+    if messaging.hosts.held_for_shutdown.borrow().is_some() {
+        return None;
+    }
+    let held =
+        HeldForwards::of(parts_of(messaging, id).iter().filter_map(|part| messaging.hosts.running(*part)));
+    (!held.0.is_empty()).then_some(async move {
+        held.finish().await;
+        held
+    })
+}
+
+/// Stops the forwards of this shard for good, and waits for a few seconds at most until their progress is committed.
+pub(super) async fn stop_forwards(messaging: &Messaging) {
+    let hold = || Rc::new(HeldForwards::of(messaging.hosts.all()));
+    let held = Rc::clone(messaging.hosts.held_for_shutdown.borrow_mut().get_or_insert_with(hold));
+    held.finish().await;
+    // Temporary queues and `reject-publish-dlx` have dead letters of which only an outbox has a copy.
+    let sent = async {
+        while messaging.pool(Budget::MessagingUnconfirmed).used() > 0 {
+            reactor::sleep(HANDOVER_POLL_INTERVAL).await;
+        }
+    };
+    let _ = reactor::timeout(HANDOVER_TIMEOUT, sent).await;
 }
 
 /// Closes the hosts of a partition's queues that the metadata no longer assigns to this shard, and starts the newly
@@ -71,6 +102,48 @@ pub fn release(messaging: &Messaging, id: PartitionId) -> ReleasedFences {
 pub fn adopt(messaging: &Rc<Messaging>, id: PartitionId, released: &ReleasedFences) {
     messaging.publishing.stamped.add_fences(&released.0);
     update_hosts(messaging, id);
+}
+
+impl HeldForwards {
+    /// Holds the forwards of the loaded hosts that can have any.
+    fn of(hosts: impl IntoIterator<Item = Rc<Host>>) -> Self {
+        let mut held = Self::default();
+        for host in hosts {
+            let queue = host.queue();
+            if let Some(store) = host.store()
+                && (queue.is_delay_queue
+                    || queue.rule.is_some()
+                    || queue.settings.dead_letter_exchange.is_some())
+            {
+                held.add(store);
+            }
+        }
+        held
+    }
+
+    fn add(&mut self, store: Rc<dyn Store>) {
+        store.hold_forwards(true);
+        self.0.push(store);
+    }
+
+    /// Waits until no message is in flight, and saves the progress. This is cancel-safe.
+    async fn drain(&self) {
+        for store in &self.0 {
+            while store.is_forwarding() && !store.is_closed() {
+                reactor::sleep(HANDOVER_POLL_INTERVAL).await;
+            }
+            store.save_forwarding();
+            reactor::yield_if_needed().await;
+        }
+    }
+
+    /// Commits the progress. A target that does not respond in time may receive its messages in flight again.
+    async fn finish(&self) {
+        if reactor::timeout(HANDOVER_TIMEOUT, self.drain()).await.is_err() {
+            self.0.iter().for_each(|store| store.save_forwarding());
+        }
+        let _ = reactor::timeout(HANDOVER_TIMEOUT, join_all(self.0.iter().map(|store| store.commit()))).await;
+    }
 }
 
 impl Drop for HeldForwards {

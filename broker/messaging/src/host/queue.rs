@@ -49,6 +49,8 @@ pub(super) struct Host {
     pub(super) published_while_loading: Cell<u64>,
     /// The number of messages that the store had when the host closed.
     pub(super) final_messages: Cell<u64>,
+    /// When a consumer last acknowledged a message, or resumed at this host.
+    pub(super) settled_at: Cell<Option<Instant>>,
 }
 
 pub(super) struct State {
@@ -171,6 +173,7 @@ impl Host {
             reported_events: Cell::default(),
             published_while_loading: Cell::new(0),
             final_messages: Cell::new(0),
+            settled_at: Cell::new(None),
         }
     }
 
@@ -200,6 +203,7 @@ impl Host {
     /// Opens the recovered store to requests.
     pub(super) fn finish_loading(&self) {
         self.is_loaded.set(true);
+        self.settled_at.set((!self.state.borrow().subscribers.is_empty()).then(reactor::now));
         let settlements = std::mem::take(&mut self.state.borrow_mut().early_settlements);
         for (holder, Settled { offsets, settlement }) in settlements {
             self.settle(holder, offsets, settlement);
@@ -323,6 +327,9 @@ impl Host {
                 deadlines.remove(&offset);
             }
             state.schedule.settled(holder, offsets.end.abs_diff(offsets.start));
+        }
+        if settlement == Settlement::Acknowledge {
+            self.settled_at.set(Some(reactor::now()));
         }
         store.settle(holder, offsets, settlement);
         self.wake.notify_one();

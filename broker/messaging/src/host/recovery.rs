@@ -35,6 +35,11 @@ pub async fn leave(messaging: &Messaging) {
         return;
     }
     let local = context.address();
+    // The targets and the share coordinators of all shards keep running until every shard has finished its forwards.
+    let stop_forwards = |shard| {
+        messaging.on_shard(ShardId(shard), |other| async move { super::moves::stop_forwards(&other).await })
+    };
+    join_all((0..context.mesh.shards()).map(stop_forwards)).await;
     // Each shard waits for all hosts of this node, because it may be their share coordinator.
     let targets = rpc::live_shards(context)
         .into_iter()

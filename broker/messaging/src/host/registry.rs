@@ -40,6 +40,8 @@ pub(crate) struct Hosts {
     /// Notified when a part is added to `unstarted`, and when a host has finished loading.
     may_start: Notify,
     last_id: Cell<u64>,
+    /// The forwards that the shutdown of the node has stopped.
+    pub(super) held_for_shutdown: RefCell<Option<Rc<super::moves::HeldForwards>>>,
 }
 
 impl Hosts {
@@ -144,6 +146,9 @@ async fn load(messaging: &Rc<Messaging>, host: &Host) -> Result<Rc<dyn Store>, S
     host.set_store(&store)?;
     if !Arc::ptr_eq(&queue, &host.queue()) {
         store.set_definition(host.queue());
+    }
+    if messaging.hosts.held_for_shutdown.borrow().is_some() {
+        store.hold_forwards(true);
     }
     recovery::recover(messaging, host, &*store).await?;
     Rc::clone(&store).start(Rc::clone(messaging)).await;

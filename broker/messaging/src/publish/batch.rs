@@ -68,6 +68,10 @@ struct Claim {
     confirms: Rc<Confirms>,
     numbers: Range<u64>,
     charged_bytes: usize,
+    /// See [`Confirms::waiting_connection`].
+    waiting_connection: Option<u64>,
+    /// See [`Confirms::ignores_temporary_queues`].
+    ignores_temporary_queues: bool,
 }
 
 impl SharedMessage {
@@ -104,8 +108,14 @@ impl PendingBatch {
             records.shared_bytes += record_bytes_max(entry.message);
         }
         entry.confirms.charge(entry.charged_bytes);
+        let waiting_connection = entry.confirms.waiting_connection.get();
+        let ignores_temporary_queues = entry.confirms.ignores_temporary_queues.get();
         match self.claims.0.last_mut() {
-            Some(last) if Rc::ptr_eq(&last.confirms, entry.confirms) && last.numbers.end == entry.number => {
+            Some(last)
+                if Rc::ptr_eq(&last.confirms, entry.confirms)
+                    && (last.numbers.end, last.waiting_connection) == (entry.number, waiting_connection)
+                    && last.ignores_temporary_queues == ignores_temporary_queues =>
+            {
                 last.numbers.end += 1;
                 last.charged_bytes += entry.charged_bytes;
             }
@@ -113,6 +123,8 @@ impl PendingBatch {
                 confirms: Rc::clone(entry.confirms),
                 numbers: entry.number..entry.number + 1,
                 charged_bytes: entry.charged_bytes,
+                waiting_connection,
+                ignores_temporary_queues,
             }),
         }
     }
@@ -186,20 +198,25 @@ impl Claims {
         halves
     }
 
+    /// Returns the connections that wait for the batch without a time limit. They can occur several times.
+    pub(super) fn waiting_connections(&self) -> impl Iterator<Item = u64> {
+        self.0.iter().filter_map(|claim| claim.waiting_connection)
+    }
+
     pub(super) fn charged_bytes(&self) -> usize {
         self.0.iter().map(|claim| claim.charged_bytes).sum()
     }
 
     /// Reports that the first `stored` messages are stored, and that the others have the outcome `rest`. Returns the
-    /// number of those whose senders are not told, because the queue `is_temporary`.
+    /// number of those whose senders do not learn of it, because they have no confirms or the queue `is_temporary`.
     pub(super) fn resolve(self, stored: u32, rest: Outcome, is_temporary: bool) -> u64 {
         let (mut stored, mut ignored) = (u64::from(stored), 0);
-        for Claim { confirms, numbers, .. } in &self.0 {
+        for Claim { confirms, numbers, waiting_connection, ignores_temporary_queues, .. } in &self.0 {
             let middle = numbers.end.min(numbers.start + stored);
             stored -= middle - numbers.start;
             confirms.resolve(numbers.start..middle, Outcome::Stored);
-            let is_ignored = is_temporary && confirms.ignores_temporary_queues.get();
-            ignored += if is_ignored { numbers.end - middle } else { 0 };
+            let is_ignored = is_temporary && *ignores_temporary_queues;
+            ignored += if is_ignored || waiting_connection.is_some() { numbers.end - middle } else { 0 };
             confirms.resolve(middle..numbers.end, if is_ignored { Outcome::Stored } else { rest });
         }
         // Releasing afterwards lets one confirm cover several claims.

@@ -63,6 +63,10 @@ pub(super) struct Confirms {
     pub(super) mqtt_fence: OnceCell<Rc<Fence>>,
     /// The only session coordinator that receives the copies for MQTT subscribers.
     pub(super) mqtt_coordinator: Cell<Option<i32>>,
+    /// The source of forwarded messages for MQTT subscribers.
+    pub(super) forward: Cell<Option<crate::mqtt::ForwardId>>,
+    /// The connection for whose lifetime the next messages wait for their queues, instead of failing after a time.
+    pub(super) waiting_connection: Cell<Option<u64>>,
     /// The first outcome of a copy that was neither stored nor dead-lettered.
     pub(super) first_failure: Cell<Option<Outcome>>,
     /// The number of the last message that was reported as not stored, or 0.
@@ -103,6 +107,8 @@ impl Confirms {
             ignores_temporary_queues: Cell::new(false),
             mqtt_fence: OnceCell::new(),
             mqtt_coordinator: Cell::new(None),
+            forward: Cell::new(None),
+            waiting_connection: Cell::new(None),
             first_failure: Cell::new(None),
             last_failed: Cell::new(0),
             stamp: Cell::new(None),

@@ -2,15 +2,15 @@
 //!
 //! A message stays in its [`Source`] until all of its targets have stored it. The forwarder keeps only its offset, in
 //! one *lane* for each target. Each lane has a task that reads and sends its messages, so a target that is full or
-//! unavailable neither delays the others nor causes duplicates there. While a lane is stalled, a stored
-//! source keeps a checkpoint of its lanes for its next host.
+//! unavailable neither delays the others nor causes duplicates there. While a lane is stalled, and before
+//! a planned handover, a stored source keeps a checkpoint of its lanes for its next host.
 
 mod checkpoint;
 mod lanes;
 mod targets;
 mod worker;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -31,8 +31,10 @@ pub(super) use self::targets::authorize;
 use self::targets::{Routing, count_discards};
 pub(crate) use self::worker::push;
 use super::confirms::{ConfirmSink, Origin};
+use super::pace::Pace;
+use super::rules;
 use super::sender::Sender;
-use crate::limits::FORWARD_STALL_TIMEOUT;
+use crate::limits::{FORWARD_STALL_TIMEOUT, PUBLISH_BACKOFF_MAX};
 use crate::store::StoreFuture;
 use crate::topology::forwards::Decision;
 use crate::{Message, Messaging, dead_letter};
@@ -64,14 +66,20 @@ pub(crate) struct Forwarding {
     lanes: RefCell<Lanes>,
     /// The checkpoint of the previous host, until its messages are in `lanes`.
     inherited: RefCell<Checkpoint>,
+    is_restored: Cell<bool>,
     /// The memory of `lanes`.
     memory: RefCell<Option<Charge>>,
-    /// Notified when a lane stalls or ends, and when `is_held` changes.
+    /// Notified when a lane stalls or ends, and when `holds` changes.
     changed: Notify,
     /// See [`Self::has_paused_backlog`].
     has_paused: Cell<bool>,
-    /// Whether no message may be routed, because the source is about to move to another shard.
-    is_held: Cell<bool>,
+    /// The number of handovers that the source is prepared for. No message is sent while there are any.
+    holds: Cell<u32>,
+    /// Each round that may have messages in flight has a reference to this.
+    rounds: Rc<()>,
+    /// Replaces the checkpoint of `lanes`, if the source is the queue of a rule.
+    pub(super) rule_lanes: OnceCell<Rc<RefCell<rules::Lanes>>>,
+    mqtt_pace: Pace,
 }
 
 /// Counts the copies that [`send_once`] has failed to store.
@@ -105,19 +113,32 @@ impl Forwarding {
         self.has_paused.get()
     }
 
-    /// Returns whether any message is in the lane of a target.
-    pub(crate) fn has_routed_messages(&self) -> bool {
-        self.lanes.borrow().has_routed_messages()
+    /// Returns whether a target may have stored a message that is still in its lane.
+    pub(crate) fn has_rounds(&self) -> bool {
+        Rc::strong_count(&self.rounds) > 1
     }
 
-    pub(crate) fn is_held(&self) -> bool {
-        self.is_held.get()
+    pub(super) fn is_held(&self) -> bool {
+        self.holds.get() > 0
     }
 
-    /// Stops or resumes the routing of messages.
+    /// Adds or removes a hold.
     pub(crate) fn set_held(&self, is_held: bool) {
-        self.is_held.set(is_held);
+        self.holds.update(|holds| if is_held { holds + 1 } else { holds - 1 });
         self.changed.notify_all();
+    }
+
+    /// Waits until there is no hold, or until `has_ended` returns `true`.
+    pub(super) async fn released(&self, has_ended: impl Fn() -> bool) {
+        while self.is_held() && !has_ended() {
+            let _ = reactor::timeout(PUBLISH_BACKOFF_MAX, self.changed.notified()).await;
+        }
+    }
+
+    /// Starts a round, which must send nothing during a hold. The caller keeps the result until the lanes reflect the
+    /// results of its messages.
+    pub(super) fn begin_round(&self) -> Rc<()> {
+        Rc::clone(&self.rounds)
     }
 
     /// Waits until all pushed messages have been routed.

@@ -13,6 +13,7 @@
 //! | [`fences`] | rejects the messages of an MQTT connection that has been replaced |
 //! | `receiver` | appends batches on the host, and reports full disks |
 //! | `forwarder` | publishes dead letters and delayed messages, which have no client |
+//! | `pace` | makes forwarders and rules wait for MQTT subscribers |
 //! | [`copies`] | sends an MQTT will to each durable destination separately |
 //! | [`rules`] | connects MQTT topics and Kafka topics |
 
@@ -24,6 +25,7 @@ pub mod fences;
 pub(crate) mod forwarder;
 mod namespace_rate;
 mod outbox;
+mod pace;
 mod pending_copy;
 pub(crate) mod receiver;
 pub mod route_test;
@@ -60,12 +62,12 @@ use self::outbox::Outboxes;
 pub use self::pending_copy::{Fence, PendingCopy};
 pub(crate) use self::receiver::disk_alarm;
 pub(crate) use self::receiver::{Request, Response, serve};
-pub use self::receiver::{blocked_reason, blocked_reason_in};
+pub use self::receiver::{blocked_reason_for, blocked_reason_in};
 use self::routing::{Found, Router};
 pub use self::sender::Routes;
 use self::sender::{Destinations, Sender};
 use crate::auth::{Client, Role};
-use crate::limits::QUOTA_STEP_BYTES;
+use crate::limits::{DISK_PROBE_INTERVAL, QUOTA_STEP_BYTES};
 use crate::message::MQTT_TOPIC_HEADER;
 use crate::topology::QueuePart;
 use crate::{Message, Messaging, Topology, mqtt};
@@ -95,6 +97,10 @@ pub struct Publisher {
     throttled_until: Cell<Option<Instant>>,
     namespace_rate: NamespaceRate,
     routes_through_pauses: bool,
+    /// Whether routing leaves out the destinations that would refuse a message, instead of failing.
+    skips_rejecting: Cell<bool>,
+    /// Whether a message has had further routing keys, of which [`blocked_reason_for`] does not know.
+    has_had_extra_keys: Cell<bool>,
 }
 
 /// A cache of the last routing result that depended only on the exchange, the routing key and the topology.
@@ -118,6 +124,8 @@ impl Publisher {
             uncharged_bytes: Cell::new(0),
             throttled_until: Cell::new(None),
             routes_through_pauses: false,
+            skips_rejecting: Cell::new(false),
+            has_had_extra_keys: Cell::new(false),
             namespace_rate: NamespaceRate::new(&messaging.context, &client.vhost),
         }
     }
@@ -155,6 +163,27 @@ impl Publisher {
         self.sender.confirms.allows_early_confirms.set(is_allowed);
     }
 
+    /// Sets whether the following messages wait for a full disk or an unavailable queue for as long as the client stays
+    /// connected. By default they fail after 30 seconds, which suits only a client that handles the failure.
+    pub fn wait_for_queues(&self, waits: bool) {
+        self.sender.confirms.waiting_connection.set(self.client.connection.filter(|_| waits));
+    }
+
+    /// Sets whether the following messages succeed even if a temporary queue does not store its copy, which is then
+    /// counted as discarded. Otherwise any subscriber of a topic could fail its publishers with a length limit.
+    pub fn ignore_temporary_queues(&self, ignores: bool) {
+        self.sender.confirms.ignores_temporary_queues.set(ignores);
+    }
+
+    /// Like [`Self::route`], for a message whose publisher never learns of a failure. The destinations that are paused
+    /// or that the client may not write to are left out, and counted as discards.
+    pub fn route_to_accepting(&self, message: &mut Message) -> Result<Routes, Exception> {
+        self.skips_rejecting.set(true);
+        let routes = self.route(message);
+        self.skips_rejecting.set(false);
+        routes
+    }
+
     /// Authorizes, validates (`user_id`, `expiration`, `CC`, `BCC`) and routes a message, and removes its `BCC`.
     /// Unless it comes from MQTT or from a shovel, it also loses the header `x-mqtt-topic`.
     pub fn route(&self, message: &mut Message) -> Result<Routes, Exception> {
@@ -177,8 +206,9 @@ impl Publisher {
         }
         self.has_quota.set(self.quota().is_some());
         self.namespace_rate.refresh();
-        let (routes, depends_on_headers) = self.find_routes(&topology, message)?;
-        if !has_extra_keys && !depends_on_headers {
+        self.has_had_extra_keys.update(|has_had| has_had || has_extra_keys);
+        let (routes, is_specific) = self.find_routes(&topology, message)?;
+        if !has_extra_keys && !is_specific {
             last.topology = Rc::downgrade(&topology);
             message.exchange[..].clone_into(&mut last.exchange);
             message.routing_key[..].clone_into(&mut last.routing_key);
@@ -247,6 +277,7 @@ impl Publisher {
             && self.uncharged_bytes.get() < QUOTA_STEP_BYTES
             && self.throttled_until.get().is_none()
             && self.namespace_rate.is_ready()
+            && !self.may_exceed_space()
     }
 
     /// Returns whether the caller may route a message, which requires current metadata. If not, it must first wait
@@ -271,8 +302,22 @@ impl Publisher {
             reactor::sleep_until(deadline).await;
             self.throttled_until.set(None);
         }
+        while self.may_exceed_space() {
+            reactor::sleep(DISK_PROBE_INTERVAL).await;
+            let connections = &self.sender.messaging.context.connections;
+            if let Some(id) = self.client.connection
+                && !connections.is_connected(id).await
+            {
+                self.has_had_extra_keys.set(false);
+            }
+        }
         self.namespace_rate.ready().await;
         self.sender.ready().await;
+    }
+
+    fn may_exceed_space(&self) -> bool {
+        self.has_had_extra_keys.get()
+            && blocked_reason_in(&self.sender.messaging, &self.client.vhost).is_some()
     }
 
     /// Waits until every message sent so far has a result.
@@ -321,6 +366,29 @@ impl Publisher {
         })
     }
 
+    /// Removes the destinations that would refuse a message of `exchange`, and counts them. Returns whether there were any.
+    fn remove_rejecting(&self, exchange: &str, found: &mut Found<'_>) -> bool {
+        let (messaging, count) = (&self.sender.messaging, found.queues.len() + found.rules.len());
+        let accepts = |queue: &QueueDefinition| {
+            let is_paused =
+                queue.rule.as_ref().is_some_and(|rule| rules::check_running(messaging, rule).is_err());
+            let accepts = !is_paused
+                && self.client.authorize(messaging, VhostAction::Enqueue { exchange, queue }).is_ok();
+            if !accepts {
+                sender::count_not_stored(messaging, queue);
+            }
+            accepts
+        };
+        found.queues.retain(|_, queue| accepts(queue));
+        found.rules.retain(|queue| accepts(queue));
+        let was_paused = found.paused.take().is_some();
+        if was_paused {
+            let exchange = discards::Resource::exchange(&self.client.vhost, exchange);
+            messaging.context.shard.discards.count(Reason::NotStored, exchange, 1);
+        }
+        was_paused || found.queues.len() + found.rules.len() < count
+    }
+
     /// Lists the client's connection among the writers of the topics in which its message is stored.
     fn record_topics(&self, found: &Found<'_>) {
         let mut topics =
@@ -336,7 +404,7 @@ impl Publisher {
         shard.client_quota(&self.client.user.session, "", Quota::ProducerByteRate)
     }
 
-    /// Returns the routes of a message, and whether a message with other headers could have other routes.
+    /// Returns the routes of a message, and whether the next one with its routing key could have other routes.
     fn find_routes(&self, topology: &Topology, message: &mut Message) -> Result<(Routes, bool), Exception> {
         let (messaging, client, name) = (&self.sender.messaging, &self.client, message.exchange());
         client.authorize(messaging, VhostAction::Exchange(Permission::Write, &name))?;
@@ -359,6 +427,7 @@ impl Publisher {
             }
             router.route(exchange)
         };
+        let is_partial = self.skips_rejecting.get() && self.remove_rejecting(&name, &mut found);
         let mut behind_pause: BTreeSet<Uuid> = BTreeSet::new();
         if found.paused.is_some() {
             if !self.routes_through_pauses {
@@ -392,7 +461,7 @@ impl Publisher {
         let destinations = Destinations::new(&self.sender, topology, vhost, &found, message);
         Ok((
             Destinations { is_routable, counters, behind_pause, ..destinations }.into(),
-            found.depends_on_headers,
+            found.depends_on_headers || is_partial,
         ))
     }
 }

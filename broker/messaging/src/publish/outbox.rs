@@ -4,9 +4,13 @@
 //! batch is in flight, the next one gathers.
 //!
 //! Each outbox is an idempotent producer with a [`Sequencer`], so its host stores a repeated batch once.
+//!
+//! A batch that cannot be stored fails after a time, unless it has a message of a publisher without confirms. It is
+//! then repeated for as long as that publisher stays connected.
 
+use futures_util::future::join_all;
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -142,8 +146,8 @@ impl Outbox {
                 }
                 sender => {
                     let is_shoveled = sender.is_some_and(|sender| sender.origin == Origin::Client);
-                    let senders =
-                        Senders { client, stamps: claims.stamps(), needs_commit: records.needs_commit };
+                    let (stamps, waiting) = (claims.stamps(), claims.waiting_connections().collect());
+                    let senders = Senders { client, stamps, needs_commit: records.needs_commit, waiting };
                     self.deliver(&messaging, records, &senders, deadline, is_shoveled).await
                 }
             };
@@ -185,19 +189,15 @@ impl Outbox {
         }
         let topology = messaging.topology();
         let queue = self.target.part(&topology).and_then(|part| topology.queue_by_id(&Uuid(part.queue)));
-        let queue = queue.filter(|queue| matches!(queue.storage, QueueStorage::Temporary { .. }));
-        let ignored = claims.resolve(failure.stored, failure.outcome, queue.is_some());
-        if let Some(queue) = queue.filter(|_| ignored > 0 && failure.outcome != Outcome::DeadLettered) {
-            let reason = if failure.outcome == Outcome::Rejected {
-                Reason::LengthLimit
-            } else {
-                Reason::SlowSubscriber
+        let is_temporary = queue.is_some_and(|queue| matches!(queue.storage, QueueStorage::Temporary { .. }));
+        let ignored = claims.resolve(failure.stored, failure.outcome, is_temporary);
+        if ignored > 0 && failure.outcome != Outcome::DeadLettered {
+            let reason = match failure.outcome {
+                Outcome::Rejected => Reason::LengthLimit,
+                _ if is_temporary => Reason::SlowSubscriber,
+                _ => Reason::NotStored,
             };
-            messaging.context.shard.discards.count(
-                reason,
-                Resource::queue(&queue.vhost, &queue.name),
-                ignored,
-            );
+            self.count_discards(messaging, reason, ignored);
         }
     }
 
@@ -235,8 +235,15 @@ impl Outbox {
                 break;
             };
             count = match error {
-                StoreError::Deleted if is_shoveled => return Err(failed(Outcome::Rejected)),
+                StoreError::Deleted | StoreError::BacklogLimit if is_shoveled => {
+                    return Err(failed(Outcome::Rejected));
+                }
                 StoreError::Deleted => return Ok(()),
+                StoreError::BacklogLimit => {
+                    self.count_discards(messaging, Reason::BacklogLimit, count.into());
+                    return Ok(());
+                }
+                StoreError::SubscriberBehind => return Err(failed(Outcome::Failed)),
                 // An earlier attempt may still arrive, so sending a part of it again could duplicate messages.
                 StoreError::Full { .. } if may_be_stored => return Err(failed(Outcome::Failed)),
                 StoreError::Full { accepts } => accepts.min(count - 1),
@@ -270,19 +277,27 @@ impl Outbox {
         messaging: &Rc<Messaging>,
         mut batch: Batch,
         senders: &Senders,
-        deadline: Instant,
+        mut deadline: Instant,
         may_be_stored: &mut bool,
     ) -> Result<(), StoreError> {
         let (mut result, mut backoff) = (Err(StoreError::Unavailable), PUBLISH_BACKOFF_MIN);
-        while let remaining = deadline.since(reactor::now())
-            && !remaining.is_zero()
-        {
+        loop {
+            if deadline <= reactor::now() {
+                if senders.waiting.is_empty() || !Box::pin(self.review(messaging, &senders.waiting)).await {
+                    break;
+                }
+                deadline = reactor::now() + PUBLISH_TIMEOUT;
+            }
+            let remaining = deadline.since(reactor::now());
             let attempt = reactor::timeout(remaining, self.attempt(messaging, &batch, senders));
             result = attempt.await.unwrap_or(Err(StoreError::Unavailable));
             match result {
                 Err(StoreError::Unavailable) => *may_be_stored = true,
                 // A leader with a full disk hands its partitions to a replica that has space.
-                Err(StoreError::DiskFull) if messaging.context.replica_manager.is_some() => {}
+                Err(StoreError::DiskFull)
+                    if messaging.context.replica_manager.is_some() || !senders.waiting.is_empty() => {}
+                // The forwarder would send the messages again in a new batch.
+                Err(StoreError::SubscriberBehind) if *may_be_stored => {}
                 _ => {
                     self.last_response.set(reactor::now());
                     break;
@@ -304,6 +319,46 @@ impl Outbox {
             Err(_) => self.sequencer.fail(None),
         }
         result
+    }
+
+    /// Returns whether any of the `waiting` connections of an overdue batch is still open. If so, fails the overdue
+    /// batches behind it that no open connection waits for.
+    async fn review(&self, messaging: &Messaging, waiting: &[u64]) -> bool {
+        let mut ids: BTreeSet<_> = waiting.iter().copied().collect();
+        ids.extend(self.waiting.borrow().iter().flat_map(|batch| batch.claims.waiting_connections()));
+        let (connections, checked_at) = (&messaging.context.connections, reactor::now());
+        let check = async |id| connections.is_connected(id).await.then_some(id);
+        let open: BTreeSet<_> = join_all(ids.into_iter().map(check)).await.into_iter().flatten().collect();
+        if !waiting.iter().any(|id| open.contains(id)) {
+            return false;
+        }
+        let (overdue, kept) = self.waiting.take().into_iter().partition(|batch: &PendingBatch| {
+            batch.created + PUBLISH_TIMEOUT <= checked_at
+                && !batch.claims.waiting_connections().any(|id| open.contains(&id))
+        });
+        self.waiting.replace(kept);
+        for PendingBatch { claims, .. } in overdue {
+            self.pending_bytes.update(|pending| pending - claims.charged_bytes());
+            self.report_failure(
+                messaging,
+                claims,
+                &Failure { stored: 0, outcome: Outcome::Failed, fenced: None },
+            );
+        }
+        true
+    }
+
+    fn count_discards(&self, messaging: &Messaging, reason: Reason, messages: u64) {
+        let topology = messaging.topology();
+        if let Some(queue) =
+            self.target.part(&topology).and_then(|part| topology.queue_by_id(&Uuid(part.queue)))
+        {
+            messaging.context.shard.discards.count(
+                reason,
+                Resource::queue(&queue.vhost, &queue.name),
+                messages,
+            );
+        }
     }
 
     async fn attempt(
@@ -341,7 +396,7 @@ impl Outbox {
         forwarder::send_once(messaging, queue, letters).map_or(Outcome::Failed, |()| Outcome::DeadLettered)
     }
 
-    /// Logs the error that has ended a batch, because a publisher without confirms does not learn of it.
+    /// Logs the error that has ended a batch, because a confirm does not name it.
     fn give_up(&self, messaging: &Messaging, cause: StoreError) -> Outcome {
         let topology = messaging.topology();
         if let Some(queue) =

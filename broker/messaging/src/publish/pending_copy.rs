@@ -61,6 +61,11 @@ impl PendingCopy {
         self.confirms.mqtt_coordinator.get()
     }
 
+    /// Returns the source of the message, if it is forwarded and can therefore wait for subscribers.
+    pub fn forward(&self) -> Option<crate::mqtt::ForwardId> {
+        self.confirms.forward.get()
+    }
+
     /// Returns the stamp by which coordinators reject the copy once its sender has been replaced.
     pub fn stamp(&self) -> Option<Arc<Stamp>> {
         self.confirms.stamp.get().map(Arc::new)

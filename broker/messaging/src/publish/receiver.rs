@@ -15,10 +15,13 @@ use rkyv::{Archive, Deserialize, Serialize};
 use wire::kafka::{ErrorCode, Str, Uuid};
 
 use super::fences::Stamp;
+use super::routing::Router;
+use crate::Message;
 use crate::limits::DISK_PROBE_INTERVAL;
 use crate::store::StoreError;
 use crate::topology::{HostOf, QueuePart};
 use crate::{Messaging, host};
+use broker_metadata::messaging::queue::QueueDefinition;
 
 /// The requests that this module serves.
 #[derive(Archive, Serialize, Deserialize, Debug)]
@@ -49,14 +52,16 @@ pub(super) struct Senders {
     pub(super) stamps: Vec<Stamp>,
     /// Whether any of them needs its message to be committed, even by an asynchronous queue.
     pub(super) needs_commit: bool,
+    /// The connections that wait for the batch without a time limit.
+    pub(super) waiting: Vec<u64>,
 }
 
 /// The response to a [`Request`].
 #[derive(Archive, Serialize, Deserialize, Debug)]
 pub(crate) struct Response(pub(crate) Result<(), StoreError>);
 
-/// Returns why publishing is blocked on this node, such as a full disk, for `connection.blocked`.
-pub fn blocked_reason(messaging: &Messaging) -> Option<Str> {
+/// Returns why messages that must be stored may have to wait on this node.
+fn blocked_reason(messaging: &Messaging) -> Option<Str> {
     // A shard that has handed over its leaderships needs no disk space to forward messages to their new hosts.
     let only_forwards = || {
         messaging.context.replica_manager.as_ref().is_some_and(|manager| !manager.has_leaders())
@@ -73,11 +78,45 @@ pub(crate) fn disk_alarm(messaging: &Messaging) -> Option<Str> {
     is_full.then(|| Str::from_static("low on disk"))
 }
 
-/// Like [`blocked_reason`], for the clients of one virtual host. A full namespace blocks its publishers instead of
-/// rejecting their messages, because a publisher without confirms would not notice a rejection.
+/// Returns why messages of a virtual host that must be stored may have to wait: a disk or its namespace is full. This
+/// is much cheaper than [`blocked_reason_for`].
 pub fn blocked_reason_in(messaging: &Messaging, vhost: &str) -> Option<Str> {
     let is_full = namespaces::is_full(&messaging.context, Subject::Vhost(vhost));
     blocked_reason(messaging).or(is_full.then(|| Str::from_static("the namespace exceeds its storage quota")))
+}
+
+/// Returns why a message must wait before it is published: it must be stored, and its disk or its namespace is full.
+/// Only its exchange and its routing key are used, because AMQP 0-9-1 must decide before the properties arrive.
+pub fn blocked_reason_for(
+    messaging: &Messaging,
+    vhost: &str,
+    exchange: &Bytes,
+    routing_key: &Bytes,
+) -> Option<Str> {
+    let reason = blocked_reason_in(messaging, vhost)?;
+    let topology = messaging.topology();
+    let message =
+        Message { exchange: exchange.clone(), routing_key: routing_key.clone(), ..Message::default() };
+    let host = topology.vhost(vhost)?;
+    let found = Router::new(&topology, host, &message).route(host.exchanges.get(&message.exchange())?);
+    let mut queues = found.queues.values().chain(&found.rules);
+    (found.depends_on_headers || queues.any(|queue| lacks_space(messaging, queue))).then_some(reason)
+}
+
+/// Returns whether a queue must store its messages, and its namespace or the disk of one of its hosts is full.
+pub(super) fn lacks_space(messaging: &Messaging, queue: &QueueDefinition) -> bool {
+    let (context, topology) = (&messaging.context, messaging.topology());
+    let is_node_full = context.config.disk_count() == 1 && is_disk_full(messaging);
+    let is_full = |host: ShardAddress| {
+        (is_node_full && host.node == context.address().node)
+            || messaging.publishing.full_hosts.borrow().contains(&host)
+    };
+    queue.topic().is_some()
+        && (namespaces::is_full(context, Subject::Vhost(&queue.vhost))
+            || topology
+                .parts_of(queue)
+                .filter_map(|part| topology.host_of(part))
+                .any(|host| is_full(host.address)))
 }
 
 pub(crate) async fn serve(messaging: Rc<Messaging>, request: Request) -> Response {

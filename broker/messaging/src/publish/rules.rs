@@ -7,6 +7,8 @@
 mod lanes;
 pub(crate) mod to_mqtt;
 
+pub(super) use self::lanes::Lanes;
+
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};

@@ -22,6 +22,7 @@ use super::batch::{self, Entry, SharedMessage};
 use super::confirms::{ConfirmSink, Confirms, Origin};
 use super::outbox::{Outbox, Target};
 use super::pending_copy::PendingCopy;
+use super::receiver;
 use super::routing::{BCC, Found};
 use crate::limits::{
     BATCH_BYTES_MAX, COPY_OVERHEAD_BYTES, EAGER_COPIES_BYTES_MAX, OUTBOX_CONGESTED_DIVISOR,
@@ -31,6 +32,7 @@ use crate::limits::{
 use crate::stats::ExchangeCounters;
 use crate::temporary::reply;
 use crate::{Message, Messaging, Topology, mqtt};
+use broker_metrics::discards::{Reason, Resource};
 
 /// The destinations of one message.
 #[derive(Clone, Default)]
@@ -94,30 +96,30 @@ impl Routes {
         // Apart from their priority, the records of a message are the same in all ordinary queues.
         let mut has_checked_queue = false;
         for (queue, placement) in &destinations.queues {
-            let (bytes_max, setting) = match *placement {
-                Placement::Partitioned { batch_bytes_max, .. }
-                    if batch_bytes_max < destinations.append_bytes_max =>
-                {
-                    (batch_bytes_max, "max.message.bytes")
-                }
-                Placement::Fixed(_)
-                    if matches!(queue.storage, QueueStorage::Temporary { .. })
-                        || std::mem::replace(&mut has_checked_queue, true) =>
-                {
-                    continue;
-                }
-                _ => (destinations.append_bytes_max, "commit.log.bytes"),
-            };
-            let keyed = placement.keyed(message);
-            if let Some(bytes) = batch::excessive_size(keyed.as_ref().unwrap_or(message), queue, bytes_max) {
-                let reason = format!(
-                    "the message needs {bytes} bytes in '{}', where {setting} allows {bytes_max}",
-                    queue.name
-                );
-                return Err(ReplyCode::PreconditionFailed.because(reason));
+            let is_ordinary =
+                matches!((placement, queue.storage), (Placement::Fixed(_), QueueStorage::Topic(_)));
+            if !(is_ordinary && std::mem::replace(&mut has_checked_queue, true)) {
+                destinations.check_size(queue, placement, message)?;
             }
         }
         Ok(())
+    }
+
+    /// Removes the destinations for which a message is too large and, if `skips_full`, those that lack space. Counts
+    /// their copies as discarded. This is for a publisher that never learns of a failure, and so would not repeat it.
+    #[must_use]
+    pub fn without_failing(&self, messaging: &Messaging, message: &Message, skips_full: bool) -> Self {
+        let Some(all) = &self.0 else { return Self(None) };
+        let mut rest = Destinations::clone(all);
+        rest.queues.retain(|(queue, placement)| {
+            let fails = all.check_size(queue, placement, message).is_err()
+                || (skips_full && receiver::lacks_space(messaging, queue));
+            if fails {
+                count_not_stored(messaging, queue);
+            }
+            !fails
+        });
+        rest.into()
     }
 
     /// Returns the routes to temporary queues, and the IDs of the other queues with the partitions of a message's key.
@@ -184,6 +186,30 @@ impl From<Destinations> for Routes {
 }
 
 impl Destinations {
+    fn check_size(
+        &self,
+        queue: &QueueDefinition,
+        placement: &Placement,
+        message: &Message,
+    ) -> Result<(), Exception> {
+        let (bytes_max, setting) = match *placement {
+            Placement::Partitioned { batch_bytes_max, .. } if batch_bytes_max < self.append_bytes_max => {
+                (batch_bytes_max, "max.message.bytes")
+            }
+            Placement::Fixed(_) if matches!(queue.storage, QueueStorage::Temporary { .. }) => return Ok(()),
+            _ => (self.append_bytes_max, "commit.log.bytes"),
+        };
+        let keyed = placement.keyed(message);
+        let Some(bytes) = batch::excessive_size(keyed.as_ref().unwrap_or(message), queue, bytes_max) else {
+            return Ok(());
+        };
+        let reason = format!(
+            "the message needs {bytes} bytes in '{}', where {setting} allows {bytes_max}",
+            queue.name
+        );
+        Err(ReplyCode::PreconditionFailed.because(reason))
+    }
+
     /// Finds the outboxes for the result of routing, and removes `BCC` from the message.
     pub(super) fn new(
         sender: &Sender,
@@ -235,6 +261,11 @@ impl Destinations {
             behind_pause: BTreeSet::new(),
         }
     }
+}
+
+/// Counts a copy that a queue misses without its publisher's knowledge.
+pub(super) fn count_not_stored(messaging: &Messaging, queue: &QueueDefinition) {
+    messaging.context.shard.discards.count(Reason::NotStored, Resource::queue(&queue.vhost, &queue.name), 1);
 }
 
 impl Placement {
@@ -289,7 +320,7 @@ impl Sender {
         if let Some((vhost, service)) = mqtt {
             let copy = pending_copy();
             self.pause_if_congested(number, 0);
-            if let Some(block) = service.block_for(vhost, message, &copy) {
+            if let Some(block) = Rc::clone(&service).block_for(vhost, message, &copy) {
                 self.mqtt_block.replace(Rc::downgrade(&block));
             }
             service.publish(vhost, message, copy);
@@ -335,6 +366,13 @@ impl Sender {
 
     pub(super) fn shard_has_room(&self) -> bool {
         self.pool.has_room()
+    }
+
+    /// Waits until the session coordinators to which this sender has sent messages have room for more.
+    pub(super) async fn mqtt_unblocked(&self) {
+        while self.mqtt_block.borrow().strong_count() > 0 {
+            reactor::sleep(ROUTING_LEASE_POLL_INTERVAL).await;
+        }
     }
 
     /// Waits until [`Self::is_ready`].

@@ -45,6 +45,10 @@ reactor::metrics! {
         overflow_bytes: u64 = registry.overflow_bytes.get() => Amqp Summed "corelane_amqp_temporary_overflow_bytes"
             "disk space that the backlogs of temporary queues occupy"
             "keeps growing: a subscriber has stalled, and will be disconnected";
+        nearly_full_subscriptions: u64 = registry.nearly_full.borrow().len() as u64
+            => Amqp Summed "corelane_amqp_nearly_full_subscriptions"
+            "durable JMS and STOMP subscriptions at 80% or more of the limit of their backlog"
+            "above 0: the log names them; connect or delete them";
         stalled_searches: u64 = registry.stalled_searches.get() => Amqp Summed "corelane_amqp_stalled_searches_total"
             "times that a selector or browser had no memory to search further"
             "any increase: matching messages are not delivered until the backlog shrinks";

@@ -48,6 +48,8 @@ pub struct Registry {
     pub(crate) overflow_bytes: Cell<u64>,
     /// The number of times that a search of a stored queue has run out of memory.
     pub(crate) stalled_searches: Rc<Cell<u64>>,
+    /// The durable subscriptions that are near the limit of their backlog.
+    pub(crate) nearly_full: RefCell<std::collections::BTreeSet<crate::topology::QueuePart>>,
     connections: RefCell<BTreeMap<u64, Rc<RegisteredConnection>>>,
     counters: metrics::Counters,
     connection_added: Notify,

@@ -62,7 +62,7 @@ pub(crate) async fn wait_confirmed_visible(store: &dyn Store) -> Result<u64, Sto
 }
 
 /// Returns whether a batch has forwarded messages. An outbox does not mix them with the messages of clients.
-fn is_forwarded(batch: &Bytes) -> bool {
+pub(crate) fn is_forwarded(batch: &Bytes) -> bool {
     single_batch(batch).is_ok_and(|batch| {
         RecordView::parse(&batch.header, &batch.bytes[HEADER_LEN..])
             .is_ok_and(|first| first.header(FORWARDED_HEADER).is_some())

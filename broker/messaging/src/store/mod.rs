@@ -133,6 +133,12 @@ pub(crate) enum StoreError {
     /// The operation failed with this Kafka error code, and repeating it will not help.
     #[error("the operation failed with error code {0}")]
     Failed(i16),
+    /// A durable subscription is at the limit of its backlog, and misses the batch.
+    #[error("the subscription is at the limit of its backlog")]
+    BacklogLimit,
+    /// The sender of a forwarded batch must wait until the consumers of a durable subscription have caught up.
+    #[error("the subscriber is behind")]
+    SubscriberBehind,
 }
 
 /// How much one call to [`Store::take`] may return. The first message is returned whatever its size.
@@ -244,13 +250,16 @@ pub(crate) trait Store {
         false
     }
 
-    /// Stops or resumes the routing of messages that the store forwards. Messages that are already routed continue.
+    /// Adds or removes a hold, during which the store starts to forward no further message.
     fn hold_forwards(&self, _is_held: bool) {}
 
-    /// Returns whether a target may have stored a forwarded message that the store has not finished.
+    /// Returns whether a forwarded message is in flight.
     fn is_forwarding(&self) -> bool {
         false
     }
+
+    /// Adds the progress of the forwarded messages to the state that the next [`Self::commit`] stores.
+    fn save_forwarding(&self) {}
 
     fn counters(&self) -> StoreCounters;
 

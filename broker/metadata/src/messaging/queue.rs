@@ -17,6 +17,8 @@ pub const GROUP_PREFIX: &str = "__amqp";
 
 /// The highest value of the record header `x-priority`.
 const HEADER_LEVEL_MAX: u8 = 31;
+/// The start of the name of a queue that a STOMP subscription has created.
+pub const STOMP_SUBSCRIPTION_PREFIX: &str = "stomp-subscription-";
 /// The highest `priority` property that a quorum queue treats as normal.
 const QUORUM_NORMAL_PRIORITY_MAX: u8 = 4;
 
@@ -147,6 +149,14 @@ pub struct StreamRetention {
 }
 
 impl QueueDefinition {
+    /// Returns whether a stored queue belongs to a JMS or STOMP subscription. Unlike the publishers of a work queue,
+    /// those of a topic do not know that it exists.
+    pub fn is_subscription(&self) -> bool {
+        matches!(self.storage, QueueStorage::Topic(_))
+            && (self.name.starts_with(STOMP_SUBSCRIPTION_PREFIX)
+                || self.arguments.get(super::arguments::SUBSCRIPTION).is_some())
+    }
+
     /// Returns the share group that holds the state of a stored queue.
     pub fn group(&self) -> Str {
         format!("{GROUP_PREFIX}.{}", self.id).into()

@@ -178,10 +178,16 @@ impl<P: Protocol> Reader<'_, P> {
                 self.channels.detach_content(std::mem::replace(&mut channel, frame.channel));
             }
             if !may_publish && frame.method_id() == PUBLISH {
-                if publish::blocked_reason_in(&session.messaging, &session.client.vhost).is_some() {
-                    Box::pin(self.wait_until_unblocked()).await?;
+                may_publish = publish::blocked_reason_in(&session.messaging, &session.client.vhost).is_none();
+                if !may_publish && let Ok(Method::BasicPublish(publish)) = frame.method() {
+                    Box::pin(
+                        self.wait_until_unblocked(
+                            publish.exchange.as_bytes(),
+                            publish.routing_key.as_bytes(),
+                        ),
+                    )
+                    .await?;
                 }
-                may_publish = true;
             }
             if self.is_congested() {
                 session.is_reading_paused.set(true);
@@ -246,11 +252,11 @@ impl<P: Protocol> Reader<'_, P> {
         Err(Stop::Closed)
     }
 
-    /// Stops reading for as long as the node or the namespace does not accept messages.
-    async fn wait_until_unblocked(&self) -> Result<(), Stop> {
+    /// Stops reading for as long as there is no space for the next message.
+    async fn wait_until_unblocked(&self, exchange: &Bytes, routing_key: &Bytes) -> Result<(), Stop> {
         let session = self.session;
         let blocked_reason = || {
-            publish::blocked_reason_in(&session.messaging, &session.client.vhost)
+            publish::blocked_reason_for(&session.messaging, &session.client.vhost, exchange, routing_key)
                 .filter(|_| !session.is_ending())
         };
         let Some(reason) = blocked_reason() else { return Ok(()) };

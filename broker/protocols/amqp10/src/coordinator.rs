@@ -193,11 +193,11 @@ impl Coordinator {
         transaction.check_complete()?;
         let (peer, mut yield_budget) = (self.link.peer(), YieldBudget::every(STEPS_PER_YIELD));
         for publication in &mut transaction.work.messages {
-            self.ready().await?;
             if publication.needs_preparation(peer) {
                 Box::pin(publication.prepare(peer)).await?;
-                self.ready().await?;
             }
+            self.outlet.expect(publication);
+            self.ready().await?;
             publication.route_or_fail(&self.outlet.publisher)?;
             yield_budget.step().await;
         }

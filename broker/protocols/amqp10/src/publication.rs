@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use broker_messaging::limits::BODY_BYTES_MAX;
-use broker_messaging::publish::{ConfirmSink, Publisher, Routes};
+use broker_messaging::publish::{self, ConfirmSink, Publisher, Routes};
 use broker_messaging::stats::Event;
 use broker_messaging::{Message, declare};
 use broker_metadata::messaging::queue::{JMS_DEFAULT_PRIORITY, QueueDefinition};
@@ -50,6 +50,15 @@ pub(crate) enum Report {
 pub(crate) struct Outlet {
     pub(crate) publisher: Publisher,
     confirms: Rc<Confirms>,
+    destination: RefCell<Destination>,
+}
+
+/// The place in which the next message of a link needs space.
+enum Destination {
+    Unknown,
+    /// An exchange and a routing key.
+    Address(Bytes, Bytes),
+    DelayQueue,
 }
 
 struct Confirms {
@@ -146,7 +155,28 @@ impl Outlet {
         Self {
             publisher: Publisher::new(&link.peer().messaging, &link.peer().client, confirms.clone()),
             confirms,
+            destination: RefCell::new(Destination::Unknown),
         }
+    }
+
+    /// Makes the outlet wait while the queues of an address lack space.
+    pub(crate) fn expect_address(&self, address: &Address) {
+        self.destination.replace(Destination::Address(
+            address.exchange.as_bytes().clone(),
+            address.key.as_bytes().clone(),
+        ));
+    }
+
+    /// Makes the outlet wait while there is no space for a message, and returns whether it must wait now.
+    pub(crate) fn expect(&self, Publication { message, deliver_at_ms, .. }: &Publication) -> bool {
+        if !self.confirms.link.peer().is_blocked() {
+            return false;
+        }
+        self.destination.replace(match deliver_at_ms {
+            Some(_) => Destination::DelayQueue,
+            None => Destination::Address(message.exchange.clone(), message.routing_key.clone()),
+        });
+        self.is_blocked()
     }
 
     /// Returns whether another message may be sent. If not, the caller must wait for [`Self::ready`].
@@ -188,7 +218,7 @@ impl Outlet {
     }
 
     /// Sends a routed message. One without a destination is counted as discarded.
-    pub(crate) fn send(&self, Publication { message, routes, .. }: &Publication, report: Report) {
+    pub(crate) fn send(&self, Publication { message, routes, address, .. }: &Publication, report: Report) {
         let transport = self.confirms.link.transport();
         if routes.drops_message() {
             transport.record(Event::DropUnroutable, 1);
@@ -197,6 +227,17 @@ impl Outlet {
         self.count(message);
         transport.info.unconfirmed.update(|count| count + 1);
         self.confirms.pending.borrow_mut().push_back(report);
+        // Qpid JMS does not wait for the outcome of a non-persistent message.
+        let is_asynchronous =
+            || self.confirms.link.peer().is_qpid_jms && message.properties().delivery_mode != Some(2);
+        self.publisher.wait_for_queues(match report {
+            Report::Detach => true,
+            Report::Disposition(_) => is_asynchronous(),
+            Report::Commit => false,
+        });
+        self.publisher.ignore_temporary_queues(
+            address.is_topic || (matches!(report, Report::Detach) && !message.exchange.is_empty()),
+        );
         self.publisher.send(routes, message);
     }
 
@@ -221,7 +262,14 @@ impl Outlet {
     }
 
     fn is_blocked(&self) -> bool {
-        self.confirms.link.peer().is_blocked()
+        let peer = self.confirms.link.peer();
+        match &*self.destination.borrow() {
+            Destination::Unknown => false,
+            Destination::Address(exchange, key) => {
+                publish::blocked_reason_for(&peer.messaging, &peer.client.vhost, exchange, key).is_some()
+            }
+            Destination::DelayQueue => peer.is_blocked(),
+        }
     }
 }
 

@@ -46,6 +46,7 @@ pub(crate) async fn attach(scope: &Scope, link: Rc<Link>, attach: Attach) -> Res
     link.transport().info.has_confirms.set(true);
     let outlet = Outlet::new(&link);
     outlet.publisher.allow_early_confirms(true);
+    address.as_ref().inspect(|address| outlet.expect_address(address));
     Ok(Rc::new(Publishing {
         link,
         outlet,
@@ -104,7 +105,11 @@ impl Publishing {
             return true;
         }
         match self.convert(&message.payload) {
-            Ok(publication) if publication.needs_preparation(self.link.peer()) => return false,
+            Ok(publication)
+                if self.outlet.expect(&publication) || publication.needs_preparation(self.link.peer()) =>
+            {
+                return false;
+            }
             Ok(publication) => self.publish(publication, report_of(message)),
             Err(failure) => self.outlet.reject(report_of(message), failure),
         }
@@ -151,8 +156,9 @@ impl Publishing {
                 }
                 return Ok(());
             }
-            self.outlet.ready().await;
         }
+        self.outlet.expect(&publication);
+        self.outlet.ready().await;
         self.publish(publication, report);
         Ok(())
     }

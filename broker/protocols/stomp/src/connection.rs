@@ -18,7 +18,9 @@ use reactor::{Priority, Shutdown, YieldBudget};
 use tracing::{debug, info};
 use wire::kafka::Str;
 
+use crate::destination::Destination;
 use crate::failure::{Failure, Result};
+use crate::frame::Frame;
 use crate::frame::{Command, Decoder};
 use crate::handshake::{self, Negotiated};
 use crate::limits;
@@ -129,11 +131,12 @@ impl Reader<'_> {
                 if !matches!(frame.command, Command::Ack | Command::Nack) {
                     session.confirm_settlements().await?;
                 }
-                if frame.command == Command::Send
-                    && !std::mem::replace(&mut may_publish, true)
-                    && self.is_blocked()
-                {
-                    Box::pin(outlet.unless_failed(self.wait_until_unblocked())).await??;
+                if frame.command == Command::Send && !may_publish {
+                    may_publish =
+                        publish::blocked_reason_in(&outlet.messaging, &outlet.client.vhost).is_none();
+                    if !may_publish {
+                        Box::pin(outlet.unless_failed(self.wait_until_unblocked(&frame))).await??;
+                    }
                 }
                 let may_respond = || !output.has_too_many_responses() || output.is_sealed();
                 outlet.unless_failed(output.wait_until(may_respond)).await?;
@@ -178,15 +181,17 @@ impl Reader<'_> {
         Ok(true)
     }
 
-    fn is_blocked(&self) -> bool {
-        publish::blocked_reason_in(&self.outlet.messaging, &self.outlet.client.vhost).is_some()
-    }
-
-    /// Stops reading for as long as the node or the namespace does not accept messages.
-    async fn wait_until_unblocked(&self) -> Result {
+    /// Stops reading for as long as there is no space for the message of a `SEND` frame.
+    async fn wait_until_unblocked(&self, frame: &Frame) -> Result {
+        let (messaging, vhost) = (&self.outlet.messaging, &self.outlet.client.vhost);
+        let (exchange, key) = match Destination::of(frame) {
+            Ok(Destination::Queue(name) | Destination::ExistingQueue(name)) => (Str::default(), name),
+            Ok(Destination::Exchange { name, key }) => (name, key),
+            Err(_) => return Ok(()),
+        };
         self.outlet.info.is_blocked.set(true);
         let mut hangup = std::pin::pin!(self.stream.connection().stream.socket().peer_closed());
-        while self.is_blocked() {
+        while publish::blocked_reason_for(messaging, vhost, exchange.as_bytes(), key.as_bytes()).is_some() {
             if reactor::timeout(limits::BLOCKED_POLL_INTERVAL, hangup.as_mut()).await.is_ok() {
                 let detail =
                     "the client disconnected while a full disk or a storage quota blocked publishing";

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use broker_messaging::Message;
+use broker_metadata::messaging::queue::STOMP_SUBSCRIPTION_PREFIX;
 use md5::{Digest as _, Md5};
 use wire::kafka::{Str, Uuid};
 
@@ -115,5 +116,5 @@ pub(crate) fn subscription_queue(exchange: &str, key: &str, id: &str) -> Str {
         term.extend((text.len() as u16).to_be_bytes());
         term.extend(text.as_bytes());
     }
-    format!("stomp-subscription-{}", Uuid(Md5::digest(term).into())).into()
+    format!("{STOMP_SUBSCRIPTION_PREFIX}{}", Uuid(Md5::digest(term).into())).into()
 }

@@ -465,6 +465,12 @@ impl Connections {
         self.open.borrow().get(&id).map(|activity| Rc::clone(&activity.peer))
     }
 
+    /// Returns whether a connection is open at both ends, even if its input is not being read.
+    pub async fn is_connected(&self, id: u64) -> bool {
+        let Some(activity) = self.open.borrow().get(&id).cloned() else { return false };
+        reactor::timeout(crate::limits::HANGUP_PROBE_TIME, activity.stream.peer_closed()).await.is_err()
+    }
+
     /// Returns the first connection whose ID is at least `id`.
     fn first_from(&self, id: u64) -> Option<(u64, Rc<Activity>)> {
         self.open.borrow().range(id..).next().map(|(id, activity)| (*id, activity.clone()))

@@ -1,7 +1,7 @@
 //! Tells the next host of a source which targets still need the messages that other targets have stored.
 //!
-//! A checkpoint exists only while a lane is stalled. An outdated or incomplete one causes duplicates but no loss, because
-//! a message that one target has stored never enters another lane.
+//! A checkpoint exists only while a lane is stalled or held. An outdated or incomplete one causes duplicates but no loss,
+//! because a message that one target has stored never enters another lane.
 
 use std::ops::Range;
 
@@ -73,19 +73,34 @@ impl Forwarding {
     /// Continues from the last checkpoint of the previous host. This must precede the first message.
     pub(crate) fn restore(&self, checkpoint: &[u8]) {
         self.inherited.replace(Checkpoint::from_archive(checkpoint).unwrap_or_default());
+        self.is_restored.set(true);
     }
 
-    /// Passes each new checkpoint to `save`, for as long as the future is polled. It has no timer unless a lane is stalled.
+    /// Returns the current checkpoint, or `None` while the stored one must be kept.
+    pub(crate) fn checkpoint(&self) -> Option<Vec<u8>> {
+        let archive = if let Some(lanes) = self.rule_lanes.get() {
+            let lanes = lanes.borrow();
+            (self.is_held() || lanes.coordinators().next().is_some())
+                .then(|| lanes.checkpoint().to_archive())
+                .flatten()
+        } else if !self.is_restored.get() || !self.inherited.borrow().stored.is_empty() {
+            return None;
+        } else {
+            let is_needed = self.is_held() || self.waiting().messages > 0;
+            is_needed.then(|| self.lanes.borrow().checkpoint()?.to_archive()).flatten()
+        };
+        Some(archive.unwrap_or_default().to_vec())
+    }
+
+    /// Passes checkpoints to `save`, for as long as the future is polled. It has no timer unless a lane is stalled.
     pub(crate) async fn save_checkpoints(&self, save: impl Fn(Vec<u8>)) {
         let mut saved = None;
         loop {
-            if self.inherited.borrow().stored.is_empty() {
-                let checkpoint = self.lanes.borrow().checkpoint();
-                let archive = checkpoint.and_then(|it| it.to_archive()).unwrap_or_default();
-                if saved.as_ref() != Some(&archive) {
-                    save(archive.to_vec());
-                    saved = Some(archive);
-                }
+            if let Some(checkpoint) =
+                self.checkpoint().filter(|new| self.is_held() || saved.as_ref() != Some(new))
+            {
+                saved = Some(checkpoint.clone()).filter(|_| !self.is_held());
+                save(checkpoint);
             }
             if self.waiting().messages == 0 {
                 self.changed.notified().await;

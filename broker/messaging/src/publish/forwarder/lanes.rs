@@ -104,9 +104,9 @@ impl Lanes {
         }
     }
 
-    /// Returns the oldest partly forwarded messages, if there are any and a lane is stalled.
+    /// Returns the oldest partly forwarded messages, if there are any.
     pub(super) fn checkpoint(&self) -> Option<Checkpoint> {
-        if self.stalled_load().messages == 0 {
+        if self.is_empty() {
             return None;
         }
         let ranges_max = FORWARD_CHECKPOINT_RANGES_MAX.div_ceil(self.by_target.len());

@@ -46,6 +46,8 @@ struct Round {
     body_bytes: u64,
     /// Whether the round has ended because the source could not be read, or a forward is paused.
     is_interrupted: bool,
+    /// See [`Forwarding::begin_round`](super::Forwarding::begin_round).
+    in_flight: Option<Rc<()>>,
 }
 
 /// One flag for each message of a round, which is set if the message was stored.
@@ -122,10 +124,18 @@ impl Worker {
 
     /// Sends the first messages within `rest`, and advances it to the next message that this pass should send.
     async fn round(&self, rest: &mut Range<i64>) -> Result<(), Outcome> {
-        let results = Rc::new(Results::default());
-        let sender = new_sender(&self.messaging, &self.source.definition(), results.clone());
+        let (results, forwarding) = (Rc::new(Results::default()), self.source.forwarding());
+        let (queue, has_ended) = (self.source.definition(), || self.source.has_ended());
+        let sender = new_sender(&self.messaging, &queue, results.clone());
         sender.confirms.is_ordered.set(true);
-        let round = self.send(&sender, rest).await;
+        if self.target == Target::Mqtt {
+            self.wait_for_target(forwarding.mqtt_pace.wait(&sender, &queue, None, has_ended)).await;
+        }
+        forwarding.released(has_ended).await;
+        let mut round = self.send(&sender, rest).await;
+        if self.target == Target::Mqtt {
+            forwarding.mqtt_pace.count(round.offsets.len(), round.body_bytes as usize);
+        }
         self.wait_for_target(sender.confirms.flush()).await;
         // The results for a deleted queue mean nothing. The next round routes its messages again.
         let (exists, mut first_failed) = (self.target.exists(&self.messaging.topology()), None);
@@ -137,7 +147,10 @@ impl Worker {
             }
             reactor::yield_if_needed().await;
         }
+        round.in_flight = None;
         self.charge_memory();
+        // Only this sender knows whether a session coordinator is full.
+        self.wait_for_target(sender.mqtt_unblocked()).await;
         let Some(offset) = first_failed else {
             return if round.is_interrupted { Err(Outcome::Failed) } else { Ok(()) };
         };
@@ -170,9 +183,6 @@ impl Worker {
                 self.stall();
                 reactor::sleep(PUBLISH_BACKOFF_MAX).await;
             }
-            while self.is_held() {
-                self.source.forwarding().changed.notified().await;
-            }
             if round.offsets.is_empty() {
                 sender.ready().await;
             }
@@ -180,7 +190,8 @@ impl Worker {
                 round.is_interrupted = true;
                 break;
             };
-            if !sender.is_ready() || self.is_held() {
+            if !sender.is_ready() || self.source.forwarding().is_held() {
+                round.is_interrupted = self.source.has_ended();
                 break;
             }
             rest.start = offset + 1;
@@ -194,17 +205,13 @@ impl Worker {
                 break;
             };
             if belongs && targets::send(sender, &self.source.definition(), self.target, message) {
+                round.in_flight.get_or_insert_with(|| self.source.forwarding().begin_round());
                 round.offsets.push(offset);
                 round.body_bytes += body_bytes;
                 bytes += message_bytes;
             }
         }
         round
-    }
-
-    /// Returns whether this lane routes messages, and must not do so now.
-    fn is_held(&self) -> bool {
-        self.target == Target::Exchange && self.source.forwarding().is_held()
     }
 
     /// Returns whether the source has paused, and does not have its current definition yet. The owner that is recorded

@@ -9,7 +9,7 @@ use crate::limits::RULE_LANE_RANGES_MAX;
 
 /// The lanes of a rule on one partition.
 #[derive(Default)]
-pub(super) struct Lanes {
+pub(in crate::publish) struct Lanes {
     /// The offset of the first record that has not been routed.
     pub(super) routed_end: i64,
     by_coordinator: BTreeMap<i32, Lane>,
@@ -25,7 +25,7 @@ struct Lane {
 
 /// The progress beyond the stored position, for the next leader. Its layout is part of the data format.
 #[derive(Archive, Serialize, Deserialize, Debug, Default)]
-pub(super) struct Checkpoint {
+pub(in crate::publish) struct Checkpoint {
     routed_end: i64,
     /// The coordinator and the first offset of each lane.
     starts: Vec<(i32, i64)>,
@@ -45,12 +45,12 @@ impl Lanes {
         lanes
     }
 
-    pub(super) fn checkpoint(&self) -> Checkpoint {
+    pub(in crate::publish) fn checkpoint(&self) -> Checkpoint {
         let start = |coordinator| Some((coordinator, self.next(coordinator, i64::MIN)?.start));
         Checkpoint { routed_end: self.routed_end, starts: self.coordinators().filter_map(start).collect() }
     }
 
-    pub(super) fn coordinators(&self) -> impl Iterator<Item = i32> {
+    pub(in crate::publish) fn coordinators(&self) -> impl Iterator<Item = i32> {
         self.by_coordinator.keys().copied()
     }
 

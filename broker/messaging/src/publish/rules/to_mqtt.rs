@@ -8,6 +8,7 @@
 //! The messages pass through no exchange, so they reach no queue and no other rule. Rules therefore cannot loop.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -32,6 +33,8 @@ use crate::limits::{
 use crate::publish::blocked_reason_in;
 use crate::publish::confirms::{ConfirmSink, Origin};
 use crate::publish::fences::{Generation, Stamp};
+use crate::publish::forwarder::Source;
+use crate::publish::pace::Pace;
 use crate::publish::routing::Found;
 use crate::publish::sender::{Destinations, Routes, Sender};
 use crate::store::{HolderId, Settlement, Store, StoreFuture, TakeLimits};
@@ -44,7 +47,7 @@ const HOLDER: HolderId = HolderId(u64::MAX);
 const HOME: i32 = -1;
 
 /// A store whose messages can be read without taking them.
-pub(crate) trait RuleSource: Store {
+pub(crate) trait RuleSource: Store + Source {
     /// Returns the offsets from the position of the queue up to the last stable offset.
     fn unfinished(&self) -> Range<i64>;
 
@@ -52,16 +55,8 @@ pub(crate) trait RuleSource: Store {
     /// their end.
     fn read_first(&self, offsets: Range<i64>) -> StoreFuture<'_, (Option<Message>, i64)>;
 
-    /// Returns whether no record may be routed, because of [`Store::hold_forwards`].
-    fn is_held(&self) -> bool;
-
-    /// Reports the offset below which all records are routed, for [`Store::is_forwarding`].
-    fn set_routed_end(&self, offset: i64);
-
     /// Returns the stored checkpoint, which is empty if there is none.
     fn checkpoint(&self) -> Vec<u8>;
-
-    fn set_checkpoint(&self, checkpoint: Vec<u8>);
 }
 
 struct Worker {
@@ -71,7 +66,9 @@ struct Worker {
     part: QueuePart,
     /// The generation of the first round, which fences the earlier leaders of the partition.
     fence: Cell<Option<Generation>>,
-    lanes: RefCell<Lanes>,
+    lanes: Rc<RefCell<Lanes>>,
+    /// The pace of each coordinator's lane, which outlives the lane.
+    paces: RefCell<BTreeMap<i32, Rc<Pace>>>,
     /// Notified when records have been routed, or a lane has advanced or ended.
     progress: Notify,
 }
@@ -102,14 +99,15 @@ pub(crate) async fn run(
     let checkpoint = Checkpoint::from_archive(&store.checkpoint()).unwrap_or_default();
     let worker = Rc::new(Worker {
         messaging: Rc::clone(messaging),
-        lanes: RefCell::new(Lanes::restore(checkpoint, &store.unfinished())),
+        lanes: Rc::new(RefCell::new(Lanes::restore(checkpoint, &store.unfinished()))),
+        paces: RefCell::default(),
         part: QueuePart { queue: queue.id.0, partition },
         store,
         queue,
         fence: Cell::new(None),
         progress: Notify::new(),
     });
-    worker.store.set_routed_end(worker.lanes.borrow().routed_end);
+    worker.store.forwarding().rule_lanes.get_or_init(|| Rc::clone(&worker.lanes));
     let registration = Registration { worker: &worker, wait: Rc::default() };
     messaging.rules.waits.borrow_mut().insert(worker.part, Rc::downgrade(&registration.wait));
     worker.lanes.borrow().coordinators().for_each(|coordinator| worker.start_lane(coordinator));
@@ -120,7 +118,7 @@ impl Worker {
     /// Adds new records to the lanes. It keeps pace with the healthy lanes, so that they find the records in the cache.
     async fn route(self: &Rc<Self>) {
         while !self.store.is_closed() {
-            if self.unrouted().is_empty() || self.store.is_held() {
+            if self.unrouted().is_empty() {
                 self.store.changed().await;
                 continue;
             }
@@ -150,9 +148,6 @@ impl Worker {
             }
             let (message, next) =
                 self.store.read_first(offsets.clone()).await.ok().filter(|_| self.may_run())?;
-            if self.store.is_held() {
-                break;
-            }
             if let Some(message) = message {
                 bytes += message.bytes();
                 for coordinator in self.coordinators_of(&message) {
@@ -162,7 +157,6 @@ impl Worker {
                 }
             }
             self.lanes.borrow_mut().routed_end = next;
-            self.store.set_routed_end(next);
             reactor::yield_if_needed().await;
         }
         Some(())
@@ -184,9 +178,7 @@ impl Worker {
         while !self.store.is_closed() {
             let (unfinished, position) = (self.store.unfinished(), self.lanes.borrow().position());
             if reactor::now() >= save_at {
-                let archive =
-                    self.lanes.borrow().checkpoint().to_archive().filter(|_| !unfinished.is_empty());
-                self.store.set_checkpoint(archive.unwrap_or_default().to_vec());
+                self.store.save_forwarding();
                 save_at = reactor::now() + FORWARD_CHECKPOINT_INTERVAL;
             }
             if unfinished.is_empty() {
@@ -228,13 +220,17 @@ impl Worker {
     async fn run_lane(self: Rc<Self>, coordinator: i32) {
         let owner = self.messaging.context.shard.ledger.namespace_owner(&self.queue.vhost);
         let (mut messages_max, mut backoff) = (RULE_ROUND_MESSAGES_MAX, PUBLISH_BACKOFF_MIN);
-        while !self.store.is_closed() && !self.lanes.borrow_mut().end_if_empty(coordinator) {
+        let (pace, is_closed) =
+            (Rc::clone(self.paces.borrow_mut().entry(coordinator).or_default()), || self.store.is_closed());
+        while !is_closed() && !self.lanes.borrow_mut().end_if_empty(coordinator) {
             let stored = Rc::new(StoredPrefix::default());
             let sender = Sender::new(&self.messaging, &owner, Origin::Broker, stored.clone());
             sender.confirms.is_ordered.set(true);
             sender.confirms.mqtt_coordinator.set(Some(coordinator));
+            pace.wait(&sender, &self.queue, Some(coordinator), is_closed).await;
+            self.store.forwarding().released(is_closed).await;
             sender.ready().await;
-            if self.round(coordinator, &sender, &stored, messages_max).await {
+            if self.round(coordinator, &sender, &stored, &pace, messages_max).await {
                 (messages_max, backoff) =
                     (RULE_ROUND_MESSAGES_MAX.min(2 * messages_max), PUBLISH_BACKOFF_MIN);
             } else {
@@ -253,9 +249,11 @@ impl Worker {
         coordinator: i32,
         sender: &Sender,
         stored: &StoredPrefix,
+        pace: &Pace,
         messages_max: u32,
     ) -> bool {
         let Some(routes) = self.prepare(sender) else { return false };
+        let _in_flight = self.store.forwarding().begin_round();
         let next_offsets = |from| self.lanes.borrow().next(coordinator, from);
         let (mut sent, mut bytes, mut end) = (Vec::new(), 0, i64::MIN);
         while sent.len() < messages_max as usize
@@ -263,6 +261,7 @@ impl Worker {
             && let Some(offsets) = next_offsets(end)
             && let Ok((message, next)) = self.store.read_first(offsets.clone()).await
             && sender.is_ready()
+            && !self.store.forwarding().is_held()
         {
             if let Some(message) =
                 message.filter(|message| self.coordinators_of(message).contains(&coordinator))
@@ -274,6 +273,7 @@ impl Worker {
             end = next;
             reactor::yield_if_needed().await;
         }
+        pace.count(sent.len(), bytes);
         sender.confirms.flush().await;
         let first_failed = sent.get(stored.messages.get() as usize).copied();
         self.lanes.borrow_mut().advance(coordinator, first_failed.unwrap_or(end));

@@ -34,11 +34,7 @@ pub(super) async fn run(messaging: &Rc<Messaging>, store: &Rc<LogStore>) {
         return Box::pin(to_mqtt::run(messaging, store.clone(), queue, partition)).await;
     }
     store.forwarding.restore(&store.driver_state().forwarding);
-    let save = |checkpoint: Vec<u8>| {
-        if !store.is_closed() {
-            store.change_driver_state(|state| state.forwarding = checkpoint);
-        }
-    };
+    let save = |checkpoint| store.set_checkpoint(checkpoint);
     select(pin!(push_messages(messaging, store)), pin!(store.forwarding.save_checkpoints(save))).await;
 }
 
@@ -88,6 +84,13 @@ async fn take_due_messages(store: &LogStore, push: impl Fn(Range<i64>)) {
 }
 
 impl LogStore {
+    /// Sets the progress of the forwarded messages from which the next host continues.
+    pub(super) fn set_checkpoint(&self, checkpoint: Vec<u8>) {
+        if !self.is_closed() && checkpoint != self.driver_state().forwarding {
+            self.change_driver_state(|state| state.forwarding = checkpoint);
+        }
+    }
+
     /// Returns the number of messages that a delay queue still hides, and 0 for any other queue.
     pub(super) fn delayed_messages(&self) -> u64 {
         self.timers.as_ref().map_or(0, |timers| timers.stats().pending)
@@ -167,22 +170,8 @@ impl RuleSource for LogStore {
         })
     }
 
-    fn is_held(&self) -> bool {
-        self.forwarding.is_held()
-    }
-
-    fn set_routed_end(&self, offset: i64) {
-        self.rule_routed_end.set(offset);
-    }
-
     fn checkpoint(&self) -> Vec<u8> {
         self.driver_state().forwarding
-    }
-
-    fn set_checkpoint(&self, checkpoint: Vec<u8>) {
-        if checkpoint != self.checkpoint() {
-            self.change_driver_state(|state| state.forwarding = checkpoint);
-        }
     }
 }
 

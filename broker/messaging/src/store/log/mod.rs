@@ -88,8 +88,6 @@ struct LogStore {
     record_bytes: Cell<usize>,
     has_dead_letters: Notify,
     forwarding: Forwarding,
-    /// The offset below which a rule to MQTT has routed the records.
-    rule_routed_end: Cell<i64>,
     published: Cell<u64>,
     is_closed: Cell<bool>,
 }
@@ -127,7 +125,6 @@ pub(super) async fn open(
         record_bytes: Cell::new(0),
         has_dead_letters: Notify::new(),
         forwarding: Forwarding::default(),
-        rule_routed_end: Cell::new(i64::MIN),
         published: Cell::new(0),
         is_closed: Cell::new(false),
     });
@@ -283,8 +280,13 @@ impl Store for LogStore {
     }
 
     fn is_forwarding(&self) -> bool {
-        self.forwarding.has_routed_messages()
-            || self.share.machine().first_ready_offset() < self.rule_routed_end.get()
+        self.forwarding.has_rounds()
+    }
+
+    fn save_forwarding(&self) {
+        if let Some(checkpoint) = self.forwarding.checkpoint() {
+            self.set_checkpoint(checkpoint);
+        }
     }
 
     fn depth(&self) -> Depth {

@@ -1,9 +1,7 @@
 //! Moves the messages of a shard's temporary queues to disk when their memory is full (decision 0093).
 //!
-//! The queue with the most memory goes first. Its overflow may not exceed `amqp.temporary.overflow.bytes`, nor the space
-//! that it leaves free on the disk and in the quota of its namespace. The largest backlog thus reaches its bound first,
-//! whichever shard it is on, while smaller ones still have room (Choudhury and Hahne, "Dynamic Queue Length Thresholds
-//! for Shared-Memory Packet Switches", 1998). A queue at its bound is evicted once its memory is needed.
+//! The queue with the most memory goes first. Its overflow may not exceed `amqp.temporary.overflow.bytes`, nor the
+//! bound of the [size rule](crate::backlog). A queue at its bound is evicted once its memory is needed.
 //!
 //! One task runs while the memory is full, and another while there are files.
 
@@ -13,14 +11,13 @@ use std::io;
 use std::rc::{Rc, Weak};
 
 use broker_ledger::{Budget, Pool};
-use broker_metadata::namespaces::NamespaceQuota;
 use broker_server::context::Context;
 use broker_server::{rpc, yielding};
-use storage::limits::INODE_RESERVE;
 
 use super::MemoryStore;
 use super::eviction::Cause;
 use super::files::ShardFiles;
+use crate::backlog::{Space, disk_space, quota_space};
 use crate::consume::endpoint;
 use crate::limits::{
     OVERFLOW_CHECK_INTERVAL, OVERFLOW_FILE_BYTES, OVERFLOW_WRITE_TIMEOUT, STORE_MAINTENANCE_PAUSE,
@@ -56,6 +53,20 @@ impl TemporaryStores {
     /// Returns the size of this shard's overflow files in bytes, by virtual host.
     pub(crate) fn overflow_by_vhost(&self) -> Vec<(String, u64)> {
         self.files.bytes_by_vhost.borrow().iter().map(|(vhost, bytes)| (vhost.to_string(), *bytes)).collect()
+    }
+
+    /// Returns the size in bytes of the overflow files of the selected virtual hosts, on all shards of the cluster.
+    pub(crate) fn cluster_overflow(&self, is_selected: impl Fn(&str) -> bool) -> u64 {
+        let (here, elsewhere) = (self.files.bytes_by_vhost.borrow(), self.elsewhere.borrow());
+        (here.iter().map(|(vhost, bytes)| (vhost.as_str(), *bytes)))
+            .chain(elsewhere.iter().map(|(vhost, bytes)| (vhost.as_str(), *bytes)))
+            .filter_map(|(vhost, bytes)| is_selected(vhost).then_some(bytes))
+            .sum()
+    }
+
+    /// Returns the shard's data directory.
+    pub(crate) fn data_dir(&self) -> &std::path::Path {
+        &self.files.data_dir
     }
 
     pub(super) fn register(&self, store: &Weak<MemoryStore>) -> u64 {
@@ -185,46 +196,16 @@ async fn evict_for_memory(pool: &Pool, stores: &[Rc<MemoryStore>], mut rejection
 fn check_bounds(store: &MemoryStore, block_bytes: u64) -> Result<(), Cause> {
     let (messaging, bytes) = (&store.messaging, store.files.bytes() + block_bytes);
     let bytes_max = messaging.context.config.amqp.temporary_overflow_bytes;
-    let exceeds_rest = |free_bytes: u64| bytes > free_bytes.saturating_sub(block_bytes);
+    let exceeds_rest = |space: Space| bytes > space.free_bytes.saturating_sub(block_bytes);
     if bytes > bytes_max {
         Err(Cause::Limit(bytes_max))
-    } else if free_quota(messaging, &store.queue.borrow().vhost).is_some_and(exceeds_rest) {
+    } else if quota_space(messaging, &store.queue.borrow().vhost).is_some_and(exceeds_rest) {
         Err(Cause::Quota)
-    } else if exceeds_rest(free_space(messaging).map_err(|error| Cause::WriteFailed(error.to_string()))?) {
+    } else if exceeds_rest(disk_space(messaging).map_err(|error| Cause::WriteFailed(error.to_string()))?) {
         Err(Cause::DiskSpace)
     } else {
         Ok(())
     }
-}
-
-/// Returns the free bytes of the shard's disk, with a margin to the point at which publishers are blocked.
-fn free_space(messaging: &Messaging) -> io::Result<u64> {
-    if messaging.context.is_disk_offline() {
-        return Err(io::Error::other("the disk is offline"));
-    }
-    let space = reactor::fs::space(&messaging.temporary_stores.files.data_dir)?;
-    let reserve_bytes = messaging.context.config.store.free_bytes_min.saturating_mul(2);
-    Ok(if space.free_files < 2 * INODE_RESERVE { 0 } else { space.free_bytes.saturating_sub(reserve_bytes) })
-}
-
-/// Returns the bytes that records and overflow leave of the storage quotas that cover a virtual host, if any do.
-///
-/// The reverse does not hold: overflow is not part of the usage at which a namespace's publishers are blocked.
-fn free_quota(messaging: &Messaging, vhost: &str) -> Option<u64> {
-    let (context, shared) = (&messaging.context, &messaging.temporary_stores);
-    let (image, stored) = (context.shard.image(), context.namespace_storage.totals());
-    let (here, elsewhere) = (shared.files.bytes_by_vhost.borrow(), shared.elsewhere.borrow());
-    let prefix_of = |vhost: &str| image.messaging().vhost(vhost).map(|vhost| vhost.prefix.as_str());
-    let free = image.namespaces().containing(prefix_of(vhost)?).filter_map(|namespace| {
-        let (quota, prefix) =
-            (namespace.settings.quota(NamespaceQuota::StorageBytes)?, namespace.prefix.as_str());
-        let overflow_bytes: u64 = (here.iter().map(|(vhost, bytes)| (vhost.as_str(), *bytes)))
-            .chain(elsewhere.iter().map(|(vhost, bytes)| (vhost.as_str(), *bytes)))
-            .filter_map(|(vhost, bytes)| prefix_of(vhost)?.starts_with(prefix).then_some(bytes))
-            .sum();
-        Some(quota.saturating_sub(overflow_bytes + stored.get(prefix).copied().unwrap_or(0)))
-    });
-    free.min()
 }
 
 async fn maintain_files(messaging: Rc<Messaging>) {
@@ -246,7 +227,7 @@ async fn maintain_files(messaging: Rc<Messaging>) {
 /// Returns whether it did.
 fn evict_for_disk_space(messaging: &Messaging) -> bool {
     let shared = &messaging.temporary_stores;
-    let Ok(bytes_max) = free_space(messaging).map(|free_bytes| free_bytes.saturating_mul(2)) else {
+    let Ok(bytes_max) = disk_space(messaging).map(|space| space.free_bytes.saturating_mul(2)) else {
         return false;
     };
     // Freeing a single file would not help any publisher.
@@ -261,7 +242,7 @@ fn evict_for_disk_space(messaging: &Messaging) -> bool {
 /// Returns the overflow of the other shards, if a virtual host with overflow on this one has a storage quota.
 async fn measure_other_shards(messaging: &Messaging) -> Vec<(String, u64)> {
     let (context, files) = (&messaging.context, &messaging.temporary_stores.files);
-    if files.bytes_by_vhost.borrow().keys().all(|vhost| free_quota(messaging, vhost).is_none()) {
+    if files.bytes_by_vhost.borrow().keys().all(|vhost| quota_space(messaging, vhost).is_none()) {
         return Vec::new();
     }
     let others = rpc::live_shards(context).into_iter().filter(|to| *to != context.address());

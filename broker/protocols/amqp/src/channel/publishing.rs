@@ -200,7 +200,14 @@ impl OpenChannel {
             self.publisher().count_if_dropped(ClientProtocol::Amqp, routes, &content.message);
         }
         self.outlet.count_publish(&content.message);
-        self.publisher().allow_early_confirms(!self.outlet.info.is_transactional.get());
-        self.publisher().send(routes, &content.message);
+        let (publisher, info, message) = (self.publisher(), &self.outlet.info, &content.message);
+        let is_unconfirmed = !info.has_confirms.get() && !info.is_transactional.get();
+        publisher.allow_early_confirms(!info.is_transactional.get());
+        publisher.wait_for_queues(is_unconfirmed);
+        if is_unconfirmed && routes.check_size(message).is_err() {
+            publisher.send(&routes.without_failing(&self.session.messaging, message, false), message);
+        } else {
+            publisher.send(routes, message);
+        }
     }
 }

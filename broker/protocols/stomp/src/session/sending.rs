@@ -45,6 +45,9 @@ impl Session {
         self.outlet.record(Event::DropUnroutable, routes.is_empty().into());
         self.publisher.count_if_dropped(ClientProtocol::Stomp, routes, message);
         self.outlet.count_publish(message.bytes());
+        self.publisher.wait_for_queues(receipt.is_none());
+        // A failure closes the connection, which only the queue that a frame names may cause.
+        self.publisher.ignore_temporary_queues(!message.exchange.is_empty());
         self.publisher.send(routes, message);
         if let Some(receipt) = receipt {
             self.outlet.put_receipt(receipt);

@@ -1,0 +1,93 @@
+//! The size rule for the backlogs of subscribers (decisions 0093 and 0127).
+//!
+//! A backlog may occupy as much space as it leaves free, on its disk and in the quota of its namespace. The largest
+//! backlog thus reaches its bound first, whichever shard it is on, while smaller ones still have room (Choudhury and
+//! Hahne, "Dynamic Queue Length Thresholds for Shared-Memory Packet Switches", 1998). The rule applies to temporary
+//! queues, MQTT sessions and durable subscriptions.
+
+use std::cell::Cell;
+use std::io;
+
+use broker_metadata::namespaces::NamespaceQuota;
+use reactor::Instant;
+use reactor::fs::DiskSpace;
+use storage::limits::INODE_RESERVE;
+
+use crate::Messaging;
+use crate::limits::{BACKLOG_BYTES_MIN, BACKLOG_MIN_DIVISOR, FREE_SPACE_CACHE_TIME};
+
+/// The part of a disk or a storage quota that backlogs can use, in bytes.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Space {
+    pub(crate) free_bytes: u64,
+    total_bytes: u64,
+}
+
+/// The latest measurement of a shard's disk, with its time.
+#[derive(Default)]
+pub(crate) struct DiskSample(Cell<Option<(Instant, Space)>>);
+
+/// Returns the size in bytes from which an MQTT session or a durable subscription on this shard misses messages.
+///
+/// A small backlog is never at its bound. If other data has filled the disk, its publishers wait instead.
+pub fn bytes_max(messaging: &Messaging, vhost: &str) -> u64 {
+    let sample = &messaging.disk_sample.0;
+    if sample.get().is_none_or(|(measured_at, _)| measured_at.elapsed() >= FREE_SPACE_CACHE_TIME) {
+        sample.set(disk_space(messaging).ok().map(|space| (reactor::now(), space)));
+    }
+    let spaces = sample.get().map(|(_, space)| space).into_iter().chain(quota_space(messaging, vhost));
+    spaces.map(Space::backlog_bytes_max).min().unwrap_or(u64::MAX)
+}
+
+/// Measures the shard's disk, and leaves a margin to the point at which publishers are blocked.
+pub(crate) fn disk_space(messaging: &Messaging) -> io::Result<Space> {
+    if messaging.context.is_disk_offline() {
+        return Err(io::Error::other("the disk is offline"));
+    }
+    let DiskSpace { free_bytes, total_bytes, free_files } =
+        reactor::fs::space(messaging.temporary_stores.data_dir())?;
+    let margin_bytes = messaging.context.config.store.free_bytes_min.saturating_mul(2);
+    Ok(Space {
+        free_bytes: if free_files < 2 * INODE_RESERVE { 0 } else { free_bytes.saturating_sub(margin_bytes) },
+        total_bytes: total_bytes.max(free_bytes),
+    })
+}
+
+/// Returns the tightest storage quota that covers a virtual host, if any does.
+///
+/// The overflow of temporary queues counts here, but not in the usage at which a namespace's publishers are blocked.
+pub(crate) fn quota_space(messaging: &Messaging, vhost: &str) -> Option<Space> {
+    let (image, stored) = (messaging.context.shard.image(), messaging.context.namespace_storage.totals());
+    let prefix_of = |vhost: &str| image.messaging().vhost(vhost).map(|vhost| vhost.prefix.as_str());
+    let spaces = image.namespaces().containing(prefix_of(vhost)?).filter_map(|namespace| {
+        let (total_bytes, prefix) =
+            (namespace.settings.quota(NamespaceQuota::StorageBytes)?, namespace.prefix.as_str());
+        let is_inside = |vhost: &str| prefix_of(vhost).is_some_and(|own| own.starts_with(prefix));
+        let used_bytes =
+            messaging.temporary_stores.cluster_overflow(is_inside) + stored.get(prefix).copied().unwrap_or(0);
+        Some(Space { free_bytes: total_bytes.saturating_sub(used_bytes), total_bytes })
+    });
+    spaces.min_by_key(|space| space.free_bytes)
+}
+
+impl Space {
+    fn backlog_bytes_max(self) -> u64 {
+        // The usage of a namespace is measured with a delay, during which a backlog must not take all of it.
+        let bytes_min = BACKLOG_BYTES_MIN.min(self.total_bytes / BACKLOG_MIN_DIVISOR);
+        self.free_bytes.clamp(bytes_min, self.total_bytes / 2).max(1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bound_follows_the_free_space_between_a_minimum_and_half_of_the_total() {
+        let bound = |free_bytes, total_bytes| Space { free_bytes, total_bytes }.backlog_bytes_max();
+        assert_eq!(bound(100 << 30, 1 << 40), 100 << 30);
+        assert_eq!(bound(1 << 40, 1 << 40), 1 << 39);
+        assert_eq!(bound(0, 1 << 40), BACKLOG_BYTES_MIN);
+        assert_eq!(bound(0, 16 << 20), 1 << 20);
+    }
+}
