@@ -16,11 +16,12 @@ settings! {
         "mqtt.session.partitions" => session_partitions: Option<i32> = None, check: Check::Between(1, 64);
         /// The number of unacknowledged QoS 1 and 2 messages that one session may have; -1 or 0 means no limit. A
         /// session at this limit misses new messages, which its publishers and other sessions do not notice.
-        "mqtt.session.queued.messages.max" => session_queued_messages_max: i64 = Some("100000"),
+        "mqtt.session.queued.messages.max" => session_queued_messages_max: i64 = Some("-1"),
             check: Check::AtLeast(-1), scope: Scope::ClusterWide;
-        /// The size of the unacknowledged messages of one session from which it misses new ones; -1 or 0 means no
-        /// limit. Each message counts with its topic, its properties and about 300 more bytes.
-        "mqtt.session.queued.bytes.max" => session_queued_bytes_max: i64 = Some("-1"),
+        /// The size of the unacknowledged messages of one session from which it misses new ones. Each message counts
+        /// with its topic, its properties and about 300 more bytes. Unless this is -1 or 0, a session also takes no
+        /// more space than it leaves free on its disk and in its storage quota.
+        "mqtt.session.queued.bytes.max" => session_queued_bytes_max: Option<i64> = None,
             check: Check::AtLeast(-1), scope: Scope::ClusterWide;
         /// Whether an MQTT 3.1 or 3.1.1 client is disconnected when it publishes to a topic that its topic
         /// permissions deny. These versions cannot reject a message, so by default it is acknowledged and

@@ -16,13 +16,13 @@ const FAILURE_OVERHEAD_BYTES: usize = 12;
 
 /// The fields of a PUBLISH packet that are not part of its message.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Envelope<'a> {
+pub struct Envelope {
     /// The packet identifier, which is ignored for [`Qos::AtMostOnce`].
     pub id: u16,
     /// The DUP flag.
     pub is_duplicate: bool,
-    /// The identifiers of the matching subscriptions.
-    pub subscription_ids: &'a [u32],
+    /// The Subscription Identifier.
+    pub subscription_id: Option<u32>,
     /// The length of a payload that is not in memory. It replaces the length of the message's payload.
     pub payload_bytes: Option<usize>,
 }
@@ -39,13 +39,12 @@ pub struct Encoder {
 impl Encoder {
     /// Appends a PUBLISH packet up to its payload, which the caller must add. Returns `false`, and appends nothing,
     /// if the packet would be too large for the client.
-    pub fn publish_head(self, out: &mut Vec<u8>, message: &Message<'_>, envelope: &Envelope<'_>) -> bool {
+    pub fn publish_head(self, out: &mut Vec<u8>, message: &Message<'_>, envelope: &Envelope) -> bool {
         let has_id = message.qos != Qos::AtMostOnce;
         let properties_bytes = self.is_v5().then(|| {
-            let ids = envelope.subscription_ids.iter().map(|id| 1 + varint_bytes(*id as usize));
             message.properties.len()
                 + message.expiry_s.map_or(0, |_| 1 + size_of::<u32>())
-                + ids.sum::<usize>()
+                + envelope.subscription_id.map_or(0, |id| 1 + varint_bytes(id as usize))
         });
         let remaining = size_of::<u16>() * (1 + usize::from(has_id))
             + message.topic.len()
@@ -68,8 +67,8 @@ impl Encoder {
             if let Some(seconds) = message.expiry_s {
                 Property::MessageExpiry(seconds).put(out);
             }
-            for id in envelope.subscription_ids {
-                Property::SubscriptionIdentifier(*id).put(out);
+            if let Some(id) = envelope.subscription_id {
+                Property::SubscriptionIdentifier(id).put(out);
             }
         }
         true

@@ -82,11 +82,11 @@ fn invalid_packets_have_their_reason_codes() {
 #[test]
 fn maximum_packet_size_of_the_client_is_exact() {
     let message = Message { topic: "a", payload: b"x", ..Message::default() };
-    let envelope = Envelope { subscription_ids: &[1, 128], ..Envelope::default() };
+    let envelope = Envelope { subscription_id: Some(128), ..Envelope::default() };
     let limited = |packet_bytes_max| Encoder { packet_bytes_max, ..V5 };
-    let fitting = encoded(|out| assert!(limited(12).publish_head(out, &message, &envelope)));
-    assert_eq!(fitting, b"\x30\x0A\0\x01a\x05\x0B\x01\x0B\x80\x01");
-    assert_eq!(encoded(|out| assert!(!limited(11).publish_head(out, &message, &envelope))), b"");
+    let fitting = encoded(|out| assert!(limited(10).publish_head(out, &message, &envelope)));
+    assert_eq!(fitting, b"\x30\x08\0\x01a\x03\x0B\x80\x01");
+    assert_eq!(encoded(|out| assert!(!limited(9).publish_head(out, &message, &envelope))), b"");
     let failure = ReasonCode::NotAuthorized.because("a long explanation");
     assert_eq!(encoded(|out| limited(12).disconnect(out, &failure)), b"\xE0\x02\x87\0");
 }

@@ -1,5 +1,6 @@
 //! The lifecycle of one shard: recover, listen, serve and shut down.
 
+use std::any::Any;
 use std::cell::{Cell, OnceCell};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,6 +14,7 @@ use broker_amqp::AmqpProtocol;
 use broker_config::BrokerConfig;
 use broker_config::ids::ShardId;
 use broker_config::listener::{ListenerId, Service};
+use broker_controller::cluster::messages::ClusterRequest;
 use broker_controller::cluster::{self, InboundConnection};
 use broker_controller::{ControlClient, ImageUpdate};
 use broker_coordinator::GroupPolicy;
@@ -32,7 +34,7 @@ use broker_metrics::SnapshotRequest;
 use broker_metrics::discards::Reason;
 use broker_mqtt::MqttProtocol;
 use broker_mqtt_sessions::Mqtt;
-use broker_replication::ReplicaManager;
+use broker_replication::{HandoverHook, ReplicaManager};
 use broker_rocketmq::{Endpoint, RocketMq};
 use broker_security::auth::crypto_pool::CryptoPool;
 use broker_security::auth::listener_security::ListenerSecurity;
@@ -135,6 +137,9 @@ pub(super) async fn run(setup: ShardSetup) {
     let messaging = Messaging::start(&context);
     let mqtt = Mqtt::start(&messaging);
     let rocketmq = RocketMq::start(&context);
+    if let Some(replica_manager) = &context.replica_manager {
+        replica_manager.on_handover(handover_hook(&messaging));
+    }
     context::spawn_mesh_servers(&context);
     let link_metrics = Rc::default();
     let observing =
@@ -188,6 +193,19 @@ pub(super) async fn run(setup: ShardSetup) {
     }
     shut_down(&context, &mqtt, &listeners, &setup.disk).await;
     audit::flush_period(reactor::yield_if_needed).await;
+}
+
+/// Returns the hook that finishes the work of forwarders and MQTT coordinators before a planned leader change.
+fn handover_hook(messaging: &Rc<Messaging>) -> HandoverHook {
+    let messaging = Rc::downgrade(messaging);
+    Box::new(move |id| {
+        let messaging = messaging.upgrade()?;
+        if let Some(paused) = Mqtt::of(&messaging).and_then(|mqtt| mqtt.prepare_handover(id)) {
+            return Some(Box::pin(async move { Box::new(paused.await) as Box<dyn Any> }));
+        }
+        let held = broker_messaging::host::moves::prepare_handover(&messaging, id)?;
+        Some(Box::pin(async move { Box::new(held.await) as Box<dyn Any> }))
+    })
 }
 
 /// Starts the acceptors, and returns the gateway if any listener needs one. Returns `None` if the start has failed.
@@ -459,8 +477,8 @@ async fn record_scrub_findings(context: Rc<Context>) {
 }
 
 /// Waits until no other shard needs this shard's partitions to finish its requests. Each shard notifies all
-/// others and stays alive until all have notified it, so no notification is lost.
-async fn wait_for_other_shards(context: &Rc<Context>, deadline: Instant) {
+/// others and stays alive until all have notified it, so no notification is lost. Returns `false` on a timeout.
+async fn wait_for_other_shards(context: &Rc<Context>, deadline: Instant) -> bool {
     let others = (0..context.mesh.shards()).map(ShardId).filter(|shard| *shard != context.shard.index);
     let all_done = async {
         let mut notified = 0;
@@ -471,7 +489,7 @@ async fn wait_for_other_shards(context: &Rc<Context>, deadline: Instant) {
         context.stopping.wait_for_drained(notified).await;
     };
     // A shard that has failed may never notify.
-    let _ = reactor::timeout(deadline.since(reactor::now()), all_done).await;
+    reactor::timeout(deadline.since(reactor::now()), all_done).await.is_ok()
 }
 
 /// Stops accepting connections, finishes in-flight requests, and then completes writeback and a checkpoint.
@@ -492,7 +510,12 @@ async fn shut_down(context: &Rc<Context>, mqtt: &Mqtt, listeners: &Listeners, di
         reactor::sleep(limits::SHUTDOWN_POLL_INTERVAL).await;
     }
     connections.close_all();
-    wait_for_other_shards(context, deadline).await;
+    context.replica_manager.iter().for_each(|replicas| replicas.release_routing_lease());
+    if wait_for_other_shards(context, deadline).await
+        && let Some(replicas) = context.replica_manager.as_ref().filter(|_| context.shard.index.0 == 0)
+    {
+        replicas.cluster().request(ClusterRequest::Leave);
+    }
     // The session coordinators stop last, because they serve the connections of the other shards.
     mqtt.stop();
     // Closing would wait for a disk that may be hung.

@@ -109,7 +109,7 @@ impl MqttConnection {
         let envelope = Envelope {
             id,
             is_duplicate: delivery.is_duplicate,
-            subscription_ids: &delivery.subscription_ids,
+            subscription_id: delivery.subscription_id,
             payload_bytes: delivery.evicted_bytes(),
         };
         let first = &publication.payload[..publication.payload.len().min(UNSENT_BYTES_MAX)];

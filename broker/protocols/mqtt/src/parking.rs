@@ -1,7 +1,8 @@
 //! Passes the publishes of a connection to its session, or *parks* them if they must wait (decision 0102).
 //!
 //! A reader that simply paused would also hold up the client's pings, and the acknowledgements that free the space which
-//! it waits for. Parked publishes keep their order. They have not been acknowledged, so they end with their connection.
+//! it waits for. Parked publishes keep their order, except that QoS 0 never waits for space.
+//! They have not been acknowledged, so they end with their connection.
 //!
 //! When no more can be parked, a client with deliveries must still be read. MQTT 5 has its oldest publish rejected. In
 //! MQTT 3 that would close the connection, and the client would repeat its publishes before any acknowledgement, forever.
@@ -108,7 +109,10 @@ impl<'a> Parking<'a> {
         let mut hangup = pin!(connection.stream.connection().stream.socket().peer_closed());
         loop {
             let earlier = self.unpark().await?;
-            if self.skipped.is_some() {
+            if publication.qos == Qos::AtMostOnce && matches!(earlier, Some(Obstacle::Space(_))) {
+                return Ok(self.overtake(publication).await?);
+            }
+            if self.skipped.is_some() && publication.qos > Qos::AtMostOnce {
                 connection.mqtt.counters.rejected.add(1);
                 return Ok(());
             }
@@ -117,8 +121,8 @@ impl<'a> Parking<'a> {
             } else {
                 self.obstacle(&publication, id)
             };
-            if (earlier.is_none() && own.is_none()) || is_dropped(&publication, own.as_ref()) {
-                return Ok(self.pass(publication, id, own).await?);
+            if earlier.is_none() && own.is_none() {
+                return Ok(self.pass(publication, id, None).await?);
             }
             self.waiting.get_or_insert_with(|| connection.mqtt.counters.waiting_publishers.enter());
             if let Some(charge) =
@@ -136,10 +140,10 @@ impl<'a> Parking<'a> {
                 if !connection.terms.encoder.is_v5() {
                     connection.mqtt.counters.rejected.add(1);
                     let head = Publication { payload: Bytes::new(), properties: Bytes::new(), ..publication };
-                    self.skipped = (head.qos > Qos::AtMostOnce).then(|| Box::new(head));
+                    self.skipped = Some(Box::new(head));
                     return Ok(());
                 }
-                let Some((oldest, id)) = self.pop() else {
+                let Some((oldest, id)) = self.remove(0) else {
                     return Ok(self.pass(publication, id, obstacle).await?);
                 };
                 self.pass(oldest, id, obstacle).await?;
@@ -149,15 +153,31 @@ impl<'a> Parking<'a> {
         }
     }
 
+    /// Passes on all publishes at QoS 0, in their order, ahead of those that wait for space. MQTT orders messages only
+    /// within one QoS (section 4.6).
+    async fn overtake(&mut self, last: Publication) -> Result<(), Failure> {
+        let mut last = Some(last);
+        loop {
+            let index = self.parked.iter().position(|(parked, ..)| parked.qos == Qos::AtMostOnce);
+            let parked = index.and_then(|index| self.remove(index)).map(|(publication, _)| publication);
+            let Some(publication) = parked.or_else(|| last.take()) else { return Ok(()) };
+            while self.ready_for(&publication, 0).await?.is_some() {
+                reactor::sleep(self.next_poll_interval()).await;
+            }
+            self.pass(publication, 0, None).await?;
+            reactor::yield_if_needed().await;
+        }
+    }
+
     /// Passes on parked publishes, and returns the obstacle of the first that remains.
     async fn unpark(&mut self) -> Result<Option<Obstacle>, Failure> {
         while let Some((publication, id, _)) = self.parked.front() {
             let obstacle = self.ready_for(publication, *id).await?;
-            if obstacle.is_some() && !is_dropped(publication, obstacle.as_ref()) {
+            if obstacle.is_some() {
                 return Ok(obstacle);
             }
-            if let Some((publication, id)) = self.pop() {
-                self.pass(publication, id, obstacle).await?;
+            if let Some((publication, id)) = self.remove(0) {
+                self.pass(publication, id, None).await?;
             }
             reactor::yield_if_needed().await;
         }
@@ -232,8 +252,8 @@ impl<'a> Parking<'a> {
         Ok(())
     }
 
-    fn pop(&mut self) -> Option<(Publication, u16)> {
-        let (publication, id, charge) = self.parked.pop_front()?;
+    fn remove(&mut self, index: usize) -> Option<(Publication, u16)> {
+        let (publication, id, charge) = self.parked.remove(index)?;
         self.parked_bytes -= charge.bytes();
         Some((publication, id))
     }
@@ -249,10 +269,4 @@ impl<'a> Parking<'a> {
             (2 * self.poll_interval).clamp(PARKED_POLL_INTERVAL_MIN, PARKED_POLL_INTERVAL_MAX);
         self.poll_interval
     }
-}
-
-/// Returns whether a publish is rejected instead of waiting. A client has no limit on its unacknowledged publishes at
-/// QoS 0, so they would soon pause the reader.
-fn is_dropped(publication: &Publication, obstacle: Option<&Obstacle>) -> bool {
-    publication.qos == Qos::AtMostOnce && matches!(obstacle, Some(Obstacle::Space(_)))
 }

@@ -60,6 +60,10 @@ impl MqttConnection {
                 shard.discards.count(Reason::Denied, Resource::mqtt(&self.info.vhost), 1);
                 (failure, true)
             }
+            Rejection::Failed(failure) if qos == Qos::AtMostOnce => {
+                shard.discards.count(Reason::NotStored, Resource::mqtt(&self.info.vhost), 1);
+                (failure, true)
+            }
             Rejection::BridgeState(failure) => (failure, !has_reason_code),
             Rejection::Denied(failure) | Rejection::Failed(failure) => (failure, false),
         };

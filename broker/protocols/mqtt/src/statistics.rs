@@ -3,6 +3,7 @@
 //! They describe one virtual host on the client's own node, and go straight to the connection at QoS 0. They are
 //! neither stored nor routed, and cost nothing without a subscriber.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -34,7 +35,7 @@ impl MqttConnection {
     pub(crate) async fn send_current_statistics(&self, subscription: &Subscription) {
         for (name, value) in TOPICS.into_iter().zip(self.statistics().await) {
             if topic::matches(&subscription.filter, name) {
-                self.send_statistic(name, value, true, subscription.id.into_iter().collect());
+                self.send_statistic(name, value, true, subscription.id);
             }
         }
     }
@@ -46,15 +47,14 @@ impl MqttConnection {
             let values = self.statistics().await;
             let watched = self.background.statistics.items();
             for ((name, value), previous) in TOPICS.into_iter().zip(values).zip(&mut previous) {
-                let matching = || watched.iter().filter(|it| topic::matches(&it.filter, name));
-                if value != *previous && matching().next().is_some() {
-                    let retain = matching().any(|it| it.retain_as_published);
-                    self.send_statistic(
-                        name,
-                        value.clone(),
-                        retain,
-                        matching().filter_map(|it| it.id).collect(),
-                    );
+                let mut retain_by_id = BTreeMap::<_, bool>::new();
+                for matching in
+                    watched.iter().filter(|it| value != *previous && topic::matches(&it.filter, name))
+                {
+                    *retain_by_id.entry(matching.id).or_default() |= matching.retain_as_published;
+                }
+                for (id, retain) in retain_by_id {
+                    self.send_statistic(name, value.clone(), retain, id);
                 }
                 *previous = value;
             }
@@ -73,10 +73,10 @@ impl MqttConnection {
         ]
     }
 
-    fn send_statistic(&self, name: &str, value: String, retain: bool, subscription_ids: Vec<u32>) {
+    fn send_statistic(&self, name: &str, value: String, retain: bool, subscription_id: Option<u32>) {
         let (origin, topic) = (Arc::clone(&self.terms.key), name.to_owned());
         let publication =
             Publication { origin, topic, payload: value.into(), retain, ..Publication::default() };
-        self.session.deliver_directly(publication, subscription_ids);
+        self.session.deliver_directly(publication, subscription_id);
     }
 }

@@ -175,8 +175,8 @@ fn check_vhost(mqtt: &Mqtt, vhost: Option<&str>) -> Reply<()> {
 
 fn session_row(mqtt: &Mqtt, session: &SessionSummary) -> Session {
     let settings = &mqtt.messaging.context.shard.dynamic_settings().mqtt;
-    let limits = [settings.session_queued_messages_max, settings.session_queued_bytes_max];
-    let [messages_max, bytes_max] = limits.map(queue_limit);
+    let (messages_max, bytes_max) =
+        (queue_limit(settings.session_queued_messages_max), session.queued_bytes_max);
     let percent = |used: u64, limit: Option<u64>| Some(100 * used / limit?);
     Session {
         vhost: session.key.vhost.clone(),

@@ -45,10 +45,12 @@ use broker_coordinator::leaders::Leaders;
 use broker_ledger::{Budget, Plan, Report};
 use broker_messaging::Messaging;
 use broker_metadata::topic_name::MQTT_SESSIONS_TOPIC;
+use broker_shard::PartitionId;
 use reactor::{Priority, SchedulingGroup};
 use wire::kafka::Str;
 
 use self::capacity::Capacity;
+pub use self::coordinator::Paused;
 use self::coordinator::SessionCoordinator;
 pub use self::gateway::{Delivery, Event, FailedTarget, Obstacle, ParkedCharge, Session};
 use self::limits::Budgets;
@@ -109,6 +111,17 @@ impl Mqtt {
     /// Returns the state that [`Self::start`] has created, unless the shard has stopped.
     pub fn of(messaging: &Messaging) -> Option<Rc<Self>> {
         messaging.context.services.get()
+    }
+
+    /// Starts to prepare a planned leader change. Returns `None` unless the partition has a session coordinator.
+    pub fn prepare_handover(&self, id: PartitionId) -> Option<impl Future<Output = Paused> + use<>> {
+        self.messaging
+            .context
+            .shard
+            .image()
+            .topic(MQTT_SESSIONS_TOPIC)
+            .filter(|topic| topic.id == id.topic)?;
+        Some(self.coordinators.current(id.index)?.prepare_handover())
     }
 
     /// Stops the coordinators of this shard, before its store is closed.

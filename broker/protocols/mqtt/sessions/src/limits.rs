@@ -31,8 +31,6 @@ pub(crate) const ITEM_BYTES: usize = 96;
 pub(crate) const SMALL_WILL_BYTES_MAX: usize = 2 << 10;
 /// The number of subscriptions of one session.
 pub const SUBSCRIPTIONS_MAX: usize = 20_000;
-/// The number of Subscription Identifiers in one delivery. Further ones are left out.
-pub const SUBSCRIPTION_IDS_MAX: usize = 32;
 /// The number of unacknowledged deliveries of one session, whatever its Receive Maximum is.
 pub const IN_FLIGHT_MESSAGES_MAX: u16 = 1_024;
 /// The number of unacknowledged messages of one session that its gateway may have. It exceeds the client's Receive
@@ -82,8 +80,8 @@ pub(crate) const PAGING_BATCH_BYTES: usize = 1 << 20;
 pub(crate) const PAGES_PER_MARK: usize = 32;
 /// The number of retained messages for which a coordinator remembers that they are queued.
 pub(crate) const SHARED_RETAINED_MAX: usize = 1_024;
-/// The part of its limit from which a session counts as nearly full.
-pub(crate) const NEAR_LIMIT_PERCENT: usize = 80;
+/// The number of messages below which a session is never at its limit because of the index of pages.
+pub(crate) const INDEX_LIMIT_MESSAGES_MIN: usize = 100_000;
 
 // Coordinators.
 
@@ -150,6 +148,8 @@ pub(crate) const WILL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const POLL_WAIT: Duration = Duration::from_secs(1);
 /// How long a coordinator works on a request before its caller must repeat it.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a planned leader change waits for each of its steps: the wills in flight, the gateways and the commit.
+pub(crate) const HANDOVER_STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
 // The log.
 
@@ -233,6 +233,8 @@ pub(crate) const PARKED_BYTES_MAX: usize = 256 << 10;
 pub(crate) const PARKED_POOL_DIVISOR: usize = 4;
 /// How often a gateway asks a full coordinator whether it has room again.
 pub(crate) const ROOM_PROBE_INTERVAL: Duration = Duration::from_millis(250);
+/// The number of topics for which a gateway remembers whether a full coordinator would store their messages.
+pub(crate) const PROBED_TOPICS_MAX: usize = 16 << 10;
 /// The number of unsent acknowledgements at which a connection may not publish.
 pub(crate) const RESPONSES_MAX: usize = 4_096;
 /// The size of the unsent deliveries of a connection from which deliveries at QoS 0 are dropped.

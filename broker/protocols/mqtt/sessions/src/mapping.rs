@@ -76,7 +76,7 @@ pub(crate) fn from_message(origin: Arc<SessionKey>, message: &Message) -> Option
         topic: topic::from_routing_key(&message.routing_key).filter(|name| !topic::is_system(name))?,
         payload: Bytes::copy_from_slice(&message.body),
         properties: mqtt_properties(&properties),
-        qos: if properties.delivery_mode == Some(TRANSIENT) { Qos::AtMostOnce } else { Qos::AtLeastOnce },
+        qos: qos_of(&properties),
         retain: false,
         expires_at_ms: expiration_ms
             .map(|expiration_ms| reactor::wall_clock_ms().saturating_add(expiration_ms)),
@@ -162,6 +162,11 @@ fn text_of<'a>(value: &ValueView<'a>) -> Option<Cow<'a, str>> {
         ValueView::Scalar(Value::Timestamp(seconds)) => seconds.to_string().into(),
         other => other.as_integer()?.to_string().into(),
     })
+}
+
+/// Returns the QoS at which MQTT subscribers receive a message of another protocol, at most.
+pub(crate) fn qos_of(properties: &Properties) -> Qos {
+    if properties.delivery_mode == Some(TRANSIENT) { Qos::AtMostOnce } else { Qos::AtLeastOnce }
 }
 
 #[cfg(test)]

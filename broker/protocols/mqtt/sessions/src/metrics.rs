@@ -85,7 +85,7 @@ reactor::metrics! {
             "queued messages that are only on disk"
             "";
         nearly_full_sessions: usize = mqtt.usage.nearly_full_sessions => Mqtt Summed "corelane_mqtt_nearly_full_sessions"
-            "sessions at 80% or more of `mqtt.session.queued.messages.max` or `mqtt.session.queued.bytes.max`"
+            "sessions at 80% or more of the limit of their backlog"
             "above 0: find them with `corelane mqtt session list`";
         session_bytes: usize = mqtt.usage.bytes => Mqtt Summed "corelane_mqtt_session_bytes"
             "estimated memory of these sessions and their messages"

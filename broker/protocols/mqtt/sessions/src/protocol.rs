@@ -61,7 +61,7 @@ pub(crate) enum Request {
     /// other partitions.
     Submit {
         batch: Arc<CommandBatch>,
-        first_epoch: Option<i32>,
+        first_epoch: i32,
     },
     Poll(Box<Poll>),
     /// Applies numbered relays from the coordinator of the partition `source`.
@@ -77,10 +77,27 @@ pub(crate) enum Request {
     List(Box<Listing>),
     Delete(SessionName),
     /// Asks whether the publishers of a virtual host may continue after a [`Reply::StoredButFull`].
-    HasRoom(Box<str>),
+    HasRoom(Arc<RoomQuery>),
     ReadPayload(Arc<PayloadRead>),
     /// Asks for the waiting wills of the client with this hash.
     WaitingWills(u64),
+    /// Asks whether the forward with this ID must wait for a subscriber.
+    IsAwaited(u64),
+}
+
+/// The virtual host whose publishers wait, and the topics that they would publish to at QoS 1 or 2.
+#[derive(Archive, Serialize, Deserialize, Debug)]
+pub(crate) struct RoomQuery {
+    pub(crate) vhost: String,
+    pub(crate) topics: Vec<String>,
+}
+
+/// The response to a [`RoomQuery`].
+#[derive(Archive, Serialize, Deserialize, Debug)]
+pub(crate) struct RoomReport {
+    pub(crate) has_room: bool,
+    /// For each topic, whether the coordinator would store its messages.
+    pub(crate) are_stored: Vec<bool>,
 }
 
 /// Waits for the notices of a gateway.
@@ -142,10 +159,11 @@ pub(crate) enum Response {
     Deleted {
         existed: bool,
     },
-    HasRoom(bool),
+    HasRoom(Box<RoomReport>),
     /// The requested part of a payload. It is empty if the connection has no such delivery, or if the body is corrupt.
     Payload(Vec<u8>),
     WaitingWills(Vec<WillTopic>),
+    IsAwaited(bool),
 }
 
 /// The response to [`Request::Submit`].
@@ -335,7 +353,7 @@ pub(crate) struct Recipient {
 pub(crate) struct DeliveryOptions {
     pub(crate) qos: Qos,
     pub(crate) retain: bool,
-    pub(crate) subscription_ids: Vec<u32>,
+    pub(crate) subscription_id: Option<u32>,
 }
 
 /// The shared subscriptions for which the receiver of a publication chooses a member.
@@ -479,9 +497,9 @@ impl Command {
         self.publication().map(|publication| &publication.origin)
     }
 
-    /// Returns whether this makes its receiver the assigner of a message of another protocol, which has no client ID.
+    /// Returns whether this makes its receiver the assigner of a message of another protocol.
     pub(crate) fn assigns_without_session(&self) -> bool {
-        matches!(self, Self::Publish(it, _, assigns) if assigns.has_groups() && it.origin.client_id.is_empty())
+        matches!(self, Self::Publish(it, _, assigns) if assigns.has_groups() && !it.origin.has_session())
     }
 
     pub(crate) fn is_publication(&self) -> bool {

@@ -6,11 +6,15 @@
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
+use broker_messaging::mqtt::ForwardId;
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 pub use wire_mqtt::{Qos, Subscription};
 
 use crate::limits::PUBLICATION_OVERHEAD_BYTES;
+
+/// Starts the client identifier of a forward. MQTT forbids the null character, so no client can claim one.
+const FORWARD_PREFIX: &str = "\0>";
 
 /// Together with a user, the name of a session. Each virtual host has its own client identifiers and topics.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,7 +27,7 @@ pub struct SessionKey {
 /// slices that keep a larger buffer allocated.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Default, PartialEq, Eq)]
 pub struct Publication {
-    /// The publisher. Its client identifier is empty if it uses another protocol.
+    /// The publisher. If it uses another protocol, its client identifier is empty or names its [`ForwardId`].
     pub origin: Arc<SessionKey>,
     pub topic: String,
     pub payload: Bytes,
@@ -89,6 +93,8 @@ pub struct SessionSummary {
     /// The number of unacknowledged messages, including the messages in flight.
     pub queued_messages: u64,
     pub queued_bytes: u64,
+    /// The size from which the session currently misses new messages, if there is one.
+    pub queued_bytes_max: Option<u64>,
     /// The number of queued messages that were sent to the client's node.
     pub in_flight_messages: u64,
     pub has_will: bool,
@@ -114,6 +120,24 @@ pub struct Usage {
     pub waiting_wills: usize,
 }
 
+impl SessionKey {
+    /// Returns the origin of a message of another protocol.
+    pub(crate) fn without_session(vhost: &str, forward: Option<ForwardId>) -> Self {
+        let client_id = forward.map(|ForwardId(id)| format!("{FORWARD_PREFIX}{id:x}")).unwrap_or_default();
+        Self { vhost: vhost.to_owned(), client_id }
+    }
+
+    /// Returns whether an origin is an MQTT client.
+    pub(crate) fn has_session(&self) -> bool {
+        !self.client_id.is_empty() && !self.client_id.starts_with(FORWARD_PREFIX)
+    }
+
+    /// Returns the rule or the forwarder that an origin stands for, if any.
+    pub(crate) fn forward(&self) -> Option<ForwardId> {
+        u64::from_str_radix(self.client_id.strip_prefix(FORWARD_PREFIX)?, 16).ok().map(ForwardId)
+    }
+}
+
 impl Publication {
     /// Returns the estimated memory of the publication.
     pub fn bytes(&self) -> usize {
@@ -121,13 +145,18 @@ impl Publication {
         PUBLICATION_OVERHEAD_BYTES + names + self.payload.len() + self.properties.len()
     }
 
-    /// Returns a hash of the virtual host and the topic, which must not be stored or sent.
+    /// See [`topic_hash`].
     pub(crate) fn topic_hash(&self) -> u64 {
-        BuildHasherDefault::<DefaultHasher>::default().hash_one((&self.origin.vhost, &self.topic))
+        topic_hash(&self.origin.vhost, &self.topic)
     }
 
     /// Returns whether the publication has expired at a wall clock time.
     pub fn is_expired(&self, now_ms: i64) -> bool {
         self.expires_at_ms.is_some_and(|deadline_ms| deadline_ms <= now_ms)
     }
+}
+
+/// Returns a hash of a virtual host and a topic, which must not be stored or sent.
+pub(crate) fn topic_hash(vhost: &str, topic: &str) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one((vhost, topic))
 }

@@ -105,6 +105,10 @@ impl SessionCoordinator {
     }
 
     fn report_overflow(&self) {
+        if let Some(key) = self.state.borrow_mut().backlog.newly_near_limit.take() {
+            let (vhost, client_id) = (&key.vhost, &key.client_id);
+            warn!(?vhost, ?client_id, "the backlog of an MQTT session is near its limit");
+        }
         if let Some(key) = self.state.borrow_mut().overflowed.take() {
             let (vhost, client_id) = (&key.vhost, &key.client_id);
             warn!(?vhost, ?client_id, "dropped messages of an MQTT session whose backlog is too large");

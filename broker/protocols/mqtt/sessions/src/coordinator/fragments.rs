@@ -4,9 +4,9 @@
 //! write is the rkyv archive of a list of records, and each of its fragments is a batch. Integers are big-endian.
 //!
 //! ```text
-//! key of a fragment:       version 5 | replay from 8 | kept from 8 | position in the write 4 | size of the write 4
-//! key of an item:          version 4 | replay from 8 | kept from 8
-//!   after a batch's first:    version 4
+//! key of a fragment:       version 7 | replay from 8 | kept from 8 | position in the write 4 | size of the write 4
+//! key of an item:          version 6 | replay from 8 | kept from 8
+//!   after a batch's first:    version 6
 //! ```
 //!
 //! The version has 2 bytes. The value is the bytes of the write at that position, or of the item. Every batch thus
@@ -25,8 +25,8 @@ use crate::limits::ITEM_BYTES;
 /// The approximate size of an item's record without its value.
 pub(super) const ITEM_RECORD_BYTES: usize = 12;
 
-const ITEM_VERSION: u16 = 4;
-const FRAGMENT_VERSION: u16 = 5;
+const ITEM_VERSION: u16 = 6;
+const FRAGMENT_VERSION: u16 = 7;
 const KEY_BYTES_MAX: usize = 26;
 
 /// The offsets from which a log can be loaded. One that is below the log start offset stands for that.

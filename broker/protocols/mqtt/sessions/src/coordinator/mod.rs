@@ -10,6 +10,7 @@
 mod advertising;
 mod background;
 mod fragments;
+mod handover;
 mod items;
 mod pager;
 mod payloads;
@@ -26,6 +27,7 @@ use std::rc::Rc;
 use broker_coordinator::log_runtime::{Coordinator, CoordinatorLog, ReadFailure};
 use bytes::Bytes;
 use futures_util::future::{join, join5, select};
+use reactor::Instant;
 use reactor::sync::{Notify, Semaphore};
 use rkyv::rancor::{Error, Panic, ResultExt};
 use storage::types::Offset;
@@ -34,6 +36,7 @@ use wire::kafka::ErrorCode;
 use wire::kafka::record_batch::BatchError;
 
 use self::fragments::{Assembler, Fragment, LogRecord, Starts};
+pub use self::handover::Paused;
 use crate::limits::{FRAGMENT_BYTES_MAX, RETRY_DELAY};
 use crate::state::records::Record;
 use crate::state::{Cursor, State};
@@ -57,6 +60,8 @@ pub(crate) struct SessionCoordinator {
     guards: Rc<items::Guards>,
     reclaimer: reclaim::Reclaimer,
     space: space::Space,
+    size_rule_applied_at: Cell<Option<Instant>>,
+    handover: handover::Handover,
     /// Notified whenever the state or the progress of the writer changes.
     changed: Notify,
 }
@@ -76,6 +81,8 @@ impl SessionCoordinator {
             guards: Rc::default(),
             reclaimer: reclaim::Reclaimer::default(),
             space: space::Space::default(),
+            size_rule_applied_at: Cell::new(None),
+            handover: handover::Handover::default(),
             changed: Notify::new(),
         })
     }
@@ -101,6 +108,7 @@ impl SessionCoordinator {
         let mut state = self.state.borrow_mut();
         state.backlog.limits = self.backlog_limits();
         state.begin_step(reactor::wall_clock_ms(), self.disk_room());
+        self.apply_size_rule(&state);
         state.expiry_max_s = self.log.shard.dynamic_settings().mqtt.session_expiry_max_s;
         state.access = self.log.shard.image();
         state.budgets = self.mqtt.budgets.get();

@@ -7,6 +7,8 @@
 use std::sync::Arc;
 
 use broker_ledger::Budget;
+use broker_messaging::backlog;
+use broker_messaging::limits::FREE_SPACE_CACHE_TIME;
 use broker_metrics::discards::Resource;
 use bytes::Bytes;
 use futures_util::future::join;
@@ -78,9 +80,22 @@ impl SessionCoordinator {
         let limit = |setting: i64| queue_limit(setting).map_or(usize::MAX, |limit| limit as usize);
         BacklogLimits {
             session_messages: limit(settings.mqtt.session_queued_messages_max),
-            session_bytes: limit(settings.mqtt.session_queued_bytes_max),
+            session_bytes: limit(settings.mqtt.session_queued_bytes_max.unwrap_or(-1)),
             ..BacklogLimits::with_memory(shard.ledger.limit(Budget::MqttBacklog) / parts)
         }
+    }
+
+    /// Updates the limits that follow the free space, unless they are recent.
+    pub(super) fn apply_size_rule(&self, state: &State) {
+        if self.size_rule_applied_at.get().is_some_and(|at| at.elapsed() < FREE_SPACE_CACHE_TIME) {
+            return;
+        }
+        self.size_rule_applied_at.set(Some(reactor::now()));
+        let setting = self.log.shard.dynamic_settings().mqtt.session_queued_bytes_max;
+        let applies = setting.is_none_or(|bytes| queue_limit(bytes).is_some());
+        state.apply_size_rule(|vhost| {
+            applies.then(|| backlog::bytes_max(&self.mqtt.messaging, vhost) as usize)
+        });
     }
 
     pub(super) fn report_discards(&self, state: &mut State) {

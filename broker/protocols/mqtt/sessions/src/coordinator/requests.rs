@@ -1,10 +1,13 @@
 //! Serves the requests of gateways, other coordinators and administrators. Each is cancel safe.
 
+use broker_messaging::mqtt::ForwardId;
+
 use super::SessionCoordinator;
 use crate::Qos;
 use crate::limits::POLL_WAIT;
 use crate::protocol::{
-    Barrier, Command, CommandBatch, Outstanding, Poll, Relay, Request, Response, SessionName, Submitted,
+    Barrier, Command, CommandBatch, Outstanding, Poll, Relay, Request, Response, RoomQuery, RoomReport,
+    SessionName, Submitted,
 };
 use crate::state::{FoundSession, SessionQuery};
 
@@ -19,7 +22,10 @@ impl SessionCoordinator {
             Request::Submit { batch, first_epoch } => self.submit(&batch, first_epoch).await,
             Request::Poll(poll) => self.poll(*poll).await,
             Request::ReadPayload(read) => self.read_payload(&read).await,
-            Request::HasRoom(vhost) => self.step(|state| state.has_room(&vhost)).await.map(Response::HasRoom),
+            Request::HasRoom(query) => self.report_room(&query).await,
+            Request::IsAwaited(forward) => {
+                Some(Response::IsAwaited(self.state.borrow().is_awaited(ForwardId(forward))))
+            }
             Request::WaitingWills(client) => {
                 let topics = self.state.borrow().will_copies.topics_of(client);
                 self.commit_will_removals().await.map(|()| Response::WaitingWills(topics))
@@ -45,6 +51,16 @@ impl SessionCoordinator {
         self.step(|state| state.search(query, after)).await
     }
 
+    async fn report_room(&self, RoomQuery { vhost, topics }: &RoomQuery) -> Option<Response> {
+        let mut are_stored = Vec::with_capacity(topics.len());
+        for topic in topics {
+            are_stored.push(self.state.borrow().stores_topic(vhost, topic));
+            reactor::yield_if_needed().await;
+        }
+        let has_room = self.step(|state| state.has_room(vhost)).await?;
+        Some(Response::HasRoom(Box::new(RoomReport { has_room, are_stored })))
+    }
+
     async fn delete(&self, name: &SessionName) -> Option<Response> {
         let existed = self.step(|state| state.delete(name)).await?;
         self.commit().await?;
@@ -67,17 +83,18 @@ impl SessionCoordinator {
     }
 
     /// Commits a batch, and responds with its replies and the stamps of its new connections.
-    async fn submit(&self, batch: &CommandBatch, first_epoch: Option<i32>) -> Option<Response> {
+    async fn submit(&self, batch: &CommandBatch, first_epoch: i32) -> Option<Response> {
         self.state.borrow_mut().heard_from(batch.gateway);
-        let (follows_failover, writes_before) =
-            (first_epoch != Some(self.log.epoch.0), self.started_writes.get());
+        let writes_before = self.started_writes.get();
         let replies = loop {
             self.wait_for_disk().await?;
             self.wait_until(|state| {
                 !state.is_congested() && !state.waits_for_relays() && !state.awaits_spill()
             })
             .await?;
-            if let Some(replies) = self.step(|state| state.submit(batch, follows_failover)).await? {
+            if let Some(Some(replies)) =
+                self.step_unless_paused(|state| state.submit(batch, first_epoch)).await?
+            {
                 break replies;
             }
         };
@@ -109,6 +126,9 @@ impl SessionCoordinator {
         self.state.borrow_mut().set_room(gateway, room);
         let position = self.step(|state| state.open_stream(gateway, position, reactor::random_u64())).await?;
         self.state.borrow_mut().announce_generation(gateway);
+        if self.handover.is_paused() {
+            self.changed.notify_all();
+        }
         let _ = reactor::timeout(POLL_WAIT, self.wait_until(|state| state.has_notices(gateway))).await;
         let (position, notices) = self.state.borrow_mut().take_notices(gateway, position)?;
         // The stream may no longer be congested.
@@ -122,7 +142,7 @@ impl SessionCoordinator {
         while !is_applied {
             self.wait_for_disk().await?;
             self.wait_until(|state| !state.is_congested() && !state.delays_relays(source, relays)).await?;
-            is_applied = self.step(|state| state.accept(source, relays)).await?;
+            is_applied = self.step_unless_paused(|state| state.accept(source, relays)).await? == Some(true);
         }
         self.commit().await?;
         Some(Response::Relayed(self.state.borrow().shortage()))

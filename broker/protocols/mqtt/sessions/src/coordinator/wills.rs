@@ -31,8 +31,8 @@ impl SessionCoordinator {
         let mut inherited: BTreeSet<_> = self.state.borrow().due_wills(0).map(|(number, _)| number).collect();
         let (mut from, mut has_skipped) = (0, false);
         loop {
-            // A node that is stopping leaves its wills to the next leader, rather than publish them in part.
-            self.wait_until(|state| state.has_due_wills() && !self.mqtt.messaging.is_shutting_down()).await?;
+            self.wait_until(|state| state.has_due_wills() && !self.is_leaving()).await?;
+            let round = self.handover.begin_will_round();
             let mut wills: Vec<_> = self.state.borrow().due_wills(from).take(WILLS_PER_ROUND).collect();
             from = wills.last().map_or(0, |(last, _)| last + 1);
             if wills.is_empty() && std::mem::take(&mut has_skipped) {
@@ -52,7 +52,14 @@ impl SessionCoordinator {
                 wills.iter().map(|(number, due)| self.publish_will(*number, due, inherited.remove(number))),
             )
             .await;
+            drop(round);
+            self.changed.notify_all();
         }
+    }
+
+    /// Returns whether new wills are left to the next leader, because this one might publish them only in part.
+    fn is_leaving(&self) -> bool {
+        self.mqtt.messaging.is_shutting_down() || self.handover.is_paused()
     }
 
     /// Starts a task for each destination that has copies.
@@ -136,12 +143,15 @@ impl SessionCoordinator {
 
     async fn run_will_lane(&self, destination: &Destination) -> Option<()> {
         loop {
-            self.wait_until(|_| !self.mqtt.messaging.is_shutting_down()).await?;
+            // The wills that have been started wait for their copies.
+            self.wait_until(|_| !self.is_leaving() || self.handover.has_will_rounds()).await?;
+            let in_flight = self.handover.begin_will_round();
             let round = self.step(|state| state.will_copies.next_round(destination)).await??;
             let results = join_all(round.iter().map(|(number, copy)| self.attempt_copy(*number, copy))).await;
+            drop(in_flight);
+            self.changed.notify_all();
             if results.contains(&None) {
                 self.state.borrow_mut().will_copies.set_stalled(destination);
-                self.changed.notify_all();
                 reactor::sleep(WILL_RETRY_DELAY).await;
             }
         }
@@ -207,7 +217,7 @@ async fn route(
     let mut message = mapping::to_message(publication);
     let routes = publisher.route(&mut message)?;
     mapping::fit_routing_key(&mut message);
-    routes.check_size(&message)?;
+    let routes = routes.without_failing(messaging, &message, false);
     publisher.set_stamp(stamp);
     let (temporary, targets) = copies::split(&routes, &message);
     publisher.send(&temporary, &message);

@@ -2,21 +2,30 @@
 //!
 //! A coordinator cannot hold a publication itself, because the acknowledgements that free its space arrive through the
 //! same channel. It stores the publication and replies that it is full. The gateway then *blocks* the publishes of that
-//! virtual host to that partition, until the coordinator has room again.
+//! virtual host to that partition, until the coordinator has room again. A full storage quota blocks them as well.
+//!
+//! Messages that need no storage pass: all at QoS 0, and those whose topics no session of the partition would queue.
+//! The gateway learns these topics with its probes.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use std::sync::Arc;
 
 use broker_ledger::{Budget, Charge, Owner};
-use broker_messaging::mqtt::Block;
-use broker_messaging::publish::blocked_reason_in;
+use broker_messaging::mqtt::{Block, EXCHANGE};
+use broker_messaging::publish::{blocked_reason_for, blocked_reason_in};
+use bytes::Bytes;
 use wire::kafka::Str;
 
 use super::session::Session;
-use crate::limits::{PARKED_BYTES_MAX, PARKED_POOL_DIVISOR, PUBLISHING_BYTES_MAX, ROOM_PROBE_INTERVAL};
-use crate::protocol::{CommandBatch, Reply, Request, Response};
-use crate::{Mqtt, Publication, SessionError};
+use crate::limits::{
+    BATCH_BYTES, ITEM_BYTES, PARKED_BYTES_MAX, PARKED_POOL_DIVISOR, PROBED_TOPICS_MAX, PUBLISHING_BYTES_MAX,
+    ROOM_PROBE_INTERVAL,
+};
+use crate::protocol::{CommandBatch, PartitionSet, Reply, Request, Response, RoomQuery};
+use crate::types::topic_hash;
+use crate::{Mqtt, Publication, Qos, SessionError, mapping};
 
 /// The reason why a publish must wait.
 #[derive(Debug)]
@@ -29,7 +38,20 @@ pub enum Obstacle {
 
 /// The blocked partitions of a shard, by virtual host.
 #[derive(Default)]
-pub(super) struct Blocks(RefCell<BTreeMap<String, BTreeMap<i32, Rc<Block>>>>);
+pub(super) struct Blocks(RefCell<BTreeMap<String, BTreeMap<i32, Blocked>>>);
+
+/// A partition that has no room for the backlogs of a virtual host.
+struct Blocked {
+    /// Exists until there is room.
+    block: Rc<Block>,
+    /// Exists until the result of the next probe is known.
+    probe: Rc<Block>,
+    /// Whether the coordinator would store the messages of a topic, by [`topic_hash`].
+    is_stored: BTreeMap<u64, bool>,
+    /// The topics that the next probe asks about.
+    unknown: BTreeSet<String>,
+    unknown_bytes: usize,
+}
 
 /// The memory of a publish that waits at its connection.
 pub struct ParkedCharge {
@@ -56,41 +78,67 @@ impl Mqtt {
                 _ => continue,
             };
             if let Some(publication) = batch.publication(*number) {
-                self.block(&publication.origin.vhost, partition);
+                self.with_blocked(&publication.origin.vhost, partition, |blocked| {
+                    blocked.remember(publication.topic_hash(), true);
+                });
             }
         }
     }
 
-    /// Blocks the publishes of a virtual host to a partition, until its coordinator has room or stops responding.
-    fn block(self: &Rc<Self>, vhost: &str, partition: i32) {
-        let mut blocks = self.gateway.blocks.0.borrow_mut();
-        if !blocks.get(vhost).is_some_and(|blocked| blocked.contains_key(&partition)) {
-            blocks.entry(vhost.to_owned()).or_default().insert(partition, Rc::new(Block));
-            crate::spawn("mqtt-blocked", Rc::clone(self).probe_room(vhost.to_owned(), partition));
-        }
-    }
-
-    pub(super) fn has_blocks(&self, vhost: &str) -> bool {
+    /// Returns whether any message of a virtual host may have to wait for space. This is cheap.
+    pub(super) fn may_block(&self, vhost: &str) -> bool {
         self.gateway.blocks.0.borrow().contains_key(vhost)
+            || blocked_reason_in(&self.messaging, vhost).is_some()
     }
 
-    pub(super) fn block_at(&self, vhost: &str, partition: i32) -> Option<Rc<Block>> {
-        self.gateway.blocks.0.borrow().get(vhost)?.get(&partition).cloned()
+    /// Returns the block for which a message at QoS 1 or 2 to these coordinators must wait, if there is one.
+    pub(super) fn block_of(
+        self: &Rc<Self>,
+        vhost: &str,
+        topic: &str,
+        receivers: PartitionSet,
+    ) -> Option<Rc<Block>> {
+        let is_full = blocked_reason_in(&self.messaging, vhost).is_some();
+        let blocked = receivers.iter().filter(|partition| is_full || self.is_blocked(vhost, *partition));
+        // All partitions are asked about a new topic at once.
+        let blocks = blocked
+            .filter_map(|partition| self.with_blocked(vhost, partition, |it| it.block_for(vhost, topic)));
+        blocks.last()
     }
 
-    /// Returns the block of a partition that may have subscribers of a topic, if there is one.
-    pub(super) fn block_of(&self, vhost: &str, topic: &str, home: Option<i32>) -> Option<Rc<Block>> {
-        let blocks = self.gateway.blocks.0.borrow();
-        let blocked = blocks.get(vhost)?;
-        self.targets(vhost, topic)
-            .receivers(home)
-            .iter()
-            .find_map(|partition| blocked.get(&partition).cloned())
+    fn is_blocked(&self, vhost: &str, partition: i32) -> bool {
+        self.gateway.blocks.0.borrow().get(vhost).is_some_and(|blocked| blocked.contains_key(&partition))
+    }
+
+    /// Blocks the publishes of a virtual host to a partition, until there is room or its coordinator stops responding.
+    fn with_blocked<T>(
+        self: &Rc<Self>,
+        vhost: &str,
+        partition: i32,
+        action: impl FnOnce(&mut Blocked) -> T,
+    ) -> T {
+        let mut blocks = self.gateway.blocks.0.borrow_mut();
+        action(blocks.entry(vhost.to_owned()).or_default().entry(partition).or_insert_with(|| {
+            crate::spawn("mqtt-blocked", Rc::clone(self).probe_room(vhost.to_owned(), partition));
+            Blocked::new()
+        }))
     }
 
     async fn probe_room(self: Rc<Self>, vhost: String, partition: i32) {
-        let request = || Request::HasRoom(vhost.as_str().into());
-        while let Some(Response::HasRoom(false)) = self.call_coordinator(partition, request).await {
+        loop {
+            let (topics, probe) = self.with_blocked(&vhost, partition, Blocked::begin_probe);
+            let query = Arc::new(RoomQuery { vhost: vhost.clone(), topics });
+            let response = self.call_coordinator(partition, || Request::HasRoom(Arc::clone(&query))).await;
+            let Some(Response::HasRoom(report)) = response else { break };
+            if report.has_room && blocked_reason_in(&self.messaging, &vhost).is_none() {
+                break;
+            }
+            self.with_blocked(&vhost, partition, |blocked| {
+                for (topic, is_stored) in query.topics.iter().zip(report.are_stored) {
+                    blocked.remember(topic_hash(&vhost, topic), is_stored);
+                }
+            });
+            drop(probe);
             reactor::sleep(ROOM_PROBE_INTERVAL).await;
         }
         let mut blocks = self.gateway.blocks.0.borrow_mut();
@@ -102,27 +150,50 @@ impl Mqtt {
     }
 }
 
+impl Blocked {
+    fn new() -> Self {
+        let (block, probe) = (Rc::new(Block), Rc::new(Block));
+        Self { block, probe, is_stored: BTreeMap::new(), unknown: BTreeSet::new(), unknown_bytes: 0 }
+    }
+
+    fn block_for(&mut self, vhost: &str, topic: &str) -> Option<Rc<Block>> {
+        if let Some(is_stored) = self.is_stored.get(&topic_hash(vhost, topic)) {
+            return is_stored.then(|| Rc::clone(&self.block));
+        }
+        if self.unknown_bytes < BATCH_BYTES && self.unknown.insert(topic.to_owned()) {
+            self.unknown_bytes += ITEM_BYTES + topic.len();
+        }
+        Some(Rc::clone(&self.probe))
+    }
+
+    /// Returns the topics to ask about, and the block of their publishers.
+    fn begin_probe(&mut self) -> (Vec<String>, Rc<Block>) {
+        self.unknown_bytes = 0;
+        let topics = std::mem::take(&mut self.unknown).into_iter().collect();
+        (topics, std::mem::replace(&mut self.probe, Rc::new(Block)))
+    }
+
+    fn remember(&mut self, topic_hash: u64, is_stored: bool) {
+        if self.is_stored.len() >= PROBED_TOPICS_MAX {
+            self.is_stored.clear();
+        }
+        self.is_stored.insert(topic_hash, is_stored);
+    }
+}
+
 impl Session {
     /// Returns why a publication must wait, apart from [`Self::is_ready`]. Nothing announces the end of an obstacle, so
-    /// the caller must ask again.
+    /// the caller must ask again. A publication at QoS 0 never waits for space.
     pub fn obstacle(&self, publication: &Publication) -> Option<Obstacle> {
         let (connection, mqtt) = (&self.connection, &self.connection.mqtt);
         let (vhost, topic) = (&publication.origin.vhost, &publication.topic);
-        if let Some(reason) = blocked_reason_in(&mqtt.messaging, vhost) {
+        if publication.qos > Qos::AtMostOnce
+            && mqtt.may_block(vhost)
+            && let Some(reason) = self.lack_of_space(publication)
+        {
             return Some(Obstacle::Space(reason));
         }
-        let is_home_blocked = |blocked: &BTreeMap<_, _>| {
-            connection.pipeline.borrow().is_relayed(publication)
-                && blocked.contains_key(&connection.channel.partition)
-        };
         let home = Some(connection.channel.partition);
-        if mqtt.block_of(vhost, topic, home).is_some()
-            || mqtt.gateway.blocks.0.borrow().get(vhost).is_some_and(is_home_blocked)
-        {
-            return Some(Obstacle::Space(Str::from_static(
-                "there is no room for the backlogs of its subscribers",
-            )));
-        }
         // Publications for a stalled coordinator, and those behind them, must leave memory for all others.
         let pool = mqtt.messaging.pool(Budget::MqttPublishing);
         let may_stall = || {
@@ -131,6 +202,23 @@ impl Session {
         };
         ((pool.used() > pool.limit() / 2 && may_stall()) || connection.waits_for_will(publication))
             .then_some(Obstacle::Memory)
+    }
+
+    /// Returns why a destination that must store a publication at QoS 1 or 2 cannot do so now.
+    fn lack_of_space(&self, publication: &Publication) -> Option<Str> {
+        let (mqtt, home) = (&self.connection.mqtt, self.connection.channel.partition);
+        let (vhost, topic) = (&publication.origin.vhost, &publication.topic);
+        let is_relayed = self.connection.pipeline.borrow().is_relayed(publication);
+        let reason = blocked_reason_in(&mqtt.messaging, vhost);
+        let is_blocked = (reason.is_some() && (publication.retain || is_relayed))
+            || (is_relayed && mqtt.is_blocked(vhost, home))
+            || mqtt.block_of(vhost, topic, mqtt.targets(vhost, topic).receivers(Some(home))).is_some();
+        if is_blocked {
+            return reason.or(Some(Str::from_static("there is no room for the backlogs of its subscribers")));
+        }
+        let (exchange, key) =
+            (Bytes::from_static(EXCHANGE.as_bytes()), mapping::to_message(publication).routing_key);
+        blocked_reason_for(&mqtt.messaging, vhost, &exchange, &key)
     }
 
     /// Returns whether the client has deliveries to acknowledge.

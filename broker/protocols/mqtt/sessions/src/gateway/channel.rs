@@ -301,13 +301,11 @@ impl Channel {
 
     /// Returns the replies to a batch, or `None` if no coordinator has responded in time.
     async fn send_batch(&self, mqtt: &Mqtt, batch: &Arc<CommandBatch>) -> Option<Vec<(u64, Reply)>> {
-        let mut first_epoch = None;
-        let request = || {
-            first_epoch = first_epoch.or_else(|| {
-                Some((MQTT_SESSIONS_TOPIC, self.partition).leader(&mqtt.messaging.context)?.epoch.0)
-            });
-            Request::Submit { batch: Arc::clone(batch), first_epoch }
-        };
+        let image = mqtt.messaging.context.shard.image();
+        let partition = image.topic(MQTT_SESSIONS_TOPIC).and_then(|topic| topic.partition(self.partition));
+        let first_epoch = partition.map_or(0, |partition| partition.leader_epoch.0);
+        drop(image);
+        let request = || Request::Submit { batch: Arc::clone(batch), first_epoch };
         self.unanswered_since.set(Some(reactor::now()));
         let response = mqtt.call_coordinator(self.partition, request).await;
         self.unanswered_since.set(None);

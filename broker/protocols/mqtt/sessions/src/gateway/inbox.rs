@@ -57,8 +57,8 @@ pub struct Delivery {
     pub retain: bool,
     /// The DUP flag, which is set if an earlier connection may have received the delivery.
     pub is_duplicate: bool,
-    /// The identifiers of the matching subscriptions.
-    pub subscription_ids: Vec<u32>,
+    /// The Subscription Identifier of the matching subscriptions.
+    pub subscription_id: Option<u32>,
     shared: Rc<SharedPublication>,
 }
 
@@ -216,7 +216,7 @@ impl Inbox {
 
     pub(crate) fn deliver(&mut self, publication: &Rc<SharedPublication>, recipient: Recipient) -> Admission {
         let Recipient { sequence, is_duplicate, options, .. } = recipient;
-        let DeliveryOptions { qos, retain, subscription_ids } = options;
+        let DeliveryOptions { qos, retain, subscription_id } = options;
         let packet_id = match qos {
             Qos::AtMostOnce if self.is_full() => return Admission::Dropped,
             Qos::AtMostOnce => 0,
@@ -226,7 +226,7 @@ impl Inbox {
         self.bytes += publication.memory.bytes();
         let shared = Rc::clone(publication);
         let event =
-            Event::Message(Delivery { packet_id, qos, retain, is_duplicate, subscription_ids, shared });
+            Event::Message(Delivery { packet_id, qos, retain, is_duplicate, subscription_id, shared });
         if qos == Qos::AtMostOnce { self.push(event) } else { self.hold(sequence, event) }
     }
 

@@ -33,9 +33,11 @@ use std::sync::Arc;
 use broker_controller::command::Mode;
 use broker_controller::commands::ensure_topic::EnsureTopic;
 use broker_messaging::Message;
-use broker_messaging::mqtt::{ASSIGNER, Block, Coordinators, PendingCopy, Subscribers};
+use broker_messaging::mqtt::{ASSIGNER, Block, Coordinators, ForwardId, PendingCopy, Subscribers};
 use broker_messaging::publish::fences::Stamp;
 use broker_metadata::topic_name::{MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC};
+use broker_server::join::join_all;
+use futures_util::future::LocalBoxFuture;
 use reactor::sync::Semaphore;
 use tracing::warn;
 use wire::kafka::{ErrorCode, Str};
@@ -46,9 +48,9 @@ use self::handover::{Flows, Unassigned};
 pub use self::inbox::{Delivery, Event};
 pub use self::publishing::FailedTarget;
 pub use self::session::Session;
-use crate::limits::{FLUSH_TIMEOUT, REQUEST_TIMEOUT, RETAINED_READS_MAX, RETRY_DELAY};
-use crate::protocol::{Assigns, Command, PartitionSet};
-use crate::{Mqtt, Publication, SessionError, SessionKey, mapping};
+use crate::limits::{FLUSH_TIMEOUT, REQUEST_TIMEOUT, RETAINED_READS_MAX, RETRY_DELAY, STALL_TIMEOUT};
+use crate::protocol::{Assigns, Command, PartitionSet, Request, Response};
+use crate::{Mqtt, Publication, Qos, SessionError, SessionKey, mapping};
 
 /// The state that the connections of a shard share.
 pub(crate) struct ShardState {
@@ -183,15 +185,34 @@ impl Subscribers for Mqtt {
         targets.subscribers.iter().chain(targets.assigner(Some(ASSIGNER))).collect()
     }
 
-    fn block_for(&self, vhost: &str, message: &Message, copy: &PendingCopy) -> Option<Rc<Block>> {
-        let topic =
-            self.has_blocks(vhost).then(|| wire_mqtt::topic::from_routing_key(&message.routing_key))??;
+    fn block_for(self: Rc<Self>, vhost: &str, message: &Message, copy: &PendingCopy) -> Option<Rc<Block>> {
+        if !self.may_block(vhost) || mapping::qos_of(&message.properties()) == Qos::AtMostOnce {
+            return None;
+        }
+        let topic = wire_mqtt::topic::from_routing_key(&message.routing_key)?;
         let (targets, assigner) = self.receivers_of(vhost, &topic, copy);
-        targets.iter().chain(assigner).find_map(|partition| self.block_at(vhost, partition))
+        self.block_of(vhost, &topic, targets.iter().chain(assigner).collect())
+    }
+
+    fn are_behind(
+        self: Rc<Self>,
+        forward: ForwardId,
+        coordinator: Option<i32>,
+    ) -> LocalBoxFuture<'static, bool> {
+        let one = coordinator.filter(|coordinator| *coordinator != ASSIGNER);
+        let partitions = one.map_or(PartitionSet::all(self.partition_count()), PartitionSet::only);
+        Box::pin(async move {
+            let ask = |partition| {
+                let call = self.call_coordinator(partition, || Request::IsAwaited(forward.0));
+                reactor::timeout(STALL_TIMEOUT, call)
+            };
+            let responses = join_all((partitions - self.stalled()).iter().map(ask)).await;
+            responses.iter().any(|response| matches!(response, Ok(Some(Response::IsAwaited(true)))))
+        })
     }
 
     fn publish(self: Rc<Self>, vhost: &str, message: &Message, copy: PendingCopy) {
-        let origin = Arc::new(SessionKey { vhost: vhost.to_owned(), client_id: String::new() });
+        let origin = Arc::new(SessionKey::without_session(vhost, copy.forward()));
         let Some(publication) = mapping::from_message(origin, message) else { return copy.finish(true) };
         let (targets, assigner) = self.receivers_of(vhost, &publication.topic, &copy);
         if targets.is_empty() && assigner.is_none() {

@@ -63,6 +63,8 @@ pub(super) enum Action {
     /// Frees a packet identifier at the session's coordinator.
     Release(u64, u16),
     Respond(Event),
+    /// Counts a publication at QoS 0 that one of its targets has missed.
+    CountDiscard,
     /// Closes the connection, because its reserved identifiers may differ from the stored ones.
     Close,
 }
@@ -267,11 +269,10 @@ impl Pipeline {
                 later.has_failed |= matches!(later.packet, Packet::Repetition);
             }
         }
-        (qos > Qos::AtMostOnce).then_some(Action::Respond(Event::Published {
-            packet_id,
-            qos,
-            is_stored: !has_failed,
-        }))
+        if qos == Qos::AtMostOnce {
+            return has_failed.then_some(Action::CountDiscard);
+        }
+        Some(Action::Respond(Event::Published { packet_id, qos, is_stored: !has_failed }))
     }
 }
 
@@ -435,6 +436,7 @@ mod tests {
                             assert_eq!(unanswered.pop_front(), Some(packet_id));
                         }
                         Action::Close => assert!(unanswered.pop_front().is_some()),
+                        Action::CountDiscard => {}
                         Action::Respond(other) => panic!("unexpected {other:?}"),
                     }
                 }

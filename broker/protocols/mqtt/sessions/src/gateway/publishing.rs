@@ -7,7 +7,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use broker_ledger::Budget;
-use broker_messaging::publish::{ConfirmSink, Publisher};
+use broker_messaging::Message;
+use broker_messaging::publish::{ConfirmSink, Publisher, Routes, blocked_reason_in};
+use broker_metrics::discards::{Reason, Resource};
 use futures_util::future::select;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use wire::amqp::Exception;
@@ -64,7 +66,8 @@ impl Session {
     /// # Errors
     /// Fails if the user may not write to `amq.topic`, or to a Kafka topic that the message is routed to, or if
     /// the message is too large for one of its targets or would overtake a will of its client. It then reaches none.
-    pub fn publish(&self, publication: Publication, packet_id: u16) -> Result<(), Exception> {
+    /// At QoS 0 the client would neither notice nor repeat that, so only the targets that cannot take it miss it.
+    pub fn publish(&self, mut publication: Publication, packet_id: u16) -> Result<(), Exception> {
         let connection = &self.connection;
         if !connection.is_open() {
             return Ok(());
@@ -74,9 +77,14 @@ impl Session {
             return Ok(());
         }
         let mut message = mapping::to_message(&publication);
-        let routes = self.publisher().route(&mut message)?;
-        mapping::fit_routing_key(&mut message);
-        routes.check_size(&message)?;
+        let routes = if publication.qos == Qos::AtMostOnce {
+            self.route_unacknowledged(&mut publication, &mut message)?
+        } else {
+            let routes = self.publisher().route(&mut message)?;
+            mapping::fit_routing_key(&mut message);
+            routes.check_size(&message)?;
+            routes
+        };
         connection.check_will_order(&publication)?;
         retained::check_size(&connection.mqtt, &publication)?;
         let publication = Arc::new(publication);
@@ -141,6 +149,28 @@ impl Session {
         self.connection.failed_target.get()
     }
 
+    /// Routes a publication at QoS 0 to the targets that can take it, and counts the others as discards.
+    fn route_unacknowledged(
+        &self,
+        publication: &mut Publication,
+        message: &mut Message,
+    ) -> Result<Routes, Exception> {
+        let (mqtt, routes) = (&self.connection.mqtt, self.publisher().route_to_accepting(message)?);
+        mapping::fit_routing_key(message);
+        if retained::check_size(mqtt, publication).is_err() {
+            publication.retain = false;
+            mqtt.counters.retained_rejected.add(1);
+            self.connection.count_not_stored();
+        }
+        let is_full =
+            !routes.is_empty() && blocked_reason_in(&mqtt.messaging, &publication.origin.vhost).is_some();
+        Ok(if is_full || routes.check_size(message).is_err() {
+            routes.without_failing(&mqtt.messaging, message, is_full)
+        } else {
+            routes
+        })
+    }
+
     fn publisher(&self) -> &Publisher {
         self.publisher.get_or_init(|| {
             let results = Rc::new(QueueResults(Rc::clone(&self.connection)));
@@ -177,6 +207,7 @@ impl Connection {
                     self.channel.submit(Command::Session(self.id, Operation::Release(packet_id)), waiter);
                 }
                 Action::Respond(response) => self.receive(|inbox| inbox.respond(response)),
+                Action::CountDiscard => self.count_not_stored(),
                 Action::Close => self.close(SessionError::Unavailable),
             }
         }
@@ -270,6 +301,14 @@ impl Connection {
             self.failed_target.set(target);
         }
         self.update_pipeline(|pipeline| pipeline.resolve(number, is_stored));
+    }
+
+    fn count_not_stored(&self) {
+        self.mqtt.messaging.context.shard.discards.count(
+            Reason::NotStored,
+            Resource::mqtt(&self.key.vhost),
+            1,
+        );
     }
 
     fn has_room(&self) -> bool {

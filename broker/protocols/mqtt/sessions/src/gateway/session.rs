@@ -223,9 +223,9 @@ impl Session {
     }
 
     /// Delivers a message of the broker to this connection alone, at QoS 0 and without its coordinator.
-    pub fn deliver_directly(&self, publication: Publication, subscription_ids: Vec<u32>) {
+    pub fn deliver_directly(&self, publication: Publication, subscription_id: Option<u32>) {
         let connection = &self.connection;
-        let options = DeliveryOptions { qos: Qos::AtMostOnce, retain: publication.retain, subscription_ids };
+        let options = DeliveryOptions { qos: Qos::AtMostOnce, retain: publication.retain, subscription_id };
         let recipient = Recipient {
             connection: connection.id,
             sequence: Sequence::default(),

@@ -47,7 +47,7 @@ pub(crate) fn subscription() -> Subscription {
 }
 
 pub(crate) fn options() -> DeliveryOptions {
-    DeliveryOptions { qos: Qos::ExactlyOnce, retain: true, subscription_ids: vec![16] }
+    DeliveryOptions { qos: Qos::ExactlyOnce, retain: true, subscription_id: Some(16) }
 }
 
 pub(crate) fn group() -> Arc<GroupKey> {
@@ -72,7 +72,7 @@ fn requests_keep_their_format() {
     assert_variants!(
         "sessions-request",
         [
-            Request::Submit { batch, first_epoch: Some(2) },
+            Request::Submit { batch, first_epoch: 2 },
             Request::Poll(Box::new(Poll { gateway, position: Some(1), room: Room::Low })),
             Request::Relay {
                 source: 1,
@@ -81,9 +81,10 @@ fn requests_keep_their_format() {
             Request::Await { barrier: Barrier::Lane(1), min_epoch: 2 },
             Request::List(Box::new(Listing { vhost, client_id, user, after: Some(name()) })),
             Request::Delete(name()),
-            Request::HasRoom("/".into()),
+            Request::HasRoom(Arc::new(RoomQuery { vhost: "/".to_owned(), topics: vec!["a".to_owned()] })),
             Request::ReadPayload(Arc::new(read)),
             Request::WaitingWills(1),
+            Request::IsAwaited(1),
         ]
     );
     assert_variants!("barrier", [Barrier::Routes, Barrier::GroupRoutes, Barrier::Lane(1)]);
@@ -108,6 +109,7 @@ fn responses_keep_their_format() {
         subscriptions: vec![subscription()],
         queued_messages: 4,
         queued_bytes: 5,
+        queued_bytes_max: Some(7),
         in_flight_messages: 6,
         has_will: true,
     };
@@ -120,9 +122,10 @@ fn responses_keep_their_format() {
             Response::Passed,
             Response::Sessions { sessions: vec![summary], next: Some(name()) },
             Response::Deleted { existed: true },
-            Response::HasRoom(true),
+            Response::HasRoom(Box::new(RoomReport { has_room: true, are_stored: vec![true] })),
             Response::Payload(vec![1]),
             Response::WaitingWills(wills()),
+            Response::IsAwaited(true),
         ]
     );
     assert_variants!(

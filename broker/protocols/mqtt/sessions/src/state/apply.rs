@@ -45,6 +45,7 @@ impl State {
             }
             Record::Gateway(id, None) => drop(self.gateways.remove(id)),
             Record::Member(group, member, status) => self.groups.set_status(group, *member, *status),
+            Record::Handover(epoch) => self.handed_over_since = *epoch,
             Record::MembersAnnounced => self.groups.is_announced = true,
             Record::Relay(number, targets, relay) => {
                 self.relays.insert(*number, relay, *targets, &self.ledger);

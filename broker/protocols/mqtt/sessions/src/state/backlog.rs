@@ -8,17 +8,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use broker_messaging::limits::{FORWARD_WAIT_PERCENT, NEAR_LIMIT_PERCENT, SUBSCRIBER_STALL_TIMEOUT};
+use broker_messaging::mqtt::ForwardId;
 use broker_metrics::discards::Reason;
 
 use super::State;
 use super::fetch::Line;
 use super::messages::{Body, Messages, VhostBacklog};
 use super::queue::{Queue, Window};
-use super::records::{Location, MessageId, PageRef, Record, Splice};
+use super::records::{Location, MessageId, PageRef, Presence, Record, Splice};
 use super::spill::Overdraft;
 use crate::limits::{
-    BATCH_BYTES, BORROWED_PAGE_REFS, BacklogLimits, INBOX_CONGESTED_BYTES, ITEM_BYTES, NEAR_LIMIT_PERCENT,
-    PAGE_REF_BYTES, PREFETCH_BYTES_MAX, PREFETCH_MESSAGES_MAX, PUBLICATION_OVERHEAD_BYTES,
+    BATCH_BYTES, BORROWED_PAGE_REFS, BacklogLimits, INBOX_CONGESTED_BYTES, INDEX_LIMIT_MESSAGES_MIN,
+    ITEM_BYTES, PAGE_REF_BYTES, PREFETCH_BYTES_MAX, PREFETCH_MESSAGES_MAX, PUBLICATION_OVERHEAD_BYTES,
     REDUCED_PREFETCH_BYTES, SESSION_OVERHEAD_BYTES, SHARED_RETAINED_MAX, STORED_ENTRY_BYTES,
     SUBSCRIPTION_OVERHEAD_BYTES,
 };
@@ -50,6 +52,12 @@ pub(crate) struct Backlog {
     pub(super) returning: Line,
     /// The sessions that were near their limit at their last sweep.
     pub(super) near_limit: BTreeSet<SessionId>,
+    /// A session that has come near its limit since the caller last took this value.
+    pub(crate) newly_near_limit: Option<Arc<SessionKey>>,
+    /// The sessions for which forwards may have to wait, with the IDs of those forwards.
+    awaited: BTreeSet<(u64, SessionId)>,
+    /// The number of further pages that the index had room for at the start of the step.
+    pub(super) free_page_refs: usize,
     /// The queued retained messages that further subscribers can share, by [`Publication::topic_hash`].
     retained: BTreeMap<u64, (MessageId, Arc<Publication>)>,
     retained_bytes: usize,
@@ -104,10 +112,20 @@ impl Backlog {
         }
     }
 
-    /// Returns whether a queue has reached a percentage of one of its limits.
+    /// Returns the size from which a queue misses new messages, or `usize::MAX`.
+    pub(super) fn bytes_max(&self, queue: &Queue) -> usize {
+        self.limits.session_bytes.min(queue.vhost.queue_bytes_max.get().unwrap_or(usize::MAX))
+    }
+
+    /// Returns whether a queue has reached a percentage of one of its limits. The size rule also applies to the index
+    /// of pages, which small messages can fill before a large disk.
     pub(super) fn has_reached(&self, queue: &Queue, percent: usize) -> bool {
-        100 * queue.len() >= self.limits.session_messages.saturating_mul(percent)
-            || 100 * queue.bytes() >= self.limits.session_bytes.saturating_mul(percent)
+        let reaches = |used: usize, limit: usize| 100 * used >= limit.saturating_mul(percent);
+        reaches(queue.len(), self.limits.session_messages)
+            || reaches(queue.bytes(), self.bytes_max(queue))
+            || (reaches(queue.len(), INDEX_LIMIT_MESSAGES_MIN)
+                && reaches(queue.pages.len(), self.free_page_refs)
+                && queue.vhost.queue_bytes_max.get().is_some())
     }
 }
 
@@ -137,6 +155,42 @@ impl State {
         self.messages.by_vhost.iter().map(|(name, vhost)| {
             let overhead = vhost.entries.get() * (PUBLICATION_OVERHEAD_BYTES - STORED_ENTRY_BYTES);
             (name.as_str(), vhost.live_bytes.get().saturating_sub(overhead) as u64)
+        })
+    }
+
+    /// Sets the limit that the size rule gives the sessions of each virtual host, in bytes.
+    pub(crate) fn apply_size_rule(&self, bytes_max: impl Fn(&str) -> Option<usize>) {
+        for (name, vhost) in &self.messages.by_vhost {
+            vhost.queue_bytes_max.set(bytes_max(name));
+        }
+    }
+
+    /// Returns whether a forward must wait, because a session that keeps acknowledging is behind with its messages.
+    pub(crate) fn is_awaited(&self, ForwardId(forward): ForwardId) -> bool {
+        let sessions = self.backlog.awaited.range((forward, SessionId(0))..=(forward, SessionId(u64::MAX)));
+        sessions.into_iter().any(|(_, id)| self.holds_back_forwards(*id))
+    }
+
+    /// Returns whether a session would miss a publication because of its limit. A forward waits for a session that
+    /// keeps acknowledging, so that one takes the messages which are already on their way.
+    pub(super) fn misses(&self, id: SessionId, publication: &Publication) -> bool {
+        self.backlog.has_reached(&self.sessions[&id].queue, 100)
+            && !(publication.origin.forward().is_some() && self.holds_back_forwards(id))
+    }
+
+    /// Notes that a forward has queued a message for a session.
+    pub(super) fn pace_forward(&mut self, ForwardId(forward): ForwardId, id: SessionId) {
+        if self.holds_back_forwards(id) {
+            self.backlog.awaited.insert((forward, id));
+        }
+    }
+
+    fn holds_back_forwards(&self, id: SessionId) -> bool {
+        let stalled_before_ms = self.step.now_ms - SUBSCRIBER_STALL_TIMEOUT.as_millis() as i64;
+        self.sessions.get(&id).is_some_and(|session| {
+            matches!(session.metadata.presence, Presence::Online { .. })
+                && session.queue.progressed_at_ms > stalled_before_ms
+                && self.backlog.has_reached(&session.queue, FORWARD_WAIT_PERCENT)
         })
     }
 
@@ -214,6 +268,8 @@ impl State {
         self.messages.by_vhost.retain(|_, vhost| Rc::strong_count(vhost) > 1);
         self.backlog.pinned_bytes = self.backlog.pinned_bytes.min(2 * ITEM_BYTES * self.messages.entries);
         self.backlog.heirs = self.backlog.heirs.iter().copied().filter(|id| self.is_behind(*id)).collect();
+        self.backlog.awaited =
+            self.backlog.awaited.iter().copied().filter(|(_, id)| self.holds_back_forwards(*id)).collect();
         for id in &self.backlog.retired {
             self.backlog.returning.push_back(*id);
         }
@@ -227,8 +283,12 @@ impl State {
     /// Returns whether the disk and the index of pages have room. One virtual host may use seven times as much of the
     /// index as is free, and the last sixteenth is left for the publications that are under way.
     pub(super) fn has_room_for(&self, vhost: Option<&VhostBacklog>) -> bool {
-        let free = (self.index_bytes_max() / 16 * 15).saturating_sub(self.messages.index_bytes());
-        self.step.disk == Room::Free && vhost.map_or(0, |vhost| vhost.pages.get()) * PAGE_REF_BYTES < 7 * free
+        self.step.disk == Room::Free
+            && vhost.map_or(0, |vhost| vhost.pages.get()) * PAGE_REF_BYTES < 7 * self.free_index_bytes()
+    }
+
+    pub(super) fn free_index_bytes(&self) -> usize {
+        (self.index_bytes_max() / 16 * 15).saturating_sub(self.messages.index_bytes())
     }
 
     /// Returns the queued message that equals a retained one. Otherwise returns the next ID, which the caller must use
@@ -273,7 +333,9 @@ impl State {
         let Some(session) = self.sessions.get_mut(&id) else { return };
         session.queue.shrink(0);
         if self.backlog.has_reached(&session.queue, NEAR_LIMIT_PERCENT) {
-            self.backlog.near_limit.insert(id);
+            if self.backlog.near_limit.insert(id) {
+                self.backlog.newly_near_limit = Some(Arc::clone(&session.metadata.key));
+            }
         } else {
             self.backlog.near_limit.remove(&id);
         }
@@ -296,7 +358,7 @@ impl State {
         match reason {
             _ if messages == 0 => return,
             Reason::Expired => self.counters.expired_messages.add(messages as u64),
-            Reason::LengthLimit => {
+            Reason::BacklogLimit => {
                 self.counters.dropped_messages.add(messages as u64);
                 self.overflowed = Some(Arc::clone(key));
             }

@@ -18,13 +18,13 @@ impl State {
     /// Applies the commands of a batch that have not been applied yet, and returns the replies to the batch. Returns
     /// `None` if the step's work budget runs out first, in which case the caller must call again in a new step.
     ///
-    /// `follows_failover` says that an earlier coordinator may have received the batch. Its publications at QoS 0
-    /// are then skipped, because their delivery leaves no record.
-    pub(crate) fn submit(
-        &mut self,
-        batch: &CommandBatch,
-        follows_failover: bool,
-    ) -> Option<Vec<(u64, Reply)>> {
+    /// The batch was first sent in `first_epoch`. If a coordinator that has failed since may have received it, its
+    /// publications at QoS 0 are skipped, because their delivery leaves no record.
+    pub(crate) fn submit(&mut self, batch: &CommandBatch, first_epoch: i32) -> Option<Vec<(u64, Reply)>> {
+        let follows_failover = first_epoch < self.known_since_epoch;
+        if self.handed_over_since.is_some() {
+            self.record(Record::Handover(None));
+        }
         let gateway = self.gateways.entry(batch.gateway).or_default();
         let mut progress = std::mem::take(&mut gateway.progress);
         progress.next = progress.next.max(batch.first);
@@ -98,6 +98,15 @@ impl State {
             .then(|| gateway.progress.replies.clone())
     }
 
+    /// Logs the progress of all gateways, so that the next coordinator need not skip any publication. The next
+    /// [`Self::submit`] undoes this.
+    pub(crate) fn hand_over(&mut self) {
+        for (id, gateway) in &self.gateways {
+            self.journal.push(Record::Gateway(*id, Some(gateway.progress.clone())));
+        }
+        self.record(Record::Handover(Some(self.known_since_epoch)));
+    }
+
     pub(super) fn session_of(&self, gateway: ChannelId, connection: ConnectionId) -> Option<SessionId> {
         self.gateways.get(&gateway)?.connections.get(&connection).copied()
     }
@@ -131,6 +140,7 @@ impl State {
             Operation::Acknowledge(sequence) => {
                 if let Some(session) = self.sessions.get_mut(&id) {
                     session.queue.in_flight.count_acknowledgement(self.step.now_ms);
+                    session.queue.progressed_at_ms = self.step.now_ms;
                 }
                 self.record_deferred(Record::Dequeue(id, *sequence));
                 self.send_queued(id);

@@ -8,9 +8,9 @@ use broker_metrics::discards::Reason;
 
 use super::records::{Entry, MessageId, Presence, Record};
 use super::{Session, State};
-use crate::limits::{BROADCAST_RECIPIENTS_MIN, SEQUENCE_STRIDE, SUBSCRIPTION_IDS_MAX, SUPERSEDED_TOPICS_MAX};
+use crate::limits::{BROADCAST_RECIPIENTS_MIN, SEQUENCE_STRIDE, SUPERSEDED_TOPICS_MAX};
 use crate::protocol::{Assigns, DeliveryOptions, GroupKey, Recipient, Reply, Room, Sequence, SessionId};
-use crate::{Publication, Qos, SessionError, Subscription};
+use crate::{Publication, Qos, SessionError, SessionKey, Subscription};
 
 /// The options of a [`Subscription`].
 #[derive(Debug, Clone, Copy)]
@@ -32,7 +32,10 @@ impl SubscriptionOptions {
         Subscription { filter: filter.to_owned(), qos, no_local, retain_as_published, id }
     }
 
-    /// Combines the matching subscriptions of one session into one delivery (MQTT 5, section 3.3.4).
+    /// Combines matching subscriptions of one session that have the same identifier, or none, into one delivery.
+    ///
+    /// MQTT 5 also allows one delivery with several identifiers (section 3.3.4), but mosquitto sends none, and clients
+    /// such as Node-RED ignore it.
     pub(super) fn combine(
         matches: impl IntoIterator<Item = Self>,
         publication: &Publication,
@@ -41,9 +44,7 @@ impl SubscriptionOptions {
         for subscribed in matches {
             options.qos = options.qos.max(subscribed.qos.min(publication.qos));
             options.retain |= subscribed.retain_as_published && publication.retain;
-            if options.subscription_ids.len() < SUBSCRIPTION_IDS_MAX {
-                options.subscription_ids.extend(subscribed.id);
-            }
+            options.subscription_id = subscribed.id;
         }
         options
     }
@@ -51,24 +52,44 @@ impl SubscriptionOptions {
 
 impl State {
     /// Routes a publication from a gateway. Fails with `QuotaExceeded` if it must be stored and there is no room.
-    /// Fails with `Unavailable` if it needs a full lane.
+    /// Fails with `Unavailable` if it needs a full lane. At QoS 0, only the shared subscriptions miss it in these cases.
     pub(super) fn publish(&mut self, publication: &Arc<Publication>, assigns: Assigns) -> Reply {
-        if !self.can_store() {
-            let is_queued = |(_, subscribed): &(_, SubscriptionOptions)| {
-                subscribed.qos.min(publication.qos) > Qos::AtMostOnce
-            };
-            if self.matching(publication).iter().any(is_queued)
-                || !self.lanes_to_assign(publication, assigns).is_empty()
-            {
-                return Reply::Failed(SessionError::QuotaExceeded);
-            }
-        }
         let full = self.full_lanes();
-        if !full.is_empty() && full.intersects(self.lanes_to_assign(publication, assigns)) {
-            return Reply::Failed(SessionError::Unavailable);
+        let error = if !self.can_store() && self.would_store(publication, assigns) {
+            SessionError::QuotaExceeded
+        } else if !full.is_empty() && full.intersects(self.lanes_to_assign(publication, assigns)) {
+            SessionError::Unavailable
+        } else {
+            self.route(publication, assigns);
+            return Reply::Done;
+        };
+        if publication.qos > Qos::AtMostOnce {
+            return Reply::Failed(error);
         }
-        self.route(publication, assigns);
+        self.backlog.discarded.push((Reason::NotStored, Arc::clone(&publication.origin), 1));
+        if assigns != Assigns::Only {
+            self.route(publication, Assigns::None);
+        }
         Reply::Done
+    }
+
+    /// Returns whether a message at QoS 1 or 2 to a topic would be stored.
+    pub(crate) fn stores_topic(&self, vhost: &str, topic: &str) -> bool {
+        let (origin, topic) = (Arc::new(SessionKey::without_session(vhost, None)), topic.to_owned());
+        self.would_store(
+            &Publication { origin, topic, qos: Qos::AtLeastOnce, ..Publication::default() },
+            Assigns::All,
+        )
+    }
+
+    fn would_store(&self, publication: &Publication, assigns: Assigns) -> bool {
+        // A connected session at its limit can have room again at any moment.
+        let is_queued = |(id, subscribed): &(SessionId, SubscriptionOptions)| {
+            subscribed.qos.min(publication.qos) > Qos::AtMostOnce
+                && (self.sessions[id].is_draining() || !self.misses(*id, publication))
+        };
+        self.matching(publication).iter().any(is_queued)
+            || !self.lanes_to_assign(publication, assigns).is_empty()
     }
 
     /// Returns whether there is room for new publications.
@@ -82,7 +103,7 @@ impl State {
         if publication.retain {
             self.supersede_retained(matching.iter().map(|(id, _)| *id), publication.topic_hash());
         }
-        let deliveries = matching.chunk_by(|a, b| a.0 == b.0).map(|matches| {
+        let deliveries = matching.chunk_by(|a, b| (a.0, a.1.id) == (b.0, b.1.id)).map(|matches| {
             (
                 matches[0].0,
                 SubscriptionOptions::combine(matches.iter().map(|(_, subscribed)| *subscribed), publication),
@@ -159,12 +180,16 @@ impl State {
                         self.counters.dropped_messages.add(1);
                     }
                 }
-            } else if group.is_none() && self.backlog.has_reached(queue, 100) {
-                self.count_discards(id, Reason::LengthLimit, 1);
+            } else if group.is_none() && self.misses(id, publication) {
+                self.count_discards(id, Reason::BacklogLimit, 1);
             } else {
                 let entry = Entry { message, bytes, options, group: group.cloned(), is_received: false };
                 let sequence = Sequence(queue.end.0.next_multiple_of(SEQUENCE_STRIDE));
                 self.step.has_used_reserve |= queued.is_empty() && !self.has_room_for(Some(&queue.vhost));
+                if queue.len() == 0 && matches!(metadata.presence, Presence::Online { .. }) {
+                    let now_ms = self.step.now_ms;
+                    self.sessions.entry(id).and_modify(|session| session.queue.progressed_at_ms = now_ms);
+                }
                 self.record(Record::Enqueue(id, sequence, entry));
                 queued.push(id);
             }
@@ -178,12 +203,14 @@ impl State {
         if queued.len() >= BROADCAST_RECIPIENTS_MIN.count() {
             self.grant_overdraft();
         }
+        let forward = publication.origin.forward();
         for id in queued {
+            forward.inspect(|forward| self.pace_forward(*forward, id));
             self.send_queued(id);
         }
     }
 
-    /// Returns the subscriptions that match a publication and are not shared, sorted by session.
+    /// Returns the subscriptions that match a publication and are not shared, sorted by session and identifier.
     fn matching(&self, publication: &Publication) -> Vec<(SessionId, SubscriptionOptions)> {
         let mut matching = Vec::new();
         self.filters.for_each_match(&publication.origin.vhost, &publication.topic, |id, subscribed| {
@@ -196,7 +223,7 @@ impl State {
                 matching.push((*id, *subscribed));
             }
         });
-        matching.sort_by_key(|(id, _)| *id);
+        matching.sort_by_key(|(id, subscribed)| (*id, subscribed.id));
         matching
     }
 

@@ -18,6 +18,8 @@ impl State {
     pub(crate) fn begin_epoch(&mut self, epoch: i32) {
         let first = Generation { epoch, count: self.first_unused_number() };
         self.generation = first.max(self.fences.latest(self.partition));
+        // The epochs of a restored log can be ahead of those of its partition.
+        self.known_since_epoch = self.handed_over_since.map_or(epoch, |since| since.min(epoch));
     }
 
     /// Returns the stamps of the connections that a batch has started, and that still have their sessions.

@@ -104,7 +104,7 @@ impl State {
             self.relay_assignment(group, assignment, publication);
         } else {
             self.counters.dropped_messages.add(1);
-            self.backlog.discarded.push((Reason::LengthLimit, Arc::clone(&publication.origin), 1));
+            self.backlog.discarded.push((Reason::BacklogLimit, Arc::clone(&publication.origin), 1));
         }
     }
 
@@ -164,7 +164,7 @@ impl State {
         {
             let options = SubscriptionOptions::combine([subscribed], publication);
             let is_limited = options.qos > Qos::AtMostOnce && !assignment.is_returned;
-            if !is_limited || !self.backlog.has_reached(&self.sessions[&member.session].queue, 100) {
+            if !is_limited || !self.misses(member.session, publication) {
                 self.backlog.heirs.extend(assignment.is_returned.then_some(member.session));
                 self.deliver(publication, Some(group), [(member.session, options)]);
             } else {

@@ -97,7 +97,11 @@ impl State {
                 let session = &self.sessions[id];
                 bytes += session.metadata.bytes();
                 bytes += session.subscriptions.keys().map(|filter| ITEM_BYTES + filter.len()).sum::<usize>();
-                page.push(summarize(session, self.ends_at_ms(&session.metadata)));
+                page.push(summarize(
+                    session,
+                    self.ends_at_ms(&session.metadata),
+                    self.backlog.bytes_max(&session.queue),
+                ));
             }
             if bytes >= BATCH_BYTES {
                 return (page, Some(name.clone()));
@@ -107,7 +111,7 @@ impl State {
     }
 }
 
-fn summarize(session: &Session, expires_at_ms: Option<i64>) -> SessionSummary {
+fn summarize(session: &Session, expires_at_ms: Option<i64>, bytes_max: usize) -> SessionSummary {
     let Session { metadata, queue, .. } = session;
     SessionSummary {
         key: SessionKey::clone(&metadata.key),
@@ -121,6 +125,7 @@ fn summarize(session: &Session, expires_at_ms: Option<i64>) -> SessionSummary {
         subscriptions: session.subscriptions().collect(),
         queued_messages: queue.len() as u64,
         queued_bytes: queue.bytes() as u64,
+        queued_bytes_max: (bytes_max < usize::MAX).then_some(bytes_max as u64),
         in_flight_messages: queue.in_flight.count as u64,
         has_will: metadata.will.is_some(),
     }

@@ -50,6 +50,8 @@ pub(super) struct VhostBacklog {
     /// The size of the queued messages, most of which can be on disk.
     pub(super) live_bytes: Cell<usize>,
     pub(super) pages: Cell<usize>,
+    /// The limit of each queue by the size rule, if that applies.
+    pub(super) queue_bytes_max: Cell<Option<usize>>,
 }
 
 impl Body {

@@ -77,7 +77,9 @@ pub(crate) use self::spill::{Bodies, Draft, Spill};
 use self::stream::Stream;
 use self::will_copies::WillCopies;
 use crate::filter::FilterIndex;
-use crate::limits::{BATCH_BYTES, Budgets, DEFERRED_DEQUEUE_BYTES_MAX, DEFERRED_RECORDS_MAX, WORK_PER_STEP};
+use crate::limits::{
+    BATCH_BYTES, Budgets, DEFERRED_DEQUEUE_BYTES_MAX, DEFERRED_RECORDS_MAX, PAGE_REF_BYTES, WORK_PER_STEP,
+};
 use crate::protocol::{ChannelId, ConnectionId, PartitionSet, Room, SessionId, SessionName};
 use crate::{Counters, Publication, SessionKey, Subscription, Usage};
 
@@ -109,6 +111,10 @@ pub(crate) struct State {
     fences: Fences,
     /// The generation of the stamps that this coordinator issues.
     generation: Generation,
+    /// The state knows which commands were applied, if they were first sent in this leader epoch or later.
+    known_since_epoch: i32,
+    /// See [`Record::Handover`].
+    handed_over_since: Option<i32>,
     wills: BTreeMap<u64, (DueWill, Tally)>,
     /// The keys of the sessions that have an entry in `wills`. A key has at most one entry, because its client cannot
     /// reconnect while a will is due.
@@ -210,6 +216,8 @@ impl State {
             relays: Relays::default(),
             fences: Fences::default(),
             generation: Generation::default(),
+            known_since_epoch: 0,
+            handed_over_since: None,
             wills: BTreeMap::new(),
             will_copies: WillCopies::default(),
             expiry_max_s: None,
@@ -224,6 +232,7 @@ impl State {
     /// Sets the wall clock time and the state of the disk for the following calls, and renews their work budget.
     pub(crate) fn begin_step(&mut self, now_ms: i64, disk: Room) {
         self.check_invariants();
+        self.backlog.free_page_refs = self.free_index_bytes() / PAGE_REF_BYTES;
         self.step = Step { now_ms, rejects_storage: self.is_out_of_room(disk), disk, ..Step::default() };
     }
 
@@ -233,6 +242,7 @@ impl State {
         for Session { metadata, queue, .. } in self.sessions.values_mut().map(Box::as_mut) {
             if let Presence::Online { .. } = metadata.presence {
                 queue.assume_prefetch_sent();
+                queue.progressed_at_ms = self.step.now_ms;
             }
         }
         self.relays.end = self.relays.end.max(self.first_unused_number());

@@ -39,6 +39,8 @@ pub(super) struct Queue {
     /// The client may have received the entries below this sequence number, so they do not expire.
     pub(super) sent_below: Sequence,
     pub(super) in_flight: InFlight,
+    /// When the client last acknowledged a message, or was connected and had none to acknowledge.
+    pub(super) progressed_at_ms: i64,
     pub(super) vhost: Rc<VhostBacklog>,
 }
 
@@ -105,6 +107,7 @@ impl Queue {
             end: Sequence::default(),
             sent_below: Sequence::default(),
             in_flight: InFlight::default(),
+            progressed_at_ms: i64::MIN,
             vhost,
         }
     }

@@ -67,6 +67,9 @@ pub(crate) enum Record {
     MembersAnnounced,
     /// Adds or removes a copy of a will.
     WillCopy(u64, Option<Box<WillCopy>>),
+    /// Notes that the log has the progress of all commands that were first sent in this leader epoch or later, even of
+    /// those that leave no other record. `None` ends that.
+    Handover(Option<i32>),
 }
 
 /// The part of a session that changes only when its client connects or disconnects, or when its will becomes due.

@@ -206,7 +206,7 @@ impl State {
             }
             self.record(Record::Splice(draft.session, Box::new(Splice::of_page(page))));
             if is_injected(InjectedBug::MqttEvictsBacklog) {
-                self.discard_page(draft.session, &page, Reason::LengthLimit);
+                self.discard_page(draft.session, &page, Reason::BacklogLimit);
             }
             self.send_queued(draft.session);
         }

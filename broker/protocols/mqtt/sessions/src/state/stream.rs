@@ -16,6 +16,8 @@ pub(super) struct Stream {
     /// The position that the gateway's next poll carries if no response was lost. It is `None` until a poll opens the
     /// stream.
     position: Option<u64>,
+    /// The position that the gateway's latest poll has carried.
+    confirmed: Option<u64>,
     notices: VecDeque<Notice>,
     bytes: usize,
     /// The memory that the gateway had left for deliveries at its last poll.
@@ -85,6 +87,7 @@ impl State {
     pub(crate) fn open_stream(&mut self, id: ChannelId, position: Option<u64>, fresh_position: u64) -> u64 {
         let gateway = self.gateways.entry(id).or_default();
         if let Some(position) = position.filter(|_| position == gateway.stream.position) {
+            gateway.stream.confirmed = Some(position);
             return position;
         }
         let (connections, sessions): (Vec<_>, Vec<_>) =
@@ -141,6 +144,15 @@ impl State {
             gateway.stream.bytes >= STREAM_CONGESTED_BYTES
                 && gateway.silent_ticks < GATEWAY_UNRESPONSIVE_TICKS
                 && !gateway.connections.is_empty()
+        })
+    }
+
+    /// Returns whether every responsive gateway with connections has received all of its notices.
+    pub(crate) fn are_streams_drained(&self) -> bool {
+        self.gateways.values().all(|gateway| {
+            (gateway.stream.is_empty() && gateway.stream.confirmed == gateway.stream.position)
+                || gateway.silent_ticks >= GATEWAY_UNRESPONSIVE_TICKS
+                || gateway.connections.is_empty()
         })
     }
 

@@ -104,6 +104,28 @@ fn subscribers_that_never_acknowledge_pin_little_memory_and_delay_no_others() {
 }
 
 #[test]
+fn forward_waits_for_a_subscriber_only_while_it_keeps_acknowledging() {
+    let (mut harness, forward) = (Harness::new(), broker_messaging::mqtt::ForwardId(7));
+    let origin = Arc::new(SessionKey::without_session("/", Some(forward)));
+    let forwarded = Publication { origin, ..sized("t", 1_000) };
+    harness.subscriber("slow", "#");
+    harness.sleeper("away", "#");
+    harness.state.apply_size_rule(|_| Some(10 * forwarded.bytes()));
+    harness.queue_copies(12, &forwarded);
+    assert_eq!(
+        (harness.discards(), harness.state.is_awaited(forward)),
+        (vec![(Reason::BacklogLimit, 2)], true)
+    );
+    assert_eq!((harness.drain().len(), harness.state.is_awaited(forward)), (12, false));
+
+    harness.queue_copies(10, &forwarded);
+    harness.now_ms += 30_000;
+    harness.queue_copies(1, &forwarded);
+    assert!(!harness.state.is_awaited(forward));
+    assert_eq!(harness.drain().len(), 10);
+}
+
+#[test]
 fn session_at_its_own_limit_misses_new_messages_alone() {
     let base = BacklogLimits::with_memory(MEMORY_BYTES);
     for limits in
@@ -118,7 +140,7 @@ fn session_at_its_own_limit_misses_new_messages_alone() {
         harness.step(State::sweep);
         assert_eq!(
             (harness.discards(), harness.state.usage().nearly_full_sessions),
-            (vec![(Reason::LengthLimit, 3)], 1)
+            (vec![(Reason::BacklogLimit, 3)], 1)
         );
         for (client_id, expected) in [("full", numbered("old", 10)), ("other", numbered("new", 3))] {
             harness.connect(client(client_id));
@@ -275,7 +297,7 @@ fn group_misses_messages_only_while_all_its_members_are_at_their_limit() {
     harness.publish(message("missed"));
     harness.step(|state| state.delete(&name("a")));
     assert_eq!(harness.drain(), [numbered("new", 10), numbered("old", 10)].concat());
-    assert_eq!(harness.discards(), [(Reason::LengthLimit, 1)]);
+    assert_eq!(harness.discards(), [(Reason::BacklogLimit, 1)]);
 }
 
 #[test]

@@ -103,15 +103,44 @@ fn silent_gateway_loses_its_connections_and_learns_of_it() {
 }
 
 #[test]
-fn overlapping_subscriptions_share_a_delivery_except_for_no_local() {
+fn overlapping_subscriptions_get_one_delivery_for_each_identifier() {
     let mut harness = Harness::new();
     let (connection, _) = harness.connect(client("publisher"));
     harness.subscribe(connection, Subscription { id: Some(1), qos: Qos::AtMostOnce, ..subscription("#") });
     harness.subscribe(connection, Subscription { id: Some(2), ..subscription("+") });
+    harness.subscribe(connection, Subscription { qos: Qos::AtMostOnce, ..subscription("t/#") });
+    harness.subscribe(connection, subscription("+/#"));
     harness.subscribe(connection, Subscription { id: Some(3), no_local: true, ..subscription("t") });
     harness.publish(message("t"));
-    let [(_, Recipient { options, .. })] = &harness.deliveries()[..] else { panic!("expected one delivery") };
-    assert_eq!((options.qos, &options.subscription_ids[..]), (Qos::AtLeastOnce, &[1, 2][..]));
+    let options: Vec<_> =
+        harness.deliveries().iter().map(|(_, to)| (to.options.subscription_id, to.options.qos)).collect();
+    assert_eq!(options, [(None, Qos::AtLeastOnce), (Some(1), Qos::AtMostOnce), (Some(2), Qos::AtLeastOnce)]);
+}
+
+#[test]
+fn repeated_batch_at_qos_0_is_delivered_once_after_a_handover_and_skipped_after_a_crash() {
+    let live = |topic| vec![publish(Publication { qos: Qos::AtMostOnce, ..message(topic) })];
+    for (is_handed_over, is_abandoned, expected) in [(true, false, 1), (true, true, 0), (false, false, 0)] {
+        let mut harness = Harness::new();
+        harness.subscriber("a", "#");
+        let (applied, epoch) = (harness.batch(live("applied")), harness.epoch);
+        harness.submit(&applied);
+        assert_eq!(harness.deliveries().len(), 1);
+        assert!(!harness.state.are_streams_drained());
+        harness.poll();
+        assert!(harness.state.are_streams_drained());
+        if is_handed_over {
+            harness.step(State::hand_over);
+        }
+        if is_abandoned {
+            harness.submit(&applied);
+        }
+        harness.fail_over();
+        let waiting = harness.batch(live("waiting"));
+        harness.submit_since(&applied, epoch);
+        harness.submit_since(&waiting, epoch);
+        assert_eq!(harness.deliveries().len(), expected);
+    }
 }
 
 #[test]
@@ -208,7 +237,7 @@ fn rest_of_a_batch_does_not_overtake_a_rejected_publication() {
     harness.subscriber("a", "t");
     let batch = harness.batch(vec![publish(message("t")); WORK_PER_STEP + 1]);
     harness.is_disk_full = true;
-    assert_eq!(harness.step(|state| state.submit(&batch, false)), None);
+    assert_eq!(harness.step(|state| state.submit(&batch, i32::MAX)), None);
     harness.is_disk_full = false;
     assert_eq!(harness.submit(&batch).len(), batch.commands.len());
     assert_eq!(harness.publish(message("t")), Reply::Done);
@@ -265,7 +294,7 @@ fn many_matching_subscriptions_cost_bounded_memory() {
         );
     }
     harness.publish(message(&topic));
-    assert_eq!(harness.deliveries()[0].1.options.subscription_ids.len(), crate::limits::SUBSCRIPTION_IDS_MAX);
+    assert_eq!((harness.deliveries().len(), harness.state.messages.by_id.len()), (40, 1));
     let large = Arc::new(Publication { payload: vec![0; BUDGETS.relays / 4].into(), ..message("large") });
     harness.step(|state| state.publish(&large, Assigns::All));
     assert!(harness.state.waits_for_relays());

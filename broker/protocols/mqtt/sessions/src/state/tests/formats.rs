@@ -61,6 +61,7 @@ fn records_keep_their_format() {
             Record::MembersAnnounced,
             will_copy(Destination::Queue(CopyTarget { queue: [26; 16], partition: 27 })),
             will_copy(Destination::Retained { vhost: "/".to_owned(), user: "alice".to_owned() }),
+            Record::Handover(Some(28)),
         ]
     );
 }

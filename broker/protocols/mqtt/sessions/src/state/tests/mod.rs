@@ -116,8 +116,12 @@ impl Harness {
     }
 
     fn submit(&mut self, batch: &CommandBatch) -> Vec<(u64, Reply)> {
+        self.submit_since(batch, self.epoch)
+    }
+
+    fn submit_since(&mut self, batch: &CommandBatch, first_epoch: i32) -> Vec<(u64, Reply)> {
         loop {
-            if let Some(replies) = self.step(|state| state.submit(batch, false)) {
+            if let Some(replies) = self.step(|state| state.submit(batch, first_epoch)) {
                 return replies;
             }
         }
