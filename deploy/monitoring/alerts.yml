@@ -314,8 +314,8 @@ groups:
       # This rule also covers the resources that have no series of their own.
       - alert: CorelaneMessagesDiscarded
         expr: >-
-          sum by (job, protocol, reason) (increase(corelane_protocol_discarded_messages_total{reason=~"overtaken|delivery_limit|dead_letter_cycle|forward_.*|rule_skipped|slow_subscriber|corrupt"}[30m]) > 0
-          or (corelane_protocol_discarded_messages_total{reason=~"overtaken|delivery_limit|dead_letter_cycle|forward_.*|rule_skipped|slow_subscriber|corrupt"} > 0
+          sum by (job, protocol, reason) (increase(corelane_protocol_discarded_messages_total{reason=~"overtaken|delivery_limit|dead_letter_cycle|forward_.*|rule_skipped|slow_subscriber|backlog_limit|not_stored|corrupt"}[30m]) > 0
+          or (corelane_protocol_discarded_messages_total{reason=~"overtaken|delivery_limit|dead_letter_cycle|forward_.*|rule_skipped|slow_subscriber|backlog_limit|not_stored|corrupt"} > 0
           unless corelane_protocol_discarded_messages_total offset 30m))
         for: 0s
         labels: { severity: warning }
@@ -353,24 +353,13 @@ groups:
           summary: 'MQTT clients of {{ $labels.job }} publish to forbidden topics, and are not told that their messages are dropped'
           description: 'The audit log names the users and topics. See "Rejected messages" in docs/reference/mqtt.md.'
 
-      - alert: CorelaneMqttSessionsNearlyFull
-        expr: sum by (job) (corelane_mqtt_nearly_full_sessions) > 0
+      - alert: CorelaneSubscriptionsNearlyFull
+        expr: sum by (job) (corelane_mqtt_nearly_full_sessions) > 0 or sum by (job) (corelane_amqp_nearly_full_subscriptions) > 0
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: '{{ $value }} MQTT sessions in {{ $labels.job }} have used 80% of their queue limit'
-          description: '`corelane mqtt session list` names them. Raise the limit, or delete the sessions of clients that are gone. See "Backlogs" in docs/reference/mqtt.md.'
-
-      - alert: CorelaneMqttSessionsMissMessages
-        expr: >-
-          sum by (job, vhost) (increase(corelane_resource_discarded_messages_total{reason="length_limit",vhost!="",queue="",exchange=""}[30m]) > 0
-          or (corelane_resource_discarded_messages_total{reason="length_limit",vhost!="",queue="",exchange=""} > 0
-          unless corelane_resource_discarded_messages_total offset 30m))
-        for: 0s
-        labels: { severity: warning }
-        annotations:
-          summary: 'MQTT sessions in virtual host {{ $labels.vhost }} are at their queue limit and have missed messages'
-          description: '`corelane mqtt session list` names them. See "Backlogs" in docs/reference/mqtt.md.'
+          summary: '{{ $value }} MQTT sessions or durable subscriptions in {{ $labels.job }} have used 80% of the limit of their backlog'
+          description: 'The log names them. Connect their clients, delete them, or add disk space. See "Backlogs of subscribers" in docs/reference/discards.md.'
 
       - alert: CorelaneQueueMemoryHigh
         expr: max by (job, instance) (corelane_memory_used_bytes{kind="queues"} / corelane_memory_limit_bytes{kind="queues"}) > 0.8
