@@ -4,8 +4,6 @@
 //! request that changes nothing is served from this shard's metadata. As in RabbitMQ 4.2, passive declarations need
 //! no permission.
 
-mod successors;
-
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -25,7 +23,6 @@ use wire::amqp::method::{ExchangeDeclare, ExchangeDelete, QueueDeclare, QueueDec
 use wire::amqp::{Exception, ReplyCode, Value};
 use wire::kafka::{Str, Uuid};
 
-pub(crate) use self::successors::Successors;
 use crate::auth::{Client, SERVER_NAMED, User};
 use crate::limits::{CHANGE_RETRY_DELAY, DECLARE_ATTEMPTS_MAX};
 use crate::temporary::reply;
@@ -57,7 +54,6 @@ pub async fn declare_exchange(
         if let Some(current) = find() {
             client.authorize(messaging, VhostAction::RedeclareExchange(&name))?;
             declaration.check_equivalent(vhost, &current)?;
-            successors::add_for_exchange(messaging, client, &current).await;
             changes::barrier(messaging).await;
             return Ok(());
         }
@@ -133,7 +129,6 @@ pub async fn declare_queue(
         client.authorize(messaging, action)?;
         if let Some(current) = find_optional_queue(messaging, client, name)? {
             check_redeclaration(messaging, &declaration, &current)?;
-            successors::add_for_queue(messaging, client, &current).await;
             changes::barrier(messaging).await;
             match report_use(messaging, &current, request.no_wait).await {
                 // The queue was deleted meanwhile.

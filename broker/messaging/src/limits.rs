@@ -124,9 +124,6 @@ pub(crate) const RULE_LANE_WAIT_MAX: Duration = Duration::from_millis(250);
 pub(crate) const RULE_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of decisions about forwards that a shard caches.
 pub(crate) const FORWARD_DECISIONS_MAX: usize = 4_096;
-/// The number of pairs of a forward and a user that could inherit it, for each shard. A further user inherits only by
-/// declaring after the owner's deletion.
-pub(crate) const FORWARD_SUCCESSORS_MAX: usize = 4_096;
 /// The pause after a check of all forwards, as a multiple of its duration.
 pub(crate) const FORWARD_CHECK_PAUSE_FACTOR: u32 = 20;
 /// The shortest pause between two checks of all forwards.

@@ -63,19 +63,6 @@ pub(super) fn transfer_records(
     Ok(records)
 }
 
-/// Returns the records that make the client the owner of a forward. They are empty unless its owner is deleted.
-pub(super) fn inherit(
-    context: &mut CommandContext<'_>,
-    forward: &ForwardId,
-) -> Result<Vec<Record>, CommandError> {
-    let image = context.image;
-    if !image.forward_owner(forward).is_some_and(|owner| image.is_deleted(owner)) {
-        return Ok(Vec::new());
-    }
-    let successor = Authority::of(image, context.config, context.session, None);
-    transfer_records(context, std::slice::from_ref(forward), &successor)
-}
-
 /// Makes the client the owner of a forward that `records` create or change. It does nothing if they are empty.
 ///
 /// # Errors

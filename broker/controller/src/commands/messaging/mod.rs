@@ -76,8 +76,6 @@ pub enum VhostChange {
     CreateRule(Box<Rule>),
     /// Deletes the rule with this name if it exists.
     DeleteRule(Str),
-    /// Gives the client a forward that it has also declared, if the owner is deleted.
-    InheritForward(ForwardId),
     /// Creates or replaces a policy.
     PutPolicy(Policy),
     /// Deletes the policy with this name.
@@ -202,7 +200,6 @@ impl VhostChange {
             Self::DeleteRule(name) => {
                 Ok((Vec::from_iter(rules::removal(vhost, name).map(Record::from)), Effect::Done))
             }
-            Self::InheritForward(forward) => Ok((super::forwards::inherit(context, forward)?, Effect::Done)),
             Self::PutPolicy(policy) => vhosts::put_policy(context, vhost, policy),
             Self::DeletePolicy(name) => vhosts::delete_policy(context, vhost, name),
             Self::PutPermissions(user, patterns) => {
