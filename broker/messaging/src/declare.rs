@@ -292,6 +292,18 @@ async fn create_queue(
         VhostAction::Queue(QueueOperation::Consume, name),
         dead_letter_exchange,
     )?;
+    let declarer = ForwardId::of_arguments(vhost, name, &declaration.arguments).map(|_| {
+        Arc::new(Authority::of(
+            &messaging.topology().image,
+            &messaging.context.config,
+            &client.user.session,
+            None,
+        ))
+    });
+    // Under a policy, the routing key alone can choose any queue, and an unowned forward is not checked for that.
+    if dead_letter_exchange.is_none() && declarer.as_ref().is_some_and(|it| it.is_unowned) {
+        client.authorize(messaging, VhostAction::Exchange(Permission::Write, ""))?;
+    }
     if !declaration.is_temporary() {
         let change = VhostChange::DeclareQueue(declaration.clone());
         let is_created = commit(messaging, Some(&client.user), vhost, change).await? == Effect::Created;
@@ -312,9 +324,7 @@ async fn create_queue(
     if declaration.is_exclusive && client.connection.is_none() {
         return Err(precondition_failed("only a connection can declare an exclusive queue"));
     }
-    let (id, image) = (random_id()?, messaging.context.shard.image());
-    let declarer = ForwardId::of_arguments(vhost, name, &declaration.arguments)
-        .map(|_| Arc::new(Authority::of(&image, &messaging.context.config, &client.user.session, None)));
+    let id = random_id()?;
     let queue = QueueDefinition {
         id,
         vhost: vhost.clone(),

@@ -49,7 +49,7 @@ pub struct Forward {
     pub source: Reference,
     /// The resource to which the messages go.
     pub target: Reference,
-    /// The user on whose authority the forward acts, or `(broker)`.
+    /// The user on whose authority the forward acts, or `(broker)`. An unowned forward has the user who set it up.
     pub owner: Option<String>,
     /// `running`, `paused` or `unowned`.
     pub state: String,

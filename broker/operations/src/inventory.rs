@@ -113,7 +113,7 @@ pub struct Queue {
 /// The state of an AMQP queue. The numbers are `None` while it is down.
 #[derive(Serialize, Deserialize)]
 pub struct QueueFigures {
-    /// `running` or `down`.
+    /// `running`, `down`, or `paused` if the queue works but its dead letters wait for a paused forward.
     pub state: String,
     /// How durably the queue stores a message before it confirms it.
     pub durability: String,

@@ -16,6 +16,7 @@ mod data_format;
 mod disks;
 mod failing_disk;
 mod failover;
+mod forward_owners;
 mod functions;
 mod half_messages;
 mod health;

@@ -285,6 +285,7 @@ function exchange(vhost, name) {
       Type: `${exchange.type}, ${features(exchange)}`,
       Arguments: formatTable(exchange.arguments),
       Policy: exchange.policy,
+      ...(exchange.state && { State: statusLabel(false, exchange.state) }),
       ...(exchange.delayed != null && { "Delayed messages": count(exchange.delayed) }),
     });
   }

@@ -54,7 +54,8 @@ export function forwards() {
   const introduction = h(
     "p",
     { class: "notice" },
-    "Views, dead letters, policies and MQTT rules move messages with their owner's rights, and pause without them.",
+    "Views, dead letters, policies and MQTT rules move messages with their owner's rights, and pause without them. " +
+      "An unowned forward has outlived its owner, and stays within its virtual host.",
   );
   adopt.hidden = handOver.hidden = true;
   async function refresh(read) {

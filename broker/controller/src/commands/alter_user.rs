@@ -64,8 +64,10 @@ impl Command for AlterUser {
         }
         // Deleting the last credential deletes the user.
         if credential.is_none() && users.credentials(&self.name).all(|existing| existing.hash == hash) {
-            let records = user_removal::records(context.image, &self.name);
-            check_administrator_remains(context, &applied(context.image, &records)?, &self.name)?;
+            let mut records = user_removal::records(context.image, &self.name);
+            let after = applied(context.image, &records)?;
+            check_administrator_remains(context, &after, &self.name)?;
+            records.extend(user_removal::outliving_forwards(context, &after, &self.name));
             return Ok(Decision { records, response: () });
         }
         if users.count() >= USERS_MAX && users.credentials(&self.name).next().is_none() {

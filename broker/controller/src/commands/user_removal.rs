@@ -1,5 +1,5 @@
-//! The parts that all ways to delete or disable a user share: the records of a deletion, and the check that an
-//! administrator remains.
+//! The parts that all ways to delete or disable a user share: the records of a deletion, the forwards that
+//! outlive it, and the check that an administrator remains.
 
 use broker_config::listener::Listener;
 use broker_metadata::image::MetadataImage;
@@ -11,6 +11,7 @@ use broker_metadata::view::Access;
 use wire::kafka::ErrorCode;
 
 use crate::command::{CommandContext, CommandError};
+use crate::limits::{ACLS_FILTERED_PER_UNIT, ELEMENT_WORK};
 
 /// Returns the records that delete a user, so that a later user with its name inherits no grants or permissions. They
 /// are empty if nothing is stored about the user.
@@ -19,6 +20,25 @@ pub(super) fn records(image: &MetadataImage, name: &str) -> Vec<Record> {
     let is_mentioned = image.messaging().mentions_user(name);
     let attributes = is_mentioned.then(|| MessagingRecord::RemoveUser { name: name.to_owned() }.into());
     grants.chain(attributes).chain(credential_removals(image, name)).collect()
+}
+
+/// Returns the records that let the running forwards of a user continue `after` it was deleted or has lost its password.
+/// They belong in the batch of that change, so that no forward pauses in between.
+pub(super) fn outliving_forwards(
+    context: &mut CommandContext<'_>,
+    after: &MetadataImage,
+    name: &str,
+) -> Vec<Record> {
+    let (before, admins, mut scanned) = (context.image, &context.config.administrators, 0);
+    let mut records = Vec::new();
+    for (forward, _) in before.forward_owners().inspect(|_| scanned += 1).filter(|(_, it)| it.user == name) {
+        context.work += ELEMENT_WORK;
+        if let Some(owner) = before.outliving_authority(admins, forward, after) {
+            records.push(AccessRecord::Owner { forward: forward.clone(), owner }.into());
+        }
+    }
+    context.work += scanned / ACLS_FILTERED_PER_UNIT;
+    records
 }
 
 pub(super) fn grant_removal(user: &str, object: &Object) -> Record {

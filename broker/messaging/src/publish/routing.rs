@@ -34,6 +34,8 @@ pub(super) struct Router<'a, 'm> {
     may_delay: bool,
     /// Whether paused bindings and alternate exchanges are followed.
     ignores_pauses: bool,
+    /// The queue that forwards the message, if no client publishes it.
+    source: Option<&'m QueueDefinition>,
 }
 
 /// The result of routing a message.
@@ -49,7 +51,7 @@ pub(super) struct Found<'a> {
     pub(super) reaches_mqtt: bool,
     /// Whether the message has passed an exchange that looks at headers or other properties.
     pub(super) depends_on_headers: bool,
-    /// A paused binding or alternate exchange that the message needs. The destinations behind it are missing.
+    /// A paused forward that the message needs. The destinations behind it are missing.
     pub(super) paused: Option<Rc<Held>>,
 }
 
@@ -66,7 +68,16 @@ impl<'a, 'm> Router<'a, 'm> {
         let headers = properties.headers.unwrap_or_default();
         let mut keys = smallvec![std::str::from_utf8(&message.routing_key).unwrap_or_default()];
         keys.extend(extra_keys(headers, CC).chain(extra_keys(headers, BCC)));
-        Self { topology, vhost, message, properties, keys, may_delay: true, ignores_pauses: false }
+        Self {
+            topology,
+            vhost,
+            message,
+            properties,
+            keys,
+            may_delay: true,
+            ignores_pauses: false,
+            source: None,
+        }
     }
 
     /// Returns a router that finds the queues which the message would reach if its delay were over.
@@ -79,14 +90,28 @@ impl<'a, 'm> Router<'a, 'm> {
         Self { ignores_pauses: true, ..self }
     }
 
+    /// Returns a router for a dead letter or a delayed message of `source`.
+    pub(super) fn forwarding_from(self, source: &'m QueueDefinition) -> Self {
+        Self { source: Some(source), ..self }
+    }
+
     /// Routes the message through `start` and the exchanges behind it. Each is visited once, so cycles end.
     pub(super) fn route(&self, start: &'a Exchange) -> Found<'a> {
         let (mut found, mut visited) = (Found::default(), BTreeSet::new());
-        let mut pending: SmallVec<[&Exchange; 4]> = smallvec![start];
-        while let Some(exchange) = pending.pop() {
-            self.visit(exchange, &mut found, &mut |name| {
+        // Each exchange comes with the decision whether the alternate exchanges before it may lead to `amq.topic`.
+        let mut pending: SmallVec<[(&Exchange, Decision); 4]> = smallvec![(start, Ok(()))];
+        while let Some((exchange, to_mqtt)) = pending.pop() {
+            if exchange.name == mqtt::EXCHANGE {
+                let of_source =
+                    self.source.map_or(Ok(()), |source| self.topology.check_route_to_mqtt(source));
+                if !self.passes(of_source.and(to_mqtt.clone()), &mut found) {
+                    continue;
+                }
+            }
+            self.visit(exchange, &mut found, &mut |name, step| {
                 if start.name != name && visited.insert(name) {
-                    pending.extend(self.vhost.exchanges.get(name).map(Arc::as_ref));
+                    let next = self.vhost.exchanges.get(name).map(Arc::as_ref);
+                    pending.extend(next.map(|next| (next, to_mqtt.clone().and(step))));
                 }
             });
         }
@@ -100,8 +125,14 @@ impl<'a, 'm> Router<'a, 'm> {
         found
     }
 
-    /// Adds the queues that one exchange selects, and calls `forward` with the exchanges that it selects.
-    fn visit(&self, exchange: &'a Exchange, found: &mut Found<'a>, forward: &mut dyn FnMut(&'a str)) {
+    /// Adds the queues that one exchange selects, and calls `forward` with the exchanges that it selects, each with
+    /// the decision whether that step may lead to `amq.topic`.
+    fn visit(
+        &self,
+        exchange: &'a Exchange,
+        found: &mut Found<'a>,
+        forward: &mut dyn FnMut(&'a str, Decision),
+    ) {
         if let Some(delay_queue) = &exchange.delay_queue {
             found.depends_on_headers = true;
             if self.may_delay && self.message.delay_ms().is_some() {
@@ -130,7 +161,7 @@ impl<'a, 'm> Router<'a, 'm> {
             }
             match destination {
                 Destination::Queue(name) => self.add_queue(name, found),
-                Destination::Exchange(name) => forward(name),
+                Destination::Exchange(name) => forward(name, Ok(())),
             }
         };
         if let Some(input) = hash_input {
@@ -151,7 +182,7 @@ impl<'a, 'm> Router<'a, 'm> {
         if let Some(alternate) = exchange.alternate.as_ref().filter(|_| !has_match)
             && self.passes(self.topology.check_alternate(self.vhost, exchange), found)
         {
-            forward(alternate);
+            forward(alternate, self.topology.check_alternate_to_mqtt(self.vhost, exchange));
         }
     }
 

@@ -10,6 +10,7 @@ use broker_config::ids::NodeId;
 use broker_metadata::messaging::bindings::Bindings;
 use broker_metadata::messaging::queue::{QueueDefinition, QueueSettings};
 use broker_metadata::messaging::vhost::Definitions;
+use broker_metadata::records::access::Authority;
 use rpds::RedBlackTreeMapSync;
 use smallvec::SmallVec;
 use wire::kafka::{Str, Uuid};
@@ -145,14 +146,27 @@ impl Merged {
 
     /// Updates the settings of a queue after a change to the policies.
     pub(super) fn resolve_settings(&mut self, id: Uuid, definitions: &Definitions) {
+        self.update(id, |queue| {
+            let settings = settings_of(queue, definitions).filter(|settings| *settings != queue.settings)?;
+            Some(QueueDefinition { settings, ..queue.clone() })
+        });
+    }
+
+    /// Replaces the declarer of a queue in this node's snapshot. The tables keep the original one.
+    pub(super) fn set_declarer(&mut self, id: Uuid, declarer: Authority) {
+        self.update(id, |queue| {
+            Some(QueueDefinition { declarer: Some(Arc::new(declarer)), ..queue.clone() })
+        });
+    }
+
+    /// Replaces the definition of a queue by the result of `change`, if there is one.
+    fn update(&mut self, id: Uuid, change: impl FnOnce(&QueueDefinition) -> Option<QueueDefinition>) {
         let Some(claim) = self.claims.get_mut(&id.0) else { return };
-        let Some(settings) = settings_of(&claim.queue, definitions) else { return };
-        if settings != claim.queue.settings {
-            claim.queue = Arc::new(QueueDefinition { settings, ..QueueDefinition::clone(&claim.queue) });
-            if self.queues.by_id.contains_key(&id) {
-                self.queues.insert(&claim.queue);
-                self.revision += 1;
-            }
+        let Some(queue) = change(&claim.queue) else { return };
+        claim.queue = Arc::new(queue);
+        if self.queues.by_id.contains_key(&id) {
+            self.queues.insert(&claim.queue);
+            self.revision += 1;
         }
     }
 

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use broker_config::BrokerConfig;
 use broker_metadata::access::forwards::{ForwardState, Owner};
 use broker_metadata::access::{Denial, VhostAction};
+use broker_metadata::image::MetadataImage;
 use broker_metadata::messaging::bindings::{Binding, Destination};
 use broker_metadata::messaging::exchange::Exchange;
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
@@ -50,8 +51,10 @@ enum Question {
     Readers(Uuid),
     Source(Uuid),
     Target(Uuid, Uuid),
+    RouteToMqtt(Uuid),
     // Exchanges and bindings have no ID, but their addresses are fixed while the topology exists.
     Alternate(*const Exchange),
+    AlternateToMqtt(*const Exchange),
     Binding(*const Destination),
 }
 
@@ -86,13 +89,61 @@ impl Topology {
         })
     }
 
+    /// Checks that dead letters or delayed messages of `source` may pass `amq.topic`.
+    pub(crate) fn check_route_to_mqtt(&self, source: &QueueDefinition) -> Decision {
+        self.check_forwarding(source, None)?;
+        let source = self.queue_by_id(&source.id).map_or(source, Arc::as_ref);
+        self.decide(Question::RouteToMqtt(source.id), || {
+            self.check_owners(source, &|owner| owner.check_route_to_mqtt())
+        })
+    }
+
+    /// Returns whether the dead letters of a queue, or the messages of a delay queue, wait for all targets because a
+    /// forward is paused.
+    pub fn is_forwarding_paused(&self, source: &QueueDefinition) -> bool {
+        self.image.queue_forwards(source).next().is_some() && self.check_forwarding(source, None).is_err()
+    }
+
+    /// Returns whether the alternate exchange of an exchange of this topology is paused.
+    pub fn is_alternate_paused(&self, vhost: &Vhost, exchange: &Exchange) -> bool {
+        exchange.alternate.is_some() && self.check_alternate(vhost, exchange).is_err()
+    }
+
+    /// Like [`MetadataImage::outliving_authority`], for the declarer of a temporary queue. The controller does not know
+    /// these queues, so each node compares the images before and `after` a change.
+    pub(crate) fn outliving_declarer(
+        &self,
+        queue: &QueueDefinition,
+        after: &MetadataImage,
+    ) -> Option<Authority> {
+        let declarer = queue.declarer.as_deref().filter(|declarer| !declarer.is_unowned)?;
+        let exists = |image: &MetadataImage| {
+            let user = declarer.user.as_str();
+            image.has_password(user) || (!declarer.has_password && image.messaging().user(user).is_some())
+        };
+        if exists(after) || !exists(&self.image) {
+            return None;
+        }
+        let forward = ForwardId::of_arguments(&queue.vhost, &queue.name, &queue.arguments)?;
+        let (_, target) = queue.dead_letter_ends().unwrap_or_default();
+        let was_running = self.check_as(&forward, Some(declarer), &|owner| {
+            self.check_source(owner, queue)?;
+            owner.check_all_destinations(&target)
+        });
+        was_running.is_ok().then(|| declarer.after_removal(after))
+    }
+
     /// Checks that unroutable messages may continue from an exchange of this topology to its alternate exchange.
     pub(crate) fn check_alternate(&self, vhost: &Vhost, exchange: &Exchange) -> Decision {
         self.decide(Question::Alternate(exchange), || {
-            let Some(forward) = ForwardId::of_alternate(vhost, exchange) else { return Ok(()) };
-            self.check_as(&forward, self.image.forward_owner(&forward), &|owner| {
-                owner.check_alternate(exchange)
-            })
+            self.check_alternate_owner(vhost, exchange, &|owner| owner.check_alternate(exchange))
+        })
+    }
+
+    /// Checks that the messages which take the alternate exchange of an exchange of this topology may pass `amq.topic`.
+    pub(crate) fn check_alternate_to_mqtt(&self, vhost: &Vhost, exchange: &Exchange) -> Decision {
+        self.decide(Question::AlternateToMqtt(exchange), || {
+            self.check_alternate_owner(vhost, exchange, &|owner| owner.check_route_to_mqtt())
         })
     }
 
@@ -126,7 +177,8 @@ impl Topology {
         first.is_err().then(bindings).into_iter().flatten()
     }
 
-    /// Returns whether the dead-letter exchange of a queue, or the exchange of a delay queue, has an owner.
+    /// Returns whether the dead-letter exchange of a queue, or the exchange of a delay queue, was set up by a user.
+    /// [`Self::check_forwarding`] then decides about its targets, also if it has become unowned.
     pub(crate) fn has_forwarding_owner(&self, source: &QueueDefinition) -> bool {
         self.image
             .queue_forwards(source)
@@ -170,6 +222,11 @@ impl Topology {
         })
     }
 
+    fn check_alternate_owner(&self, vhost: &Vhost, exchange: &Exchange, check: &Check<'_>) -> Checked {
+        let Some(forward) = ForwardId::of_alternate(vhost, exchange) else { return Ok(()) };
+        self.check_as(&forward, self.image.forward_owner(&forward), check)
+    }
+
     fn check_as(&self, forward: &ForwardId, authority: Option<&Authority>, check: &Check<'_>) -> Checked {
         let Some(authority) = authority else { return Ok(()) };
         Owner::new(&self.image, &self.forwards.config.administrators, forward, authority)
@@ -189,7 +246,10 @@ impl Topology {
         if known.len() >= FORWARD_DECISIONS_MAX {
             known.clear();
         }
-        let is_for_target = matches!(question, Question::Target(..));
+        let is_for_target = matches!(
+            question,
+            Question::Target(..) | Question::RouteToMqtt(_) | Question::AlternateToMqtt(_)
+        );
         let hold = |pause: Box<Pause>| Rc::new(Held { pause: *pause, is_for_target });
         known.entry(question).or_insert_with(|| check().map_err(hold)).clone()
     }

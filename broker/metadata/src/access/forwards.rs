@@ -3,9 +3,13 @@
 //! A *forward* is a definition that moves or exposes messages without a request. Its *owner* needs the permissions
 //! that a client would need at both ends. The state is derived from the image and is never stored, so a forward resumes
 //! as soon as its owner has them again. No check in this module writes to the audit log.
+//!
+//! Dead-letter exchanges, alternate exchanges, delayed exchanges and policies outlive a deleted owner. They continue as
+//! *unowned* forwards, which are confined to their virtual host.
 
 mod catalog;
 mod owner;
+mod unowned;
 
 use broker_config::amqp::Administrators;
 
@@ -29,9 +33,9 @@ use crate::records::rule::Rule;
 pub enum ForwardState {
     /// The owner has the permissions.
     Running,
-    /// The forward runs without an owner, such as a binding whose user was deleted.
+    /// The forward runs without an owner, because its user was deleted or has no stored permissions.
     Unowned,
-    /// The owner lacks a permission.
+    /// The owner lacks a permission, or an unowned forward needs an owner.
     Paused(Denial),
 }
 
@@ -39,6 +43,11 @@ type Checked = Result<(), Denial>;
 type Checks<'a> = Box<dyn Iterator<Item = Checked> + 'a>;
 
 impl ForwardState {
+    /// Returns the state of a forward that has passed all of its checks.
+    pub fn passed(owner: Option<&Authority>) -> Self {
+        if owner.is_none_or(|owner| owner.is_unowned) { Self::Unowned } else { Self::Running }
+    }
+
     /// Returns `running`, `unowned` or `paused`.
     pub fn name(&self) -> &'static str {
         match self {
@@ -53,12 +62,13 @@ impl MetadataImage {
     /// Returns the state of a stored forward. For a policy, this visits every queue and exchange of its virtual host.
     pub fn forward_state(&self, admins: &Administrators, forward: &ForwardId) -> ForwardState {
         self.forward_checks(admins, forward).map_or(ForwardState::Unowned, |mut checks| {
-            checks.find_map(Result::err).map_or(ForwardState::Running, ForwardState::Paused)
+            let passed = || ForwardState::passed(self.forward_owner(forward));
+            checks.find_map(Result::err).map_or_else(passed, ForwardState::Paused)
         })
     }
 
     /// Returns the checks behind [`Self::forward_state`], for a caller that yields between them, or `None` if the
-    /// forward is unowned.
+    /// forward is unowned and has no checks.
     pub fn forward_checks<'a>(
         &'a self,
         admins: &'a Administrators,
@@ -86,6 +96,27 @@ impl MetadataImage {
         authority: &Authority,
     ) -> Checked {
         Owner::new(self, admins, forward, authority)?.into_checks().collect()
+    }
+
+    /// Returns the identity with which a stored forward continues `after` a change that deletes its owner or removes its
+    /// password. Returns `None` if the forward is paused already, always needs an owner, or is not affected.
+    pub fn outliving_authority(
+        &self,
+        admins: &Administrators,
+        forward: &ForwardId,
+        after: &Self,
+    ) -> Option<Authority> {
+        if !matches!(forward, ForwardId::Queue { .. } | ForwardId::Exchange { .. } | ForwardId::Policy { .. })
+        {
+            return None;
+        }
+        let authority = self.forward_owner(forward)?;
+        if Owner::new(after, admins, forward, authority).is_ok() {
+            return None;
+        }
+        let owner = Owner::new(self, admins, forward, authority).ok()?;
+        owner.check_all_destinations(&self.forward_ends(forward).1).ok()?;
+        owner.into_checks().all(|checked| checked.is_ok()).then(|| authority.after_removal(after))
     }
 
     /// Returns the paused bindings to a stored queue. They still fill the queue, so each reader of the queue needs
@@ -141,9 +172,7 @@ impl<'a> Owner<'a> {
         {
             self.check_topic(Access::Read, &topic.name)?;
         }
-        for binding in self.image.paused_bindings(self.admins, queue) {
-            self.check_binding_key(&binding.routing_key)?;
-        }
+        self.check_stored_bindings(queue)?;
         let only_target = key.filter(|_| exchange.is_empty()).and_then(|key| self.vhost()?.queues.get(key));
         only_target.map_or(Ok(()), |queue| self.check_in_vhost(VhostAction::Enqueue { exchange, queue }))
     }
@@ -159,6 +188,25 @@ impl<'a> Owner<'a> {
         self.check_publish(if alternate.is_empty() { DEFAULT_EXCHANGE } else { alternate.as_str() }, None)
     }
 
+    /// Checks that the owner may publish to every queue that a forward with this target can reach. On the default
+    /// exchange, only that check limits a user with grants on single queues, and an unowned forward no longer has it.
+    pub fn check_all_destinations(&self, target: &End) -> Checked {
+        if target.kind == "exchange" && !target.name.is_empty() {
+            return Ok(());
+        }
+        let vhost = self.vhost().filter(|_| target.kind == "queue");
+        self.check_in_vhost(match vhost.and_then(|vhost| vhost.queues.get(target.name.as_str())) {
+            Some(queue) => VhostAction::Enqueue { exchange: "", queue },
+            None => VhostAction::Exchange(Permission::Write, DEFAULT_EXCHANGE),
+        })
+    }
+
+    /// Checks that messages may pass `amq.topic` by way of other exchanges. Only an unowned forward can fail, because
+    /// the user who has bound that exchange may publish to all MQTT topics.
+    pub fn check_route_to_mqtt(&self) -> Checked {
+        if self.is_unowned { self.check_in_vhost(VhostAction::MqttPublish("#")) } else { Ok(()) }
+    }
+
     /// Checks that the owner may read all MQTT topics that a binding from `amq.topic` selects.
     pub fn check_binding_key(&self, key: &str) -> Checked {
         self.check_in_vhost(VhostAction::MqttReadAll(&filter_of_key(key)))
@@ -167,6 +215,25 @@ impl<'a> Owner<'a> {
     /// Checks a permission on a Kafka topic.
     pub fn check_topic(&self, access: Access, name: &str) -> Checked {
         self.check(Action::Kafka(access, Resource::Topic, name))
+    }
+
+    /// Checks that the MQTT messages which stored bindings put into a queue may leave it.
+    fn check_stored_bindings(&self, queue: &QueueDefinition) -> Checked {
+        let mut paused = self.image.paused_bindings(self.admins, queue);
+        if !self.is_unowned {
+            return paused.try_for_each(|binding| self.check_binding_key(&binding.routing_key));
+        }
+        if let Some(binding) = paused.next() {
+            let filter = filter_of_key(&binding.routing_key);
+            let reading = Action::InVhost(&queue.vhost, VhostAction::MqttReadAll(&filter));
+            return Err(unowned::needs_owner(reading, "a paused binding fills its queue"));
+        }
+        let destination = Destination::Queue(queue.name.clone());
+        let mut bindings =
+            self.vhost().into_iter().flat_map(|vhost| vhost.bindings.with_destination(&destination));
+        // If one MQTT topic needs an owner, all do.
+        let first = bindings.find(|binding| binding.source == MQTT_EXCHANGE);
+        first.map_or(Ok(()), |binding| self.check_binding_key(&binding.routing_key))
     }
 
     /// Checks a publish with a routing key, or with any.

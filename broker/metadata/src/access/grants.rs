@@ -50,6 +50,12 @@ impl MetadataImage {
         }
     }
 
+    /// Returns every forward that has an owner, except for rules. This includes queues whose arguments take effect only
+    /// under a later policy.
+    pub fn forward_owners(&self) -> impl Iterator<Item = (&ForwardId, &Authority)> {
+        self.messaging.owners.iter()
+    }
+
     /// Returns the records that rebuild the disabled users, the grants and the owners, in that order.
     pub fn access_records(&self) -> impl Iterator<Item = AccessRecord> {
         self.grants.records().chain(self.messaging.owners.records())

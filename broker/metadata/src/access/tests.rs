@@ -1,5 +1,7 @@
 //! Tests of the authorization decision. `test_permission_table.py` tries each operation with real clients.
 
+mod unowned_forwards;
+
 use std::sync::Arc;
 
 use broker_config::Settings;

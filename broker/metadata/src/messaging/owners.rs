@@ -23,6 +23,10 @@ impl Owners {
         self.by_forward.get(&*canonical(forward))
     }
 
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&ForwardId, &Authority)> {
+        self.by_forward.iter()
+    }
+
     /// Returns the owned bindings from `amq.topic` to a queue.
     pub(crate) fn bindings_to<'a>(
         &'a self,
@@ -71,7 +75,7 @@ impl Owners {
     }
 
     pub(crate) fn records(&self) -> impl Iterator<Item = AccessRecord> {
-        self.by_forward.iter().map(|(forward, owner)| record(forward, owner))
+        self.iter().map(|(forward, owner)| record(forward, owner))
     }
 }
 

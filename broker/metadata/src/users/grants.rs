@@ -41,6 +41,11 @@ impl Grants {
         self.by_user.get(user)?.get(vhost)?.get(&kind)
     }
 
+    /// Returns whether any user has a grant on this kind of object in a virtual host. This visits all users.
+    pub(crate) fn has_kind(&self, vhost: &str, kind: Kind) -> bool {
+        self.by_user.values().filter_map(|vhosts| vhosts.get(vhost)).any(|kinds| kinds.contains_key(&kind))
+    }
+
     pub(crate) fn rights(&self, user: &str, object: &Object) -> Rights {
         let grants = self.of_kind(user, object.vhost().unwrap_or_default(), Kind::of(object));
         grants.and_then(|grants| grants.get(object.name())).map(|grant| grant.rights).unwrap_or_default()

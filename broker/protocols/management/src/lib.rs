@@ -14,6 +14,7 @@ mod kafka;
 mod limits;
 mod listing;
 mod operations;
+mod pauses;
 mod request;
 mod response;
 mod startup;

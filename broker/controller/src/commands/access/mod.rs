@@ -45,6 +45,7 @@ pub enum AccessChange {
     /// Reverts [`Self::Disable`].
     Enable(String),
     /// Deletes the user's passwords, tags, permissions and grants. The name keeps its ACLs, and stays disabled if it is.
+    /// Without a transfer, its running forwards within virtual hosts become unowned.
     Delete(String),
 }
 
@@ -57,6 +58,8 @@ pub struct Impact {
     pub paused: Vec<ForwardId>,
     /// The forwards that get a new owner.
     pub transferred: Vec<ForwardId>,
+    /// The number of forwards that a deletion leaves running without an owner.
+    pub unowned: usize,
 }
 
 type Planned = Result<Vec<Record>, CommandError>;
@@ -70,7 +73,7 @@ impl Command for ChangeAccess {
         }
         let mut records = self.plan(context)?;
         context.work += records.len() as u64 * ELEMENT_WORK;
-        let after = applied(context.image, &records)?;
+        let mut after = applied(context.image, &records)?;
         match &self.change {
             AccessChange::Grant(user, wanted) => grants::check_limits(context, &after, user, wanted)?,
             AccessChange::Disable(user) | AccessChange::Delete(user) if !self.force => {
@@ -79,6 +82,12 @@ impl Command for ChangeAccess {
             _ => {}
         }
         let mut impact = Impact { has_changes: !records.is_empty(), ..Impact::default() };
+        if let (AccessChange::Delete(user), None) = (&self.change, &self.transfer_to) {
+            let outliving = user_removal::outliving_forwards(context, &after, user);
+            after = applied(&after, &outliving)?;
+            records.extend(outliving);
+            impact.unowned = count_unowned(context, &after, user);
+        }
         let affected = self.affected_forwards(context, &after);
         if let Some(owner) = &self.transfer_to {
             records.extend(transfer(context, &after, &affected, owner)?);
@@ -178,6 +187,14 @@ impl ChangeAccess {
         }
         owned
     }
+}
+
+/// Returns the number of a user's forwards that run without an owner `after` its deletion.
+fn count_unowned(context: &CommandContext<'_>, after: &MetadataImage, user: &str) -> usize {
+    let is_unowned = |forward: &ForwardId| {
+        matches!(after.forward_state(&context.config.administrators, forward), ForwardState::Unowned)
+    };
+    after.forward_owners().filter(|(forward, owner)| owner.user == user && is_unowned(forward)).count()
 }
 
 /// Returns the records that give `forwards` to `owner`, who must be able to run each of them `after` the change.

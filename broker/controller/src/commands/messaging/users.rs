@@ -94,7 +94,7 @@ pub(super) fn put(
     check_attributes(&attributes)?;
     records.push(attributes.into());
     if matches!(password, PasswordChange::Remove) {
-        check_removal(context, name, &records)?;
+        complete_removal(context, name, &mut records)?;
     }
     Ok((records, if exists(image, name) { Effect::Done } else { Effect::Created }))
 }
@@ -115,12 +115,12 @@ pub(super) fn create_default(context: &mut CommandContext<'_>, user: &DefaultUse
     Ok((records, effect))
 }
 
-pub(super) fn delete(context: &CommandContext<'_>, name: &str) -> Planned {
+pub(super) fn delete(context: &mut CommandContext<'_>, name: &str) -> Planned {
     if !exists(context.image, name) {
         return Err(not_found(name).into());
     }
-    let records = user_removal::records(context.image, name);
-    check_removal(context, name, &records)?;
+    let mut records = user_removal::records(context.image, name);
+    complete_removal(context, name, &mut records)?;
     Ok((records, Effect::Done))
 }
 
@@ -177,8 +177,14 @@ fn not_found(name: &str) -> Exception {
     ReplyCode::NotFound.because(format!("user '{name}' not found"))
 }
 
-fn check_removal(context: &CommandContext<'_>, name: &str, records: &[Record]) -> Result<(), Rejection> {
+/// Checks that `records` may delete a user or its password, and adds the records for the forwards that outlive it.
+fn complete_removal(
+    context: &mut CommandContext<'_>,
+    name: &str,
+    records: &mut Vec<Record>,
+) -> Result<(), Rejection> {
     let after = applied(context.image, records)?;
-    check_administrator_remains(context, &after, name)
-        .map_err(|error| precondition_failed(error.message).into())
+    check_administrator_remains(context, &after, name).map_err(|error| precondition_failed(error.message))?;
+    records.extend(user_removal::outliving_forwards(context, &after, name));
+    Ok(())
 }

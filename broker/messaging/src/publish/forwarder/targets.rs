@@ -21,7 +21,7 @@ use crate::publish::sender::{Destinations, Sender};
 use crate::topology::forwards::{Decision, Held};
 use crate::{Message, Topology};
 
-/// The user whose Kafka ACLs decide whether an unowned forward may append to the topic of an `x-source`.
+/// The user whose Kafka ACLs decide whether a message from `amq.delayed` may be appended to the topic of an `x-source`.
 const FORWARDING_USER: &str = "__amqp";
 
 /// The result of routing a forwarded message.
@@ -49,7 +49,7 @@ impl Routing {
             settings.dead_letter_exchange.as_ref()
         };
         let (Some(vhost), Some(name)) = (topology.vhost(&source.vhost), name) else { return Self::default() };
-        let router = Router::new(topology, vhost, message);
+        let router = Router::new(topology, vhost, message).forwarding_from(source);
         let found = vhost.exchanges.get(name).map(|exchange| router.route(exchange)).unwrap_or_default();
         let cycle = (!source.is_delay_queue).then(|| Cycle::of(message));
         let mut routing = Self { paused: found.paused, ..Self::default() };

@@ -1,4 +1,5 @@
-//! Keeps the tables in line with the cluster: its live nodes, virtual hosts, exchanges, stored queues and policies.
+//! Keeps the tables in line with the cluster: its live nodes, virtual hosts, exchanges, stored queues, policies and
+//! users.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -92,7 +93,8 @@ impl Registry {
         }
     }
 
-    /// Deletes the own queues whose names stored queues have taken, and applies changed policies to all queues.
+    /// Deletes the own queues whose names stored queues have taken, and applies changed policies and deleted users
+    /// to all queues.
     async fn follow_queue_definitions(self: Rc<Self>) {
         let shard = &self.messaging.context.shard;
         let mut previous = shard.image();
@@ -116,7 +118,22 @@ impl Registry {
                 }
                 self.has_work.notify_all();
             }
+            if previous.acls().generation() != image.acls().generation() {
+                self.follow_deleted_users(&previous, &image).await;
+            }
             previous = image;
+        }
+    }
+
+    /// Lets the dead letters of temporary queues continue if their declarers were deleted between two images.
+    async fn follow_deleted_users(&self, previous: &MetadataImage, image: &MetadataImage) {
+        let before = self.messaging.topology_with(previous.clone());
+        for queue in before.temporary.vhosts().flat_map(|vhost| before.temporary.queues(vhost)) {
+            if let Some(declarer) = before.outliving_declarer(queue, image) {
+                self.merged.borrow_mut().set_declarer(queue.id, declarer);
+                self.has_work.notify_all();
+            }
+            reactor::yield_if_needed().await;
         }
     }
 

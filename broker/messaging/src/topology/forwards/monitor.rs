@@ -37,8 +37,7 @@ pub async fn visit_all<'a>(topology: &'a Topology, visit: &mut dyn FnMut(Forward
                 let state = match topology.check_as(&id, owner, &|owner| topology.check_source(owner, queue))
                 {
                     Err(pause) => ForwardState::Paused(pause.denial),
-                    Ok(()) if owner.is_some() => ForwardState::Running,
-                    Ok(()) => ForwardState::Unowned,
+                    Ok(()) => ForwardState::passed(owner),
                 };
                 if matches!(id, ForwardId::Queue { .. }) {
                     visit(Forward { id, owner, state, temporary_ends: queue.dead_letter_ends() });
@@ -80,7 +79,7 @@ async fn state_of(topology: &Topology, id: &ForwardId) -> ForwardState {
         }
         reactor::yield_if_needed().await;
     }
-    ForwardState::Running
+    ForwardState::passed(topology.image.forward_owner(id))
 }
 
 async fn report(messaging: Rc<Messaging>) {
@@ -117,7 +116,7 @@ reactor::metrics! {
     pub(crate) struct ForwardMetrics {
         unowned: Gauge => Queues Summed "corelane_forwards_unowned"
             "forwards of the whole cluster that run without an owner"
-            "above 0: review them with `corelane forward list`, and transfer them";
+            "higher than expected: review them with `corelane forward list`";
     }
     also {
         paused: Cell<usize>,
@@ -127,7 +126,7 @@ reactor::metrics! {
     pub struct ForwardSnapshot of (messaging: &Messaging) counted in messaging.forwards, {
         paused: usize = messaging.forwards.paused.get() + messaging.context.paused_forwards.count()
             => Queues Summed "corelane_forwards_paused"
-            "forwards whose owner lacks a permission; a pause for one target counts only where its messages wait"
+            "forwards whose owner is missing or lacks a permission; a pause for one target counts only where its messages wait"
             "above 0: `corelane forward list` names the permission";
     }
 }

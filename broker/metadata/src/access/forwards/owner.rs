@@ -4,6 +4,7 @@ use broker_config::BrokerConfig;
 use broker_config::amqp::{Administrators, GUEST};
 use broker_config::listener::Service;
 
+use super::unowned;
 use crate::access::{Action, Actor, Denial, Role, VhostAction};
 use crate::image::MetadataImage;
 use crate::records::access::{Authority, ForwardId};
@@ -19,6 +20,8 @@ pub struct Owner<'a> {
     pub(super) forward: &'a ForwardId,
     session: Session,
     is_superuser: bool,
+    /// See [`Authority::is_unowned`].
+    pub(super) is_unowned: bool,
 }
 
 impl Authority {
@@ -39,6 +42,7 @@ impl Authority {
             host: session.address.ip().to_canonical().to_string(),
             acts_as_operator: is_guest || (is_kafka && caller == Some(user)),
             has_password,
+            is_unowned: false,
         }
     }
 }
@@ -47,15 +51,16 @@ impl<'a> Owner<'a> {
     /// Looks up the privileges of a user for one forward.
     ///
     /// # Errors
-    /// Fails if the user is deleted or disabled, or has no access to the virtual host of the forward.
+    /// Fails if the user is disabled. Unless the forward is unowned, it also fails if the user is deleted, or has no
+    /// access to the virtual host of the forward.
     pub fn new(
         image: &'a MetadataImage,
         admins: &'a Administrators,
         forward: &'a ForwardId,
         authority: &Authority,
     ) -> Result<Self, Denial> {
-        let name = authority.user.as_str();
-        if image.is_deleted(authority) {
+        let (name, is_unowned) = (authority.user.as_str(), authority.is_unowned);
+        if !is_unowned && image.is_deleted(authority) {
             return Err(Denial {
                 missing: Action::Login.to_string(),
                 rule: format!("user '{name}' is deleted"),
@@ -64,11 +69,12 @@ impl<'a> Owner<'a> {
         let session = authority.session();
         let allows = |action| image.allows(Actor::of(&session), action);
         // The tag lets its holder import any definitions, which do not include rules.
-        let is_superuser = admins.names.contains(name)
+        let is_superuser = is_unowned
+            || admins.names.contains(name)
             || (authority.acts_as_operator
                 && allows(Action::Kafka(Access::Alter, Resource::Cluster, CLUSTER)))
             || (!matches!(forward, ForwardId::Rule { .. }) && allows(Action::Manage(Role::Administrator)));
-        let owner = Self { image, admins, forward, session, is_superuser };
+        let owner = Self { image, admins, forward, session, is_superuser, is_unowned };
         owner.check(Action::Login)?;
         owner.check_in_vhost(VhostAction::Open)?;
         Ok(owner)
@@ -80,6 +86,9 @@ impl<'a> Owner<'a> {
     }
 
     pub(super) fn check(&self, action: Action<'_>) -> Result<(), Denial> {
+        if self.is_unowned {
+            unowned::check_confined(self.image, action)?;
+        }
         self.image
             .check(Actor { session: &self.session, is_superuser: self.is_superuser, client_id: None }, action)
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use broker_messaging::declare;
 use broker_messaging::stats::gather;
-use broker_messaging::stats::report::ExchangeCounts;
+use broker_messaging::stats::report::{ExchangeCounts, QueueReport};
 use broker_metadata::messaging::exchange::Exchange;
 use broker_metadata::messaging::vhost::Vhost;
 use serde_json::{Value, json};
@@ -13,6 +13,7 @@ use wire::kafka::Uuid;
 
 use super::{Call, counts};
 use crate::document::{Object, short_string};
+use crate::pauses::{self, Pauses};
 use crate::response::{Failure, Response, Result};
 use crate::tables;
 
@@ -20,22 +21,24 @@ use crate::tables;
 struct Stats {
     /// By virtual host and exchange.
     counts: BTreeMap<(String, String), ExchangeCounts>,
-    /// The number of messages in each delay queue whose host is available.
-    delayed: BTreeMap<Uuid, u64>,
+    /// The report of each delay queue whose host is available.
+    delay_queues: BTreeMap<Uuid, QueueReport>,
+    pauses: Pauses,
 }
 
 pub(super) async fn list(call: &Call<'_>, vhost: Option<&str>) -> Result {
     let vhosts = call.vhosts(vhost)?;
     let stats =
         &stats(call, vhosts.iter().flat_map(|vhost| vhost.exchanges.values().map(AsRef::as_ref))).await;
-    let exchanges =
-        vhosts.into_iter().flat_map(|vhost| vhost.exchanges.values().map(|it| describe(vhost, it, stats)));
+    let exchanges = vhosts
+        .into_iter()
+        .flat_map(|vhost| vhost.exchanges.values().map(|it| describe(call, vhost, it, stats)));
     call.listing.all(exchanges).await
 }
 
 pub(super) async fn get(call: &Call<'_>, vhost: &str, name: &str) -> Result {
     let (vhost, exchange) = find(call, vhost, name)?;
-    Ok(call.listing.one(describe(vhost, exchange, &stats(call, std::iter::once(exchange)).await)))
+    Ok(call.listing.one(describe(call, vhost, exchange, &stats(call, std::iter::once(exchange)).await)))
 }
 
 pub(super) async fn put(call: &Call<'_>, vhost: &str, name: &str) -> Result {
@@ -90,20 +93,29 @@ async fn stats(call: &Call<'_>, exchanges: impl Iterator<Item = &Exchange>) -> S
         return Stats::default();
     }
     let queues: Vec<_> = exchanges.filter_map(|exchange| exchange.delay_queue.clone()).collect();
-    let reports = queues.iter().zip(gather::queues(call.messaging, &queues).await);
-    let delayed = reports
-        .filter_map(|(queue, report)| report.map(|it| (queue.id, it.ready.total + it.unacknowledged.total)));
-    let delayed = delayed.collect();
-    Stats { counts: gather::exchanges(call.messaging).await, delayed }
+    let reports = gather::queues(call.messaging, &queues).await;
+    let pauses = pauses::gather_for(&call.messaging.context, &reports).await;
+    let delay_queues =
+        queues.iter().zip(reports).filter_map(|(queue, report)| Some((queue.id, report?))).collect();
+    Stats { counts: gather::exchanges(call.messaging).await, delay_queues, pauses }
 }
 
-fn describe(vhost: &Vhost, exchange: &Exchange, stats: &Stats) -> Value {
+fn describe(call: &Call<'_>, vhost: &Vhost, exchange: &Exchange, stats: &Stats) -> Value {
     let mut item = definition(vhost, exchange);
     if let Some(policy) = vhost.exchange_policy(&exchange.name) {
         item["policy"] = policy.name.as_str().into();
     }
-    if let Some(delayed) = exchange.delay_queue.as_ref().and_then(|queue| stats.delayed.get(&queue.id)) {
-        item["messages_delayed"] = (*delayed).into();
+    let mut is_paused = call.topology.is_alternate_paused(vhost, exchange);
+    if let Some(queue) = &exchange.delay_queue {
+        let report = stats.delay_queues.get(&queue.id);
+        is_paused |= pauses::is_paused(&call.topology, queue, report, &stats.pauses);
+        if let Some(report) = report {
+            item["messages_delayed"] = (report.ready.total + report.unacknowledged.total).into();
+        }
+    }
+    // RabbitMQ's exchanges have no state.
+    if is_paused {
+        item["state"] = "paused".into();
     }
     let key = (vhost.name.to_string(), exchange.name.to_string());
     if let Some(&ExchangeCounts { published, routed, dropped, returned }) = stats.counts.get(&key) {

@@ -18,6 +18,7 @@ use wire::amqp::method::{QueueDeclare, QueueDelete};
 
 use super::{Call, connections, counts, node_name};
 use crate::document::{Object, extend, short_string};
+use crate::pauses::{self, Pauses};
 use crate::response::{Failure, Response, Result};
 use crate::tables;
 
@@ -28,7 +29,9 @@ pub(super) async fn list(call: &Call<'_>, vhost: Option<&str>) -> Result {
     })
     .await;
     let reports = reports(call, &queues).await;
-    let items = queues.iter().zip(reports).map(|(queue, report)| describe(call, queue, report.as_ref()));
+    let pauses = pauses::gather_for(&call.messaging.context, &reports).await;
+    let items =
+        queues.iter().zip(reports).map(|(queue, report)| describe(call, queue, report.as_ref(), &pauses));
     call.listing.remaining(items, removed).await
 }
 
@@ -38,8 +41,9 @@ pub(super) async fn get(call: &Call<'_>, vhost: &str, name: &str) -> Result {
     decision.map_err(|_| Failure::not_authorized("User not authorised to access queue"))?;
     let queue = find(call, vhost, name)?;
     let mut reports = reports(call, std::slice::from_ref(queue)).await;
+    let pauses = pauses::gather_for(&call.messaging.context, &reports).await;
     let report = reports.pop().flatten();
-    let mut item = describe(call, queue, report.as_ref());
+    let mut item = describe(call, queue, report.as_ref(), &pauses);
     if let Some(report) = report.filter(|_| call.has_stats()) {
         let connections = gather::consumer_connections(call.messaging, [&report].into_iter()).await;
         let consumers = report.consumers.iter().filter_map(|it| consumer(call, queue, it, &connections));
@@ -191,18 +195,28 @@ async fn reports(call: &Call<'_>, queues: &[Arc<QueueDefinition>]) -> Vec<Option
     if needs_reports(call) { gather::queues(call.messaging, queues).await } else { vec![None; queues.len()] }
 }
 
-fn describe(call: &Call<'_>, queue: &QueueDefinition, report: Option<&QueueReport>) -> Value {
+fn describe(
+    call: &Call<'_>,
+    queue: &QueueDefinition,
+    report: Option<&QueueReport>,
+    pauses: &Pauses,
+) -> Value {
     let topology = &call.topology;
     let policy =
         queue.settings.policy.as_ref().and_then(|name| topology.vhost(&queue.vhost)?.policies.get(name));
     let has_hosts = topology.parts_of(queue).len() > 0
         && topology.parts_of(queue).all(|part| topology.host_of(part).is_some());
-    let is_running = if needs_reports(call) { report.is_some() } else { has_hosts };
+    let is_available = if needs_reports(call) { report.is_some() } else { has_hosts };
+    let state = match (is_available, pauses::is_paused(topology, queue, report, pauses)) {
+        (false, _) => "down",
+        (true, true) => "paused",
+        (true, false) => "running",
+    };
     let mut item = definition(queue);
     let more = json!({
         "type": queue.kind.name(),
         "exclusive": matches!(queue.storage, QueueStorage::Temporary { owner: Some(_), .. }),
-        "state": if is_running { "running" } else { "down" },
+        "state": state,
         "policy": queue.settings.policy.as_deref(),
         "durability": topology.durability(queue),
         "replication": topology.replication(queue),

@@ -13,33 +13,22 @@ use broker_metadata::view::Access;
 use broker_operations::forwards::{Counts, Forward as Row, List, Status, Transfer, Transferred};
 use broker_operations::{Page, Reference};
 use broker_server::monitor::MONITOR_SHARD;
-use broker_server::operations::{Caller, Reply, gather_shards, invalid};
-use serde_derive::{Deserialize, Serialize};
+use broker_server::operations::{Reply, invalid};
 
 use super::{Call, item_limit, not_found, serve};
+use crate::pauses;
 
-/// The number of forwards that one transfer changes, and the number of pauses that one shard reports.
+/// The number of forwards that one transfer changes.
 const BATCH_FORWARDS_MAX: usize = 250;
 
 /// The number of forwards that a note names.
 const NOTE_FORWARDS_MAX: usize = 10;
 
-broker_operations::operations! {
-    "forwards/pauses": ListPausesOnShard => Pauses;
-}
-
-/// Lists the forwards that one shard has paused for single targets.
-#[derive(Serialize, Deserialize)]
-struct ListPausesOnShard {}
-
-/// The reasons of pauses for single targets, by the ID of the forward.
-pub(super) type Pauses = BTreeMap<String, String>;
-
 pub(super) fn register(messaging: &Rc<Messaging>) {
     serve(messaging, None, list);
     serve(messaging, Some(Access::Describe), status);
     serve(messaging, None, transfer);
-    messaging.context.operations.serve_peers(list_pauses_on_shard);
+    pauses::register(&messaging.context);
 }
 
 /// Returns a stored forward as an item of `forwards/list`.
@@ -76,7 +65,7 @@ pub(super) async fn temporary_note(call: &Call, user: &str) -> Option<String> {
 
 async fn list(call: &Call, request: List) -> Reply<Page<Row>> {
     let (topology, limit) = (call.messaging.topology(), item_limit(request.limit));
-    let (pauses, missing_nodes) = gather_pauses(call).await;
+    let (pauses, missing_nodes) = pauses::gather(&call.caller.context).await;
     let (mut rows, mut has_more, sees_all) = (BTreeMap::new(), false, call.has(Access::Describe));
     forwards::visit_all(&topology, &mut |forward| {
         let id = forward.id.to_string();
@@ -106,25 +95,8 @@ async fn status(call: &Call, _: Status) -> Reply<Counts> {
         (metrics.paused - messaging.context.paused_forwards.count(), metrics.unowned)
     };
     let (paused, unowned) = call.messaging.on_shard(MONITOR_SHARD, read).await.unwrap_or_default();
-    let (for_targets, _) = gather_pauses(call).await;
+    let (for_targets, _) = pauses::gather(&call.caller.context).await;
     Ok(Counts { paused: paused + for_targets.len(), unowned })
-}
-
-/// Returns the pauses of all shards, and the nodes that did not respond.
-pub(super) async fn gather_pauses(call: &Call) -> (Pauses, BTreeSet<i32>) {
-    let (mut pauses, mut missing_nodes) = (Pauses::new(), BTreeSet::new());
-    for (from, reply) in gather_shards(&call.caller.context, &ListPausesOnShard {}).await {
-        match reply {
-            Ok(reasons) => pauses.extend(reasons),
-            Err(_) => _ = missing_nodes.insert(from.node.0),
-        }
-    }
-    (pauses, missing_nodes)
-}
-
-async fn list_pauses_on_shard(caller: Caller, _: ListPausesOnShard) -> Reply<Pauses> {
-    let pauses = caller.context.paused_forwards.list(BATCH_FORWARDS_MAX);
-    Ok(pauses.iter().map(|pause| (pause.forward.to_string(), pause.denial.to_string())).collect())
 }
 
 async fn transfer(call: &Call, request: Transfer) -> Reply<Transferred> {

@@ -184,23 +184,24 @@ class Owners(OwnerTest):
         self.cli(f"forward transfer --from {self.owner}")
         eventually(lambda: read() == "a\n")
 
-    @slow
-    def test_another_declarer_inherits_the_forwards_of_a_deleted_user(self):
+    def test_forwards_outlive_their_owner_until_its_name_is_disabled(self):
         arguments, exchange = to(target := self.queue()) | EXPIRING, unique("exchange")
-        early, late, replaced, imported = (self.own_queue(arguments) for _ in range(4))
-        for channel in (self.own, self.main):
-            channel.exchange_declare(exchange, "direct", arguments={"alternate-exchange": "amq.fanout"})
-        for name in (early, replaced):
-            self.queue(name=name, arguments=arguments)
-        self.own.queue_delete(replaced)
-        self.own.queue_declare(replaced, durable=True, arguments=to("elsewhere"))
+        stored, temporary, alternate = self.own_queue(arguments), unique("owned"), self.exchange("fanout")
+        self.own.queue_declare(temporary, auto_delete=True, arguments=arguments)
+        self.own.exchange_declare(exchange, "direct", arguments={"alternate-exchange": alternate})
+        self.main.queue_bind(target, alternate)
         self.api("DELETE", f"users/{self.owner}")
-        self.api("PUT", f"queues/%2F/{imported}", {"durable": True, "arguments": arguments})
-        self.queue(name=late, arguments=arguments)
-        for name in (early, late):
-            self.publish("", name, name)
-            self.assertEqual(self.bodies(target, 1), [name])
-        self.assertEqual(self.await_state(f"exchange:/:{exchange}", "running")["owner"], "admin")
+        for route in (("", stored), ("", temporary), (exchange, "unbound")):
+            self.publish(*route)
+            self.assertEqual(self.bodies(target, 1), [route[1]])
+        self.await_state(f"queue:/:{temporary}", "unowned")
+        self.cli(f"user disable {self.owner}")
+        self.publish("", stored, "held")
+        self.await_waiting(stored, 1)
+        self.assertEqual((self.api("GET", f"queues/%2F/{stored}")["state"], self.drain(target)), ("paused", []))
+        self.cli(f"user enable {self.owner}")
+        self.assertEqual(self.bodies(target, 1), ["held"])
+        self.main.queue_delete(temporary)
         self.assertIn("2 forwards", self.cli(f"forward transfer --from {self.owner}"))
 
     @slow
@@ -266,6 +267,7 @@ class Restarts(OwnerTest):
         target, guarded = self.queue(exchange), self.queue(exchange, arguments={"x-source": self.topic})
         queue = self.own_queue(to("", exchange))
         self.own.queue_bind(self.queue(), "amq.topic", self.topic)
+        self.permit(write="")
         self.cli(f"user delete {self.owner} --force")
         self.main.basic_publish("", queue, b"held", BasicProperties(expiration="0"))
         self.restart()

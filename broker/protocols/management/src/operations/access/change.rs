@@ -28,7 +28,7 @@ pub(super) async fn apply(call: &Call, request: Change) -> Reply<Outcome> {
     let transfer_to = request.transfer_to.as_deref().map(authority);
     // The change can close the connections of the user, which removes most of its temporary queues.
     let temporary_note = match change {
-        AccessChange::Grant(..) | AccessChange::Enable(_) => None,
+        AccessChange::Grant(..) | AccessChange::Enable(_) | AccessChange::Delete(_) => None,
         _ => forwards::temporary_note(call, name).await,
     };
     let proposed = caller.propose(ChangeAccess { change: change.clone(), transfer_to, force, dry_run }).await;
@@ -53,7 +53,7 @@ pub(super) async fn apply(call: &Call, request: Change) -> Reply<Outcome> {
             }
         }
         AccessChange::Disable(_) => notes.extend(user.password_note(call)),
-        AccessChange::Delete(_) => notes = deletion_notes(&user),
+        AccessChange::Delete(_) => notes = deletion_notes(&user, impact.unowned),
         _ => {}
     }
     notes.extend(leaves_key.then(|| access_key_note(name)));
@@ -160,8 +160,13 @@ fn access_key_note(name: &str) -> String {
     )
 }
 
-fn deletion_notes(user: &Examined<'_>) -> Vec<String> {
+fn deletion_notes(user: &Examined<'_>, unowned_forwards: usize) -> Vec<String> {
     let (image, name, mut notes) = (&user.topology.image, user.name, Vec::new());
+    if unowned_forwards > 0 {
+        notes.push(format!(
+            "forwards of {name} that continue without an owner: {unowned_forwards}; see `corelane forward list --owner {name}`"
+        ));
+    }
     if image.acls().list(Some(&format!("User:{name}"))).next().is_some() {
         notes.push(format!(
             "the ACLs of {name} remain, and apply to the next user with that name; see `corelane acl list`"

@@ -23,8 +23,8 @@ use wire::kafka::Uuid;
 
 use super::graph::{Edges, Graph, Node};
 use super::queues::rate;
-use crate::operations::forwards::{Pauses, gather_pauses};
 use crate::operations::{Capped, item_limit};
+use crate::pauses::{self, Pauses};
 
 /// The states of the forwards that were checked, because one policy can have many edges.
 #[derive(Default)]
@@ -178,7 +178,7 @@ async fn add_edges<'a>(
         };
         if let Some(id) = edge.forward.as_ref().filter(|id| !states.checked.contains_key(id)) {
             if states.pauses.is_none() {
-                states.pauses = Some(gather_pauses(graph.call).await.0);
+                states.pauses = Some(pauses::gather(&graph.call.caller.context).await.0);
             }
             let is_paused = states.pauses.as_ref().is_some_and(|it| it.contains_key(&id.to_string()));
             let state = if is_paused { "paused" } else { state_of(graph, id).await.name() };
@@ -206,7 +206,7 @@ async fn state_of(graph: &Graph<'_>, id: &ForwardId) -> ForwardState {
         }
         reactor::yield_if_needed().await;
     }
-    ForwardState::Running
+    ForwardState::passed(graph.topology.image.forward_owner(id))
 }
 
 fn describe<'a>(graph: &Graph<'a>, node: Node<'a>) -> flow::Node {

@@ -13,6 +13,7 @@ use broker_server::yielding;
 
 use super::graph::{Graph, Node};
 use crate::operations::item_limit;
+use crate::pauses::{self, Pauses};
 
 pub(super) async fn list(graph: &Graph<'_>, request: ListQueues) -> Reply<Page<Queue>> {
     let (call, limit, mut first) = (graph.call, item_limit(request.limit), BTreeMap::new());
@@ -42,8 +43,9 @@ pub(super) async fn list(graph: &Graph<'_>, request: ListQueues) -> Reply<Page<Q
         yielding::collect(queues.iter().map(|queue| names(graph, queue))).await
     } else {
         let reports = gather::queues(&call.messaging, &queues).await;
+        let pauses = pauses::gather_for(&call.caller.context, &reports).await;
         let rows = queues.iter().zip(&reports).map(|(queue, report)| Queue {
-            figures: Some(figures(graph, queue, report.as_ref())),
+            figures: Some(figures(graph, queue, report.as_ref(), &pauses)),
             ..names(graph, queue)
         });
         yielding::collect(rows).await
@@ -81,9 +83,19 @@ fn names(graph: &Graph<'_>, queue: &Arc<QueueDefinition>) -> Queue {
     }
 }
 
-fn figures(graph: &Graph<'_>, queue: &QueueDefinition, report: Option<&QueueReport>) -> QueueFigures {
+fn figures(
+    graph: &Graph<'_>,
+    queue: &QueueDefinition,
+    report: Option<&QueueReport>,
+    pauses: &Pauses,
+) -> QueueFigures {
+    let state = match report {
+        None => "down",
+        Some(_) if pauses::is_paused(graph.topology, queue, report, pauses) => "paused",
+        Some(_) => "running",
+    };
     QueueFigures {
-        state: if report.is_some() { "running" } else { "down" }.to_owned(),
+        state: state.to_owned(),
         durability: graph.topology.durability(queue).to_owned(),
         replication: graph.topology.replication(queue).to_owned(),
         consumers: report.map(|it| it.consumers.len()),

@@ -120,7 +120,13 @@ pub(super) const EXCHANGE: Kind = Kind {
         ("unroutable_returned", "message_stats.return_unroutable"),
     ],
     key_columns: 2,
-    details: &[("auto_delete", "auto_delete"), ("internal", "internal"), ARGUMENTS, ("policy", "policy")],
+    details: &[
+        ("auto_delete", "auto_delete"),
+        ("internal", "internal"),
+        ARGUMENTS,
+        ("policy", "policy"),
+        ("state", "state"),
+    ],
 };
 
 pub(super) const BINDING: Kind = Kind {
