@@ -18,12 +18,23 @@ impl Log {
         self.cell.core.borrow().retention_limit()
     }
 
-    /// Declares that committed records have delivered or canceled every hidden record below `offset`. This must be
-    /// declared again after the log is reopened.
+    /// Declares that committed records have delivered, canceled or relocated every hidden record below `offset`. This
+    /// must be declared again after the log is reopened.
     pub fn set_retention_limit(&self, offset: Offset) {
         if let Some(flagged) = &mut self.cell.core.borrow_mut().flagged {
             flagged.retention_limit = offset.max(flagged.offsets.start);
         }
+    }
+
+    /// Returns the offsets and the size in bytes of each closed segment that ends within `offsets`, oldest first.
+    pub fn closed_segments(&self, offsets: Range<Offset>) -> Vec<(Range<Offset>, u64)> {
+        let core = self.cell.core.borrow();
+        let closed = core.segments.iter().take(core.segments.len() - 1);
+        closed
+            .skip_while(|segment| segment.next_offset <= offsets.start)
+            .take_while(|segment| segment.next_offset <= offsets.end)
+            .map(|segment| (Offset(segment.id.base.0)..segment.next_offset, segment.bytes))
+            .collect()
     }
 
     /// Returns the size of the segments that retention would delete now if there were no [retention

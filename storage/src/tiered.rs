@@ -1,4 +1,4 @@
-//! Queries that a broker uses to upload and trim a [tiered](crate::Retention::Tiered) log.
+//! Queries that a broker uses to upload and trim a [tiered](crate::Retention::Tiered) log, and to anticipate retention.
 
 use crate::retention::{load_segment_mtimes, retention_start_below};
 use crate::shard_state::handle::Log;

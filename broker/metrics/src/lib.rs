@@ -301,6 +301,9 @@ reactor::metrics! {
         timers_delivered: Counter => Timers Summed "corelane_timers_delivered_total"
             "delayed records and committed half messages that were delivered"
             "";
+        timers_relocated: Counter => Timers Summed "corelane_timers_relocated_total"
+            "pending delayed records that were appended again, so that retention can delete their segments"
+            "";
         timer_index_rebuilds: Counter => Timers Summed "corelane_timer_index_rebuilds_total"
             "times that a replica discarded a damaged or outdated timer index and rebuilt it from its log"
             "grows: check the disk. The log gives the cause";

@@ -144,8 +144,13 @@ pub const TRANSFER_RECORDS_MAX: Knob = Knob::new("TRANSFER_RECORDS_MAX", 2_000, 
 /// The maximum number of due timers that a replica has taken from its index. It also bounds the copies that a leader
 /// has appended but not committed.
 pub const DUE_TIMERS_MAX: Knob = Knob::new("DUE_TIMERS_MAX", 16_384, 1..8);
-/// The number of replicas on a shard that replay their log at the same time, that deliver records, and that park them.
+/// The number of replicas on a shard that replay their log at the same time, that deliver or relocate records, and
+/// that park them.
 pub const TIMER_READS_PER_SHARD_MAX: u64 = 8;
+/// Pending delayed records are relocated only if that frees more than this many times as many offsets.
+pub const RELOCATION_SPARSE_DIVISOR: Knob = Knob::new("RELOCATION_SPARSE_DIVISOR", 4, 1..4);
+/// If the oldest pending record is due within this time, relocation waits for deliveries, but at most as long.
+pub const RELOCATION_DELAY_MS_MIN: Knob = Knob::new("RELOCATION_DELAY_MS_MIN", 60_000, 0..500);
 /// The maximum number of check-backs, or of parked half messages, in one batch.
 pub const CHECKS_PER_BATCH_MAX: Knob = Knob::new("CHECKS_PER_BATCH_MAX", 1_024, 1..5);
 /// The maximum number of batches of check-backs that a shard builds or writes at a time.

@@ -4,6 +4,7 @@ mod dedup;
 mod delivery;
 mod moves;
 mod recovery;
+mod relocation;
 
 use std::time::{Duration, Instant};
 

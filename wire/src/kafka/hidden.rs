@@ -6,9 +6,10 @@
 //! * A batch [with hidden records](super::record_batch::Attributes::has_hidden_records) is a batch in
 //!   which the broker has set the attributes byte of each record: to 0 if it is visible, and otherwise to the kind
 //!   of its [`Mark`]. A hidden record ends with the header `__hidden`, which holds the mark's number as a big-endian
-//!   `i64`.
+//!   `i64`. A [relocated](write_relocated) delayed record has a kind of its own, and its first offset before that
+//!   number.
 //! * A batch [of copies](super::record_batch::Attributes::has_delivered_copies) is written by the broker. Each of
-//!   its records is the visible copy of a hidden one, whose offset is in the header `x-origin-offset`.
+//!   its records is the visible copy of a hidden one, whose [`first_offset`] is in the header `x-origin-offset`.
 
 use super::record_batch::BatchHeader;
 use super::record_view::{RecordHead, RecordView, write_record};
@@ -16,6 +17,8 @@ use super::reserved_headers::ORIGIN_OFFSET;
 
 /// The last header of a hidden record.
 pub const MARK_HEADER: &str = "__hidden";
+/// The attributes of a delayed record that the broker has appended again.
+const RELOCATED: u8 = 9;
 
 /// The effect of a command on an earlier hidden record of its partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,6 +84,15 @@ pub fn origin_offset(header: &BatchHeader, record: &RecordView<'_>) -> Option<i6
     std::str::from_utf8(value).ok()?.parse().ok()
 }
 
+/// Returns the offset that the producer of a record was told. It differs from the record's own offset only if the
+/// record is [relocated](write_relocated).
+#[must_use]
+pub fn first_offset(header: &BatchHeader, record: &RecordView<'_>) -> i64 {
+    let is_relocated = is_hidden(header, record) && record.head.attributes == RELOCATED;
+    let mark = record.encoded.last_chunk::<16>().filter(|_| is_relocated);
+    mark.and_then(|mark| mark.first_chunk()).map_or(record.offset, |offset| i64::from_be_bytes(*offset))
+}
+
 impl Mark {
     /// Returns the mark of a record of the batch with `header`, or `None` if the record is visible.
     #[must_use]
@@ -89,7 +101,7 @@ impl Mark {
         let number = i64::from_be_bytes(*number);
         let command = |decision| Self::Command { decision, target: number };
         Some(match record.head.attributes {
-            1 => Self::Delayed { due_ms: number },
+            1 | RELOCATED => Self::Delayed { due_ms: number },
             2 => Self::Half { appended_ms: number },
             3 => command(Decision::Cancel),
             4 => command(Decision::Commit),
@@ -123,6 +135,26 @@ impl Mark {
     }
 }
 
+/// Appends the hidden delayed `record` to `out` again, so that retention can delete its previous location. It keeps its
+/// timestamp if the new batch has `CreateTime` and a base timestamp of 0.
+pub fn write_relocated(
+    out: &mut Vec<u8>,
+    offset_delta: i32,
+    record: &RecordView<'_>,
+    first_offset: i64,
+    due_ms: i64,
+) {
+    let mark = [first_offset.to_be_bytes(), due_ms.to_be_bytes()];
+    let unmarked = record.headers().take(record.headers().count().saturating_sub(1));
+    // The closure shortens the lifetime of the items to that of `mark`.
+    #[allow(clippy::map_identity)]
+    let headers = unmarked
+        .map(|(key, value)| (key, value))
+        .chain([(MARK_HEADER.as_bytes(), Some(mark.as_flattened()))]);
+    let head = RecordHead { attributes: RELOCATED, timestamp_delta: record.timestamp, offset_delta };
+    write_record(out, head, record.key, record.value, headers);
+}
+
 /// Appends `record` to `out` as a visible record of a batch with hidden ones, whatever attributes its producer set.
 pub fn write_visible(out: &mut Vec<u8>, record: &RecordView<'_>) {
     if record.head.attributes == 0 {
@@ -139,6 +171,25 @@ mod tests {
     use crate::kafka::batch_builder::{BatchBuilder, NewRecord};
     use crate::kafka::compression::Codec;
     use crate::kafka::record_batch::HEADER_LEN;
+
+    #[test]
+    fn relocated_record_keeps_its_first_offset_due_time_and_timestamp() {
+        let mut builder = BatchBuilder::new(Codec::None);
+        builder.push(&NewRecord { timestamp: 77, value: Some(b"v"), ..NewRecord::default() });
+        let bytes = builder.build().unwrap();
+        let plain = BatchHeader::parse(&bytes).unwrap();
+        let mut header =
+            BatchHeader { attributes: plain.attributes.with_hidden_records(), base_offset: 3, ..plain };
+        let (mark, mut stored) = (Mark::Delayed { due_ms: 500 }, Vec::new());
+        mark.write(&mut stored, &RecordView::parse(&plain, &bytes[HEADER_LEN..]).unwrap());
+        for base_offset in [10, 20, 30] {
+            let (record, mut relocated) = (RecordView::parse(&header, &stored).unwrap(), Vec::new());
+            assert_eq!((Mark::of(&header, &record), first_offset(&header, &record)), (Some(mark), 3));
+            assert_eq!((record.timestamp, record.value, record.headers().count()), (77, Some(&b"v"[..]), 1));
+            write_relocated(&mut relocated, 0, &record, 3, 500);
+            (header, stored) = (BatchHeader { base_offset, base_timestamp: 0, ..header }, relocated);
+        }
+    }
 
     #[test]
     fn mark_is_read_back_only_from_a_flagged_batch() {

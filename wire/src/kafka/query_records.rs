@@ -160,7 +160,8 @@ messages! {
         due_ms: i64 [0+] = -1,
         /// The time at which a half message was appended, or -1.
         appended_ms: i64 [0+] = -1,
-        /// The original of a delivered copy or of a duplicate, the target of a command, or -1.
+        /// The original of a delivered copy or of a duplicate, the target of a command, the first offset of a
+        /// relocated delayed record, or -1.
         related_offset: i64 [0+] = -1,
     }
 

@@ -62,6 +62,8 @@ pub(super) struct Cursor {
     pub(super) missing_since: Option<Instant>,
     /// When the partition last got records. The least recently served partition comes first in a fetch.
     pub(super) served_at: Instant,
+    /// A log start offset of the source that the mirror has not adopted yet, and the source's high watermark then.
+    deferred_start: Option<(i64, i64)>,
 }
 
 /// The part of a fetch response that is to be stored.
@@ -93,6 +95,7 @@ impl Cursor {
             leader_epoch: -1,
             missing_since: None,
             served_at: Instant::from_ns(0),
+            deferred_start: None,
         }
     }
 
@@ -124,6 +127,25 @@ impl Cursor {
             self.unverified = Some(last_batch(partition, end).await.ok_or_else(unreadable)?);
         }
         Ok(())
+    }
+
+    /// Returns the log start offset that the mirror may adopt, given the source's and its high watermark.
+    ///
+    /// The source may have relocated the pending records that it has deleted. The mirror keeps them until it has copied
+    /// their new locations, or a failover would lose them.
+    pub(super) fn safe_start(&mut self, start: i64, high_watermark: i64) -> i64 {
+        let partition = &self.assignment.partition;
+        let limit = partition.log.retention_limit().0;
+        if start <= limit || start > partition.log.end_offset().0 {
+            self.deferred_start = None;
+            return start;
+        }
+        let (deferred, needed_end) = *self.deferred_start.get_or_insert((start, high_watermark));
+        if partition.high_watermark() < needed_end {
+            return limit;
+        }
+        self.deferred_start = None;
+        deferred.clamp(limit, start)
     }
 
     /// Returns this partition's entry in the next fetch.

@@ -156,11 +156,13 @@ impl Fetcher<'_> {
             for data in topic.partitions {
                 let (key, start) = ((name.clone(), data.partition_index), data.log_start_offset);
                 let Some(cursor) = self.cursors.get_mut(&key) else { continue };
+                let high_watermark = data.high_watermark;
                 match cursor
                     .scan(&self.copier.context, &self.copier.name, data, response.includes_hidden)
                     .await
                 {
                     Ok(scanned) => {
+                        let start = cursor.safe_start(start, high_watermark);
                         let partition = &cursor.assignment.partition;
                         if cursor.is_verified() && start > partition.log_start_offset() {
                             self.copier

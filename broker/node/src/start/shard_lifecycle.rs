@@ -445,6 +445,10 @@ async fn run_retention(context: Rc<Context>) {
             if partition.log_start_offset() > start {
                 partition.notify_followers();
             }
+            // For a tiered log, these are the local limits.
+            if let Some(wanted) = partition.log.retention_start(now, storage::types::Offset::MAX) {
+                context.timers.request_relocation(partition.id, wanted.0);
+            }
             match dropped {
                 Ok(RetentionOutcome { segments, bytes, start, limit: Some(by) })
                     if context.shard.log_limiter.allows() =>

@@ -86,13 +86,14 @@ pub(crate) async fn serve(context: &Context, find: Find) -> Outcome<Vec<Found>> 
         match find.by {
             By::Offset(offset) => {
                 if let Some(record) = finder.resolve(offset, false).await? {
-                    found.push(render(&find, &record.view())?);
+                    found.push(render(&find, &view_as_sent(&record))?);
                 }
             }
             By::LowOffset { bits, includes_hidden } => {
-                for offset in offsets_ending_in(bits, finder.offsets()) {
+                let start = query::lowest_first_offset(context, &finder.partition).await?;
+                for offset in offsets_ending_in(bits, start..finder.offsets().end) {
                     if let Some(record) = finder.resolve(offset, includes_hidden).await? {
-                        found.push(render(&find, &record.view())?);
+                        found.push(render(&find, &view_as_sent(&record))?);
                     }
                 }
             }
@@ -138,8 +139,9 @@ impl<'a> Finder<'a> {
         Ok(Self { context, partition, view_filter })
     }
 
-    /// Returns the record at `offset`, even if consumers do not see it.
+    /// Returns the record that was appended at `offset`, even if consumers do not see it or it was relocated.
     pub(crate) async fn read(&self, offset: i64) -> Outcome<Option<StoredRecord>> {
+        let offset = query::locate(self.context, &self.partition, offset).await?;
         if !self.offsets().contains(&offset) {
             return Ok(None);
         }
@@ -168,7 +170,7 @@ impl<'a> Finder<'a> {
         let is_shown = match self.state(&record).await? {
             RecordState::Visible => self.is_in_view(&record.view()),
             RecordState::Delivered => {
-                let (key, later) = (Key::OutcomeOf(record.offset), record.offset..i64::MAX);
+                let (key, later) = (Key::OutcomeOf(record.first_offset), record.offset..i64::MAX);
                 let copy = self.look_up(key, later, (i64::MIN, i64::MAX), 1).await?.pop();
                 let Some(copy) = copy else { return Ok(None) };
                 return self.read(copy.offset).await;
@@ -228,6 +230,13 @@ fn offsets_ending_in(bits: u32, offsets: Range<i64>) -> impl Iterator<Item = i64
     let newest = last - (last - i64::from(bits)).rem_euclid(Locator::OFFSET_PERIOD);
     let candidates = (0..LOCATOR_CANDIDATES_MAX).map(move |wraps| newest - wraps * Locator::OFFSET_PERIOD);
     candidates.take_while(move |offset| *offset >= offsets.start)
+}
+
+/// Returns the fields of a record with its first offset, from which its locator was made.
+fn view_as_sent(record: &StoredRecord) -> RecordView<'_> {
+    let mut view = record.view();
+    view.offset = record.first_offset;
+    view
 }
 
 fn render(find: &Find, record: &RecordView<'_>) -> Outcome<Found> {

@@ -353,7 +353,8 @@ impl Owner {
         }
     }
 
-    /// Returns the offset below which no queue needs any record, if that is above the log start offset.
+    /// Returns the offset below which no queue needs any record, if that is above the log start offset. Asks for the
+    /// relocation of the pending delayed records that hold it back.
     fn consumed_end(&self, context: &Rc<Context>) -> Option<i64> {
         let needed_from = |queue: Rc<Queue>| queue.machine.borrow().committed_start_offset();
         let needed = self.queues().into_iter().map(needed_from);
@@ -362,8 +363,9 @@ impl Owner {
         // A follower that falls below the log start offset loses its producer state.
         let offset = consumed??.min(self.partition.lowest_in_sync_end());
         // Pending timers and the message IDs of the deduplication window exist only in the log.
-        let offset = offset.min(self.partition.log.retention_limit().0);
         let offset = offset.min(dedup::first_needed_offset(context, &self.partition));
+        context.timers.request_relocation(self.partition.id, offset);
+        let offset = offset.min(self.partition.log.retention_limit().0);
         (offset > self.partition.log_start_offset() && self.has_all_amqp_queues(context)).then_some(offset)
     }
 

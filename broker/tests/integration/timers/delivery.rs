@@ -212,7 +212,7 @@ fn copies_fit_the_size_limit_of_their_topic() {
 }
 
 #[test]
-fn retention_stops_at_the_oldest_pending_record() {
+fn retention_stops_at_pending_records_that_are_too_dense_to_relocate() {
     let broker = Broker::spawn(&["log.retention.check.interval.ms=50"]);
     let configs = [DELAY_ENABLED, ("segment.bytes", "1048576"), ("retention.bytes", "1")];
     let topic = Topic::create(&broker, &configs);

@@ -22,7 +22,7 @@ use reactor::sync::{Notify, Permit, Semaphore};
 use reactor::{Priority, SchedulingGroup, YieldBudget};
 use storage::types::Timestamp;
 use tracing::warn;
-use wire::kafka::hidden::Mark;
+use wire::kafka::hidden::{Mark, first_offset};
 use wire::kafka::record_batch::Batch;
 use wire::kafka::reserved_headers::MESSAGE_ID;
 
@@ -337,6 +337,7 @@ impl Window {
         }
         for record in decoded.records().flatten() {
             if !matches!(Mark::of(header, &record), Some(Mark::Command { .. } | Mark::Duplicate { .. }))
+                && first_offset(header, &record) == record.offset
                 && let Some(id) = record.header(MESSAGE_ID).and_then(MessageId::new)
             {
                 self.ids.borrow_mut().insert(id, record.offset, time_ms, window_ms);

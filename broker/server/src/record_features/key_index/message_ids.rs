@@ -10,6 +10,7 @@ use std::time::Duration;
 use broker_shard::batch_codec::RECORDS_PER_YIELD;
 use reactor::YieldBudget;
 use wire::kafka::ErrorCode;
+use wire::kafka::hidden::first_offset;
 use wire::kafka::record_batch::BatchHeader;
 use wire::kafka::record_view::RecordView;
 
@@ -22,12 +23,12 @@ const SCAN_BYTES_MAX: usize = 4 << 20;
 /// The size of the candidates that are held in memory at once.
 const VERIFY_BYTES_MAX: usize = 256 << 10;
 
-/// The offsets of records by their message IDs.
+/// The first offsets of records by their message IDs.
 pub(crate) type OffsetsById<'a> = BTreeMap<&'a [u8], i64>;
 
 impl KeyIndex {
-    /// Returns the offset of the newest delayed record or half message with each of `ids`, if there is one below
-    /// `end`. That offset must be committed.
+    /// Returns the first offset of the newest delayed record or half message with each of `ids`, if there is one
+    /// below `end`. That offset must be committed.
     ///
     /// # Errors
     /// Fails with `OFFSET_NOT_AVAILABLE` if the index is far behind and does not catch up within `timeout`, and
@@ -40,7 +41,7 @@ impl KeyIndex {
     ) -> Result<OffsetsById<'a>, ErrorCode> {
         let mut found = OffsetsById::new();
         let end = self.scan_for_originals(ids, end, &mut found).await?;
-        if found.len() == ids.len() || end <= self.partition.log.start_offset().0 {
+        if ids.iter().all(|id| is_newest(&found, id, end)) || end <= self.partition.log.start_offset().0 {
             return Ok(found);
         }
         let indexed = async {
@@ -51,7 +52,7 @@ impl KeyIndex {
         reactor::timeout(timeout, indexed).await.map_err(|_| ErrorCode::OffsetNotAvailable)?;
         // The IDs that are not found yet, each after the offset below which its search continues.
         let mut searches: Vec<_> =
-            ids.iter().filter(|id| !found.contains_key(*id)).map(|id| (end, *id)).collect();
+            ids.iter().filter(|id| !is_newest(&found, id, end)).map(|id| (end, *id)).collect();
         while !searches.is_empty() {
             let mut candidates = BTreeSet::new();
             for (end, id) in searches {
@@ -59,7 +60,7 @@ impl KeyIndex {
                 reactor::yield_if_needed().await;
             }
             self.verify(&candidates, &mut found).await?;
-            searches = candidates.into_iter().filter(|(_, id)| !found.contains_key(id)).collect();
+            searches = candidates.into_iter().filter(|(end, id)| !is_newest(&found, id, *end)).collect();
         }
         Ok(found)
     }
@@ -75,7 +76,7 @@ impl KeyIndex {
         let mut budget = YieldBudget::every(RECORDS_PER_YIELD);
         loop {
             let start = self.indexed_offset().max(partition.log.start_offset().0);
-            if end <= start || bytes > SCAN_BYTES_MAX || found.len() == ids.len() {
+            if end <= start || bytes > SCAN_BYTES_MAX || ids.iter().all(|id| is_newest(found, id, end)) {
                 return Ok(end);
             }
             let (from, batches) = reader.read_last(start..end).await?;
@@ -85,8 +86,7 @@ impl KeyIndex {
                 for record in decoded.records().flatten() {
                     let id = original_id(&batch.header, &record).and_then(|id| ids.get(id));
                     if let Some(id) = id.filter(|_| (from..end).contains(&record.offset)) {
-                        let newest = found.entry(*id).or_insert(record.offset);
-                        *newest = record.offset.max(*newest);
+                        add(found, id, first_offset(&batch.header, &record));
                     }
                     budget.step().await;
                 }
@@ -130,13 +130,25 @@ impl KeyIndex {
                 let id = original_id(&record.header, &record.view());
                 let later = candidates.range((record.offset, &[][..])..);
                 let mut wanted = later.take_while(|(offset, _)| *offset == record.offset);
-                found
-                    .extend(wanted.find(|(_, wanted)| Some(*wanted) == id).map(|&(offset, id)| (id, offset)));
+                if let Some((_, id)) = wanted.find(|(_, wanted)| Some(*wanted) == id) {
+                    add(found, id, record.first_offset);
+                }
             }
             reactor::yield_if_needed().await;
         }
         Ok(())
     }
+}
+
+fn add<'a>(found: &mut OffsetsById<'a>, id: &'a [u8], first_offset: i64) {
+    let newest = found.entry(id).or_insert(first_offset);
+    *newest = first_offset.max(*newest);
+}
+
+/// Returns whether no record below `end` can be newer than the one that was found for `id`. A relocated record may be
+/// stored after a newer one.
+fn is_newest(found: &OffsetsById<'_>, id: &[u8], end: i64) -> bool {
+    found.get(id).is_some_and(|first_offset| *first_offset >= end)
 }
 
 /// Returns the message ID of a record, if it is a delayed record or a half message.

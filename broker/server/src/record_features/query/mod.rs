@@ -87,6 +87,25 @@ pub async fn state_of(
     StateReader::new(context, partition).state(record).await
 }
 
+/// Returns the offset at which the record with `first_offset` can be read. It is higher if the record was relocated and
+/// then deleted at its first offset.
+///
+/// This may wait for the partition's timers to be loaded, so the caller should limit the wait.
+///
+/// # Errors
+/// Fails like a fetch.
+pub async fn locate(context: &Context, partition: &Partition, first_offset: i64) -> Result<i64, ErrorCode> {
+    StateReader::new(context, partition).locate(first_offset).await
+}
+
+/// Returns the lowest offset for which [`locate`] finds a record. It may wait and fail like that function.
+///
+/// # Errors
+/// Fails like a fetch.
+pub async fn lowest_first_offset(context: &Context, partition: &Partition) -> Result<i64, ErrorCode> {
+    StateReader::new(context, partition).lowest_first_offset().await
+}
+
 /// Searches `offsets` of a partition, which may belong to a view. A query with a key, a message ID or an origin offset
 /// finds the newest records first, and any other the oldest.
 ///
@@ -114,7 +133,13 @@ pub async fn search(
     };
     let mut records = Vec::with_capacity(page.records.len());
     for stored in &page.records {
-        records.push(states.describe(stored).await?);
+        // The log may have a relocated record at several offsets, of which a search reports one.
+        let is_reported = stored.first_offset == stored.offset
+            || (is_listing && query.keys().next().is_none())
+            || states.locate(stored.first_offset).await? == stored.offset;
+        if is_reported {
+            records.push(states.describe(stored).await?);
+        }
         reactor::yield_if_needed().await;
     }
     // The state of a record that was deleted meanwhile is not reliable.
@@ -147,6 +172,7 @@ pub async fn describe(
 ) -> Result<DescribeRecordResponse, ErrorCode> {
     let partition = context.shard.partition(id).ok_or(ErrorCode::NotLeaderOrFollower)?;
     check_leader(&partition)?;
+    let offset = locate(context, &partition, offset).await?;
     let (start, end) = (partition.log_start_offset(), partition.high_watermark());
     let mut response = DescribeRecordResponse::default();
     if !(start..end).contains(&offset) {

@@ -49,7 +49,12 @@ impl<'a> StateReader<'a> {
         };
         match mark {
             None => described.related_offset = origin_offset(&stored.header, &record).unwrap_or(-1),
-            Some(Mark::Delayed { due_ms }) => described.due_ms = due_ms,
+            Some(Mark::Delayed { due_ms }) => {
+                described.due_ms = due_ms;
+                if stored.first_offset != stored.offset {
+                    described.related_offset = stored.first_offset;
+                }
+            }
             Some(Mark::Half { appended_ms }) => described.appended_ms = appended_ms,
             Some(
                 Mark::Command { target: offset, .. }
@@ -65,6 +70,22 @@ impl<'a> StateReader<'a> {
             described.headers.pop();
         }
         Ok(described)
+    }
+
+    /// Returns the offset at which the record with `first_offset` can be read, unless it is deleted.
+    pub(super) async fn locate(&self, first_offset: i64) -> Result<i64, ErrorCode> {
+        if first_offset >= self.partition.log_start_offset() {
+            return Ok(first_offset);
+        }
+        let timers = self.replayed_timers().await?;
+        Ok(timers.map_or(first_offset, |timers| timers.with_state(|state| state.locate(first_offset))))
+    }
+
+    /// Returns the lowest first offset of a record that can be read.
+    pub(super) async fn lowest_first_offset(&self) -> Result<i64, ErrorCode> {
+        let timers = self.replayed_timers().await?;
+        let relocated = timers.and_then(|timers| timers.with_state(TimerState::oldest_relocated));
+        Ok(relocated.unwrap_or(i64::MAX).min(self.partition.log_start_offset()))
     }
 
     /// Returns the first `count` of `offsets` that have an undecided half message or, in any other scope, a pending
@@ -123,7 +144,7 @@ impl<'a> StateReader<'a> {
             Some(mark @ (Mark::Delayed { .. } | Mark::Half { .. })) => {
                 let timers = self.replayed_timers().await?.ok_or(ErrorCode::OffsetNotAvailable)?;
                 let inspect = |state: &TimerState| {
-                    (state.status(stored.offset), state.is_in_open_transaction(stored.offset))
+                    (state.status(stored.first_offset), state.is_in_open_transaction(stored.first_offset))
                 };
                 match timers.with_state(inspect) {
                     (Status::Delayed, true) => RecordState::InOpenTransaction,

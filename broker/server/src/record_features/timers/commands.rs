@@ -29,7 +29,7 @@ const READ_BYTES_MAX: usize = 512 << 10;
 #[derive(Default)]
 pub(super) struct Targets<'a> {
     originals: OffsetsById<'a>,
-    /// The stamps of the records at the offsets that are named with a stamp.
+    /// The stamps of the records that are named with a stamp, by their first offsets.
     stamps: BTreeSet<(i64, Stamp)>,
 }
 
@@ -84,11 +84,14 @@ pub(super) async fn resolve_targets<'a>(
     }
     let (leadership, end) = (partition.leadership(), partition.bounds().end.0);
     let is_leader = || timers.is_leader() && partition.leadership() == leadership;
-    let in_log = partition.bounds().log_start.0..end;
-    let stamped: Vec<i64> = stamped.range(in_log).copied().collect();
-    let needed_end = if ids.is_empty() { stamped.last().map_or(0, |last| last + 1) } else { end };
+    let last_stamped = stamped.range(..end).next_back();
+    let needed_end = if ids.is_empty() { last_stamped.map_or(0, |last| last + 1) } else { end };
+    // Only the replayed state knows whether a deleted record was relocated.
+    let has_deleted = || stamped.first().is_some_and(|first| *first < partition.bounds().log_start.0);
     let committed = async {
-        while is_leader() && partition.high_watermark() < needed_end {
+        while is_leader()
+            && (partition.high_watermark() < needed_end || (has_deleted() && !timers.is_up_to_date()))
+        {
             timers.changed.notified().await;
         }
     };
@@ -96,6 +99,11 @@ pub(super) async fn resolve_targets<'a>(
     if !is_leader() {
         return Err(AppendError::NotLeader);
     }
+    let in_log = partition.bounds().log_start.0..partition.bounds().end.0;
+    let located = stamped.range(..end).map(|offset| timers.state.borrow().locate(*offset));
+    let mut stamped: Vec<i64> = located.filter(|location| in_log.contains(location)).collect();
+    stamped.sort_unstable();
+    stamped.dedup();
     let stamps =
         reactor::timeout(timeout, read_stamps(timers, &stamped)).await.map_err(|_| AppendError::Loading)?;
     let originals = if ids.is_empty() {
@@ -122,7 +130,7 @@ async fn read_stamps(
             return Err(*code);
         }
         for record in &read.records {
-            stamps.insert((record.offset, Stamp::Timestamp(record.view().timestamp)));
+            stamps.insert((record.first_offset, Stamp::Timestamp(record.view().timestamp)));
             if let Some(Mark::Half { appended_ms }) = record.mark() {
                 stamps.insert((record.offset, Stamp::Appended(appended_ms)));
             }
@@ -158,7 +166,7 @@ impl<'a> CommandChecker<'a> {
         Self { timers, lock, targets, decisions: BTreeMap::new() }
     }
 
-    /// Checks the next command of the batch, and returns the offset of its record. This may wait for the log to be
+    /// Checks the next command of the batch, and returns the first offset of its record. This may wait for the log to be
     /// committed, so the caller should limit the wait.
     pub(super) async fn check(&mut self, command: &Command) -> Result<i64, AppendError> {
         let checked =
@@ -245,13 +253,21 @@ impl<'a> CommandChecker<'a> {
         }
     }
 
-    fn is_in_log(&self, offset: i64) -> bool {
+    fn locate(&self, first_offset: i64) -> i64 {
+        self.timers.state.borrow().locate(first_offset)
+    }
+
+    fn is_in_log(&self, first_offset: i64) -> bool {
         let bounds = self.timers.partition.bounds();
-        (bounds.log_start.0..bounds.end.0).contains(&offset)
+        (bounds.log_start.0..bounds.end.0).contains(&self.locate(first_offset))
     }
 
     async fn check_in_log(&self, offset: i64) -> Result<(), Failure> {
         let (partition, bounds) = (&self.timers.partition, self.timers.partition.bounds());
+        if offset < bounds.log_start.0 {
+            // Only the replayed state knows whether the record was relocated.
+            self.lock.wait_until(|| true).await?;
+        }
         if self.is_in_log(offset) {
             return Ok(());
         }
@@ -268,8 +284,9 @@ impl<'a> CommandChecker<'a> {
     }
 
     async fn read_mark(&self, offset: i64) -> Result<Option<Mark>, Failure> {
-        let record = read_record(&self.timers.partition, offset).await.map_err(read_error)?;
-        Ok(record.and_then(|record| record.mark()))
+        let record = read_record(&self.timers.partition, self.locate(offset)).await.map_err(read_error)?;
+        // The location of a relocated record names nothing, because it changes.
+        Ok(record.filter(|record| record.first_offset == offset).and_then(|record| record.mark()))
     }
 }
 

@@ -1,5 +1,6 @@
 //! Delivers due records on the leader, by appending visible copies of them.
 
+use std::collections::BTreeSet;
 use std::io::{Cursor, Write as _};
 use std::time::Duration;
 
@@ -23,8 +24,8 @@ use wire::kafka::record_view::{HeaderView, RecordHead, write_record};
 use wire::kafka::reserved_headers::{DELAY, DELAY_LEVEL, DELIVER_AT, HALF, ORIGIN_OFFSET, SENT_AT};
 
 use super::copy_space::COPY_GROWTH_BYTES;
-use super::leader::Outcome;
-use super::records::{StoredRecord, read_records};
+use super::leader::{DecisionLock, Outcome};
+use super::records::{ReadRecords, StoredRecord, read_records};
 use super::state::Timer;
 use super::{ReplicaTimers, now_ms};
 use crate::append::record_append_metrics;
@@ -67,46 +68,33 @@ impl ReplicaTimers {
     }
 
     /// Delivers up to `count` records, and adjusts `count` to their size.
-    ///
-    /// The records are read in offset order, so each batch of the log is read once. The further the delivery is
-    /// behind, the more records share a read.
     async fn deliver_next(&self, context: &Context, count: &mut usize) -> Result<(), AppendError> {
-        let (timers, leadership) = (self.next_due(*count), self.partition.leadership());
+        let (mut timers, leadership) = (self.next_due(*count), self.partition.leadership());
         reactor::yield_if_needed().await;
         let mut offsets: Vec<i64> = timers.iter().map(|timer| timer.offset).collect();
         offsets.sort_unstable();
-        let read = read_records(&self.partition, &offsets, STEP_BYTES_MAX).await;
-        if self.partition.leadership() != leadership {
-            return Ok(());
+        offsets.dedup();
+        // A record has two timers if a replica has deleted it before it replayed its relocation.
+        if offsets.len() < timers.len() {
+            let mut seen = BTreeSet::new();
+            timers.retain(|timer| seen.insert(timer.offset));
         }
-        if let Some(fitting) = (read.records.len() * STEP_BYTES_MAX).checked_div(read.bytes) {
-            *count = (fitting * 7 / 8).max(1);
-        }
-        if read.records.len() + read.missing.len() + read.failed.len() < offsets.len() {
-            // The records that were not read may be the ones that are due first.
-            return Ok(());
-        }
+        let read = self.read_pending(&offsets, count).await;
+        let Some(read) = read.filter(|_| self.partition.leadership() == leadership) else { return Ok(()) };
         self.drop_missing(context, &read.missing);
         self.postpone(read.failed.iter().map(|(offset, _)| *offset));
-        let find = |timer: &Timer| read.records.binary_search_by_key(&timer.offset, |record| record.offset);
-        let mut originals =
-            timers.iter().filter_map(|timer| Some(&read.records[find(timer).ok()?])).peekable();
-        while let Some(first) = originals.next() {
-            let size = |original: &StoredRecord| original.size() + COPY_GROWTH_BYTES;
-            let (mut batch, mut room) = (vec![first], self.batch_bytes_max().saturating_sub(size(first)));
-            while let Some(next) =
-                originals.next_if(|next| size(next) <= room && batch.len() < COPIES_PER_BATCH_MAX)
-            {
-                room -= size(next);
-                batch.push(next);
-            }
+        let find =
+            |timer: &Timer| read.records.binary_search_by_key(&timer.offset, |record| record.first_offset);
+        let originals = timers.iter().filter_map(|timer| Some(&read.records[find(timer).ok()?]));
+        for batch in self.split_into_batches(originals) {
+            let first = batch[0];
             match self.append_copies(context, leadership, batch).await {
                 Err(AppendError::Stage(cause @ (StageError::TooLarge { .. } | StageError::Invalid))) => {
                     if context.shard.log_limiter.allows() {
-                        let (partition, offset) = (self.partition.log.name(), first.offset);
+                        let (partition, offset) = (self.partition.log.name(), first.first_offset);
                         error!(%partition, offset, %cause, "cannot deliver a delayed record; retrying");
                     }
-                    self.postpone(std::iter::once(first.offset));
+                    self.postpone(std::iter::once(first.first_offset));
                 }
                 appended => appended?,
             }
@@ -114,6 +102,74 @@ impl ReplicaTimers {
             reactor::yield_if_needed().await;
         }
         Ok(())
+    }
+
+    /// Reads the records with `first_offsets` from their locations, and sets `count` to the number of such records that
+    /// fit into one step. The result names and orders them by their first offsets.
+    ///
+    /// The records are read in log order, so each batch is read once. The more there are, the more share a read.
+    /// Returns `None` if they do not all fit, or if one was relocated and deleted meanwhile. The caller then retries.
+    pub(super) async fn read_pending(&self, first_offsets: &[i64], count: &mut usize) -> Option<ReadRecords> {
+        let (mut located, mut budget) =
+            (Vec::with_capacity(first_offsets.len()), YieldBudget::every(RECORDS_PER_YIELD));
+        for &first_offset in first_offsets {
+            located.push((self.state.borrow().locate(first_offset), first_offset));
+            budget.step().await;
+        }
+        located.sort_unstable();
+        let locations: Vec<i64> = located.iter().map(|(location, _)| *location).collect();
+        let mut read = read_records(&self.partition, &locations, STEP_BYTES_MAX).await;
+        if let Some(fitting) = (read.records.len() * STEP_BYTES_MAX).checked_div(read.bytes) {
+            *count = (fitting * 7 / 8).max(1);
+        }
+        if read.records.len() + read.missing.len() + read.failed.len() < locations.len() {
+            return None;
+        }
+        for offset in read.missing.iter_mut().chain(read.failed.iter_mut().map(|(offset, _)| offset)) {
+            let (location, first_offset) = located[locations.partition_point(|location| location < offset)];
+            if self.state.borrow().locate(first_offset) != location {
+                return None;
+            }
+            *offset = first_offset;
+        }
+        read.records.sort_unstable_by_key(|record| record.first_offset);
+        read.failed.sort_unstable_by_key(|(offset, _)| *offset);
+        Some(read)
+    }
+
+    /// Groups `records` so that the copies of each group fit into one batch. No group is empty.
+    pub(super) fn split_into_batches<'a>(
+        &self,
+        records: impl Iterator<Item = &'a StoredRecord>,
+    ) -> impl Iterator<Item = Vec<&'a StoredRecord>> {
+        let (mut records, size) =
+            (records.peekable(), |record: &StoredRecord| record.size() + COPY_GROWTH_BYTES);
+        std::iter::from_fn(move || {
+            let first = records.next()?;
+            let (mut batch, mut room) = (vec![first], self.batch_bytes_max().saturating_sub(size(first)));
+            while let Some(next) =
+                records.next_if(|next| size(next) <= room && batch.len() < COPIES_PER_BATCH_MAX)
+            {
+                room -= size(next);
+                batch.push(next);
+            }
+            Some(batch)
+        })
+    }
+
+    /// Waits for the right to append copies of records that were read under `leadership`.
+    pub(super) async fn lock_for_copies(
+        &self,
+        leadership: Leadership,
+    ) -> Result<DecisionLock<'_>, AppendError> {
+        let lock = self.lock().await;
+        if !self.is_up_to_date() {
+            return Err(AppendError::Loading);
+        }
+        if lock.leadership != leadership {
+            return Err(AppendError::NotLeader);
+        }
+        Ok(lock)
     }
 
     /// Returns up to `count` timers that this replica should deliver now, earliest first.
@@ -126,7 +182,8 @@ impl ReplicaTimers {
         timers.take(count).copied().collect()
     }
 
-    fn is_deliverable(&self, offset: i64) -> bool {
+    /// Returns whether the record with a first offset is pending, and this leader has appended no outcome for it.
+    pub(super) fn is_deliverable(&self, offset: i64) -> bool {
         self.staged_outcome(offset).is_none() && self.state.borrow().is_pending(offset)
     }
 
@@ -164,20 +221,14 @@ impl ReplicaTimers {
         leadership: Leadership,
         mut originals: Vec<&StoredRecord>,
     ) -> Result<(), AppendError> {
-        let lock = self.lock().await;
-        if !self.is_up_to_date() {
-            return Err(AppendError::Loading);
-        }
-        if lock.leadership != leadership {
-            return Err(AppendError::NotLeader);
-        }
+        let lock = self.lock_for_copies(leadership).await?;
         // The wait for the lock can take seconds, during which the clock may be set back.
         let now_ms = now_ms();
         originals.retain(
             |original| !matches!(original.mark(), Some(Mark::Delayed { due_ms }) if due_ms >= now_ms),
         );
         if !is_injected(InjectedBug::FiresWithoutRecheck) {
-            originals.retain(|original| self.is_deliverable(original.offset));
+            originals.retain(|original| self.is_deliverable(original.first_offset));
         }
         if originals.is_empty() {
             return Ok(());
@@ -191,7 +242,7 @@ impl ReplicaTimers {
             .map_err(|_| AppendError::Stage(StageError::Invalid))?;
         let weight = if batch.bytes.len() <= LIGHT_BATCH_BYTES_MAX { Weight::Light } else { Weight::Heavy };
         let options = AppendOptions::new(ClientKey::UNKNOWN, weight, Acks::All, Purpose::Data);
-        let outcomes = originals.iter().map(|original| (original.offset, Outcome::Delivered)).collect();
+        let outcomes = originals.iter().map(|original| (original.first_offset, Outcome::Delivered)).collect();
         let appended = lock.append(&context.shard, &batch, options, outcomes).await?;
         context.shard.metrics.timers_delivered.add(originals.len() as u64);
         record_append_metrics(context, &self.partition, &batch, appended);
@@ -242,7 +293,7 @@ fn write_copy(out: &mut Vec<u8>, offset_delta: i32, original: &StoredRecord) {
         Some(Mark::Delayed { due_ms }) => Some(Decimal::new(due_ms)),
         _ => None,
     };
-    let (sent_at, origin) = (Decimal::new(record.timestamp), Decimal::new(record.offset));
+    let (sent_at, origin) = (Decimal::new(record.timestamp), Decimal::new(original.first_offset));
     let added = [
         due_ms.as_ref().map(|due_ms| due_ms.header(DELIVER_AT)),
         Some(sent_at.header(SENT_AT)),

@@ -33,7 +33,7 @@ pub(super) struct Term {
     is_mirror: bool,
     /// The log may have outcomes below this offset that are not in `staged`.
     replay_to: i64,
-    /// The outcomes that were appended but are not replayed yet, by the offset of their hidden record.
+    /// The outcomes that were appended but are not replayed yet, by the first offset of their hidden record.
     staged: BTreeMap<i64, Outcome>,
     /// The batches with those outcomes in log order: the offset after each, and its keys in `staged`.
     batches: VecDeque<(i64, Vec<i64>)>,

@@ -8,8 +8,10 @@
 //! Every replica derives its timers by replaying the committed records (`replay`), and caches the result on disk
 //! (`index`, `snapshot`). The leader also remembers the commands and copies that it has appended but not replayed
 //! yet (`leader`), so that it never decides twice about a record. It asks the application about half messages
-//! that stay undecided (`checks`), and eventually moves them to another topic (`parking`).
+//! that stay undecided (`checks`), and eventually moves them to another topic (`parking`). It appends old
+//! pending records again, so that they do not block retention (`relocation`).
 
+mod bitmaps;
 mod check_batch;
 mod check_schedule;
 mod checks;
@@ -18,11 +20,13 @@ mod copy_space;
 mod delivery;
 mod index;
 mod leader;
+mod locations;
 pub(crate) mod marking;
 pub mod metrics;
 mod moves;
 mod parking;
 pub mod records;
+mod relocation;
 mod replay;
 mod requests;
 mod snapshot;
@@ -96,6 +100,7 @@ pub struct ReplicaTimers {
     is_parking_stalled: Cell<bool>,
     /// The check-backs so far, while no task is writing any.
     check_history: Cell<Option<checks::History>>,
+    relocation: relocation::RelocationRequest,
     /// Wakes the replay.
     watch: Watch,
     /// Set when the replica leaves the shard. The task then ends, and sends its state here.
@@ -181,6 +186,7 @@ impl ReplicaTimers {
             decision_lock: Semaphore::new(1),
             is_parking_stalled: Cell::new(false),
             check_history: Cell::new(None),
+            relocation: relocation::RelocationRequest::default(),
             watch: Watch::new(1),
             successor: RefCell::new(None),
             changed: Notify::new(),
@@ -198,7 +204,8 @@ impl ReplicaTimers {
         let work = async {
             let (deliver, check_back) = (pin!(self.deliver(&context)), pin!(self.check_back(&context)));
             let (replay, park) = (pin!(self.replay(&context, files)), pin!(self.complete_parking(&context)));
-            let others = select(select(deliver, check_back), select(park, Box::pin(context.stopping.wait())));
+            let (relocate, stop) = (pin!(self.relocate(&context)), Box::pin(context.stopping.wait()));
+            let others = select(select(deliver, check_back), select(select(park, relocate), stop));
             match select(replay, others).await {
                 Either::Left((files, _)) => Some(files),
                 Either::Right(_) => None,

@@ -4,7 +4,7 @@ use broker_shard::batch_codec::RECORDS_PER_YIELD;
 use broker_shard::partition::Partition;
 use reactor::YieldBudget;
 use wire::kafka::ErrorCode;
-use wire::kafka::hidden::Mark;
+use wire::kafka::hidden::{Mark, first_offset};
 use wire::kafka::record_batch::{Batch, BatchHeader};
 use wire::kafka::record_view::RecordView;
 
@@ -17,6 +17,8 @@ const NEAR_OFFSETS: i64 = 32;
 pub struct StoredRecord {
     /// The record's offset.
     pub offset: i64,
+    /// The offset that its producer was told, which is lower if the record is relocated.
+    pub first_offset: i64,
     /// The header of its batch.
     pub header: BatchHeader,
     encoded: Box<[u8]>,
@@ -38,7 +40,12 @@ pub struct ReadRecords {
 impl StoredRecord {
     /// Copies a record of the batch with `header`.
     pub fn new(header: &BatchHeader, record: &RecordView<'_>) -> Self {
-        Self { offset: record.offset, header: *header, encoded: record.encoded.into() }
+        Self {
+            offset: record.offset,
+            first_offset: first_offset(header, record),
+            header: *header,
+            encoded: record.encoded.into(),
+        }
     }
 
     /// Returns the record's fields.

@@ -13,7 +13,7 @@ use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::{Instant, YieldBudget};
 use storage::types::Offset;
 use tracing::warn;
-use wire::kafka::hidden::{Mark, origin_offset};
+use wire::kafka::hidden::{Mark, first_offset, origin_offset};
 use wire::kafka::marker::TransactionResult;
 use wire::kafka::record_batch::Batch;
 
@@ -168,6 +168,10 @@ impl Replay<'_> {
             self.start_over(&"committed records were truncated");
         }
         let has_gap = self.timers.position.get().offset < log.start_offset().0;
+        if has_gap {
+            // A relocated record must not inherit the state of a deleted one, whose transaction may seem to be open.
+            self.follow_log_start(has_gap);
+        }
         let is_readable = self.apply_next_read().await;
         self.follow_log_start(has_gap);
         if let Err(error) = self.take_due_timers().await {
@@ -245,7 +249,13 @@ impl Replay<'_> {
         let transaction = header.attributes.is_transactional().then_some(header.producer_id);
         for record in decoded.records().flatten() {
             if let Some(mark) = Mark::of(header, &record) {
-                if let Some(timer) = state.borrow_mut().apply_hidden(record.offset, mark, transaction) {
+                let timer = match (mark, first_offset(header, &record)) {
+                    (Mark::Delayed { due_ms }, first) if first != record.offset => {
+                        state.borrow_mut().apply_relocated(record.offset, first, due_ms)
+                    }
+                    _ => state.borrow_mut().apply_hidden(record.offset, mark, transaction),
+                };
+                if let Some(timer) = timer {
                     self.index.push(timer);
                 }
             } else if let Some(origin) = origin_offset(header, &record) {

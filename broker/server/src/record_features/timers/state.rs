@@ -1,4 +1,7 @@
 //! The state of a partition's hidden records, as a function of its log. This module does no I/O.
+//!
+//! Timers, commands and copies name a record by its *first offset*, which its producer was told. Its *location* is the
+//! offset at which it is stored. The two differ only for a [relocated](super::relocation) delayed record.
 
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
@@ -9,7 +12,10 @@ use roaring::RoaringTreemap;
 use wire::kafka::hidden::{Decision, Mark};
 use wire::kafka::marker::TransactionResult;
 
-/// The time after which the hidden record at an offset is delivered. Timers are ordered by time, then by offset.
+use super::bitmaps::{count_below, decode_bitmap, encode_bitmap, first_from};
+use super::locations::{Locations, StoredLocations};
+
+/// The time after which the hidden record with a first offset is delivered. Timers are ordered by time, then by offset.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Timer {
     pub(super) due_ms: i64,
@@ -38,7 +44,7 @@ pub enum Status {
     Other,
 }
 
-/// The hidden records of one partition, by their [`Status`].
+/// The locations of the hidden records of one partition, by their [`Status`].
 #[derive(Debug, Default, PartialEq)]
 pub struct TimerState {
     delayed: RoaringTreemap,
@@ -50,12 +56,15 @@ pub struct TimerState {
     parking: RoaringTreemap,
     /// The offset of the latest [`Mark::Parking`].
     parking_mark: i64,
-    /// The latest consecutive offsets that the timers have written themselves: copies, and the marks of parking.
+    /// The latest consecutive offsets that the timers have written themselves: copies, relocated records, and the
+    /// marks of parking.
     own_writes: Range<i64>,
     /// The open transactions that have delayed records or half messages, by producer ID.
     transactions: BTreeMap<i64, OpenTransaction>,
     /// The offsets of all `transactions`.
     transactional: RoaringTreemap,
+    /// The relocated records that the log has, whether or not they are still pending.
+    relocated: Locations,
 }
 
 #[derive(Debug, Default, PartialEq)]
@@ -77,11 +86,31 @@ pub(super) struct StoredState {
     parking_mark: i64,
     own_writes: Range<i64>,
     transactions: Vec<(i64, Vec<u8>, Vec<Timer>)>,
+    relocated: StoredLocations,
 }
 
 impl TimerState {
-    /// Returns the status of an offset.
-    pub fn status(&self, offset: i64) -> Status {
+    /// Returns the location of the record with `first_offset`.
+    pub fn locate(&self, first_offset: i64) -> i64 {
+        self.relocated.location(first_offset).unwrap_or(first_offset)
+    }
+
+    /// Returns the first offset of the record whose current location is `location`.
+    pub(super) fn first_offset(&self, location: i64) -> i64 {
+        self.relocated.first_offset(location).unwrap_or(location)
+    }
+
+    /// Returns the lowest first offset of a relocated record that the log has.
+    pub fn oldest_relocated(&self) -> Option<i64> {
+        self.relocated.lowest_first_offset()
+    }
+
+    /// Returns the status of the record with a first offset. The location of a relocated record is no first offset.
+    pub fn status(&self, first_offset: i64) -> Status {
+        if self.relocated.first_offset(first_offset).is_some() {
+            return Status::Other;
+        }
+        let offset = self.locate(first_offset);
         let sets = [
             (&self.delayed, Status::Delayed),
             (&self.undecided, Status::Undecided),
@@ -104,12 +133,17 @@ impl TimerState {
         self.undecided.len()
     }
 
-    /// Returns the first offset from `from` on whose status is [`Status::Delayed`].
+    /// Returns the number of pending delayed records whose location is below `end`.
+    pub(super) fn delayed_count_below(&self, end: i64) -> u64 {
+        count_below(&self.delayed, end)
+    }
+
+    /// Returns the lowest location from `from` on of a record whose status is [`Status::Delayed`].
     pub fn next_delayed(&self, from: i64) -> Option<i64> {
         first_from(&self.delayed, from)
     }
 
-    /// Returns the first offset from `from` on whose status is [`Status::Undecided`].
+    /// Returns the lowest offset from `from` on whose status is [`Status::Undecided`].
     pub fn next_undecided(&self, from: i64) -> Option<i64> {
         first_from(&self.undecided, from)
     }
@@ -119,11 +153,17 @@ impl TimerState {
         self.transactional.contains(offset as u64)
     }
 
-    /// Returns the lowest offset of a record that may still be delivered or parked.
+    /// Returns the lowest location of a record that may still be delivered or parked.
     pub fn oldest_unresolved(&self) -> Option<i64> {
-        let sets = [&self.delayed, &self.undecided, &self.committed, &self.parking];
         let canceled = is_injected(InjectedBug::CanceledRecordPinsLog).then_some(&self.canceled);
-        sets.into_iter().chain(canceled).filter_map(RoaringTreemap::min).min().map(|offset| offset as i64)
+        let delayed = [&self.delayed].into_iter().chain(canceled).filter_map(RoaringTreemap::min);
+        delayed.map(|offset| offset as i64).chain(self.oldest_half_message()).min()
+    }
+
+    /// Returns the lowest offset of a half message that may still be delivered or parked.
+    pub(super) fn oldest_half_message(&self) -> Option<i64> {
+        let sets = [&self.undecided, &self.committed, &self.parking];
+        sets.into_iter().filter_map(RoaringTreemap::min).min().map(|offset| offset as i64)
     }
 
     /// Returns the offset after the last record below `replayed_offset` that the timers have not written themselves.
@@ -137,15 +177,18 @@ impl TimerState {
         (!self.parking.is_empty()).then(|| (offsets(), self.parking_mark))
     }
 
-    /// Returns whether the record at `offset` is to be delivered when its timer is due.
-    pub(super) fn is_pending(&self, offset: i64) -> bool {
+    /// Returns whether the record with `first_offset` is to be delivered when its timer is due.
+    pub(super) fn is_pending(&self, first_offset: i64) -> bool {
+        let offset = self.locate(first_offset);
         self.delayed.contains(offset as u64) || self.committed.contains(offset as u64)
     }
 
+    /// Returns `false` only if no pending record has its first offset in `offsets`.
     pub(super) fn has_pending_in(&self, offsets: &RangeInclusive<i64>) -> bool {
         let mut firsts =
             [&self.delayed, &self.committed].into_iter().map(|set| first_from(set, *offsets.start()));
         firsts.any(|first| first.is_some_and(|first| offsets.contains(&first)))
+            || self.relocated.has_any(offsets)
     }
 
     pub(super) fn has_open_transactions(&self) -> bool {
@@ -171,6 +214,7 @@ impl TimerState {
             }
             Mark::Half { .. } => _ = self.undecided.insert(offset as u64),
             Mark::Command { decision, target } => {
+                let target = self.locate(target);
                 let source =
                     if decision == Decision::Cancel { &mut self.delayed } else { &mut self.undecided };
                 if source.remove(target as u64) {
@@ -198,7 +242,18 @@ impl TimerState {
         None
     }
 
-    /// Applies the copy at `offset`, which delivers the record at `origin`.
+    /// Applies the relocated record at `location`. Returns its timer if the record was not pending, which means that
+    /// its previous location was deleted before this replay.
+    pub(super) fn apply_relocated(&mut self, location: i64, first_offset: i64, due_ms: i64) -> Option<Timer> {
+        let previous = self.locate(first_offset);
+        let was_pending = self.delayed.remove(previous as u64);
+        self.delayed.insert(location as u64);
+        self.relocated.insert(first_offset, location);
+        self.add_own_write(location);
+        (!was_pending).then_some(Timer { due_ms, offset: first_offset })
+    }
+
+    /// Applies the copy at `offset`, which delivers the record with the first offset `origin`.
     pub(super) fn apply_copy(&mut self, offset: i64, origin: i64) {
         self.resolve(origin);
         self.add_own_write(offset);
@@ -208,8 +263,9 @@ impl TimerState {
         self.own_writes = self.produced_end(offset)..offset + 1;
     }
 
-    /// Records that the record at `offset` was delivered, or that the log has lost it.
-    pub(super) fn resolve(&mut self, offset: i64) {
+    /// Records that the record with `first_offset` was delivered, or that the log has lost it.
+    pub(super) fn resolve(&mut self, first_offset: i64) {
+        let offset = self.locate(first_offset);
         for set in [&mut self.delayed, &mut self.committed, &mut self.undecided, &mut self.parking] {
             if set.remove(offset as u64) {
                 return;
@@ -242,11 +298,12 @@ impl TimerState {
         owner.map(|open| open.overdue.push(timer)).is_some()
     }
 
-    /// Forgets the offsets below the log start offset. Returns the number of records that were still unresolved.
+    /// Forgets the records that were stored below the log start offset. Returns how many were still unresolved.
     pub(super) fn remove_below(&mut self, log_start: i64) -> u64 {
         let deleted = ..log_start as u64;
         self.canceled.remove_range(deleted);
         self.parked.remove_range(deleted);
+        self.relocated.remove_below(log_start);
         // The marker of a transaction may have been deleted too, before it was replayed.
         if self.transactional.remove_range(deleted) > 0 {
             self.transactions.retain(|_, open| {
@@ -273,12 +330,13 @@ impl TimerState {
             transactions: transactions
                 .map(|(producer, open)| (*producer, encode_bitmap(&open.offsets), open.overdue.clone()))
                 .collect(),
+            relocated: self.relocated.store(),
         }
     }
 
     /// Returns `None` if a bitmap is malformed.
     pub(super) fn restore(stored: StoredState) -> Option<Self> {
-        let decode = |bytes: Vec<u8>| RoaringTreemap::deserialize_from(&bytes[..]).ok();
+        let decode = |bytes: Vec<u8>| decode_bitmap(&bytes);
         let mut state = Self {
             delayed: decode(stored.delayed)?,
             undecided: decode(stored.undecided)?,
@@ -288,6 +346,7 @@ impl TimerState {
             parking: decode(stored.parking)?,
             parking_mark: stored.parking_mark,
             own_writes: stored.own_writes,
+            relocated: Locations::restore(&stored.relocated)?,
             ..Self::default()
         };
         for (producer, offsets, overdue) in stored.transactions {
@@ -297,17 +356,6 @@ impl TimerState {
         }
         Some(state)
     }
-}
-
-fn first_from(set: &RoaringTreemap, from: i64) -> Option<i64> {
-    let below = if from > 0 { set.rank(from as u64 - 1) } else { 0 };
-    set.select(below).map(|offset| offset as i64)
-}
-
-fn encode_bitmap(set: &RoaringTreemap) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(set.serialized_size());
-    let Ok(()) = set.serialize_into(&mut bytes) else { unreachable!("writing to memory cannot fail") };
-    bytes
 }
 
 #[cfg(test)]
@@ -390,6 +438,42 @@ mod tests {
         state.remove_below(3);
         assert_eq!(state.apply_marker(11, TransactionResult::Commit), [Timer { due_ms: 50, offset: 5 }]);
         assert!(!state.has_open_transactions() && !state.is_in_open_transaction(1));
+    }
+
+    #[test]
+    fn relocated_record_frees_its_location_and_keeps_its_first_offset() {
+        let mut state = TimerState::default();
+        for offset in [1, 2] {
+            state.apply_hidden(offset, DELAYED, None);
+        }
+        for (location, first_offset) in [(10, 1), (11, 2), (20, 1), (21, 2)] {
+            assert_eq!(state.apply_relocated(location, first_offset, 50), None, "the first timer still runs");
+        }
+        assert_eq!((state.oldest_unresolved(), state.remove_below(20)), (Some(20), 0));
+        let mut state = TimerState::restore(state.store()).unwrap();
+        assert_eq!((state.locate(2), state.first_offset(21), state.pending_count()), (21, 2, 2));
+        assert!(state.is_pending(1) && state.has_pending_in(&(0..=1)));
+        assert_eq!([1, 20].map(|offset| state.status(offset)), [Status::Delayed, Status::Other]);
+        assert_eq!(state.produced_end(22), 20);
+
+        command(&mut state, Decision::Cancel, 1);
+        state.apply_copy(100, 2);
+        assert_eq!([1, 2].map(|offset| state.status(offset)), [Status::Canceled, Status::Other]);
+        assert_eq!((state.oldest_unresolved(), state.remove_below(22)), (None, 0));
+        assert_eq!((state.locate(1), state.oldest_relocated()), (1, None));
+    }
+
+    #[test]
+    fn relocated_record_starts_its_timer_if_its_previous_location_is_deleted() {
+        let (mut rebuilt, mut lagging) = (TimerState::default(), TimerState::default());
+        lagging.apply_hidden(1, DELAYED, Some(10));
+        lagging.remove_below(5);
+        for state in [&mut rebuilt, &mut lagging] {
+            assert_eq!(state.apply_relocated(9, 1, 50), Some(Timer { due_ms: 50, offset: 1 }));
+            state.apply_marker(10, TransactionResult::Abort);
+            assert!(state.is_pending(1) && !state.is_in_open_transaction(1));
+        }
+        assert_eq!(rebuilt, lagging);
     }
 
     #[test]

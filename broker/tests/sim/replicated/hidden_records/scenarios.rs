@@ -3,11 +3,14 @@
 use std::time::Duration;
 
 use broker_node::start::simulated;
-use broker_server::limits::{DUE_TIMERS_MAX, TIMER_SNAPSHOT_AFTER_BYTES, TIMERS_PER_RUN};
+use broker_server::limits::{
+    DUE_TIMERS_MAX, RELOCATION_DELAY_MS_MIN, TIMER_SNAPSHOT_AFTER_BYTES, TIMERS_PER_RUN,
+};
 use futures_util::future::{join, join3};
 use reactor::injected_bugs::InjectedBug;
 use reactor::sim::Link;
 use reactor::sleep;
+use storage::limits::SEGMENT_OPEN_MS_MIN;
 use wire::kafka::hidden::Decision;
 
 use super::super::clients::TOPIC;
@@ -25,7 +28,7 @@ use crate::client::Client;
 use crate::history::Counts;
 
 /// Every scenario, with the injected bugs that it detects.
-pub(crate) const SCENARIOS: [(Scenario, &[InjectedBug]); 15] = [
+pub(crate) const SCENARIOS: [(Scenario, &[InjectedBug]); 16] = [
     (
         nothing_fails,
         &[
@@ -52,6 +55,7 @@ pub(crate) const SCENARIOS: [(Scenario, &[InjectedBug]); 15] = [
     (clock_is_set_back_before_a_delivery, &[]),
     (snapshot_lists_a_deleted_record, &[]),
     (node_fails_while_it_parks, &[]),
+    (leader_fails_after_a_relocation, &[]),
 ];
 
 /// Without faults, every timer fires on time.
@@ -272,6 +276,30 @@ fn node_fails_while_it_parks(seed: u64, injected: Option<InjectedBug>) -> Counts
         let is_repeated = simulated::contexts().iter().any(|each| each.shard.metrics.half_parked.get() > 0);
         workload.count("copies sent again", is_repeated.into());
         decide(workload, Decision::Commit, target).await;
+    })
+}
+
+/// Retention passes two long delays, and their leader fails. One is then canceled by its first offset, and the other
+/// must be delivered.
+fn leader_fails_after_a_relocation(seed: u64, injected: Option<InjectedBug>) -> Counts {
+    let knobs = &[(RELOCATION_DELAY_MS_MIN, 100), (SEGMENT_OPEN_MS_MIN, 100)];
+    let plan = Plan { retention: Retention::Time, knobs, ..scripted(seed, 3) };
+    run_plan(plan, injected, async |workload, faults| {
+        let first = store(workload, vec![Kind::Delayed { delay_ms: 25_000 }.into(); 2]).await;
+        let displace = async {
+            while replicas(TOPIC).iter().any(|each| each.log_start_offset() <= first + 1) {
+                store(workload, vec![Kind::Ordinary.into(); 20]).await;
+                sleep(SECOND / 2).await;
+            }
+        };
+        workload.within("retention to pass the pending records", displace).await;
+        if !timers().iter().any(|each| each.stats().pending == 2) {
+            workload.fail("retention has waited for the delivery");
+        }
+        faults.cluster.kill(await_leader(workload).await).await;
+        sleep(2 * SECOND).await;
+        faults.heal().await;
+        send_new(workload, &mut workload.client(0, "scenario"), vec![command(Decision::Cancel, first)]).await;
     })
 }
 

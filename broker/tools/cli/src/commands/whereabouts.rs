@@ -146,7 +146,7 @@ fn find_copy(router: &mut Router, original: &FoundRecord) -> Result<Option<Recor
             Ok(position.resolve(&mut router.cluster, &topic, &[id.partition])?[&id.partition])
         })
     };
-    let (mut start, end) = (id.offset + 1, resolve(Position::End)?);
+    let (mut start, end) = (original.record.offset + 1, resolve(Position::End)?);
     let due = if original.record.due_ms >= 0 {
         resolve(Position::Time(original.record.due_ms))?.max(start)
     } else {

@@ -24,7 +24,10 @@ impl FoundRecord {
     pub(crate) fn new(topic: &str, partition: i32, record: QueriedRecord) -> Result<Self, CliError> {
         let state = RecordState::from_code(record.state)
             .ok_or_else(|| CliError::Protocol(format!("unknown record state {}", record.state)))?;
-        Ok(Self { id: RecordId { topic: topic.to_owned(), partition, offset: record.offset }, state, record })
+        // A delayed record keeps its ID when the broker relocates it.
+        let is_relocated = record.due_ms >= 0 && record.related_offset >= 0;
+        let offset = if is_relocated { record.related_offset } else { record.offset };
+        Ok(Self { id: RecordId { topic: topic.to_owned(), partition, offset }, state, record })
     }
 
     /// Returns the size of the key, the value and the headers.
@@ -53,7 +56,7 @@ impl FoundRecord {
             "id": self.id.to_string(),
             "topic": self.id.topic,
             "partition": self.id.partition,
-            "offset": record.offset,
+            "offset": self.id.offset,
             "timestamp": record.timestamp,
             "headers": record.headers.iter().map(header).collect::<Value>(),
             "state": self.state_name(),

@@ -207,7 +207,9 @@ impl Pager {
         self.merge().into_iter().for_each(|index| *kept.entry(index).or_default() += 1);
         for (index, search) in &mut self.partitions {
             let count = kept.get(index).copied().unwrap_or(0);
-            let Some(offset) = search.records.get(count).map(|dropped| dropped.id.offset) else { continue };
+            let Some(offset) = search.records.get(count).map(|dropped| dropped.record.offset) else {
+                continue;
+            };
             if is_newest_first {
                 search.remaining.end = offset + 1;
             } else {
