@@ -5,7 +5,7 @@
 //! `basic.get`. A subscription holds its unsettled messages at one host, and travels in the *session* between this
 //! shard and the host's. If the host ends, the subscription continues at the next one with its unsettled messages. If
 //! a host loses contact with this shard, the subscription is lost: its messages are requeued, and the consumer
-//! subscribes again without its client noticing. An exclusive or single active consumer is canceled instead.
+//! subscribes again without its client noticing. An exclusive or single active consumer fails instead.
 #![allow(missing_docs, reason = "the rkyv derives generate undocumented types")]
 
 pub(crate) mod arguments;
@@ -113,14 +113,16 @@ pub trait DeliverySink {
     /// Delivers a message.
     fn deliver(&self, consumer: ConsumerId, delivery: Delivery);
 
-    /// Reports that the broker has canceled a consumer, for example because its queue was deleted.
+    /// Reports that the broker has canceled a consumer because its queue, or the source of that queue, was deleted.
     fn canceled(&self, consumer: ConsumerId);
 
-    /// Like [`Self::canceled`], for an exclusive or single active consumer that has lost contact with its queue. The
-    /// client can consume again once the cluster has recovered.
-    fn lost(&self, consumer: ConsumerId) {
-        self.canceled(consumer);
-    }
+    /// Reports that the broker has ended a consumer whose queue still exists. Many clients ignore a cancellation, so the
+    /// sink must report an error from which they recover. `consumer` is `None` if a delivery has timed out that came
+    /// from [`Inbox::get`] or from a canceled consumer.
+    ///
+    /// The code is `PRECONDITION_FAILED` for a consumer timeout, `ACCESS_REFUSED` for a lost permission, and
+    /// `CONNECTION_FORCED` for an exclusive or single active consumer that has lost contact with its queue.
+    fn failed(&self, consumer: Option<ConsumerId>, exception: Exception);
 }
 
 /// The consumers of one channel, and its unsettled deliveries. Dropping it requeues those.

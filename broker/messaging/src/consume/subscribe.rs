@@ -11,7 +11,9 @@ use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
 use broker_queue::RangeSet;
 use broker_server::join::join_all;
 use futures_util::future::select;
+use tracing::warn;
 use wire::amqp::{Exception, ReplyCode, Value};
+use wire::kafka::Uuid;
 
 use super::attachment::Attachment;
 use super::channel::{Channel, Consumer, Subscription, ranges};
@@ -70,7 +72,7 @@ impl Channel {
             queue: Arc::clone(&queue),
             options: ConsumeOptions { tag: options.tag.detached(), ..options },
             is_started: false,
-            authorized_at: self.messaging.context.shard.image_version().into(),
+            authorized_at: self.client.access_version(&self.messaging).into(),
             parts: parts.len(),
             subscriptions: BTreeSet::new(),
             positions: BTreeMap::new(),
@@ -217,11 +219,29 @@ impl Channel {
         self.schedule_flush();
     }
 
+    /// Fails the channel of a subscription that has kept a delivery for longer than the consumer timeout.
     pub(super) fn on_timed_out(self: &Rc<Self>, id: SubscriptionId) {
-        let consumer =
-            self.state.borrow().subscriptions.get(&id).and_then(|subscription| subscription.consumer);
-        if let Some(consumer) = consumer {
-            self.cancel_and_notify(consumer);
+        let state = self.state.borrow();
+        let Some(subscription) = state.subscriptions.get(&id) else { return };
+        let consumer = subscription.consumer.and_then(|id| state.consumers.get_key_value(&id));
+        let (consumer, tag) = consumer.map(|(id, consumer)| (*id, consumer.options.tag.clone())).unzip();
+        let topology = self.messaging.topology();
+        let queue = topology.queue_by_id(&Uuid(subscription.attachment.part.queue));
+        drop(state);
+        let (queue, tag) = (queue.map_or("", |queue| queue.name.as_str()), tag.unwrap_or_default());
+        let (vhost, user, channel) = (&self.client.vhost, &self.client.user, self.number);
+        if self.messaging.context.shard.log_limiter.allows() {
+            let (peer, user) = (user.session.address, &user.name);
+            warn!(?vhost, queue, consumer = ?tag, ?user, %peer, channel, "consumer did not acknowledge a delivery in time");
+        }
+        let reason = format!(
+            "consumer timeout: consumer '{tag}' on channel {channel} did not acknowledge a delivery from queue \
+             '{queue}' in vhost '{vhost}' in time"
+        );
+        let exception = ReplyCode::PreconditionFailed.because(reason);
+        match consumer {
+            Some(consumer) => self.fail_consumer(consumer, exception),
+            None => self.sink.failed(None, exception),
         }
         self.forfeit(id);
     }
@@ -234,12 +254,12 @@ impl Channel {
         else {
             return;
         };
-        let version = self.messaging.context.shard.image_version();
+        let version = self.client.access_version(&self.messaging);
         if authorized_at.replace(version) != version
-            && self.client.authorize_reading(&self.messaging, &queue.name).is_err()
+            && let Err(denial) = self.client.authorize_reading(&self.messaging, &queue.name)
         {
             drop(state);
-            self.cancel_and_notify(consumer);
+            self.fail_consumer(consumer, denial);
         }
     }
 
@@ -255,9 +275,10 @@ impl Channel {
             return;
         };
         if (has_delivered || options.is_exclusive) && arguments::is_sole(queue, options.is_exclusive) {
+            let reason =
+                format!("the consumer of {} has lost contact with the queue", retry::describe(queue));
             drop(state);
-            self.remove_consumer(id);
-            self.sink.lost(id);
+            self.fail_consumer(id, ReplyCode::ConnectionForced.because(reason));
         }
     }
 
@@ -377,7 +398,7 @@ impl Channel {
         }
     }
 
-    /// Subscribes a consumer to a part for as long as it takes. Cancels it if the queue is gone or rejects it.
+    /// Subscribes a consumer to a part for as long as it takes. Ends it if the queue is gone or rejects it.
     async fn resubscribe(self: Rc<Self>, id: ConsumerId, part: QueuePart) {
         let mut backoff = Backoff::default();
         loop {
@@ -386,9 +407,13 @@ impl Channel {
             let consumer =
                 self.state.borrow().consumers.get(&id).map(|it| (Arc::clone(&it.queue), it.is_started));
             let Some((queue, is_started)) = consumer else { return };
+            let has_queue = self.messaging.topology().queue_by_id(&queue.id).is_some();
             match result {
                 Ok(Some(())) => return,
-                Ok(None) if self.messaging.topology().queue_by_id(&queue.id).is_some() => {}
+                Ok(None) if has_queue => {}
+                Err(rejection) if is_started && has_queue && rejection.code != ReplyCode::NotFound => {
+                    return self.fail_consumer(id, rejection);
+                }
                 // The sink does not know the consumer before it is started.
                 _ if is_started => return self.cancel_and_notify(id),
                 _ => {}
@@ -428,6 +453,11 @@ impl Channel {
             self.remove_consumer(id);
             self.sink.canceled(id);
         }
+    }
+
+    fn fail_consumer(self: &Rc<Self>, id: ConsumerId, exception: Exception) {
+        self.remove_consumer(id);
+        self.sink.failed(Some(id), exception);
     }
 
     /// Cancels a consumer at its hosts. While the pins are held, messages that were on their way are returned as

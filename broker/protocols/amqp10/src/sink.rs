@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use broker_messaging::consume::{ConsumerId, Delivery, DeliverySink};
 use broker_metadata::messaging::queue::QueueDefinition;
-use wire::amqp::ReplyCode;
+use wire::amqp::{Exception, ReplyCode};
 use wire_amqp10::condition;
 
 use crate::failure::Failure;
@@ -44,16 +44,14 @@ impl Sink {
         self.transport.info.consumers.set(consumers.len() as u32);
     }
 
-    /// Ends the link of a canceled consumer. Unless its queue was deleted or its permission revoked, `otherwise` builds
-    /// the error from a description of the consumer.
-    fn fail(&self, id: ConsumerId, otherwise: fn(&str) -> Failure) {
-        let (consumers, peer) = (self.consumers.borrow(), &self.transport.peer);
-        let Some(Consumer { link, queue }) = consumers.get(&id) else { return };
-        let Some(link) = link.upgrade() else { return };
-        let denial = || peer.client.readable_queue(&peer.messaging, &queue.name).err().map(Failure::from);
-        link.fail(deletion_of(peer, queue).or_else(denial).unwrap_or_else(|| {
-            otherwise(&format!("the consumer of queue '{}' in vhost '{}'", queue.name, queue.vhost))
-        }));
+    /// Ends the link of a consumer with `failure`, or with the deletion of its queue if that is the cause.
+    fn fail(&self, id: ConsumerId, failure: Failure) {
+        let consumers = self.consumers.borrow();
+        if let Some(Consumer { link, queue }) = consumers.get(&id)
+            && let Some(link) = link.upgrade()
+        {
+            link.fail(deletion_of(&self.transport.peer, queue).unwrap_or(failure));
+        }
     }
 }
 
@@ -69,17 +67,17 @@ impl DeliverySink for Sink {
     }
 
     fn canceled(&self, id: ConsumerId) {
-        self.fail(id, |consumer| {
-            let reason = format!("{consumer} has exceeded its consumer timeout or lost its subscription");
-            Failure::link(condition::DETACH_FORCED, reason)
-        });
+        self.fail(id, Failure::link(condition::DETACH_FORCED, "the source of the queue was deleted"));
     }
 
-    /// Closes the connection. Clients restore their consumers after that, but treat a detached link as final.
-    fn lost(&self, id: ConsumerId) {
-        self.fail(id, |consumer| {
-            ReplyCode::ConnectionForced.because(format!("{consumer} has lost contact with the queue")).into()
-        });
+    /// `CONNECTION_FORCED` closes the connection, after which clients restore their consumers.
+    fn failed(&self, id: Option<ConsumerId>, exception: Exception) {
+        let Some(id) = id else { return };
+        if exception.code == ReplyCode::PreconditionFailed {
+            self.fail(id, Failure::link(condition::DETACH_FORCED, exception.reason));
+        } else {
+            self.fail(id, exception.into());
+        }
     }
 }
 

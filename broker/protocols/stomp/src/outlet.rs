@@ -260,6 +260,12 @@ impl DeliverySink for Outlet {
         let detail = format!("the queue of subscription '{id}' was deleted or is no longer accessible");
         self.fail(Failure::forced("Server cancelled subscription", detail));
     }
+
+    fn failed(&self, consumer: Option<ConsumerId>, exception: Exception) {
+        let id = consumer.and_then(|consumer| self.remove_consumer(consumer)).unwrap_or_default();
+        let detail = format!("subscription '{id}' has ended: {}", exception.reason);
+        self.fail(Failure::forced("Server cancelled subscription", detail));
+    }
 }
 
 impl ConfirmSink for Outlet {

@@ -13,15 +13,15 @@ mod topology;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 
 use broker_server::join::join_all;
 use bytes::Bytes;
 use reactor::{Priority, YieldBudget};
 use tracing::debug;
-use wire::amqp::ReplyCode;
 use wire::amqp::frame::{self, FrameKind};
 use wire::amqp::method::{ChannelCloseOk, ChannelOpenOk, Method};
+use wire::amqp::{Exception, ReplyCode};
 
 use self::open::{OpenChannel, Work};
 use crate::failure::Failure;
@@ -122,7 +122,7 @@ impl Channels {
     }
 
     /// Handles a frame as far as that is possible without waiting, and returns the rest of the work.
-    fn advance(&self, channel: &Channel, frame: Frame) -> Option<Work> {
+    fn advance(self: &Rc<Self>, channel: &Channel, frame: Frame) -> Option<Work> {
         let state = channel.state.borrow().clone();
         let result = match state {
             State::Open(open) => open.handle(frame),
@@ -141,13 +141,23 @@ impl Channels {
         })
     }
 
-    fn handle_while_closed(&self, channel: &Channel, frame: &Frame) -> Result<(), Failure> {
+    fn handle_while_closed(self: &Rc<Self>, channel: &Channel, frame: &Frame) -> Result<(), Failure> {
         if frame.kind != FrameKind::Method {
             return Err(content::expected_method());
         }
         match frame.method()? {
             Method::ChannelOpen(_) => {
-                channel.state.replace(State::Open(Rc::new(OpenChannel::new(&self.session, channel.number))));
+                let open = Rc::new_cyclic(|open| {
+                    let (channels, open) = (Rc::downgrade(self), Weak::clone(open));
+                    let close = move |exception: Exception| {
+                        if let Some((channels, open)) = channels.upgrade().zip(open.upgrade()) {
+                            let task = channels.fail_when_idle(open, exception.into());
+                            reactor::spawn(Priority::Latency, "amqp-channel", task).detach();
+                        }
+                    };
+                    OpenChannel::new(&self.session, channel.number, Box::new(close))
+                });
+                channel.state.replace(State::Open(open));
                 self.session.put_method(channel.number, ChannelOpenOk::default());
             }
             // Both peers have closed the channel at the same time.
@@ -168,6 +178,18 @@ impl Channels {
             _ => return,
         }
         channel.state.replace(State::Closed);
+    }
+
+    /// Closes a channel with an error between two of its frames, unless it has been closed by then.
+    async fn fail_when_idle(self: Rc<Self>, open: Rc<OpenChannel>, failure: Failure) {
+        let Some(channel) = self.by_number.borrow().get(&open.outlet.number).cloned() else { return };
+        self.session.output.wait_until(|| channel.backlog.borrow().is_none()).await;
+        let is_current =
+            matches!(&*channel.state.borrow(), State::Open(current) if Rc::ptr_eq(current, &open));
+        if is_current && !self.session.is_ending() {
+            channel.backlog.replace(Some(Vec::new()));
+            self.catch_up(channel, Work::Fail(failure)).await;
+        }
     }
 
     /// Performs `work`, and then handles the backlog until it is empty.

@@ -12,7 +12,7 @@ use wire::amqp::{Exception, ReplyCode};
 use wire::kafka::Str;
 
 use super::content::{self, Content};
-use super::outlet::Outlet;
+use super::outlet::{CloseChannel, Outlet};
 use super::publishing::Transaction;
 use crate::failure::{Failure, PUBLISH};
 use crate::input::Frame;
@@ -47,8 +47,8 @@ pub(super) struct OpenChannel {
 }
 
 impl OpenChannel {
-    pub(super) fn new(session: &Rc<Session>, number: u16) -> Self {
-        let outlet = Rc::new(Outlet::new(session, number));
+    pub(super) fn new(session: &Rc<Session>, number: u16, close_channel: CloseChannel) -> Self {
+        let outlet = Rc::new(Outlet::new(session, number, close_channel));
         session.info.channels.borrow_mut().insert(number, Rc::clone(&outlet.info));
         Self {
             session: Rc::clone(session),

@@ -18,6 +18,9 @@ use wire::kafka::Str;
 use crate::limits;
 use crate::session::Session;
 
+/// Starts to close the channel of an outlet because of an error that no frame has caused.
+pub(super) type CloseChannel = Box<dyn FnOnce(Exception)>;
+
 /// The sending side of a channel. The messaging layer may keep it after the channel is closed.
 pub(super) struct Outlet {
     pub(super) number: u16,
@@ -26,6 +29,8 @@ pub(super) struct Outlet {
     pub(super) inbox: RefCell<Weak<Inbox>>,
     session: Rc<Session>,
     is_closed: Cell<bool>,
+    /// Closes the channel with an error. It is taken by the first consumer that fails.
+    close_channel: Cell<Option<CloseChannel>>,
     /// The tags of the consumers, and the same consumers by tag.
     consumers: RefCell<(BTreeMap<ConsumerId, Str>, BTreeMap<Str, ConsumerId>)>,
     /// While cancellations are deferred, the tags of the consumers that the broker has canceled.
@@ -41,13 +46,14 @@ pub(super) struct Outlet {
 }
 
 impl Outlet {
-    pub(super) fn new(session: &Rc<Session>, number: u16) -> Self {
+    pub(super) fn new(session: &Rc<Session>, number: u16, close_channel: CloseChannel) -> Self {
         Self {
             number,
             info: Rc::default(),
             inbox: RefCell::default(),
             session: Rc::clone(session),
             is_closed: Cell::new(false),
+            close_channel: Cell::new(Some(close_channel)),
             consumers: RefCell::default(),
             deferred_cancels: RefCell::default(),
             last_delivery_tag: Cell::new(0),
@@ -250,6 +256,17 @@ impl DeliverySink for Outlet {
                 Some(tags) => tags.push(consumer_tag),
                 None => self.put_method(BasicCancel { consumer_tag, no_wait: true }),
             }
+        }
+    }
+
+    fn failed(&self, consumer: Option<ConsumerId>, exception: Exception) {
+        if let Some(consumer) = consumer {
+            self.remove_consumer(consumer);
+        }
+        if exception.code.closes_connection() {
+            self.session.fail(exception);
+        } else if let Some(close_channel) = self.close_channel.take() {
+            close_channel(exception);
         }
     }
 }

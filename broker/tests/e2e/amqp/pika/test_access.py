@@ -187,14 +187,14 @@ class Permissions(AccessTest):
         self.assert_denied("write", "exchange 'amq.direct'", publish, channel)
 
     @corelane_only
-    def test_revoking_read_cancels_a_consumer_and_keeps_its_messages(self):
-        channel, events = self.channel(confirm=True, **self.login), []
+    def test_revoking_read_closes_the_channel_of_a_consumer_and_keeps_its_messages(self):
+        channel, consuming, deliveries = self.channel(confirm=True, **self.login), self.channel(**self.login), []
         channel.queue_declare("jobs", durable=True)
-        channel.add_on_cancel_callback(lambda _: events.append("canceled"))
-        channel.basic_consume("jobs", lambda *_: events.append("delivered"), auto_ack=True)
+        consuming.basic_consume("jobs", lambda *delivery: deliveries.append(delivery), auto_ack=True)
         self.permit(read="^$")
         channel.basic_publish("", "jobs", b"secret")
-        self.assertEqual(self.eventually(lambda: channel.connection.sleep(0.05) or events), ["canceled"])
+        self.eventually(lambda: consuming.connection.sleep(0.05) or consuming.is_closed)
+        self.assertEqual(deliveries, [])
         self.permit()
         self.assertEqual(self.eventually(lambda: channel.basic_get("jobs")[2]), b"secret")
 
@@ -273,7 +273,8 @@ class Secured(AccessTest):
         self.assertEqual(next(deliveries)[2], b"from Kafka")
         self.assert_denied("write", resource, lambda channel: channel.basic_publish("", "view", b""))
         self.broker.cli("acl", "delete", *acl)
-        self.assertEqual(next(deliveries, "canceled"), "canceled")
+        with self.assertRaisesRegex(ChannelClosedByBroker, "403"):
+            next(deliveries)
         self.assert_denied("read", resource, lambda channel: channel.basic_get("view"))
 
 

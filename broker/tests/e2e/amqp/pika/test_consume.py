@@ -243,7 +243,7 @@ class Prefetch(ConsumerTest):
 class SourceAcl(ConsumerTest):
     secure = True
 
-    def test_consumer_is_canceled_when_it_may_no_longer_read_the_source(self):
+    def test_channel_is_closed_when_its_consumer_may_no_longer_read_the_source(self):
         from confluent_kafka import admin as kafka
 
         admin, topic, user = kafka.AdminClient(self.broker.kafka_config()), unique(), unique()
@@ -258,7 +258,7 @@ class SourceAcl(ConsumerTest):
         next(iter(admin.create_acls([kafka.AclBinding(*acl)]).values())).result()
         consumer = Consumer(self.channel(**login), queue)
         next(iter(admin.delete_acls([kafka.AclBindingFilter(*acl)]).values())).result()
-        wait(lambda: consumer.is_canceled, consumer)
+        wait(lambda: consumer.channel.is_closed, consumer)
 
 
 class Get(ConsumerTest):
@@ -320,13 +320,12 @@ class Lifetime(ConsumerTest):
         eventually(lambda: self.request("GET", f"queues/%2F/{queue}").status_code == 404, "the queue to expire")
 
     @corelane_only
-    def test_consumer_timeout_requeues_and_cancels(self):
+    def test_consumer_timeout_requeues_and_closes_the_channel(self):
         channel = self.channel()
         queue = self.declare(channel, 1, {"x-consumer-timeout": 300})
         consumer = Consumer(channel, queue)
-        wait(lambda: consumer.is_canceled, consumer)
-        consumer.ack()
-        method, _, body = channel.basic_get(queue, auto_ack=True)
+        wait(lambda: channel.is_closed, consumer)
+        method, _, body = channel.connection.channel().basic_get(queue, auto_ack=True)
         self.assertEqual((body, method.redelivered), (b"0", True))
 
 

@@ -153,13 +153,12 @@ class Failover(ClusterTest):
 class PauseWithoutFencing(ClusterTest):
     settings = {"broker.session.timeout.ms": 30_000}
 
-    def test_silent_host_cancels_the_active_consumer_but_no_standby(self):
+    def test_silent_host_disconnects_the_active_consumer_but_no_standby(self):
         queue, host, gateway, _ = self.declare_with_nodes(1, {"x-single-active-consumer": True})
-        connection = self.connect(gateway)
-        active, standby = Consumer(connection.channel(), queue), Consumer(connection.channel(), queue)
+        active, standby = Consumer(self.channel(gateway), queue), Consumer(self.channel(gateway), queue)
         receive(1, active)
         host.pause()
-        wait(lambda: active.is_canceled, active)
+        self.assert_rejected(320, "lost contact with the queue", lambda: active.channel.connection.sleep(TIMEOUT))
         host.resume()
         wait(lambda: standby.deliveries or standby.is_canceled, standby)
         self.assertEqual((standby.is_canceled, standby.flags), (False, [True]))
