@@ -26,9 +26,9 @@ pub(crate) const DECLARE_ATTEMPTS_MAX: usize = 16;
 
 // Messages.
 
-/// The size of the largest message body, as in RabbitMQ 4.
+/// The size of the largest message body for MQTT, and the default of `amqp.max.message.bytes` for other protocols.
 pub const BODY_BYTES_MAX: usize = 16 << 20;
-/// The memory of the largest message, with its properties and overhead.
+/// The memory of a message of that size, with its properties and overhead.
 pub const LARGEST_MESSAGE_BYTES: usize = BODY_BYTES_MAX + (1 << 20);
 /// The number of a message's headers that are copied to its record as text.
 pub(crate) const COPIED_HEADERS_MAX: usize = 64;
@@ -295,3 +295,6 @@ pub const REPORT_LOADS_MAX: usize = 64;
 
 /// The size up to which debug builds check all items of a state machine after each change.
 pub(crate) const CHECKED_ITEMS_MAX: usize = 64;
+
+/// The time after which a past state has 1/e of its weight in the consumer capacity of a queue.
+pub(crate) const CAPACITY_TIME_CONSTANT: std::time::Duration = std::time::Duration::from_secs(5);

@@ -6,6 +6,7 @@
 
 pub(crate) mod browse;
 mod dispatch;
+mod gauges;
 mod lifetime;
 pub(crate) mod metrics;
 pub mod moves;
@@ -30,6 +31,7 @@ use wire::kafka::ErrorCode;
 use wire::kafka::record_batch::single_batch;
 
 pub use self::browse::Browser;
+use self::gauges::HeadTimestamp;
 pub use self::recovery::leave;
 pub(crate) use self::registry::{Hosts, start};
 use crate::Messaging;
@@ -132,6 +134,25 @@ pub(crate) async fn local_status(
     let host = registry::host(messaging, part)?;
     store::append::wait_confirmed_visible(&*host.loaded().await?).await?;
     host.status().ok_or(StoreError::Unavailable)
+}
+
+/// Returns the recent share of time in which the consumers of a part on this shard could take a message at once.
+pub(crate) fn local_consumer_capacity(messaging: &Rc<Messaging>, part: QueuePart) -> f32 {
+    registry::host(messaging, part).map_or(0.0, |host| host.capacity.get().at(reactor::now()))
+}
+
+/// Returns the `timestamp` property of the first ready message of a part on this shard, unless it is a stream. The
+/// message is read only if the queue has changed since the last call.
+pub(crate) async fn local_head_timestamp(messaging: &Rc<Messaging>, part: QueuePart) -> Option<u64> {
+    let host = registry::host(messaging, part).ok().filter(|host| host.queue().kind != QueueType::Stream)?;
+    let store = host.loaded().await.ok().filter(|store| store.depth().ready > 0)?;
+    let state = (store.depth(), store.counters());
+    if let Some(known) = host.head_timestamp.get().filter(|known| known.state == state) {
+        return known.seconds;
+    }
+    let seconds = store.peek(1).await.ok()?.first()?.message.properties().timestamp;
+    host.head_timestamp.set(Some(HeadTimestamp { state, seconds }));
+    seconds
 }
 
 /// Appends a batch to a part that this shard hosts, like [`store::Store::append`]. Starts the host if necessary, and

@@ -14,6 +14,7 @@ use reactor::resource::ClientKey;
 use reactor::sync::{Notify, Permit};
 use wire::amqp::{Table, Value};
 
+use super::gauges::{Capacity, HeadTimestamp};
 use super::lifetime::{Lifetime, after_ms};
 use super::roster::{Gateway, Roster, RosterTracker, SoleConsumer};
 use super::schedule::{Schedule, Sharing};
@@ -43,6 +44,8 @@ pub(super) struct Host {
     /// Notified when the host has loaded or closed.
     phase_changed: Notify,
     has_demand: Cell<bool>,
+    pub(super) capacity: Cell<Capacity>,
+    pub(super) head_timestamp: Cell<Option<HeadTimestamp>>,
     /// The highest value of each of the store's counters that the metrics have seen.
     pub(super) reported_events: Cell<QueueEvents>,
     /// The messages that were appended before the store was open, which it has therefore not counted.
@@ -168,6 +171,8 @@ impl Host {
             closed: Cell::new(None),
             phase_changed: Notify::new(),
             has_demand: Cell::new(false),
+            capacity: Cell::new(Capacity::new(reactor::now())),
+            head_timestamp: Cell::new(None),
             reported_events: Cell::default(),
             published_while_loading: Cell::new(0),
             final_messages: Cell::new(0),
@@ -340,6 +345,9 @@ impl Host {
             store.set_credit(self.state.borrow().schedule.credit());
         }
         let has_demand = self.state.borrow().schedule.has_demand();
+        // The time without consumers must not count against the next one.
+        let can_deliver = has_demand || self.state.borrow().schedule.consumer_count() == 0;
+        self.capacity.update(|capacity| capacity.with(can_deliver, reactor::now));
         if self.is_loaded.get()
             && self.has_demand.replace(has_demand) != has_demand
             && let Some(store) = self.store()

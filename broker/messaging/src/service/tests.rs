@@ -277,6 +277,8 @@ fn statistics_responses_keep_their_format() {
         bytes: 10,
         paged_out: PAGED_OUT,
         consumers: vec![consumer()],
+        consumer_capacity: 0.5,
+        head_timestamp_s: Some(11),
     };
     let resources = ResourceReport {
         node: 1,

@@ -144,6 +144,8 @@ pub(super) async fn is_claimed_elsewhere(messaging: &Messaging, vhost_and_id: &(
 /// Adds a part to a queue. A consumer is subscribed to every part, but is listed once.
 fn merge(mut sum: QueueReport, part: QueueReport) -> QueueReport {
     sum.add_counts(&part);
+    sum.consumer_capacity = sum.consumer_capacity.max(part.consumer_capacity);
+    sum.head_timestamp_s = sum.head_timestamp_s.into_iter().chain(part.head_timestamp_s).min();
     if part.consumers.len() > sum.consumers.len() {
         sum.consumers = part.consumers;
     }

@@ -113,6 +113,10 @@ pub struct QueueReport {
     pub bytes: u64,
     pub paged_out: PagedOut,
     pub consumers: Vec<ConsumerStatus>,
+    /// The recent share of time in which a consumer could take a message at once, or 0 without consumers.
+    pub consumer_capacity: f32,
+    /// The `timestamp` property of the first ready message, in seconds since the Unix epoch.
+    pub head_timestamp_s: Option<u64>,
 }
 
 /// A node.
@@ -387,7 +391,10 @@ async fn queues(messaging: &Rc<Messaging>, parts: Vec<QueuePart>) -> Vec<(QueueP
     let load = |part| async move {
         let status =
             reactor::timeout(deadline.since(reactor::now()), host::local_status(messaging, part)).await;
-        Some((part, queue(messaging, part, status.ok()?.ok()?)))
+        let report = queue(messaging, part, status.ok()?.ok()?);
+        let head =
+            reactor::timeout(deadline.since(reactor::now()), host::local_head_timestamp(messaging, part));
+        Some((part, QueueReport { head_timestamp_s: head.await.ok().flatten(), ..report }))
     };
     let mut loads = stream::iter(parts).map(load).buffer_unordered(limits::REPORT_LOADS_MAX);
     let mut reports = Vec::new();
@@ -398,7 +405,7 @@ async fn queues(messaging: &Rc<Messaging>, parts: Vec<QueuePart>) -> Vec<(QueueP
     reports
 }
 
-fn queue(messaging: &Messaging, part: QueuePart, status: QueueStatus) -> QueueReport {
+fn queue(messaging: &Rc<Messaging>, part: QueuePart, status: QueueStatus) -> QueueReport {
     let values = queue_values(&status);
     let without_rates = values.map(|total| Count { total, rate: 0.0 });
     let [ready, unacknowledged, published, delivered, redelivered, acknowledged, dead_lettered, dropped] =
@@ -415,6 +422,12 @@ fn queue(messaging: &Messaging, part: QueuePart, status: QueueStatus) -> QueueRe
         dead_letters_waiting: status.depth.dead_letters_waiting,
         bytes: status.depth.bytes,
         paged_out: status.paged_out,
+        consumer_capacity: if status.consumers.is_empty() {
+            0.0
+        } else {
+            host::local_consumer_capacity(messaging, part)
+        },
+        head_timestamp_s: None,
         consumers: status.consumers,
     }
 }

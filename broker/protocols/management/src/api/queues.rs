@@ -221,7 +221,11 @@ fn describe(call: &Call<'_>, queue: &QueueDefinition, report: Option<&QueueRepor
         let tag = |is_wanted: &dyn Fn(&ConsumerStatus) -> bool| {
             report.consumers.iter().find(|it| is_wanted(it)).map(|it| &it.tag)
         };
+        let capacity = (f64::from(report.consumer_capacity) * 1000.0).round() / 1000.0;
         let stats = json!({
+            "consumer_capacity": capacity,
+            "consumer_utilisation": capacity,
+            "head_message_timestamp": report.head_timestamp_s,
             "consumers": report.consumers.len(),
             "exclusive_consumer_tag": tag(&|it| it.is_exclusive),
             "single_active_consumer_tag": tag(&|it| it.is_active && queue.settings.has_single_active_consumer),
