@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use crate::Settings;
 use crate::authorizer::{AuthorizerSettings, USER_PREFIX};
 use crate::definition::{Check, InvalidValue, settings};
+use crate::limits::MESSAGE_BYTES_MAX;
 use crate::listener::{Listener, Service};
 use crate::security::{ClientAuth, Password, SettingError};
 
@@ -48,8 +49,12 @@ settings! {
         "amqp.heartbeat.seconds" => heartbeat_seconds: u32 = Some("60"), check: Check::Between(0, 65_535);
         /// The number of channels, or sessions in AMQP 1.0, that a connection may have open.
         "amqp.channel.max" => channel_max: u32 = Some("2047"), check: Check::Between(1, 65_535);
-        /// How long a consumer may leave a delivery unacknowledged, unless its queue or a policy sets a consumer
-        /// timeout. If not set, there is no limit.
+        /// The size of the largest message body that AMQP, STOMP and management clients can publish. A stored queue
+        /// also needs a commit.log.bytes of about three times the size of the message.
+        "amqp.max.message.bytes" => message_bytes_max: u32 = Some("16777216"),
+            check: Check::Between(1, MESSAGE_BYTES_MAX);
+        /// How long a consumer may leave a delivery unacknowledged before its channel is closed, unless its queue or
+        /// a policy sets a consumer timeout. If not set, there is no limit.
         "amqp.consumer.timeout.ms" => consumer_timeout_ms: Option<i64> = None, check: Check::AtLeast(1);
         /// Whether the user guest with the password guest is an administrator for AMQP, MQTT, STOMP and the
         /// management API, for development. MQTT and STOMP clients that send no credentials log in as this
@@ -111,7 +116,10 @@ impl Administrators {
             listener.protocol.has_tls() && !security.is_ok_and(|tls| tls.client_auth == ClientAuth::None)
         };
         let accepts_tokens = |listener: &Listener| {
-            settings.for_listener(&listener.name, None).read().is_ok_and(|it| it.accepts_mqtt_tokens)
+            settings
+                .for_listener(&listener.name, None)
+                .read()
+                .is_ok_and(|it| it.accepts_mqtt_tokens || it.accepts_scoped_tokens)
         };
         let guest_disabled_reason = if !amqp.guest_enable {
             Some("amqp.guest.enable is false")

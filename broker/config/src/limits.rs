@@ -12,3 +12,7 @@ pub const SESSION_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 pub const AUTO_UPGRADE_DELAY: Duration = Duration::from_secs(24 * 3600);
 /// The maximum length of a user name in bytes.
 pub const USER_BYTES_MAX: usize = 1 << 10;
+/// The highest `amqp.max.message.bytes`. With its properties, such a message fits in a commit log of the default size.
+pub const MESSAGE_BYTES_MAX: i64 = 96 << 20;
+/// The deepest nesting of the terms in RabbitMQ's `advanced.config`.
+pub(crate) const TERM_DEPTH_MAX: usize = 32;

@@ -93,8 +93,9 @@ pub const POLICIES_PER_VHOST_MAX: usize = 1_000;
 pub const ATTRIBUTES_BYTES_MAX: usize = 8 << 10;
 /// The number of queues that one step of deleting a virtual host removes.
 pub const QUEUES_DELETED_PER_STEP: usize = 200;
-/// The `max.message.bytes` of a queue's topic. It fits a 16 MiB body with its headers.
-pub const QUEUE_BATCH_BYTES_MAX: i64 = 20 << 20;
+/// The `max.message.bytes` of a queue's topic. It fits the largest configurable body with its headers, so
+/// that raising `amqp.max.message.bytes` also applies to existing queues.
+pub const QUEUE_BATCH_BYTES_MAX: i64 = broker_config::limits::MESSAGE_BYTES_MAX + (4 << 20);
 /// The `segment.bytes` of a queue's topic. Consumed messages leave the disk in whole segments.
 pub const QUEUE_SEGMENT_BYTES: i64 = 16 << 20;
 /// The `segment.bytes` of a stream that does not specify it, as in RabbitMQ.

@@ -5,8 +5,10 @@
 
 use std::rc::Rc;
 
+use broker_metrics::discards::{Reason, Resource};
 use smallvec::SmallVec;
 
+use crate::limits::BODY_BYTES_MAX;
 pub use crate::publish::{Fence, PendingCopy};
 use crate::{Message, Messaging, changes};
 
@@ -49,6 +51,25 @@ pub async fn wait_for_routing(messaging: &Rc<Messaging>) {
 /// Returns the number of copies from this shard that queues and topics have refused because of their stamps.
 pub fn fenced_messages(messaging: &Messaging) -> u64 {
     messaging.publishing.fenced_messages.get()
+}
+
+/// Returns whether a message is small enough for MQTT. A larger one reaches only queues, and counts as discarded if it
+/// may have subscribers.
+pub(crate) fn accepts_size(
+    messaging: &Messaging,
+    subscribers: &dyn Subscribers,
+    vhost: &str,
+    message: &Message,
+) -> bool {
+    let fits = message.body.len() <= BODY_BYTES_MAX;
+    if !fits && !subscribers.coordinators_of(vhost, message).is_empty() {
+        messaging.context.shard.discards.count(
+            Reason::ForwardRefused,
+            Resource::exchange(vhost, EXCHANGE),
+            1,
+        );
+    }
+    fits
 }
 
 pub(crate) fn subscribers(messaging: &Messaging) -> Option<Rc<dyn Subscribers>> {

@@ -277,7 +277,10 @@ impl Sender {
         let mqtt = destinations
             .mqtt_vhost
             .as_ref()
-            .and_then(|vhost| Some((vhost, mqtt::subscribers(&self.messaging)?)));
+            .and_then(|vhost| Some((vhost, mqtt::subscribers(&self.messaging)?)))
+            .filter(|(vhost, subscribers)| {
+                mqtt::accepts_size(&self.messaging, &**subscribers, vhost, message)
+            });
         let reply = destinations.reply_vhost.as_ref();
         let number =
             self.confirms.add(copies as u32 + u32::from(mqtt.is_some()) + u32::from(reply.is_some()));

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 pub(crate) use broker_gateway::limits::*;
-use broker_messaging::limits::BODY_BYTES_MAX;
 
 /// The size of the largest frame in either direction.
 pub(crate) const FRAME_BYTES_MAX: usize = 128 << 10;
@@ -13,8 +12,6 @@ pub(crate) const FRAME_BYTES_MIN: usize = 512;
 pub(crate) const HANDSHAKE_FRAME_BYTES_MAX: usize = 8 << 10;
 /// The part of an outgoing frame that is reserved for its header and the `transfer`.
 pub(crate) const TRANSFER_OVERHEAD_BYTES: usize = 64;
-/// The size of the largest encoded message: the largest body, and its other sections.
-pub(crate) const MESSAGE_BYTES_MAX: usize = BODY_BYTES_MAX + wire_amqp10::SECTIONS_BYTES_MAX;
 /// The length at which the description of an error is cut off, so that it fits into the smallest frame.
 pub(crate) const DESCRIPTION_BYTES_MAX: usize = 384;
 

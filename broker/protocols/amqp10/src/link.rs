@@ -27,7 +27,6 @@ pub(crate) use self::sending::Outgoing;
 use self::sending::Waiting;
 use crate::deliveries::Deliveries;
 use crate::failure::{Extent, Failure, Result};
-use crate::limits;
 use crate::peer::Peer;
 use crate::transport::Transport;
 
@@ -169,7 +168,7 @@ impl Link {
             source,
             target,
             initial_delivery_count: (self.role == Role::Sender).then_some(0),
-            max_message_size: (self.role == Role::Receiver).then_some(limits::MESSAGE_BYTES_MAX as u64),
+            max_message_size: (self.role == Role::Receiver).then_some(self.peer().message_bytes_max() as u64),
             properties: if self.is_paired { paired() } else { Map::default() },
             ..Attach::default()
         })));

@@ -90,6 +90,16 @@ impl Peer {
         self.info.tuning.1 as usize
     }
 
+    /// Returns the size of the largest body that the client may send.
+    pub(crate) fn body_bytes_max(&self) -> usize {
+        self.messaging.context.config.amqp.message_bytes_max as usize
+    }
+
+    /// Returns the size of the largest encoded message: the largest body, and its other sections.
+    pub(crate) fn message_bytes_max(&self) -> usize {
+        self.body_bytes_max() + wire_amqp10::SECTIONS_BYTES_MAX
+    }
+
     /// Writes a frame without a payload.
     pub(crate) fn put(&self, channel: u16, body: &Performative) {
         self.flush_disposition();

@@ -5,7 +5,6 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use broker_messaging::limits::BODY_BYTES_MAX;
 use broker_messaging::publish::{ConfirmSink, Publisher, Routes};
 use broker_messaging::stats::Event;
 use broker_messaging::{Message, declare};
@@ -71,8 +70,9 @@ impl Publication {
         let (now_ms, mut properties) = (reactor::wall_clock_ms(), Vec::new());
         let priority = address.is_bare.then_some(JMS_DEFAULT_PRIORITY);
         let body = payload.slice(sections.to_stored(peer.origin, priority, now_ms, &mut properties));
-        if body.len() > BODY_BYTES_MAX {
-            let reason = format!("the body has {} bytes, and the maximum is {BODY_BYTES_MAX}", body.len());
+        let bytes_max = peer.body_bytes_max();
+        if body.len() > bytes_max {
+            let reason = format!("the body has {} bytes, and the maximum is {bytes_max}", body.len());
             return Err(Failure::link(condition::MESSAGE_SIZE_EXCEEDED, reason));
         }
         let mut message = Message {

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-/// The size of the largest request body. Only definitions and messages can be larger than [`OBJECT_BYTES_MAX`].
+/// The size of the largest request body, unless a message needs more. Only definitions and messages can be larger than
+/// [`OBJECT_BYTES_MAX`].
 pub(crate) const BODY_BYTES_MAX: usize = 16 << 20;
 /// The size of the largest JSON value that is parsed without yielding, unless it is a string.
 pub(crate) const OBJECT_BYTES_MAX: usize = 128 << 10;

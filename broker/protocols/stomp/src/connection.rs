@@ -121,8 +121,9 @@ impl Reader<'_> {
     /// Serves frames until the client disconnects. Returns the receipt that its `DISCONNECT` frame asks for.
     async fn run(&mut self, session: &mut Session) -> Result<Option<Str>> {
         let (outlet, output) = (self.outlet, &self.outlet.output);
+        let body_bytes_max = outlet.messaging.context.config.amqp.message_bytes_max as usize;
         let (mut decoder, mut yield_budget) =
-            (Decoder::default(), YieldBudget::every(limits::STEPS_PER_YIELD));
+            (Decoder::new(body_bytes_max), YieldBudget::every(limits::STEPS_PER_YIELD));
         loop {
             let mut may_publish = false;
             while let Some(frame) = decoder.decode(&mut self.input.buffer, outlet.version)? {

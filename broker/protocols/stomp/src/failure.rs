@@ -71,7 +71,7 @@ impl From<DecodeError> for Failure {
     fn from(error: DecodeError) -> Self {
         let summary = match error {
             DecodeError::Command => "Bad command",
-            DecodeError::HeadTooLarge | DecodeError::TooManyHeaders | DecodeError::BodyTooLarge => {
+            DecodeError::HeadTooLarge | DecodeError::TooManyHeaders | DecodeError::BodyTooLarge(_) => {
                 "Frame too large"
             }
             _ => "Malformed frame",

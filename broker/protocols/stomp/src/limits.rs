@@ -5,7 +5,6 @@ use std::time::Duration;
 pub(crate) use broker_gateway::limits::{
     BLOCKED_POLL_INTERVAL, CLOSE_TIMEOUT, CONTENT_OVERHEAD_BYTES, STEPS_PER_YIELD,
 };
-pub(crate) use broker_messaging::limits::BODY_BYTES_MAX;
 
 /// The maximum size of a frame's command and headers together.
 pub(crate) const HEAD_BYTES_MAX: usize = 64 << 10;

@@ -2,7 +2,6 @@
 
 use broker_ledger::Charge;
 use broker_messaging::Message;
-use broker_messaging::limits::BODY_BYTES_MAX;
 use bytes::Bytes;
 use wire::amqp::ReplyCode;
 use wire::amqp::frame::{ContentHeader, FrameKind};
@@ -41,10 +40,10 @@ impl Content {
     }
 
     /// Adds the next frame of the channel.
-    pub(super) fn push(&mut self, frame: Frame) -> Result<(), Failure> {
+    pub(super) fn push(&mut self, frame: Frame, body_bytes_max: u32) -> Result<(), Failure> {
         let unexpected = |reason| Err(Failure::new(PUBLISH, ReplyCode::UnexpectedFrame, reason));
         match (self.body_bytes, frame.kind) {
-            (None, FrameKind::Header) => self.push_header(&frame.payload),
+            (None, FrameKind::Header) => self.push_header(&frame.payload, body_bytes_max),
             (None, _) => {
                 unexpected("expected content header for class 60, got non content header frame instead")
             }
@@ -69,16 +68,16 @@ impl Content {
         }
     }
 
-    fn push_header(&mut self, payload: &Bytes) -> Result<(), Failure> {
+    fn push_header(&mut self, payload: &Bytes, body_bytes_max: u32) -> Result<(), Failure> {
         let header = ContentHeader::parse(payload).map_err(|error| Failure::malformed((0, 0), error))?;
         if header.class_id != BASIC_CLASS {
             let class = header.class_id;
             let reason = format!("expected content header for class 60, got one for class {class} instead");
             return Err(Failure::new(PUBLISH, ReplyCode::UnexpectedFrame, reason));
         }
-        if header.body_bytes > BODY_BYTES_MAX as u64 {
+        if header.body_bytes > body_bytes_max.into() {
             let reason = format!(
-                "message size {} is larger than configured max size {BODY_BYTES_MAX}",
+                "message size {} is larger than configured max size {body_bytes_max}",
                 header.body_bytes
             );
             return Err(Failure::new(PUBLISH, ReplyCode::PreconditionFailed, reason));

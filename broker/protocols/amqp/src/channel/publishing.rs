@@ -29,7 +29,7 @@ impl OpenChannel {
         frame: Frame,
     ) -> Result<Option<Work>, Failure> {
         let is_header = frame.kind == FrameKind::Header;
-        content.push(frame)?;
+        content.push(frame, self.session.messaging.context.config.amqp.message_bytes_max)?;
         let failure = |exception| Failure { exception, method: PUBLISH };
         if is_header && !self.try_reserve(&mut content).map_err(failure)? {
             content.detach();

@@ -94,9 +94,9 @@ impl Link {
             self.grant(self.credit.remaining() + 1);
             return Ok(());
         }
-        if assembly.received.len() + payload.len() > limits::MESSAGE_BYTES_MAX {
-            let reason =
-                format!("the message exceeds the maximum size of {} bytes", limits::MESSAGE_BYTES_MAX);
+        let bytes_max = self.peer().message_bytes_max();
+        if assembly.received.len() + payload.len() > bytes_max {
+            let reason = format!("the message exceeds the maximum size of {bytes_max} bytes");
             return Err(Failure::link(condition::MESSAGE_SIZE_EXCEEDED, reason));
         }
         assembly.received.extend_from_slice(&payload);
@@ -120,7 +120,7 @@ impl Link {
         if self.assembly.borrow_mut().as_deref_mut().is_none_or(try_grow) {
             return Ok(());
         }
-        let (peer, bytes) = (self.peer(), limits::MESSAGE_BYTES_MAX + limits::FRAME_BYTES_MAX);
+        let (peer, bytes) = (self.peer(), self.peer().message_bytes_max() + limits::FRAME_BYTES_MAX);
         let charging = Box::pin(peer.gateway.content_pool.charge(&peer.client.owner, bytes));
         let Ok(charge) = reactor::timeout(limits::CONTENT_MEMORY_TIMEOUT, charging).await else {
             return Err(Failure::connection(

@@ -47,6 +47,8 @@ impl DeliverySink for NoConsumers {
     fn deliver(&self, _: ConsumerId, _: Delivery) {}
 
     fn canceled(&self, _: ConsumerId) {}
+
+    fn failed(&self, _: Option<ConsumerId>, _: wire::amqp::Exception) {}
 }
 
 /// The way in which a response contains payloads.
@@ -72,6 +74,12 @@ pub(super) async fn publish(call: &Call<'_>, vhost: &str, exchange: &str) -> Res
         body: parse_payload(&body).await?,
         forwarded: None,
     };
+    let (bytes, bytes_max) = (message.body.len(), call.messaging.context.config.amqp.message_bytes_max);
+    if bytes > bytes_max as usize {
+        return Err(Failure::bad_request(format!(
+            "message size {bytes} is larger than configured max size {bytes_max}"
+        )));
+    }
     Ok(Response::json(&json!({ "routed": send(call, &client, message).await? })))
 }
 

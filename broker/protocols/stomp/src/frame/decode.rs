@@ -5,7 +5,7 @@ use memchr::{memchr, memchr2};
 use wire::kafka::Str;
 
 use super::{Command, Frame, Version};
-use crate::limits::{BODY_BYTES_MAX, HEAD_BYTES_MAX, HEADERS_MAX, NAME_BYTES_MAX};
+use crate::limits::{HEAD_BYTES_MAX, HEADERS_MAX, NAME_BYTES_MAX};
 
 /// The reason why bytes are not a valid frame. It never quotes them, because they may contain a password.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -28,13 +28,13 @@ pub(crate) enum DecodeError {
     HeadTooLarge,
     #[error("the frame has more than {HEADERS_MAX} headers")]
     TooManyHeaders,
-    #[error("the body is larger than {BODY_BYTES_MAX} bytes")]
-    BodyTooLarge,
+    #[error("the body is larger than {0} bytes")]
+    BodyTooLarge(usize),
 }
 
 /// An incremental decoder for the frame at the front of a buffer. A frame's *head* is its command and headers.
-#[derive(Default)]
 pub(crate) struct Decoder {
+    body_bytes_max: usize,
     /// The number of buffered bytes already searched for the end of the head or, once `frame` is set, of the body.
     scanned_bytes: usize,
     /// The frame whose body is arriving. Its head is no longer in the buffer.
@@ -43,6 +43,10 @@ pub(crate) struct Decoder {
 }
 
 impl Decoder {
+    pub(crate) fn new(body_bytes_max: usize) -> Self {
+        Self { body_bytes_max, scanned_bytes: 0, frame: None, content_length: None }
+    }
+
     /// Removes the next frame, and any heart-beats before it, from `buffer`. Returns `None` if it is incomplete.
     pub(crate) fn decode(
         &mut self,
@@ -55,12 +59,12 @@ impl Decoder {
             let content_length = frame.header("content-length").map(|text| text.trim().parse());
             let content_length = content_length.transpose().map_err(|_| DecodeError::ContentLength)?;
             buffer.advance(head_bytes);
-            *self = Self { scanned_bytes: 0, frame: Some(frame), content_length };
+            *self = Self { frame: Some(frame), content_length, ..Self::new(self.body_bytes_max) };
         }
         let Some(body_bytes) = self.find_body(buffer)? else { return Ok(None) };
         let body = buffer.split_to(body_bytes).freeze();
         buffer.advance(1);
-        Ok(std::mem::take(self).frame.map(|frame| Frame { body, ..frame }))
+        Ok(std::mem::replace(self, Self::new(self.body_bytes_max)).frame.map(|frame| Frame { body, ..frame }))
     }
 
     /// Returns the size that the buffer must reach to complete the frame, or 0 if that is unknown.
@@ -92,7 +96,7 @@ impl Decoder {
             self.scanned_bytes
         });
         match buffer.get(end) {
-            _ if end > BODY_BYTES_MAX => Err(DecodeError::BodyTooLarge),
+            _ if end > self.body_bytes_max => Err(DecodeError::BodyTooLarge(self.body_bytes_max)),
             None => Ok(None),
             Some(0) => Ok(Some(end)),
             Some(_) => Err(DecodeError::Terminator),

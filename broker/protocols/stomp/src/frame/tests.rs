@@ -6,12 +6,14 @@ use wire::amqp::properties::Properties;
 
 use super::{DecodeError, Decoder, Frame, FrameWriter, Version};
 use crate::destination::Destination;
-use crate::limits::{BODY_BYTES_MAX, HEAD_BYTES_MAX, HEADERS_MAX};
+use crate::limits::{HEAD_BYTES_MAX, HEADERS_MAX};
 use crate::{arguments, message};
+
+const BODY_BYTES_MAX: usize = 16 << 20;
 
 /// Returns the frames in `input`, and the error that follows them.
 fn decode(input: &[u8], chunk_bytes: usize, version: Version) -> (Vec<Frame>, Option<DecodeError>) {
-    let (mut decoder, mut buffer, mut frames) = (Decoder::default(), BytesMut::new(), Vec::new());
+    let (mut decoder, mut buffer, mut frames) = (Decoder::new(BODY_BYTES_MAX), BytesMut::new(), Vec::new());
     let result = input.chunks(chunk_bytes).try_for_each(|chunk| {
         buffer.extend_from_slice(chunk);
         while let Some(frame) = decoder.decode(&mut buffer, version)? {
@@ -48,8 +50,8 @@ fn limits_apply_before_a_frame_is_complete() {
     for (input, error) in [
         ("S".repeat(HEAD_BYTES_MAX), DecodeError::HeadTooLarge),
         (format!("SEND\n{}\n", "a:b\n".repeat(HEADERS_MAX + 1)), DecodeError::TooManyHeaders),
-        (format!("SEND\ncontent-length:{}\n\n", usize::MAX), DecodeError::BodyTooLarge),
-        (format!("SEND\n\n{}", "x".repeat(BODY_BYTES_MAX + 1)), DecodeError::BodyTooLarge),
+        (format!("SEND\ncontent-length:{}\n\n", usize::MAX), DecodeError::BodyTooLarge(BODY_BYTES_MAX)),
+        (format!("SEND\n\n{}", "x".repeat(BODY_BYTES_MAX + 1)), DecodeError::BodyTooLarge(BODY_BYTES_MAX)),
     ] {
         assert_eq!(decode(input.as_bytes(), 4096, Version::V1_2).1, Some(error));
     }
