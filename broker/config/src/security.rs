@@ -94,7 +94,8 @@ settings! {
         /// PlainLoginModule required user_alice="secret"; defines the user alice. The ssl options of an
         /// OAuthBearerLoginModule apply to the JWKS endpoint.
         "sasl.jaas.config" => jaas: Option<Password> = None;
-        /// The URL of the JWKS used to verify OAuth/OIDC tokens. The scheme may be https, http or file.
+        /// The URL of the JWKS used to verify OAuth/OIDC tokens. The scheme may be https, http or file. It
+        /// can also be the URL of an OpenID Connect discovery document.
         "sasl.oauthbearer.jwks.endpoint.url" => keys_url: Option<String> = None;
         /// How often the JWKS is refreshed. A token signed with an unknown key also triggers a refresh, at
         /// most once every ten seconds.
@@ -133,6 +134,34 @@ settings! {
         /// device.
         "mqtt.client.id.policy" => client_id_policy: ClientIdPolicy = Some("any"),
             check: Check::OneOf(ClientIdPolicy::WORDS);
+        /// Whether AMQP, MQTT, STOMP and management clients can send a JWT as their password, and get their
+        /// permissions from its scopes. It is validated with the sasl.oauthbearer settings, and the connection is
+        /// closed when it expires. See docs/reference/oauth.md.
+        "amqp.jwt.enable" => accepts_scoped_tokens: bool = Some("false");
+        /// Whether a listener with amqp.jwt.enable refuses every login without a token.
+        "amqp.jwt.required" => requires_token: bool = Some("false");
+        /// The start of the scopes that are meant for this broker. Other scopes are skipped. It may be empty.
+        "amqp.jwt.scope.prefix" => scope_prefix: String = Some("rabbitmq.");
+        /// The claims that hold scopes in addition to the claim scope. A dot selects a nested claim, as in
+        /// realm_access.roles.
+        "amqp.jwt.scope.claims" => scope_claims: Vec<String> = None;
+        /// Entries of the form ALIAS=SCOPE SCOPE, each of which gives the holder of a role or scope further scopes.
+        "amqp.jwt.scope.aliases" => scope_aliases: Vec<String> = None;
+        /// The claims that name the user, in order of preference. If a token has none of them, the broker uses
+        /// sasl.oauthbearer.sub.claim.name, and then client_id.
+        "amqp.jwt.user.claims" => preferred_user_claims: Vec<String> = None;
+        /// Restricts the signature algorithms of tokens with scopes to this list, such as RS256.
+        "amqp.jwt.algorithms" => token_algorithms: Vec<String> = None;
+        /// Whether the aud claim of a token with scopes is checked. Without that check, the broker accepts tokens
+        /// that were issued for other services.
+        "amqp.jwt.verify.audience" => verifies_audience: bool = Some("true");
+        /// The user as which AMQP, MQTT and STOMP clients without credentials log in. It must exist, and cannot be a
+        /// superuser. Anyone who can reach a listener gets its permissions, so prefer to set this for one listener,
+        /// as in listener.name.mqtt.anonymous.login.user.
+        "anonymous.login.user" => anonymous_user: Option<String> = None;
+        /// If set, clients without credentials are admitted only while this is the password of
+        /// anonymous.login.user.
+        "anonymous.login.password" => anonymous_password: Option<Password> = None;
     }
 }
 

@@ -29,6 +29,7 @@ pub mod quota_buckets;
 pub mod reassignment;
 pub mod records;
 pub mod remote;
+pub mod scopes;
 pub mod session;
 pub mod shared_settings;
 pub mod snapshot;

@@ -7,6 +7,8 @@ use std::sync::Arc;
 use broker_config::limits::USER_BYTES_MAX;
 use broker_config::listener::ListenerId;
 
+use crate::scopes::SharedScopes;
+
 /// A client's listener, address, principal and software.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Session {
@@ -18,6 +20,8 @@ pub struct Session {
     pub principal: Principal,
     /// The client library, as reported in `ApiVersions`.
     pub software: ClientSoftware,
+    /// The scopes of the client's token. They replace the principal's tags and its permissions in virtual hosts.
+    pub scopes: Option<SharedScopes>,
 }
 
 /// The identity against which requests are authorized.
@@ -52,11 +56,18 @@ impl Session {
         address: SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0),
         principal: Principal::Broker,
         software: ClientSoftware::Other,
+        scopes: None,
     };
 
     /// Creates the anonymous session of a client that has just connected.
     pub fn new(listener: ListenerId, address: SocketAddr) -> Self {
-        Self { listener, address, principal: Principal::Anonymous, software: ClientSoftware::Other }
+        Self {
+            listener,
+            address,
+            principal: Principal::Anonymous,
+            software: ClientSoftware::Other,
+            scopes: None,
+        }
     }
 }
 

@@ -96,7 +96,20 @@ pub fn shared_settings(config: &BrokerConfig, image: &MetadataImage) -> Vec<(Str
             add("mqtt.client.id.policy", security.client_id_policy.word().to_owned());
         }
         let has_bearer = security.mechanisms.iter().any(|mechanism| mechanism == "OAUTHBEARER");
-        if ((listener.protocol.has_sasl() && has_bearer) || (is_mqtt && security.accepts_mqtt_tokens))
+        let has_scopes = listener.protocol.service().has_vhosts() && security.accepts_scoped_tokens;
+        if listener.protocol.service().has_vhosts() {
+            add("amqp.jwt.enable", has_scopes.to_string());
+            add("anonymous.login.user", security.anonymous_user.unwrap_or_default());
+        }
+        if has_scopes {
+            add("amqp.jwt.required", security.requires_token.to_string());
+            add("amqp.jwt.scope.prefix", security.scope_prefix);
+            add("amqp.jwt.scope.claims", sorted(&security.scope_claims));
+            add("amqp.jwt.user.claims", security.preferred_user_claims.join(","));
+        }
+        if ((listener.protocol.has_sasl() && has_bearer)
+            || (is_mqtt && security.accepts_mqtt_tokens)
+            || has_scopes)
             && let Ok(oauth) = config.settings.for_listener(&listener.name, Some("OAUTHBEARER")).read()
         {
             add("sasl.oauthbearer.expected.issuer", oauth.issuer.unwrap_or_default());

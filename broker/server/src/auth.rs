@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use broker_metadata::session::Principal;
 use broker_security::auth::listener_security::{EnabledMechanism, Mechanism};
+use broker_security::auth::oauth::ValidToken;
 use bytes::Bytes;
 use reactor::Instant;
 
@@ -20,8 +21,8 @@ use crate::peer::{Login, Peer};
 pub use exchange::Failure;
 use exchange::{Exchange, Step};
 
-/// Validates a bare JWT with an OAUTHBEARER mechanism, for a protocol without SASL. Returns the name in the token, and
-/// the time for which the login is valid.
+/// Validates a bare JWT with an OAUTHBEARER mechanism, for a protocol without SASL. The lifetime in the result is the
+/// time for which the login is valid.
 ///
 /// # Errors
 /// Returns the reason for the log.
@@ -29,14 +30,14 @@ pub async fn verify_token(
     context: &Context,
     enabled: &EnabledMechanism,
     token: &[u8],
-) -> Result<(String, Duration), String> {
+) -> Result<ValidToken, String> {
     let Mechanism::Bearer(validator, keys) = &enabled.mechanism else {
         return Err(format!("the mechanism {} does not accept tokens", enabled.name));
     };
     let message = [b"n,,\x01auth=Bearer ".as_slice(), token, b"\x01\x01".as_slice()].concat();
     let verdict = exchange::check_token(context, validator, keys, message.into()).await;
-    let (name, lifetime) = verdict.map_err(|error| error.to_string())??;
-    Ok((name, enabled.lifetime.map_or(lifetime, |limit| limit.min(lifetime))))
+    let token = verdict.map_err(|error| error.to_string())??;
+    Ok(ValidToken { lifetime: token.lifetime.min(enabled.lifetime.unwrap_or(Duration::MAX)), ..token })
 }
 
 /// A SASL authentication in progress.

@@ -3,6 +3,7 @@
 //! The slower suites are separate targets in `stress/`, which `.ci/long` runs.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests should panic on unexpected errors")]
 
+mod amqp;
 mod async_durability;
 mod async_replication;
 mod backup;

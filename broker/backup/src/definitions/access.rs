@@ -42,6 +42,8 @@ struct AuthorityDefinition {
     host: String,
     acts_as_operator: bool,
     has_password: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_unowned: bool,
 }
 
 impl GrantDefinition {

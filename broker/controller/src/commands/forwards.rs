@@ -94,7 +94,9 @@ pub(super) fn claim(
         .image
         .apply(records)
         .map_err(|fault| CommandError::new(ErrorCode::UnknownServerError, fault.to_string()))?;
-    if let Err(denial) = after.image.check_forward(&context.config.administrators, &forward, &owner) {
+    if let Err(denial) =
+        after.image.check_new_forward(&context.config.administrators, &forward, &owner, context.session)
+    {
         audit::refused(
             context.session,
             Subject::Forward,

@@ -13,10 +13,13 @@ use broker_metadata::messaging::arguments::Subject;
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
 use broker_metadata::messaging::topic_permissions::{Identity, MQTT_EXCHANGE};
 use broker_metadata::messaging::vhost::Permission;
+use broker_server::peer::Peer;
+use reactor::Instant;
 use wire::amqp::{Exception, ReplyCode};
 use wire::kafka::Str;
 
 use super::User;
+use super::token::{Token, audit_refusal};
 use crate::Messaging;
 use crate::limits::ALLOWED_NAMES_MAX;
 
@@ -40,12 +43,16 @@ pub struct Client {
     pub mqtt_client_id: OnceCell<String>,
     pub(crate) has_created_queue: Cell<bool>,
     decisions: RefCell<Decisions>,
+    /// When the current token expires.
+    expires_at: Cell<Option<Instant>>,
+    /// The number of times that the client has replaced its token.
+    refreshes: Cell<u64>,
 }
 
-/// The decisions for a client under one version of the metadata image.
+/// The decisions for a client under one [`Client::access_version`].
 #[derive(Debug, Default)]
 struct Decisions {
-    image_version: Option<u64>,
+    version: Option<u64>,
     /// Whether [`Client::check_still_allowed`] fails. The connection is then about to be closed.
     is_revoked: bool,
     /// The exchanges to which the client may publish.
@@ -82,6 +89,8 @@ impl Client {
         };
         Ok(Rc::new(Self {
             owner: messaging.context.shard.ledger.owner(vhost, &user.name, user.key),
+            expires_at: Cell::new(user.expires_at),
+            refreshes: Cell::new(0),
             user,
             vhost: found.name.clone(),
             connection,
@@ -107,6 +116,43 @@ impl Client {
             return Err(code.because(self.user.vhost_denial(&self.vhost)));
         }
         Ok(())
+    }
+
+    /// Returns when the client's token expires, if it has one. The connection must then be closed.
+    pub fn expires_at(&self) -> Option<Instant> {
+        self.expires_at.get()
+    }
+
+    /// Replaces the client's token, whose scopes apply from the next operation or delivery on. A password does not
+    /// expire, so for a client without a token this does nothing, as in RabbitMQ.
+    ///
+    /// # Errors
+    /// Fails with `NOT_ALLOWED` if the token is invalid, names another user, or gives no access to the virtual host.
+    /// The refusal is audited, and the caller must close the connection.
+    pub async fn refresh_token(
+        &self,
+        messaging: &Messaging,
+        peer: &Peer,
+        text: &[u8],
+    ) -> Result<(), Exception> {
+        let Some(scopes) = &self.user.session.scopes else { return Ok(()) };
+        let refused =
+            || ReplyCode::NotAllowed.because("the new token was refused; see the broker's audit log");
+        let token = Token::verify(messaging, peer, text).await.map_err(|_| refused())?;
+        if self.user.name != token.user.as_str() {
+            audit_refusal(peer, "the new token names another user");
+            return Err(refused());
+        }
+        scopes.replace(token.scopes.unwrap_or_default());
+        self.expires_at.set(Some(token.expires_at));
+        self.refreshes.update(|count| count + 1);
+        let opening = Action::InVhost(&self.vhost, VhostAction::Open);
+        messaging.topology().image.authorize(self.actor(), opening).map_err(|_| refused())
+    }
+
+    /// Returns a number that grows whenever the client's permissions may have changed.
+    pub(crate) fn access_version(&self, messaging: &Messaging) -> u64 {
+        messaging.context.shard.image_version() + self.refreshes.get()
     }
 
     /// Returns whether [`Self::check_still_allowed`] fails. This is cheap enough for every message.
@@ -184,6 +230,11 @@ impl Client {
         self.authorize(messaging, VhostAction::Exchange(Permission::Write, exchange))?;
         if exchange == MQTT_EXCHANGE {
             self.authorize(messaging, VhostAction::MqttPublish(&topic_of_key(key)))?;
+        } else if self.user.has_scopes() {
+            self.authorize(
+                messaging,
+                VhostAction::RoutingKey { permission: Permission::Write, exchange, key },
+            )?;
         }
         Ok(())
     }
@@ -198,6 +249,11 @@ impl Client {
         self.authorize(messaging, VhostAction::Exchange(Permission::Read, exchange))?;
         if exchange == MQTT_EXCHANGE {
             self.authorize(messaging, VhostAction::MqttReadAll(&filter_of_key(key)))?;
+        } else if self.user.has_scopes() {
+            self.authorize(
+                messaging,
+                VhostAction::RoutingKey { permission: Permission::Read, exchange, key },
+            )?;
         }
         Ok(())
     }
@@ -245,6 +301,8 @@ impl Client {
             VhostAction::Exchange(Permission::Write, "") => ("write", "exchange", DEFAULT_EXCHANGE),
             VhostAction::Exchange(Permission::Write, name) => ("write", "exchange", name),
             VhostAction::Exchange(Permission::Read, name) => ("read", "exchange", name),
+            VhostAction::RoutingKey { permission: Permission::Write, key, .. } => ("write", "topic", key),
+            VhostAction::RoutingKey { key, .. } => ("read", "topic", key),
             VhostAction::MqttPublish(topic) => ("write", "topic", topic),
             VhostAction::MqttReadAll(filter) | VhostAction::MqttReadSome(filter) => ("read", "topic", filter),
         };
@@ -261,11 +319,10 @@ impl Client {
     }
 
     fn decisions(&self, messaging: &Messaging) -> RefMut<'_, Decisions> {
-        let (mut decisions, image_version) =
-            (self.decisions.borrow_mut(), Some(messaging.context.shard.image_version()));
-        if decisions.image_version != image_version {
+        let (mut decisions, version) = (self.decisions.borrow_mut(), Some(self.access_version(messaging)));
+        if decisions.version != version {
             let is_revoked = self.check_still_allowed(messaging).is_err();
-            *decisions = Decisions { image_version, is_revoked, ..Decisions::default() };
+            *decisions = Decisions { version, is_revoked, ..Decisions::default() };
         }
         decisions
     }

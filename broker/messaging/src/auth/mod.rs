@@ -6,6 +6,7 @@
 mod client;
 mod password;
 mod subscriptions;
+mod token;
 
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -15,10 +16,9 @@ use broker_config::listener::Service;
 pub use broker_metadata::access::Role;
 use broker_metadata::access::{Action, Actor};
 use broker_metadata::image::MetadataImage;
+use broker_metadata::scopes::SharedScopes;
 use broker_metadata::session::{Principal, Session};
 use broker_metrics::CloseReason;
-use broker_security::auth::listener_security::EnabledMechanism;
-use broker_server::auth::verify_token;
 use broker_server::net::handshake::report_rejection;
 use broker_server::peer::Peer;
 use reactor::Instant;
@@ -28,6 +28,8 @@ use wire::kafka::Str;
 
 pub use self::client::{Client, SERVER_NAMED};
 pub(crate) use self::password::{PasswordCache, rabbitmq_hash};
+use self::token::Token;
+pub use self::token::is_token;
 use crate::Messaging;
 
 /// An authenticated user.
@@ -42,8 +44,8 @@ pub struct User {
     /// Whether the user has every tag and permission without any record: the development user `guest`, a user in
     /// `super.users`, or the bootstrap user.
     pub is_superuser: bool,
-    /// When the token with which the user has logged in expires. The connection must then be closed.
-    pub expires_at: Option<Instant>,
+    /// When the token with which the user has logged in expires. A refresh changes only the [`Client`].
+    expires_at: Option<Instant>,
     method: Method,
 }
 
@@ -55,6 +57,8 @@ enum Method {
     Token,
     /// By the certificate or token of the device with this name.
     Device(Str),
+    /// As `anonymous.login.user`, without any password.
+    Anonymous,
     /// By a Kafka listener.
     Kafka,
     /// As the development user, which is not stored.
@@ -63,22 +67,46 @@ enum Method {
 
 /// Verifies a password, and on success sets the principal of an AMQP connection. A failure is counted and logged, and
 /// is reported only after `connection.failed.authentication.delay.ms`.
+///
+/// If the password [is a token](is_token), that token names the user, and `name` is ignored.
 pub async fn authenticate(messaging: &Messaging, peer: &Peer, name: &str, password: &[u8]) -> Option<User> {
-    let verified = verify(messaging, name, password).await;
-    finish_login(messaging, peer, verified.and_then(|method| User::new(messaging, peer, name, method))).await
+    let outcome = if is_token(messaging, peer, password) {
+        Box::pin(Token::verify(messaging, peer, password)).await.and_then(|token| {
+            let mut user = User::new(messaging, peer, &token.user, Method::Token)?;
+            user.session.scopes = token.scopes.map(SharedScopes::new);
+            Ok(User { expires_at: Some(token.expires_at), ..user })
+        })
+    } else {
+        verify(messaging, name, password).await.and_then(|method| User::new(messaging, peer, name, method))
+    };
+    finish_login(messaging, peer, outcome).await
 }
 
-/// Like [`authenticate`], for a JWT that names the user. The caller must enforce [`User::expires_at`].
-pub async fn authenticate_token(
-    messaging: &Messaging,
-    peer: &Peer,
-    mechanism: &EnabledMechanism,
-    token: &[u8],
-) -> Option<User> {
-    let started = reactor::now();
-    let outcome = verify_token(&messaging.context, mechanism, token).await.and_then(|(name, lifetime)| {
-        Ok(User { expires_at: Some(started + lifetime), ..User::new(messaging, peer, &name, Method::Token)? })
-    });
+/// Returns whether the listener of a connection has an `anonymous.login.user`.
+pub fn has_anonymous_user(messaging: &Messaging, peer: &Peer) -> bool {
+    messaging.context.security_for(peer).logins.anonymous.is_some()
+}
+
+/// Returns whether the `anonymous.login.user` of a connection's listener is `guest` or a loopback user. Such a login is
+/// protected by where the client is, so a foreign web page must not use it.
+pub fn is_anonymous_user_local(messaging: &Messaging, peer: &Peer) -> bool {
+    let context = &messaging.context;
+    let anonymous = context.security_for(peer).logins.anonymous.as_ref();
+    anonymous.is_some_and(|(name, _)| name == GUEST || context.config.amqp.is_loopback_user(name, false))
+}
+
+/// Like [`authenticate`], for a client without credentials, which logs in as `anonymous.login.user`.
+pub async fn authenticate_anonymous(messaging: &Messaging, peer: &Peer) -> Option<User> {
+    let outcome = match &messaging.context.security_for(peer).logins.anonymous {
+        None => {
+            Err("the client sent no user name and password, and anonymous.login.user is not set".to_owned())
+        }
+        Some((name, Some(password))) => verify(messaging, name, password.0.as_bytes())
+            .await
+            .map_err(|reason| format!("anonymous.login.user or anonymous.login.password is wrong: {reason}"))
+            .and_then(|method| User::new(messaging, peer, name, method)),
+        Some((name, None)) => User::new(messaging, peer, name, Method::Anonymous),
+    };
     finish_login(messaging, peer, outcome).await
 }
 
@@ -121,6 +149,9 @@ pub fn is_guest_enabled(messaging: &Messaging) -> bool {
 impl User {
     fn new(messaging: &Messaging, peer: &Peer, name: &str, method: Method) -> Result<Self, String> {
         let context = &messaging.context;
+        if context.security_for(peer).logins.requires_token && method != Method::Token {
+            return Err("the listener accepts only tokens; see amqp.jwt.required".to_owned());
+        }
         let has_imported_hash = imported_hash(&messaging.topology().image, name).is_some();
         if context.config.amqp.is_loopback_user(name, has_imported_hash)
             && !peer.address().ip().to_canonical().is_loopback()
@@ -155,6 +186,11 @@ impl User {
         peer.session.borrow_mut().principal = user.session.principal.clone();
         // Each device keeps its own turn at memory and CPU time, also behind a shared address.
         Some(Self { key, expires_at, ..user })
+    }
+
+    /// Returns whether the user's permissions and tags come from the scopes of a token.
+    pub fn has_scopes(&self) -> bool {
+        self.session.scopes.is_some()
     }
 
     /// Returns the name in the certificate or token of a [device](Self::into_device).
@@ -228,12 +264,17 @@ impl User {
         }
         let is_deleted = match &self.method {
             Method::Password => !image.has_password(&self.name),
+            Method::Anonymous if !user_exists(image, &self.name) => {
+                return Some(format!("the anonymous.login.user '{}' does not exist", self.name));
+            }
             Method::Guest => image.has_password(GUEST),
             Method::Device(name) if image.is_disabled(name) => return Some(disabled(name)),
             Method::Device(name) if user_exists(image, name) => {
                 return Some(format!("device '{name}' is blocked because a user has its name"));
             }
-            Method::Certificate | Method::Token | Method::Device(_) | Method::Kafka => false,
+            Method::Certificate | Method::Token | Method::Device(_) | Method::Anonymous | Method::Kafka => {
+                false
+            }
         };
         is_deleted.then(|| format!("user '{}' is deleted", self.name))
     }

@@ -26,7 +26,11 @@ fn refused_binding(topology: &Topology, actor: Actor<'_>, queue: &QueueDefinitio
         if binding.source == MQTT_EXCHANGE {
             allows(VhostAction::MqttReadAll(&filter_of_key(&binding.routing_key)))
         } else {
-            owner.is_none() || allows(VhostAction::Exchange(Permission::Read, &binding.source))
+            let (permission, exchange, key) =
+                (Permission::Read, binding.source.as_str(), binding.routing_key.as_str());
+            owner.is_none()
+                || (allows(VhostAction::Exchange(permission, exchange))
+                    && allows(VhostAction::RoutingKey { permission, exchange, key }))
         }
     };
     let destination = Destination::Queue(queue.name.clone());

@@ -105,7 +105,8 @@ async fn watch(messaging: Rc<Messaging>) {
 impl Successor {
     fn new(messaging: &Messaging, client: &Client, forward: ForwardId) -> Option<Self> {
         // An administrator who imports exported definitions does not vouch for each of them.
-        client.connection?;
+        // Scopes are checked only when a forward is set up, so they cannot take one over.
+        client.connection.filter(|_| !client.user.has_scopes())?;
         let (topology, user) = (messaging.topology(), client.user.clone());
         let authority = Authority::of(&topology.image, &messaging.context.config, &user.session, None);
         let successor = Self { declared: Declared::of(&topology, &forward)?, forward, user, authority };

@@ -102,6 +102,7 @@ pub struct Publisher {
 struct LastRoute {
     /// The reference is weak, so that an idle channel does not keep an old image alive.
     topology: Weak<Topology>,
+    access_version: u64,
     exchange: Vec<u8>,
     routing_key: Vec<u8>,
     routes: Routes,
@@ -167,9 +168,11 @@ impl Publisher {
         if !self.sender.is_mqtt && properties.header(MQTT_TOPIC_HEADER).is_some() {
             message.edit_headers(|headers| headers.0.retain(|(name, _)| name != MQTT_TOPIC_HEADER));
         }
-        let mut last = self.last_route.borrow_mut();
+        let (mut last, access_version) =
+            (self.last_route.borrow_mut(), self.client.access_version(&self.sender.messaging));
         if !has_extra_keys
             && std::ptr::eq(last.topology.as_ptr(), Rc::as_ptr(&topology))
+            && last.access_version == access_version
             && last.exchange == message.exchange
             && last.routing_key == message.routing_key
         {
@@ -179,7 +182,7 @@ impl Publisher {
         self.namespace_rate.refresh();
         let (routes, depends_on_headers) = self.find_routes(&topology, message)?;
         if !has_extra_keys && !depends_on_headers {
-            last.topology = Rc::downgrade(&topology);
+            (last.topology, last.access_version) = (Rc::downgrade(&topology), access_version);
             message.exchange[..].clone_into(&mut last.exchange);
             message.routing_key[..].clone_into(&mut last.routing_key);
             last.routes = routes.clone();
@@ -354,7 +357,7 @@ impl Publisher {
         let mut found = {
             let router = Router::new(topology, vhost, message);
             // An MQTT client has been authorized by the name of its topic.
-            if !self.sender.is_mqtt && name == mqtt::EXCHANGE {
+            if !self.sender.is_mqtt && (name == mqtt::EXCHANGE || client.user.has_scopes()) {
                 router.keys.iter().try_for_each(|key| client.authorize_routing_key(messaging, &name, key))?;
             }
             router.route(exchange)

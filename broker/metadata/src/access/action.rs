@@ -59,6 +59,16 @@ pub enum VhostAction<'a> {
     /// The result is provisional for two exchanges. On the default exchange, the caller must also check
     /// [`Self::Enqueue`]. On `amq.topic`, it must also check the key as an MQTT topic.
     Exchange(Permission, &'a str),
+    /// Publishing with a routing key (`Write`) or binding with one (`Read`), on an exchange other than `amq.topic`. The
+    /// caller must have checked [`Self::Exchange`]. Only scopes restrict keys, and only on topic exchanges.
+    RoutingKey {
+        /// `Write` or `Read`.
+        permission: Permission,
+        /// The name of the exchange.
+        exchange: &'a str,
+        /// The routing key or binding key.
+        key: &'a str,
+    },
     /// Declaring an exchange that exists.
     RedeclareExchange(&'a str),
     /// Deleting an exchange.
@@ -157,6 +167,7 @@ impl<'a> VhostAction<'a> {
             Self::Exchange(Permission::Configure, name) => exchange(Access::Create, name),
             Self::Exchange(Permission::Write, name) => exchange(Access::Write, name),
             Self::Exchange(Permission::Read, name) => exchange(Access::Read, name),
+            Self::RoutingKey { permission, exchange, .. } => Self::Exchange(permission, exchange).target(),
             Self::RedeclareExchange(name) => exchange(Access::Describe, name),
             Self::DeleteExchange(name) => exchange(Access::Delete, name),
             Self::Enqueue { queue, .. } => (Access::Write, Subject::Queue, queue.name.as_str()),
@@ -242,7 +253,11 @@ impl fmt::Display for Action<'_> {
                     Subject::Exchange => "exchange",
                     _ => "MQTT topic",
                 };
-                write!(f, "{permission} on {kind} {name} in vhost '{vhost:.AUDIT_NAME_BYTES$}'")
+                write!(f, "{permission} on {kind} {name} in vhost '{vhost:.AUDIT_NAME_BYTES$}'")?;
+                match action {
+                    VhostAction::RoutingKey { key, .. } => write!(f, " for key '{key:.AUDIT_NAME_BYTES$}'"),
+                    _ => Ok(()),
+                }
             }
         }
     }

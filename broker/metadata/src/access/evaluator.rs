@@ -5,6 +5,7 @@ use super::reason::{Allowed, Refused, Verdict};
 use crate::image::MetadataImage;
 use crate::records::access::Rights;
 use crate::records::acl::{Access, Acl, CLUSTER, Resource};
+use crate::scopes::Scopes;
 use crate::users::grants::{Grant, GrantsByName, Kind};
 
 /// Decides the actions of one actor against one image.
@@ -89,7 +90,14 @@ impl<'a> Evaluator<'a> {
 
     /// Returns the actor's grants on one kind of object. `vhost` is empty for Kafka's objects.
     pub(super) fn grants(&self, vhost: &str, kind: Kind) -> Option<&'a GrantsByName> {
-        self.image.grants.of_kind(self.user, vhost, kind)
+        let is_replaced = !vhost.is_empty() && self.actor.session.scopes.is_some();
+        self.image.grants.of_kind(self.user, vhost, kind).filter(|_| !is_replaced)
+    }
+
+    /// Returns the verdict of the actor's scopes, or `None` if its stored permissions apply.
+    pub(super) fn by_scopes(&self, allows: impl FnOnce(&Scopes) -> bool) -> Option<Verdict<'a>> {
+        let scopes = self.actor.session.scopes.as_ref()?.current();
+        Some(if allows(&scopes) { Ok(Allowed::Scope) } else { Err(Refused::NoScope) })
     }
 
     /// Returns the actor's grant on an object, if it has one of `any_of`.
@@ -98,6 +106,10 @@ impl<'a> Evaluator<'a> {
     }
 
     pub(super) fn by_tag(&self, role: Role) -> Verdict<'a> {
+        if let Some(verdict) = self.by_scopes(|scopes| scopes.tags().iter().any(|tag| role.is_given_by(tag)))
+        {
+            return verdict;
+        }
         let user = self.image.messaging().user(self.user).ok_or(Refused::NoTag)?;
         user.tags
             .iter()

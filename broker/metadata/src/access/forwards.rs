@@ -23,6 +23,7 @@ use crate::messaging::vhost::{Permission, Vhost};
 use crate::records::access::{Authority, ForwardId};
 use crate::records::acl::{Access, Resource};
 use crate::records::rule::Rule;
+use crate::session::Session;
 
 /// The state of a forward, as far as it does not depend on the route of a message.
 #[derive(Debug, Clone)]
@@ -86,6 +87,17 @@ impl MetadataImage {
         authority: &Authority,
     ) -> Checked {
         Owner::new(self, admins, forward, authority)?.into_checks().collect()
+    }
+
+    /// Like [`Self::check_forward`], for the client that is setting up the forward. The scopes of its token apply.
+    pub fn check_new_forward(
+        &self,
+        admins: &Administrators,
+        forward: &ForwardId,
+        authority: &Authority,
+        client: &Session,
+    ) -> Checked {
+        Owner::new(self, admins, forward, authority)?.with_scopes_of(client).into_checks().collect()
     }
 
     /// Returns the paused bindings to a stored queue. They still fill the queue, so each reader of the queue needs
@@ -175,7 +187,8 @@ impl<'a> Owner<'a> {
         if exchange == MQTT_EXCHANGE {
             self.check_in_vhost(VhostAction::MqttPublish(&topic_of_key(key.unwrap_or("#"))))?;
         }
-        Ok(())
+        let (permission, key) = (Permission::Write, key.unwrap_or("#"));
+        self.check_in_vhost(VhostAction::RoutingKey { permission, exchange, key })
     }
 
     fn into_checks(self) -> Checks<'a> {

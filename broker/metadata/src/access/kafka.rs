@@ -81,6 +81,7 @@ impl<'a> Evaluator<'a> {
         for (forward, owner) in image.messaging.owners.bindings_to(queue) {
             if let ForwardId::Binding(binding) = forward
                 && owner.user == self.user
+                && !owner.is_unowned
             {
                 let is_superuser = self.actor.is_superuser
                     || image.allows(self.actor, Action::Manage(Role::Administrator))

@@ -9,6 +9,8 @@
 //! 5. A grant allows.
 //! 6. The protocol's own rules decide: Kafka's ACLs, or RabbitMQ's patterns and tags and MQTT's topic filters.
 //!
+//! For a client with [scopes](crate::scopes), those replace steps 5 and 6 in virtual hosts and for tags.
+//!
 //! Enforcement and explanation share one evaluator, so they cannot disagree. `docs/reference/permissions.md` lists
 //! the result for each operation. Kafka's handlers ask through the [`view`](crate::view).
 

@@ -1,9 +1,12 @@
 //! Decides the use of MQTT topics, over MQTT and as keys on `amq.topic`.
 //!
 //! A grant allows the topics that its filter matches. Without one, the user needs RabbitMQ's permission on
-//! `amq.topic`, which covers all topics unless the user has topic permissions.
+//! `amq.topic`, which covers all topics unless the user has topic permissions. For a client with scopes, their routing
+//! key patterns decide instead.
 
 use std::sync::Arc;
+
+use wire::kafka::Str;
 
 use super::action::Actor;
 use super::evaluator::Evaluator;
@@ -13,7 +16,11 @@ use crate::messaging::topic_permissions::{Extent, Identity, MQTT_EXCHANGE, OTHER
 use crate::messaging::vhost::{Permission, Vhost};
 use crate::records::access::Rights;
 use crate::records::acl::Access;
+use crate::scopes::Scopes;
 use crate::users::grants::{Grant, GrantsByName, Kind};
+
+/// The length of the longest binding key, which is a short string in AMQP.
+const BINDING_KEY_BYTES_MAX: usize = 255;
 
 /// The MQTT topics of one actor in one image, for checks that need no ACL search or regular expression. The default
 /// allows nothing.
@@ -23,6 +30,8 @@ pub struct MqttRights {
     read: Reach,
     grants: Option<GrantsByName>,
     filters: Option<Arc<TopicPermissions>>,
+    /// The scopes that narrow the permission on `amq.topic`, with the name of the virtual host.
+    scopes: Option<(Arc<Scopes>, Str)>,
 }
 
 /// The rules that can allow a topic in one direction.
@@ -81,7 +90,9 @@ impl MetadataImage {
                 Ok(Ok(_)) => Reach::GrantsAndFilters,
             });
         let grants = evaluator.grants(&vhost.name, Kind::MqttTopic).cloned();
-        MqttRights { write, read, grants, filters: evaluator.filters(vhost).cloned() }
+        let scopes = actor.session.scopes.as_ref().filter(|_| !actor.is_superuser);
+        let scopes = scopes.map(|scopes| (scopes.current(), vhost.name.clone()));
+        MqttRights { write, read, grants, filters: evaluator.filters(vhost).cloned(), scopes }
     }
 }
 
@@ -114,6 +125,9 @@ impl MqttRights {
 
     fn allows(&self, usage: TopicUse, identity: Identity<'_>, name: &str) -> bool {
         let reach = if usage == TopicUse::Write { self.write } else { self.read };
+        if let Some((scopes, vhost)) = &self.scopes {
+            return reach == Reach::GrantsAndFilters && usage.is_in_scopes(scopes, vhost, identity, name);
+        }
         let passes = |filters: &TopicPermissions| usage.find_filter(filters, identity, name).is_some();
         (reach == Reach::GrantsAndFilters && self.filters.as_deref().is_none_or(passes))
             || (reach != Reach::Nothing && usage.find_grant(self.grants.as_ref(), identity, name).is_some())
@@ -126,6 +140,12 @@ impl<'a> Evaluator<'a> {
         let identity = Identity { user: self.user, client_id: self.actor.client_id };
         if let Some(grant) = usage.find_grant(self.grants(&vhost.name, Kind::MqttTopic), identity, name) {
             return Ok(Allowed::Grant(grant));
+        }
+        if !self.actor.is_superuser
+            && let Some(verdict) =
+                self.by_scopes(|scopes| usage.is_in_scopes(scopes, &vhost.name, identity, name))
+        {
+            return verdict;
         }
         let Some(filters) = self.filters(vhost) else { return by_pattern };
         by_pattern.and_then(|_| {
@@ -172,6 +192,31 @@ impl TopicUse {
     ) -> Option<&'a str> {
         let filters = if self == Self::Write { &filters.write } else { &filters.read };
         filters.iter().map(String::as_str).find(|filter| identity.is_granted(filter, name, self.extent()))
+    }
+
+    /// As in RabbitMQ, a scope's pattern must match the text of the routing key or binding key. A client may also read
+    /// whatever it would receive through a binding that it is allowed.
+    fn is_in_scopes(self, scopes: &Scopes, vhost: &str, identity: Identity<'_>, name: &str) -> bool {
+        // The conversion between topics and keys is its own inverse.
+        let key = topic_of_key(name);
+        if self == Self::Write {
+            return scopes.allows("write", vhost, MQTT_EXCHANGE, Some(&key));
+        }
+        let key = if key.contains('+') {
+            key.split('.').map(|word| if word == "+" { "*" } else { word }).collect::<Vec<_>>().join(".")
+        } else {
+            key
+        };
+        let may_bind = |key: &str| scopes.allows("read", vhost, MQTT_EXCHANGE, Some(key));
+        let prefix_ends = key.match_indices('.').map(|(dot, _)| dot).chain([key.len()]);
+        may_bind(&key)
+            || prefix_ends
+                .take_while(|end| *end < BINDING_KEY_BYTES_MAX)
+                .any(|end| may_bind(&format!("{}.#", &key[..end])))
+            || scopes.literal_binding_keys(vhost, MQTT_EXCHANGE).any(|bound| {
+                // A filter ends at its first `#`, so it would be wider than a key that continues.
+                !bound.contains("#.") && identity.is_granted(&filter_of_key(&bound), name, Extent::All)
+            })
     }
 
     fn extent(self) -> Extent {

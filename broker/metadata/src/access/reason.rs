@@ -25,6 +25,7 @@ pub(super) enum Allowed<'a> {
     Filter(&'a str),
     Tag(&'a str),
     Routed,
+    Scope,
 }
 
 /// The rule that refuses an action.
@@ -42,6 +43,7 @@ pub(super) enum Refused<'a> {
     Pattern(Permission, &'a str),
     NoFilter,
     NoTag,
+    NoScope,
 }
 
 impl fmt::Display for Allowed<'_> {
@@ -60,6 +62,7 @@ impl fmt::Display for Allowed<'_> {
             }
             Self::Filter(filter) => write!(f, "MQTT permission: filter '{filter}'"),
             Self::Tag(tag) => write!(f, "tag: {tag}"),
+            Self::Scope => f.write_str("a scope of the token"),
             Self::Routed => f.write_str("the permission on the exchange covers its destinations"),
         }
     }
@@ -90,12 +93,13 @@ impl fmt::Display for Refused<'_> {
                 name_of(permission)
             ),
             Self::NoFilter => f.write_str("no grant or MQTT permission covers the topic"),
+            Self::NoScope => f.write_str("no scope of the token allows it"),
             Self::NoTag => f.write_str("the user does not have the tag"),
         }
     }
 }
 
-fn name_of(permission: Permission) -> &'static str {
+pub(super) fn name_of(permission: Permission) -> &'static str {
     match permission {
         Permission::Configure => "configure",
         Permission::Write => "write",

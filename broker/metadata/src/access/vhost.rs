@@ -3,13 +3,14 @@
 use super::action::{DEFAULT_EXCHANGE, QueueOperation, Role, SERVER_NAMED_QUEUES, VhostAction};
 use super::evaluator::Evaluator;
 use super::mqtt::TopicUse;
-use super::reason::{Allowed, Refused, Verdict};
+use super::reason::{Allowed, Refused, Verdict, name_of};
+use crate::messaging::exchange::ExchangeKind;
 use crate::messaging::queue::{QueueDefinition, QueueStorage};
 use crate::messaging::topic_permissions::MQTT_EXCHANGE;
 use crate::messaging::vhost::{Permission, Vhost};
 use crate::records::access::Rights;
 use crate::records::acl::{Access, Pattern, Resource};
-use crate::users::grants::{Grant, Kind};
+use crate::users::grants::{Grant, GrantsByName, Kind};
 
 impl<'a> Evaluator<'a> {
     pub(super) fn find_vhost(&self, name: &str) -> Result<&'a Vhost, Refused<'a>> {
@@ -39,6 +40,9 @@ impl<'a> Evaluator<'a> {
             VhostAction::Exchange(Permission::Configure, name) | VhostAction::DeleteExchange(name) => {
                 exchange(Permission::Configure, name, Rights::MANAGE)
             }
+            VhostAction::RoutingKey { permission, exchange, key } => {
+                self.routing_key(vhost, permission, exchange, key)
+            }
             VhostAction::RedeclareExchange(name) => exchange(Permission::Configure, name, Rights::ALL),
             VhostAction::Enqueue { exchange, queue } => self.enqueue(vhost, exchange, queue),
             VhostAction::MqttPublish(topic) => self.mqtt(vhost, TopicUse::Write, topic),
@@ -56,6 +60,11 @@ impl<'a> Evaluator<'a> {
     pub(super) fn by_pattern(&self, vhost: &'a Vhost, permission: Permission, name: &str) -> Verdict<'a> {
         if self.actor.is_superuser {
             return Ok(Allowed::Superuser);
+        }
+        if let Some(verdict) =
+            self.by_scopes(|scopes| scopes.allows(name_of(permission), &vhost.name, name, None))
+        {
+            return verdict;
         }
         let patterns = vhost.permissions.get(self.user).ok_or(Refused::NoPermissions)?;
         let pattern = patterns.pattern(permission);
@@ -80,6 +89,9 @@ impl<'a> Evaluator<'a> {
         if self.actor.is_superuser {
             return Ok(Allowed::Superuser);
         }
+        if let Some(verdict) = self.by_scopes(|scopes| scopes.covers_vhost(&vhost.name)) {
+            return verdict;
+        }
         if vhost.permissions.contains_key(self.user) {
             return Ok(Allowed::Member);
         }
@@ -87,6 +99,16 @@ impl<'a> Evaluator<'a> {
             .or_else(|| self.any_grant_through_topic(vhost, Rights::READ.union(Rights::WRITE)))
             .map(Allowed::Grant)
             .ok_or(Refused::NoPermissions)
+    }
+
+    /// An exchange that does not exist yet may become a topic exchange.
+    fn routing_key(&self, vhost: &Vhost, permission: Permission, exchange: &str, key: &str) -> Verdict<'a> {
+        let is_topic = vhost.exchanges.get(exchange).is_none_or(|it| it.kind == ExchangeKind::Topic);
+        if self.actor.is_superuser || !is_topic {
+            return Ok(Allowed::Routed);
+        }
+        self.by_scopes(|scopes| scopes.allows(name_of(permission), &vhost.name, exchange, Some(key)))
+            .unwrap_or(Ok(Allowed::Routed))
     }
 
     /// A subscription only reads, so a DENY of other operations does not keep the actor from managing its queue.
@@ -121,6 +143,9 @@ impl<'a> Evaluator<'a> {
         self.check_queue_deny(vhost, access, name, stored)?;
         match access {
             _ if self.actor.is_superuser => Ok(Allowed::Superuser),
+            Access::Describe if self.actor.session.scopes.is_some() => {
+                self.open(vhost).or_else(|_| self.by_tag(Role::Management))
+            }
             Access::Describe if vhost.permissions.contains_key(self.user) => Ok(Allowed::Member),
             Access::Describe => self.by_tag(Role::Management).or_else(|_| {
                 let grant = self.queue_grant(vhost, name, stored, Rights::ALL);
@@ -199,7 +224,7 @@ impl<'a> Evaluator<'a> {
         any_of: Rights,
     ) -> Option<&'a Grant> {
         self.grant(&vhost.name, Kind::Queue, name, any_of).or_else(|| {
-            let grants = self.grants("", Kind::Topic)?;
+            let grants = self.topic_grants()?;
             let topic =
                 self.topic_of(queue.filter(|queue| matches!(queue.storage, QueueStorage::Topic(_)))?)?;
             grants.get(topic).filter(|grant| grant.rights.intersects(any_of.without(Rights::MANAGE)))
@@ -229,10 +254,15 @@ impl<'a> Evaluator<'a> {
         })
     }
 
+    /// Returns the actor's grants on topics, if they extend to queues.
+    fn topic_grants(&self) -> Option<&'a GrantsByName> {
+        self.grants("", Kind::Topic).filter(|_| self.actor.session.scopes.is_none())
+    }
+
     /// Returns a grant on a topic that a queue of the virtual host owns.
     fn any_grant_through_topic(&self, vhost: &Vhost, any_of: Rights) -> Option<&'a Grant> {
         let image = self.image;
-        self.grants("", Kind::Topic)?.values().filter(|grant| grant.rights.intersects(any_of)).find(|grant| {
+        self.topic_grants()?.values().filter(|grant| grant.rights.intersects(any_of)).find(|grant| {
             let queue = image
                 .topic(grant.object.name())
                 .and_then(|topic| image.messaging().owner_of_topic(&topic.id));

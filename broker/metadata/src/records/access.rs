@@ -70,6 +70,9 @@ pub struct Authority {
     pub acts_as_operator: bool,
     /// Whether the user had a stored password, and so counts as deleted without one.
     pub has_password: bool,
+    /// Whether the forward runs without the permissions of the user, confined to its virtual host. A DENY for the name
+    /// still applies, and so does disabling it.
+    pub is_unowned: bool,
 }
 
 impl AccessRecord {

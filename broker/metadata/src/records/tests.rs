@@ -132,7 +132,7 @@ fn access_samples() -> Vec<Record> {
         permission: Permission::Deny,
     });
     let owner =
-        Authority { user: "ann".into(), host: "::1".into(), acts_as_operator: true, has_password: false };
+        Authority { user: "ann".into(), host: "::1".into(), acts_as_operator: true, ..Authority::default() };
     vec![
         Record::User(Box::new(user)),
         Record::Acl(acl.clone()),

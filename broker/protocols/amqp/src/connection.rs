@@ -10,7 +10,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use broker_gateway::{ByteStream, await_release};
+use broker_gateway::{ByteStream, Gateway, await_release};
 use broker_messaging::{publish, temporary};
 use broker_metrics::CloseReason;
 use broker_server::net::connection::Connection;
@@ -28,7 +28,7 @@ use wire::amqp::method::{
 use wire::amqp::{DecodeError, ReplyCode};
 
 use crate::channel::Channels;
-use crate::failure::{Failure, PUBLISH};
+use crate::failure::{Failure, PUBLISH, UPDATE_SECRET};
 use crate::input::Frame;
 use crate::limits;
 use crate::session::{Ending, Session};
@@ -36,6 +36,7 @@ use crate::session::{Ending, Session};
 /// Sends `connection.open-ok` and serves the connection until it is closed. `run` holds frames that were read
 /// during the handshake.
 pub(crate) async fn serve<P: Protocol>(
+    gateway: &Gateway,
     session: &Rc<Session>,
     connection: &Connection,
     frames: FrameReader<P>,
@@ -55,7 +56,7 @@ pub(crate) async fn serve<P: Protocol>(
     });
     let (channels, has_input_ended) = (Rc::new(Channels::new(session)), Cell::new(false));
     let reading = async {
-        Reader { session, connection, channels: &channels, frames }.run(run).await;
+        Reader { gateway, session, connection, channels: &channels, frames }.run(run).await;
         has_input_ended.set(true);
         session.end(Ending::Lost);
         session.output.notify_progress();
@@ -123,6 +124,7 @@ async fn close(session: &Rc<Session>, channels: &Rc<Channels>, ending: &Ending) 
 
 /// Reads the frames of a connection.
 struct Reader<'a, P> {
+    gateway: &'a Gateway,
     session: &'a Rc<Session>,
     connection: &'a Connection,
     channels: &'a Rc<Channels>,
@@ -190,6 +192,8 @@ impl<P: Protocol> Reader<'_, P> {
             }
             if session.is_ending() {
                 self.handle_while_closing(&frame)?;
+            } else if frame.channel == 0 && frame.method_id() == UPDATE_SECRET {
+                Box::pin(self.update_secret(&frame)).await.unwrap_or_else(|failure| session.fail(failure));
             } else if let Err(failure) = self.handle(frame) {
                 session.fail(failure);
             }
@@ -222,16 +226,21 @@ impl<P: Protocol> Reader<'_, P> {
     }
 
     fn handle_connection_method(&self, method: &Method) -> Result<(), Failure> {
-        match method {
-            Method::ConnectionClose(_) => self.session.end(Ending::Requested),
-            // A password does not expire, so the new one is ignored, as in RabbitMQ.
-            Method::ConnectionUpdateSecret(_) => {
-                self.session.put_method(0, ConnectionUpdateSecretOk {});
-            }
-            _ => {
-                let reason = "unexpected method in connection state running";
-                return Err(Failure::new(method.id(), ReplyCode::ChannelError, reason));
-            }
+        if !matches!(method, Method::ConnectionClose(_)) {
+            let reason = "unexpected method in connection state running";
+            return Err(Failure::new(method.id(), ReplyCode::ChannelError, reason));
+        }
+        self.session.end(Ending::Requested);
+        Ok(())
+    }
+
+    /// Serves `connection.update-secret`. Later frames wait, so that the new token applies to them.
+    async fn update_secret(&self, frame: &Frame) -> Result<(), Failure> {
+        if let Method::ConnectionUpdateSecret(update) = frame.method()? {
+            let refresh =
+                self.gateway.refresh_token(&self.session.client, self.connection.peer(), &update.new_secret);
+            refresh.await.map_err(|exception| Failure { exception, method: UPDATE_SECRET })?;
+            self.session.put_method(0, ConnectionUpdateSecretOk {});
         }
         Ok(())
     }

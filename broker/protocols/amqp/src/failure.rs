@@ -5,6 +5,8 @@ use wire::amqp::{DecodeError, Exception, ReplyCode};
 
 /// The class ID and method ID of `basic.publish`.
 pub(crate) const PUBLISH: (u16, u16) = (60, 40);
+/// The class ID and method ID of `connection.update-secret`.
+pub(crate) const UPDATE_SECRET: (u16, u16) = (10, 70);
 
 /// An exception with the method that caused it.
 #[derive(Debug, Clone)]

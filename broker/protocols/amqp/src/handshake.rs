@@ -99,7 +99,8 @@ impl<P: Protocol> Handshake<'_, P> {
             Err(_) => return Err(Rejection::Disconnected),
         }
         let certificate_user = auth::certificate_user(messaging, peer);
-        self.send(start(messaging, certificate_user.is_some())).await?;
+        self.send(start(messaging, certificate_user.is_some(), auth::has_anonymous_user(messaging, peer)))
+            .await?;
         let start_ok = match self.receive().await? {
             Method::ConnectionStartOk(start_ok) => start_ok,
             other => return Err(unexpected(&other, "starting")),
@@ -149,6 +150,8 @@ impl<P: Protocol> Handshake<'_, P> {
         } else if let Some(user) = certificate_user.filter(|_| mechanism == "EXTERNAL") {
             context.shard.metrics.logins.add(1);
             Some(user)
+        } else if mechanism == "ANONYMOUS" {
+            auth::authenticate_anonymous(self.messaging, peer).await
         } else {
             let reason = format!("mechanism {mechanism:.20} was not offered, or its response is malformed");
             report_rejection(context, peer, CloseReason::Authentication, &reason);
@@ -228,7 +231,7 @@ impl<P: Protocol> Handshake<'_, P> {
     }
 }
 
-fn start(messaging: &Messaging, has_certificate: bool) -> ConnectionStart {
+fn start(messaging: &Messaging, has_certificate: bool, has_anonymous_user: bool) -> ConnectionStart {
     let image = messaging.context.shard.image();
     let capabilities = CAPABILITIES.iter().fold(Table::default(), |table, name| table.with(name, true));
     let server_properties = server_properties(&image)
@@ -236,12 +239,14 @@ fn start(messaging: &Messaging, has_certificate: bool) -> ConnectionStart {
         .fold(Table::default().with("capabilities", capabilities), |table, (name, value)| {
             table.with(name, value)
         });
-    let mechanisms = if has_certificate { "PLAIN AMQPLAIN EXTERNAL" } else { "PLAIN AMQPLAIN" };
+    let mut mechanisms = vec!["PLAIN", "AMQPLAIN"];
+    mechanisms.extend(has_certificate.then_some("EXTERNAL"));
+    mechanisms.extend(has_anonymous_user.then_some("ANONYMOUS"));
     ConnectionStart {
         version_major: 0,
         version_minor: 9,
         server_properties,
-        mechanisms: mechanisms.into(),
+        mechanisms: mechanisms.join(" ").into(),
         locales: "en_US".into(),
     }
 }

@@ -49,7 +49,7 @@ impl Protocol for AmqpProtocol {
         let session = Rc::new(Session::new(Rc::clone(messaging), client, info, content_pool.clone()));
         let id = connection.peer().connection;
         self.gateway.register(id, Rc::<Session>::downgrade(&session));
-        connection::serve(&session, connection, reader, run).await;
+        connection::serve(&self.gateway, &session, connection, reader, run).await;
         self.gateway.unregister(id);
     }
 }

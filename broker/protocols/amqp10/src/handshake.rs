@@ -150,7 +150,9 @@ impl Handshake<'_> {
         let offered = [
             Some("PLAIN"),
             auth::certificate_user(messaging, stream.connection().peer()).map(|_| "EXTERNAL"),
-            auth::is_guest_enabled(messaging).then_some("ANONYMOUS"),
+            (auth::is_guest_enabled(messaging)
+                || auth::has_anonymous_user(messaging, stream.connection().peer()))
+            .then_some("ANONYMOUS"),
         ];
         let sasl_server_mechanisms = offered.into_iter().flatten().map(Str::from_static).collect();
         self.send(Performative::SaslMechanisms(SaslMechanisms { sasl_server_mechanisms })).await?;

@@ -14,8 +14,9 @@ use broker_server::context::Context;
 use broker_server::net::admission::AcceptRateLimiter;
 use broker_server::net::listener;
 use broker_server::net::protocol::Protocol;
+use broker_server::peer::Peer;
 use futures_util::future::select;
-use reactor::{Priority, TcpListener, YieldBudget};
+use reactor::{Priority, Task, TcpListener, YieldBudget};
 use wire::amqp::{Exception, ReplyCode};
 
 use crate::limits;
@@ -38,6 +39,8 @@ pub enum ForcedClose {
     Isolated,
     /// The user, the virtual host or the user's permissions in it were deleted.
     AccessRevoked(Exception),
+    /// The client's token has expired.
+    TokenExpired,
 }
 
 impl From<ForcedClose> for Exception {
@@ -47,6 +50,7 @@ impl From<ForcedClose> for Exception {
             ForcedClose::Shutdown => code.because("broker forced connection closure with reason 'shutdown'"),
             ForcedClose::Isolated => code.because("the node has lost contact with the cluster"),
             ForcedClose::AccessRevoked(exception) => exception,
+            ForcedClose::TokenExpired => code.because("the login has expired; reconnect with a valid token"),
         }
     }
 }
@@ -59,6 +63,8 @@ pub struct Gateway {
     pub content_pool: Pool,
     /// The open connections, by their ID on this shard.
     connections: RefCell<BTreeMap<u64, Weak<dyn OpenConnection>>>,
+    /// The tasks that close connections when their tokens expire, by the same ID.
+    expiries: RefCell<BTreeMap<u64, Task<()>>>,
     listeners: RefCell<Vec<Rc<TcpListener>>>,
 }
 
@@ -69,6 +75,7 @@ impl Gateway {
             messaging: Rc::clone(messaging),
             content_pool: messaging.pool(Budget::MessagingContent).clone(),
             connections: RefCell::default(),
+            expiries: RefCell::default(),
             listeners: RefCell::default(),
         });
         reactor::spawn(Priority::Latency, "gateway-access", Rc::clone(&gateway).enforce_access()).detach();
@@ -97,11 +104,36 @@ impl Gateway {
             connection.force_close(ForcedClose::Shutdown);
         }
         self.connections.borrow_mut().insert(id, connection);
+        self.watch_expiry(id);
+    }
+
+    /// Replaces the token of a registered connection, like [`Client::refresh_token`], and moves its expiry.
+    pub async fn refresh_token(&self, client: &Client, peer: &Peer, token: &[u8]) -> Result<(), Exception> {
+        client.refresh_token(&self.messaging, peer, token).await?;
+        self.watch_expiry(peer.connection);
+        Ok(())
     }
 
     /// Removes a connection that has ended.
     pub fn unregister(&self, id: u64) {
         self.connections.borrow_mut().remove(&id);
+        self.watch_expiry(id);
+    }
+
+    /// Replaces the task that closes a connection when its token expires. None remains for a connection that is gone.
+    fn watch_expiry(&self, id: u64) {
+        if let Some(previous) = self.expiries.borrow_mut().remove(&id) {
+            previous.cancel();
+        }
+        let Some(connection) = self.connections.borrow().get(&id).cloned() else { return };
+        let Some(deadline) = connection.upgrade().and_then(|it| it.client().expires_at()) else { return };
+        let task = reactor::spawn(Priority::Latency, "gateway-token", async move {
+            reactor::sleep_until(deadline).await;
+            if let Some(connection) = connection.upgrade() {
+                connection.force_close(ForcedClose::TokenExpired);
+            }
+        });
+        self.expiries.borrow_mut().insert(id, task);
     }
 
     /// Closes this shard's listeners and connections. Then waits, with a timeout, until the connections of all shards

@@ -76,8 +76,8 @@ impl ByteStream {
     }
 
     /// Authenticates the client by user name and password. A client without credentials is authenticated by its TLS
-    /// certificate, or else as the development user `guest` if that user is enabled. A WebSocket client that sends an
-    /// `Origin` header may use a certificate or `guest` only if the origin is trusted.
+    /// certificate, or else as `anonymous.login.user`, or else as the development user `guest` if that user is enabled.
+    /// A WebSocket client that sends an `Origin` header may use a certificate or `guest` only if the origin is trusted.
     ///
     /// Returns the user and the name of the equivalent SASL mechanism. A failure is counted and logged.
     pub async fn login(
@@ -101,8 +101,16 @@ impl ByteStream {
                 return Some((user, "EXTERNAL"));
             }
             (None, Some(_)) => return reject(UNTRUSTED),
+            (None, None) if auth::has_anonymous_user(messaging, peer) => {
+                if !trust.may_use_guest && auth::is_anonymous_user_local(messaging, peer) {
+                    return reject(UNTRUSTED);
+                }
+                return Some((auth::authenticate_anonymous(messaging, peer).await?, "ANONYMOUS"));
+            }
             (None, None) if auth::is_guest_enabled(messaging) => guest,
-            (None, None) => return reject("the client sent no user name and password"),
+            (None, None) => {
+                return reject("the client sent no user name and password; see anonymous.login.user");
+            }
         };
         if (name, password) == guest && !trust.may_use_guest {
             return reject(UNTRUSTED);

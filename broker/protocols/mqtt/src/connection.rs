@@ -151,6 +151,9 @@ impl OpenConnection for MqttConnection {
                 ReasonCode::ServerBusy.because("the node has lost contact with the cluster")
             }
             ForcedClose::AccessRevoked(exception) => ReasonCode::NotAuthorized.because(exception.reason),
+            ForcedClose::TokenExpired => {
+                ReasonCode::MaximumConnectTime.because("the login has expired; reconnect with a valid token")
+            }
         });
     }
 }

@@ -13,7 +13,7 @@ use broker_gateway::{ForcedClose, Gateway, Input, OpenConnection as _};
 use broker_metrics::CloseReason;
 use broker_mqtt_sessions::SessionError;
 use futures_util::future::{Either, select};
-use reactor::{Instant, Priority, Shutdown, Task};
+use reactor::{Priority, Shutdown, Task};
 use tracing::{debug, info};
 use wire_mqtt::{Failure, ReasonCode};
 
@@ -37,29 +37,16 @@ impl MqttConnection {
             .for_connection();
         let writer =
             reactor::spawn(Priority::Latency, "mqtt-writer", Rc::clone(self).write()).for_connection();
-        let token_expiry = self.client().user.expires_at.map(|deadline| {
-            reactor::spawn(Priority::Latency, "mqtt-token", Rc::clone(self).close_at_token_expiry(deadline))
-        });
         let ending = {
             let mut reader = Reader::new(self);
             select(pin!(reader.run(input)), pin!(self.interrupted())).await.factor_first().0
         };
-        if let Some(task) = token_expiry {
-            task.cancel();
-        }
         Box::pin(self.close(&ending, deliveries, writer)).await;
         gateway.unregister(id);
         stats.remove_connection(id);
         if matches!(ending, Ending::Failed(_)) {
             let _ = Box::pin(reactor::timeout(CLOSE_TIMEOUT, input.discard_rest())).await;
         }
-    }
-
-    async fn close_at_token_expiry(self: Rc<Self>, deadline: Instant) {
-        reactor::sleep_until(deadline).await;
-        self.fail(
-            ReasonCode::MaximumConnectTime.because("the login has expired; reconnect with a valid token"),
-        );
     }
 
     async fn write(self: Rc<Self>) {

@@ -40,8 +40,8 @@ impl<'a> Login<'a> {
             .flatten()
             .find(|(vhost, _)| messaging.topology().vhost(vhost).is_some())
             .unwrap_or((DEFAULT_VHOST, login));
-        let (mut user, mechanism) = if let Some(tokens) = rules.tokens.as_ref().filter(|_| is_jwt(password)) {
-            (auth::authenticate_token(messaging, peer, tokens, password).await?, "OAUTHBEARER")
+        let (mut user, mechanism) = if auth::is_token(messaging, peer, password) {
+            (auth::authenticate(messaging, peer, name, password).await?, "OAUTHBEARER")
         } else {
             let is_implicit = is_placeholder(messaging, name)
                 || (password.is_empty()
@@ -79,12 +79,6 @@ impl<'a> Login<'a> {
             _ => Err(invalid.because(format!("the client ID is longer than {CLIENT_ID_BYTES_MAX} bytes"))),
         }
     }
-}
-
-/// Returns whether a password has the form of a signed JWT: three parts, of which the first encodes a JSON object.
-fn is_jwt(password: &[u8]) -> bool {
-    (password.starts_with(b"ey") || password.starts_with(b"ew"))
-        && password.split(|byte| *byte == b'.').count() == 3
 }
 
 /// Returns whether a user name is only a firmware default, so that the client counts as having sent no credentials. As in

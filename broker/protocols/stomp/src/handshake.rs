@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use broker_gateway::{ByteStream, Input, InputError};
-use broker_messaging::auth::Client;
+use broker_messaging::auth::{self, Client};
 use broker_messaging::stats::ConnectionInfo;
 use broker_messaging::{Messaging, temporary};
 use broker_metrics::CloseReason;
@@ -97,8 +97,8 @@ async fn negotiate(
     let (frame, peer) = (read_connect(input).await?, stream.connection().peer());
     let (version, heartbeats) = (choose_version(&frame)?, choose_heartbeats(&frame)?);
     let header = |name| frame.header(name).map_or("", |value| version.trim(value));
-    let credentials =
-        Some((header("login"), header("passcode").as_bytes())).filter(|(name, _)| !name.is_empty());
+    let credentials = Some((header("login"), header("passcode").as_bytes()))
+        .filter(|(name, password)| !name.is_empty() || auth::is_token(messaging, peer, password));
     let (user, mechanism) = stream.login(messaging, credentials).await.ok_or(Rejection::Login)?;
     let denied = |reason: &str| Rejection::Failed(CloseReason::Authentication, bad_connect(reason));
     temporary::synchronized(messaging).await;
@@ -132,7 +132,7 @@ async fn negotiate(
 }
 
 async fn read_connect(input: &mut Input) -> Result<Frame, Rejection> {
-    let mut decoder = Decoder::default();
+    let mut decoder = Decoder::new(broker_gateway::limits::UNAUTHENTICATED_BYTES_MAX);
     loop {
         match decoder.decode(&mut input.buffer, Version::V1_2)? {
             Some(frame) if matches!(frame.command, Command::Connect | Command::Stomp) => return Ok(frame),

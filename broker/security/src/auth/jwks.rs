@@ -112,12 +112,21 @@ fn fetch(url: &str, tls: &SecuritySettings) -> Result<KeySet, String> {
     if let Some(path) = url.strip_prefix("file:") {
         return KeySet::parse(&keystore::read(Path::new(path))?);
     }
+    let body = download(url, tls, url.starts_with("https:"))?;
+    // An OpenID Connect discovery document names the URL of the keys.
+    match serde_json::from_slice::<Value>(&body).unwrap_or_default()["jwks_uri"].as_str() {
+        Some(keys_url) => KeySet::parse(&download(keys_url, tls, url.starts_with("https:"))?),
+        None => KeySet::parse(&body),
+    }
+}
+
+fn download(url: &str, tls: &SecuritySettings, requires_https: bool) -> Result<Vec<u8>, String> {
     let tls = tls_settings::client_config(tls).map_err(|(setting, reason)| format!("{setting}: {reason}"))?;
-    let config = ureq::Agent::config_builder().https_only(url.starts_with("https:"));
+    let config = ureq::Agent::config_builder().https_only(requires_https);
     let agent = https::agent(config.timeout_global(Some(JWKS_FETCH_TIMEOUT)).build(), Some(tls));
     let body = (agent.get(url).call())
         .and_then(|mut response| response.body_mut().with_config().limit(KEYS_BYTES_MAX).read_to_vec());
-    KeySet::parse(&body.map_err(|error| explain_io_error(error.into_io()).to_string())?)
+    body.map_err(|error| explain_io_error(error.into_io()).to_string())
 }
 
 impl KeySet {

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use broker_config::listener::{Listener, ListenerId, Service};
 use broker_config::rocketmq::CREDENTIALS_FILE;
-use broker_config::security::{self, ADMIN_PORT, ClientAuth, ClientIdPolicy, SecuritySettings, SettingError};
+use broker_config::security::{
+    self, ADMIN_PORT, ClientAuth, ClientIdPolicy, Password, SecuritySettings, SettingError,
+};
 use broker_config::{BrokerConfig, ConfigError};
 use tracing::{info, warn};
 use wire::scram::Hash;
@@ -18,6 +20,7 @@ use super::certificates::Certificates;
 use super::jwks::KeySource;
 use super::oauth::TokenValidator;
 use super::plain::StaticUsers;
+use super::scope_claims::ScopeRules;
 use super::tls_settings;
 use crate::limits::CERTIFICATE_RELOAD_INTERVAL;
 
@@ -28,7 +31,9 @@ pub struct ListenerSecurity {
     pub certificates: Option<Certificates>,
     /// The enabled SASL mechanisms. Empty for a listener without SASL.
     pub mechanisms: Vec<EnabledMechanism>,
-    /// The login rules of an MQTT listener.
+    /// The login rules of an AMQP, MQTT, STOMP or management listener.
+    pub logins: VhostLogins,
+    /// The further login rules of an MQTT listener.
     pub mqtt: MqttLogins,
     /// The access keys of a RocketMQ listener, or `None` if requests need no signature.
     pub access_keys: Option<AccessKeys>,
@@ -40,11 +45,20 @@ pub struct ListenerSecurity {
     pub warnings: Vec<String>,
 }
 
+/// The ways to log in besides a password or a certificate, on a listener with virtual hosts (decision 0126).
+#[derive(Default)]
+pub struct VhostLogins {
+    /// The OAUTHBEARER mechanism that validates a JWT in the password field, or `None` if tokens are not accepted.
+    pub tokens: Option<EnabledMechanism>,
+    /// Whether every login without a token is refused.
+    pub requires_token: bool,
+    /// The user as which clients without credentials log in, and the password that this user must have, if any.
+    pub anonymous: Option<(String, Option<Password>)>,
+}
+
 /// The login rules of an MQTT listener (decision 0103).
 #[derive(Default)]
 pub struct MqttLogins {
-    /// The OAUTHBEARER mechanism that validates a JWT in the password field, or `None` if tokens are not accepted.
-    pub tokens: Option<EnabledMechanism>,
     /// The user as which the holders of certificates and tokens log in.
     pub device_user: Option<String>,
     /// Whether a client ID must be the name under which the client has authenticated.
@@ -101,6 +115,7 @@ impl ListenerSecurity {
             listener: ADMIN_PORT.to_owned(),
             certificates: Some(certificates),
             mechanisms: Vec::new(),
+            logins: VhostLogins::default(),
             mqtt: MqttLogins::default(),
             access_keys: None,
             failure_delay: Duration::ZERO,
@@ -128,7 +143,7 @@ impl ListenerSecurity {
         for mechanism in settings.mechanisms.iter().filter(|_| protocol.has_sasl()) {
             let scoped = config.settings.for_listener(name, Some(mechanism));
             mechanisms.push(
-                EnabledMechanism::from_settings(mechanism, scoped.read()?, &mut warnings)
+                EnabledMechanism::from_settings(mechanism, scoped.read()?, None, &mut warnings)
                     .map_err(|fault| scoped.config_error(fault))?,
             );
         }
@@ -169,7 +184,8 @@ impl ListenerSecurity {
         {
             warnings.push(format!("passwords or tokens are sent to {address} unencrypted; use SASL_SSL"));
         }
-        let mqtt = MqttLogins::for_listener(config, id, &mut warnings)?;
+        let mqtt = MqttLogins::for_listener(config, id)?;
+        let logins = VhostLogins::for_listener(config, id, &mut warnings)?;
         let failure_delay = Duration::from_millis(settings.failure_delay_ms.into());
         let is_inter_node = config.is_inter_node(id);
         let open = || open_certificates(&format!("listener {name}"), settings, is_inter_node, &mut warnings);
@@ -179,6 +195,7 @@ impl ListenerSecurity {
             listener: name.clone(),
             certificates,
             mechanisms,
+            logins,
             mqtt,
             access_keys,
             failure_delay,
@@ -201,18 +218,59 @@ impl ListenerSecurity {
     }
 
     fn key_sources(&self) -> impl Iterator<Item = &KeySource> {
-        self.mechanisms.iter().chain(&self.mqtt.tokens).filter_map(|enabled| {
+        self.mechanisms.iter().chain(&self.logins.tokens).filter_map(|enabled| {
             if let Mechanism::Bearer(_, keys) = &enabled.mechanism { Some(&**keys) } else { None }
         })
     }
 }
 
-impl MqttLogins {
+impl VhostLogins {
     fn for_listener(
         config: &BrokerConfig,
         id: ListenerId,
         warnings: &mut Vec<String>,
     ) -> Result<Self, ConfigError> {
+        let Listener { name, protocol, address, .. } = &config.listeners[id.0];
+        let (scoped, service) = (config.settings.for_listener(name, Some("OAUTHBEARER")), protocol.service());
+        let invalid = |setting: &'static str, reason: &str| scoped.config_error((setting, reason.to_owned()));
+        if !service.has_vhosts() {
+            let names = ["amqp.jwt.enable", "amqp.jwt.required", "anonymous.login.user"];
+            return match names.into_iter().find(|setting| scoped.has_override(setting)) {
+                Some(setting) => Err(invalid(setting, "it does not apply to Kafka and RocketMQ listeners")),
+                None => Ok(Self::default()),
+            };
+        }
+        let mut settings = scoped.read()?;
+        let requires_token = settings.requires_token;
+        if requires_token && !settings.accepts_scoped_tokens {
+            return Err(invalid("amqp.jwt.required", "the listener needs amqp.jwt.enable"));
+        }
+        let user =
+            settings.anonymous_user.take().filter(|_| service != Service::Management && !requires_token);
+        if let Some(user) = &user {
+            if config.administrators.names.contains(user) {
+                let reason = "permissions cannot restrict a superuser; name another user";
+                return Err(invalid("anonymous.login.user", reason));
+            }
+            if !address.ip().is_loopback() {
+                warnings
+                    .push(format!("anyone who can reach {address} can log in as {user} without credentials"));
+            }
+        }
+        let anonymous = user.map(|user| (user, settings.anonymous_password.take()));
+        let has_scopes = settings.accepts_scoped_tokens;
+        let accepts_tokens = has_scopes || (service == Service::Mqtt && settings.accepts_mqtt_tokens);
+        let enable = || {
+            let scopes = has_scopes.then(|| ScopeRules::from_settings(&settings)).transpose()?;
+            EnabledMechanism::from_settings("OAUTHBEARER", settings, scopes, warnings)
+        };
+        let tokens = accepts_tokens.then(enable).transpose().map_err(|fault| scoped.config_error(fault))?;
+        Ok(Self { tokens, requires_token, anonymous })
+    }
+}
+
+impl MqttLogins {
+    fn for_listener(config: &BrokerConfig, id: ListenerId) -> Result<Self, ConfigError> {
         let Listener { name, protocol, .. } = &config.listeners[id.0];
         let scoped = config.settings.for_listener(name, Some("OAUTHBEARER"));
         let invalid = |setting: &'static str, reason: &str| scoped.config_error((setting, reason.to_owned()));
@@ -225,6 +283,11 @@ impl MqttLogins {
         }
         let mut settings = scoped.read()?;
         let device_user = settings.device_user.take();
+        if device_user.is_some() && settings.accepts_scoped_tokens {
+            let reason = "a device has the permissions of this user, so its scopes would be ignored; set \
+                          amqp.jwt.enable=false for this listener";
+            return Err(invalid("mqtt.device.user", reason));
+        }
         let has_certificates = protocol.has_tls() && settings.client_auth != ClientAuth::None;
         if device_user.is_some() && !has_certificates && !settings.accepts_mqtt_tokens {
             return Err(invalid("mqtt.device.user", "the listener needs ssl.client.auth or mqtt.jwt.enable"));
@@ -236,13 +299,7 @@ impl MqttLogins {
             ));
         }
         let requires_own_client_id = settings.client_id_policy == ClientIdPolicy::Identity;
-        let tokens = if settings.accepts_mqtt_tokens {
-            let enabled = EnabledMechanism::from_settings("OAUTHBEARER", settings, warnings);
-            Some(enabled.map_err(|fault| scoped.config_error(fault))?)
-        } else {
-            None
-        };
-        Ok(Self { tokens, device_user, requires_own_client_id })
+        Ok(Self { device_user, requires_own_client_id })
     }
 }
 
@@ -253,6 +310,7 @@ impl EnabledMechanism {
     fn from_settings(
         name: &str,
         settings: SecuritySettings,
+        scopes: Option<ScopeRules>,
         warnings: &mut Vec<String>,
     ) -> Result<Self, SettingError> {
         for (setting, class) in [
@@ -278,12 +336,21 @@ impl EnabledMechanism {
                 }
                 let tls = jwks_tls_settings(jaas).map_err(|reason| ("sasl.jaas.config", reason))?;
                 let keys = KeySource::open(&url, tls, Duration::from_millis(settings.keys_refresh_ms));
-                let validator = TokenValidator {
+                let mut validator = TokenValidator {
                     issuer: settings.issuer,
-                    audiences: settings.audiences,
-                    user_claim: settings.user_claim,
+                    audiences: Some(settings.audiences),
+                    user_claims: vec![settings.user_claim],
+                    algorithms: Vec::new(),
                     skew_seconds: settings.skew_seconds,
+                    scopes,
                 };
+                // The `amqp.jwt.*` settings must not change how a Kafka listener validates tokens.
+                if validator.scopes.is_some() {
+                    validator.audiences.take_if(|_| !settings.verifies_audience);
+                    validator.user_claims.splice(..0, settings.preferred_user_claims);
+                    validator.user_claims.push("client_id".to_owned());
+                    validator.algorithms = settings.token_algorithms;
+                }
                 Mechanism::Bearer(
                     validator.into(),
                     keys.map_err(|reason| ("sasl.oauthbearer.jwks.endpoint.url", reason))?.into(),

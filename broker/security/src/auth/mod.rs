@@ -14,4 +14,5 @@ mod mapping_rules;
 pub mod oauth;
 pub mod plain;
 pub mod schema_registry;
+pub mod scope_claims;
 pub mod tls_settings;

@@ -8,6 +8,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::Value;
 
 use super::jwks::KeySet;
+use super::scope_claims::{ScopeClaims, ScopeRules};
 
 /// The error for a token that no cached key verifies. Refreshing the keys may resolve it.
 pub const UNKNOWN_KEY: &str = "token signature does not match any known key";
@@ -16,31 +17,43 @@ pub const UNKNOWN_KEY: &str = "token signature does not match any known key";
 pub struct TokenValidator {
     pub(super) issuer: Option<String>,
     /// The accepted audiences, of which a token must name one. If this is empty, a token must name none,
-    /// because it would be meant for another service.
-    pub(super) audiences: Vec<String>,
-    pub(super) user_claim: String,
+    /// because it would be meant for another service. `None` accepts any audience.
+    pub(super) audiences: Option<Vec<String>>,
+    /// The claims that can name the user, in order of preference.
+    pub(super) user_claims: Vec<String>,
+    /// The accepted signature algorithms. If this is empty, all supported ones are accepted.
+    pub(super) algorithms: Vec<String>,
     pub(super) skew_seconds: u32,
+    /// `None` if a token only names its user.
+    pub(super) scopes: Option<ScopeRules>,
+}
+
+/// The contents of a token that has passed validation.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ValidToken {
+    /// The user name.
+    pub user: String,
+    /// The time until the token expires.
+    pub lifetime: Duration,
+    /// The scopes, if the listener takes permissions from them.
+    pub scopes: Option<ScopeClaims>,
 }
 
 impl TokenValidator {
-    /// Validates a client's OAUTHBEARER message. Returns the user name and the token's remaining lifetime, or
-    /// the reason for rejecting it.
-    pub fn validate(
-        &self,
-        message: &[u8],
-        keys: &KeySet,
-        now_ms: i64,
-    ) -> Result<(String, Duration), &'static str> {
+    /// Validates a client's OAUTHBEARER message. The error is the reason for rejecting it.
+    pub fn validate(&self, message: &[u8], keys: &KeySet, now_ms: i64) -> Result<ValidToken, &'static str> {
         let (authzid, token) = parse(message).ok_or("invalid OAUTHBEARER message")?;
-        let claims = verified_claims(token, keys)?;
+        let claims = verified_claims(token, keys, &self.algorithms)?;
         if self.issuer.as_ref().is_some_and(|issuer| claims["iss"] != *issuer) {
             return Err("token issuer (iss) does not match sasl.oauthbearer.expected.issuer");
         }
         let token_audiences =
             claims["aud"].as_array().map_or(std::slice::from_ref(&claims["aud"]), Vec::as_slice);
-        let has_audience =
-            self.audiences.iter().any(|accepted| token_audiences.iter().any(|audience| audience == accepted));
-        if !(has_audience || self.audiences.is_empty() && claims["aud"].is_null()) {
+        let has_audience = |accepted: &Vec<String>| {
+            accepted.iter().any(|accepted| token_audiences.iter().any(|audience| audience == accepted))
+                || accepted.is_empty() && claims["aud"].is_null()
+        };
+        if !self.audiences.as_ref().is_none_or(has_audience) {
             return Err("token audience (aud) does not match sasl.oauthbearer.expected.audience");
         }
         let (now, skew) = (now_ms as f64 / 1000.0, f64::from(self.skew_seconds));
@@ -52,8 +65,8 @@ impl TokenValidator {
         if lifetime + skew <= 0.0 {
             return Err("token has expired");
         }
-        let user = claims[&self.user_claim]
-            .as_str()
+        let user = (self.user_claims.iter())
+            .find_map(|name| claims[name].as_str())
             .ok_or("token lacks the claim named by sasl.oauthbearer.sub.claim.name")?;
         // The name can become an MQTT client ID, in which NUL marks a retired session.
         if user.contains('\0') {
@@ -63,7 +76,11 @@ impl TokenValidator {
             return Err("authorization ID does not match the token's user");
         }
         let lifetime = if lifetime >= 1.0 { lifetime } else { lifetime + skew };
-        Ok((user.to_owned(), Duration::from_secs_f64(lifetime.min(f64::from(i32::MAX)))))
+        Ok(ValidToken {
+            user: user.to_owned(),
+            lifetime: Duration::from_secs_f64(lifetime.min(f64::from(i32::MAX))),
+            scopes: self.scopes.as_ref().map(|rules| rules.extract(&claims)),
+        })
     }
 }
 
@@ -76,7 +93,7 @@ fn parse(message: &[u8]) -> Option<(Option<&str>, &str)> {
     scheme.eq_ignore_ascii_case("bearer").then_some((authzid, token.trim()))
 }
 
-fn verified_claims(token: &str, keys: &KeySet) -> Result<Value, &'static str> {
+fn verified_claims(token: &str, keys: &KeySet, algorithms: &[String]) -> Result<Value, &'static str> {
     let malformed = "token is not a signed JWT";
     let bytes = |part: &str| URL_SAFE_NO_PAD.decode(part).map_err(|_| malformed);
     let json = |part| serde_json::from_slice::<Value>(&bytes(part)?).map_err(|_| malformed);
@@ -85,6 +102,9 @@ fn verified_claims(token: &str, keys: &KeySet) -> Result<Value, &'static str> {
     let header = json(header)?;
     if !header["crit"].is_null() || signature.is_empty() {
         return Err(malformed);
+    }
+    if !algorithms.is_empty() && !algorithms.iter().any(|accepted| header["alg"] == *accepted) {
+        return Err("token algorithm (alg) is not in amqp.jwt.algorithms");
     }
     let is_valid = keys.verifies(&header, signed.as_bytes(), &bytes(signature)?);
     if is_valid { json(claims) } else { Err(UNKNOWN_KEY) }
@@ -113,15 +133,19 @@ mod tests {
         let signature = URL_SAFE_NO_PAD.encode(pair(seed).sign(signed.as_bytes()));
         let validator = TokenValidator {
             issuer: Some("i".into()),
-            audiences: vec!["a".into()],
-            user_claim: "sub".into(),
+            audiences: Some(vec!["a".into()]),
+            user_claims: vec!["sub".into()],
+            algorithms: Vec::new(),
             skew_seconds: 30,
+            scopes: None,
         };
-        validator.validate(
-            format!("n,a=ann,\x01auth=Bearer {signed}.{signature}\x01x=y\x01\x01").as_bytes(),
-            &keys,
-            1_000_000,
-        )
+        validator
+            .validate(
+                format!("n,a=ann,\x01auth=Bearer {signed}.{signature}\x01x=y\x01\x01").as_bytes(),
+                &keys,
+                1_000_000,
+            )
+            .map(|token| (token.user, token.lifetime))
     }
 
     #[test]

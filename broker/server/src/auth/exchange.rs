@@ -88,7 +88,7 @@ impl<'a> Exchange<'a> {
             },
             Self::Initial(Mechanism::Bearer(expected, keys)) => {
                 Ok(match check_token(context, expected, keys, message).await? {
-                    Ok((user, lifetime)) => (Step::Authenticated(user, Some(lifetime)), Bytes::new()),
+                    Ok(token) => (Step::Authenticated(token.user, Some(token.lifetime)), Bytes::new()),
                     Err(reason) => (Step::Next(Self::ErrorAck(reason)), INVALID_TOKEN.into()),
                 })
             }
@@ -125,7 +125,7 @@ pub(super) async fn check_token(
     validator: &Arc<TokenValidator>,
     source: &Arc<KeySource>,
     message: Bytes,
-) -> std::io::Result<Result<(String, Duration), &'static str>> {
+) -> std::io::Result<Result<oauth::ValidToken, &'static str>> {
     let check = || {
         let (validator, keys, message, now_ms) =
             (validator.clone(), source.keys(), message.clone(), reactor::wall_clock_ms());

@@ -1,10 +1,16 @@
 """RabbitMQ's management links."""
 
+import time
+
 from testkit.amqp10 import Management
 from testkit.amqp10_types import Array, Composite, Encoded, UInt, ULong, encode
 from testkit.cases import corelane_only, quote, slow
+from testkit.certificates import jwks, signed_token
+from testkit.environment import WORK
 
 from amqp10_harness import Amqp10Test, like_rabbitmq
+
+KEYS = WORK / "amqp10-keys.json"
 
 
 @like_rabbitmq
@@ -115,3 +121,24 @@ class ManagementLinks(Amqp10Test):
         self.expect(400, "PATCH", self.queue)
         self.refused("link:message-size-exceeded", self.session().sender("/management").attempt, "x" * 200_000)
         self.refused("precondition-failed", self.session().sender("/management").attempt, None)
+
+
+@corelane_only
+class Tokens(Amqp10Test):
+    secure = True
+    settings = {"amqp.jwt.enable": "true", "sasl.oauthbearer.jwks.endpoint.url": f"file://{KEYS}"}
+
+    @classmethod
+    def configure(cls, nodes):
+        KEYS.write_text(jwks("key"))
+
+    def test_new_token_replaces_the_scopes_and_an_invalid_one_is_refused(self):
+        def token(scope):
+            return signed_token("key", {"sub": "ann", "exp": time.time() + 600, "scope": f"rabbitmq.{scope}"})
+
+        client, queue = self.client(user="ignored", password=token("read:*/*")), f"/queues/{self.name}"
+        self.refused("unauthorized-access", Management(client.session()).call, "PUT", queue, {})
+        call = Management(client.session()).call
+        self.assertEqual(call("PUT", "/auth/tokens", token("configure:*/*"))[0], 204)
+        self.assertEqual(call("PUT", queue, {})[0], 201)
+        self.refused("unauthorized-access", call, "PUT", "/auth/tokens", "invalid")

@@ -26,7 +26,9 @@ impl Authority {
     pub fn of(image: &MetadataImage, config: &BrokerConfig, session: &Session, user: Option<&str>) -> Self {
         let caller = session.principal.user();
         let Some(user) = user.or(caller) else { return Self::default() };
-        let has_password = image.has_password(user);
+        // Scopes are not stored, so they can be checked only while the forward is set up (decision 0126).
+        let is_unowned = session.scopes.is_some() && caller == Some(user);
+        let has_password = !is_unowned && image.has_password(user);
         // Without an authorizer every user has `Alter`, but only Kafka clients can use it.
         let is_kafka = config
             .listeners
@@ -39,6 +41,7 @@ impl Authority {
             host: session.address.ip().to_canonical().to_string(),
             acts_as_operator: is_guest || (is_kafka && caller == Some(user)),
             has_password,
+            is_unowned,
         }
     }
 }
@@ -54,8 +57,8 @@ impl<'a> Owner<'a> {
         forward: &'a ForwardId,
         authority: &Authority,
     ) -> Result<Self, Denial> {
-        let name = authority.user.as_str();
-        if image.is_deleted(authority) {
+        let (name, is_unowned) = (authority.user.as_str(), authority.is_unowned);
+        if !is_unowned && image.is_deleted(authority) {
             return Err(Denial {
                 missing: Action::Login.to_string(),
                 rule: format!("user '{name}' is deleted"),
@@ -64,7 +67,8 @@ impl<'a> Owner<'a> {
         let session = authority.session();
         let allows = |action| image.allows(Actor::of(&session), action);
         // The tag lets its holder import any definitions, which do not include rules.
-        let is_superuser = admins.names.contains(name)
+        let is_superuser = is_unowned
+            || admins.names.contains(name)
             || (authority.acts_as_operator
                 && allows(Action::Kafka(Access::Alter, Resource::Cluster, CLUSTER)))
             || (!matches!(forward, ForwardId::Rule { .. }) && allows(Action::Manage(Role::Administrator)));
@@ -72,6 +76,15 @@ impl<'a> Owner<'a> {
         owner.check(Action::Login)?;
         owner.check_in_vhost(VhostAction::Open)?;
         Ok(owner)
+    }
+
+    /// Restricts the owner to the scopes of the client that is setting up the forward, if that client has any.
+    pub(super) fn with_scopes_of(self, client: &Session) -> Self {
+        if client.scopes.is_none() {
+            return self;
+        }
+        let is_superuser = self.image.allows(Actor::of(client), Action::Manage(Role::Administrator));
+        Self { session: client.clone(), is_superuser, ..self }
     }
 
     /// Checks an action in the virtual host of the forward, if it has one.

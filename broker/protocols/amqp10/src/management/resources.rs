@@ -8,10 +8,11 @@ use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage, QueueType
 use wire::amqp::method::{ExchangeDeclare, ExchangeDelete, QueueDeclare, QueueDeclareOk, QueueDelete};
 use wire::amqp::{ReplyCode, Table};
 use wire::kafka::Str;
-use wire_amqp10::{Sections, Value, put_map};
+use wire_amqp10::{Sections, Value, condition, put_map};
 
 use super::bindings;
 use super::request::{Fields, Rejection, Response, Result, decode_name, put_fields};
+use crate::failure::Failure;
 use crate::peer::Peer;
 
 pub(super) async fn serve(peer: &Peer, request: &Sections<'_>) -> Result {
@@ -39,8 +40,26 @@ pub(super) async fn serve(peer: &Peer, request: &Sections<'_>) -> Result {
         ("GET", ["", "bindings"]) => bindings::list(peer, query).await,
         ("POST", ["", "bindings"]) => bindings::create(peer, request).await,
         ("DELETE", ["", "bindings", location]) => bindings::delete(peer, location).await,
-        ("PUT", ["", "auth", "tokens"]) => Err(Rejection::bad_request("token refresh is not implemented")),
+        ("PUT", ["", "auth", "tokens"]) => put_token(peer, request).await,
         _ => Err(Rejection::bad_request(format!("unknown management request '{method} {path}'"))),
+    }
+}
+
+async fn put_token(peer: &Peer, request: &Sections<'_>) -> Result {
+    let token = match request.body_value() {
+        _ if !peer.client.user.has_scopes() => {
+            return Err(Rejection::bad_request("the connection has not logged in with a token"));
+        }
+        Ok(Value::Binary(token)) => token,
+        Ok(Value::String(token)) => token.as_bytes(),
+        _ => return Err(Rejection::bad_request("the body must be the token, as a binary value")),
+    };
+    match peer.gateway.refresh_token(&peer.client, &peer.info.peer, token).await {
+        Ok(()) => Ok(Response::no_content()),
+        Err(refusal) => {
+            peer.fail(Failure::connection(condition::UNAUTHORIZED_ACCESS, refusal.reason.clone()));
+            Err(Rejection::Denied(refusal.reason))
+        }
     }
 }
 

@@ -29,10 +29,15 @@ const HASHES: [(&str, usize); 2] = [(DEFAULT_ALGORITHM, 4 + 32), ("rabbit_passwo
 pub(super) async fn whoami(call: &Call<'_>) -> Result {
     let tags = if call.user.is_superuser {
         json!([ADMINISTRATOR])
+    } else if let Some(scopes) = &call.user.session.scopes {
+        json!(scopes.current().tags())
     } else {
         user(call, &call.user.name)["tags"].take()
     };
-    Ok(call.listing.one(json!({ "name": call.user.name.as_str(), "tags": tags, "is_internal_user": true })))
+    let is_internal = !call.user.has_scopes();
+    Ok(call
+        .listing
+        .one(json!({ "name": call.user.name.as_str(), "tags": tags, "is_internal_user": is_internal })))
 }
 
 pub(super) async fn list(call: &Call<'_>) -> Result {

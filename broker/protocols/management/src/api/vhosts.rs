@@ -20,12 +20,13 @@ pub(super) async fn get(call: &Call<'_>, name: &str) -> Result {
     Ok(call.listing.one(vhost.unwrap_or_default()))
 }
 
-/// Creates or updates a virtual host. As in RabbitMQ, its creator gets all permissions in it.
+/// Creates or updates a virtual host. As in RabbitMQ, its creator gets all permissions in it, unless those
+/// come from a token.
 pub(super) async fn put(call: &Call<'_>, name: &str) -> Result {
     let current = call.topology.vhost(name).map(|vhost| vhost.attributes.clone());
     let attributes = parse(call, &call.body()?, current.unwrap_or_default())?;
     let is_new = admin::put_vhost(call.messaging, call.user, name, attributes).await?;
-    if is_new && !call.user.is_superuser {
+    if is_new && !call.user.is_superuser && !call.user.has_scopes() {
         admin::put_permissions(
             call.messaging,
             call.user,

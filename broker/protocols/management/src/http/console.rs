@@ -59,6 +59,10 @@ impl HttpConnection<'_> {
             return Err("To log in as this user, open the console at localhost or at an IP address.");
         }
         let user = self.log_in(name, password.as_bytes()).await.ok_or("The login failed.")?;
+        // The console's commands are Kafka requests, to which scopes do not apply.
+        if user.has_scopes() {
+            return Err("The console does not accept tokens. Log in with a password.");
+        }
         if !user.authorize_role(&self.management.messaging, Role::Administrator) {
             return Err("On this port, the console requires the tag administrator.");
         }

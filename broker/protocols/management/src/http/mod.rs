@@ -1,4 +1,4 @@
-//! The transport over HTTP/1.1, with Basic authentication.
+//! The transport over HTTP/1.1, with Basic authentication or a bearer token.
 //!
 //! A body is read only after its sender has authenticated. No web page uses the API, so every request for it that a
 //! browser makes on behalf of a page is rejected: it could use cached credentials, or those of `guest`.
@@ -176,14 +176,21 @@ impl HttpConnection<'_> {
             target: head.uri.path_and_query().map(ToString::to_string).unwrap_or_default(),
             content_type: text("content-type"),
             reason: text("x-reason"),
-            body: read_body(body, limits::BODY_BYTES_MAX).await?,
+            body: read_body(body, self.body_bytes_max(head.uri.path())).await?,
         };
         Ok(self.management.handle(&user, &request).await)
     }
 
+    /// Returns the size of the largest request body for a path. The largest message fits in Base64.
+    fn body_bytes_max(&self, path: &str) -> usize {
+        let message_bytes = self.management.messaging.context.config.amqp.message_bytes_max as usize;
+        let publish_bytes = message_bytes.div_ceil(3) * 4 + limits::OBJECT_BYTES_MAX;
+        limits::BODY_BYTES_MAX.max(if path.ends_with("/publish") { publish_bytes } else { 0 })
+    }
+
     async fn authenticate(&self, headers: &HeaderMap) -> Result<User> {
         let failed = || Failure::new(401, "not_authorized", "Not_Authorized");
-        let (name, password) = basic_credentials(headers).ok_or_else(failed)?;
+        let (name, password) = credentials(headers).ok_or_else(failed)?;
         if self.trusts_locality(&name, &password) && self.may_be_rebound(headers) {
             let reason =
                 "to prevent DNS rebinding, this user must use localhost or an IP address as the host";
@@ -223,11 +230,16 @@ fn web(headers: &HeaderMap) -> WebHeaders<'_> {
     WebHeaders::new(|name| headers.get(name))
 }
 
-/// Returns the user name and the password of Basic authentication (RFC 7617).
-fn basic_credentials(headers: &HeaderMap) -> Option<(String, Vec<u8>)> {
+/// Returns the user name and the password of Basic authentication (RFC 7617), or a bearer token (RFC 6750) as the
+/// password of an empty name.
+fn credentials(headers: &HeaderMap) -> Option<(String, Vec<u8>)> {
     let header = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
-    let (_, encoded) = header.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
-    let credentials = STANDARD.decode(encoded.trim()).ok()?;
+    let (scheme, encoded) = header.split_once(' ')?;
+    if scheme.eq_ignore_ascii_case("bearer") {
+        return Some((String::new(), encoded.trim().into()));
+    }
+    let credentials =
+        STANDARD.decode(encoded.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
     let mut parts = credentials.splitn(2, |byte| *byte == b':');
     Some((std::str::from_utf8(parts.next()?).ok()?.to_owned(), parts.next()?.to_vec()))
 }

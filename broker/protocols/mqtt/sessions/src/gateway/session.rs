@@ -98,7 +98,8 @@ impl Session {
         let owner = Owner {
             name: user.name.to_string(),
             address: user.session.address,
-            is_superuser: user.is_superuser,
+            // A coordinator knows no scopes. The gateway checks them for the will, each subscription and each delivery.
+            is_superuser: user.is_superuser || user.has_scopes(),
         };
         let mut connect = Box::new(Connect { key, owner, clean_start, expiry_s, will, is_forced: false });
         let (mut busy_since, mut delay) = (None, TAKEOVER_DELAY_MIN);

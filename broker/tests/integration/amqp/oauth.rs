@@ -1,0 +1,167 @@
+//! Tokens as passwords, and their scopes in every protocol that accepts them.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use ring::signature::{Ed25519KeyPair, KeyPair as _};
+use serde_json::json;
+use tempfile::NamedTempFile;
+use testkit::eventually;
+use wire::amqp::method::{BasicConsume, ConnectionUpdateSecret, ExchangeDeclare, QueueBind};
+use wire::amqp::properties::Properties;
+use wire::amqp::{Table, Value};
+
+use super::{Channel, Node, expiring_into};
+
+const EVERYTHING: &str = "configure:*/* write:*/* read:*/*";
+
+fn key_pair() -> Ed25519KeyPair {
+    Ed25519KeyPair::from_seed_unchecked(&[1; 32]).unwrap()
+}
+
+/// Starts a node that trusts [`key_pair`], and returns it with the file of that key.
+fn start(settings: &[&str]) -> (Node, NamedTempFile) {
+    let file = NamedTempFile::new().unwrap();
+    let key = json!({"kty": "OKP", "crv": "Ed25519", "x": URL_SAFE_NO_PAD.encode(key_pair().public_key())});
+    std::fs::write(file.path(), json!({"keys": [key]}).to_string()).unwrap();
+    let url = format!("sasl.oauthbearer.jwks.endpoint.url=file:{}", file.path().display());
+    let defaults = [url.as_str(), "amqp.jwt.enable=true", "sasl.oauthbearer.expected.audience=rabbitmq"];
+    (Node::start(&[&defaults, settings].concat()), file)
+}
+
+fn token(user: &str, scopes: &str, lifetime_s: i64) -> String {
+    let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() as i64;
+    let scopes: Vec<_> = scopes.split(' ').map(|scope| format!("rabbitmq.{scope}")).collect();
+    let claims = json!({"sub": user, "aud": "rabbitmq", "exp": now_s + lifetime_s, "scope": scopes});
+    let signed =
+        [json!({"alg": "EdDSA"}), claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
+    format!("{signed}.{}", URL_SAFE_NO_PAD.encode(key_pair().sign(signed.as_bytes())))
+}
+
+fn log_in(node: &Node, scopes: &str) -> Channel {
+    node.log_in("", &token("ann", scopes, 600)).unwrap()
+}
+
+fn refresh(channel: &mut Channel, token: String) -> Result<(), u16> {
+    channel.call(ConnectionUpdateSecret { new_secret: token.into(), reason: "test".into() }).map(drop)
+}
+
+fn bind(channel: &mut Channel, queue: &str, exchange: &str, key: &str) -> Result<(), u16> {
+    let (queue, exchange, routing_key) = (queue.into(), exchange.into(), key.into());
+    channel.call(QueueBind { queue, exchange, routing_key, ..Default::default() }).map(drop)
+}
+
+#[test]
+fn invalid_token_is_refused_and_audited() {
+    let (node, _keys) = start(&["super.users=User:root"]);
+    let valid = token("ann", EVERYTHING, 600);
+    let other = token("bob", EVERYTHING, 600);
+    let forged = format!("{}.{}", valid.rsplit_once('.').unwrap().0, other.rsplit_once('.').unwrap().1);
+    for refused in [forged, token("ann", EVERYTHING, -600), token("root", EVERYTHING, 600)] {
+        assert_eq!(node.log_in("ann", &refused).err(), Some(403));
+    }
+    node.broker.await_log("a valid token (token signature does not match");
+    assert_eq!(node.log_in("", &token("ann", "read:other/*", 600)).err(), Some(530));
+}
+
+#[test]
+fn scopes_replace_the_stored_permissions_of_the_name() {
+    let (node, _keys) = start(&["amqp.default.user.name=ann", "amqp.default.user.password=secret"]);
+    let mut channel = log_in(&node, "configure:%2F/{sub}-*");
+    assert_eq!(
+        ["ann-jobs", "bob-jobs"].map(|name| channel.declare(name, Table::default())),
+        [Ok(()), Err(403)]
+    );
+    node.log_in("ann", "secret").unwrap().declare("bob-jobs", Table::default()).unwrap();
+
+    let status = |scopes, path| node.request(&format!("Bearer {}", token("ann", scopes, 600)), path, None).0;
+    assert_eq!(status(EVERYTHING, "overview"), 401);
+    assert_eq!([status("tag:monitoring", "overview"), status("tag:monitoring", "users")], [200, 401]);
+}
+
+#[test]
+fn required_token_shuts_out_passwords() {
+    let (node, _keys) =
+        start(&["amqp.jwt.required=true", "amqp.default.user.name=ann", "amqp.default.user.password=secret"]);
+    log_in(&node, EVERYTHING);
+    assert_eq!(node.log_in("ann", "secret").err(), Some(403));
+}
+
+#[test]
+fn routing_key_scopes_hold_on_every_topic_exchange_and_in_every_protocol() {
+    let (node, _keys) = start(&[]);
+    let scopes = "configure:*/* write:*/*/eu.* read:*/*/eu.*";
+    let mut channel = log_in(&node, scopes);
+    channel
+        .call(ExchangeDeclare { exchange: "events".into(), kind: "topic".into(), ..Default::default() })
+        .unwrap();
+    channel.declare("jobs", Table::default()).unwrap();
+    for exchange in ["events", "amq.topic"] {
+        let mut channel = log_in(&node, scopes);
+        assert_eq!(["eu.#", "#"].map(|key| bind(&mut channel, "jobs", exchange, key)), [Ok(()), Err(403)]);
+        let mut channel = log_in(&node, scopes);
+        assert_eq!(["eu.1", "us.1"].map(|key| channel.publish(exchange, key, b"")), [Ok(()), Err(403)]);
+    }
+    channel.publish("amq.direct", "us.1", b"").unwrap();
+
+    let token = token("ann", scopes, 600);
+    let mut device = node.device(Some(("any", &token))).unwrap();
+    assert!(!device.subscribe("#") && device.subscribe("eu/+"));
+    channel.publish("amq.topic", "eu.2", b"news").unwrap();
+    assert_eq!(device.receive().payload(), "news");
+    for (key, response) in [("eu.3", "RECEIPT"), ("us.3", "ERROR")] {
+        let frames =
+            format!("CONNECT\npasscode:{token}\n\n\0SEND\ndestination:/topic/{key}\nreceipt:1\n\n\0");
+        assert!(node.stomp(&frames, 2)[1].starts_with(response), "{key}");
+    }
+}
+
+#[test]
+fn expired_token_closes_the_connection_unless_it_is_refreshed() {
+    let (node, _keys) = start(&[]);
+    let [mut refreshed, mut expiring] =
+        [3, 4].map(|seconds| node.log_in("", &token("ann", EVERYTHING, seconds)).unwrap());
+    refresh(&mut refreshed, token("ann", EVERYTHING, 600)).unwrap();
+    assert_eq!(expiring.receive().err(), Some(320));
+    refreshed.publish("", "none", b"").unwrap();
+    assert_eq!(refresh(&mut refreshed, token("bob", EVERYTHING, 600)), Err(530));
+}
+
+#[test]
+fn narrower_token_applies_to_open_publishers_and_consumers() {
+    let (node, _keys) = start(&[]);
+    let [mut publisher, mut consumer] = [(); 2].map(|()| log_in(&node, EVERYTHING));
+    consumer.declare("jobs", Table::default()).unwrap();
+    consumer.call(BasicConsume { queue: "jobs".into(), ..Default::default() }).unwrap();
+    refresh(&mut consumer, token("ann", "write:*/*", 600)).unwrap();
+    publisher.publish("", "jobs", b"secret").unwrap();
+    assert_eq!(consumer.receive().err(), Some(403));
+    refresh(&mut publisher, token("ann", "read:*/*", 600)).unwrap();
+    assert_eq!(publisher.publish("", "jobs", b""), Err(403));
+}
+
+#[test]
+fn dead_letters_and_delays_of_a_token_user_run_without_a_stored_user() {
+    let (node, _keys) = start(&[]);
+    let mut channel = log_in(&node, EVERYTHING);
+    channel.declare("jobs", Table::default()).unwrap();
+    channel.declare("retries", expiring_into("jobs")).unwrap();
+    let (exchange, kind) = ("later".into(), "x-delayed-message".into());
+    let arguments = Table::default().with("x-delayed-type", "direct");
+    channel.call(ExchangeDeclare { exchange, kind, durable: true, arguments, ..Default::default() }).unwrap();
+    bind(&mut channel, "retries", "later", "key").unwrap();
+    let headers = Table::default().with("x-delay", Value::Long(50)).to_bytes();
+    let properties = Properties { headers: Some(&headers), ..Default::default() };
+    channel.publish_with("later", "key", &properties, b"job").unwrap();
+    eventually("the message has passed both forwards", || channel.get("jobs").is_some());
+    assert_eq!(log_in(&node, "configure:*/* read:*/*").declare("other", expiring_into("jobs")), Err(403));
+}
+
+#[test]
+fn scopes_give_no_access_to_kafka_topics() {
+    let (node, _keys) = start(&["authorizer.class.name=StandardAuthorizer", "super.users=User:ANONYMOUS"]);
+    node.broker.cli().ok("topic create payments -p 1");
+    let mut channel = log_in(&node, &format!("{EVERYTHING} tag:administrator"));
+    assert_eq!(channel.declare("spy", Table::default().with("x-source", "payments")), Err(403));
+}
