@@ -1,10 +1,10 @@
 //! Finds and reads the sources of a RabbitMQ deployment. In increasing order of precedence, they are `rabbitmq.conf`,
-//! the files of `conf.d` in name order, `rabbitmq-env.conf` and the environment.
+//! the files of `conf.d` in name order, `advanced.config`, `rabbitmq-env.conf` and the environment.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use super::syntax;
+use super::{syntax, terms};
 use crate::definition::elements;
 use crate::environment::{RABBITMQ_DIR, is_kubernetes_service_variable};
 use crate::{ConfigError, Entry, Source, properties};
@@ -140,7 +140,6 @@ impl Deployment {
             }
         }
         let advanced = self.take_path("ADVANCED_CONFIG_FILE").or(existing("advanced.config"));
-        advanced.iter().chain(&existing("rabbitmq.config")).try_for_each(|path| check_no_terms(path))?;
         let with_extension =
             |path: PathBuf| if path.extension().is_some() { path } else { path.with_extension("conf") };
         let main = file.map(Path::to_owned).or(self.take_path("CONFIG_FILE").map(with_extension));
@@ -155,11 +154,24 @@ impl Deployment {
                 self.insert(syntax::interpolate(entry, environment)?)?;
             }
         }
+        existing("rabbitmq.config").iter().chain(&advanced).try_for_each(|path| self.read_terms(path))?;
         if let Some(path) = self.take_path("ENABLED_PLUGINS_FILE").or(existing("enabled_plugins")) {
             let terms = syntax::compact_terms(&read(&path)?);
             let list = terms.strip_prefix('[').and_then(|rest| rest.strip_suffix("]."));
             let invalid = || unreadable(&path, &"expected a list such as [rabbitmq_management].");
             self.set_plugins(list.or(terms.is_empty().then_some("")).ok_or_else(invalid)?);
+        }
+        Ok(())
+    }
+
+    fn read_terms(&mut self, path: &Path) -> Result<(), ConfigError> {
+        for parameter in terms::parse(&read(path)?).map_err(|reason| unreadable(path, &reason))? {
+            self.take(&parameter.name);
+            self.take_all(&format!("{}.", parameter.name));
+            let source = Source::File { path: path.to_owned(), line: parameter.line };
+            for (key, value) in parameter.keys {
+                self.insert(Entry { key, value, source: source.clone() })?;
+            }
         }
         Ok(())
     }
@@ -196,7 +208,9 @@ impl Deployment {
             return Err(entry.error("encrypted values are not supported; use $(VARIABLE) instead"));
         }
         // An empty password must not fall back to the default.
-        if entry.value.trim().is_empty() && !entry.key.starts_with("default_permissions.") {
+        let may_be_empty =
+            entry.key.starts_with("default_permissions.") || entry.key == "auth_oauth2.scope_prefix";
+        if entry.value.trim().is_empty() && !may_be_empty {
             return Err(entry.error("the value is empty; put it in single quotes if it starts with #"));
         }
         self.keys.insert(entry.key.clone(), entry);
@@ -211,16 +225,6 @@ impl Deployment {
         let short = |name: &str| name.trim_matches('\'').trim_start_matches("rabbitmq_").to_owned();
         self.plugins = elements(list).map(short).collect();
     }
-}
-
-/// Rejects a file of Erlang terms unless it sets nothing.
-fn check_no_terms(path: &Path) -> Result<(), ConfigError> {
-    if matches!(syntax::compact_terms(&read(path)?).as_str(), "" | "[]." | "[{rabbit,[]}].") {
-        return Ok(());
-    }
-    let reason = "Erlang terms are not supported, and these may restrict access; move the settings to \
-                  rabbitmq.conf, and remove this file";
-    Err(unreadable(path, &reason))
 }
 
 fn flag(entry: &Entry) -> Result<bool, ConfigError> {

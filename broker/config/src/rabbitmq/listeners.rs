@@ -172,7 +172,10 @@ impl Family {
 }
 
 /// Returns the listeners that Corelane's own settings define, with or without the ones that `enable` adds.
-fn own_listeners(settings: &Settings, includes_enabled: bool) -> Result<Vec<Listener>, ConfigError> {
+pub(super) fn own_listeners(
+    settings: &Settings,
+    includes_enabled: bool,
+) -> Result<Vec<Listener>, ConfigError> {
     let lookup =
         |name| settings.text(name).filter(|_| includes_enabled || name != "enable").map(Cow::Borrowed);
     let server = ServerSettings::read(lookup)

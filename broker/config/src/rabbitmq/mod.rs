@@ -5,7 +5,9 @@
 
 mod deployment;
 mod listeners;
+mod logins;
 mod syntax;
+mod terms;
 #[cfg(test)]
 mod tests;
 mod unused;
@@ -15,6 +17,7 @@ use std::path::Path;
 use self::deployment::Deployment;
 pub(crate) use self::deployment::is_rabbitmq_file;
 use crate::amqp::GUEST;
+use crate::limits::MESSAGE_BYTES_MAX;
 use crate::{ConfigError, Entry, Settings};
 
 /// Converts the value of a key. Returns `None` to keep the setting's default.
@@ -58,6 +61,7 @@ pub(crate) fn apply(
     settings: &mut Settings,
 ) -> Result<Vec<String>, ConfigError> {
     let Some(mut deployment) = Deployment::read(file, environment)? else { return Ok(Vec::new()) };
+    let has_anonymous_mechanism = logins::has_anonymous_mechanism(&deployment);
     if !listeners::translate(&mut deployment, settings)? {
         let origin = deployment.origin;
         return Ok(vec![format!("{origin} is ignored because there is no AMQP listener; set enable=amqp")]);
@@ -67,6 +71,8 @@ pub(crate) fn apply(
     }
     translate_default_user(&mut deployment, settings)?;
     translate_loopback_users(&mut deployment, settings)?;
+    logins::translate(&mut deployment, settings, has_anonymous_mechanism)?;
+    translate_message_size(&mut deployment, settings)?;
     for (key, name, convert) in KEYS {
         if let Some(entry) = deployment.take(key)
             && let Some(value) = convert(&entry.value)
@@ -114,6 +120,17 @@ fn translate_loopback_users(deployment: &mut Deployment, settings: &mut Settings
         _ => deployment.implied("none"),
     };
     settings.set_if_absent("amqp.loopback.users", &users)
+}
+
+/// RabbitMQ allows 512 MiB, and many files name that value only to lift the limit, so it must not stop the start.
+fn translate_message_size(deployment: &mut Deployment, settings: &mut Settings) -> Result<(), ConfigError> {
+    let Some(mut entry) = deployment.take("max_message_size") else { return Ok(()) };
+    if entry.value.parse().is_ok_and(|bytes: i64| bytes > MESSAGE_BYTES_MAX) {
+        let reason = format!("lowered to {MESSAGE_BYTES_MAX}, which is the highest supported value");
+        deployment.warnings.push(entry.error(&reason).0);
+        entry.value = MESSAGE_BYTES_MAX.to_string();
+    }
+    settings.set_if_absent("amqp.max.message.bytes", &entry)
 }
 
 fn unless_off(value: &str) -> Option<String> {

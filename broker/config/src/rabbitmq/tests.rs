@@ -128,10 +128,96 @@ fn unsupported_security_settings_stop_the_start_and_others_warn() {
         let error = conf(line).unwrap_err().0;
         assert!(error.contains("rabbitmq.conf line 1") && !error.contains("secret"), "{error}");
     }
-    for key in ["collect_statistics_interval", "num_acceptors.ssl", "max_message_size"] {
+    for key in ["collect_statistics_interval", "num_acceptors.ssl"] {
         assert!(conf(&format!("{key} = 1")).unwrap().warnings[0].contains(key));
     }
     assert!(conf("auth_backends.1 = internal\nlog.console = true").unwrap().warnings.is_empty());
     let starts = |terms| load(&[("rabbitmq.conf", ""), ("advanced.config", terms)], "").is_ok();
     assert_eq!(["% Empty\n[ ].", "[{rabbit, [{auth_backends, []}]}]."].map(starts), [true, false]);
+}
+
+#[test]
+fn terms_take_effect_are_ignored_or_stop_the_start_like_keys() {
+    let with = |terms| load(&[("rabbitmq.conf", "consumer_timeout = 5"), ("advanced.config", terms)], "");
+    let loaded = with("[{rabbit, [{consumer_timeout, undefined}]}].").unwrap();
+    assert!(loaded.config.amqp.consumer_timeout_ms.is_none() && loaded.warnings.is_empty());
+    let loaded = with(
+        r#"% A comment
+        [{kernel, [{net_ticktime, 120}]},
+         {rabbit, [{default_pass, <<"100% x">>}, {loopback_users, [<<"ann">>]}, {max_message_size, 67_108_864},
+                   {tcp_listeners, [{"127.0.0.1", 1}]}, {permit_deprecated_features, #{global_qos => true}}]}]."#,
+    )
+    .unwrap();
+    assert!(listeners(&loaded).starts_with("AMQP 127.0.0.1:1,"));
+    assert!(loaded.warnings.iter().any(|warning| warning.contains("kernel.net_ticktime")));
+    let amqp = loaded.config.amqp;
+    assert!(amqp.is_loopback_user("ann", false) && amqp.message_bytes_max == 64 << 20);
+    assert_eq!(amqp.default_password.unwrap().0, "100% x");
+    for terms in [
+        "[{rabbit, [{auth_backends, [{rabbit_auth_backend_ldap, rabbit_auth_backend_internal}]}]}].",
+        "[{rabbitmq_auth_backend_ldap, [{servers, [\"secret\"]}]}].",
+        "[{rabbit, [{ssl_options, [{verify_fun, {a, b}}]}]}].",
+        "[{rabbit, [{tcp_listen_options, [{ip, {127, 0, 0, 1}}]}]}].",
+        "[{rabbit, [{cluster_nodes, {['rabbit@a'], disc}}]}].",
+        "[{rabbit, [{default_pass, {encrypted, <<\"secret\">>}}]}].",
+        "[\"other.config\"].",
+        "[{rabbit, [{heartbeat, 1}]}",
+    ] {
+        let error = with(terms).unwrap_err().0;
+        assert!(error.contains("advanced.config") && !error.contains("secret"), "{error}");
+    }
+}
+
+#[test]
+fn message_size_above_the_highest_value_is_lowered() {
+    let loaded = conf("max_message_size = 536870912").unwrap();
+    assert_eq!(loaded.config.amqp.message_bytes_max, 96 << 20);
+    assert!(loaded.warnings[0].contains("max_message_size"));
+}
+
+#[test]
+fn anonymous_logins_need_a_key_and_apply_to_its_protocols() {
+    let users = |text| {
+        let files = [("rabbitmq.conf", text), ("enabled_plugins", "[rabbitmq_mqtt,rabbitmq_stomp].")];
+        let settings = load(&files, "").unwrap().config.settings;
+        ["AMQP", "MQTT", "STOMP"].map(|name| {
+            let security = settings.for_listener(name, None).read().unwrap();
+            let login = security.anonymous_user.zip(security.anonymous_password);
+            login.map(|(user, password)| format!("{user}:{}", password.0)).unwrap_or_default()
+        })
+    };
+    assert_eq!(users(""), ["", "", ""]);
+    assert_eq!(users("mqtt.allow_anonymous = true"), ["", "guest:guest", ""]);
+    assert_eq!(users("mqtt.allow_anonymous = true\nanonymous_login_user = none"), ["", "", ""]);
+    assert_eq!(users("anonymous_login_user = a\nanonymous_login_pass = b"), ["a:b", "a:b", ""]);
+    assert_eq!(
+        users("anonymous_login_user = a\nauth_mechanisms.1 = PLAIN\nmqtt.allow_anonymous = false"),
+        [""; 3]
+    );
+    assert_eq!(users("mqtt.default_user = a\nstomp.default_user = b"), ["", "a:guest", "b:guest"]);
+}
+
+#[test]
+fn oauth_keys_configure_all_listeners_but_those_of_kafka() {
+    let base = "auth_backends.1 = oauth2\nauth_oauth2.resource_server_id = shop\nauth_oauth2.issuer = https://a/b/\n";
+    let security = |more: &str, listener| {
+        conf(&format!("{base}{more}")).unwrap().config.settings.for_listener(listener, None).read().unwrap()
+    };
+    let amqp = security("", "AMQP");
+    assert!(
+        amqp.accepts_scoped_tokens && amqp.requires_token && !security("", "PLAINTEXT").accepts_scoped_tokens
+    );
+    assert_eq!(amqp.keys_url.unwrap(), "https://a/b/.well-known/openid-configuration");
+    assert_eq!((amqp.audiences, amqp.scope_prefix), (vec!["shop".to_owned()], "shop.".to_owned()));
+    let more = "auth_backends.2 = internal\nauth_oauth2.scope_prefix = ''\nauth_oauth2.additional_scopes_key = a b.c\n\
+                auth_oauth2.preferred_username_claims.10 = y\nauth_oauth2.preferred_username_claims.2 = x\n\
+                auth_oauth2.scope_aliases.1.alias = api://ops\nauth_oauth2.scope_aliases.1.scope = tag:monitoring\n\
+                auth_oauth2.scope_aliases.dev = read:*/* write:*/*";
+    let management = security(more, "MANAGEMENT");
+    assert!(!management.requires_token && management.scope_prefix.is_empty());
+    assert_eq!([management.scope_claims, management.preferred_user_claims], [["a", "b.c"], ["x", "y"]]);
+    assert_eq!(management.scope_aliases, ["api://ops=tag:monitoring", "dev=read:*/* write:*/*"]);
+    for key in ["auth_oauth2.signing_keys.a", "auth_oauth2.scope_pattern_syntax", "auth_backends.2.authz"] {
+        assert!(conf(&format!("{base}{key} = oauth2")).unwrap_err().0.contains(key));
+    }
 }

@@ -5,9 +5,13 @@ use crate::{ConfigError, Entry, Settings};
 
 /// Keys with a value that describes what Corelane does anyway. A key also matches its longer forms.
 const SATISFIED: &[(&str, &str)] = &[
-    ("anonymous_login_user", "none"),
-    ("auth_backends", "internal"),
-    ("auth_backends", "rabbit_auth_backend_internal"),
+    ("auth_oauth2.https.crl_check", "false"),
+    ("auth_oauth2.https.fail_if_no_peer_cert", "true"),
+    ("auth_oauth2.https.hostname_verification", "wildcard"),
+    ("auth_oauth2.https.peer_verification", "verify_peer"),
+    ("auth_oauth2.https.verify", "verify_peer"),
+    ("auth_oauth2.require_exp", "true"),
+    ("auth_oauth2.scope_pattern_syntax", "wildcard"),
     ("definitions.import_backend", "local_filesystem"),
     ("frame_max", "131072"),
     ("log.console", "true"),
@@ -15,8 +19,6 @@ const SATISFIED: &[(&str, &str)] = &[
     ("management.disable_basic_auth", "false"),
     ("management.oauth_enabled", "false"),
     ("management_agent.disable_metrics_collector", "false"),
-    ("max_message_size", "16777216"),
-    ("mqtt.allow_anonymous", "false"),
     ("mqtt.exchange", "amq.topic"),
     ("mqtt.proxy_protocol", "false"),
     ("mqtt.vhost", "/"),
@@ -27,25 +29,30 @@ const SATISFIED: &[(&str, &str)] = &[
     ("stomp.proxy_protocol", "false"),
 ];
 
-const NO_ANONYMOUS_LOGIN: &str = "clients must send a user name and a password";
+const ALWAYS_VERIFIED: &str = "the certificate and the host name of the provider are always verified";
+const NO_WEB_LOGIN: &str = "the console does not log in through the provider";
 
 /// Parts of the names of ignored keys whose absence users may notice, each with the consequence.
 const EXPLAINED: &[(&str, &str)] = &[
-    ("anonymous", NO_ANONYMOUS_LOGIN),
-    (".default_user", NO_ANONYMOUS_LOGIN),
-    (".default_pass", NO_ANONYMOUS_LOGIN),
+    ("auth_oauth2.authorization_endpoint", NO_WEB_LOGIN),
+    ("auth_oauth2.end_session_endpoint", NO_WEB_LOGIN),
+    ("auth_oauth2.https.fail_if_no_peer_cert", ALWAYS_VERIFIED),
+    ("auth_oauth2.https.hostname_verification", ALWAYS_VERIFIED),
+    ("auth_oauth2.https.peer_verification", ALWAYS_VERIFIED),
+    ("auth_oauth2.https.verify", ALWAYS_VERIFIED),
+    ("auth_oauth2.require_exp", "a token always needs an expiration time"),
+    ("auth_oauth2.token_endpoint", NO_WEB_LOGIN),
     (".depth", "a client certificate may have intermediate CAs"),
     ("default_limits.", "virtual hosts have no limits"),
     ("default_policies.", "operator policies are not supported; define ordinary policies"),
     ("disk_free_limit", "set disk_free_limit.absolute instead"),
     ("management.path_prefix", "the API stays at /api/"),
-    ("max_message_size", "the limit is always 16 MiB"),
     ("prometheus.", "metrics are served at admin.listener, under other names"),
     ("vm_memory_high_watermark.", "set memory.bytes to limit the memory"),
 ];
 
 /// Parts of names that mark a key as one that decides who may connect, or what a client may reach.
-const SECURITY_WORDS: &str = "auth credential definitions listener loopback mqtt.exchange mqtt.vhost pass \
+const SECURITY_WORDS: &str = "auth credential definitions listen_options.ip listener loopback mqtt.exchange mqtt.vhost pass \
     permission prevent_startup proxy_protocol ssl stomp.default_topic stomp.default_vhost tcp_config tls \
     trust_store user";
 
@@ -55,8 +62,8 @@ const HARMLESS_WORDS: &str = ".backlog .compress .dhfile .honor_ .log_ .max_keep
     password_hashing_module stream.";
 
 /// The plugins whose features are built in.
-const BUILT_IN_PLUGINS: &str = "amqp1_0 auth_mechanism_ssl consistent_hash_exchange delayed_message_exchange \
-    jms_topic_exchange management management_agent mqtt stomp web_dispatch web_mqtt web_stomp";
+const BUILT_IN_PLUGINS: &str = "amqp1_0 auth_backend_oauth2 auth_mechanism_ssl consistent_hash_exchange \
+    delayed_message_exchange jms_topic_exchange management management_agent mqtt stomp web_dispatch web_mqtt web_stomp";
 
 /// Returns all warnings about a deployment that has been translated.
 ///
@@ -71,7 +78,7 @@ pub(super) fn check(deployment: Deployment, settings: &Settings) -> Result<Vec<S
         if SATISFIED.iter().any(|(start, value)| key.starts_with(start) && entry.value == *value) {
             continue;
         }
-        if (key.starts_with("cluster_formation.") || key == "cluster_nodes")
+        if (key.starts_with("cluster_formation.") || key.starts_with("cluster_nodes"))
             && settings.explicit("cluster").is_none()
         {
             return Err(entry.error(
