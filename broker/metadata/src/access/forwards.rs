@@ -27,6 +27,7 @@ use crate::messaging::vhost::{Permission, Vhost};
 use crate::records::access::{Authority, ForwardId};
 use crate::records::acl::{Access, Resource};
 use crate::records::rule::Rule;
+use crate::session::Session;
 
 /// The state of a forward, as far as it does not depend on the route of a message.
 #[derive(Debug, Clone)]
@@ -117,6 +118,17 @@ impl MetadataImage {
         let owner = Owner::new(self, admins, forward, authority).ok()?;
         owner.check_all_destinations(&self.forward_ends(forward).1).ok()?;
         owner.into_checks().all(|checked| checked.is_ok()).then(|| authority.after_removal(after))
+    }
+
+    /// Like [`Self::check_forward`], for the client that is setting up the forward. The scopes of its token apply.
+    pub fn check_new_forward(
+        &self,
+        admins: &Administrators,
+        forward: &ForwardId,
+        authority: &Authority,
+        client: &Session,
+    ) -> Checked {
+        Owner::new(self, admins, forward, authority)?.with_scopes_of(client).into_checks().collect()
     }
 
     /// Returns the paused bindings to a stored queue. They still fill the queue, so each reader of the queue needs
@@ -242,7 +254,8 @@ impl<'a> Owner<'a> {
         if exchange == MQTT_EXCHANGE {
             self.check_in_vhost(VhostAction::MqttPublish(&topic_of_key(key.unwrap_or("#"))))?;
         }
-        Ok(())
+        let (permission, key) = (Permission::Write, key.unwrap_or("#"));
+        self.check_in_vhost(VhostAction::RoutingKey { permission, exchange, key })
     }
 
     fn into_checks(self) -> Checks<'a> {

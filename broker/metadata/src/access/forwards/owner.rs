@@ -29,7 +29,9 @@ impl Authority {
     pub fn of(image: &MetadataImage, config: &BrokerConfig, session: &Session, user: Option<&str>) -> Self {
         let caller = session.principal.user();
         let Some(user) = user.or(caller) else { return Self::default() };
-        let has_password = image.has_password(user);
+        // Scopes are not stored, so they can be checked only while the forward is set up (decision 0126).
+        let is_unowned = session.scopes.is_some() && caller == Some(user);
+        let has_password = !is_unowned && image.has_password(user);
         // Without an authorizer every user has `Alter`, but only Kafka clients can use it.
         let is_kafka = config
             .listeners
@@ -42,7 +44,7 @@ impl Authority {
             host: session.address.ip().to_canonical().to_string(),
             acts_as_operator: is_guest || (is_kafka && caller == Some(user)),
             has_password,
-            is_unowned: false,
+            is_unowned,
         }
     }
 }
@@ -78,6 +80,15 @@ impl<'a> Owner<'a> {
         owner.check(Action::Login)?;
         owner.check_in_vhost(VhostAction::Open)?;
         Ok(owner)
+    }
+
+    /// Restricts the owner to the scopes of the client that is setting up the forward, if that client has any.
+    pub(super) fn with_scopes_of(self, client: &Session) -> Self {
+        if client.scopes.is_none() {
+            return self;
+        }
+        let is_superuser = self.image.allows(Actor::of(client), Action::Manage(Role::Administrator));
+        Self { session: client.clone(), is_superuser, ..self }
     }
 
     /// Checks an action in the virtual host of the forward, if it has one.
