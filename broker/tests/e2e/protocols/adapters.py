@@ -9,19 +9,22 @@ False. A later adapter with the same address continues from there. Silence for T
 
 import socket
 import ssl
+import time
 
 import confluent_kafka
 import pika
 from paho.mqtt.packettypes import PacketTypes
 
 from testkit import amqp10, raw_mqtt, raw_stomp, remoting
-from testkit.amqp10_types import Encoded
+from testkit.amqp10_types import Encoded, Timestamp
 from testkit.certificates import authority
 from testkit.environment import TIMEOUT, unique
 from testkit.remoting import as_bytes
 
 LISTENERS = ("AMQP", "MANAGEMENT", "MQTT", "STOMP", "ROCKETMQ")
 PREFETCH = 50
+# The time for which delayed messages and retries wait.
+DELAY_MS = 500
 
 
 def as_texts(headers):
@@ -63,13 +66,19 @@ class Kafka:
             self.consumer.close()
 
 
+class DelayedKafka(Kafka):
+    def send(self, messages):
+        super().send([(body, headers | {"x-delay": DELAY_MS}) for body, headers in messages])
+
+
 class Amqp091:
-    name = "AMQP 0-9-1"
+    name, has_confirms = "AMQP 0-9-1", True
 
     def __init__(self, broker, node, queue):
         connection = pika.BlockingConnection(broker.parameters(node))
         self.channel, self.queue, self.close = connection.channel(), queue, connection.close
-        self.channel.confirm_delivery()
+        if self.has_confirms:
+            self.channel.confirm_delivery()
 
     def send(self, messages):
         for body, headers in messages:
@@ -88,6 +97,21 @@ class Amqp091:
         raise ConnectionError("the broker canceled the consumer")
 
 
+class UnconfirmedAmqp091(Amqp091):
+    """Counts a message as acknowledged once it is written, so it must stay connected."""
+
+    has_confirms = False
+
+
+class DelayedAmqp091(Amqp091):
+    """Sends to the delayed exchange that its address names."""
+
+    def send(self, messages):
+        for body, headers in messages:
+            properties = pika.BasicProperties(headers=headers | {"x-delay": DELAY_MS}, delivery_mode=2)
+            self.channel.basic_publish(self.queue, "", body, properties)
+
+
 class Amqp10:
     name = "AMQP 1.0"
 
@@ -96,9 +120,9 @@ class Amqp10:
         self.session, self.address, self.sender = connection.session(), f"/queues/{queue}", None
         self.close = connection.abort
 
-    def send(self, messages):
+    def send(self, messages, **sections):
         self.sender = self.sender or self.session.sender(self.address)
-        for number in [self.sender.start(body, headers=headers) for body, headers in messages]:
+        for number in [self.sender.start(body, headers=headers, **sections) for body, headers in messages]:
             assert (state := self.sender.outcome(number)) == amqp10.ACCEPTED, state
 
     def consume(self, handle, selector=None):
@@ -125,14 +149,20 @@ class Amqp10:
             more = should_continue()
 
 
+class DelayedAmqp10(Amqp10):
+    def send(self, messages):
+        super().send(messages, annotations={"x-opt-delivery-time": Timestamp(time.time() * 1000 + DELAY_MS)})
+
+
 class Mqtt:
-    name = "MQTT 5"
+    name, qos = "MQTT 5", 1
 
     def __init__(self, broker, node, topic):
         stream = socket.create_connection(("127.0.0.1", node.mqtt_port), TIMEOUT)
         if broker.secure:
             context = ssl.create_default_context(cafile=authority())
             stream = context.wrap_socket(stream, server_hostname="127.0.0.1")
+        stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.client, self.topic, self.close = raw_mqtt.RawClient(stream, 5), topic, stream.close
         self.login, self.is_connected = (broker.user, broker.password), False
 
@@ -144,25 +174,62 @@ class Mqtt:
     def create_session(self):
         """Subscribes once. `consume` does not subscribe again, so that it cannot hide a lost session."""
         self.connect(self.topic, clean=False)
-        self.client.subscribe(self.topic, 1).close()
+        self.client.subscribe(self.topic, self.qos).close()
 
     def send(self, messages):
         self.connect(unique(), clean=True)
         for number, (body, headers) in enumerate(messages, 1):
-            self.client.publish(self.topic, as_bytes(body), 1, number, UserProperty=as_texts(headers))
-        for _ in messages:
-            assert (reason := self.client.expect(raw_mqtt.PUBACK)[2:3]) < b"\x80", f"PUBACK {reason.hex()}"
+            self.client.publish(self.topic, as_bytes(body), self.qos, number, UserProperty=as_texts(headers))
+        if self.qos == 1:
+            self.expect_success(raw_mqtt.PUBACK, len(messages))
+        elif self.qos == 2:
+            self.expect_success(raw_mqtt.PUBREC, len(messages))
+            for number in range(1, len(messages) + 1):
+                self.client.send(raw_mqtt.PUBREL, raw_mqtt.u16(number))
+            self.expect_success(raw_mqtt.PUBCOMP, len(messages))
+
+    def expect_success(self, first_byte, count):
+        for _ in range(count):
+            assert (reason := self.client.expect(first_byte)[2:3]) < b"\x80", f"{first_byte:#x} has {reason.hex()}"
 
     def consume(self, handle):
         self.connect(self.topic, clean=False)
         more, properties = True, raw_mqtt.properties(PacketTypes.PUBLISH)
         while more:
             first_byte, packet = self.client.read()
+            if first_byte == raw_mqtt.PUBREL:
+                self.client.send(raw_mqtt.PUBCOMP, packet[:2])
+                continue
             delivery = self.client.parse_publish(first_byte, packet)
-            # The topic's length, the topic and the packet ID precede the properties.
-            properties.unpack(packet[2 + len(delivery.topic) + 2 :])
+            # The topic's length, the topic and any packet ID precede the properties.
+            properties.unpack(packet[2 + len(delivery.topic) + (2 if delivery.qos else 0) :])
             more = handle(delivery.payload, dict(getattr(properties, "UserProperty", ())))
-            self.client.send(raw_mqtt.PUBACK, raw_mqtt.u16(delivery.packet_id))
+            if delivery.qos:
+                response = raw_mqtt.PUBACK if delivery.qos == 1 else raw_mqtt.PUBREC
+                self.client.send(response, raw_mqtt.u16(delivery.packet_id))
+
+
+class MqttQos0(Mqtt):
+    """Counts a message as acknowledged once it is written, so it must stay connected."""
+
+    qos = 0
+
+
+class MqttQos2(Mqtt):
+    qos = 2
+
+
+class CleanSubscriber(Mqtt):
+    """Has a session that ends with its connection, so it must stay connected."""
+
+    def __init__(self, broker, node, topic_filter):
+        super().__init__(broker, node, topic_filter)
+        self.connect(unique(), clean=True)
+        self.client.subscribe(topic_filter, self.qos)
+
+
+class CleanSubscriberQos0(CleanSubscriber):
+    qos = 0
 
 
 class Stomp:
@@ -216,6 +283,12 @@ class RocketMq:
 def declare_queue(broker, name, arguments):
     response = broker.request("PUT", f"queues/%2F/{name}", {"durable": True, "arguments": arguments})
     assert response.ok, response.text
+
+
+def declare_delayed_exchange(broker, name, queue):
+    exchange = {"type": "x-delayed-message", "durable": True, "arguments": {"x-delayed-type": "fanout"}}
+    for request in ("PUT", f"exchanges/%2F/{name}", exchange), ("POST", f"bindings/%2F/e/{name}/q/{queue}", {}):
+        assert (response := broker.request(*request)).ok, response.text
 
 
 def share_topic(broker, topic):

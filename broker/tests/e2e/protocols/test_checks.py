@@ -18,6 +18,15 @@ class Checks(unittest.TestCase):
             journal.record("even", body, {"parity": parity})
         self.assertEqual(len(journal.violations()), 4)
 
+    def test_duplicate_is_a_violation_only_for_a_consumer_that_stays_connected(self):
+        journal = Journal("flow")
+        journal.add_consumer("reconnecting")
+        journal.add_consumer("connected", is_exactly_once=True)
+        journal.send(lambda _: None, 1)
+        for consumer in ("reconnecting", "connected") * 2:
+            journal.record(consumer, body_of(0), {"parity": 0})
+        self.assertEqual(journal.violations(), ["connected received 1 messages twice: [0]"])
+
     def test_steady_growth_is_not_level(self):
         resources = Resources()
         resources.samples = [Sample(minute, 1, 1, 50, 0, 40 + minute, 50) for minute in range(60)]

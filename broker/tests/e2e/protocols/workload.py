@@ -1,13 +1,19 @@
-"""The clients of the soak test, which reconnect by themselves, and the journals that account for their messages."""
+"""The clients of the soak test, and the journals that account for their messages.
+
+A client reconnects by itself, each time to a random node. A client with a *gateway* instead keeps one connection to
+that node. It must never lose that connection, and must receive no message twice.
+"""
 
 import collections
 import contextlib
 import hashlib
+import itertools
+import math
 import random
 import threading
 import time
 
-from testkit.environment import log
+from testkit.environment import TIMEOUT, log
 from testkit.relay import in_background
 
 # The log of MQTT sessions is trimmed every 16 MiB, which must happen many times before its size can be judged.
@@ -25,9 +31,11 @@ class Journal:
 
     def __init__(self, name):
         self.name, self.lock, self.sent, self.acknowledged = name, threading.Lock(), 0, set()
-        self.received, self.parities, self.invalid = {}, {}, []
+        self.received, self.parities, self.invalid, self.exactly_once = {}, {}, [], []
 
-    def add_consumer(self, consumer, parity=None):
+    def add_consumer(self, consumer, parity=None, is_exactly_once=False):
+        if is_exactly_once:
+            self.exactly_once.append(consumer)
         self.received[consumer] = collections.Counter()
         self.parities[consumer] = (0, 1) if parity is None else (parity,)
 
@@ -55,19 +63,26 @@ class Journal:
     def missing(self, consumer):
         return sorted(number for number in self.expected(consumer) if number not in self.received[consumer])
 
+    def repeated(self, consumer):
+        with self.lock:
+            return sorted(number for number, count in self.received[consumer].items() if count > 1)
+
     def violations(self):
         missing = {consumer: self.missing(consumer) for consumer in self.received}
         lost = [f"{name} lacks {len(numbers)} messages: {numbers[:20]}" for name, numbers in missing.items() if numbers]
-        return lost + self.invalid[:20]
+        repeated = {consumer: numbers for consumer in self.exactly_once if (numbers := self.repeated(consumer))}
+        twice = [f"{name} received {len(numbers)} messages twice: {numbers[:20]}" for name, numbers in repeated.items()]
+        return lost + twice + self.invalid[:20]
 
 
 class Client:
-    """A thread that calls `work(client, connection)` with one connection after another, each to a random node."""
+    """A thread that calls `work(client, connection)` with one connection after another."""
 
-    def __init__(self, broker, name, adapter, address, work):
+    def __init__(self, broker, name, adapter, address, work, gateway):
         self.name, self.failures, self.longest_pause, self.progress_at = name, 0, 0, time.monotonic()
-        self.is_stopping, self.reconnect_at = False, 0
-        self.thread = in_background(self.run, lambda: adapter(broker, random.choice(broker.nodes), address), work)
+        self.is_stopping, self.reconnect_at, self.gateway, self.has_connected = False, 0, gateway, threading.Event()
+        nodes = [gateway] if gateway else broker.nodes
+        self.thread = in_background(self.run, lambda: adapter(broker, random.choice(nodes), address), work)
 
     def progress(self):
         """Records an acknowledgement or a delivery. Returns whether to keep the connection."""
@@ -77,9 +92,12 @@ class Client:
 
     def run(self, connect, work):
         while not self.is_stopping:
-            connection, self.reconnect_at = None, time.monotonic() + random.uniform(*CONNECTION_SECONDS)
+            seconds = math.inf if self.gateway else random.uniform(*CONNECTION_SECONDS)
+            connection, self.reconnect_at = None, time.monotonic() + seconds
             try:
-                work(self, connection := connect())
+                connection = connect()
+                self.has_connected.set()
+                work(self, connection)
             # Each library has its own exceptions. A lasting failure shows as a lack of progress.
             except Exception as error:
                 if self.is_stopping:
@@ -93,18 +111,27 @@ class Client:
 
 
 class Workload:
-    def __init__(self, broker):
-        self.broker, self.journals, self.publishers, self.clients = broker, [], [], {}
+    """`gateway` applies to all clients that are added without one of their own."""
+
+    def __init__(self, broker, gateway=None):
+        self.broker, self.gateway, self.journals, self.publishers, self.clients = broker, gateway, [], [], {}
 
     def add_journal(self, name):
         self.journals.append(Journal(name))
         return self.journals[-1]
 
-    def add_client(self, name, adapter, address, work):
-        self.clients[name] = Client(self.broker, name, adapter, address, work)
-        return self.clients[name]
+    def unused_name(self, name):
+        names = itertools.chain([name], (f"{name} ({number})" for number in itertools.count(2)))
+        return next(it for it in names if it not in self.clients)
 
-    def add_publisher(self, journal, adapter, address, batch, interval_seconds):
+    def add_client(self, name, adapter, address, work, gateway=None):
+        name = self.unused_name(name)
+        self.clients[name] = client = Client(self.broker, name, adapter, address, work, gateway or self.gateway)
+        # A clean session receives only what is published after its SUBACK.
+        assert not client.gateway or client.has_connected.wait(TIMEOUT), f"{name} cannot connect"
+        return client
+
+    def add_publisher(self, journal, adapter, address, batch, interval_seconds, gateway=None):
         def publish(client, connection):
             more = True
             while more:
@@ -112,19 +139,30 @@ class Workload:
                 journal.send(connection.send, batch)
                 more = client.progress()
 
-        self.publishers.append(self.add_client(f"{journal.name} from {adapter.name}", adapter, address, publish))
+        name = f"{journal.name} from {adapter.name}"
+        self.publishers.append(self.add_client(name, adapter, address, publish, gateway))
 
-    def add_consumer(self, journal, adapter, address, parity=None):
+    def add_consumer(self, journal, adapter, address, parity=None, gateway=None, members=1):
+        """Adds a consumer, which consists of `members` clients that share its messages."""
         selector = [] if parity is None else [f"parity = {parity}"]
-        journal.add_consumer(name := ", ".join([f"{journal.name} to {adapter.name}", *selector]), parity)
+        name = self.unused_name(", ".join([f"{journal.name} to {adapter.name}", *selector]))
+        journal.add_consumer(name, parity, is_exactly_once=bool(gateway or self.gateway))
 
         def consume(client, connection):
             connection.consume(lambda *message: journal.record(name, *message) or client.progress(), *selector)
 
-        self.add_client(name, adapter, address, consume)
+        for _ in range(members):
+            self.add_client(name, adapter, address, consume, gateway)
 
     def stalled_since(self, instant):
         return [name for name, client in self.clients.items() if client.progress_at <= instant]
+
+    def lost_connections(self):
+        clients = [client for client in self.clients.values() if client.gateway and client.failures]
+        return [f"{client.name} lost {client.failures} connections" for client in clients]
+
+    def is_delivered(self):
+        return not any(journal.missing(consumer) for journal in self.journals for consumer in journal.received)
 
     def violations(self):
         return [line for journal in self.journals for line in journal.violations()]
