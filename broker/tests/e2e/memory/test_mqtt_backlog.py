@@ -80,7 +80,7 @@ class LargeBacklog(BrokerTest):
         "cores": 1,
         "memory.bytes": MEMORY_BYTES,
         "commit.log.bytes": 256 * MIB,
-        "mqtt.session.queued.messages.max": -1,
+        "mqtt.session.queued.bytes.max": -1,
     }
 
     def open(self, client_id, has_session):

@@ -40,14 +40,14 @@ class Backlogs(MqttTest):
         publisher = self.client()
         publisher.publish_all(self.topic, numbers(5))
         self.broker.cli("config", "set", "mqtt.session.queued.messages.max=5")
-        self.addCleanup(self.broker.cli, "config", "set", "mqtt.session.queued.messages.max=100000")
+        self.addCleanup(self.broker.cli, "config", "unset", "mqtt.session.queued.messages.max")
         self.eventually(lambda: self.metric("nearly_full_sessions") == 1)
         other = self.client().subscribe(self.topic)
         publisher.publish(self.topic, "late")
         other.expect("late")
         row = self.broker.json("mqtt", "session", "describe", self.client_id)
         self.assertEqual((row["queued"], row["queued_limit"], row["percent_full"]), (5, 5, 100))
-        self.eventually(lambda: "length_limit" in self.broker.cli("discards"))
+        self.eventually(lambda: "backlog_limit" in self.broker.cli("discards"))
         self.session().expect(*numbers(5))
 
     def test_limit_of_zero_means_no_limit_as_in_mosquitto(self):

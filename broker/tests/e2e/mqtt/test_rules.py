@@ -2,6 +2,7 @@
 
 import json
 import threading
+import time
 
 import pika
 from confluent_kafka import Producer
@@ -10,6 +11,7 @@ from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
 from testkit.cases import Broker, corelane_only, slow
 from testkit.environment import TIMEOUT, WORK, unique
 from testkit.polling import eventually
+from testkit.raw_mqtt import PUBACK, u16
 
 from mqtt_harness import MqttTest, numbers
 
@@ -92,6 +94,17 @@ class Rules(RuleTest):
         eventually(lambda: len(self.records()) > 1)
         self.assertEqual(self.contents(), [(f"{self.topic}/a", "amqp"), (f"{self.topic}/a", "dead")])
 
+    def test_qos_0_message_that_is_too_large_for_the_topic_still_reaches_subscribers(self):
+        series, large = 'corelane_discarded_messages_total{reason="not_stored"', "x" * 5000
+        self.broker.cli("topic", "create", small := unique("small"), "--config", "max.message.bytes=2000")
+        self.rule("to-kafka", unique("up"), self.topic, small)
+        subscriber, before = self.client().subscribe(self.topic), self.metric(series)
+        self.client().publish(self.topic, large, 0, retain=True).publish(self.topic, "fits")
+        self.assertCountEqual(subscriber.texts(2), [large, "fits"])
+        self.client().subscribe(self.topic).expect(large)
+        self.assertEqual(self.broker.cli("consume", small, "--from", "beginning", "--exit").split(), ["fits"])
+        eventually(lambda: self.metric(series) == before + 1, "the discard to be counted")
+
     def test_offline_device_gets_new_records_in_order(self):
         self.device().disconnect()
         self.produce("before the rule")
@@ -155,6 +168,22 @@ class Rules(RuleTest):
         device.publish(f"{self.topic}/k", "mqtt").expect("mqtt")
         self.assertEqual(self.contents(), [("k", "kafka")])
         self.broker.cli("topic", "delete", self.topic, "--yes")
+
+
+class SlowSubscribers(RuleTest):
+    settings = {"mqtt.session.queued.messages.max": 20}
+
+    def test_rule_from_kafka_waits_for_a_subscriber_that_keeps_acknowledging(self):
+        device = self.raw_session(ReceiveMaximum=10).subscribe(f"{self.topic}/#", 1)
+        self.produce(*numbers(1500))
+        name = self.from_kafka("--from-beginning")
+        for number in numbers(1500):
+            delivery = device.receive()
+            self.assertEqual(delivery.payload.decode(), number)
+            time.sleep(0.001)
+            device.send(PUBACK, u16(delivery.packet_id))
+        self.await_state(name, "running", 0)
+        self.assertNotIn("backlog_limit", self.broker.cli("discards", "--json"))
 
 
 class Owners(RuleTest):

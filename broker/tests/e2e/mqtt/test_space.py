@@ -17,6 +17,8 @@ from mqtt_harness import MqttTest, numbers
 MIB, QUOTA_EXCEEDED = 1 << 20, 0x97
 RESERVE_BYTES, USABLE_BYTES = 16 * MIB, 120 * MIB
 PADDING = os.urandom(100_000)
+# With this, backlogs can fill a disk or a quota. test_backlog_limit.py covers the default.
+NO_SIZE_LIMIT = {"mqtt.session.queued.bytes.max": -1}
 
 
 def payload(number):
@@ -72,7 +74,7 @@ class TemporaryQueues(SpaceTest):
 
 @slow
 class Quota(SpaceTest):
-    secure = True
+    secure, settings = True, NO_SIZE_LIMIT
 
     def setUp(self):
         super().setUp()
@@ -86,6 +88,14 @@ class Quota(SpaceTest):
             publish(publisher, self.topic, number)
         self.eventually(lambda: all(node.metric(metric) > 300_000 for node in self.broker.nodes), "the measurement")
         return publisher
+
+    def acknowledge_and_make_room(self, client, deliveries):
+        """Raises the quota for the waiting replies, once the acknowledgements behind them have been processed."""
+        for delivery in deliveries:
+            client.send(PUBACK, u16(delivery.packet_id))
+        describe = "mqtt", "session", "describe", self.client_id, "--vhost", self.vhost
+        self.eventually(lambda: self.broker.json(*describe)["queued"] == 0, "the acknowledgements")
+        self.broker.cli("namespace", "alter", self.vhost, "--storage", "1GB")
 
     def test_publishers_of_a_full_namespace_wait_until_its_backlog_is_drained(self):
         self.leave_subscribed(self.topic)
@@ -104,27 +114,27 @@ class Quota(SpaceTest):
 
     def test_acknowledgements_pass_any_number_of_waiting_publishes(self):
         self.level = 5
+        self.leave_subscribed("replies")
         client = self.raw_session().subscribe(self.topic, 1)
         self.exceed_quota()
         deliveries = [client.receive() for _ in range(3)]
         for number in range(1, 31):
             client.publish("replies", payload(number), 1, number)
-        for delivery in deliveries:
-            client.send(PUBACK, u16(delivery.packet_id))
+        self.acknowledge_and_make_room(client, deliveries)
         responses = [client.expect(PUBACK) for _ in range(30)]
         self.assertEqual([response[:2] for response in responses], [u16(number) for number in range(1, 31)])
         rejected = (response[2:3] == bytes([QUOTA_EXCEEDED]) for response in responses)
         self.assertEqual([key for key, _ in itertools.groupby(rejected)], [True, False])
 
     def test_mqtt_3_client_drains_its_backlog_and_then_repeats_the_publishes_that_could_not_wait(self):
+        self.leave_subscribed("replies")
         client = self.raw_session().subscribe(self.topic, 1)
         self.exceed_quota()
         deliveries = [client.receive() for _ in range(3)]
         for number in range(1, 31):
             client.publish("replies", payload(number), 1, number)
         client.ping()
-        for delivery in deliveries:
-            client.send(PUBACK, u16(delivery.packet_id))
+        self.acknowledge_and_make_room(client, deliveries)
         with self.assertRaises(ConnectionError):
             for number in range(1, 31):
                 self.assertEqual(client.expect(PUBACK), u16(number))
@@ -145,7 +155,7 @@ class OwnBroker(SpaceTest):
 
     def create_broker(self, nodes, settings=None):
         small = {"cores": 1, "memory.bytes": "512MiB", "commit.log.bytes": 16 * MIB, "free.bytes.min": RESERVE_BYTES}
-        self.broker = Broker(nodes, small | (settings or {}), False, ("AMQP", "MQTT"))
+        self.broker = Broker(nodes, small | (settings or {}), False, (*self.protocols, "STOMP"))
         self.addCleanup(self.broker.destroy)
         self.addCleanup(self.broker.check_alive)
         return self.broker
@@ -211,7 +221,7 @@ class FullDisk(OwnBroker):
 
     def fill_and_drain(self, nodes, full_nodes, restart=False):
         disks, topics = [small_disk(self) for _ in range(full_nodes)], numbers(8)
-        for node, disk in zip(self.create_broker(nodes).nodes, disks):
+        for node, disk in zip(self.create_broker(nodes, NO_SIZE_LIMIT).nodes, disks):
             node.settings["log.dirs"] = disk / "data"
         self.broker.start()
         for topic in topics:
@@ -240,7 +250,7 @@ class FullDisk(OwnBroker):
 
     def test_deleted_member_of_a_group_hands_over_a_backlog_that_fills_the_disk(self):
         disk = small_disk(self)
-        self.create_broker(1, {"memory.bytes": "4GiB"}).nodes[0].settings["log.dirs"] = disk / "data"
+        self.create_broker(1, NO_SIZE_LIMIT | {"memory.bytes": "4GiB"}).nodes[0].settings["log.dirs"] = disk / "data"
         self.broker.start()
         self.client("old", clean=False).subscribe("$share/g/jobs").disconnect()
         leave_free(disk, RESERVE_BYTES + USABLE_BYTES)
@@ -250,6 +260,26 @@ class FullDisk(OwnBroker):
         self.broker.cli("mqtt", "session", "delete", "old", "--yes")
         self.raw().expect_silence(8)
         drain(self.raw("new", clean=False), range(count))
+
+    def test_messages_that_need_no_storage_reach_connected_subscribers(self):
+        disk = small_disk(self)
+        self.create_broker(1).nodes[0].settings["log.dirs"] = disk / "data"
+        self.broker.start()
+        self.leave_subscribed("stored")
+        subscriber, durable = self.client().subscribe("live/+", 0), self.client(clean=False).subscribe("live/0", 1)
+        publisher, waiting, packet_ids = self.client(), self.raw(), itertools.count(1)
+        # Coordinators may use half of the reserve.
+        leave_free(disk, RESERVE_BYTES * 7 // 8)
+
+        def is_full():
+            waiting.publish("stored", b"", 1, next(packet_ids))
+            return self.total("corelane_mqtt_waiting_publishers")
+
+        self.eventually(is_full, "a waiting publisher")
+        publisher.publish("live/0", "QoS 0", 0)
+        durable.expect("QoS 0")
+        publisher.publish("live/1", "QoS 1", 1).publish("unsubscribed", "QoS 1", 1)
+        subscriber.expect("QoS 0", "QoS 1")
 
     def test_backlogs_drain_after_a_crash(self):
         self.fill_and_drain(1, 1, restart=True)

@@ -48,15 +48,14 @@ class Version5(MqttTest):
         for message in (*messages, clients[0].receive(), self.session().receive()):
             self.assertEqual(message.properties.SubscriptionIdentifier, [268_435_455])
 
-    def test_overlapping_subscriptions_report_all_identifiers_and_the_highest_qos(self):
+    def test_overlapping_subscriptions_get_one_copy_for_each_identifier(self):
         for client in (self.client(), self.session()):
             client.subscribe(f"{self.topic}/#", 0, identifier=1).subscribe(f"{self.topic}/+", 2, identifier=2)
             client.publish(f"{self.topic}/a", "value", 2)
-            identifiers, qos = [], 0
-            while len(identifiers) < 2:
-                message = client.receive()
-                identifiers, qos = identifiers + message.properties.SubscriptionIdentifier, max(qos, message.qos)
-            self.assertEqual((sorted(identifiers), qos), ([1, 2], 2))
+            copies = [client.receive() for _ in range(2)]
+            self.assertCountEqual([copy.properties.SubscriptionIdentifier for copy in copies], [[1], [2]])
+            self.assertEqual(max(copy.qos for copy in copies), 2)
+            client.expect_silence()
 
     def test_no_local_omits_own_messages(self):
         for client in (self.client(), self.session()):

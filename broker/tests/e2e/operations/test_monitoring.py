@@ -383,7 +383,7 @@ class Monitoring(BrokerTestCase):
         port = free_port(NODE_PORTS)
         listeners = ",".join(f"{name or 'MQTT'}://127.0.0.1:{port + step}" for step, name in enumerate(PROTOCOLS))
         settings = {"listeners": listeners, "advertised.listeners": None, "cores": 1, "memory.bytes": "512MiB"}
-        node = Node(settings | {"mqtt.session.queued.messages.max": 2}, port)
+        node = Node(settings | {"mqtt.session.queued.messages.max": 2, "mqtt.session.queued.bytes.max": -1}, port)
         self.addCleanup(node.destroy)
         self.start_prometheus([node.start()])
         cli_json_lines(node, "namespace create acme")
@@ -399,6 +399,8 @@ class Monitoring(BrokerTestCase):
         for number in range(17):
             run("mosquitto_pub", *options, "-t", f"allowed/{number}", "-r", "-f", image)
         self.assertEqual(node.metric("corelane_mqtt_queued_messages"), 2)
+        # Only a message that must be stored waits for space.
+        run("mosquitto_sub", *options, "-i", "late", "-c", "-t", "allowed/late", "-E")
         cli_json_lines(node, "namespace alter acme --storage 1KiB")
         self.await_alerts("NamespaceFull")
         will = ["--will-topic", "allowed/will", "--will-payload", "gone", "--will-retain"]

@@ -179,3 +179,17 @@ class Acknowledgements(StompTest):
         client.socket.sendall(b"".join(encode("SEND", destination=to, receipt=n) for n, to in enumerate(destinations)))
         responses = [(frame.command, int(frame.headers["receipt-id"])) for frame in iter(client.read, None)]
         self.assertEqual(responses, [("RECEIPT", n) for n in range(4)] + [("ERROR", 4)])
+
+    @corelane_only
+    def test_full_temporary_queue_of_another_user_does_not_disconnect_the_publisher(self):
+        self.api("PUT", f"users/{self.name}", {"password": self.name, "tags": ""})
+        self.api("PUT", f"permissions/%2F/{self.name}", dict.fromkeys(("configure", "write", "read"), ".*"))
+        channel = self.channel(user=self.name, password=self.name)
+        limit = {"x-max-length": 1, "x-overflow": "reject-publish"}
+        queue = channel.queue_declare("", exclusive=True, arguments=limit).method.queue
+        channel.queue_bind(queue, "amq.topic", self.name)
+        subscriber, publisher = self.client().subscribe(self.topic), self.client().send(self.topic, "fits")
+        publisher.write("SEND", "without a receipt", destination=self.topic)
+        publisher.send(self.topic, "with a receipt").disconnect()
+        self.assertEqual(subscriber.bodies(3), ["fits", "without a receipt", "with a receipt"])
+        self.assertEqual([channel.basic_get(queue, True)[2] for _ in range(2)], [b"fits", None])

@@ -150,6 +150,7 @@ class OneNode(Tenants):
         publisher = self.open(acme, blocked_connection_timeout=TIMEOUT)
         publisher.connection.add_on_connection_blocked_callback(lambda _, frame: events.append(frame.method.reason))
         publisher.queue_declare("jobs", durable=True)
+        publisher.queue_bind("jobs", "amq.fanout")
         # Neither protocol exceeds the quota by itself.
         self.assertEqual(self.kcat(acme, f"-P -t {self.topic}", (BODY + b"\n") * 30).returncode, 0)
         sent = []
@@ -180,6 +181,9 @@ class OneNode(Tenants):
         channel.queue_declare("wait", durable=True, arguments={"x-dead-letter-exchange": "later"})
         channel.queue_declare("jobs", durable=True)
         channel.queue_bind("jobs", "later")
+        # Only a message that must be stored waits for space.
+        channel.queue_declare("probes", durable=True)
+        channel.queue_bind("probes", "amq.direct", "")
         for _ in range(20):
             channel.basic_publish("", "wait", BODY, pika.BasicProperties(headers={"x-delay": 1}))
         self.cli(f"namespace alter {self.acme} --storage 100kB")
