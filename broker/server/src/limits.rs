@@ -132,7 +132,9 @@ pub const SHARE_SESSION_PARTITION_BYTES: usize = 48;
 pub const QUEUE_DELIVERY_BYTES_MAX: usize = 4 << 20;
 /// How long a fetch from queues is delayed if it has errors and no records.
 pub const QUEUE_ERROR_DELAY: Duration = Duration::from_millis(100);
-/// How long a partition that moves to another shard waits for the commit of its queues' last acknowledgements.
+/// How long a planned leader change waits for share consumers to acknowledge the records that they hold.
+pub const QUEUE_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a partition that leaves a shard waits for the commit of its queues' last acknowledgements.
 pub const QUEUE_RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a fetch asks about a queue that its owner does not have, before it turns to other partitions.
 pub const QUEUE_LOOKUP_TIMEOUT: Duration = Duration::from_millis(100);

@@ -56,6 +56,7 @@ use broker_shard::mesh::{Mesh, MeshEnd};
 use broker_shard::partition::Role;
 use broker_shard::shard::Shard;
 use broker_stomp::StompProtocol;
+use futures_util::future::{OptionFuture, join};
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::{Instant, Priority, TcpListener};
 use storage::{
@@ -186,7 +187,7 @@ pub(super) async fn run(setup: ShardSetup) {
             mqtt.flush().await;
         }
     };
-    futures_util::future::join(close_gateway, rocketmq.shut_down()).await;
+    join(close_gateway, rocketmq.shut_down()).await;
     broker_messaging::host::leave(&messaging).await;
     if let Some(replica_manager) = &context.replica_manager {
         replica_manager.hand_over().await;
@@ -195,7 +196,7 @@ pub(super) async fn run(setup: ShardSetup) {
     audit::flush_period(reactor::yield_if_needed).await;
 }
 
-/// Returns the hook that finishes the work of forwarders and MQTT coordinators before a planned leader change.
+/// Returns the hook that finishes the work of forwarders, share groups and MQTT coordinators before a planned leader change.
 fn handover_hook(messaging: &Rc<Messaging>) -> HandoverHook {
     let messaging = Rc::downgrade(messaging);
     Box::new(move |id| {
@@ -203,8 +204,13 @@ fn handover_hook(messaging: &Rc<Messaging>) -> HandoverHook {
         if let Some(paused) = Mqtt::of(&messaging).and_then(|mqtt| mqtt.prepare_handover(id)) {
             return Some(Box::pin(async move { Box::new(paused.await) as Box<dyn Any> }));
         }
-        let held = broker_messaging::host::moves::prepare_handover(&messaging, id)?;
-        Some(Box::pin(async move { Box::new(held.await) as Box<dyn Any> }))
+        let forwards = broker_messaging::host::moves::prepare_handover(&messaging, id);
+        let queues = messaging.context.queues.prepare_handover(id);
+        if forwards.is_none() && queues.is_none() {
+            return None;
+        }
+        let both = join(OptionFuture::from(forwards), OptionFuture::from(queues));
+        Some(Box::pin(async move { Box::new(both.await) as Box<dyn Any> }))
     })
 }
 

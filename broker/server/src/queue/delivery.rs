@@ -139,7 +139,15 @@ impl Queue {
 
     /// Returns whether [`Self::acquire`] may find records for a consumer.
     pub fn is_ready(&self, consumer: &str) -> bool {
-        self.machine.borrow().readiness(consumer, self.horizon()) == Readiness::Ready
+        self.readiness(consumer) == Readiness::Ready
+    }
+
+    fn readiness(&self, consumer: &str) -> Readiness {
+        if self.pauses.get() > 0 {
+            Readiness::Empty
+        } else {
+            self.machine.borrow().readiness(consumer, self.horizon())
+        }
     }
 
     /// Waits until [`Self::acquire`] may find records for a consumer, or would fail. Consumers are woken one
@@ -154,8 +162,7 @@ impl Queue {
                 Some(permit) => permit,
                 None => self.turn.acquire(1).await,
             };
-            let readiness = self.machine.borrow().readiness(consumer, self.horizon());
-            match readiness {
+            match self.readiness(consumer) {
                 _ if self.check_open().is_err() => return Turn { _permit: permit },
                 Readiness::Ready => return Turn { _permit: permit },
                 Readiness::Empty => turn = Some(permit),

@@ -51,6 +51,8 @@ pub struct Queue {
     /// Held by the waiting consumer that is served next.
     pub(super) turn: Semaphore,
     pub(super) waiting_consumers: Cell<u32>,
+    /// The number of handovers during which the queue appears empty to its consumers.
+    pub(super) pauses: Cell<u32>,
     /// The average size of a record in the batch that was read last, or 0 before the first read.
     pub(super) record_bytes: Cell<usize>,
     pub(super) last_inspection: Cell<Option<CleanInspection>>,
@@ -100,6 +102,7 @@ impl Queue {
             reading: Semaphore::new(1),
             turn: Semaphore::new(1),
             waiting_consumers: Cell::new(0),
+            pauses: Cell::new(0),
             record_bytes: Cell::new(0),
             last_inspection: Cell::new(None),
             oldest: Cell::new((-1, 0)),

@@ -17,6 +17,7 @@ mod delivery;
 mod discards;
 pub mod fetch;
 mod handle;
+mod handover;
 mod inspection;
 mod journal;
 pub(crate) mod lifecycle;
@@ -44,6 +45,7 @@ use wire::kafka::{ErrorCode, Str};
 pub use broker_queue::{Acknowledgement, AcquiredRange, Departure, Outcome};
 pub use delivery::{AcquireLimits, Delivery, Turn};
 pub use handle::{Queue, resolve_config};
+pub use handover::PausedQueues;
 pub use journal::{Commit, coalesced};
 
 use crate::context::Context;
