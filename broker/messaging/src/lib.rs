@@ -15,7 +15,6 @@
 //! | [`consume`] | gateway | consumers, prefetch and acknowledgements, across failovers |
 //! | [`host`] | host | a queue's consumers, and the order in which they are served |
 //! | `store` | host | a queue's messages: in a partition, in a stream or in memory |
-//! | [`backlog`] | host | the bound on the backlog of a subscriber |
 //! | [`temporary`] | all | tells every shard about temporary queues and their bindings |
 //! | [`topology::forwards`] | all | checks the owners of dead letters, delays, rules and other forwards |
 //! | [`mqtt`] | all | passes the messages of `amq.topic` on to MQTT subscribers |
@@ -25,7 +24,6 @@
 
 pub mod admin;
 pub mod auth;
-pub mod backlog;
 mod changes;
 pub mod consume;
 pub mod dead_letter;
@@ -50,7 +48,6 @@ use broker_config::ids::ShardId;
 use broker_ledger::{Budget, Pool};
 use broker_server::context::Context;
 use broker_server::net::unread::UnreadResponses;
-
 pub use message::Message;
 pub use topology::Topology;
 
@@ -78,7 +75,7 @@ pub struct Messaging {
     read_cache: Rc<store::ReadCache>,
     temporary: temporary::Directory,
     temporary_stores: store::TemporaryStores,
-    disk_sample: backlog::DiskSample,
+    disk_sample: host::backlog::DiskSample,
     mqtt_subscribers: OnceCell<Weak<dyn mqtt::Subscribers>>,
     is_shutting_down: Cell<bool>,
 }
@@ -105,7 +102,7 @@ impl Messaging {
             read_cache: Rc::new(store::ReadCache::new(ledger.pool(Budget::MessagingReadCache).clone())),
             temporary: temporary::Directory::default(),
             temporary_stores: store::TemporaryStores::new(context),
-            disk_sample: backlog::DiskSample::default(),
+            disk_sample: host::backlog::DiskSample::default(),
             mqtt_subscribers: OnceCell::new(),
             is_shutting_down: Cell::new(false),
         });

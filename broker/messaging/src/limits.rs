@@ -174,9 +174,12 @@ pub(crate) const SOLE_CONSUMER_LEASE: Duration = Duration::from_secs(7);
 /// How long a new host waits for a gateway that is not fenced. A busy node can take seconds to learn of a move. This is
 /// below [`HOST_WAIT_MAX`] and [`PUBLISH_TIMEOUT`], so that no request fails because of the wait.
 pub(crate) const RECALL_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long a move between shards or a planned leader change waits for queues to load and to finish their forwards.
-pub(crate) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often it checks the forwards meanwhile.
+/// How long a move between shards waits for the queues of its partition to load and to finish their forwards.
+pub(crate) const MOVE_PREPARE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a planned leader change waits for the forwards in flight, and then for the commit of their progress. Their
+/// targets and the share coordinator may be changing leader at the same time.
+pub(crate) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often either checks the forwards meanwhile.
 pub(crate) const HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// How long a gateway stays in the roster of a queue after its last subscription.
 pub(crate) const ROSTER_LINGER: Duration = Duration::from_secs(10);

@@ -7,6 +7,8 @@
 //! Requests to the controller are repeated until the metadata image reflects them. Timers only decide when a
 //! change is requested; the [ISR tracker](broker_consensus::isr::leader) decides whether it is safe.
 
+pub(crate) mod controller_requests;
+
 use std::ops::Bound;
 use std::rc::Rc;
 use std::time::Duration;

@@ -1,6 +1,8 @@
 //! The state of one leadership of a replicated partition: the epoch start marker, each follower's progress,
 //! and the offsets that clients see as a result.
 
+pub(crate) mod preparation;
+
 use std::cell::{Cell, OnceCell, RefCell};
 use std::pin::pin;
 use std::rc::Rc;
@@ -23,8 +25,8 @@ use storage::{Log, ReadError, StorageError};
 use tracing::warn;
 use wire::kafka::record_batch::Batches;
 
+use self::preparation::Preparation;
 use crate::limits::{HIGH_WATERMARK_STALL_TIMEOUT, SESSION_RESUME_TIMEOUT, UNREACHABLE_FOLLOWER_TIMEOUT};
-use crate::preparation::Preparation;
 use crate::verification::Verification;
 use crate::{HostedReplica, ReplicaManager, leader_stream};
 

@@ -7,9 +7,8 @@
 //!
 //! - `leader_stream` and `follower_stream` are the two ends of a stream, and `protocol` defines their
 //!   messages.
-//! - `leader_state` holds the state of one leadership.
+//! - `leader_state` holds the state of one leadership, and prepares its handover.
 //! - `isr_maintenance` checks the leaders that are not idle.
-//! - `preparation` lets features finish their work before a planned leader change.
 //! - `write_faults` detects that the shard cannot store records.
 //! - `election_reports` takes part in leader elections.
 //! - `truncated_records` saves records that may have been committed before a follower truncates them.
@@ -18,7 +17,6 @@
 #![forbid(unsafe_code)]
 
 mod compaction_progress;
-mod controller_requests;
 mod election_reports;
 mod failover;
 mod follower_stream;
@@ -28,7 +26,6 @@ mod leader_state;
 mod leader_stream;
 pub mod limits;
 mod moves;
-mod preparation;
 mod protocol;
 mod routing_lease;
 pub mod rpc;
@@ -70,9 +67,9 @@ use crate::limits::{
     REBUILD_SOURCE_REPLICAS_MIN, STEP_DOWN_BACKOFF_MAX, WAITING_LEADERS_PER_CHECK,
 };
 use leader_state::LeaderState;
+pub use leader_state::preparation::HandoverHook;
 use leader_stream::LeaderStream;
 pub use moves::{Leaving, ReleasedReplica};
-pub use preparation::HandoverHook;
 use timeouts::{CommitProbe, ShardTimeouts};
 use unique_queue::UniqueQueue;
 
@@ -282,7 +279,7 @@ impl ReplicaManager {
         reactor::spawn(
             Priority::Latency,
             "isr-requests",
-            controller_requests::forward_requests(Rc::clone(&manager)),
+            isr_maintenance::controller_requests::forward_requests(Rc::clone(&manager)),
         )
         .detach();
         reactor::spawn(Priority::Latency, "election-reports", election_reports::run(Rc::clone(&manager)))

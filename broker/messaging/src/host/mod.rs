@@ -4,6 +4,7 @@
 //! and are counted regardless. The host of a temporary queue starts as soon as the queue is declared.
 #![allow(missing_docs, reason = "the rkyv derives generate undocumented types")]
 
+pub mod backlog;
 pub(crate) mod browse;
 mod dispatch;
 mod gauges;

@@ -5,18 +5,18 @@
 
 use std::rc::Rc;
 
+use broker_ledger::Budget;
 use broker_shard::PartitionId;
+use futures_util::future::join_all;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 
 use super::queue::Host;
 use super::registry;
 use crate::Messaging;
-use crate::limits::{HANDOVER_POLL_INTERVAL, HANDOVER_TIMEOUT};
+use crate::limits::{HANDOVER_POLL_INTERVAL, HANDOVER_TIMEOUT, MOVE_PREPARE_TIMEOUT};
 use crate::publish::fences::FenceChange;
 use crate::store::Store;
 use crate::topology::QueuePart;
-use broker_ledger::Budget;
-use futures_util::future::join_all;
 
 /// Keeps the queues of a partition from forwarding further messages, until it is dropped.
 #[derive(Default)]
@@ -29,7 +29,7 @@ pub struct ReleasedFences(Vec<FenceChange>);
 /// Holds back the dead letters, delayed messages and rule records of a partition's queues, and waits until their targets
 /// have stored the messages in flight. Call this before the move is committed. Clients are served meanwhile.
 ///
-/// Returns `None` if a queue is still loading or forwarding after two seconds. The call is cancel-safe.
+/// Returns `None` if a queue is still loading or forwarding after one second. The call is cancel-safe.
 pub async fn prepare(messaging: &Rc<Messaging>, id: PartitionId) -> Option<HeldForwards> {
     let mut held = HeldForwards::default();
     if is_injected(InjectedBug::MoveInterruptsForwarding) {
@@ -45,7 +45,7 @@ pub async fn prepare(messaging: &Rc<Messaging>, id: PartitionId) -> Option<HeldF
         held.drain().await;
         Some(())
     };
-    reactor::timeout(HANDOVER_TIMEOUT, finished).await.ok()??;
+    reactor::timeout(MOVE_PREPARE_TIMEOUT, finished).await.ok()??;
     Some(held)
 }
 

@@ -1,14 +1,15 @@
-//! Applies the [size rule](crate::backlog) to the queues of durable subscriptions (decision 0127).
+//! Applies the [size rule](backlog) to the queues of durable subscriptions (decision 0127).
 
 use std::rc::Rc;
 
 use bytes::Bytes;
 use tracing::warn;
 
+use super::backlog;
 use super::queue::Host;
+use crate::Messaging;
 use crate::limits::{FORWARD_WAIT_PERCENT, NEAR_LIMIT_PERCENT, SUBSCRIBER_STALL_TIMEOUT};
 use crate::store::{StoreError, append};
-use crate::{Messaging, backlog};
 
 /// Checks that the queue of a host takes a batch. Only a subscription without a length limit of its own can refuse it.
 pub(super) fn admit(messaging: &Messaging, host: &Rc<Host>, batch: &Bytes) -> Result<(), StoreError> {

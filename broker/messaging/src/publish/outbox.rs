@@ -8,7 +8,6 @@
 //! A batch that cannot be stored fails after a time, unless it has a message of a publisher without confirms. It is
 //! then repeated for as long as that publisher stays connected.
 
-use futures_util::future::join_all;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
@@ -18,6 +17,7 @@ use broker_ledger::Budget;
 use broker_metadata::messaging::queue::{Overflow, QueueDefinition, QueueStorage};
 use broker_metrics::discards::{Reason, Resource};
 use broker_server::append::sequencer::{Sequencer, is_producer_error, prefix_of};
+use futures_util::future::join_all;
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::{Instant, Priority};
 use tracing::warn;

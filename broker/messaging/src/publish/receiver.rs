@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use broker_config::ids::ShardAddress;
 use broker_ledger::{Budget, Owner};
+use broker_metadata::messaging::queue::QueueDefinition;
 use broker_server::namespaces::{self, Subject};
 use broker_server::rpc;
 use broker_shard::PartitionId;
@@ -16,12 +17,10 @@ use wire::kafka::{ErrorCode, Str, Uuid};
 
 use super::fences::Stamp;
 use super::routing::Router;
-use crate::Message;
 use crate::limits::DISK_PROBE_INTERVAL;
 use crate::store::StoreError;
 use crate::topology::{HostOf, QueuePart};
-use crate::{Messaging, host};
-use broker_metadata::messaging::queue::QueueDefinition;
+use crate::{Message, Messaging, host};
 
 /// The requests that this module serves.
 #[derive(Archive, Serialize, Deserialize, Debug)]

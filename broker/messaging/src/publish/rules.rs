@@ -7,8 +7,6 @@
 mod lanes;
 pub(crate) mod to_mqtt;
 
-pub(super) use self::lanes::Lanes;
-
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
@@ -20,6 +18,7 @@ use reactor::metrics::Counter;
 use wire::amqp::{Exception, ReplyCode};
 use wire::kafka::Uuid;
 
+pub(super) use self::lanes::Lanes;
 use crate::auth::User;
 use crate::limits::RULE_STALL_TIMEOUT;
 use crate::topology::QueuePart;

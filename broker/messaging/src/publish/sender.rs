@@ -13,6 +13,7 @@ use broker_ledger::{Budget, Owner, Pool};
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
 use broker_metadata::messaging::vhost::Vhost;
 use broker_metadata::topic_name::MQTT_SESSIONS_TOPIC;
+use broker_metrics::discards::{Reason, Resource};
 use bytes::Bytes;
 use smallvec::SmallVec;
 use wire::amqp::{Exception, ReplyCode};
@@ -32,7 +33,6 @@ use crate::limits::{
 use crate::stats::ExchangeCounters;
 use crate::temporary::reply;
 use crate::{Message, Messaging, Topology, mqtt};
-use broker_metrics::discards::{Reason, Resource};
 
 /// The destinations of one message.
 #[derive(Clone, Default)]

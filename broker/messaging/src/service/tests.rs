@@ -122,6 +122,8 @@ fn publish_messages_keep_their_format() {
         StoreError::Full { accepts: 1 },
         StoreError::DiskFull,
         StoreError::Failed(1),
+        StoreError::BacklogLimit,
+        StoreError::SubscriberBehind,
     ];
     assert_variants!("store_error", errors);
 }

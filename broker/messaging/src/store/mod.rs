@@ -19,15 +19,15 @@ use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage, QueueType
 use broker_shard::partition::Partition;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
+pub(crate) use log::{ReadCache, stateless_target};
+pub(crate) use memory::overflow::{TemporaryStores, start_file_maintenance};
 use reactor::resource::ClientKey;
 use rkyv::{Archive, Deserialize, Serialize};
+pub(crate) use selection::parse_selector;
 use wire::amqp::{Exception, Table};
 use wire::kafka::ErrorCode;
 
 use crate::{Message, Messaging};
-pub(crate) use log::{ReadCache, stateless_target};
-pub(crate) use memory::overflow::{TemporaryStores, start_file_maintenance};
-pub(crate) use selection::parse_selector;
 
 /// Identifies something that takes messages from one store: a consumer, or a channel's `basic.get` calls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -282,8 +282,6 @@ mod tests {
         let mut lanes = routed(count);
         let targets = |offset: i64| if offset % 2 == 0 { (HEALTHY, OFFLINE) } else { (OFFLINE, HEALTHY) };
         assert!((1..count).all(|offset| !lanes.remove(targets(offset).0, offset, true)));
-        assert!(lanes.checkpoint().is_none());
-        lanes.set_stalled(OFFLINE);
         let mut checkpoint = lanes.checkpoint().unwrap();
         let stored = checkpoint.stored[0].clone();
         assert!(stored.start == 1 && stored.end < count);

@@ -31,11 +31,14 @@ use broker_server::record_features::timers::ReplicaTimers;
 use broker_shard::PartitionId;
 use broker_shard::partition::Partition;
 use bytes::Bytes;
+pub(crate) use cache::ReadCache;
+use chunk::Slot;
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
 use reactor::resource::ClientKey;
 use reactor::sync::{Notify, Semaphore};
 use reactor::{Priority, SchedulingGroup};
+use tally::Tally;
 use wire::amqp::{Exception, Table};
 use wire::kafka::ErrorCode;
 
@@ -46,9 +49,6 @@ use super::{
 };
 use crate::Messaging;
 use crate::publish::forwarder::{self, Forwarding};
-pub(crate) use cache::ReadCache;
-use chunk::Slot;
-use tally::Tally;
 
 /// The value of [`LogStore::demand_from`] while no consumer could take a message.
 const NO_DEMAND: i64 = i64::MAX;

@@ -1,7 +1,7 @@
 //! Moves the messages of a shard's temporary queues to disk when their memory is full (decision 0093).
 //!
 //! The queue with the most memory goes first. Its overflow may not exceed `amqp.temporary.overflow.bytes`, nor the
-//! bound of the [size rule](crate::backlog). A queue at its bound is evicted once its memory is needed.
+//! bound of the [size rule](crate::host::backlog). A queue at its bound is evicted once its memory is needed.
 //!
 //! One task runs while the memory is full, and another while there are files.
 
@@ -17,8 +17,8 @@ use broker_server::{rpc, yielding};
 use super::MemoryStore;
 use super::eviction::Cause;
 use super::files::ShardFiles;
-use crate::backlog::{Space, disk_space, quota_space};
 use crate::consume::endpoint;
+use crate::host::backlog::{Space, disk_space, quota_space};
 use crate::limits::{
     OVERFLOW_CHECK_INTERVAL, OVERFLOW_FILE_BYTES, OVERFLOW_WRITE_TIMEOUT, STORE_MAINTENANCE_PAUSE,
     TEMPORARY_MEMORY_BYTES_MAX,

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use broker_ledger::Budget;
-use broker_messaging::backlog;
+use broker_messaging::host::backlog;
 use broker_messaging::limits::FREE_SPACE_CACHE_TIME;
 use broker_metrics::discards::Resource;
 use bytes::Bytes;

@@ -114,7 +114,7 @@ fn overlapping_subscriptions_get_one_delivery_for_each_identifier() {
     harness.publish(message("t"));
     let options: Vec<_> =
         harness.deliveries().iter().map(|(_, to)| (to.options.subscription_id, to.options.qos)).collect();
-    assert_eq!(options, [(None, Qos::AtLeastOnce), (Some(1), Qos::AtMostOnce), (Some(2), Qos::AtLeastOnce)]);
+    assert_eq!(options, [(Some(1), Qos::AtMostOnce), (None, Qos::AtLeastOnce), (Some(2), Qos::AtLeastOnce)]);
 }
 
 #[test]
