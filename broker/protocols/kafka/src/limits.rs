@@ -105,8 +105,10 @@ pub const DECODE_STEP_BYTES: usize = 16 << 10;
 pub const FAN_OUT: usize = 64;
 /// An isolated node reports leaders only on connections younger than this.
 pub const ISOLATED_CONNECTION_AGE_MAX: Duration = Duration::from_millis(500);
-/// The longest that an `ElectLeaders` request waits for its elections.
-pub const ELECT_LEADERS_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest that an `ElectLeaders` request waits for its elections. A leader first prepares its handover.
+pub const ELECT_LEADERS_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a request for unclean elections first waits for clean ones.
+pub const CLEAN_ELECTIONS_TIMEOUT: Duration = Duration::from_secs(5);
 /// A produce request that has not completed after this long is parked, which releases its frame and working
 /// memory.
 pub const PRODUCE_PARK_DELAY: Duration = Duration::from_millis(100);

@@ -130,7 +130,7 @@ async fn wait_for_clean_elections<T>(
     changes: &mut [(T, (Uuid, i32, PartitionAction))],
 ) -> reactor::Instant {
     let (version, deadline) =
-        (context.shard.image().version(), reactor::now() + limits::ELECT_LEADERS_TIMEOUT);
+        (context.shard.image().version(), reactor::now() + limits::CLEAN_ELECTIONS_TIMEOUT);
     for (_, (topic, index, change)) in changes {
         let PartitionAction::ElectUnclean(overdue) = change else { break };
         let requested =
