@@ -93,6 +93,16 @@ impl Scopes {
         })
     }
 
+    /// Returns whether a scope gives a permission on every name and routing key in a virtual host.
+    pub(crate) fn allows_all(&self, permission: &str, vhost: &str) -> bool {
+        self.permissions.iter().any(|scope| {
+            scope.permission == permission
+                && scope.vhost.matches(vhost, vhost)
+                && scope.name.matches_all()
+                && scope.routing_key.as_ref().is_none_or(Pattern::matches_all)
+        })
+    }
+
     /// Returns the routing key patterns without `*` of the scopes that give `read` on an exchange. Each is the only key
     /// with which its scope can bind.
     pub(crate) fn literal_binding_keys<'a>(
@@ -157,6 +167,10 @@ impl Pattern {
             texts
         };
         Self(text.split('*').map(segment).collect())
+    }
+
+    fn matches_all(&self) -> bool {
+        self.0.len() > 1 && self.0.iter().all(|segment| matches!(&segment[..], [text] if text.is_empty()))
     }
 
     fn matches(&self, vhost: &str, text: &str) -> bool {

@@ -95,11 +95,14 @@ impl Node {
         responses.map(|frame| String::from_utf8(frame.unwrap()).unwrap().trim_start().to_owned()).collect()
     }
 
-    /// Returns the status and the body of a management request, which is a POST if it has a body.
+    /// Returns the status and the body of a management request, which is a PUT or a POST if it has a body.
     fn request(&self, authorization: &str, path: &str, body: Option<&Value>) -> (u16, Value) {
         let agent = ureq::Agent::config_builder().http_status_as_error(false).proxy(None).build().new_agent();
         let url = format!("http://127.0.0.1:{}/api/{path}", self.management_port);
         let response = match body {
+            Some(body) if path.starts_with("policies/") => {
+                agent.put(url).header("authorization", authorization).send(body.to_string())
+            }
             Some(body) => agent.post(url).header("authorization", authorization).send(body.to_string()),
             None => agent.get(url).header("authorization", authorization).call(),
         };

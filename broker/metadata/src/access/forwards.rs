@@ -128,7 +128,9 @@ impl MetadataImage {
         authority: &Authority,
         client: &Session,
     ) -> Checked {
-        Owner::new(self, admins, forward, authority)?.with_scopes_of(client).into_checks().collect()
+        let owner = Owner::new(self, admins, forward, authority)?.with_scopes_of(client);
+        owner.check_later_matches()?;
+        owner.into_checks().collect()
     }
 
     /// Returns the paused bindings to a stored queue. They still fill the queue, so each reader of the queue needs

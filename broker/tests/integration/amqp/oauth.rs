@@ -159,6 +159,29 @@ fn dead_letters_and_delays_of_a_token_user_run_without_a_stored_user() {
 }
 
 #[test]
+fn policy_that_forwards_needs_scopes_for_all_later_queues() {
+    let (node, _keys) = start(&[]);
+    let put = |scopes: &str, definition| {
+        let bearer = format!("Bearer {}", token("ann", &format!("tag:policymaker {scopes}"), 600));
+        let policy = json!({"pattern": "^later", "apply-to": "queues", "definition": definition});
+        node.request(&bearer, "policies/%2F/p", Some(&policy)).0 < 300
+    };
+    let (narrow, forwarding) = ("read:*/my* write:*/my*", json!({"dead-letter-exchange": "mine"}));
+    assert!(put(narrow, json!({"message-ttl": 5})) && !put(narrow, forwarding.clone()));
+    assert!(put(EVERYTHING, forwarding));
+}
+
+#[test]
+fn token_binds_its_keys_although_mqtt_topics_are_restricted() {
+    let (node, _keys) = start(&[]);
+    node.broker.cli().ok("user create device");
+    node.broker.cli().ok("mqtt permission set device --write sensors/+");
+    let mut channel = log_in(&node, "configure:*/* write:*/* read:*/*/eu.*");
+    channel.declare("jobs", Table::default()).unwrap();
+    assert_eq!(["eu.#", "#"].map(|key| bind(&mut channel, "jobs", "amq.topic", key)), [Ok(()), Err(403)]);
+}
+
+#[test]
 fn scopes_give_no_access_to_kafka_topics() {
     let (node, _keys) = start(&["authorizer.class.name=StandardAuthorizer", "super.users=User:ANONYMOUS"]);
     node.broker.cli().ok("topic create payments -p 1");

@@ -91,13 +91,30 @@ impl<'a> Owner<'a> {
         Self { session: client.clone(), is_superuser, ..self }
     }
 
+    /// Checks that the scopes of a client cover whatever its policy may come to match, because they are not stored.
+    pub(super) fn check_later_matches(&self) -> Result<(), Denial> {
+        match (self.forward, &self.session.scopes) {
+            (ForwardId::Policy { vhost, .. }, Some(scopes))
+                if !self.is_superuser
+                    && !["read", "write"].iter().all(|it| scopes.current().allows_all(it, vhost)) =>
+            {
+                Err(Denial {
+                    missing: "read and write on the whole virtual host".to_owned(),
+                    rule: "the policy of a token also forwards the messages of later queues".to_owned(),
+                })
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Checks an action in the virtual host of the forward, if it has one.
     pub fn check_in_vhost(&self, action: VhostAction<'_>) -> Result<(), Denial> {
         self.forward.vhost().map_or(Ok(()), |vhost| self.check(Action::InVhost(vhost, action)))
     }
 
     pub(super) fn check(&self, action: Action<'_>) -> Result<(), Denial> {
-        if self.is_unowned {
+        // Only a token sets up an unowned binding. Its scopes have covered the key, which cannot change.
+        if self.is_unowned && !matches!(self.forward, ForwardId::Binding(_)) {
             unowned::check_confined(self.image, action)?;
         }
         self.image
