@@ -454,6 +454,11 @@ impl Store {
         self.inner().no_space()
     }
 
+    /// Returns the bytes of free space that the stores of this disk have promised to logs. Appends cannot use them.
+    pub fn promised_bytes(&self) -> u64 {
+        self.inner().space.total_promised_bytes()
+    }
+
     /// Queries the free space if little is left, so that a burst of appends stops at the reserve.
     pub fn refresh_scarce_space(&self) {
         if self.inner().space.is_scarce.get() {

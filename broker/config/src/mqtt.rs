@@ -18,9 +18,9 @@ settings! {
         /// session at this limit misses new messages, which its publishers and other sessions do not notice.
         "mqtt.session.queued.messages.max" => session_queued_messages_max: i64 = Some("-1"),
             check: Check::AtLeast(-1), scope: Scope::ClusterWide;
-        /// The size of the unacknowledged messages of one session from which it misses new ones. Each message counts
-        /// with its topic, its properties and about 300 more bytes. Unless this is -1 or 0, a session also takes no
-        /// more space than it leaves free on its disk and in its storage quota.
+        /// The maximum size of one session's unacknowledged messages. A session at this limit misses new messages.
+        /// Each message counts with its topic, its properties and about 300 more bytes. The free disk space and the
+        /// storage quota also limit a session, unless this is -1 or 0.
         "mqtt.session.queued.bytes.max" => session_queued_bytes_max: Option<i64> = None,
             check: Check::AtLeast(-1), scope: Scope::ClusterWide;
         /// Whether an MQTT 3.1 or 3.1.1 client is disconnected when it publishes to a topic that its topic
@@ -28,5 +28,12 @@ settings! {
         /// dropped. Most clients repeat the message after each reconnect, and then deliver no other.
         "mqtt.disconnect.on.denied.publish" => disconnect_on_denied_publish: bool = Some("false"),
             scope: Scope::ClusterWide;
+    }
+}
+
+impl MqttSettings {
+    /// Returns whether the free disk space and the storage quota bound the backlog of each session.
+    pub fn applies_size_rule(&self) -> bool {
+        self.session_queued_bytes_max.is_none_or(|bytes| bytes > 0)
     }
 }

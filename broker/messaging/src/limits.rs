@@ -47,6 +47,8 @@ pub(crate) const DELAY_MS_MAX: i64 = u32::MAX as i64;
 pub(crate) const BACKLOG_BYTES_MIN: u64 = 16 << 20;
 /// That size is at most 1/N of the disk or the storage quota.
 pub(crate) const BACKLOG_MIN_DIVISOR: u64 = 16;
+/// It is N times smaller for a stalled MQTT session, while the sessions together take half of their quota.
+pub(crate) const CROWDED_BACKLOG_DIVISOR: u64 = 64;
 /// How long a measurement of the free disk space is reused.
 pub const FREE_SPACE_CACHE_TIME: Duration = Duration::from_millis(50);
 /// The percentage of its limit from which a backlog counts as nearly full.
@@ -85,6 +87,8 @@ pub(crate) const IDLE_CONFIRM_SLOTS: usize = 1 << 10;
 pub(crate) const OUTBOX_CONGESTED_DIVISOR: usize = 16;
 /// Above 1/N of that budget in all outboxes of a shard, this applies to every publisher.
 pub(crate) const SHARD_CONGESTED_DIVISOR: usize = 2;
+/// Above 1/N of that budget in stalled outboxes, their queues take no further message.
+pub(crate) const STALLED_OUTBOXES_DIVISOR: usize = 4;
 /// How long a batch is retried while its queue is unavailable. Its messages are then nacked, unless a connected
 /// publisher without confirms waits for one of them.
 pub(crate) const PUBLISH_TIMEOUT: Duration = Duration::from_secs(30);

@@ -143,6 +143,11 @@ impl Space {
         self.free_bytes.get().saturating_sub(self.dirty.total() + self.deficit.total())
     }
 
+    /// Returns the bytes that all stores of the disk have promised.
+    pub(crate) fn total_promised_bytes(&self) -> u64 {
+        self.promised.total()
+    }
+
     /// Returns the largest segment size that is reasonable for this disk.
     pub(crate) fn segment_bytes_max(&self) -> u64 {
         match self.total_bytes.get() {

@@ -46,5 +46,5 @@ fn percent_full(messaging: &Messaging, host: &Host) -> Option<usize> {
     if !queue.is_subscription() || queue.settings.length_max.or(queue.settings.bytes_max).is_some() {
         return None;
     }
-    Some((100 * host.store()?.depth().bytes / backlog::bytes_max(messaging, &queue.vhost)) as usize)
+    Some((100 * host.store()?.depth().bytes / backlog::bounds(messaging, &queue.vhost).active) as usize)
 }

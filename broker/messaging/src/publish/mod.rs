@@ -62,7 +62,7 @@ use self::outbox::Outboxes;
 pub use self::pending_copy::{Fence, PendingCopy};
 pub(crate) use self::receiver::disk_alarm;
 pub(crate) use self::receiver::{Request, Response, serve};
-pub use self::receiver::{blocked_reason_for, blocked_reason_in};
+pub use self::receiver::{blocked_reason_for, blocked_reason_in, may_block};
 use self::routing::{Found, Router};
 pub use self::sender::Routes;
 use self::sender::{Destinations, Sender};

@@ -6,7 +6,8 @@
 //! Each outbox is an idempotent producer with a [`Sequencer`], so its host stores a repeated batch once.
 //!
 //! A batch that cannot be stored fails after a time, unless it has a message of a publisher without confirms. It is
-//! then repeated for as long as that publisher stays connected.
+//! then repeated for as long as that publisher stays connected. The memory of such *stalled* outboxes is counted
+//! separately, so that only their own publishers wait for it.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -41,6 +42,10 @@ pub(super) struct Outboxes {
     by_target: RefCell<BTreeMap<Key, Rc<Outbox>>>,
     /// The number of outboxes at which the obsolete ones are next removed.
     sweep_at: Cell<usize>,
+    /// The number of stalled outboxes of each target that has any.
+    stalled: RefCell<BTreeMap<Target, u32>>,
+    /// The memory of the stalled outboxes.
+    pub(super) stalled_bytes: Cell<usize>,
 }
 
 /// Identifies an outbox.
@@ -68,6 +73,8 @@ pub(super) struct Outbox {
     waiting: RefCell<VecDeque<PendingBatch>>,
     /// The memory that the waiting batches and the one in flight are charged for. The task runs while it is not 0.
     pending_bytes: Cell<usize>,
+    /// Whether the batch in flight has had to be repeated.
+    is_stalled: Cell<bool>,
     /// The size of the batch in flight, which predicts the size of the next.
     in_flight_bytes: Cell<usize>,
     sequencer: Sequencer,
@@ -84,11 +91,22 @@ struct Failure {
     fenced: Option<Box<(Batch, Arc<QueueDefinition>)>>,
 }
 
+impl Outboxes {
+    /// Returns whether an outbox for a queue is stalled.
+    pub(super) fn is_stalled(&self, queue: &QueueDefinition) -> bool {
+        let targets = match queue.storage {
+            QueueStorage::Source(topic) => Target::Source(topic, 0)..=Target::Source(topic, i32::MAX),
+            _ => Target::Queue(queue.id)..=Target::Queue(queue.id),
+        };
+        self.stalled.borrow().range(targets).next().is_some()
+    }
+}
+
 impl Outbox {
     /// Returns the outbox that takes a message to a target, and creates it if necessary.
     pub(super) fn of(messaging: &Messaging, target: Target, message: &Message, is_mqtt: bool) -> Rc<Self> {
         let origin = if message.forwarded.is_some() { Origin::Broker } else { Origin::Client };
-        let Outboxes { by_target, sweep_at } = &messaging.publishing.outboxes;
+        let Outboxes { by_target, sweep_at, .. } = &messaging.publishing.outboxes;
         let mut by_target = by_target.borrow_mut();
         if by_target.len() > sweep_at.get() {
             let topology = messaging.topology();
@@ -102,6 +120,7 @@ impl Outbox {
                 target,
                 waiting: RefCell::default(),
                 pending_bytes: Cell::new(0),
+                is_stalled: Cell::new(false),
                 in_flight_bytes: Cell::new(0),
                 sequencer: Sequencer::default(),
                 last_response: Cell::new(reactor::now()),
@@ -130,7 +149,7 @@ impl Outbox {
             reactor::spawn(Priority::Latency, "amqp-outbox", Rc::clone(self).run(Rc::clone(messaging)))
                 .detach();
         }
-        self.pending_bytes.update(|bytes| bytes + entry.charged_bytes);
+        self.set_pending_bytes(messaging, self.pending_bytes.get() + entry.charged_bytes);
         self.pending_bytes.get()
     }
 
@@ -168,7 +187,7 @@ impl Outbox {
             }
 
             let bytes = claims.charged_bytes();
-            self.pending_bytes.update(|pending| pending - bytes);
+            self.set_pending_bytes(&messaging, self.pending_bytes.get() - bytes);
             match result {
                 Ok(()) => _ = claims.resolve(0, Outcome::Stored, false),
                 Err(failure) => self.report_failure(&messaging, claims, &failure),
@@ -303,22 +322,44 @@ impl Outbox {
                     break;
                 }
             }
+            self.set_stalled(messaging, true);
             if is_injected(InjectedBug::RetryWithNewSequence) {
                 self.sequencer.reset();
-                let producer =
-                    self.sequencer.producer(&messaging.context.shard).ok_or(StoreError::Unavailable)?;
+                let Some(producer) = self.sequencer.producer(&messaging.context.shard) else { break };
                 let count = batch.header.record_count as u32;
                 batch = prefix_of(&batch, count, producer);
             }
             let _ = reactor::timeout(backoff, messaging.topology_changed()).await;
             backoff = PUBLISH_BACKOFF_MAX.min(2 * backoff);
         }
+        self.set_stalled(messaging, false);
         match result {
             Ok(()) => self.sequencer.advance(&batch.header),
             Err(StoreError::Failed(code)) => self.sequencer.fail(Some(code)),
             Err(_) => self.sequencer.fail(None),
         }
         result
+    }
+
+    fn set_pending_bytes(&self, messaging: &Messaging, bytes: usize) {
+        let before = self.pending_bytes.replace(bytes);
+        if self.is_stalled.get() {
+            messaging.publishing.outboxes.stalled_bytes.update(|stalled| stalled + bytes - before);
+        }
+    }
+
+    fn set_stalled(&self, messaging: &Messaging, is_stalled: bool) {
+        if self.is_stalled.replace(is_stalled) == is_stalled {
+            return;
+        }
+        let Outboxes { stalled, stalled_bytes, .. } = &messaging.publishing.outboxes;
+        let (mut stalled, bytes) = (stalled.borrow_mut(), self.pending_bytes.get());
+        stalled_bytes.update(|total| if is_stalled { total + bytes } else { total - bytes });
+        let count = stalled.entry(self.target).or_default();
+        *count = if is_stalled { *count + 1 } else { *count - 1 };
+        if *count == 0 {
+            stalled.remove(&self.target);
+        }
     }
 
     /// Returns whether any of the `waiting` connections of an overdue batch is still open. If so, fails the overdue
@@ -338,7 +379,7 @@ impl Outbox {
         });
         self.waiting.replace(kept);
         for PendingBatch { claims, .. } in overdue {
-            self.pending_bytes.update(|pending| pending - claims.charged_bytes());
+            self.set_pending_bytes(messaging, self.pending_bytes.get() - claims.charged_bytes());
             self.report_failure(
                 messaging,
                 claims,

@@ -17,7 +17,7 @@ use wire::kafka::{ErrorCode, Str, Uuid};
 
 use super::fences::Stamp;
 use super::routing::Router;
-use crate::limits::DISK_PROBE_INTERVAL;
+use crate::limits::{DISK_PROBE_INTERVAL, STALLED_OUTBOXES_DIVISOR};
 use crate::store::StoreError;
 use crate::topology::{HostOf, QueuePart};
 use crate::{Message, Messaging, host};
@@ -77,14 +77,18 @@ pub(crate) fn disk_alarm(messaging: &Messaging) -> Option<Str> {
     is_full.then(|| Str::from_static("low on disk"))
 }
 
-/// Returns why messages of a virtual host that must be stored may have to wait: a disk or its namespace is full. This
-/// is much cheaper than [`blocked_reason_for`].
+/// Returns why messages of a virtual host that must be stored may have to wait: a disk or its namespace is full.
 pub fn blocked_reason_in(messaging: &Messaging, vhost: &str) -> Option<Str> {
     let is_full = namespaces::is_full(&messaging.context, Subject::Vhost(vhost));
     blocked_reason(messaging).or(is_full.then(|| Str::from_static("the namespace exceeds its storage quota")))
 }
 
-/// Returns why a message must wait before it is published: it must be stored, and its disk or its namespace is full.
+/// Returns whether [`blocked_reason_for`] can have a reason for any message of a virtual host. This is much cheaper.
+pub fn may_block(messaging: &Messaging, vhost: &str) -> bool {
+    are_stalled_outboxes_full(messaging) || blocked_reason_in(messaging, vhost).is_some()
+}
+
+/// Returns why a message must wait before it is published: one of its queues lacks space or is unavailable.
 /// Only its exchange and its routing key are used, because AMQP 0-9-1 must decide before the properties arrive.
 pub fn blocked_reason_for(
     messaging: &Messaging,
@@ -92,18 +96,31 @@ pub fn blocked_reason_for(
     exchange: &Bytes,
     routing_key: &Bytes,
 ) -> Option<Str> {
-    let reason = blocked_reason_in(messaging, vhost)?;
+    let unavailable =
+        || are_stalled_outboxes_full(messaging).then(|| Str::from_static("a queue is unavailable"));
+    let reason = blocked_reason_in(messaging, vhost).or_else(unavailable)?;
     let topology = messaging.topology();
     let message =
         Message { exchange: exchange.clone(), routing_key: routing_key.clone(), ..Message::default() };
     let host = topology.vhost(vhost)?;
     let found = Router::new(&topology, host, &message).route(host.exchanges.get(&message.exchange())?);
     let mut queues = found.queues.values().chain(&found.rules);
-    (found.depends_on_headers || queues.any(|queue| lacks_space(messaging, queue))).then_some(reason)
+    (found.depends_on_headers || queues.any(|queue| is_blocking(messaging, queue))).then_some(reason)
+}
+
+/// Returns whether a message for a queue must wait before it is published.
+pub(super) fn is_blocking(messaging: &Messaging, queue: &QueueDefinition) -> bool {
+    lacks_space(messaging, queue)
+        || (are_stalled_outboxes_full(messaging) && messaging.publishing.outboxes.is_stalled(queue))
+}
+
+fn are_stalled_outboxes_full(messaging: &Messaging) -> bool {
+    let bytes = messaging.publishing.outboxes.stalled_bytes.get();
+    bytes > 0 && bytes > messaging.pool(Budget::MessagingUnconfirmed).limit() / STALLED_OUTBOXES_DIVISOR
 }
 
 /// Returns whether a queue must store its messages, and its namespace or the disk of one of its hosts is full.
-pub(super) fn lacks_space(messaging: &Messaging, queue: &QueueDefinition) -> bool {
+fn lacks_space(messaging: &Messaging, queue: &QueueDefinition) -> bool {
     let (context, topology) = (&messaging.context, messaging.topology());
     let is_node_full = context.config.disk_count() == 1 && is_disk_full(messaging);
     let is_full = |host: ShardAddress| {

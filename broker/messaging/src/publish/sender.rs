@@ -105,7 +105,7 @@ impl Routes {
         Ok(())
     }
 
-    /// Removes the destinations for which a message is too large and, if `skips_full`, those that lack space. Counts
+    /// Removes the destinations for which a message is too large and, if `skips_full`, those that must be waited for. Counts
     /// their copies as discarded. This is for a publisher that never learns of a failure, and so would not repeat it.
     #[must_use]
     pub fn without_failing(&self, messaging: &Messaging, message: &Message, skips_full: bool) -> Self {
@@ -113,7 +113,7 @@ impl Routes {
         let mut rest = Destinations::clone(all);
         rest.queues.retain(|(queue, placement)| {
             let fails = all.check_size(queue, placement, message).is_err()
-                || (skips_full && receiver::lacks_space(messaging, queue));
+                || (skips_full && receiver::is_blocking(messaging, queue));
             if fails {
                 count_not_stored(messaging, queue);
             }
@@ -368,7 +368,18 @@ impl Sender {
     }
 
     pub(super) fn shard_has_room(&self) -> bool {
-        self.pool.has_room()
+        self.pool.has_room() || self.flowing_bytes() < self.pool.limit()
+    }
+
+    /// Returns the memory of the shard's unconfirmed messages, without that of stalled outboxes. Those can take this
+    /// budget and the messages that were being received when they stalled. Any excess counts again.
+    fn flowing_bytes(&self) -> usize {
+        let stalled_bytes = self.messaging.publishing.outboxes.stalled_bytes.get();
+        if stalled_bytes == 0 {
+            return self.pool.used();
+        }
+        let bytes_max = self.pool.limit() + self.messaging.pool(Budget::MessagingContent).limit();
+        self.pool.used().saturating_sub(stalled_bytes.min(bytes_max))
     }
 
     /// Waits until the session coordinators to which this sender has sent messages have room for more.
@@ -384,7 +395,8 @@ impl Sender {
             if !self.confirms.has_room() {
                 self.confirms.progress.notified().await;
             } else if !self.shard_has_room() {
-                self.pool.wait_for_room().await;
+                // An outbox that stalls also makes room.
+                let _ = reactor::timeout(ROUTING_LEASE_POLL_INTERVAL, self.pool.wait_for_room()).await;
             } else {
                 reactor::sleep(ROUTING_LEASE_POLL_INTERVAL).await;
             }
@@ -413,7 +425,7 @@ impl Sender {
     fn pause_if_congested(&self, number: u64, outbox_bytes: usize) {
         let limit = self.pool.limit();
         if outbox_bytes > limit / OUTBOX_CONGESTED_DIVISOR
-            || self.pool.used() > limit / SHARD_CONGESTED_DIVISOR
+            || self.flowing_bytes() > limit / SHARD_CONGESTED_DIVISOR
         {
             self.confirms.pause_until_reported(number);
         }

@@ -180,7 +180,7 @@ impl<P: Protocol> Reader<'_, P> {
                 self.channels.detach_content(std::mem::replace(&mut channel, frame.channel));
             }
             if !may_publish && frame.method_id() == PUBLISH {
-                may_publish = publish::blocked_reason_in(&session.messaging, &session.client.vhost).is_none();
+                may_publish = !publish::may_block(&session.messaging, &session.client.vhost);
                 if !may_publish && let Ok(Method::BasicPublish(publish)) = frame.method() {
                     Box::pin(
                         self.wait_until_unblocked(

@@ -172,9 +172,9 @@ impl Peer {
             && !(self.has_consumed.get() && self.is_blocked())
     }
 
-    /// Returns whether a disk or the client's namespace is full.
+    /// Returns whether a disk or the client's namespace is full, or messages pile up for an unavailable queue.
     pub(crate) fn is_blocked(&self) -> bool {
-        publish::blocked_reason_in(&self.messaging, &self.client.vhost).is_some()
+        publish::may_block(&self.messaging, &self.client.vhost)
     }
 
     /// Starts to count output that the client does not accept. The connection is closed if that memory runs out.

@@ -268,7 +268,9 @@ impl Outlet {
             Destination::Address(exchange, key) => {
                 publish::blocked_reason_for(&peer.messaging, &peer.client.vhost, exchange, key).is_some()
             }
-            Destination::DelayQueue => peer.is_blocked(),
+            Destination::DelayQueue => {
+                publish::blocked_reason_in(&peer.messaging, &peer.client.vhost).is_some()
+            }
         }
     }
 }

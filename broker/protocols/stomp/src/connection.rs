@@ -133,8 +133,7 @@ impl Reader<'_> {
                     session.confirm_settlements().await?;
                 }
                 if frame.command == Command::Send && !may_publish {
-                    may_publish =
-                        publish::blocked_reason_in(&outlet.messaging, &outlet.client.vhost).is_none();
+                    may_publish = !publish::may_block(&outlet.messaging, &outlet.client.vhost);
                     if !may_publish {
                         Box::pin(outlet.unless_failed(self.wait_until_unblocked(&frame))).await??;
                     }

@@ -24,7 +24,7 @@ use crate::limits::{
 use crate::operations::{Caller, Reply, gather_nodes};
 
 broker_operations::operations! {
-    "namespace/usage": ReportUsage => Sizes;
+    "namespace/usage": ReportUsage => Usage;
 }
 
 /// Returns the sizes of the partitions that one node leads.
@@ -34,6 +34,14 @@ pub(super) struct ReportUsage {}
 /// Sizes in bytes, by the prefix of their namespace.
 type Sizes = BTreeMap<String, u64>;
 
+/// The storage of all namespaces on a shard, on a node or in the cluster.
+#[derive(Serialize, Deserialize, Clone, Default)]
+pub(super) struct Usage {
+    totals: Sizes,
+    /// The part of `totals` that MQTT backlogs take.
+    backlogs: Sizes,
+}
+
 /// Returns sizes in bytes, each with the name of its virtual host.
 type MeasureBacklogs = Box<dyn Fn() -> Vec<(String, u64)>>;
 
@@ -41,8 +49,9 @@ type MeasureBacklogs = Box<dyn Fn() -> Vec<(String, u64)>>;
 #[derive(Default)]
 pub struct StorageUsage {
     totals: RefCell<Arc<Sizes>>,
+    backlog_totals: RefCell<Arc<Sizes>>,
     /// The sizes of the partitions that this node leads. Only the first shard has them.
-    local: RefCell<Sizes>,
+    local: RefCell<Usage>,
     backlogs: OnceCell<MeasureBacklogs>,
 }
 
@@ -58,17 +67,31 @@ impl StorageUsage {
         self.backlogs.get_or_init(|| Box::new(measure));
     }
 
+    /// Returns the bytes that MQTT backlogs take in the namespace with a prefix.
+    pub fn backlog_bytes(&self, prefix: &str) -> u64 {
+        self.backlog_totals.borrow().get(prefix).copied().unwrap_or(0)
+    }
+
     pub(super) fn bytes(&self, prefix: &str) -> u64 {
         self.totals.borrow().get(prefix).copied().unwrap_or(0)
     }
 }
 
 /// Returns whether `subject` is in a namespace that exceeds its storage quota.
+///
+/// If MQTT sessions are bounded by the free quota, their backlogs count with at most half of it. The measurements are
+/// late, so many sessions can overshoot together, which would otherwise block the namespace until they are deleted.
 pub fn is_full(context: &Context, subject: Subject<'_>) -> bool {
     let mut is_full = false;
     for_each(context, subject, |namespace| {
-        let limit = namespace.settings.quota(NamespaceQuota::StorageBytes);
-        is_full |= limit.is_some_and(|limit| context.namespace_storage.bytes(&namespace.prefix) > limit);
+        let Some(limit) = namespace.settings.quota(NamespaceQuota::StorageBytes) else { return };
+        let (usage, prefix) = (&context.namespace_storage, &namespace.prefix);
+        let excused_bytes = || {
+            let is_bounded = context.shard.dynamic_settings().mqtt.applies_size_rule();
+            if is_bounded { usage.backlog_bytes(prefix).saturating_sub(limit / 2) } else { 0 }
+        };
+        let bytes = usage.bytes(prefix);
+        is_full |= bytes > limit && bytes - limit > excused_bytes();
     });
     is_full
 }
@@ -76,7 +99,7 @@ pub fn is_full(context: &Context, subject: Subject<'_>) -> bool {
 /// Keeps the totals of all shards current for as long as namespaces exist.
 pub(super) async fn run(context: Rc<Context>) {
     let shards = || (0..context.mesh.shards()).map(ShardId);
-    let mut reports: BTreeMap<NodeId, Sizes> = BTreeMap::new();
+    let mut reports: BTreeMap<NodeId, Usage> = BTreeMap::new();
     while !context.stopping.has_begun() {
         if !exist(&context) && context.namespace_storage.totals().is_empty() {
             context.shard.wait_for_image(context.shard.image_version() + 1).await;
@@ -92,11 +115,14 @@ pub(super) async fn run(context: Rc<Context>) {
             // A node that does not respond keeps its last report until it is fenced and its partitions move.
             reports.extend(reply.ok().or_else(|| previous.remove(&node)).map(|sizes| (node, sizes)));
         }
-        let totals = Arc::new(sum(reports.values()).await);
+        let Usage { totals, backlogs } = sum(reports.values()).await;
+        let (totals, backlogs) = (Arc::new(totals), Arc::new(backlogs));
         for shard in shards() {
-            let totals = Arc::clone(&totals);
-            let publish =
-                move |owner: Rc<Context>| async move { drop(owner.namespace_storage.totals.replace(totals)) };
+            let (totals, backlogs) = (Arc::clone(&totals), Arc::clone(&backlogs));
+            let publish = move |owner: Rc<Context>| async move {
+                owner.namespace_storage.totals.replace(totals);
+                owner.namespace_storage.backlog_totals.replace(backlogs);
+            };
             // This fails only while the node is stopping.
             let _ = context.on_shard_uncounted(shard, publish).await;
         }
@@ -104,12 +130,12 @@ pub(super) async fn run(context: Rc<Context>) {
     }
 }
 
-pub(super) async fn report(caller: Caller, _: ReportUsage) -> Reply<Sizes> {
+pub(super) async fn report(caller: Caller, _: ReportUsage) -> Reply<Usage> {
     Ok(caller.context.namespace_storage.local.borrow().clone())
 }
 
 /// Sums the partitions that one shard leads. Records that are both local and tiered count once.
-async fn measure(context: Rc<Context>) -> Sizes {
+async fn measure(context: Rc<Context>) -> Usage {
     let (image, mut sizes) = (context.shard.image(), Sizes::new());
     let mut budget = YieldBudget::every(PARTITIONS_PER_YIELD);
     for partition in (0..).map_while(|index| context.shard.partition_at(index)) {
@@ -127,21 +153,28 @@ async fn measure(context: Rc<Context>) -> Sizes {
             }
         }
     }
+    let mut usage = Usage { totals: sizes, backlogs: Sizes::new() };
     let backlogs = context.namespace_storage.backlogs.get().map(|measure| measure()).unwrap_or_default();
     for (vhost, bytes) in backlogs.into_iter().filter(|(_, bytes)| *bytes > 0) {
         for_each(&context, Subject::Vhost(&vhost), |namespace| {
-            *sizes.entry(namespace.prefix.to_string()).or_default() += bytes;
+            for sizes in [&mut usage.totals, &mut usage.backlogs] {
+                *sizes.entry(namespace.prefix.to_string()).or_default() += bytes;
+            }
         });
         budget.step().await;
     }
-    sizes
+    usage
 }
 
-async fn sum(parts: impl Iterator<Item = &Sizes>) -> Sizes {
-    let (mut totals, mut budget) = (Sizes::new(), YieldBudget::every(PARTITIONS_PER_YIELD));
-    for (prefix, bytes) in parts.flatten() {
-        *totals.entry(prefix.clone()).or_default() += bytes;
-        budget.step().await;
+async fn sum(parts: impl Iterator<Item = &Usage>) -> Usage {
+    let (mut sum, mut budget) = (Usage::default(), YieldBudget::every(PARTITIONS_PER_YIELD));
+    for part in parts {
+        for (sums, sizes) in [(&mut sum.totals, &part.totals), (&mut sum.backlogs, &part.backlogs)] {
+            for (prefix, bytes) in sizes {
+                *sums.entry(prefix.clone()).or_default() += bytes;
+                budget.step().await;
+            }
+        }
     }
-    totals
+    sum
 }

@@ -6,7 +6,7 @@ import unittest
 from testkit.cases import slow
 from testkit.disks import leave_free, small_disk
 from testkit.environment import unique
-from testkit.offline_subscribers import JmsSubscription, MqttSession, StompSubscription
+from testkit.offline_subscribers import JmsSubscription, MqttSession, NamedStompSubscription, StompSubscription
 from testkit.raw_mqtt import PUBACK
 
 from test_space import MIB, PADDING, RESERVE_BYTES, USABLE_BYTES, OwnBroker, SpaceTest, publish
@@ -43,6 +43,9 @@ class SizeRule:
     def test_offline_stomp_subscription_stops_growing_while_publishers_continue(self):
         self.check_limit(StompSubscription)
 
+    def test_named_stomp_subscription_stops_growing_while_publishers_continue(self):
+        self.check_limit(NamedStompSubscription)
+
     def test_offline_jms_subscription_stops_growing_while_publishers_continue(self):
         self.check_limit(JmsSubscription)
 
@@ -73,6 +76,17 @@ class Quota(SizeRule, SpaceTest):
     def await_measurement(self):
         metric = f'corelane_namespace_storage_bytes{{tenant="{self.vhost}"'
         self.eventually(lambda: all(node.metric(metric) > self.space_bytes // 8 for node in self.broker.nodes))
+
+    def test_many_offline_sessions_do_not_block_their_namespace(self):
+        for _ in range(20):
+            MqttSession(self.broker, self.topic, self.vhost)
+        publisher = self.raw()
+        for number in range(10):
+            publish(publisher, self.topic, number)
+        self.await_measurement()
+        subscriber = self.client(clean=False).subscribe(other := unique("other"))
+        self.client().publish(other, "stored")
+        subscriber.expect("stored")
 
 
 class Defaults(OwnBroker):

@@ -54,11 +54,19 @@ class QueueSubscription:
 
 
 class StompSubscription(QueueSubscription):
+    def headers(self):
+        return {"durable": "true"}
+
     def subscribe(self, node, topic, vhost):
         client = raw_stomp.Client(node.stomp_port, self.broker.secure)
         client.write("CONNECT", accept_version="1.2", host=vhost, login=self.broker.user, passcode=self.broker.password)
         client.expect("CONNECTED")
-        client.subscribe(f"/topic/{topic}", unique("offline"), durable="true").disconnect()
+        client.subscribe(f"/topic/{topic}", unique("offline"), **self.headers()).disconnect()
+
+
+class NamedStompSubscription(StompSubscription):
+    def headers(self):
+        return super().headers() | {"x_queue_name": unique("named")}
 
 
 class JmsSubscription(QueueSubscription):

@@ -177,7 +177,7 @@ fn session_row(mqtt: &Mqtt, session: &SessionSummary) -> Session {
     let settings = &mqtt.messaging.context.shard.dynamic_settings().mqtt;
     let (messages_max, bytes_max) =
         (queue_limit(settings.session_queued_messages_max), session.queued_bytes_max);
-    let percent = |used: u64, limit: Option<u64>| Some(100 * used / limit?);
+    let percent = |used: u64, limit: Option<u64>| Some((100 * used / limit?).min(100));
     Session {
         vhost: session.key.vhost.clone(),
         client_id: session.key.client_id.clone(),

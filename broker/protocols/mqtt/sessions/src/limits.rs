@@ -233,8 +233,10 @@ pub(crate) const PARKED_BYTES_MAX: usize = 256 << 10;
 pub(crate) const PARKED_POOL_DIVISOR: usize = 4;
 /// How often a gateway asks a full coordinator whether it has room again.
 pub(crate) const ROOM_PROBE_INTERVAL: Duration = Duration::from_millis(250);
-/// The number of topics for which a gateway remembers whether a full coordinator would store their messages.
+/// The number of topics for which a gateway remembers that a full coordinator would not store their messages.
 pub(crate) const PROBED_TOPICS_MAX: usize = 16 << 10;
+/// The number of blocked topics about which each probe asks again.
+pub(crate) const REPROBED_TOPICS_MAX: usize = 64;
 /// The number of unsent acknowledgements at which a connection may not publish.
 pub(crate) const RESPONSES_MAX: usize = 4_096;
 /// The size of the unsent deliveries of a connection from which deliveries at QoS 0 are dropped.

@@ -3,10 +3,10 @@
 use broker_messaging::consume::{ConsumeOptions, ConsumerId};
 use broker_messaging::{declare, host};
 use broker_metadata::access::{QueueOperation, VhostAction};
-use broker_metadata::messaging::arguments::SELECTOR;
+use broker_metadata::messaging::arguments::{SELECTOR, SUBSCRIPTION};
 use broker_metadata::messaging::bindings::{self, Binding};
-use wire::amqp::Table;
 use wire::amqp::method::{QueueDeclare, QueueDelete};
+use wire::amqp::{Table, Value};
 use wire::kafka::Str;
 
 use super::Session;
@@ -173,12 +173,15 @@ impl Session {
 fn queue_for_exchange(frame: &Frame, exchange: &str, key: &str) -> Result<QueueDeclare> {
     let (durable, name) = (is_durable(frame)?, frame.short_header("x-queue-name")?);
     let exclusive = frame.flag("exclusive")?.unwrap_or(!durable && name.is_none());
+    let mut arguments = arguments::of_queue(frame)?;
+    if name.is_some() && exchange == broker_messaging::mqtt::EXCHANGE {
+        arguments.set(SUBSCRIPTION, Value::Boolean(true));
+    }
     let queue = match name {
         Some(name) => name.detached(),
         None if durable => destination::subscription_queue(exchange, key, frame.required("id")?),
         None => destination::subscription_queue(exchange, key, &unique_id().to_string()),
     };
-    let arguments = arguments::of_queue(frame)?;
     Ok(QueueDeclare {
         queue,
         durable,

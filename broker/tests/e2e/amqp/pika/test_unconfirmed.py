@@ -16,6 +16,7 @@ RESERVE_BYTES, USABLE_BYTES = 16 << 20, 8 << 20
 PADDING = os.urandom(100_000)
 # The time after which a message of a publisher with confirms is nacked.
 PUBLISH_TIMEOUT_SECONDS = 30
+FLOODING_PUBLISHERS = 30
 
 
 def receive_until_end(channel, queue):
@@ -53,6 +54,31 @@ class FullDisk(unittest.TestCase):
 
 
 class UnavailableQueue(ClusterTest):
+    settings = {"cores": 1, "memory.bytes": "256MiB"}
+
+    def flood(self, gateway, pool):
+        """Sends more to the queue than the gateway has memory for, and returns the futures of the publishers."""
+        send = lambda channel: [channel.basic_publish("", "flooded", PADDING * 9) for _ in range(2)]
+        futures = [pool.submit(send, self.channel(gateway)) for _ in range(FLOODING_PUBLISHERS)]
+        used = 'corelane_memory_used_bytes{shard="0",kind="messaging_unconfirmed"'
+        eventually(lambda: gateway.metric(used) > gateway.metric(used.replace("used", "limit")) / 4, "a backlog")
+        return futures
+
+    def test_waiting_publishers_do_not_block_other_queues(self):
+        self.broker.cli("topic", "create", "flooded-records", "-p", 1, "-r", 1)
+        host = leader_of(self.broker, "flooded-records")
+        gateway = next(node for node in self.broker.nodes if node is not host)
+        (channel := self.channel(gateway, confirm=True)).queue_declare("healthy", durable=True)
+        channel.queue_declare("flooded", durable=True, arguments={"x-source": "flooded-records"})
+        host.stop()
+        with ThreadPoolExecutor(FLOODING_PUBLISHERS + 1) as pool:
+            try:
+                self.flood(gateway, pool)
+                channel.connection.sleep(1)
+                pool.submit(channel.basic_publish, "", "healthy", b"passes").result(TIMEOUT)
+            finally:
+                self.broker.start()
+
     def test_messages_wait_beyond_the_publish_timeout(self):
         self.broker.cli("topic", "create", "records", "-p", 1, "-r", 1)
         host = leader_of(self.broker, "records")

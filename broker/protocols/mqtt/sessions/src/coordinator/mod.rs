@@ -108,7 +108,7 @@ impl SessionCoordinator {
         let mut state = self.state.borrow_mut();
         state.backlog.limits = self.backlog_limits();
         state.begin_step(reactor::wall_clock_ms(), self.disk_room());
-        self.apply_size_rule(&state);
+        self.apply_size_rule(&mut state);
         state.expiry_max_s = self.log.shard.dynamic_settings().mqtt.session_expiry_max_s;
         state.access = self.log.shard.image();
         state.budgets = self.mqtt.budgets.get();

@@ -86,16 +86,15 @@ impl SessionCoordinator {
     }
 
     /// Updates the limits that follow the free space, unless they are recent.
-    pub(super) fn apply_size_rule(&self, state: &State) {
-        if self.size_rule_applied_at.get().is_some_and(|at| at.elapsed() < FREE_SPACE_CACHE_TIME) {
+    pub(super) fn apply_size_rule(&self, state: &mut State) {
+        let is_recent =
+            self.size_rule_applied_at.get().is_some_and(|at| at.elapsed() < FREE_SPACE_CACHE_TIME);
+        if is_recent && !state.has_new_vhosts() {
             return;
         }
         self.size_rule_applied_at.set(Some(reactor::now()));
-        let setting = self.log.shard.dynamic_settings().mqtt.session_queued_bytes_max;
-        let applies = setting.is_none_or(|bytes| queue_limit(bytes).is_some());
-        state.apply_size_rule(|vhost| {
-            applies.then(|| backlog::bytes_max(&self.mqtt.messaging, vhost) as usize)
-        });
+        let applies = self.log.shard.dynamic_settings().mqtt.applies_size_rule();
+        state.apply_size_rule(|vhost| applies.then(|| backlog::bounds(&self.mqtt.messaging, vhost)));
     }
 
     pub(super) fn report_discards(&self, state: &mut State) {

@@ -9,19 +9,20 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Unbounded};
 use std::rc::Rc;
 use std::sync::Arc;
 
 use broker_ledger::{Budget, Charge, Owner};
 use broker_messaging::mqtt::{Block, EXCHANGE};
-use broker_messaging::publish::{blocked_reason_for, blocked_reason_in};
+use broker_messaging::publish::{self, blocked_reason_for, blocked_reason_in};
 use bytes::Bytes;
 use wire::kafka::Str;
 
 use super::session::Session;
 use crate::limits::{
     BATCH_BYTES, ITEM_BYTES, PARKED_BYTES_MAX, PARKED_POOL_DIVISOR, PROBED_TOPICS_MAX, PUBLISHING_BYTES_MAX,
-    ROOM_PROBE_INTERVAL,
+    REPROBED_TOPICS_MAX, ROOM_PROBE_INTERVAL,
 };
 use crate::protocol::{CommandBatch, PartitionSet, Reply, Request, Response, RoomQuery};
 use crate::types::topic_hash;
@@ -42,15 +43,17 @@ pub(super) struct Blocks(RefCell<BTreeMap<String, BTreeMap<i32, Blocked>>>);
 
 /// A partition that has no room for the backlogs of a virtual host.
 struct Blocked {
-    /// Exists until there is room.
-    block: Rc<Block>,
-    /// Exists until the result of the next probe is known.
-    probe: Rc<Block>,
-    /// Whether the coordinator would store the messages of a topic, by [`topic_hash`].
-    is_stored: BTreeMap<u64, bool>,
-    /// The topics that the next probe asks about.
-    unknown: BTreeSet<String>,
-    unknown_bytes: usize,
+    /// The topics whose publishers wait, because the coordinator would store their messages or has yet to be asked.
+    waiting: BTreeMap<String, Rc<Block>>,
+    waiting_bytes: usize,
+    /// The block of the topics that do not fit into `waiting`.
+    others: Rc<Block>,
+    /// The topics in `waiting` that no probe has asked about.
+    new: Vec<String>,
+    /// The topic after which the next probe continues to ask again.
+    asked_last: String,
+    /// The topics whose messages the coordinator would not store, by [`topic_hash`].
+    passing: BTreeSet<u64>,
 }
 
 /// The memory of a publish that waits at its connection.
@@ -79,7 +82,7 @@ impl Mqtt {
             };
             if let Some(publication) = batch.publication(*number) {
                 self.with_blocked(&publication.origin.vhost, partition, |blocked| {
-                    blocked.remember(publication.topic_hash(), true);
+                    blocked.passing.remove(&publication.topic_hash());
                 });
             }
         }
@@ -87,8 +90,7 @@ impl Mqtt {
 
     /// Returns whether any message of a virtual host may have to wait for space. This is cheap.
     pub(super) fn may_block(&self, vhost: &str) -> bool {
-        self.gateway.blocks.0.borrow().contains_key(vhost)
-            || blocked_reason_in(&self.messaging, vhost).is_some()
+        self.gateway.blocks.0.borrow().contains_key(vhost) || publish::may_block(&self.messaging, vhost)
     }
 
     /// Returns the block for which a message at QoS 1 or 2 to these coordinators must wait, if there is one.
@@ -126,7 +128,7 @@ impl Mqtt {
 
     async fn probe_room(self: Rc<Self>, vhost: String, partition: i32) {
         loop {
-            let (topics, probe) = self.with_blocked(&vhost, partition, Blocked::begin_probe);
+            let topics = self.with_blocked(&vhost, partition, Blocked::next_topics);
             let query = Arc::new(RoomQuery { vhost: vhost.clone(), topics });
             let response = self.call_coordinator(partition, || Request::HasRoom(Arc::clone(&query))).await;
             let Some(Response::HasRoom(report)) = response else { break };
@@ -134,11 +136,12 @@ impl Mqtt {
                 break;
             }
             self.with_blocked(&vhost, partition, |blocked| {
-                for (topic, is_stored) in query.topics.iter().zip(report.are_stored) {
-                    blocked.remember(topic_hash(&vhost, topic), is_stored);
+                for (topic, _) in
+                    query.topics.iter().zip(report.are_stored).filter(|(_, is_stored)| !is_stored)
+                {
+                    blocked.let_pass(&vhost, topic);
                 }
             });
-            drop(probe);
             reactor::sleep(ROOM_PROBE_INTERVAL).await;
         }
         let mut blocks = self.gateway.blocks.0.borrow_mut();
@@ -152,32 +155,45 @@ impl Mqtt {
 
 impl Blocked {
     fn new() -> Self {
-        let (block, probe) = (Rc::new(Block), Rc::new(Block));
-        Self { block, probe, is_stored: BTreeMap::new(), unknown: BTreeSet::new(), unknown_bytes: 0 }
+        Self {
+            waiting: BTreeMap::new(),
+            waiting_bytes: 0,
+            others: Rc::new(Block),
+            new: Vec::new(),
+            asked_last: String::new(),
+            passing: BTreeSet::new(),
+        }
     }
 
     fn block_for(&mut self, vhost: &str, topic: &str) -> Option<Rc<Block>> {
-        if let Some(is_stored) = self.is_stored.get(&topic_hash(vhost, topic)) {
-            return is_stored.then(|| Rc::clone(&self.block));
+        if self.passing.contains(&topic_hash(vhost, topic)) {
+            return None;
         }
-        if self.unknown_bytes < BATCH_BYTES && self.unknown.insert(topic.to_owned()) {
-            self.unknown_bytes += ITEM_BYTES + topic.len();
+        if !self.waiting.contains_key(topic) && self.waiting_bytes < BATCH_BYTES {
+            self.waiting.insert(topic.to_owned(), Rc::new(Block));
+            self.waiting_bytes += ITEM_BYTES + topic.len();
+            self.new.push(topic.to_owned());
         }
-        Some(Rc::clone(&self.probe))
+        Some(Rc::clone(self.waiting.get(topic).unwrap_or(&self.others)))
     }
 
-    /// Returns the topics to ask about, and the block of their publishers.
-    fn begin_probe(&mut self) -> (Vec<String>, Rc<Block>) {
-        self.unknown_bytes = 0;
-        let topics = std::mem::take(&mut self.unknown).into_iter().collect();
-        (topics, std::mem::replace(&mut self.probe, Rc::new(Block)))
+    /// Returns the topics for the next probe: the new ones, and some others, whose subscribers may have changed.
+    fn next_topics(&mut self) -> Vec<String> {
+        let later = self.waiting.range::<str, _>((Excluded(self.asked_last.as_str()), Unbounded));
+        let mut topics: Vec<_> = later.take(REPROBED_TOPICS_MAX).map(|(topic, _)| topic.clone()).collect();
+        self.asked_last = topics.get(REPROBED_TOPICS_MAX - 1).cloned().unwrap_or_default();
+        topics.append(&mut self.new);
+        topics
     }
 
-    fn remember(&mut self, topic_hash: u64, is_stored: bool) {
-        if self.is_stored.len() >= PROBED_TOPICS_MAX {
-            self.is_stored.clear();
+    fn let_pass(&mut self, vhost: &str, topic: &str) {
+        if self.waiting.remove(topic).is_some() {
+            self.waiting_bytes -= ITEM_BYTES + topic.len();
         }
-        self.is_stored.insert(topic_hash, is_stored);
+        if self.passing.len() >= PROBED_TOPICS_MAX {
+            self.passing.clear();
+        }
+        self.passing.insert(topic_hash(vhost, topic));
     }
 }
 

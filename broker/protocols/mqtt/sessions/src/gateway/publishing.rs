@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use broker_ledger::Budget;
 use broker_messaging::Message;
-use broker_messaging::publish::{ConfirmSink, Publisher, Routes, blocked_reason_in};
+use broker_messaging::publish::{ConfirmSink, Publisher, Routes, may_block};
 use broker_metrics::discards::{Reason, Resource};
 use futures_util::future::select;
 use reactor::injected_bugs::{InjectedBug, is_injected};
@@ -162,8 +162,7 @@ impl Session {
             mqtt.counters.retained_rejected.add(1);
             self.connection.count_not_stored();
         }
-        let is_full =
-            !routes.is_empty() && blocked_reason_in(&mqtt.messaging, &publication.origin.vhost).is_some();
+        let is_full = !routes.is_empty() && may_block(&mqtt.messaging, &publication.origin.vhost);
         Ok(if is_full || routes.check_size(message).is_err() {
             routes.without_failing(&mqtt.messaging, message, is_full)
         } else {

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use broker_messaging::host::backlog::Bounds;
 use broker_messaging::limits::{FORWARD_WAIT_PERCENT, NEAR_LIMIT_PERCENT, SUBSCRIBER_STALL_TIMEOUT};
 use broker_messaging::mqtt::ForwardId;
 use broker_metrics::discards::Reason;
@@ -16,7 +17,7 @@ use super::State;
 use super::fetch::Line;
 use super::messages::{Body, Messages, VhostBacklog};
 use super::queue::{Queue, Window};
-use super::records::{Location, MessageId, PageRef, Presence, Record, Splice};
+use super::records::{Location, MessageId, PageRef, Record, Splice};
 use super::spill::Overdraft;
 use crate::limits::{
     BATCH_BYTES, BORROWED_PAGE_REFS, BacklogLimits, INBOX_CONGESTED_BYTES, INDEX_LIMIT_MESSAGES_MIN,
@@ -58,6 +59,8 @@ pub(crate) struct Backlog {
     awaited: BTreeSet<(u64, SessionId)>,
     /// The number of further pages that the index had room for at the start of the step.
     pub(super) free_page_refs: usize,
+    /// The wall clock time of the step.
+    pub(super) now_ms: i64,
     /// The queued retained messages that further subscribers can share, by [`Publication::topic_hash`].
     retained: BTreeMap<u64, (MessageId, Arc<Publication>)>,
     retained_bytes: usize,
@@ -114,7 +117,14 @@ impl Backlog {
 
     /// Returns the size from which a queue misses new messages, or `usize::MAX`.
     pub(super) fn bytes_max(&self, queue: &Queue) -> usize {
-        self.limits.session_bytes.min(queue.vhost.queue_bytes_max.get().unwrap_or(usize::MAX))
+        let bound = |bounds: Bounds| if self.is_stalled(queue) { bounds.stalled } else { bounds.active };
+        self.limits
+            .session_bytes
+            .min(queue.vhost.bounds.get().map_or(usize::MAX, |bounds| bound(bounds) as usize))
+    }
+
+    fn is_stalled(&self, queue: &Queue) -> bool {
+        queue.progressed_at_ms <= self.now_ms - SUBSCRIBER_STALL_TIMEOUT.as_millis() as i64
     }
 
     /// Returns whether a queue has reached a percentage of one of its limits. The size rule also applies to the index
@@ -125,7 +135,7 @@ impl Backlog {
             || reaches(queue.bytes(), self.bytes_max(queue))
             || (reaches(queue.len(), INDEX_LIMIT_MESSAGES_MIN)
                 && reaches(queue.pages.len(), self.free_page_refs)
-                && queue.vhost.queue_bytes_max.get().is_some())
+                && queue.vhost.bounds.get().is_some())
     }
 }
 
@@ -158,11 +168,17 @@ impl State {
         })
     }
 
-    /// Sets the limit that the size rule gives the sessions of each virtual host, in bytes.
-    pub(crate) fn apply_size_rule(&self, bytes_max: impl Fn(&str) -> Option<usize>) {
+    /// Sets the limits that the size rule gives the sessions of each virtual host.
+    pub(crate) fn apply_size_rule(&mut self, bounds: impl Fn(&str) -> Option<Bounds>) {
+        self.messages.has_new_vhosts = false;
         for (name, vhost) in &self.messages.by_vhost {
-            vhost.queue_bytes_max.set(bytes_max(name));
+            vhost.bounds.set(bounds(name));
         }
+    }
+
+    /// Returns whether [`Self::apply_size_rule`] has yet to see a virtual host.
+    pub(crate) fn has_new_vhosts(&self) -> bool {
+        self.messages.has_new_vhosts
     }
 
     /// Returns whether a forward must wait, because a session that keeps acknowledging is behind with its messages.
@@ -185,11 +201,10 @@ impl State {
         }
     }
 
+    /// A session need not be connected, because its client may be about to reconnect.
     fn holds_back_forwards(&self, id: SessionId) -> bool {
-        let stalled_before_ms = self.step.now_ms - SUBSCRIBER_STALL_TIMEOUT.as_millis() as i64;
         self.sessions.get(&id).is_some_and(|session| {
-            matches!(session.metadata.presence, Presence::Online { .. })
-                && session.queue.progressed_at_ms > stalled_before_ms
+            !self.backlog.is_stalled(&session.queue)
                 && self.backlog.has_reached(&session.queue, FORWARD_WAIT_PERCENT)
         })
     }

@@ -186,6 +186,9 @@ impl State {
         let mut metadata = self.sessions[&id].metadata.clone();
         assert!(matches!(metadata.presence, Presence::Online { .. }), "a connection ends once");
         metadata.presence = Presence::Offline { since_ms: self.step.now_ms };
+        if let Some(session) = self.sessions.get_mut(&id).filter(|session| session.queue.len() == 0) {
+            session.queue.progressed_at_ms = self.step.now_ms;
+        }
         metadata.expiry_s = expiry_s.unwrap_or(metadata.expiry_s);
         metadata.will = metadata.will.filter(|_| publish_will);
         self.announce_all(id, MemberStatus::Offline);

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, btree_map};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use broker_messaging::host::backlog::Bounds;
+
 use super::records::{MessageId, StoredBody};
 use crate::Publication;
 use crate::limits::{ITEM_BYTES, PAGE_REF_BYTES};
@@ -24,6 +26,8 @@ pub(super) struct Messages {
     /// The total size of the items that queues have stopped referring to. A shared body counts for each queue.
     pub(super) released_bytes: u64,
     pub(super) by_vhost: BTreeMap<String, Rc<VhostBacklog>>,
+    /// Whether `by_vhost` has gained an entry since the size rule was last applied.
+    pub(super) has_new_vhosts: bool,
     content_bytes: usize,
 }
 
@@ -50,8 +54,8 @@ pub(super) struct VhostBacklog {
     /// The size of the queued messages, most of which can be on disk.
     pub(super) live_bytes: Cell<usize>,
     pub(super) pages: Cell<usize>,
-    /// The limit of each queue by the size rule, if that applies.
-    pub(super) queue_bytes_max: Cell<Option<usize>>,
+    /// The limits of each queue by the size rule, if that applies.
+    pub(super) bounds: Cell<Option<Bounds>>,
 }
 
 impl Body {
@@ -75,6 +79,7 @@ impl Messages {
     }
 
     pub(super) fn vhost(&mut self, name: &str) -> Rc<VhostBacklog> {
+        self.has_new_vhosts |= !self.by_vhost.contains_key(name);
         Rc::clone(self.by_vhost.entry(name.to_owned()).or_default())
     }
 

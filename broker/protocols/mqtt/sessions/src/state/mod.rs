@@ -232,6 +232,7 @@ impl State {
     /// Sets the wall clock time and the state of the disk for the following calls, and renews their work budget.
     pub(crate) fn begin_step(&mut self, now_ms: i64, disk: Room) {
         self.check_invariants();
+        self.backlog.now_ms = now_ms;
         self.backlog.free_page_refs = self.free_index_bytes() / PAGE_REF_BYTES;
         self.step = Step { now_ms, rejects_storage: self.is_out_of_room(disk), disk, ..Step::default() };
     }

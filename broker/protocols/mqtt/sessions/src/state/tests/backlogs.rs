@@ -108,9 +108,13 @@ fn forward_waits_for_a_subscriber_only_while_it_keeps_acknowledging() {
     let (mut harness, forward) = (Harness::new(), broker_messaging::mqtt::ForwardId(7));
     let origin = Arc::new(SessionKey::without_session("/", Some(forward)));
     let forwarded = Publication { origin, ..sized("t", 1_000) };
-    harness.subscriber("slow", "#");
+    let slow = harness.subscriber("slow", "#");
     harness.sleeper("away", "#");
-    harness.state.apply_size_rule(|_| Some(10 * forwarded.bytes()));
+    harness.now_ms += 30_000;
+    let bytes = 10 * forwarded.bytes() as u64;
+    harness
+        .state
+        .apply_size_rule(|_| Some(broker_messaging::host::backlog::Bounds { active: bytes, stalled: bytes }));
     harness.queue_copies(12, &forwarded);
     assert_eq!(
         (harness.discards(), harness.state.is_awaited(forward)),
@@ -123,6 +127,10 @@ fn forward_waits_for_a_subscriber_only_while_it_keeps_acknowledging() {
     harness.queue_copies(1, &forwarded);
     assert!(!harness.state.is_awaited(forward));
     assert_eq!(harness.drain().len(), 10);
+
+    harness.lose(slow);
+    harness.queue_copies(12, &forwarded);
+    assert!(harness.state.is_awaited(forward), "the client may be about to reconnect");
 }
 
 #[test]
