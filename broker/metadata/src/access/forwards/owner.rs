@@ -114,7 +114,11 @@ impl<'a> Owner<'a> {
 
     pub(super) fn check(&self, action: Action<'_>) -> Result<(), Denial> {
         // Only a token sets up an unowned binding. Its scopes have covered the key, which cannot change.
-        if self.is_unowned && !matches!(self.forward, ForwardId::Binding(_)) {
+        let is_own_key = matches!(
+            (self.forward, action),
+            (ForwardId::Binding(_), Action::InVhost(_, VhostAction::MqttReadAll(_)))
+        );
+        if self.is_unowned && !is_own_key {
             unowned::check_confined(self.image, action)?;
         }
         self.image

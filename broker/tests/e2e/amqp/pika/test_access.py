@@ -193,7 +193,8 @@ class Permissions(AccessTest):
         consuming.basic_consume("jobs", lambda *delivery: deliveries.append(delivery), auto_ack=True)
         self.permit(read="^$")
         channel.basic_publish("", "jobs", b"secret")
-        self.eventually(lambda: consuming.connection.sleep(0.05) or consuming.is_closed)
+        with self.assertRaisesRegex(ChannelClosedByBroker, "403"):
+            consuming.connection.sleep(TIMEOUT)
         self.assertEqual(deliveries, [])
         self.permit()
         self.assertEqual(self.eventually(lambda: channel.basic_get("jobs")[2]), b"secret")

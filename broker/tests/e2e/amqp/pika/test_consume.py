@@ -258,7 +258,7 @@ class SourceAcl(ConsumerTest):
         next(iter(admin.create_acls([kafka.AclBinding(*acl)]).values())).result()
         consumer = Consumer(self.channel(**login), queue)
         next(iter(admin.delete_acls([kafka.AclBindingFilter(*acl)]).values())).result()
-        wait(lambda: consumer.channel.is_closed, consumer)
+        self.assert_rejected(403, "read access", lambda: wait(lambda: False, consumer))
 
 
 class Get(ConsumerTest):
@@ -324,7 +324,7 @@ class Lifetime(ConsumerTest):
         channel = self.channel()
         queue = self.declare(channel, 1, {"x-consumer-timeout": 300})
         consumer = Consumer(channel, queue)
-        wait(lambda: channel.is_closed, consumer)
+        self.assert_rejected(406, "consumer timeout", lambda: wait(lambda: False, consumer))
         method, _, body = channel.connection.channel().basic_get(queue, auto_ack=True)
         self.assertEqual((body, method.redelivered), (b"0", True))
 

@@ -54,7 +54,7 @@ class FullDisk(unittest.TestCase):
 
 
 class UnavailableQueue(ClusterTest):
-    settings = {"cores": 1, "memory.bytes": "256MiB"}
+    settings = {"cores": 1, "memory.bytes": "1GiB"}
 
     def flood(self, gateway, pool):
         """Sends more to the queue than the gateway has memory for, and returns the futures of the publishers."""
