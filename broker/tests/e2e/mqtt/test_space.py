@@ -234,9 +234,13 @@ class FullDisk(OwnBroker):
             self.broker.nodes[0].kill()
             self.broker.start()
             (publisher := self.raw()).publish("0", payload(count), 1)
-        channel = self.channel(self.broker.nodes[-1], confirm=True)
-        amqp = ThreadPoolExecutor().submit(list, (channel.basic_publish("amq.topic", "7", PADDING) for _ in range(50)))
-        self.assertFalse(wait([amqp], 2).done, "an AMQP publisher waits too")
+        channel, pool = self.channel(self.broker.nodes[-1], confirm=True), ThreadPoolExecutor(1)
+        # The disk can have room again for a while, because its promises shrink when backlogs leave the memory.
+        for _ in range(USABLE_BYTES // 2 // len(PADDING)):
+            amqp = pool.submit(channel.basic_publish, "amq.topic", "7", PADDING)
+            if not wait([amqp], 2).done:
+                break
+        self.assertFalse(amqp.done(), "an AMQP publisher waits too")
         # The other backlogs share their segments with these.
         for index in range(4):
             drain(self.raw(topics[index], clean=False), range(index, count, 8))
