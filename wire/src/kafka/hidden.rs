@@ -84,7 +84,7 @@ pub fn origin_offset(header: &BatchHeader, record: &RecordView<'_>) -> Option<i6
     std::str::from_utf8(value).ok()?.parse().ok()
 }
 
-/// Returns the offset that the producer of a record was told. It differs from the record's own offset only if the
+/// Returns the offset that the producer of a record received. It differs from the record's own offset only if the
 /// record is [relocated](write_relocated).
 #[must_use]
 pub fn first_offset(header: &BatchHeader, record: &RecordView<'_>) -> i64 {

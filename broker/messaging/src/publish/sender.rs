@@ -105,7 +105,7 @@ impl Routes {
         Ok(())
     }
 
-    /// Removes the destinations for which a message is too large and, if `skips_full`, those that must be waited for. Counts
+    /// Removes the destinations for which a message is too large and, if `skips_full`, the ones that would block it. Counts
     /// their copies as discarded. This is for a publisher that never learns of a failure, and so would not repeat it.
     #[must_use]
     pub fn without_failing(&self, messaging: &Messaging, message: &Message, skips_full: bool) -> Self {

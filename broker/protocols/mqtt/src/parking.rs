@@ -153,7 +153,7 @@ impl<'a> Parking<'a> {
         }
     }
 
-    /// Passes on all publishes at QoS 0, in their order, ahead of those that wait for space. MQTT orders messages only
+    /// Passes on all publishes at QoS 0, in their order, ahead of the ones that wait for space. MQTT orders messages only
     /// within one QoS (section 4.6).
     async fn overtake(&mut self, last: Publication) -> Result<(), Failure> {
         let mut last = Some(last);

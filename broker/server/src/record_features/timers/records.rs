@@ -17,7 +17,7 @@ const NEAR_OFFSETS: i64 = 32;
 pub struct StoredRecord {
     /// The record's offset.
     pub offset: i64,
-    /// The offset that its producer was told, which is lower if the record is relocated.
+    /// The offset that its producer received, which is lower if the record is relocated.
     pub first_offset: i64,
     /// The header of its batch.
     pub header: BatchHeader,

@@ -54,7 +54,7 @@ struct Prefix {
     pending: u64,
 }
 
-/// What one round has appended.
+/// The records that one round has appended.
 #[derive(Debug, Clone, Copy, Default)]
 struct Round {
     records: u64,

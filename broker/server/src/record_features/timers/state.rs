@@ -1,6 +1,6 @@
 //! The state of a partition's hidden records, as a function of its log. This module does no I/O.
 //!
-//! Timers, commands and copies name a record by its *first offset*, which its producer was told. Its *location* is the
+//! Timers, commands and copies name a record by its *first offset*, which its producer received. Its *location* is the
 //! offset at which it is stored. The two differ only for a [relocated](super::relocation) delayed record.
 
 use std::collections::BTreeMap;

@@ -67,8 +67,8 @@ pub(crate) enum Record {
     MembersAnnounced,
     /// Adds or removes a copy of a will.
     WillCopy(u64, Option<Box<WillCopy>>),
-    /// Notes that the log has the progress of all commands that were first sent in this leader epoch or later, even of
-    /// those that leave no other record. `None` ends that.
+    /// Notes that the log has the progress of all commands that were first sent in this leader epoch or later, including
+    /// commands that leave no other record. `None` ends that.
     Handover(Option<i32>),
 }
 
