@@ -46,7 +46,7 @@ def connect(password):
     return pika.BlockingConnection(pika.ConnectionParameters("127.0.0.1", int(sys.argv[1]), credentials=credentials))
 
 
-def show_refusal(title, action):
+def show_error(title, action):
     try:
         action()
     except pika.exceptions.AMQPError as error:
@@ -57,9 +57,9 @@ def show_refusal(title, action):
 
 refreshed, expiring = connect(token(4)), connect(token(5))
 refreshed.update_secret(token(3600), "refresh")
-show_refusal("an expired token at login", lambda: connect(token(-3600)))
-show_refusal("a queue outside the scopes", lambda: refreshed.channel().queue_declare("payments", durable=True))
-show_refusal("a connection without a refresh", lambda: expiring.sleep(30))
+show_error("an expired token at login", lambda: connect(token(-3600)))
+show_error("a queue outside the scopes", lambda: refreshed.channel().queue_declare("payments", durable=True))
+show_error("a connection without a refresh", lambda: expiring.sleep(30))
 
 channel = refreshed.channel()
 channel.confirm_delivery()

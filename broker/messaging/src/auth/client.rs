@@ -19,7 +19,7 @@ use wire::amqp::{Exception, ReplyCode};
 use wire::kafka::Str;
 
 use super::User;
-use super::token::{Token, audit_refusal};
+use super::token::{Token, audit_rejected_token};
 use crate::Messaging;
 use crate::limits::ALLOWED_NAMES_MAX;
 
@@ -140,7 +140,7 @@ impl Client {
             || ReplyCode::NotAllowed.because("the new token was refused; see the broker's audit log");
         let token = Token::verify(messaging, peer, text).await.map_err(|_| refused())?;
         if self.user.name != token.user.as_str() {
-            audit_refusal(peer, "the new token names another user");
+            audit_rejected_token(peer, "the new token names another user");
             return Err(refused());
         }
         scopes.replace(token.scopes.unwrap_or_default());

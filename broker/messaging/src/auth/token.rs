@@ -25,9 +25,11 @@ pub fn is_token(messaging: &Messaging, peer: &Peer, password: &[u8]) -> bool {
 }
 
 impl Token {
-    /// Validates a token, and audits a refusal. The error is the reason for the log.
+    /// Validates a token, and audits a rejection. The error is the reason for the log.
     pub(super) async fn verify(messaging: &Messaging, peer: &Peer, text: &[u8]) -> Result<Self, String> {
-        Self::verify_unaudited(messaging, peer, text).await.inspect_err(|reason| audit_refusal(peer, reason))
+        Self::verify_unaudited(messaging, peer, text)
+            .await
+            .inspect_err(|reason| audit_rejected_token(peer, reason))
     }
 
     async fn verify_unaudited(messaging: &Messaging, peer: &Peer, text: &[u8]) -> Result<Self, String> {
@@ -44,8 +46,8 @@ impl Token {
     }
 }
 
-/// Writes the refusal of a token to the audit log.
-pub(super) fn audit_refusal(peer: &Peer, reason: &str) {
+/// Records a rejected token in the audit log.
+pub(super) fn audit_rejected_token(peer: &Peer, reason: &str) {
     audit::refused(
         &peer.session.borrow(),
         Subject::Connection,

@@ -187,9 +187,9 @@ fn unowned_forward_uses_mqtt_topics_only_while_they_are_unrestricted() {
 #[test]
 fn forward_can_start_unowned_unless_it_uses_kafka_topics() {
     let image = with_retry_queue("", Some("jobs"));
-    let stranger = Authority { is_unowned: true, ..authority("stranger") };
-    assert!(image.check_forward(&ADMINS, &retry(), &authority("stranger")).is_err());
-    assert!(image.check_forward(&ADMINS, &retry(), &stranger).is_ok());
+    let unowned = Authority { is_unowned: true, ..authority("unknown") };
+    assert!(image.check_forward(&ADMINS, &retry(), &authority("unknown")).is_err());
+    assert!(image.check_forward(&ADMINS, &retry(), &unowned).is_ok());
     let root = Authority { is_unowned: true, ..authority("root") };
     assert!(image.check_forward(&ADMINS, &ForwardId::View("paid".into()), &root).is_err());
 }

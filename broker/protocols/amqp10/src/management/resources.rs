@@ -56,9 +56,9 @@ async fn put_token(peer: &Peer, request: &Sections<'_>) -> Result {
     };
     match peer.gateway.refresh_token(&peer.client, &peer.info.peer, token).await {
         Ok(()) => Ok(Response::no_content()),
-        Err(refusal) => {
-            peer.fail(Failure::connection(condition::UNAUTHORIZED_ACCESS, refusal.reason.clone()));
-            Err(Rejection::Denied(refusal.reason))
+        Err(error) => {
+            peer.fail(Failure::connection(condition::UNAUTHORIZED_ACCESS, error.reason.clone()));
+            Err(Rejection::Denied(error.reason))
         }
     }
 }
