@@ -22,6 +22,8 @@ pub enum DeliveryOrder {
 pub struct Policy {
     /// How long a consumer may hold a record without acknowledging or renewing it, or [`Self::NO_EXPIRY`].
     pub lock_duration_ms: i64,
+    /// Whether locks are stored with their holder and deadline, so that they survive a failover.
+    pub has_durable_locks: bool,
     /// The number of deliveries after which a record that is not accepted is dead, from 1 up to
     /// [`Self::NO_DELIVERY_LIMIT`].
     pub delivery_limit: u16,
@@ -52,6 +54,7 @@ impl Default for Policy {
     fn default() -> Self {
         Self {
             lock_duration_ms: 30_000,
+            has_durable_locks: false,
             delivery_limit: 5,
             locks_max: 2_000,
             backoff_ms: Vec::new(),

@@ -60,6 +60,8 @@ pub struct Acquisition {
     records_left: u64,
     completes_batches: bool,
     source: Option<Source>,
+    /// The duration of the locks, in place of the policy's.
+    pub lock_duration_ms: Option<i64>,
     /// The records acquired so far, in the order of their acquisition.
     pub ranges: Vec<AcquiredRange>,
 }
@@ -74,7 +76,14 @@ pub(super) enum Source {
 
 impl Acquisition {
     pub(super) fn new(consumer: Rc<str>, records_left: u64, completes_batches: bool) -> Self {
-        Self { consumer, records_left, completes_batches, source: None, ranges: Vec::new() }
+        Self {
+            consumer,
+            records_left,
+            completes_batches,
+            source: None,
+            lock_duration_ms: None,
+            ranges: Vec::new(),
+        }
     }
 
     /// Returns the number of records that the consumer still wants.
@@ -202,20 +211,31 @@ impl Queue {
     pub fn cancel(&mut self, consumer: &str, ranges: &[AcquiredRange]) {
         for acquired in ranges {
             self.for_each_range(acquired.offsets.clone(), |queue, range, entry| {
-                if entry.state == State::Acquired && queue.holds.is_held_by(entry.hold, consumer) {
-                    let uncounted =
-                        Entry { deliveries: entry.deliveries - 1, ..entry.in_state(State::Available) };
-                    // The delivery behind a restored lock was counted by the previous owner.
-                    let (counters, records) = (&mut queue.counters, length(&range));
-                    counters.delivered = counters.delivered.saturating_sub(records);
-                    if entry.deliveries > 1 {
-                        counters.redelivered = counters.redelivered.saturating_sub(records);
-                    }
-                    queue.transition(range.clone(), Some(entry), Some(uncounted));
-                    queue.make_available(range, uncounted);
+                if queue.is_acquired_by(entry, consumer) {
+                    queue.cancel_range(range, entry);
                 }
             });
         }
+    }
+
+    /// Like [`Self::cancel`], for all records that a consumer holds.
+    pub fn cancel_all(&mut self, consumer: &str) {
+        for hold in self.holds.holds_of(consumer) {
+            self.end_hold(hold, usize::MAX, Self::cancel_range);
+        }
+    }
+
+    fn cancel_range(&mut self, range: Range<i64>, entry: Entry) {
+        let uncounted =
+            Entry { deliveries: entry.deliveries.saturating_sub(1), ..entry.in_state(State::Available) };
+        // The delivery behind a restored lock was counted by the previous owner.
+        let (counters, records) = (&mut self.counters, length(&range));
+        counters.delivered = counters.delivered.saturating_sub(records);
+        if entry.deliveries > 1 {
+            counters.redelivered = counters.redelivered.saturating_sub(records);
+        }
+        self.transition(range.clone(), Some(entry), Some(uncounted));
+        self.make_available(range, uncounted);
     }
 
     /// Returns the step that leads to the oldest record that waits for a consumer. After a [`Step::Deliver`],
@@ -343,7 +363,8 @@ impl Queue {
         let holder = Some(Rc::clone(&acquisition.consumer));
         self.counters.delivered += length(&range);
         self.counters.redelivered += if deliveries > 1 { length(&range) } else { 0 };
-        let hold = self.holds.add(range.clone(), holder, now_ms, self.policy.lock_duration_ms);
+        let duration_ms = acquisition.lock_duration_ms.unwrap_or(self.policy.lock_duration_ms);
+        let hold = self.holds.add(range.clone(), holder, now_ms, duration_ms);
         let new = Entry { state: State::Acquired, deliveries, hold, ..old };
         self.transition(range.clone(), Some(old), Some(new));
         self.holds.prune(hold, |added| {

@@ -9,14 +9,15 @@
 //! tombstone = deleted_at_wall_ms
 //! queue     = dead_total  cursor_count  cursor*  has_transfer  [transfer]  run*  skipped*  [ttls]  annotated*  0
 //! transfer  = topic  partition  producer_id  producer_epoch  range_count  (gap  length)*
-//! run       = state  gap  length  [level  deliveries  [returns]  [backoff_left_ms]]
+//! run       = state  gap  length  [level  deliveries  [returns]  [holder]  [left_ms]]
 //! skipped   = 21  level  word_mask  first_offset  word*
 //! ttls      = 20  change_count  (first_offset  ttl_ms)*
 //! annotated = 30  offset  length  byte*
 //! ```
 //!
-//! A `gap` is the distance from the end of the previous run. Locks are not stored: an acquired record is stored
-//! as available, with its delivery count. A `skipped` item replaces up to eight 64-bit words of a level's skipped set.
+//! A `gap` is the distance from the end of the previous run. An acquired record is stored as available, with its
+//! delivery count, unless the policy has durable locks. A `skipped` item replaces up to eight 64-bit words of a
+//! level's skipped set.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -59,11 +60,13 @@ const RUN_AT_LIMIT: u8 = 6;
 const RUN_EXPIRED: u8 = 7;
 /// Only AMQP queues have this state.
 const RUN_OVERFLOW: u8 = 8;
+/// Only queues with durable locks have this state.
+const RUN_LOCKED: u8 = 9;
 /// Added to the state of a run with uncounted deliveries. Only AMQP queues have any.
 const HAS_RETURNS: u8 = 64;
 
-/// A reading of both clocks. Timers use the monotonic one; the wall clock only carries backoffs over a
-/// failover, and can shorten but never extend them.
+/// A reading of both clocks. Timers use the monotonic one; the wall clock only carries backoffs and locks
+/// over a failover, and can shorten but never extend them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Clock {
     /// The monotonic time.
@@ -263,6 +266,7 @@ impl StateEncoder {
             next = range.end;
             let Some(entry) = entry.map(|entry| queue.after_failover(entry)) else { break };
             let kind = match entry.state {
+                State::Acquired if queue.policy.has_durable_locks => RUN_LOCKED,
                 State::Available | State::Blocked | State::Acquired => RUN_AVAILABLE,
                 State::Backoff => RUN_BACKOFF,
                 State::Archiving(DeadReason::Rejected) => RUN_REJECTED,
@@ -277,9 +281,14 @@ impl StateEncoder {
             if entry.returns > 0 {
                 put_unsigned(&mut self.out, entry.returns.into());
             }
-            if entry.state == State::Backoff {
-                let deadline_ms = queue.holds.get(entry.hold).map_or(0, |hold| hold.deadline_ms);
-                put_signed(&mut self.out, (deadline_ms - self.clock.now_ms).max(0));
+            if let RUN_BACKOFF | RUN_LOCKED = kind {
+                let Some(hold) = queue.holds.get(entry.hold) else {
+                    unreachable!("a record's hold has ended")
+                };
+                if let Some(holder) = &hold.holder {
+                    put_bytes(&mut self.out, holder.as_bytes());
+                }
+                put_signed(&mut self.out, (hold.deadline_ms - self.clock.now_ms).max(0));
             }
         }
     }
@@ -430,6 +439,7 @@ impl Queue {
                 }
                 RUN_AVAILABLE => State::Available,
                 RUN_BACKOFF => State::Backoff,
+                RUN_LOCKED => State::Acquired,
                 RUN_REJECTED => State::Archiving(DeadReason::Rejected),
                 RUN_AT_LIMIT => State::Archiving(DeadReason::DeliveryLimit),
                 RUN_EXPIRED => State::Archiving(DeadReason::Expired),
@@ -441,11 +451,13 @@ impl Queue {
             if kind & HAS_RETURNS != 0 {
                 entry.returns = input.unsigned()?;
             }
-            if state == State::Backoff {
+            if let State::Backoff | State::Acquired = state {
+                let holder = (state == State::Acquired).then(|| input.bytes()).transpose()?;
+                let holder = holder.map(|name| String::from_utf8_lossy(name).into());
                 match input.bounded()? - elapsed_ms {
                     ..=0 => entry.state = State::Available,
                     _ if is_injected(InjectedBug::BackoffForgotten) => entry.state = State::Available,
-                    left_ms => entry.hold = self.holds.add(range.clone(), None, now_ms, left_ms),
+                    left_ms => entry.hold = self.holds.add(range.clone(), holder, now_ms, left_ms),
                 }
             }
             self.transition(range, None, Some(entry));

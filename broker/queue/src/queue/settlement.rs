@@ -81,6 +81,27 @@ impl Queue {
         Ok(())
     }
 
+    /// Passes the lock of a record from `consumer` to `successor`, for `duration_ms` from now. A repeated call has no
+    /// further effect. Unless `is_counted`, the running delivery is removed from the record's delivery count.
+    pub fn transfer_lock(
+        &mut self,
+        offset: i64,
+        [consumer, successor]: [&str; 2],
+        duration_ms: i64,
+        is_counted: bool,
+        now_ms: i64,
+    ) -> Result<(), NotAcquired> {
+        let old = self.records.get(offset).ok_or(NotAcquired { offset })?;
+        if self.is_acquired_by(old, consumer) {
+            let hold = self.holds.add(offset..offset + 1, Some(successor.into()), now_ms, duration_ms);
+            let deliveries = old.deliveries.saturating_sub((!is_counted).into());
+            self.transition(offset..offset + 1, Some(old), Some(Entry { deliveries, hold, ..old }));
+        } else if !self.is_acquired_by(old, successor) {
+            return Err(NotAcquired { offset });
+        }
+        Ok(())
+    }
+
     /// Applies an outcome to the records within `offsets` that a consumer holds, and ignores the others.
     pub fn settle_held(&mut self, consumer: &str, offsets: Range<i64>, outcome: Outcome, now_ms: i64) {
         self.for_each_range(offsets, |queue, range, entry| {
@@ -193,7 +214,7 @@ impl Queue {
         }
     }
 
-    fn is_acquired_by(&self, entry: Entry, consumer: &str) -> bool {
+    pub(super) fn is_acquired_by(&self, entry: Entry, consumer: &str) -> bool {
         entry.state == State::Acquired && self.holds.is_held_by(entry.hold, consumer)
     }
 
@@ -222,7 +243,7 @@ impl Queue {
 
     /// Calls `end` for the records of a hold, which must take them out of it. Stops after `ranges_max` of the
     /// hold's ranges, and returns the number that it has visited.
-    fn end_hold(
+    pub(super) fn end_hold(
         &mut self,
         hold: HoldId,
         ranges_max: usize,

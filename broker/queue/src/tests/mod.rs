@@ -1,6 +1,7 @@
 //! Drives a queue over an in-memory log, with an in-memory state log.
 
 mod cases;
+mod durable_locks;
 mod groups;
 mod random;
 mod redelivery;
@@ -59,8 +60,13 @@ impl Harness {
     }
 
     fn fetch_ranges(&mut self, consumer: &str, records_max: u64) -> Vec<AcquiredRange> {
+        self.fetch_for(consumer, records_max, None)
+    }
+
+    fn fetch_for(&mut self, consumer: &str, records_max: u64, lock_ms: Option<i64>) -> Vec<AcquiredRange> {
         let (mut acquisition, horizon) =
             (self.queue.begin(consumer, records_max, false, self.now_ms), self.horizon());
+        acquisition.lock_duration_ms = lock_ms;
         loop {
             let step = self.queue.next_step(&acquisition, horizon);
             let (Step::Scan(from) | Step::Deliver(from)) = step else { return acquisition.ranges };

@@ -60,6 +60,7 @@ fn policy_for(queue: &QueueDefinition) -> Policy {
     let delivery_limit =
         queue.settings.delivery_limit.map(|limit| limit.min(Policy::NO_DELIVERY_LIMIT - 2) + 1);
     Policy {
+        has_durable_locks: false,
         lock_duration_ms: Policy::NO_EXPIRY,
         delivery_limit: delivery_limit.unwrap_or(Policy::NO_DELIVERY_LIMIT),
         locks_max: u64::MAX,
