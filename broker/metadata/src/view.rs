@@ -23,6 +23,9 @@ use crate::partition::Partition;
 use crate::records::acl::CLUSTER;
 use crate::session::Session;
 
+/// The prefix that turns a group's name into that of its POP queues. No RocketMQ name maps to it.
+pub const POP_QUEUE_PREFIX: &str = "__pop:";
+
 /// An operation that a client wants to perform on a topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
@@ -169,9 +172,9 @@ impl<'a> View<'a> {
         check_internal(name, operation)
     }
 
-    /// Authorizes an operation on a group. No client has access to the groups of AMQP queues.
+    /// Authorizes an operation on a group. No client has access to the internal groups of AMQP and POP queues.
     pub fn authorize_group(self, id: &str, access: Access) -> Result<(), AccessError> {
-        if id.starts_with(GROUP_PREFIX) {
+        if id.starts_with(GROUP_PREFIX) || id.starts_with(POP_QUEUE_PREFIX) {
             return Err(AccessError::GROUP);
         }
         self.check(access, Resource::Group, id, AccessError::GROUP)

@@ -34,3 +34,5 @@ pub const SUBSCRIPTION_NOT_LATEST: i32 = 25;
 pub const SUBSCRIPTION_GROUP_NOT_EXIST: i32 = 26;
 /// The consumer group has no members.
 pub const CONSUMER_NOT_ONLINE: i32 = 206;
+/// The message of a receipt handle is not locked by that handle.
+pub const NO_MESSAGE: i32 = 208;

@@ -255,6 +255,11 @@ impl<T> GroupCoordinator<T> {
         self.visible_offsets(group_id)?.get(topic, partition).cloned()
     }
 
+    /// Returns whether a commit of a group's offset is on its way to the log.
+    pub fn has_pending_commit(&self, group_id: &str, topic: &str, partition: i32) -> bool {
+        self.offsets.group(group_id).is_some_and(|offsets| offsets.is_pending(topic, partition))
+    }
+
     /// Returns the partitions in which a group has durable offsets.
     pub fn committed_partitions(&self, group_id: &str) -> Vec<OffsetFetchRequestTopics> {
         let topics = self.visible_offsets(group_id).into_iter().flat_map(GroupOffsets::topics);

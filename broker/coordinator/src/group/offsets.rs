@@ -201,6 +201,12 @@ impl Offsets {
 }
 
 impl GroupOffsets {
+    /// Returns whether a commit for the partition is in flight.
+    pub(super) fn is_pending(&self, topic: &str, partition: i32) -> bool {
+        let entry = self.topics.get(topic).and_then(|topic| topic.partitions.get(&partition));
+        entry.is_some_and(|entry| entry.pending > 0)
+    }
+
     /// Returns the number of partitions with a durable or pending offset.
     pub(super) fn count(&self) -> usize {
         self.count

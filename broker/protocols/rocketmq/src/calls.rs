@@ -25,6 +25,7 @@ use wire_rocketmq::{Placement, response_code};
 
 use crate::limits::{
     CALL_ATTEMPT_TIMEOUT, CALL_BACKOFF_MAX, CALL_BACKOFF_MIN, CALLS_PER_NODE_MAX, RETRY_TIMEOUT,
+    YOUNG_QUEUE_BYTES_MAX,
 };
 use crate::outcome::{Failure, Outcome};
 
@@ -264,6 +265,25 @@ pub(crate) struct Commit {
     pub(crate) key: u32,
 }
 
+/// Registers a POP queue with its group. The response is the registration's ID and the committed offset.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) struct RegisterPop {
+    pub(crate) group: String,
+    pub(crate) queue: Queue,
+    /// The offset to commit if the group has none.
+    pub(crate) initial_offset: i64,
+    /// The bits of the [`ClientKey`] that is charged for the coordinator's memory.
+    pub(crate) key: u32,
+}
+
+/// Commits the positions of a group's POP queues. The response tells for each whether it is still registered.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) struct PublishPositions {
+    pub(crate) group: String,
+    /// Each queue with the ID of its registration, and its oldest unacknowledged offset if that is known.
+    pub(crate) positions: Vec<(Queue, i64, Option<i64>)>,
+}
+
 /// Acquires, renews or releases the locks of an orderly consumer. The response lists the queues that it holds.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
 pub(crate) struct Lock {
@@ -308,6 +328,13 @@ pub(crate) struct Calls {
 impl Queue {
     pub(crate) fn id(self) -> PartitionId {
         PartitionId { topic: Uuid(self.topic), index: self.index }
+    }
+}
+
+impl Position {
+    /// Returns whether a new group reads the queue from its start, as RocketMQ does while that is in memory.
+    pub(crate) fn is_young(&self) -> bool {
+        self.min == 0 && self.bytes < YOUNG_QUEUE_BYTES_MAX
     }
 }
 

@@ -26,6 +26,7 @@ mod metrics;
 mod outbox;
 mod outcome;
 mod output;
+mod pop;
 mod pull;
 mod read;
 mod remainders;

@@ -25,6 +25,7 @@ use crate::groups::{GroupTable, Groups};
 use crate::limits::SERVED_CALLS_MAX;
 use crate::metrics::{Metrics, RocketMqSnapshot};
 use crate::outcome::Outcome;
+use crate::pop::position::Positions;
 use crate::pull::Pulls;
 use crate::read::Reads;
 use crate::send::Sends;
@@ -47,6 +48,7 @@ pub struct RocketMq {
     pub(crate) admin: Admin,
     checks: Rc<Checks>,
     reads: Reads,
+    pub(crate) positions: Rc<Positions>,
     group_table: Rc<GroupTable>,
     peer_calls: Semaphore,
 }
@@ -65,6 +67,7 @@ impl RocketMq {
             sends: Sends::new(context, &data_calls, &group_calls, &groups),
             pulls: Pulls::new(&data_calls, &group_calls, &groups),
             reads: Reads::new(context),
+            positions: Positions::start(context, &group_calls),
             admin: Admin::new(&data_calls, &group_calls),
             checks: Checks::new(&data_calls, &groups, &metrics),
             group_table: GroupTable::new(context),
@@ -140,6 +143,8 @@ serve_calls! { |shard, call|
     Members -> (Vec<Member>, bool) = shard.group_table.members(call).await;
     DeleteGroup -> () = shard.group_table.delete_group(call).await;
     GroupsOf -> Vec<String> = shard.group_table.groups_of(call).await;
+    RegisterPop -> (i64, i64) = shard.group_table.register_pop(call).await;
+    PublishPositions -> Vec<bool> = shard.group_table.publish_positions(call).await;
 }
 
 /// Serves calls from this node, or with `IS_FOR_PEERS`, a limited number of calls from other nodes.

@@ -166,7 +166,7 @@ async fn apply(context: &Rc<Context>, owner: &Owner, group: &Str, command: Queue
 }
 
 /// Counts the unfinished records below `end` that a queue is about to skip, if `retention.consumed` then deletes them.
-fn count_skipped(queue: &Queue, reason: Reason, end: i64) {
+pub(super) fn count_skipped(queue: &Queue, reason: Reason, end: i64) {
     if queue.partition.config().retention_consumed && !queue.partition.is_mirror() {
         let stats = queue.stats_with_age(0);
         queue.discards.count(reason, stats.lag().min((end - stats.start_offset).max(0) as u64));

@@ -107,9 +107,20 @@ impl Queue {
     /// # Errors
     /// Fails like a fetch if the log cannot be read.
     pub async fn acquire(&self, consumer: &str, limits: AcquireLimits) -> Result<Delivery, ErrorCode> {
+        self.acquire_for(consumer, None, limits).await
+    }
+
+    /// Like [`Self::acquire`], with a lock duration in place of the group's.
+    pub(super) async fn acquire_for(
+        &self,
+        consumer: &str,
+        lock_duration_ms: Option<i64>,
+        limits: AcquireLimits,
+    ) -> Result<Delivery, ErrorCode> {
         let _reading = self.reading.acquire(1).await;
-        let acquisition =
+        let mut acquisition =
             self.machine.borrow_mut().begin(consumer, limits.records_max, limits.completes_batches, now_ms());
+        acquisition.lock_duration_ms = lock_duration_ms;
         let mut pending = PendingAcquisition { queue: self, consumer, acquisition };
         let mut batches = BTreeMap::new();
         let filled = self.fill(&mut pending.acquisition, &mut batches, limits).await;

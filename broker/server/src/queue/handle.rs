@@ -6,6 +6,7 @@ use std::rc::Rc;
 use broker_config::share_config::{ShareConfig, SharePriority};
 use broker_filter::Filter;
 use broker_metadata::messaging::queue::GROUP_PREFIX;
+use broker_metadata::view::POP_QUEUE_PREFIX;
 use broker_queue::{Acknowledgement, AcquiredRange, DeliveryOrder, Departure, DiscardCause, Horizon, Policy};
 use broker_shard::partition::{Isolation, Partition};
 use broker_shard::queues::QueueStats;
@@ -18,6 +19,7 @@ use super::discards::{DiscardCounter, reason_for};
 use super::inspection::CleanInspection;
 use super::journal::{Commit, Journal, now_ms};
 use super::metrics::Meter;
+use super::pop;
 use super::reader::Reader;
 use super::warnings::Warnings;
 use crate::context::Context;
@@ -28,13 +30,27 @@ const SMALL_QUEUE_BYTES: usize = 16 << 10;
 /// The number of revivable records whose offsets [`QueueStats`] lists.
 const REVIVABLE_OFFSETS_MAX: usize = 20;
 
+/// The kind of consumer that a queue serves. It follows from the queue's name.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Driver {
+    /// The members of a share group. The group's settings apply only to this kind.
+    Share,
+    /// The messaging layer. See [`amqp`](super::amqp).
+    Amqp,
+    /// RocketMQ's POP consumers. See [`pop`](super::pop).
+    Pop,
+}
+
 /// The queue of one group on one partition. A consumer is identified by a name that is unique in its group.
 ///
 /// Once the queue is deleted or reset, or its owner is gone, every call fails with `NOT_LEADER_OR_FOLLOWER`.
 pub struct Queue {
+    /// The queue's name among those of its partition.
+    pub(super) name: Str,
+    /// The group by which users know the queue.
     pub(super) group: Str,
-    /// Whether the messaging layer drives the queue. The group's settings do not apply then.
-    pub(super) is_amqp: bool,
+    pub(super) driver: Driver,
+    pub(super) pop: pop::Activity,
     pub(super) partition: Rc<Partition>,
     pub(super) machine: RefCell<broker_queue::Queue>,
     pub(super) journal: Rc<Journal>,
@@ -77,20 +93,28 @@ pub struct Queue {
 impl Queue {
     pub(super) fn new(
         context: &Context,
-        group: Str,
+        name: Str,
         partition: Rc<Partition>,
         journal: Rc<Journal>,
         mut machine: broker_queue::Queue,
     ) -> Rc<Self> {
-        let config = config_on_topic(context, &group, partition.id.topic);
-        let is_amqp = group.starts_with(GROUP_PREFIX);
-        if !is_amqp {
+        let config = config_on_topic(context, &name, partition.id.topic);
+        let (driver, group) = if let Some(group) = name.strip_prefix(POP_QUEUE_PREFIX) {
+            machine.set_policy(pop::policy_for(&machine));
+            context.queues.pop_queue_added.notify_all();
+            (Driver::Pop, group.to_owned().into())
+        } else if name.starts_with(GROUP_PREFIX) {
+            (Driver::Amqp, name.clone())
+        } else {
             machine.set_policy(policy_for(&config));
-        }
+            (Driver::Share, name.clone())
+        };
         let queue = Self {
             discards: DiscardCounter::new(&context.shard, &group, partition.id.topic),
+            name,
             group,
-            is_amqp,
+            driver,
+            pop: pop::Activity::default(),
             partition,
             machine: RefCell::new(machine),
             journal,
@@ -212,14 +236,15 @@ impl Queue {
 
     /// Returns when the owner must next run the queue's timers or transfer its dead letters.
     pub(super) fn maintenance_due_ms(&self, machine: &broker_queue::Queue) -> i64 {
-        let transfer_ms = (machine.has_dead_letters() && !self.is_amqp).then(|| self.next_transfer_ms.get());
+        let transfer_ms =
+            (machine.has_dead_letters() && self.driver == Driver::Share).then(|| self.next_transfer_ms.get());
         machine.next_deadline_ms().into_iter().chain(transfer_ms).min().unwrap_or(i64::MAX)
     }
 
     /// Applies the group's current settings.
     pub(super) fn refresh_config(&self, context: &Context) {
         let version = context.shard.image_version();
-        if self.config_version.replace(version) != version && !self.is_amqp {
+        if self.config_version.replace(version) != version && self.driver == Driver::Share {
             let config = config_on_topic(context, &self.group, self.partition.id.topic);
             self.update(|machine| machine.set_policy(policy_for(&config)));
             if config.filter != self.config.borrow().filter {
@@ -259,7 +284,7 @@ impl Queue {
     }
 
     fn isolation(&self) -> Isolation {
-        let reads_committed = self.is_amqp || self.config.borrow().reads_committed;
+        let reads_committed = self.driver != Driver::Share || self.config.borrow().reads_committed;
         if reads_committed { Isolation::Committed } else { Isolation::Uncommitted }
     }
 

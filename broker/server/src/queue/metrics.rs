@@ -16,7 +16,7 @@ use reactor::{Instant, Priority};
 use wire::kafka::{Str, Uuid};
 
 use super::Queues;
-use super::handle::Queue;
+use super::handle::{Driver, Queue};
 use crate::context::Context;
 use crate::monitor::MONITOR_SHARD;
 
@@ -79,7 +79,8 @@ impl Queue {
     /// Keeps the unreported events of a queue that is closing for the next pass.
     pub(super) fn save_last_events(&self) {
         let (events, mut closed) = (self.take_new_events(), self.meter.closed_events.borrow_mut());
-        if events != QueueEvents::default() && !self.is_amqp && closed.len() < CLOSED_QUEUES_MAX {
+        if events != QueueEvents::default() && self.driver != Driver::Amqp && closed.len() < CLOSED_QUEUES_MAX
+        {
             closed.push((self.group.clone(), self.partition.id.topic, events));
         }
     }
@@ -149,11 +150,14 @@ async fn measure_ages(context: Rc<Context>) {
     }
 }
 
-/// Visits the open queues of this shard's share groups. A standby is left out, because it should have no consumers.
+/// Visits the open queues of this shard's share and POP groups, except standbys, which should have no consumers.
 async fn for_each_queue(context: &Context, mut visit: impl AsyncFnMut(&Queue)) {
     let owners: Vec<_> = context.queues.owners.borrow().values().cloned().collect();
     for queue in owners.iter().flat_map(|owner| owner.queues()) {
-        if queue.check_open().is_ok() && !queue.is_amqp && !queue.is_standby(&queue.machine.borrow()) {
+        if queue.check_open().is_ok()
+            && queue.driver != Driver::Amqp
+            && !queue.is_standby(&queue.machine.borrow())
+        {
             visit(&queue).await;
         }
         reactor::yield_if_needed().await;

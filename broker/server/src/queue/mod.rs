@@ -7,7 +7,8 @@
 //!
 //! A protocol serves a consumer from any shard of the node with [`sessions`], [`fetch`] and [`consumer`]. Those
 //! call [`find`] on the shard that leads the partition, and then use the [`Queue`]. [`commands`] creates,
-//! resets, describes and deletes queues from any shard. The queues of AMQP clients are opened through [`amqp`].
+//! resets, describes and deletes queues from any shard. The queues of AMQP clients are opened through [`amqp`], and
+//! those of RocketMQ's POP consumers through [`pop`].
 
 pub mod amqp;
 pub mod commands;
@@ -23,6 +24,7 @@ mod journal;
 pub(crate) mod lifecycle;
 pub mod metrics;
 mod owner;
+pub mod pop;
 pub mod reader;
 mod reclaim;
 pub(crate) mod record_state;
@@ -40,6 +42,7 @@ use std::sync::Arc;
 use broker_metrics::queues::QueueSeries;
 use broker_shard::PartitionId;
 use broker_shard::queues::{QueueRequest, QueueResponse};
+use reactor::sync::Notify;
 use wire::kafka::{ErrorCode, Str};
 
 pub use broker_queue::{Acknowledgement, AcquiredRange, Departure, Outcome};
@@ -50,6 +53,7 @@ pub use journal::{Commit, coalesced};
 
 use crate::context::Context;
 use crate::limits::QUEUE_RELEASE_TIMEOUT;
+use handle::Driver;
 use owner::Owner;
 
 /// The queues of the partitions that one shard leads.
@@ -62,6 +66,7 @@ pub struct Queues {
     closed_events: Rc<metrics::ClosedEvents>,
     series: RefCell<Option<Arc<QueueSeries>>>,
     absent: registration::AbsentQueues,
+    pop_queue_added: Notify,
 }
 
 impl Queues {
@@ -151,8 +156,8 @@ pub(crate) async fn serve(context: &Rc<Context>, request: QueueRequest) -> Queue
                 owner
                     .queues()
                     .iter()
-                    .filter(|queue| !queue.is_amqp)
-                    .map(|queue| queue.group.to_string())
+                    .filter(|queue| queue.driver != Driver::Amqp)
+                    .map(|queue| queue.name.to_string())
                     .collect()
             };
             QueueResponse::Groups(owner.map(groups))

@@ -23,7 +23,7 @@ use tracing::{error, warn};
 use wire::kafka::{ErrorCode, Str};
 
 use super::dead_letters;
-use super::handle::Queue;
+use super::handle::{Driver, Queue};
 use super::journal::{Journal, now_ms, tick_within_ms};
 use super::reclaim::Reclaim;
 use super::state_log::{StateWriter, WriteKind};
@@ -114,7 +114,7 @@ impl Owner {
         let (partition, journal) = (Rc::clone(&self.partition), Rc::clone(&self.journal));
         let queue = Queue::new(context, group.detached(), partition, journal, machine);
         self.tombstones.borrow_mut().remove(group);
-        self.queues.borrow_mut().insert(queue.group.clone(), Rc::clone(&queue)).inspect(|old| old.close());
+        self.queues.borrow_mut().insert(queue.name.clone(), Rc::clone(&queue)).inspect(|old| old.close());
         queue
     }
 
@@ -271,7 +271,7 @@ impl Owner {
             let has_hidden = self.partition.log.flagged_offsets().is_some();
             let has_ttl = self.partition.config().message_ttl_ms >= 0;
             let checks_head = |queue: &Queue| {
-                !queue.is_amqp
+                queue.driver == Driver::Share
                     && !queue.is_standby(&queue.machine.borrow())
                     && (has_ttl || (has_hidden && queue.waiting_consumers.get() == 0))
             };
@@ -288,7 +288,8 @@ impl Owner {
                     queue.update(|machine| machine.tick(now_ms()));
                 }
                 queue.log_warnings(context);
-                let has_dead_letters = !queue.is_amqp && queue.machine.borrow().has_dead_letters();
+                let has_dead_letters =
+                    queue.driver == Driver::Share && queue.machine.borrow().has_dead_letters();
                 if has_dead_letters && queue.next_transfer_ms.get() <= now_ms() {
                     queue.next_transfer_ms.set(i64::MAX);
                     spawn("dead-letters", dead_letters::transfer_all(Rc::clone(context), Rc::clone(&queue)));
@@ -324,7 +325,7 @@ impl Owner {
         !queues.is_empty()
             && !may_delete
             && !self.reclaim.is_postponed()
-            && queues.values().all(|queue| queue.is_amqp && queue.horizon().admits_new)
+            && queues.values().all(|queue| queue.driver == Driver::Amqp && queue.horizon().admits_new)
     }
 
     /// With `retention.consumed`, advances the log start offset to the first record that any queue needs.

@@ -14,9 +14,7 @@ use wire_rocketmq::{Fields, names, request_code, response_code};
 use super::local_group::{self, LocalGroup, Registration};
 use crate::calls::{self, Calls, Changed, Inspect, Lock, Member, Members, Offsets, Queue, Seek, Selector};
 use crate::client::Client;
-use crate::limits::{
-    CLIENT_ID_BYTES_MAX, GROUP_ENTRY_BYTES, HEARTBEAT_GROUPS_MAX, LOCK_QUEUES_MAX, YOUNG_QUEUE_BYTES_MAX,
-};
+use crate::limits::{CLIENT_ID_BYTES_MAX, GROUP_ENTRY_BYTES, HEARTBEAT_GROUPS_MAX, LOCK_QUEUES_MAX};
 use crate::request::{Failure, Outcome, Request, Response};
 use crate::{access, topics};
 
@@ -203,8 +201,7 @@ impl Groups {
         } else {
             let inspect = Inspect { queue, seek: Seek::Start };
             let position = self.calls.leader(queue, client.key(), inspect, calls::deadline()).await?;
-            (is_retry || (position.min == 0 && position.bytes < YOUNG_QUEUE_BYTES_MAX))
-                .then_some(position.min)
+            (is_retry || position.is_young()).then_some(position.min)
         };
         let not_found =
             || Failure::new(response_code::QUERY_NOT_FOUND, "the group has no offset in this queue");

@@ -1,7 +1,8 @@
 //! A group's committed offsets and lock owners in `__consumer_offsets`.
 //!
 //! The owner is in the offset's metadata, so it is replicated and fenced like the offset. A queue that is locked before
-//! its first commit has the offset -1, which means "none" to Kafka clients too.
+//! its first commit has the offset -1, which means "none" to Kafka clients too. The registration of a POP queue is in the
+//! metadata too. It names the offset that it belongs to, so a tool that copies the metadata cannot keep it valid.
 
 use std::rc::Rc;
 
@@ -21,6 +22,7 @@ use crate::limits::OFFSET_REFRESH_MS;
 use crate::request::{Failure, Outcome};
 
 const OWNER_PREFIX: &str = "rocketmq-lock:";
+const POP_PREFIX: &str = "rocketmq-pop:";
 
 /// The stored state of one queue.
 #[derive(Clone, PartialEq, Eq)]
@@ -30,6 +32,8 @@ pub(super) struct Stored {
     pub(super) offset: i64,
     /// The ID of the client that locked the queue. The lease may have expired.
     pub(super) owner: Option<String>,
+    /// The ID of the POP queue that has committed the offset. An `owner` replaces it.
+    pub(super) registration: Option<i64>,
     /// Whether a commit must be written even if it changes nothing, so that retention counts from now.
     pub(super) is_stale: bool,
 }
@@ -70,26 +74,49 @@ impl Store {
 
     /// Returns the durable state of each queue, in order.
     pub(super) async fn read(&self, queues: &[Queue]) -> Outcome<Vec<Stored>> {
-        let (image, mut states) = (self.context.shard.image(), Vec::with_capacity(queues.len()));
-        let stale_before_ms = reactor::wall_clock_ms() - OFFSET_REFRESH_MS;
+        let mut states = Vec::with_capacity(queues.len());
         for &queue in queues {
-            let value = self.runtime.with_coordinator(|groups, _| {
-                let topic = image.topic_by_id(&Uuid(queue.topic))?;
-                let value = groups.committed_offset(&self.group, &topic.name, queue.index)?;
-                (value.topic_id == topic.id).then_some(value)
-            })?;
-            states.push(value.map_or(Stored { queue, offset: -1, owner: None, is_stale: true }, |value| {
-                Stored {
-                    queue,
-                    offset: value.offset,
-                    owner: value.metadata.strip_prefix(OWNER_PREFIX).map(str::to_owned),
-                    is_stale: value.commit_timestamp < stale_before_ms
-                        || value.leader_epoch == MIRRORED_LEADER_EPOCH,
-                }
-            }));
+            states.push(self.read_now(queue)?.0);
             reactor::yield_if_needed().await;
         }
         Ok(states)
+    }
+
+    /// Returns the durable state of a queue, and whether a commit is about to replace it.
+    fn read_now(&self, queue: Queue) -> Outcome<(Stored, bool)> {
+        let image = self.context.shard.image();
+        let found = self.runtime.with_coordinator(|groups, _| {
+            let topic = image.topic_by_id(&Uuid(queue.topic))?;
+            let value = groups.committed_offset(&self.group, &topic.name, queue.index);
+            let is_pending = groups.has_pending_commit(&self.group, &topic.name, queue.index);
+            Some((value.filter(|value| value.topic_id == topic.id), is_pending))
+        })?;
+        let (value, is_pending) = found.unwrap_or_default();
+        let absent = Stored { queue, offset: -1, owner: None, registration: None, is_stale: true };
+        let state = value.map_or(absent, |value| Stored {
+            queue,
+            offset: value.offset,
+            owner: value.metadata.strip_prefix(OWNER_PREFIX).map(str::to_owned),
+            registration: parse_registration(&value.metadata, value.offset),
+            is_stale: value.commit_timestamp < reactor::wall_clock_ms() - OFFSET_REFRESH_MS
+                || value.leader_epoch == MIRRORED_LEADER_EPOCH,
+        });
+        Ok((state, is_pending))
+    }
+
+    /// Like [`Self::write`] for the second state of each pair, but fails unless the first is still the latest. A POP
+    /// group has no members, so Kafka's administrative clients can commit at any time.
+    pub(super) async fn replace(&self, changes: Vec<(Stored, Stored)>, key: ClientKey) -> Outcome<()> {
+        for chunk in changes.chunks(OFFSETS_PER_YIELD) {
+            for (old, _) in chunk {
+                let (current, is_pending) = self.read_now(old.queue)?;
+                if is_pending || current != *old {
+                    return Err(Failure::system(format!("the offsets of group {} are changing", self.group)));
+                }
+            }
+            self.write(&chunk.iter().map(|(_, new)| new.clone()).collect::<Vec<_>>(), key).await?;
+        }
+        Ok(())
     }
 
     /// Stores `states`, except for deleted topics, and waits until they are durable. A failure may leave some stored.
@@ -150,11 +177,15 @@ impl Store {
     fn encode(&self, state: &Stored) -> Option<OffsetCommitRequestTopic> {
         let topic_id = Uuid(state.queue.topic);
         let name = self.context.shard.image().topic_by_id(&topic_id)?.name.clone();
+        let metadata = match (&state.owner, state.registration) {
+            (Some(owner), _) => Some(format!("{OWNER_PREFIX}{owner}")),
+            (None, registration) => registration.map(|id| format!("{POP_PREFIX}{id}@{}", state.offset)),
+        };
         let partition = OffsetCommitRequestPartition {
             partition_index: state.queue.index,
             committed_offset: state.offset,
             committed_leader_epoch: -1,
-            committed_metadata: state.owner.as_ref().map(|owner| format!("{OWNER_PREFIX}{owner}").into()),
+            committed_metadata: metadata.map(Str::from),
         };
         Some(OffsetCommitRequestTopic { name, topic_id, partitions: vec![partition] })
     }
@@ -162,4 +193,9 @@ impl Store {
 
 pub(super) fn caller(client_key: ClientKey) -> Caller {
     Caller { client_key, ..Caller::default() }
+}
+
+fn parse_registration(metadata: &str, offset: i64) -> Option<i64> {
+    let (id, registered_offset) = metadata.strip_prefix(POP_PREFIX)?.split_once('@')?;
+    id.parse().ok().filter(|_| registered_offset.parse() == Ok(offset))
 }

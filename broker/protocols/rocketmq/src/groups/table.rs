@@ -12,13 +12,14 @@ use reactor::resource::ClientKey;
 use reactor::sync::Semaphore;
 use reactor::{Instant, Priority};
 use wire::kafka::{ErrorCode, Uuid};
-use wire_rocketmq::names;
+use wire_rocketmq::{names, response_code};
 
 use super::locks::{self, Decision, Leases};
 use super::members::{self, Roster};
 use super::offsets::{self, Store, Stored};
 use crate::calls::{
-    Changed, Commit, DeleteGroup, GroupsOf, Lock, Member, Members, Membership, Offsets, Queue, SyncMembers,
+    Changed, Commit, DeleteGroup, GroupsOf, Lock, Member, Members, Membership, Offsets, PublishPositions,
+    Queue, RegisterPop, SyncMembers,
 };
 use crate::limits::{GROUP_BYTES, GROUP_ENTRY_BYTES, GROUP_TICK, MEMBER_RECOVERY_TIME};
 use crate::request::{Failure, Outcome};
@@ -69,7 +70,7 @@ impl GroupTable {
         let update = group.update.acquire(1).await;
         let (mut owners, mut changes) = (None, Vec::new());
         for (state, offset) in group.read(&queues).await?.into_iter().zip(offsets) {
-            let mut next = Stored { offset, is_stale: false, ..state.clone() };
+            let mut next = Stored { offset, registration: None, is_stale: false, ..state.clone() };
             // An expired owner is removed, because the next coordinator would give it a new lease.
             if state.owner.is_some() && !group.leases.borrow().is_locked(&state, reactor::now()) {
                 owners = owners.or_else(|| group.owners.try_acquire(1));
@@ -90,6 +91,54 @@ impl GroupTable {
             outcome
         })
         .await
+    }
+
+    /// Returns the ID of a POP queue's registration, which is created if necessary, and the committed offset.
+    pub(crate) async fn register_pop(self: &Rc<Self>, request: RegisterPop) -> Outcome<(i64, i64)> {
+        let group = self.group(&request.group)?;
+        let permits = (group.owners.acquire(1).await, group.update.acquire(1).await);
+        let state = group.read(&[request.queue]).await?.remove(0);
+        if let Some(id) = state.registration {
+            drop(permits);
+            return group.confirm_leadership().await.map(|()| (id, state.offset));
+        }
+        if group.leases.borrow().is_locked(&state, reactor::now()) {
+            let remark = format!("an orderly pull consumer of group {} has locked the queue", request.group);
+            return Err(Failure::new(response_code::SERVICE_NOT_AVAILABLE, remark));
+        }
+        let id = (reactor::random_u64() >> 8) as i64;
+        let offset = if state.offset < 0 { request.initial_offset } else { state.offset };
+        let next = Stored { offset, owner: None, registration: Some(id), ..state.clone() };
+        let store_registration = async move {
+            let _permits = permits;
+            group.store.replace(vec![(state, next)], ClientKey::from_bits(request.key)).await
+        };
+        run_to_completion(store_registration).await.map(|()| (id, offset))
+    }
+
+    /// Commits the positions of the POP queues that are still registered, and returns which those are.
+    pub(crate) async fn publish_positions(self: &Rc<Self>, request: PublishPositions) -> Outcome<Vec<bool>> {
+        let group = self.group(&request.group)?;
+        let queues: Vec<_> = request.positions.iter().map(|(queue, ..)| *queue).collect();
+        let update = group.update.acquire(1).await;
+        let (mut registered, mut changes) = (Vec::new(), Vec::new());
+        for (state, (_, id, offset)) in group.read(&queues).await?.into_iter().zip(request.positions) {
+            registered.push(state.registration == Some(id));
+            let offset = offset.filter(|offset| state.registration == Some(id) && *offset != state.offset);
+            changes.extend(offset.map(|offset| (state.clone(), Stored { offset, ..state })));
+        }
+        if !changes.is_empty() {
+            run_to_completion(async move {
+                let _update = update;
+                group.store.replace(changes, ClientKey::UNKNOWN).await
+            })
+            .await?;
+        } else if registered.contains(&false) {
+            // A deposed coordinator may not know the latest registration.
+            drop(update);
+            group.confirm_leadership().await?;
+        }
+        Ok(registered)
     }
 
     pub(crate) async fn lock(self: &Rc<Self>, request: Lock) -> Outcome<Vec<Queue>> {

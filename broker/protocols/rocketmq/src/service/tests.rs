@@ -96,6 +96,16 @@ fn calls_keep_their_format() {
         Call::Members(Box::new(calls::Members(group()))),
         Call::DeleteGroup(Box::new(calls::DeleteGroup(group()))),
         Call::GroupsOf(Box::new(calls::GroupsOf([1; 16]))),
+        Call::RegisterPop(Box::new(calls::RegisterPop {
+            group: group(),
+            queue: QUEUE,
+            initial_offset: 3,
+            key: 4,
+        })),
+        Call::PublishPositions(Box::new(calls::PublishPositions {
+            group: group(),
+            positions: vec![(QUEUE, 3, Some(4))],
+        })),
     ];
     assert_variants!("call", calls);
 }
@@ -134,6 +144,8 @@ fn replies_keep_their_format() {
         Reply::Members(Ok((vec![member()], true))),
         Reply::DeleteGroup(Ok(())),
         Reply::GroupsOf(Ok(vec![group()])),
+        Reply::RegisterPop(Ok((1, 2))),
+        Reply::PublishPositions(Ok(vec![true, false])),
     ];
     assert_variants!("reply", replies);
 }

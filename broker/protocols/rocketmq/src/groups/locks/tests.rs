@@ -15,7 +15,13 @@ fn at(seconds: u64) -> Instant {
 }
 
 fn stored(index: i32, owner: Option<&str>) -> Stored {
-    Stored { queue: Queue { index, ..QUEUE }, offset: -1, owner: owner.map(str::to_owned), is_stale: false }
+    Stored {
+        queue: Queue { index, ..QUEUE },
+        offset: -1,
+        owner: owner.map(str::to_owned),
+        registration: None,
+        is_stale: false,
+    }
 }
 
 #[test]

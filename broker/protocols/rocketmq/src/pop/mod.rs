@@ -1,0 +1,3 @@
+//! POP consumption, in which the broker tracks each message until it is acknowledged (decision 0132).
+
+pub(crate) mod position;

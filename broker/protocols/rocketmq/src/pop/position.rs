@@ -1,0 +1,154 @@
+//! Ties the POP queues that a shard owns to the committed offsets of their groups (decision 0132).
+//!
+//! A queue is *registered* by an ID in the metadata of its group's committed offset. It starts at that offset, and
+//! publishes its oldest unacknowledged offset there. Any other commit removes the ID, and so does the deletion of the
+//! offset. The queue is then deleted, and the next pop creates another one at the committed offset.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use broker_server::context::Context;
+use broker_server::queue::pop::PopQueue;
+use futures_util::{StreamExt as _, stream};
+use reactor::resource::ClientKey;
+use reactor::{Instant, Priority};
+use wire::kafka::{ErrorCode, Str};
+use wire_rocketmq::response_code;
+
+use crate::calls::{self, Calls, PublishPositions, Queue, RegisterPop, Seek};
+use crate::inspect;
+use crate::outcome::{Failure, Outcome};
+
+/// The interval at which a queue that is in use publishes its position, and so notices a reset.
+const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
+/// The time without a request after which a queue is idle, and the interval at which it then publishes its position.
+const IDLE_TIME: Duration = Duration::from_secs(60);
+/// The age of a queue's last confirmation at which a pop waits for a new one.
+const CONFIRMATION_LIFETIME: Duration = Duration::from_secs(10);
+/// The maximum number of groups that publish their positions at once.
+const CONCURRENT_GROUPS_MAX: usize = 64;
+
+/// Where a group without a committed offset starts (`initMode`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Start {
+    /// At the first message.
+    Earliest,
+    /// At the first message of a young queue, and otherwise at the last message, as in RocketMQ.
+    Latest,
+}
+
+/// Opens the POP queues of one shard, and publishes their positions.
+pub(crate) struct Positions {
+    context: Rc<Context>,
+    group_calls: Rc<Calls>,
+}
+
+impl Positions {
+    /// Starts the task that publishes positions. It sleeps while the shard has no POP queue.
+    pub(crate) fn start(context: &Rc<Context>, group_calls: &Rc<Calls>) -> Rc<Self> {
+        let positions = Rc::new(Self { context: Rc::clone(context), group_calls: Rc::clone(group_calls) });
+        reactor::spawn(Priority::Latency, "rocketmq-pop-positions", Rc::clone(&positions).run()).detach();
+        positions
+    }
+
+    /// Returns a group's queue on a partition that this shard leads. With a `start`, a missing one is created.
+    ///
+    /// # Errors
+    /// Fails with `NO_MESSAGE` if the queue is missing and there is no `start`, with `REQUEST_CODE_NOT_SUPPORTED` for a
+    /// view, and like a commit if the group cannot store an offset.
+    pub(crate) async fn open(
+        &self,
+        group: &str,
+        queue: Queue,
+        start: Option<Start>,
+        key: ClientKey,
+    ) -> Outcome<PopQueue> {
+        let (context, id) = (&self.context, queue.id());
+        let (partition, _) = context.shard.partition_or_source(id).ok_or(ErrorCode::NotLeaderOrFollower)?;
+        if partition.id != id {
+            let remark = "POP consumers cannot read a view; subscribe to its source topic with a filter";
+            return Err(Failure::new(response_code::REQUEST_CODE_NOT_SUPPORTED, remark));
+        }
+        let mut found = PopQueue::find(context, id, group).await?;
+        if let Some(open) = found.as_ref().filter(|_| start.is_some())
+            && is_older(open.activity().confirmed_at.get(), CONFIRMATION_LIFETIME)
+        {
+            Box::pin(self.publish(group, std::slice::from_ref(open), calls::deadline())).await?;
+            found = found.filter(|open| !open.is_closed());
+        }
+        let open = match (found, start) {
+            (Some(open), _) => open,
+            (None, Some(start)) => Box::pin(self.create(group, queue, start, key)).await?,
+            (None, None) => {
+                let remark = "the receipt handle is stale: its group was reset or deleted";
+                return Err(Failure::new(response_code::NO_MESSAGE, remark));
+            }
+        };
+        open.activity().used_at.set(Some(reactor::now()));
+        Ok(open)
+    }
+
+    async fn create(&self, group: &str, queue: Queue, start: Start, key: ClientKey) -> Outcome<PopQueue> {
+        let range = inspect::serve(&self.context, calls::Inspect { queue, seek: Seek::Start }).await?;
+        // Starting at the end of such a topic would delete its backlog.
+        let keeps_backlog =
+            self.context.shard.partition(queue.id()).is_some_and(|it| it.config().retention_consumed);
+        let initial_offset = if start == Start::Earliest || range.is_young() || keeps_backlog {
+            range.min
+        } else {
+            range.min.max(range.max - 1)
+        };
+        let register = RegisterPop { group: group.to_owned(), queue, initial_offset, key: key.to_bits() };
+        let (registration, offset) =
+            self.group_calls.coordinator(group, key, register, calls::deadline()).await?;
+        let open = PopQueue::create(&self.context, queue.id(), group, registration, offset).await?;
+        if open.registration() == registration {
+            open.activity().confirmed_at.set(Some(reactor::now()));
+        }
+        Ok(open)
+    }
+
+    async fn run(self: Rc<Self>) {
+        loop {
+            let mut due = BTreeMap::<_, Vec<_>>::new();
+            for queue in PopQueue::all(&self.context).await {
+                let activity = queue.activity();
+                if !is_older(activity.used_at.get(), IDLE_TIME)
+                    || is_older(activity.confirmed_at.get(), IDLE_TIME)
+                {
+                    due.entry(queue.group().clone()).or_default().push(queue);
+                }
+                reactor::yield_if_needed().await;
+            }
+            // After a failure, the next round or the next pop tries again.
+            let publish = async |(group, queues): (Str, Vec<_>)| {
+                let _ = self.publish(&group, &queues, reactor::now() + PUBLISH_INTERVAL).await;
+            };
+            stream::iter(due).for_each_concurrent(CONCURRENT_GROUPS_MAX, publish).await;
+            reactor::sleep(broker_server::queue::coalesced(PUBLISH_INTERVAL)).await;
+        }
+    }
+
+    /// Commits the positions of a group's queues, and deletes those that are no longer registered.
+    async fn publish(&self, group: &str, queues: &[PopQueue], deadline: Instant) -> Outcome<()> {
+        let position = |queue: &PopQueue| {
+            (queue.partition().id.into(), queue.registration(), queue.committed_start_offset())
+        };
+        let call =
+            PublishPositions { group: group.to_owned(), positions: queues.iter().map(position).collect() };
+        let registered = self.group_calls.coordinator(group, ClientKey::UNKNOWN, call, deadline).await?;
+        for (queue, is_registered) in queues.iter().zip(registered) {
+            if is_registered {
+                queue.activity().confirmed_at.set(Some(reactor::now()));
+            } else {
+                queue.delete(&self.context);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn is_older(time: Option<Instant>, age: Duration) -> bool {
+    time.is_none_or(|time| time.elapsed() >= age)
+}
