@@ -18,8 +18,8 @@ def page(name):
 
 
 def run_script(name):
-    """Runs a script that receives HOST, and two free ports for examples, from SPARE_PORT on."""
-    export(HOST=HOST, SPARE_PORT=free_port(2), PYTHONWARNINGS="ignore::DeprecationWarning")
+    """Runs a script that receives HOST, and three free ports for examples, from SPARE_PORT on."""
+    export(HOST=HOST, SPARE_PORT=free_port(3), PYTHONWARNINGS="ignore::DeprecationWarning")
     run(f"./{name}")
 
 
@@ -160,3 +160,9 @@ def rabbitmq_deployments():
 def rocketmq_guide():
     """The RocketMQ migration guide and its example."""
     run_with_broker("rocketmq", "--enable", "rocketmq", ROCKETMQ_JARS=rocketmq.jars())
+
+
+@page("rocketmq-grpc")
+def rocketmq_grpc_guide():
+    """The guide to RocketMQ's gRPC SDKs and its example."""
+    run_with_broker("rocketmq-grpc", "--enable", "rocketmq", ROCKETMQ_JARS=rocketmq.jars())
