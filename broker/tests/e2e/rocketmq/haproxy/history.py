@@ -1,4 +1,4 @@
-"""Checks the events of Workload.java. A message is a stream's name and a number that counts from 0."""
+"""Checks the events of Workload.java and pop_faults.py. A message is a stream's name and a number that counts from 0."""
 
 import collections
 
@@ -7,6 +7,8 @@ DELAY_MS = 5000
 
 
 class History:
+    streams = STREAMS
+
     def __init__(self):
         # For each kind of event, the time at which it first happened to each message.
         self.times = collections.defaultdict(dict)
@@ -37,7 +39,7 @@ class History:
 
     def stalled(self, since_ms):
         """Returns the streams that have consumed no message that was sent after `since_ms`."""
-        return [stream for stream in STREAMS if self.progress[stream] <= since_ms]
+        return [stream for stream in self.streams if self.progress[stream] <= since_ms]
 
     def missing(self):
         """Returns the messages that must be consumed and have not been."""
@@ -45,3 +47,22 @@ class History:
 
     def violations(self):
         return self.errors + [f"lost: {stream} {number}" for stream, number in self.missing()]
+
+
+class PopHistory(History):
+    """A message is consumed when a consumer tries to acknowledge it, so every earlier delivery must be repeated."""
+
+    streams = ("prompt", "abandoned", "extended")
+
+    def __init__(self):
+        super().__init__()
+        # For each message, when a lock was confirmed and its earliest end.
+        self.locks = collections.defaultdict(list)
+
+    def add_delivery(self, requested_ms, received_ms, message):
+        """A response can be late, so only the events before its request constrain it."""
+        self.add(received_ms, "delivered", *message)
+        is_finished = self.times["confirmed"].get(message, requested_ms) < requested_ms
+        self.check(not is_finished, "delivered after its acknowledgement", *message)
+        is_locked = any(since_ms < requested_ms and received_ms < until_ms for since_ms, until_ms in self.locks[message])
+        self.check(not is_locked, "delivered while invisible", *message)

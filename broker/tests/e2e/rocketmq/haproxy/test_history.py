@@ -2,7 +2,7 @@
 
 import unittest
 
-from history import History
+from history import History, PopHistory
 
 
 def violations(stream, events):
@@ -25,6 +25,19 @@ class HistoryTest(unittest.TestCase):
             ("two listeners at once", "ordered-0", "sent 0, entered 0, entered 0"),
         ):
             self.assertEqual(violations(stream, events), [problem])
+
+    def test_pop_violations_are_found(self):
+        for requested_ms, received_ms, problems in (
+            (11, 19, ["delivered while invisible"]),
+            (31, 32, ["delivered after its acknowledgement"]),
+            (9, 19, []),
+            (11, 35, []),
+        ):
+            history, message = PopHistory(), ("prompt", 0)
+            history.locks[message].append((10, 20))
+            history.add(30, "confirmed", *message)
+            history.add_delivery(requested_ms, received_ms, message)
+            self.assertEqual([violation.split(":")[0] for violation in history.violations()], problems)
 
     def test_redeliveries_and_failed_sends_are_allowed(self):
         events = "sent 0, acknowledged 0, entered 0, consumed 0, entered 0, consumed 0, sent 1, failed 1"

@@ -21,6 +21,13 @@ def java(*arguments):
     run_unittest(*arguments, "java_clients")
 
 
+@suite("rocketmq/grpc", "rocketmq")
+def grpc(*arguments):
+    """The Java and Python gRPC SDKs through Apache's proxy, whose outcomes must be the same as on Apache RocketMQ."""
+    use_python(*requirements.ROCKETMQ_GRPC)
+    run_unittest(*arguments, "grpc_clients")
+
+
 @suite("rocketmq/mqadmin", "rocketmq")
 def mqadmin(*arguments):
     """The topic, progress and query commands of mqadmin 4.9 and 5.x."""
@@ -44,3 +51,14 @@ def haproxy():
     use_python(*requirements.CLIENTS)
     run_unittest("test_history")
     run("python3", "faults.py")
+
+
+@suite("rocketmq/pop-faults", "rocketmq/haproxy", seconds=1200 + 240 * int(os.environ.get("ROUNDS", "0")))
+def pop_faults():
+    """POP consumers on deploy/haproxy, while its nodes are killed."""
+    if IS_REFERENCE or NODES > 1 or SECURE:
+        skip("it starts its own cluster from the files of the example")
+    need("haproxy")
+    use_python(*requirements.CLIENTS)
+    run_unittest("test_history")
+    run("python3", "pop_faults.py")
