@@ -164,6 +164,10 @@ def encode_properties(properties):
     return "".join(f"{name}\1{as_text(value)}\2" for name, value in properties.items() if value is not None)
 
 
+def decode_properties(text):
+    return dict(pair.split("\1") for pair in text.split("\2") if pair)
+
+
 def encode_batch(*messages):
     """Returns the body of a SEND_BATCH. Each message is a body, or a body and its properties."""
     entries = []
@@ -187,7 +191,7 @@ def decode_messages(data):
         topic, rest = split_sized(1, rest)
         text, rest = split_sized(2, rest)
         assert (magic, crc, rest) == (0xDAA320A7, zlib.crc32(body) & 0x7FFFFFFF, b""), data[:size]
-        properties = dict(pair.split("\1") for pair in text.decode().split("\2") if pair)
+        properties = decode_properties(text.decode())
         origin = born_ms, host(born_host), store_ms, host(store_host)
         yield Message(
             topic.decode(), queue, offset, locator, body, properties, flag, sys_flag, *origin, reconsume_times

@@ -42,6 +42,14 @@ def other_clients(*arguments):
     run_unittest(*arguments, "other_clients")
 
 
+@suite("rocketmq/traffic", "rocketmq")
+def traffic():
+    """The frames that one Java program receives from Apache RocketMQ and from Corelane, field by field."""
+    if IS_REFERENCE or SECURE:
+        skip("it starts both brokers itself, without security")
+    run_unittest("traffic")
+
+
 @suite("rocketmq/haproxy", seconds=2400 + 240 * int(os.environ.get("ROUNDS", "0")))
 def haproxy():
     """Both Java clients on deploy/haproxy, under crashes, pauses, network partitions and restarts."""

@@ -1,0 +1,101 @@
+"""Runs java/traffic against Apache RocketMQ and Corelane, and compares the frames that the client receives.
+
+Each frame is reduced to facts, such as `310 plain, code 0: field MSG_REGION=DefaultRegion`. A fact that only one broker
+shows fails the test unless JUSTIFIED explains it. With CAPTURES=DIRECTORY, the captures are kept and reused.
+"""
+
+import base64
+import collections
+import os
+import pathlib
+import re
+import subprocess
+import unittest
+
+from testkit import packages, remoting, rocketmq
+from testkit.cluster import Cluster
+from testkit.environment import WORK
+from testkit.ports import free_port
+from testkit.runner import serving
+
+PROGRAM = pathlib.Path(__file__).with_name("java") / "traffic/Traffic.java"
+CAPTURES = pathlib.Path(os.environ.get("CAPTURES", WORK))
+POP, PUSH_REPLY = 200050, 326
+WITH_MESSAGES = (remoting.PULL, remoting.QUERY, remoting.VIEW, remoting.CHECK_TRANSACTION, POP)
+# The fields and properties whose values are times, positions, addresses or IDs. Only their presence is compared.
+VARIABLE = re.compile(
+    r"(?i).*(offset|offsetInfo|time|timestamp|_ms|host|msgId|_id)|transactionId|UNIQ_KEY|REPLY_TO_CLIENT|TTL"
+    r"|recallHandle|POP_CK|restNum|reviveQid|properties"
+)
+# Patterns of differences, each with its reason. `-` marks a fact of RocketMQ alone, and `+` one of Corelane alone.
+JUSTIFIED = {}
+
+
+def capture(name, name_server_port):
+    command = rocketmq.java(
+        packages.javac(rocketmq.jars(), PROGRAM),
+        "Traffic",
+        unfinished := CAPTURES / "unfinished",
+        options=[f"-Drocketmq.namesrv.addr=127.0.0.1:{name_server_port}"],
+    )
+    subprocess.run(command, check=True, timeout=600)
+    unfinished.rename(CAPTURES / name)
+
+
+def facts_of(name):
+    """Returns the facts of a capture by their subject: a kind of response, of pushed request or of message."""
+    facts = collections.defaultdict(set)
+    for line in (CAPTURES / name).read_text().splitlines():
+        code, step, encoded = line.split()
+        code, frame = int(code), remoting.decode(base64.b64decode(encoded)[4:])
+        subject = facts[f"{code} {step}, code {frame.code}"]
+        subject |= {f"flag {frame.flag}", *named("field", frame.fields)}
+        if step != "-":
+            facts[f"{code} {step}"].add(f"code {frame.code}")
+        if code == PUSH_REPLY:
+            subject |= named("property", remoting.decode_properties(frame.fields["properties"]))
+        elif code in WITH_MESSAGES:
+            for message in frame.messages:
+                kind = f"{code} message {message.properties['KEYS']} after {message.reconsume_times} failures"
+                facts["messages"].add(kind)
+                facts[kind] |= {f"topic {message.topic}", f"flag {message.flag}", f"sysFlag {message.sys_flag}"}
+                facts[kind] |= named("property", message.properties)
+        elif frame.body:
+            subject |= {f"key {path}" for path in key_paths(frame.json())}
+    return facts
+
+
+def named(kind, values):
+    return {f"{kind} {name}" + ("" if VARIABLE.fullmatch(name) else f"={value}") for name, value in values.items()}
+
+
+def key_paths(value, path=""):
+    """Yields the paths of all keys. Those of a table are names of topics, groups or queues, and become `*`."""
+    if isinstance(value, list):
+        for item in value:
+            yield from key_paths(item, path)
+    elif isinstance(value, dict):
+        for key, item in value.items():
+            yield (inner := f"{path}/{'*' if path.endswith('Table') else key}")
+            yield from key_paths(item, inner)
+
+
+class Traffic(unittest.TestCase):
+    def test_differences_are_justified(self):
+        if not (CAPTURES / "rocketmq").exists():
+            with serving(server := rocketmq.RocketMq(WORK, free_port(4))):
+                capture("rocketmq", server.port)
+        if not (CAPTURES / "corelane").exists():
+            cluster = Cluster(secure=False, protocols=["ROCKETMQ"])
+            self.addCleanup(cluster.destroy)
+            capture("corelane", cluster.start().nodes[0].name_server_port)
+        theirs, ours = facts_of("rocketmq"), facts_of("corelane")
+        # Timing decides which responses the background requests get. Those of the steps are facts themselves.
+        differences = [
+            f"{'-' if fact in theirs[subject] else '+'} {subject}: {fact}"
+            for subject in sorted(theirs.keys() & ours.keys())
+            for fact in sorted(theirs[subject] ^ ours[subject])
+        ]
+        unexplained = [each for each in differences if not any(re.fullmatch(known, each) for known in JUSTIFIED)]
+        if unexplained:
+            self.fail("\n".join(["these differences are not justified:", *unexplained]))
