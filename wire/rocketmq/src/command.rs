@@ -27,7 +27,7 @@ const LANGUAGES: [&str; 13] = [
 ];
 const LANGUAGE_OTHER: u8 = 7;
 /// Room for the response to a send or a pull, so that an empty buffer grows only once.
-const USUAL_HEAD_BYTES: usize = 256;
+const USUAL_HEAD_BYTES: usize = 384;
 
 /// The encoding of a header.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

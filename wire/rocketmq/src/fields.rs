@@ -5,9 +5,12 @@ use std::str::FromStr;
 
 use crate::error::{DecodeError, parse};
 use crate::limits::FIELDS_MAX;
+use crate::system::TRACE_PROPERTIES;
 
 /// The initial capacity for text, which fits the response to a send or a pull.
-const RESPONSE_TEXT_BYTES: usize = 160;
+const RESPONSE_TEXT_BYTES: usize = 224;
+/// The initial capacity for the fields of a response.
+const RESPONSE_FIELDS: usize = 8;
 /// The initial capacity for fields, which fits a signed send or pull.
 const USUAL_FIELDS: usize = 20;
 
@@ -25,6 +28,11 @@ impl Fields {
     /// Returns an empty set, without allocating.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Returns the fields that the response to every send has.
+    pub fn for_send_response() -> Self {
+        TRACE_PROPERTIES.iter().fold(Self::new(), |fields, (name, value)| fields.with(name, value))
     }
 
     /// Returns the value of the first field named `name`.
@@ -61,6 +69,7 @@ impl Fields {
     pub fn with(mut self, name: &str, value: impl Display) -> Self {
         if self.spans.is_empty() {
             self.text.reserve(RESPONSE_TEXT_BYTES);
+            self.spans.reserve(RESPONSE_FIELDS);
         }
         let start = self.text.len();
         self.text.push_str(name);

@@ -24,6 +24,7 @@ pub mod request_code;
 pub mod response_code;
 mod send;
 mod stored;
+mod system;
 #[cfg(test)]
 mod tests;
 

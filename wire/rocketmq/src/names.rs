@@ -60,6 +60,12 @@ pub fn dead_letter_group(topic: &str) -> Option<&str> {
     topic.strip_prefix(DLQ_PREFIX)
 }
 
+/// Returns whether a wire name is that of the cluster's reply topic. A client can prefix it with its namespace.
+pub fn is_reply_topic(topic: &str, cluster: &str) -> bool {
+    let namespace = topic.strip_suffix("_REPLY_TOPIC").and_then(|rest| rest.strip_suffix(cluster));
+    namespace.is_some_and(|namespace| namespace.is_empty() || namespace.ends_with('%'))
+}
+
 fn translate<'a>(kind: &'static str, name: &'a str) -> Result<Cow<'a, str>, DecodeError> {
     let is_kept = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
     if name.is_empty() {

@@ -24,6 +24,8 @@ pub const RETRY_TOPIC: &str = "RETRY_TOPIC";
 pub const ORIGIN_MESSAGE_ID: &str = "ORIGIN_MESSAGE_ID";
 /// The age in seconds below which a half message gets no check-back.
 pub const CHECK_IMMUNITY_TIME_IN_SECONDS: &str = "CHECK_IMMUNITY_TIME_IN_SECONDS";
+/// The client ID of the producer that waits for a reply, in a request and in its reply.
+pub const REPLY_TO_CLIENT: &str = "REPLY_TO_CLIENT";
 
 /// The record header that stores the fixed fields of a message as `1,FLAG,BORN_MS,RECONSUME_TIMES,BORN_HOST`,
 /// followed by `,USER` in a half message. The first number is the version of this format.
@@ -41,9 +43,7 @@ pub struct Properties(pub(crate) String);
 impl Properties {
     /// Returns the names and values. Like RocketMQ, it skips entries in which either is empty.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
-        let entries = self.0.split(char::from(VALUE_END));
-        let pairs = entries.filter_map(|entry| entry.split_once(char::from(NAME_END)));
-        pairs.filter(|(name, value)| !name.is_empty() && !value.is_empty())
+        entries(&self.0)
     }
 
     /// Returns the last value of the property `name`.
@@ -82,6 +82,25 @@ impl Properties {
 impl From<&str> for Properties {
     fn from(encoded: &str) -> Self {
         Self(encoded.to_owned())
+    }
+}
+
+/// Like [`Properties::iter`], for borrowed text.
+pub(crate) fn entries(encoded: &str) -> impl Iterator<Item = (&str, &str)> {
+    let pairs =
+        encoded.split(char::from(VALUE_END)).filter_map(|entry| entry.split_once(char::from(NAME_END)));
+    pairs.filter(|(name, value)| !name.is_empty() && !value.is_empty())
+}
+
+/// Appends a property, unless the format cannot carry its value or it would end after `end_max`. Only its last
+/// separator, which is optional, can exceed that limit.
+pub(crate) fn put(out: &mut Vec<u8>, end_max: usize, name: &str, value: &[u8]) {
+    let fits = !value.is_empty() && out.len() + name.len() + value.len() < end_max;
+    if fits && !value.contains(&VALUE_END) && str::from_utf8(value).is_ok() {
+        out.extend_from_slice(name.as_bytes());
+        out.push(NAME_END);
+        out.extend_from_slice(value);
+        out.push(VALUE_END);
     }
 }
 

@@ -14,13 +14,12 @@ use crate::cursor::lossy;
 use crate::limits::PROPERTIES_BYTES_MAX;
 use crate::message::{Message, Schedule};
 use crate::property::{
-    ENVELOPE_HEADER, KEYS, NAME_END, PGROUP, Properties, RETRY_TOPIC, TAGS, UNIQ_KEY, VALUE_END, header_name,
-    unescaped,
+    self, ENVELOPE_HEADER, KEYS, NAME_END, PGROUP, Properties, RETRY_TOPIC, TAGS, UNIQ_KEY, VALUE_END,
+    header_name, unescaped,
 };
+use crate::system::is_transient;
 
 const SHARDING_KEY: &str = "__SHARDINGKEY";
-/// An option of the send that every message carries as a property. RocketMQ does not store it either.
-const WAIT: &str = "WAIT";
 /// The properties on which clients depend, with their headers. They come first, so that others cannot displace them.
 const ESSENTIAL: [(&str, &str); 5] = [
     (RETRY_TOPIC, RETRY_TOPIC),
@@ -101,7 +100,8 @@ impl Message {
     ///
     /// Check [`schedule`](Self::schedule) first. If that fails, the record gets a delay that its leader rejects.
     pub fn push_to(&self, batch: &mut BatchBuilder, now_ms: i64, is_compacted: bool) {
-        let properties: PerProperty<_> = self.properties.iter().filter(|(name, _)| *name != WAIT).collect();
+        let properties: PerProperty<_> =
+            self.properties.iter().filter(|(name, _)| !is_transient(name)).collect();
         let get =
             |wanted: &str| properties.iter().rfind(|(name, _)| *name == wanted).map(|(_, value)| *value);
         let mut digits = itoa::Buffer::new();
@@ -179,15 +179,7 @@ impl<'a> MessageView<'a> {
     /// silently skips it and the rest of the pull, so every header that does not fit the format is omitted.
     pub(crate) fn put_properties(&self, out: &mut Vec<u8>) {
         let end_max = out.len() + PROPERTIES_BYTES_MAX;
-        let mut put = |name: &str, value: &[u8]| {
-            let fits = !value.is_empty() && out.len() + name.len() + value.len() < end_max;
-            if fits && !value.contains(&VALUE_END) && str::from_utf8(value).is_ok() {
-                out.extend_from_slice(name.as_bytes());
-                out.push(NAME_END);
-                out.extend_from_slice(value);
-                out.push(VALUE_END);
-            }
-        };
+        let mut put = |name: &str, value: &[u8]| property::put(out, end_max, name, value);
         let essential =
             ESSENTIAL.into_iter().zip(self.essential).filter_map(|((name, _), value)| Some((name, value?)));
         for (name, value) in essential.clone() {

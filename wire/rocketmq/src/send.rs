@@ -1,6 +1,6 @@
 //! The three forms of a send: with long field names, with one-letter names, and with a batch as its body.
 
-use std::net::SocketAddrV4;
+use std::net::{SocketAddr, SocketAddrV4};
 
 use bytes::Bytes;
 
@@ -8,10 +8,12 @@ use crate::command::Command;
 use crate::compression::Compression;
 use crate::cursor::{Cursor, lossy};
 use crate::error::DecodeError;
-use crate::limits::PROPERTIES_BYTES_MAX;
+use crate::fields::Fields;
+use crate::limits::{GROUP_BYTES_MAX, PROPERTIES_BYTES_MAX};
 use crate::message::{Message, Schedule};
-use crate::property::Properties;
+use crate::property::{self, Properties, REPLY_TO_CLIENT};
 use crate::request_code::SEND_BATCH_MESSAGE;
+use crate::system::TRACE_PROPERTIES;
 
 /// The clients' default for `defaultTopicQueueNums`.
 const DEFAULT_QUEUE_COUNT: i32 = 4;
@@ -61,6 +63,40 @@ impl<'a> SendHeader<'a> {
             born_ms: fields.optional(name("g", "bornTimestamp"))?.unwrap_or(0),
             properties: fields.text(name("i", "properties")).unwrap_or(""),
         })
+    }
+
+    /// Returns a property of the message, or of the batch as a whole.
+    pub fn property(&self, name: &str) -> Option<&'a str> {
+        property::entries(self.properties).filter(|(other, _)| *other == name).last().map(|(_, value)| value)
+    }
+
+    /// Returns the ID of the client that waits for a reply, if the message is a request or a reply.
+    pub fn requester(&self) -> Option<&'a str> {
+        // Searching the text is much faster than splitting it, and most messages have no such property.
+        self.properties.contains(REPLY_TO_CLIENT).then(|| self.property(REPLY_TO_CLIENT))?
+    }
+
+    /// Returns the fields with which a reply is pushed to its requester, apart from `storeHost`.
+    pub fn reply_fields(&self, born_host: SocketAddr, now_ms: i64) -> Fields {
+        let mut properties = Properties::from(self.properties);
+        for (name, value) in TRACE_PROPERTIES {
+            properties.set(name, value);
+        }
+        properties.set("PUSH_REPLY_TIME", now_ms);
+        Fields::new()
+            .with("producerGroup", &self.group[..self.group.floor_char_boundary(GROUP_BYTES_MAX)])
+            .with("topic", self.topic)
+            .with("defaultTopic", "TBW102")
+            .with("defaultTopicQueueNums", self.default_queue_count)
+            .with("queueId", self.queue)
+            .with("sysFlag", self.sys_flag)
+            .with("bornTimestamp", self.born_ms)
+            .with("flag", self.flag)
+            .with("properties", properties.0)
+            .with("reconsumeTimes", self.reconsume_times)
+            .with("unitMode", false)
+            .with("bornHost", format_args!("{}:{}", born_host.ip().to_canonical(), born_host.port()))
+            .with("storeTimestamp", now_ms)
     }
 
     /// Returns the compression of the body, and fails if it is unknown.

@@ -8,16 +8,19 @@ use wire::kafka::record_view::RecordView;
 
 use crate::cursor::{Cursor, lossy, put_prefixed};
 use crate::error::DecodeError;
-use crate::limits::TOPIC_BYTES_MAX;
+use crate::limits::{PROPERTIES_BYTES_MAX, TOPIC_BYTES_MAX};
 use crate::locator::Locator;
 use crate::message::Message;
-use crate::property::Properties;
+use crate::property::{self, Properties};
 use crate::record::MessageView;
+use crate::system::SystemView;
 
 /// Identifies the first version of the format, which every client reads.
 const MAGIC: u32 = 0xdaa3_20a7;
 /// The size of a message without its body, topic and properties.
 const FIXED_BYTES: usize = 91;
+/// Room for the system properties of a usual message.
+const SYSTEM_PROPERTIES_BYTES: usize = 64;
 
 /// The place at which a client sees a record.
 #[derive(Debug, Clone, Copy)]
@@ -30,15 +33,18 @@ pub struct Placement<'a> {
     pub queue: i32,
     /// The broker's advertised address.
     pub store_host: SocketAddrV4,
+    /// The cluster's name.
+    pub cluster: &'a str,
 }
 
 /// Appends a record of any protocol as an uncompressed message, without allocating except to grow `out`.
 pub fn encode_stored(record: &RecordView<'_>, at: &Placement<'_>, out: &mut Vec<u8>) {
     let (view, body, start) = (MessageView::new(record), record.value.unwrap_or_default(), out.len());
     let topic = &at.topic.as_bytes()[..at.topic.len().min(TOPIC_BYTES_MAX)];
+    let system = SystemView::new(record);
     let mut crc = flate2::Crc::new();
     crc.update(body);
-    out.reserve(FIXED_BYTES + topic.len() + record.encoded.len());
+    out.reserve(FIXED_BYTES + SYSTEM_PROPERTIES_BYTES + topic.len() + record.encoded.len());
     out.put_u32(0); // The size, which is set below.
     out.put_u32(MAGIC);
     out.put_u32(crc.sum() & 0x7fff_ffff);
@@ -46,7 +52,7 @@ pub fn encode_stored(record: &RecordView<'_>, at: &Placement<'_>, out: &mut Vec<
     out.put_i32(view.envelope.flag);
     out.put_i64(record.offset);
     out.put_i64(Locator::new(at.topic_id, at.queue, record.offset).0);
-    out.put_i32(0); // The system flags: no compression, and IPv4 hosts.
+    out.put_i32(system.flags);
     for (time_ms, host) in
         [(view.envelope.born_ms, view.envelope.born_host), (record.timestamp, at.store_host)]
     {
@@ -58,7 +64,14 @@ pub fn encode_stored(record: &RecordView<'_>, at: &Placement<'_>, out: &mut Vec<
     out.put_i64(0); // The position of the half message, which clients do not use.
     put_prefixed::<4>(out, |out| out.extend_from_slice(body));
     put_prefixed::<1>(out, |out| out.extend_from_slice(topic));
-    put_prefixed::<2>(out, |out| view.put_properties(out));
+    put_prefixed::<2>(out, |out| {
+        let end_max = out.len() + PROPERTIES_BYTES_MAX;
+        view.put_properties(out);
+        // These come last, so that they displace no stored property and override one with the same name.
+        system
+            .properties(at.cluster, topic, at.queue, |name, value| property::put(out, end_max, name, value));
+        out.truncate(end_max);
+    });
     let size = (out.len() - start) as u32;
     out[start..start + 4].copy_from_slice(&size.to_be_bytes());
 }

@@ -226,12 +226,44 @@ fn properties_of_the_maximum_size_are_delivered() {
 #[test]
 fn stored_message_has_the_layout_that_clients_expect() {
     let (batch, mut out) = (batch(|batch| message("a=b").push_to(batch, 5, false)), Vec::new());
-    let at = Placement { topic: "t", topic_id: Uuid::ZERO, queue: 1, store_host: HOST };
+    let at = Placement { topic: "t", topic_id: Uuid::ZERO, queue: 1, store_host: HOST, cluster: "c" };
     encode_stored(&first_record(&batch), &at, &mut out);
     let (ip, crc, flag, locator) = (HOST.ip().to_bits(), 0x4bf4_3926, u32::MAX - 1, 1 << 29);
     let magic = 0xdaa3_20a7;
-    let words = [105, magic, crc, 1, flag, 0, 0, 0, locator, 0, 0, 3, ip, 9876, 0, 5, ip, 9876, 4, 0, 0, 9];
-    assert_eq!(out, [words.map(u32::to_be_bytes).as_flattened(), b"123456789\x01t\0\x04a\x01b\x02"].concat());
+    let words = [154, magic, crc, 1, flag, 0, 0, 0, locator, 0, 0, 3, ip, 9876, 0, 5, ip, 9876, 4, 0, 0, 9];
+    let properties = properties("a=b;CLUSTER=c;MSG_REGION=DefaultRegion;TRACE_ON=true;").0;
+    assert_eq!(
+        out,
+        [words.map(u32::to_be_bytes).as_flattened(), b"123456789\x01t\0\x35", properties.as_bytes()].concat()
+    );
+}
+
+#[test]
+fn system_properties_are_derived_at_each_delivery() {
+    let constant = "CLUSTER=c;MSG_REGION=DefaultRegion;TRACE_ON=true;";
+    let long = format!("a={}", "x".repeat(PROPERTIES_BYTES_MAX - 2));
+    for (sent, expected, flags) in [
+        ("CLUSTER=old;POP_CK=1;REAL_TOPIC=old;WAIT=true;a=b", format!("a=b;{constant}"), 0),
+        (
+            "UNIQ_KEY=1;PGROUP=g;TRAN_MSG=true",
+            format!(
+                "UNIQ_KEY=1;PGROUP=g;TRAN_MSG=true;{constant}__transactionId__=1;REAL_TOPIC=t;REAL_QID=1;"
+            ),
+            0,
+        ),
+        (
+            "RETRY_TOPIC=r;UNIQ_KEY=1;PGROUP=g;__transactionId__=1",
+            format!("RETRY_TOPIC=r;UNIQ_KEY=1;PGROUP=g;{constant}TRAN_MSG=true;__transactionId__=1;"),
+            8,
+        ),
+        (&long, long.clone(), 0),
+    ] {
+        let (batch, mut out) = (batch(|batch| message(sent).push_to(batch, 5, false)), Vec::new());
+        let at = Placement { topic: "t", topic_id: Uuid::ZERO, queue: 1, store_host: HOST, cluster: "c" };
+        encode_stored(&first_record(&batch), &at, &mut out);
+        assert_eq!(out[39], flags, "{sent}");
+        assert_eq!(crate::decode_stored(out.into()).unwrap().properties, properties(&expected));
+    }
 }
 
 #[test]

@@ -26,7 +26,7 @@ type Outcome = Result<(), Box<dyn std::error::Error>>;
 const ROUNDS: usize = 3_000;
 const HOST: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 9876);
 const PLACEMENT: Placement<'static> =
-    Placement { topic: "t", topic_id: Uuid([7; 16]), queue: 1, store_host: HOST };
+    Placement { topic: "t", topic_id: Uuid([7; 16]), queue: 1, store_host: HOST, cluster: "c" };
 
 const SEND: &str = r#"{"code":310,"extFields":{"a":"g","b":"t","c":"TBW102","d":"4","e":"1","f":"0","g":"17","h":"0",
     "i":"KEYS\u0001k\u0002UNIQ_KEY\u0001AB\u0002WAIT\u0001true\u0002TAGS\u0001é\ud83d\ude00\u0002DELAY\u00013",
@@ -121,7 +121,11 @@ fn check_message(message: &Message, rng: &mut SampleRng) -> Outcome {
         let mut stored = Vec::new();
         encode_stored(&record, &PLACEMENT, &mut stored);
         let _ = decode_stored(mutate(rng, &stored));
-        assert_eq!(decode_stored(stored.into())?, Message { sender: None, ..Message::from_record(&record) });
+        let (delivered, copy) = (decode_stored(stored.into())?, Message::from_record(&record));
+        // The system properties follow the stored ones.
+        let count = copy.properties.iter().count();
+        assert!(delivered.properties.iter().take(count).eq(copy.properties.iter()), "{delivered:?}");
+        assert_eq!(delivered, Message { sender: None, properties: delivered.properties.clone(), ..copy });
     }
     Ok(())
 }

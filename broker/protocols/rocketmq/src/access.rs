@@ -26,6 +26,13 @@ pub(crate) fn topic(client: &Client, name: &str, operation: Operation) -> Outcom
     with_view(client, |image, view| find(image, view, name, operation).cloned())
 }
 
+/// Authorizes `operation` on the topic with this wire name, which need not exist.
+pub(crate) fn topic_name(client: &Client, name: &str, operation: Operation) -> Outcome<()> {
+    let stored = names::stored_topic(name)?;
+    with_view(client, |_, view| view.authorize_topic(&stored, operation))
+        .map_err(|error| failure(error, &format!("topic {stored}")))
+}
+
 /// Like [`topic`], for one of its queues.
 pub(crate) fn queue(client: &Client, name: &str, index: i32, operation: Operation) -> Outcome<Queue> {
     with_view(client, |image, view| {

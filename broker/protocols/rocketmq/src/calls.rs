@@ -46,10 +46,11 @@ pub(crate) enum Selector {
     Sql(String),
 }
 
-/// The topic name and `storeHost` with which a leader encodes messages for one client.
+/// The topic name, cluster name and `storeHost` with which a leader encodes messages for one client.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
 pub(crate) struct Rendering {
     pub(crate) wire_topic: String,
+    pub(crate) cluster: String,
     pub(crate) ip: [u8; 4],
     pub(crate) port: u16,
 }
@@ -218,6 +219,20 @@ pub(crate) struct FindProducers(pub(crate) Vec<Half>);
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
 pub(crate) struct Check(pub(crate) Vec<Half>);
 
+/// Asks a gateway whether it has a connection with this client ID.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) struct FindRequester(pub(crate) String);
+
+/// Asks a gateway to push a reply to its connections with a client ID. The response is whether it has any.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) struct PushToRequester {
+    pub(crate) client_id: String,
+    /// The names and values of the pushed request's fields.
+    pub(crate) fields: Vec<(String, String)>,
+    /// The body as the responder has sent it, which may be compressed.
+    pub(crate) body: Bytes,
+}
+
 /// A member of a consumer group, as its heartbeat describes it.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Member {
@@ -364,13 +379,15 @@ impl HasLeader for GroupName {
 }
 
 impl Rendering {
-    pub(crate) fn new(wire_topic: &str, store_host: SocketAddrV4) -> Self {
-        Self { wire_topic: wire_topic.to_owned(), ip: store_host.ip().octets(), port: store_host.port() }
-    }
-
     pub(crate) fn placement(&self, queue: Queue) -> Placement<'_> {
         let store_host = SocketAddrV4::new(self.ip.into(), self.port);
-        Placement { topic: &self.wire_topic, topic_id: Uuid(queue.topic), queue: queue.index, store_host }
+        Placement {
+            topic: &self.wire_topic,
+            topic_id: Uuid(queue.topic),
+            queue: queue.index,
+            store_host,
+            cluster: &self.cluster,
+        }
     }
 }
 

@@ -21,7 +21,7 @@ use reactor::resource::ClientKey;
 use reactor::sync::{Notify, Semaphore};
 use wire_rocketmq::{Command, Encoding, FLAG_ONEWAY, Fields, request_code};
 
-use crate::calls::Queue;
+use crate::calls::{Queue, Rendering};
 use crate::endpoint::Endpoint;
 use crate::limits::SEND_WINDOW_BYTES;
 use crate::limits::{CONNECTION_REQUESTS_MAX, CONNECTION_SENDS_MAX, OUTPUT_TIMEOUT};
@@ -148,6 +148,12 @@ impl Client {
     /// Returns the broker's address for messages and offset message IDs.
     pub(crate) fn store_host(&self) -> SocketAddrV4 {
         self.endpoint.store_host
+    }
+
+    /// Returns the values with which a leader encodes messages for this client.
+    pub(crate) fn rendering(&self, wire_topic: &str) -> Rendering {
+        let (host, cluster) = (self.store_host(), self.context().config.rocketmq.cluster_name.clone());
+        Rendering { wire_topic: wire_topic.to_owned(), cluster, ip: host.ip().octets(), port: host.port() }
     }
 
     /// Sends a one-way request to the client. Returns `false` if the connection is closing.

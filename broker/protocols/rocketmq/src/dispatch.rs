@@ -16,7 +16,7 @@ use crate::limits::REQUEST_OVERHEAD_BYTES;
 use crate::pull::check_filter;
 use crate::request::{Failure, Outcome, Request, Response};
 use crate::service::RocketMq;
-use crate::transactions;
+use crate::{reply, transactions};
 
 impl RocketMq {
     /// Starts an authenticated request. Returns its throttle time once the next request may be read.
@@ -25,6 +25,10 @@ impl RocketMq {
         match self.enqueue_commit(&request) {
             Err(failure) => request.responder().send(Err(failure)),
             Ok(()) if Kind::of(command.code) == Kind::Send => return self.sends.stage(request).await,
+            Ok(()) if matches!(command.code, code::SEND_REPLY_MESSAGE | code::SEND_REPLY_MESSAGE_V2) => {
+                // Boxed to keep the future of every connection small.
+                return Box::pin(reply::stage(request)).await;
+            }
             Ok(()) if command.code == code::UPDATE_CONSUMER_OFFSET && command.is_oneway() => {
                 request.responder().send(Ok(Response::default()));
             }

@@ -21,7 +21,7 @@ use wire_rocketmq::limits::BODY_BYTES_MAX;
 use wire_rocketmq::{Locator, decode_stored, encode_stored, names, property, response_code};
 
 use crate::access;
-use crate::calls::{self, By, Calls, Find, Found, Match, Queue, Rendering, Search};
+use crate::calls::{self, By, Calls, Find, Found, Match, Queue, Search};
 use crate::client::Client;
 use crate::limits::{LOCATOR_CANDIDATES_MAX, QUERY_TIMEOUT};
 use crate::request::{Failure, Outcome};
@@ -61,7 +61,7 @@ pub(crate) async fn by_locator(
     for queue in access::locate(client, locator, Operation::Fetch)? {
         let topic = names::wire_topic(&access::recheck(client, queue, Operation::Fetch)?.name);
         let by = By::LowOffset { bits: locator.low_offset(), includes_hidden };
-        let find = Find { queue, by, rendering: Rendering::new(&topic, client.store_host()) };
+        let find = Find { queue, by, rendering: client.rendering(&topic) };
         let found = calls.leader(queue, client.key(), find, deadline).await?;
         // The C++ client sends no hints, but it retries only messages that it has pulled.
         let was_pulled = client.peer().read_topics.contains(queue.id().topic);

@@ -30,6 +30,7 @@ mod pop;
 mod pull;
 mod read;
 mod remainders;
+mod reply;
 mod request;
 mod retry;
 mod selector;

@@ -65,6 +65,15 @@ pub(crate) const AUTO_CREATED_QUEUES_MAX: i32 = 8;
 /// The `max.message.bytes` of a new topic: RocketMQ's 4 MiB for the body, and room for its properties.
 pub(crate) const NEW_TOPIC_MESSAGE_BYTES_MAX: usize = (4 << 20) + (128 << 10);
 
+// Replies.
+
+/// The size up to which a reply is sent to every gateway. A larger one goes only to those that have its requester.
+pub(crate) const SMALL_REPLY_BYTES_MAX: usize = 4 << 10;
+/// How long a reply waits for a requester that is behind with reading.
+pub(crate) const REPLY_OUTPUT_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a reply waits for a gateway.
+pub(crate) const REPLY_CALL_TIMEOUT: Duration = Duration::from_secs(2);
+
 // Pulls.
 
 /// The maximum number of messages in one pull.

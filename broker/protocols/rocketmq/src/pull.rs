@@ -23,7 +23,7 @@ use wire_rocketmq::{Command, Fields, LANGUAGE_JAVA, request_code, response_code}
 
 use crate::access;
 use crate::calls::{
-    self, Calls, GroupName, Inspect, Members, Offsets, Pull, Pulled, Queue, Rendering, Seek, Selector, Wake,
+    self, Calls, GroupName, Inspect, Members, Offsets, Pull, Pulled, Queue, Seek, Selector, Wake,
 };
 use crate::client::Client;
 use crate::groups::Groups;
@@ -82,7 +82,7 @@ impl Pulls {
             bytes_max: requested_bytes.unwrap_or(i64::MAX).min(allowed_bytes(client, queue) as i64) as u32,
             reserved_bytes: PULL_BYTES_MAX as u32,
             selector,
-            rendering: Rendering::new(topic, client.store_host()),
+            rendering: client.rendering(topic),
             wake: (wait_ms > 0).then(|| client.context().address()),
             key: client.key().to_bits(),
         };
@@ -115,7 +115,8 @@ impl Pulls {
         traffic.bytes_out.add(body.len() as u64);
         let fields =
             Fields::default().with("nextBeginOffset", next).with("minOffset", min).with("maxOffset", max);
-        Ok(Response { code, fields: fields.with("suggestWhichBrokerId", 0), body })
+        let fields = fields.with("suggestWhichBrokerId", 0).with("topicSysFlag", 0).with("groupSysFlag", 0);
+        Ok(Response { code, fields, body })
     }
 
     /// Serves `SEARCH_OFFSET_BY_TIMESTAMP`, `GET_MAX_OFFSET`, `GET_MIN_OFFSET` and `GET_EARLIEST_MSG_STORETIME`.

@@ -121,7 +121,7 @@ impl Sends {
             Draft::new(topic, index, body.len() + body.len() / 16 + SEND_OVERHEAD_BYTES / 2, memory)?;
         // The consumer commits past a retried message, so its copy must be durable.
         draft.may_ack_early = retry_group.is_none();
-        let (mut fields, mut budget) = (Fields::new(), YieldBudget::every(STEPS_PER_YIELD));
+        let (mut fields, mut budget) = (Fields::for_send_response(), YieldBudget::every(STEPS_PER_YIELD));
         for message in header.messages(body, born_host(&client)) {
             let mut message = message.map_err(illegal)?;
             if is_dead_letter {
@@ -144,6 +144,14 @@ impl Sends {
             }
             draft.push(&message, schedule)?;
             budget.step().await;
+        }
+        if header.is_batch
+            && let Some(batch_id) = header.property(UNIQ_KEY)
+        {
+            fields = fields.with("transactionId", batch_id);
+        }
+        if let Some(client_id) = header.requester() {
+            self.groups.requesters.register_if_new(&client, client_id);
         }
         Ok((draft, fields))
     }

@@ -29,7 +29,7 @@ use crate::pop::position::Positions;
 use crate::pull::Pulls;
 use crate::read::Reads;
 use crate::send::Sends;
-use crate::{append, find, inspect, transactions};
+use crate::{append, find, inspect, reply, transactions};
 
 /// The RocketMQ front end of one shard.
 pub struct RocketMq {
@@ -134,6 +134,8 @@ serve_calls! { |shard, call|
     Decide -> bool = transactions::decide(&shard.after_move(call.queue).await.context, call).await;
     FindProducers -> Vec<bool> = Ok(shard.checks.find_producers(call).await);
     Check -> () = { shard.checks.check(call).await; Ok(()) };
+    FindRequester -> bool = Ok(!shard.groups.requesters.find(&call.0).is_empty());
+    PushToRequester -> bool = reply::push(&shard.context, &shard.groups, call).await;
 
     SyncMembers -> calls::Membership = shard.group_table.sync_members(call).await;
     Changed -> () = { shard.groups.changed(&call); Ok(()) };

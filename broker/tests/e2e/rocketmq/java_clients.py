@@ -24,7 +24,7 @@ class JavaClients(RocketMqTest):
         self.run_client(rocketmq.RELEASE, "ZSTD" if self.binary else "ZLIB")
 
     def test_spring_starter(self):
-        for name in "plain delayed decided tagged sql orderly broadcast failing pulled".split():
+        for name in "plain delayed decided tagged sql orderly broadcast failing pulled asked".split():
             topic = self.create_topic(f"{self.topic}-{name}", 2)
             if IS_REFERENCE:
                 # Without offsets, it skips a queue's first message if that arrives while the listener starts.

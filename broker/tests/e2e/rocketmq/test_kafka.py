@@ -28,6 +28,7 @@ class ToKafka(RocketMqTest):
 
         self.kafka_send(self.topic, record.value(), key=record.key(), headers=record.headers())
         [copy] = client.receive(self.group, self.topic)
+        properties |= remoting.SYSTEM_PROPERTIES
         self.assertEqual((copy.body, copy.properties, copy.flag, copy.born_ms), (body, properties, 7, 1234))
 
     def test_only_due_and_committed_messages_are_visible(self):
@@ -59,7 +60,8 @@ class FromKafka(RocketMqTest):
         tombstone, message = self.receive(2)
         self.assertEqual((tombstone.body, message.body, message.reconsume_times), (b"", b"value", 0))
         self.assertEqual((message.born_ms, message.store_ms), (created, created))
-        self.assertEqual(message.properties, {"TAGS": "paid", "KEYS": "order-1", "amount": "7"})
+        stored = {"TAGS": "paid", "KEYS": "order-1", "amount": "7"}
+        self.assertEqual(message.properties, stored | remoting.SYSTEM_PROPERTIES)
         self.assertEqual(self.receive(expression="paid"), [message])
         self.assertEqual(self.receive(expression="KEYS = 'order-1' AND amount > 5", expressionType="SQL92"), [message])
         self.assertEqual(self.consumer.query(self.topic, "order-1").ok().bodies, [b"value"])
@@ -84,7 +86,8 @@ class FromKafka(RocketMqTest):
         many = [(f"header-{number}", b"x" * 100) for number in range(500)]
         self.kafka_send(self.topic, "second", headers=[*many, ("x-tag", b"last")])
         first, second = self.receive(2)
-        self.assertEqual((first.properties, second.properties["TAGS"]), ({"kept": "yes"}, "last"))
+        self.assertEqual(first.properties, {"kept": "yes"} | remoting.SYSTEM_PROPERTIES)
+        self.assertEqual(second.properties["TAGS"], "last")
 
     @slow
     def test_only_committed_transactions_are_delivered(self):

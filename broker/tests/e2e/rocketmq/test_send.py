@@ -28,6 +28,8 @@ class Sends(RocketMqTest):
         last = messages[3]
         self.assertEqual((last.flag, last.born_ms, last.born_host), (7, 123, client.socket.getsockname()))
         self.assertEqual(last.properties["UNIQ_KEY"], sent[2].fields["transactionId"])
+        self.assertLessEqual(remoting.SYSTEM_PROPERTIES.items(), last.properties.items())
+        self.assertEqual({each.fields["MSG_REGION"] for each in sent}, {"DefaultRegion"})
 
     def test_first_send_creates_at_most_eight_queues(self):
         client = self.client()

@@ -20,15 +20,30 @@ from testkit.runner import serving
 
 PROGRAM = pathlib.Path(__file__).with_name("java") / "traffic/Traffic.java"
 CAPTURES = pathlib.Path(os.environ.get("CAPTURES", WORK))
-POP, PUSH_REPLY = 200050, 326
+POP = 200050
 WITH_MESSAGES = (remoting.PULL, remoting.QUERY, remoting.VIEW, remoting.CHECK_TRANSACTION, POP)
 # The fields and properties whose values are times, positions, addresses or IDs. Only their presence is compared.
 VARIABLE = re.compile(
-    r"(?i).*(offset|offsetInfo|time|timestamp|_ms|host|msgId|_id)|transactionId|UNIQ_KEY|REPLY_TO_CLIENT|TTL"
-    r"|recallHandle|POP_CK|restNum|reviveQid|properties"
+    r"(?i).*(offset|offsetInfo|time|timestamp|_ms|host|msgId|_id)|_*transactionId_*|UNIQ_KEY|REPLY_TO_CLIENT|TTL"
+    r"|recallHandle|POP_CK|restNum|reviveQid|consumerGroup|total.*Num|properties"
 )
 # Patterns of differences, each with its reason. `-` marks a fact of RocketMQ alone, and `+` one of Corelane alone.
-JUSTIFIED = {}
+JUSTIFIED = {
+    r". \d+ message compressed .*: sysFlag \d+": "Bodies are stored and delivered uncompressed.",
+    r"- .*: property (WAIT=.*|DELAY=0)": "They are options of a past send, and change nothing for a consumer.",
+    r"\+ \d+ message batch .*: property (CLUSTER|MSG_REGION|TRACE_ON)=.*": "RocketMQ loses these in a batch.",
+    r". \d+ message checked .*: flag \d": "RocketMQ loses the flag of a message after a check-back.",
+    r"- (11|200050) message checked .*: property TRANSACTION_CHECK_TIMES=.*": "Only a check-back has its number.",
+    r"- 11 message .* after 2 failures: property REAL_.*": "A dead letter has these from its last retry.",
+    r". 39 -, code 39: field topic=.*": "A half message is stored in its own topic.",
+    r". 326 -, code 326: flag [02]": "A reply is pushed one-way.",
+    r"- 34 .*: field IS_(SUB_CHANGE|SUPPORT_HEART_BEAT_V2)=true": "Without them, clients send complete heartbeats.",
+    r"- (12|325) .*, code (1|22): field .*": "Clients do not read the fields of an error.",
+    r"- (21|201) .*: (field total.*|key /(dataV|mappingDataV|topicQueueMapping|forbidden).*)": "Paging, replicas.",
+    r". 28 .*: key /table/.*": "Most figures describe RocketMQ's store and thread pools.",
+    r"- .*: key .*/(enableActingMaster|classFilterMode|consumeTps|topicPutTps)": "Clients assume false or 0.",
+    r"- 203 .*: key .*/(consumeFromWhere|codeSet|subVersion)": "Coordinators do not keep them.",
+}
 
 
 def capture(name, name_server_port):
@@ -52,7 +67,7 @@ def facts_of(name):
         subject |= {f"flag {frame.flag}", *named("field", frame.fields)}
         if step != "-":
             facts[f"{code} {step}"].add(f"code {frame.code}")
-        if code == PUSH_REPLY:
+        if code == remoting.PUSH_REPLY:
             subject |= named("property", remoting.decode_properties(frame.fields["properties"]))
         elif code in WITH_MESSAGES:
             for message in frame.messages:

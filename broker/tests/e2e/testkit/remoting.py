@@ -21,6 +21,7 @@ SEND, PULL, QUERY, QUERY_OFFSET, UPDATE_OFFSET, UPDATE_TOPIC = 10, 11, 12, 14, 1
 SEARCH_OFFSET, MAX_OFFSET, MIN_OFFSET, EARLIEST_TIME, VIEW, HEARTBEAT, UNREGISTER = range(29, 36)
 SEND_BACK, END_TRANSACTION, MEMBERS, CHECK_TRANSACTION, MEMBERS_CHANGED, LOCK, UNLOCK = range(36, 43)
 CHECK_FILTER, ROUTE, CLUSTER, SEND_V2, SEND_BATCH, LITE_PULL = 46, 105, 106, 310, 320, 361
+SEND_REPLY, SEND_REPLY_V2, PUSH_REPLY = 324, 325, 326
 NAME_SERVER_CODES = (ROUTE, CLUSTER, 206, 216, 224)
 # Response codes.
 SUCCESS, SYSTEM_ERROR, NOT_SUPPORTED, MESSAGE_ILLEGAL, NOT_AVAILABLE, NO_PERMISSION, NO_TOPIC = 0, 1, 3, 13, 14, 16, 17
@@ -31,7 +32,10 @@ COMPRESSED, PREPARED, COMMIT, ROLLBACK = 1, 4, 8, 12
 
 LANGUAGES = "JAVA CPP DOTNET PYTHON DELPHI ERLANG RUBY OTHER HTTP GO PHP OMS RUST".split()
 VERSION_4_9_8, VERSION_5_0, BROKER_NAME = 409, 413, "broker-a"
-# SEND_V2 and SEND_BATCH name these fields a, b, c and so on.
+REPLY_TOPIC = "DefaultCluster_REPLY_TOPIC"
+# The properties that a broker adds to every message.
+SYSTEM_PROPERTIES = {"CLUSTER": "DefaultCluster", "MSG_REGION": "DefaultRegion", "TRACE_ON": "true"}
+# SEND_V2, SEND_REPLY_V2 and SEND_BATCH name these fields a, b, c and so on.
 SEND_FIELDS = (
     "producerGroup topic defaultTopic defaultTopicQueueNums queueId sysFlag bornTimestamp flag properties "
     "reconsumeTimes unitMode maxReconsumeTimes batch"
@@ -294,7 +298,7 @@ class Client(Connection):
         """Fields have the long names of SEND_FIELDS with every code."""
         values = ["producers", topic, "TBW102", 4, queue, 0, now_ms(), 0, encode_properties(properties), 0, False]
         fields = dict(zip(SEND_FIELDS, values), batch=code == SEND_BATCH) | fields
-        letters = {} if code == SEND else dict(zip(SEND_FIELDS, "abcdefghijklm"))
+        letters = {} if code in (SEND, SEND_REPLY) else dict(zip(SEND_FIELDS, "abcdefghijklm"))
         return self.call(code, body, **{letters.get(name, name): value for name, value in fields.items()})
 
     def send_batch(self, topic, *messages, **fields):
@@ -303,6 +307,10 @@ class Client(Connection):
     def send_half(self, topic, group, body=b"body", properties=None, **fields):
         properties = {"TRAN_MSG": True, "PGROUP": group} | (properties or {})
         return self.send(topic, body, properties, **dict(producerGroup=group, sysFlag=PREPARED) | fields)
+
+    def reply(self, client_id, body=b"body", properties=None, code=SEND_REPLY_V2, **fields):
+        properties = {"MSG_TYPE": "reply", "REPLY_TO_CLIENT": client_id} | (properties or {})
+        return self.send(REPLY_TOPIC, body, properties, code=code, **fields)
 
     def end_transaction(self, group, sent, decision=COMMIT, **fields):
         """Decides the half message whose response was `sent`. Real clients use `one_way=True`."""

@@ -10,7 +10,7 @@ use broker_metadata::view::{Access, Operation};
 use broker_server::context::Context;
 use broker_server::monitor::MONITOR_SHARD;
 use serde_json::{Value, json};
-use wire_rocketmq::{request_code, response_code};
+use wire_rocketmq::{names, request_code, response_code};
 
 use super::json::respond;
 use crate::access;
@@ -28,7 +28,9 @@ const READ_WRITE_INHERIT: i64 = 7;
 pub(super) fn route(request: &Request) -> Outcome<Response> {
     let (client, name) = (&request.client, request.command.fields.required_text("topic")?);
     let config = &client.context().config;
-    let (queues, permission) = if name != AUTO_CREATE_TOPIC {
+    let (queues, permission) = if names::is_reply_topic(name, &config.rocketmq.cluster_name) {
+        (1, READ_WRITE)
+    } else if name != AUTO_CREATE_TOPIC {
         let topic = access::topic(client, name, Operation::Describe)?;
         (queue_count(client, &topic), permission(&topic))
     } else if config.log.auto_create_topics {

@@ -10,7 +10,7 @@ use wire_rocketmq::{Fields, Locator, names, response_code};
 
 use super::offsets::queues;
 use crate::access;
-use crate::calls::{self, By, Calls, Find, Match, Queue, Rendering, Search};
+use crate::calls::{self, By, Calls, Find, Match, Queue, Search};
 use crate::client::Client;
 use crate::find::{self, Hints};
 use crate::limits::{ADMIN_CALLS_MAX, LOOKUP_OUTPUT_BYTES, QUERY_MESSAGES_MAX, QUERY_TIMEOUT};
@@ -38,8 +38,7 @@ pub(super) async fn by_key(calls: &Calls, request: &Request) -> Outcome<Response
     let _permit = client.reserve_output(bytes).await?;
     let (mut messages, mut bytes, deadline) = (Vec::new(), 0, calls::deadline());
     for (queue, Match { offset, .. }) in matches {
-        let find =
-            Find { queue, by: By::Offset(offset), rendering: Rendering::new(name, client.store_host()) };
+        let find = Find { queue, by: By::Offset(offset), rendering: client.rendering(name) };
         let Some(found) = calls.leader(queue, client.key(), find, deadline).await?.pop() else { continue };
         bytes += found.encoded.len();
         if bytes > BODY_BYTES_MAX && !messages.is_empty() {

@@ -16,7 +16,7 @@ use reactor::Priority;
 use wire::kafka::Uuid;
 use wire_rocketmq::{Fields, Locator, decode_stored, names, property, request_code};
 
-use crate::calls::{By, Calls, Check, Find, FindProducers, Half, Queue, Rendering};
+use crate::calls::{By, Calls, Check, Find, FindProducers, Half, Queue};
 use crate::client::Client;
 use crate::groups::Groups;
 use crate::limits::{CONNECTION_CHECKS_MAX, LOOKUP_OUTPUT_BYTES, SHARD_CHECKS_MAX};
@@ -123,7 +123,7 @@ impl Checks {
         let _permit = client.reserve_output(LOOKUP_OUTPUT_BYTES).await.ok()?;
         let (context, topic_id) = (client.context(), Uuid(queue.topic));
         let topic = names::wire_topic(&context.shard.image().topic_by_id(&topic_id)?.name);
-        let rendering = Rendering::new(&topic, client.store_host());
+        let rendering = client.rendering(&topic);
         let find = Find { queue, by: By::Undecided { offset, attempt }, rendering };
         // A single attempt keeps a queue without a leader from delaying the others.
         let found = self.calls.leader(queue, client.key(), find, reactor::now()).await.ok()?.pop();

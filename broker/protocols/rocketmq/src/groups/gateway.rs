@@ -12,6 +12,7 @@ use wire_rocketmq::body::{self, Heartbeat, LockRequest};
 use wire_rocketmq::{Fields, names, request_code, response_code};
 
 use super::local_group::{self, LocalGroup, Registration};
+use super::requesters::Requesters;
 use crate::calls::{self, Calls, Changed, Inspect, Lock, Member, Members, Offsets, Queue, Seek, Selector};
 use crate::client::Client;
 use crate::limits::{CLIENT_ID_BYTES_MAX, GROUP_ENTRY_BYTES, HEARTBEAT_GROUPS_MAX, LOCK_QUEUES_MAX};
@@ -30,6 +31,7 @@ pub(crate) struct Groups {
     /// The consumer groups by stored name.
     consumers: RefCell<BTreeMap<String, Rc<LocalGroup>>>,
     producers: RefCell<BTreeMap<String, Producers>>,
+    pub(crate) requesters: Requesters,
 }
 
 impl Groups {
@@ -38,6 +40,7 @@ impl Groups {
             calls: Rc::clone(calls),
             consumers: RefCell::default(),
             producers: RefCell::default(),
+            requesters: Requesters::default(),
         })
     }
 
@@ -122,6 +125,7 @@ impl Groups {
     /// The members of a stopping node stay listed for a while, so that they can reconnect without a rebalance.
     pub(crate) async fn disconnect(&self, client: &Client, is_stopping: bool) {
         self.remove_producer(client, |_| true);
+        self.requesters.remove(client);
         let is_affected =
             |group: &&Rc<LocalGroup>| group.has_consumer(client) || (is_stopping && group.has_commits());
         let groups: Vec<_> = self.consumers.borrow().values().filter(is_affected).cloned().collect();
@@ -135,6 +139,7 @@ impl Groups {
         let group_count = heartbeat.producer_groups.len() + heartbeat.consumers.len();
         check_limit("the number of groups", group_count, HEARTBEAT_GROUPS_MAX)?;
         client.peer().set_client_id(&heartbeat.client_id);
+        self.requesters.register(client, &heartbeat.client_id);
         let added = heartbeat.producer_groups.iter().try_for_each(|group| self.add_producer(client, group));
         let joining =
             heartbeat.consumers.iter().map(|consumer| self.join(request, &heartbeat.client_id, consumer));

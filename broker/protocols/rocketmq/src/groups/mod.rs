@@ -16,6 +16,7 @@ mod local_group;
 mod locks;
 mod members;
 mod offsets;
+mod requesters;
 mod table;
 #[cfg(test)]
 mod testing;

@@ -16,7 +16,12 @@ fn group() -> String {
 }
 
 fn rendering() -> Rendering {
-    Rendering { wire_topic: "topic".to_owned(), ip: [127, 0, 0, 1], port: 9876 }
+    Rendering {
+        wire_topic: "topic".to_owned(),
+        cluster: "cluster".to_owned(),
+        ip: [127, 0, 0, 1],
+        port: 9876,
+    }
 }
 
 fn half() -> Half {
@@ -88,6 +93,12 @@ fn calls_keep_their_format() {
         Call::Decide(Box::new(decide)),
         Call::FindProducers(Box::new(calls::FindProducers(vec![half()]))),
         Call::Check(Box::new(calls::Check(vec![half()]))),
+        Call::FindRequester(Box::new(calls::FindRequester("client".to_owned()))),
+        Call::PushToRequester(Box::new(calls::PushToRequester {
+            client_id: "client".to_owned(),
+            fields: vec![("name".to_owned(), "value".to_owned())],
+            body: Bytes::from("body"),
+        })),
         Call::SyncMembers(Box::new(sync)),
         Call::Changed(Box::new(calls::Changed(group()))),
         Call::Commit(Box::new(calls::Commit { group: group(), offsets: vec![(QUEUE, 3)], key: 4 })),
@@ -136,6 +147,8 @@ fn replies_keep_their_format() {
         Reply::Decide(Ok(true)),
         Reply::FindProducers(Ok(vec![true, false])),
         Reply::Check(Ok(())),
+        Reply::FindRequester(Ok(true)),
+        Reply::PushToRequester(Ok(true)),
         Reply::SyncMembers(Ok(calls::Membership { generation: 1, client_ids: vec!["client".to_owned()] })),
         Reply::Changed(Ok(())),
         Reply::Commit(Ok(())),

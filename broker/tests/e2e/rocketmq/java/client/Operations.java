@@ -1,9 +1,17 @@
+import static org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
+
 import java.util.List;
+import java.util.concurrent.FutureTask;
+import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
+import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
+import org.apache.rocketmq.client.consumer.rebalance.AllocateMessageQueueAveragely;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.client.producer.SendStatus;
+import org.apache.rocketmq.client.utils.MessageUtil;
+import org.apache.rocketmq.common.consumer.ConsumeFromWhere;
 import org.apache.rocketmq.common.message.Message;
 
-/** Queries, traces, signatures, and the exchange of messages with java_clients.py. */
+/** Queries, traces, replies, signatures, and the exchange of messages with java_clients.py. */
 class Operations extends ClientSuite {
     public void queryFindsEachKey() throws Exception {
         createTopic(3);
@@ -29,7 +37,26 @@ class Operations extends ClientSuite {
     public void traceIsStored() throws Exception {
         createTopic(1);
         var sent = start(new DefaultMQProducer(group, SIGNER, true, null)).send(message("traced"));
-        eventually("the trace", () -> query("RMQ_SYS_TRACE_TOPIC", sent.getMsgId()).get(0).contains(topic));
+        var consumer = new DefaultMQPushConsumer(group, SIGNER, new AllocateMessageQueueAveragely(), true, null);
+        consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
+        consumer.subscribe(topic, "*");
+        consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> CONSUME_SUCCESS);
+        consumer.start();
+        eventually("the traces of the send and the delivery", () -> {
+            var traces = String.join("", query("RMQ_SYS_TRACE_TOPIC", sent.getMsgId()));
+            return List.of(topic, "Pub", "SubBefore", "SubAfter").stream().allMatch(traces::contains);
+        });
+    }
+
+    public void firstRequestOfProducerGetsCompressedReply() throws Exception {
+        createTopic(1);
+        consumer().start();
+        var requester = start(new DefaultMQProducer(group, SIGNER));
+        var reply = new FutureTask<>(() -> requester.request(message("?"), TIMEOUT_MS));
+        new Thread(reply).start();
+        var text = "reply ".repeat(1000);
+        PRODUCER.send(MessageUtil.createReplyMessage(take(inbox, 1).get(0), text.getBytes()));
+        assertEquals(text, body(reply.get()));
     }
 
     public void wrongSecretIsRejectedOnlyBySecureBroker() throws Exception {

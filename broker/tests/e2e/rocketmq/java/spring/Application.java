@@ -12,6 +12,7 @@ import org.apache.rocketmq.spring.autoconfigure.RocketMQAutoConfiguration;
 import org.apache.rocketmq.spring.core.RocketMQListener;
 import org.apache.rocketmq.spring.core.RocketMQLocalTransactionListener;
 import org.apache.rocketmq.spring.core.RocketMQLocalTransactionState;
+import org.apache.rocketmq.spring.core.RocketMQReplyListener;
 import org.springframework.boot.autoconfigure.ImportAutoConfiguration;
 import org.springframework.context.annotation.Configuration;
 import org.springframework.messaging.Message;
@@ -82,6 +83,15 @@ public class Application {
     @Component
     @RocketMQMessageListener(topic = "%DLQ%" + PREFIX + "failing", consumerGroup = PREFIX + "dead", tlsEnable = TLS)
     static class Dead extends Collector {}
+
+    @Component
+    @RocketMQMessageListener(topic = PREFIX + "asked", consumerGroup = PREFIX + "asked", tlsEnable = TLS)
+    static class Asked implements RocketMQReplyListener<String, String> {
+        @Override
+        public String onMessage(String request) {
+            return "reply to " + request;
+        }
+    }
 
     @RocketMQTransactionListener
     static class Decisions implements RocketMQLocalTransactionListener {

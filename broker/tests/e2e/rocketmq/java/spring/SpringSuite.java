@@ -62,6 +62,11 @@ public class SpringSuite extends RocketMqScenarios {
         assertReceives("decided", "checked COMMIT", "local COMMIT");
     }
 
+    public void requestGetsItsReply() throws Exception {
+        String reply = template.sendAndReceive(topic("asked"), "request", String.class, TIMEOUT_MS);
+        assertEquals("reply to request", reply);
+    }
+
     public void tagsFilter() throws Exception {
         List.of("new", "paid", "sent").forEach(tag -> template.convertAndSend(topic("tagged:" + tag), tag));
         assertReceives("tagged", "paid", "sent");

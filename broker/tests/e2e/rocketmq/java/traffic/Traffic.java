@@ -141,6 +141,7 @@ public class Traffic implements RPCHook {
         step("forwarded", 310, () -> producer.send(message("forwarded", "POP_CK", "0 0", "CLUSTER", "other")));
         var commit = LocalTransactionState.COMMIT_MESSAGE;
         step("half", 310, () -> producer.sendMessageInTransaction(message("committed"), commit));
+        step("half", 310, () -> producer.sendMessageInTransaction(message("rejected-half"), commit));
         step("half", 310, () -> producer.sendMessageInTransaction(message("checked"), LocalTransactionState.UNKNOW));
         step("recall", 370, () -> {
             var sent = producer.send(message("recalled", "TIMER_DELAY_SEC", "600"));
@@ -149,11 +150,15 @@ public class Traffic implements RPCHook {
     }
 
     private void consume() throws Exception {
-        startConsumer(GROUP, TOPIC, true, message -> !message.getKeys().equals("rejected"));
+        startConsumer(GROUP, TOPIC, true, message -> !message.getKeys().startsWith("rejected"));
         await(() -> hasRoute("%DLQ%" + GROUP));
         startConsumer("operators", "%DLQ%" + GROUP, true, message -> true);
-        await(() -> received.containsAll(List.of("operators rejected 2", "billing checked 0", "billing timer 0")));
-        step("reply", 325, () -> producer.request(message("request"), 10_000));
+        await(() -> received.containsAll(List.of("operators rejected 2", "operators rejected-half 2")));
+        await(() -> received.containsAll(List.of("billing checked 0", "billing timer 0")));
+        step("reply", 325, () -> {
+            producer.request(message("request"), TIMEOUT_MS);
+            await(() -> received.contains("reply"));
+        });
         var orphan = message("orphan", "MSG_TYPE", "reply", "REPLY_TO_CLIENT", "gone", "CORRELATION_ID", "1");
         orphan.setTopic(CLUSTER + "_REPLY_TOPIC");
         step("reply-without-requester", 325, () -> producer.send(orphan));
@@ -162,7 +167,8 @@ public class Traffic implements RPCHook {
     private void pop() throws Exception {
         step("request-mode", 401, () -> {
             admin.setMessageRequestMode(broker, TOPIC, POP_GROUP, MessageRequestMode.POP, 0, TIMEOUT_MS);
-            startConsumer(POP_GROUP, TOPIC, false, each -> !each.getKeys().equals("rejected") || each.getReconsumeTimes() > 0);
+            startConsumer(POP_GROUP, TOPIC, false,
+                    each -> !each.getKeys().equals("rejected") || each.getReconsumeTimes() > 0);
             await(() -> received.contains("shipping rejected 1"));
         });
     }
@@ -201,10 +207,11 @@ public class Traffic implements RPCHook {
     private void delete() {
         step("delete-group", 207, () -> admin.deleteSubscriptionGroup(broker, "unused", true));
         step("delete-topic", 215, () -> admin.deleteTopicInBroker(Set.of(broker), TOPIC));
-        step("delete-route", 216, () -> admin.deleteTopicInNameServer(null, TOPIC));
+        step("delete-route", 216, () -> admin.deleteTopicInNameServer(Set.of(admin.getNamesrvAddr()), TOPIC));
     }
 
-    private void startConsumer(String group, String topic, boolean pulls, Predicate<MessageExt> accepts) throws Exception {
+    private void startConsumer(String group, String topic, boolean pulls, Predicate<MessageExt> accepts)
+            throws Exception {
         var consumer = new DefaultMQPushConsumer(group, this);
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
         consumer.setClientRebalance(pulls);
@@ -216,12 +223,14 @@ public class Traffic implements RPCHook {
             if (pulls && message.getKeys().equals("request")) {
                 try {
                     producer.send(MessageUtil.createReplyMessage(message, "42".getBytes()));
+                    received.add("reply");
                 } catch (Exception failure) {
                     System.out.println("reply: " + failure.toString().lines().findFirst().orElse(""));
                 }
             }
             context.setDelayLevelWhenNextConsume(1);
-            return accepts.test(message) ? ConsumeConcurrentlyStatus.CONSUME_SUCCESS : ConsumeConcurrentlyStatus.RECONSUME_LATER;
+            return accepts.test(message) ? ConsumeConcurrentlyStatus.CONSUME_SUCCESS
+                    : ConsumeConcurrentlyStatus.RECONSUME_LATER;
         });
         consumer.start();
     }
