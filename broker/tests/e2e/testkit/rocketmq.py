@@ -64,7 +64,6 @@ class RocketMq(Server):
             "enablePropertyFilter": "true",
             "recallMessageEnable": "true",
             "traceTopicEnable": "true",
-            "recallMessageEnable": "true",
             "transactionCheckInterval": 3000,
             # A busy machine must not make the broker reject requests.
             "brokerFastFailureEnable": "false",
