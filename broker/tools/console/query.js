@@ -11,7 +11,7 @@ const PAGE_RECORDS = 50;
 /** How long one command searches before the page shows its progress. */
 const STEP_MS = 1000;
 /** The states in which a record never reaches a consumer, or has failed in a group. */
-const BAD_STATES = ["aborted", "canceled", "rolled-back", "parked", "dead", "dead-lettered", "dead-letter-waiting"];
+const BAD_STATES = ["aborted", "canceled", "rolled-back", "abandoned", "parked", "dead", "dead-lettered", "dead-letter-waiting"];
 /** The kind of resource for each `type` that `where` prints, other than consumer groups. */
 const READER_KINDS = { share: "share-group", amqp: "queue", rule: "rule" };
 

@@ -4,11 +4,10 @@ use std::net::SocketAddrV4;
 
 use bytes::Bytes;
 use wire::kafka::Str;
-use wire::kafka::reserved_headers::DELAY_LEVELS_MS;
 
 use crate::error::{DecodeError, parse};
 use crate::limits::GROUP_BYTES_MAX;
-use crate::property::{DELAY, PGROUP, Properties, TRAN_MSG};
+use crate::property::{DELAY, PGROUP, Properties, TIMER_OUT_MS, TRAN_MSG};
 
 /// The properties that determine a [`Schedule`].
 const SCHEDULING: [&str; 6] =
@@ -40,6 +39,8 @@ pub enum Schedule {
     Now,
     /// When its producer commits it.
     Half,
+    /// After this number of milliseconds, for which a delay level stands.
+    Level(i64),
     /// After this positive number of milliseconds.
     After(i64),
     /// At this time in milliseconds since the Unix epoch, which can be in the past.
@@ -48,12 +49,12 @@ pub enum Schedule {
 
 impl Message {
     /// Returns the schedule that the properties ask for. As in RocketMQ, a level overrides a relative delay, which
-    /// overrides a time, and a negative number means no delay.
+    /// overrides a time, and a negative number means no delay. `levels_ms` has the delay of each level.
     ///
     /// # Errors
     /// Fails if the delay is not a number, or if a half message is delayed or lacks a valid producer group.
-    pub fn schedule(&self) -> Result<Schedule, DecodeError> {
-        Schedule::of(self.properties.iter())
+    pub fn schedule(&self, levels_ms: &[i64]) -> Result<Schedule, DecodeError> {
+        Schedule::of(self.properties.iter(), levels_ms)
     }
 
     /// Removes the properties that delay the message or make it a half message.
@@ -65,13 +66,18 @@ impl Message {
 }
 
 impl Schedule {
-    pub(crate) fn of<'a>(properties: impl Iterator<Item = (&'a str, &'a str)>) -> Result<Self, DecodeError> {
-        let (mut found, mut group) = ([None; SCHEDULING.len()], None);
+    pub(crate) fn of<'a>(
+        properties: impl Iterator<Item = (&'a str, &'a str)>,
+        levels_ms: &[i64],
+    ) -> Result<Self, DecodeError> {
+        let (mut found, mut group, mut was_delivered) = ([None; SCHEDULING.len()], None, false);
         for (name, value) in properties {
             if let Some(index) = SCHEDULING.iter().position(|known| *known == name) {
                 found[index] = Some((SCHEDULING[index], value));
             } else if name == PGROUP {
                 group = Some(value);
+            } else if name == TIMER_OUT_MS {
+                was_delivered = true;
             }
         }
         let [half, level, seconds, millis, time, start_time] = found;
@@ -79,7 +85,9 @@ impl Schedule {
             property.map(|(name, value)| parse::<i64>(name, value)).transpose()
         };
         let delay = if let Some(level @ 1..) = number(level)? {
-            Self::After(DELAY_LEVELS_MS[(level as usize).min(DELAY_LEVELS_MS.len()) - 1])
+            Self::Level(levels_ms.get(level as usize - 1).or(levels_ms.last()).copied().unwrap_or(0))
+        } else if was_delivered {
+            Self::Now
         } else if let Some(seconds @ 1..) = number(seconds)? {
             Self::After(seconds.saturating_mul(1_000))
         } else if let Some(delay_ms @ 1..) = number(millis)? {

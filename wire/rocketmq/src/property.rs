@@ -22,14 +22,14 @@ pub const PGROUP: &str = "PGROUP";
 pub const RETRY_TOPIC: &str = "RETRY_TOPIC";
 /// The ID of a retried message before its first retry.
 pub const ORIGIN_MESSAGE_ID: &str = "ORIGIN_MESSAGE_ID";
-/// The age in seconds below which a half message gets no check-back.
-pub const CHECK_IMMUNITY_TIME_IN_SECONDS: &str = "CHECK_IMMUNITY_TIME_IN_SECONDS";
+/// The due time of a timer that was delivered. A message that has it is not delayed by a timer again.
+pub const TIMER_OUT_MS: &str = "TIMER_OUT_MS";
 /// The client ID of the producer that waits for a reply, in a request and in its reply.
 pub const REPLY_TO_CLIENT: &str = "REPLY_TO_CLIENT";
 
 /// The record header that stores the fixed fields of a message as `1,FLAG,BORN_MS,RECONSUME_TIMES,BORN_HOST`,
 /// followed by `,USER` in a half message. The first number is the version of this format.
-pub const ENVELOPE_HEADER: &str = "rocketmq";
+pub const ENVELOPE_HEADER: &str = header::ROCKETMQ_ENVELOPE;
 
 pub(crate) const NAME_END: u8 = 1;
 pub(crate) const VALUE_END: u8 = 2;

@@ -14,8 +14,8 @@ use crate::cursor::lossy;
 use crate::limits::PROPERTIES_BYTES_MAX;
 use crate::message::{Message, Schedule};
 use crate::property::{
-    self, ENVELOPE_HEADER, KEYS, NAME_END, PGROUP, Properties, RETRY_TOPIC, TAGS, UNIQ_KEY, VALUE_END,
-    header_name, unescaped,
+    self, DELAY, ENVELOPE_HEADER, KEYS, NAME_END, PGROUP, Properties, RETRY_TOPIC, TAGS, TIMER_OUT_MS,
+    UNIQ_KEY, VALUE_END, header_name, unescaped,
 };
 use crate::system::is_transient;
 
@@ -49,6 +49,8 @@ pub(crate) struct Envelope<'a> {
 pub(crate) struct MessageView<'a> {
     pub(crate) envelope: Envelope<'a>,
     essential: [Option<&'a [u8]>; ESSENTIAL.len()],
+    /// The due time, if the record is or was delayed.
+    due_ms: Option<&'a [u8]>,
     record: RecordView<'a>,
 }
 
@@ -95,22 +97,21 @@ impl Message {
         RECORD_OVERHEAD_BYTES + self.sender.as_deref().map_or(0, str::len) + headers + self.body.len()
     }
 
-    /// Appends the message as a record with the timestamp `now_ms`. The record's key is the sharding key, or `KEYS` if
-    /// the topic is compacted.
-    ///
-    /// Check [`schedule`](Self::schedule) first. If that fails, the record gets a delay that its leader rejects.
-    pub fn push_to(&self, batch: &mut BatchBuilder, now_ms: i64, is_compacted: bool) {
+    /// Appends the message with its [`schedule`](Self::schedule) as a record with the timestamp `now_ms`. The record's
+    /// key is the sharding key, or `KEYS` if the topic is compacted.
+    pub fn push_to(&self, batch: &mut BatchBuilder, schedule: Schedule, now_ms: i64, is_compacted: bool) {
         let properties: PerProperty<_> =
             self.properties.iter().filter(|(name, _)| !is_transient(name)).collect();
         let get =
             |wanted: &str| properties.iter().rfind(|(name, _)| *name == wanted).map(|(_, value)| *value);
         let mut digits = itoa::Buffer::new();
-        let schedule = match Schedule::of(properties.iter().copied()) {
-            Ok(Schedule::Now) => None,
-            Ok(Schedule::Half) => get(PGROUP).map(|group| (header::HALF, group)),
-            Ok(Schedule::After(delay_ms)) => Some((header::DELAY, digits.format(delay_ms))),
-            Ok(Schedule::At(time_ms)) => Some((header::DELIVER_AT, digits.format(time_ms))),
-            Err(_) => Some((header::DELAY, "invalid")),
+        let schedule = match schedule {
+            Schedule::Now => None,
+            Schedule::Half => get(PGROUP).map(|group| (header::HALF, group)),
+            Schedule::Level(delay_ms) | Schedule::After(delay_ms) => {
+                Some((header::DELAY, digits.format(delay_ms)))
+            }
+            Schedule::At(time_ms) => Some((header::DELIVER_AT, digits.format(time_ms))),
         };
         let names: PerProperty<Cow<'_, str>> = properties.iter().map(|(name, _)| header_name(name)).collect();
         let envelope = self.envelope();
@@ -158,10 +159,12 @@ impl<'a> Envelope<'a> {
 
 impl<'a> MessageView<'a> {
     pub(crate) fn new(record: &RecordView<'a>) -> Self {
-        let (mut envelope, mut essential) = (None, [None; ESSENTIAL.len()]);
+        let (mut envelope, mut essential, mut due_ms) = (None, [None; ESSENTIAL.len()], None);
         for (name, value) in record.headers() {
             if name == ENVELOPE_HEADER.as_bytes() {
                 envelope = value;
+            } else if name == header::DELIVER_AT.as_bytes() {
+                due_ms = value;
             } else if let Some(index) = ESSENTIAL.iter().position(|(_, stored)| stored.as_bytes() == name) {
                 essential[index] = value;
             }
@@ -172,7 +175,15 @@ impl<'a> MessageView<'a> {
             let born_host = SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0);
             Envelope { flag: 0, born_ms: record.timestamp, reconsume_times: 0, born_host, sender: None }
         });
-        Self { envelope, essential, record: *record }
+        Self { envelope, essential, due_ms, record: *record }
+    }
+
+    /// Returns the due time and the time of the send, if the record is the delivered copy of a RocketMQ timer.
+    fn delivered_timer(&self) -> Option<(&'a [u8], &'a [u8])> {
+        let times = (self.due_ms?, self.record.header(header::SENT_AT)?);
+        let level = self.record.header(DELAY).and_then(|text| str::from_utf8(text).ok()?.parse::<i64>().ok());
+        let has = |name| self.record.header(name).is_some();
+        (level.unwrap_or(0) <= 0 && has(ENVELOPE_HEADER) && !has(TIMER_OUT_MS)).then_some(times)
     }
 
     /// Appends at most [`PROPERTIES_BYTES_MAX`] bytes of valid properties. A client that cannot decode a message
@@ -184,6 +195,11 @@ impl<'a> MessageView<'a> {
             ESSENTIAL.into_iter().zip(self.essential).filter_map(|((name, _), value)| Some((name, value?)));
         for (name, value) in essential.clone() {
             put(name, value);
+        }
+        if let Some((due_ms, sent_ms)) = self.delivered_timer() {
+            put(TIMER_OUT_MS, due_ms);
+            put("TIMER_ENQUEUE_MS", sent_ms);
+            put("TIMER_DEQUEUE_MS", itoa::Buffer::new().format(self.record.timestamp).as_bytes());
         }
         for (name, value) in self.record.headers() {
             if let Some(name) = str::from_utf8(name).ok().and_then(unescaped)

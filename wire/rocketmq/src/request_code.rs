@@ -67,6 +67,7 @@ request_codes! {
     GET_TOPIC_CONFIG = 351,
     GET_SUBSCRIPTIONGROUP_CONFIG = 352,
     LITE_PULL_MESSAGE = 361,
+    RECALL_MESSAGE = 370,
 }
 
 /// Returns the feature that an unsupported request belongs to, if users are likely to try it.
@@ -76,7 +77,6 @@ pub fn unsupported_feature(code: i32) -> Option<&'static str> {
         50..=54 | 3_001..=3_010 => "the administration of users and ACLs with RocketMQ's tools",
         204 => "listing the connections of producers",
         223 | 307 | 309 => "calling a consumer through the broker",
-        370 => "recalling a message",
         400 | 401 => "the assignment of queues by the broker",
         200_050..=200_055 | 200_151 => "POP consumption",
         _ => return None,

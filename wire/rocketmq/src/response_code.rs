@@ -36,3 +36,5 @@ pub const SUBSCRIPTION_GROUP_NOT_EXIST: i32 = 26;
 pub const CONSUMER_NOT_ONLINE: i32 = 206;
 /// The message of a receipt handle is not locked by that handle.
 pub const NO_MESSAGE: i32 = 208;
+/// The request does not apply to its object, such as the recall of a timer that was delivered.
+pub const ILLEGAL_OPERATION: i32 = 604;

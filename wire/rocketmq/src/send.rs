@@ -129,7 +129,7 @@ impl<'a> SendHeader<'a> {
                 return Some(header.message(header.flag, header.properties, body, born_host));
             }
             if std::mem::take(&mut is_first)
-                && Schedule::of(Properties::from(header.properties).iter()) != Ok(Schedule::Now)
+                && Schedule::of(Properties::from(header.properties).iter(), &[]) != Ok(Schedule::Now)
             {
                 return Some(Err(DecodeError::Malformed("a batch cannot be delayed or transactional")));
             }

@@ -141,8 +141,10 @@ fn locator_wraps_within_the_integers_of_javascript() {
 fn delay_is_honored_or_rejected() {
     for (text, expected) in [
         ("DELAY=0;TRAN_MSG=false;TIMER_DELAY_MS=-1", Some(Schedule::Now)),
-        ("DELAY=99", Some(Schedule::After(7_200_000))),
-        ("TIMER_DELIVER_MS=5;DELAY=1", Some(Schedule::After(1_000))),
+        ("DELAY=99", Some(Schedule::Level(25_000))),
+        ("TIMER_DELAY_SEC=9;TIMER_OUT_MS=5", Some(Schedule::Now)),
+        ("TIMER_OUT_MS=5;DELAY=2", Some(Schedule::Level(25_000))),
+        ("TIMER_DELIVER_MS=5;DELAY=1", Some(Schedule::Level(1_000))),
         ("DELAY=0;TIMER_DELAY_SEC=9223372036854775807", Some(Schedule::After(i64::MAX))),
         ("__STARTDELIVERTIME=5", Some(Schedule::At(5))),
         ("TRAN_MSG=true;PGROUP=g", Some(Schedule::Half)),
@@ -151,9 +153,9 @@ fn delay_is_honored_or_rejected() {
         ("TRAN_MSG=true;PGROUP=g;DELAY=1", None),
     ] {
         let mut message = message(text);
-        assert_eq!(message.schedule().ok(), expected, "{text}");
+        assert_eq!(message.schedule(&[1_000, 25_000]).ok(), expected, "{text}");
         message.clear_schedule();
-        assert_eq!(message.schedule(), Ok(Schedule::Now), "{text}");
+        assert_eq!(message.schedule(&[]), Ok(Schedule::Now), "{text}");
     }
 }
 
@@ -186,7 +188,7 @@ fn setting_a_property_cannot_add_another() {
 fn reserved_property_names_are_escaped_and_restored() {
     let sent = message("TAGS=t;KEYS=k;x-half-commit=1;rocketmq=2;rocketmq.x-tag=3;rocketmq.y=4;");
     let sent = Message { sender: Some("a,b".into()), ..sent };
-    let batch = batch(|batch| sent.push_to(batch, 5, true));
+    let batch = batch(|batch| sent.push_to(batch, Schedule::Now, 5, true));
     let record = first_record(&batch);
     let names: Vec<_> = record.headers().map(|(name, _)| str::from_utf8(name).unwrap()).collect();
     let expected =
@@ -220,12 +222,16 @@ fn kafka_headers_that_clients_cannot_decode_are_omitted() {
 #[test]
 fn properties_of_the_maximum_size_are_delivered() {
     let sent = message(&format!("a={}", "x".repeat(PROPERTIES_BYTES_MAX - 2)));
-    assert_eq!(Message::from_record(&first_record(&batch(|batch| sent.push_to(batch, 5, false)))), sent);
+    assert_eq!(
+        Message::from_record(&first_record(&batch(|batch| sent.push_to(batch, Schedule::Now, 5, false)))),
+        sent
+    );
 }
 
 #[test]
 fn stored_message_has_the_layout_that_clients_expect() {
-    let (batch, mut out) = (batch(|batch| message("a=b").push_to(batch, 5, false)), Vec::new());
+    let (batch, mut out) =
+        (batch(|batch| message("a=b").push_to(batch, Schedule::Now, 5, false)), Vec::new());
     let at = Placement { topic: "t", topic_id: Uuid::ZERO, queue: 1, store_host: HOST, cluster: "c" };
     encode_stored(&first_record(&batch), &at, &mut out);
     let (ip, crc, flag, locator) = (HOST.ip().to_bits(), 0x4bf4_3926, u32::MAX - 1, 1 << 29);

@@ -29,6 +29,8 @@ pub enum Decision {
     Commit,
     /// The half message is not delivered.
     Rollback,
+    /// The half message gets no more check-backs. Unless it is committed, it is rolled back instead of being parked.
+    Abandon,
 }
 
 /// The reason why a record is hidden. Times are in milliseconds since the Unix epoch, by the leader's clock.
@@ -109,6 +111,7 @@ impl Mark {
             6 => Self::Duplicate { original: if number < 0 { record.offset + number } else { number } },
             7 => Self::Parking { target: number },
             8 => Self::Parked { target: number },
+            10 => command(Decision::Abandon),
             _ => return None,
         })
     }
@@ -121,6 +124,7 @@ impl Mark {
             Self::Command { decision: Decision::Cancel, target } => (3, target),
             Self::Command { decision: Decision::Commit, target } => (4, target),
             Self::Command { decision: Decision::Rollback, target } => (5, target),
+            Self::Command { decision: Decision::Abandon, target } => (10, target),
             Self::Duplicate { original } => (6, original),
             Self::Parking { target } => (7, target),
             Self::Parked { target } => (8, target),
@@ -199,7 +203,7 @@ mod tests {
         let plain = BatchHeader::parse(&bytes).unwrap();
         let flagged = BatchHeader { attributes: plain.attributes.with_hidden_records(), ..plain };
         let record = RecordView::parse(&plain, &bytes[HEADER_LEN..]).unwrap();
-        let commands = [Decision::Cancel, Decision::Commit, Decision::Rollback]
+        let commands = [Decision::Cancel, Decision::Commit, Decision::Rollback, Decision::Abandon]
             .map(|decision| Mark::Command { decision, target: 9 });
         let others = [
             Mark::Delayed { due_ms: i64::MAX },

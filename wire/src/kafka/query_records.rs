@@ -84,6 +84,10 @@ coded_enum! {
         Parked = 14,
         /// The record is a command with which the broker parks a half message.
         ParkCommand = 15,
+        /// The record is a half message that was rolled back provisionally, and can still be committed.
+        Abandoned = 16,
+        /// The record is a command that rolls back a half message provisionally.
+        AbandonCommand = 17,
     }
 }
 

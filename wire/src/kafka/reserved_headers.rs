@@ -14,6 +14,8 @@ pub const TIMER_CANCEL: &str = "x-timer-cancel";
 pub const HALF_COMMIT: &str = "x-half-commit";
 /// Rolls back the half message with this offset or message ID.
 pub const HALF_ROLLBACK: &str = "x-half-rollback";
+/// Rolls back the half message with this offset or message ID provisionally, so that a commit can still follow.
+pub const HALF_ABANDON: &str = "x-half-abandon";
 /// The message ID that the producer has chosen, for deduplication, queries and commands.
 pub const MESSAGE_ID: &str = "x-msg-id";
 /// Replaces [`MESSAGE_ID`] for deduplication in the topic of an AMQP queue. The broker derives it from `_AMQ_DUPL_ID`.
@@ -26,6 +28,11 @@ pub const TAG: &str = "x-tag";
 pub const ORIGIN_OFFSET: &str = "x-origin-offset";
 /// The timestamp of the hidden original of a delivered record. The broker sets it.
 pub const SENT_AT: &str = "x-sent-at";
+
+/// The fixed fields of a RocketMQ message. A half message that has them is checked on RocketMQ's schedule.
+pub const ROCKETMQ_ENVELOPE: &str = "rocketmq";
+/// The age in seconds below which the half message of a RocketMQ producer gets no check-back.
+pub const ROCKETMQ_IMMUNITY: &str = "CHECK_IMMUNITY_TIME_IN_SECONDS";
 
 /// The prefix of the headers that describe a check-back. Headers of the half message that have this prefix are
 /// not copied to the check-back.
@@ -73,7 +80,7 @@ impl ReservedHeaders {
     pub const DELIVER_AT: Self = Self(2);
     /// [`HALF`].
     pub const HALF: Self = Self(4);
-    /// [`TIMER_CANCEL`], [`HALF_COMMIT`] or [`HALF_ROLLBACK`].
+    /// [`TIMER_CANCEL`], [`HALF_COMMIT`], [`HALF_ROLLBACK`] or [`HALF_ABANDON`].
     pub const COMMAND: Self = Self(8);
     /// [`MESSAGE_ID`] or [`DUPLICATE_ID`].
     pub const MESSAGE_ID: Self = Self(16);
@@ -92,7 +99,7 @@ impl ReservedHeaders {
             b"x-delay" | b"x-delay-level" => Self::RELATIVE_DELAY,
             b"x-deliver-at" => Self::DELIVER_AT,
             b"x-half" => Self::HALF,
-            b"x-timer-cancel" | b"x-half-commit" | b"x-half-rollback" => Self::COMMAND,
+            b"x-timer-cancel" | b"x-half-commit" | b"x-half-rollback" | b"x-half-abandon" => Self::COMMAND,
             b"x-msg-id" | b"x-dedup-id" => Self::MESSAGE_ID,
             b"x-origin-offset" => Self::ORIGIN_OFFSET,
             _ => Self::NONE,
@@ -121,7 +128,7 @@ mod tests {
     #[test]
     fn every_name_that_the_broker_acts_on_is_recognized() {
         let names = [DELAY, DELAY_LEVEL, DELIVER_AT, HALF, TIMER_CANCEL, HALF_COMMIT, HALF_ROLLBACK];
-        for name in names.into_iter().chain([MESSAGE_ID, DUPLICATE_ID, ORIGIN_OFFSET]) {
+        for name in names.into_iter().chain([HALF_ABANDON, MESSAGE_ID, DUPLICATE_ID, ORIGIN_OFFSET]) {
             assert!(name.len() <= NAME_BYTES_MAX, "{name}");
             assert_ne!(ReservedHeaders::of(name.as_bytes()), ReservedHeaders::NONE, "{name}");
         }

@@ -108,13 +108,14 @@ fn check_frame(frame: Bytes) -> Vec<Message> {
 /// Checks that a message keeps its schedule as a record, and that any mutation of that record can be delivered.
 fn check_message(message: &Message, rng: &mut SampleRng) -> Outcome {
     let mut builder = BatchBuilder::new(Codec::None);
-    message.push_to(&mut builder, 1, true);
+    let schedule = message.schedule(&[1_000]).unwrap_or(Schedule::Now);
+    message.push_to(&mut builder, schedule, 1, true);
     let batch = builder.build()?;
     let header = BatchHeader::parse(&batch)?;
     let record = RecordView::parse(&header, &batch[HEADER_LEN..]).map_err(|_| "invalid record")?;
     assert!(record.encoded.len() <= message.record_bytes_max(), "{message:?}");
     let is_held = [DELAY, DELIVER_AT, HALF].iter().any(|name| record.header(name).is_some());
-    assert_eq!(is_held, message.schedule() != Ok(Schedule::Now), "{message:?}");
+    assert_eq!(is_held, schedule != Schedule::Now, "{message:?}");
     assert_eq!(record.header(HALF_COMMIT), None, "{message:?}");
     let mutated = mutate(rng, record.encoded);
     for record in [Ok(record), RecordView::parse(&header, &mutated)].into_iter().flatten() {
@@ -168,7 +169,7 @@ fn check_allocations() -> Outcome {
     let mut command = Command::decode(frame)?;
     let body = std::mem::take(&mut command.body);
     for message in SendHeader::parse(&command)?.messages(body, HOST) {
-        message?.push_to(&mut builder, 1, false);
+        message?.push_to(&mut builder, Schedule::Now, 1, false);
     }
     assert_eq!((region.change().allocations, region.change().reallocations), (3, 0));
     let batch = builder.build()?;

@@ -201,17 +201,37 @@ pub(crate) struct Half {
     pub(crate) sender: Option<String>,
 }
 
-/// Commits or rolls back a half message. The response is whether its producer group and ID have matched.
+/// The effect of a [`Decide`].
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Commit,
+    Rollback,
+    /// A rollback in response to a check-back, which a commit can still override.
+    Abandon,
+    /// The cancellation of a timer.
+    Recall,
+}
+
+/// Decides about a half message or a timer. The response is whether its producer group and ID have matched.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
 pub(crate) struct Decide {
     pub(crate) queue: Queue,
     pub(crate) offset: i64,
-    pub(crate) group: String,
+    /// The producer group of a half message.
+    pub(crate) group: Option<String>,
     pub(crate) message_id: String,
-    pub(crate) is_commit: bool,
+    pub(crate) verdict: Verdict,
 }
 
-/// Asks a gateway whether it has an eligible producer for each half message.
+/// The reason why a connection belongs to a producer group. Check-backs go to the greatest claim, because Apache's proxy
+/// ignores them on the connections with which it sends.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Claim {
+    Send,
+    Heartbeat,
+}
+
+/// Asks a gateway for the greatest [`Claim`] of an eligible producer for each half message.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
 pub(crate) struct FindProducers(pub(crate) Vec<Half>);
 

@@ -109,6 +109,7 @@ impl RocketMq {
             | code::UNLOCK_BATCH_MQ => Box::pin(self.groups.handle(request)),
             code::CONSUMER_SEND_MSG_BACK => Box::pin(self.sends.send_back(request)),
             code::END_TRANSACTION => Box::pin(transactions::end(&self.data_calls, request)),
+            code::RECALL_MESSAGE => Box::pin(transactions::recall::recall(&self.data_calls, request)),
             _ => Box::pin(self.admin.handle(request)),
         }
     }

@@ -14,7 +14,7 @@ use wire::kafka::compression::Codec;
 use wire::kafka::record_batch::HEADER_LEN;
 use wire::kafka::reserved_headers::{DELAY, DELIVER_AT};
 use wire_rocketmq::limits::BODY_BYTES_MAX;
-use wire_rocketmq::property::{CHECK_IMMUNITY_TIME_IN_SECONDS, KEYS};
+use wire_rocketmq::property::KEYS;
 use wire_rocketmq::response_code::{MESSAGE_ILLEGAL, NO_PERMISSION};
 use wire_rocketmq::{Message, Schedule};
 
@@ -33,7 +33,8 @@ pub(crate) struct Draft {
     pub(crate) may_ack_early: bool,
     needs_timers: bool,
     memory: Charge,
-    now_ms: i64,
+    /// The timestamp of the records.
+    pub(crate) now_ms: i64,
 }
 
 /// Waits for `bytes` of the memory for unfinished sends, and fails before the client would time out.
@@ -91,7 +92,7 @@ impl Draft {
 
     /// Adds a message with its [`schedule`](Message::schedule), unless the topic's settings forbid it.
     pub(crate) fn push(&mut self, message: &Message, schedule: Schedule) -> Outcome<()> {
-        self.check_schedule(message, schedule)?;
+        self.check_schedule(schedule)?;
         self.needs_timers |= schedule != Schedule::Now;
         let is_compacted = self.topic.config.is_compacted();
         if is_compacted && message.properties.get(KEYS).is_none() {
@@ -100,7 +101,7 @@ impl Draft {
                 self.topic.name
             )));
         }
-        message.push_to(&mut self.records, self.now_ms, is_compacted);
+        message.push_to(&mut self.records, schedule, self.now_ms, is_compacted);
         self.memory.resize(self.memory.bytes().max(self.records.size()));
         if self.records.size() > bytes_max(&self.topic) { Err(too_large(&self.topic)) } else { Ok(()) }
     }
@@ -128,7 +129,7 @@ impl Draft {
         outboxes.push(self.queue, self.records, entry);
     }
 
-    fn check_schedule(&self, message: &Message, schedule: Schedule) -> Outcome<()> {
+    fn check_schedule(&self, schedule: Schedule) -> Outcome<()> {
         let (name, config) = (&self.topic.name, &self.topic.config);
         let (header, value) = match schedule {
             Schedule::Now => return Ok(()),
@@ -137,25 +138,12 @@ impl Draft {
                     "the topic accepts no delayed or transactional messages; run `corelane topic alter {name} --config delay.enable=true`"
                 )));
             }
-            Schedule::Half => return self.check_immunity(message),
-            Schedule::After(delay_ms) => (DELAY, delay_ms),
+            Schedule::Half => return Ok(()),
+            Schedule::Level(delay_ms) | Schedule::After(delay_ms) => (DELAY, delay_ms),
             Schedule::At(time_ms) => (DELIVER_AT, time_ms),
         };
         let checked = check_header(header, value.to_string().as_bytes(), config, self.now_ms);
         checked.map_err(|reason| illegal(format!("invalid delay or delivery time {value}: {reason}")))
-    }
-
-    /// Rejects a half message that would be parked without a single check-back.
-    fn check_immunity(&self, message: &Message) -> Outcome<()> {
-        let config = &self.topic.config;
-        let repeats_ms = config.half_check_interval_ms.saturating_mul(i64::from(config.half_check_max - 1));
-        let last_check_s = config.half_check_after_ms.saturating_add(repeats_ms) / 1_000;
-        match message.properties.get(CHECK_IMMUNITY_TIME_IN_SECONDS).map(str::parse::<i64>) {
-            Some(Ok(seconds)) if seconds > last_check_s => Err(illegal(format!(
-                "{CHECK_IMMUNITY_TIME_IN_SECONDS}={seconds} outlasts the last check-back, after {last_check_s} seconds; raise the topic's half.check.max"
-            ))),
-            _ => Ok(()),
-        }
     }
 }
 

@@ -24,6 +24,7 @@ use crate::access;
 use crate::calls::{self, By, Calls, Find, Found, Match, Queue, Search};
 use crate::client::Client;
 use crate::limits::{LOCATOR_CANDIDATES_MAX, QUERY_TIMEOUT};
+use crate::remainders::Remainders;
 use crate::request::{Failure, Outcome};
 
 /// The property in which a check-back has its number, counted from 1.
@@ -42,6 +43,8 @@ pub(crate) struct Finder<'a> {
     context: &'a Context,
     pub(crate) partition: Rc<Partition>,
     view_filter: Option<Filter>,
+    /// The store for the batches that were read, if further lookups are likely to need them.
+    remainders: Option<&'a Rc<Remainders>>,
 }
 
 /// Returns the message that a locator names, among the queues that the client may read.
@@ -80,9 +83,10 @@ pub(crate) async fn by_locator(
 }
 
 /// Serves a [`Find`].
-pub(crate) async fn serve(context: &Context, find: Find) -> Outcome<Vec<Found>> {
+pub(crate) async fn serve(context: &Context, remainders: &Rc<Remainders>, find: Find) -> Outcome<Vec<Found>> {
     let finding = async {
-        let (finder, mut found) = (Finder::open(context, find.queue).await?, Vec::new());
+        let finder = Finder { remainders: Some(remainders), ..Finder::open(context, find.queue).await? };
+        let mut found = Vec::new();
         match find.by {
             By::Offset(offset) => {
                 if let Some(record) = finder.resolve(offset, false).await? {
@@ -136,7 +140,7 @@ impl Hints<'_> {
 impl<'a> Finder<'a> {
     pub(crate) async fn open(context: &'a Context, queue: Queue) -> Outcome<Self> {
         let (partition, view_filter) = query::open(context, queue.id()).await?;
-        Ok(Self { context, partition, view_filter })
+        Ok(Self { context, partition, view_filter, remainders: None })
     }
 
     /// Returns the record that was appended at `offset`, even if consumers do not see it or it was relocated.
@@ -145,7 +149,12 @@ impl<'a> Finder<'a> {
         if !self.offsets().contains(&offset) {
             return Ok(None);
         }
-        Ok(read_record(&self.partition, offset).await?)
+        Ok(match self.remainders {
+            Some(remainders) => {
+                remainders.batch_at(self.context, &self.partition, offset).await?.record(offset)
+            }
+            None => read_record(&self.partition, offset).await?,
+        })
     }
 
     fn offsets(&self) -> Range<i64> {
@@ -153,7 +162,18 @@ impl<'a> Finder<'a> {
     }
 
     async fn state(&self, record: &StoredRecord) -> Result<RecordState, ErrorCode> {
-        query::state_of(self.context, &self.partition, record).await
+        // Finding the outcome of a Kafka transaction reads the batch again.
+        let is_transactional = record.header.attributes.is_transactional() && record.mark().is_none();
+        let remainders = self.remainders.filter(|_| is_transactional);
+        let batch = remainders.and_then(|remainders| remainders.find_whole(&self.partition, record.offset));
+        if batch.as_ref().is_some_and(|batch| batch.is_committed.get()) {
+            return Ok(RecordState::Visible);
+        }
+        let state = query::state_of(self.context, &self.partition, record).await?;
+        if let Some(batch) = batch {
+            batch.is_committed.set(state == RecordState::Visible);
+        }
+        Ok(state)
     }
 
     fn is_in_view(&self, record: &RecordView<'_>) -> bool {

@@ -24,6 +24,9 @@ reactor::metrics! {
         undelivered_checks: Counter => Timers Summed "corelane_rocketmq_undelivered_checks_total"
             "transaction check-backs that reached no RocketMQ producer"
             "keeps increasing: start a producer of the group before its half messages are parked";
+        late_commits: Counter => Timers Summed "corelane_rocketmq_late_commits_total"
+            "commits of RocketMQ producers that came after their half messages were rolled back or parked"
+            "increases: search the log for `commit of a half message came too late`";
     }
     also {}
     /// A point-in-time copy of the RocketMQ metrics of one shard.

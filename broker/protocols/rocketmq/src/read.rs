@@ -29,7 +29,7 @@ use crate::wake::Watches;
 pub(crate) struct Reads {
     context: Rc<Context>,
     watches: Rc<Watches>,
-    remainders: Rc<Remainders>,
+    pub(crate) remainders: Rc<Remainders>,
 }
 
 /// The messages that one pull has collected.

@@ -21,7 +21,7 @@ use crate::{access, topics};
 
 /// The number of retries of a consumer that does not state its own limit.
 const DEFAULT_RETRIES_MAX: i32 = 16;
-/// The delay level of the first retry, which is 10 seconds. Each further retry takes the next level.
+/// The delay level of the first retry, 10 seconds by default. Each further retry takes the next level.
 const FIRST_RETRY_LEVEL: i32 = 3;
 
 /// Serves `CONSUMER_SEND_MSG_BACK`, and returns once the copy is committed.
@@ -62,7 +62,7 @@ pub(crate) async fn send_back(calls: &Calls, outboxes: &Outboxes, request: &Requ
 
     let topic = topics::ensure_topic(client, &[prefix, group].concat(), 1).await?;
     let mut draft = Draft::new(topic, 0, message.record_bytes_max(), memory)?;
-    draft.push(&message, message.schedule()?)?;
+    draft.push(&message, message.schedule(&client.context().config.rocketmq.delay_levels.0)?)?;
     drop(message);
     let (queue, bytes) = (draft.queue, draft.records.size());
     let (result_tx, result_rx) = reactor::sync::oneshot();

@@ -20,13 +20,14 @@ use wire_rocketmq::property::{PGROUP, TRAN_MSG, UNIQ_KEY};
 use wire_rocketmq::response_code::SERVICE_NOT_AVAILABLE;
 use wire_rocketmq::{Compression, DecodeError, Fields, Locator, Message, Schedule, SendHeader, names};
 
-use crate::calls::{Calls, Queue};
+use crate::calls::{Calls, Claim, Queue};
 use crate::client::Client;
 use crate::draft::{self, Draft, illegal};
 use crate::groups::Groups;
 use crate::limits::{SEND_OVERHEAD_BYTES, STEPS_PER_YIELD, USUAL_BODY_BYTES_MAX};
 use crate::outbox::Outboxes;
 use crate::request::{Failure, Outcome, Request, Response};
+use crate::transactions::recall::RecallHandle;
 use crate::{retry, topics};
 
 /// The send path of one gateway.
@@ -58,7 +59,7 @@ impl Sends {
     /// next request. The response follows when they are stored.
     pub(crate) async fn stage(&self, request: Request) -> Duration {
         let (responder, client) = (request.responder(), Rc::clone(&request.client));
-        let (draft, fields) = match self.prepare(request).await {
+        let (draft, fields, recall) = match self.prepare(request).await {
             Ok(prepared) => prepared,
             Err(failure) => {
                 responder.send(Err(failure));
@@ -69,6 +70,10 @@ impl Sends {
         let (queue, count, store_host) = (draft.queue, draft.records.record_count(), client.store_host());
         let respond = move |result: Outcome<i64>| {
             responder.send(result.map(|offset| {
+                let fields = match recall {
+                    Some(recall) => fields.with("recallHandle", recall.at(queue.index, offset)),
+                    None => fields,
+                };
                 let fields = fields.with("msgId", message_ids(queue, offset, count, store_host));
                 Response::with_fields(fields.with("queueId", queue.index).with("queueOffset", offset))
             }));
@@ -82,8 +87,11 @@ impl Sends {
         retry::send_back(&self.data_calls, &self.outboxes, request).await
     }
 
-    /// Authorizes and converts a send. Also returns the fields of the response that do not depend on its offset.
-    async fn prepare(&self, Request { client, command, permit }: Request) -> Outcome<(Draft, Fields)> {
+    /// Authorizes and converts a send. Also returns the parts of the response that do not depend on its offset.
+    async fn prepare(
+        &self,
+        Request { client, command, permit }: Request,
+    ) -> Outcome<(Draft, Fields, Option<RecallHandle>)> {
         let header = SendHeader::parse(&command)?;
         // The frame and its records exist side by side until this function returns.
         let bytes = 2 * (command.body.len() + command.fields.heap_bytes()) + SEND_OVERHEAD_BYTES;
@@ -122,6 +130,7 @@ impl Sends {
         // The consumer commits past a retried message, so its copy must be durable.
         draft.may_ack_early = retry_group.is_none();
         let (mut fields, mut budget) = (Fields::for_send_response(), YieldBudget::every(STEPS_PER_YIELD));
+        let mut recall = None;
         for message in header.messages(body, born_host(&client)) {
             let mut message = message.map_err(illegal)?;
             if is_dead_letter {
@@ -133,7 +142,8 @@ impl Sends {
                 let (high, low) = (reactor::random_u64(), reactor::random_u64());
                 message.properties.set(UNIQ_KEY, format_args!("{high:016X}{low:016X}"));
             }
-            let schedule = message.schedule().map_err(illegal)?;
+            let schedule =
+                message.schedule(&client.context().config.rocketmq.delay_levels.0).map_err(illegal)?;
             if !header.is_batch {
                 fields = fields.with("transactionId", message.properties.get(UNIQ_KEY).unwrap_or_default());
             } else if schedule != Schedule::Now {
@@ -141,6 +151,8 @@ impl Sends {
             }
             if schedule == Schedule::Half {
                 self.register_sender(&client, &mut message)?;
+            } else if retry_group.is_none() {
+                recall = RecallHandle::new(&client, header.topic, &message, schedule, draft.now_ms);
             }
             draft.push(&message, schedule)?;
             budget.step().await;
@@ -153,13 +165,13 @@ impl Sends {
         if let Some(client_id) = header.requester() {
             self.groups.requesters.register_if_new(&client, client_id);
         }
-        Ok((draft, fields))
+        Ok((draft, fields, recall))
     }
 
     /// Makes the sender of a half message eligible for its check-backs, even before its first heartbeat.
     fn register_sender(&self, client: &Rc<Client>, message: &mut Message) -> Outcome<()> {
         message.sender = client.session().principal.user().map(Str::from);
-        self.groups.add_producer(client, message.properties.get(PGROUP).unwrap_or_default())
+        self.groups.add_producer(client, message.properties.get(PGROUP).unwrap_or_default(), Claim::Send)
     }
 }
 

@@ -129,10 +129,10 @@ serve_calls! { |shard, call|
     Wake -> () = { shard.pulls.wake(&call); Ok(()) };
     Inspect -> Position = inspect::serve(&shard.after_move(call.queue).await.context, call).await;
 
-    Find -> Vec<Found> = find::serve(&shard.after_move(call.queue).await.context, call).await;
+    Find -> Vec<Found> = find::serve(&shard.after_move(call.queue).await.context, &shard.reads.remainders, call).await;
     Search -> Vec<calls::Match> = find::search(&shard.after_move(call.queue).await.context, call).await;
     Decide -> bool = transactions::decide(&shard.after_move(call.queue).await.context, call).await;
-    FindProducers -> Vec<bool> = Ok(shard.checks.find_producers(call).await);
+    FindProducers -> Vec<Option<calls::Claim>> = Ok(shard.checks.find_producers(call).await);
     Check -> () = { shard.checks.check(call).await; Ok(()) };
     FindRequester -> bool = Ok(!shard.groups.requesters.find(&call.0).is_empty());
     PushToRequester -> bool = reply::push(&shard.context, &shard.groups, call).await;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use wire::kafka::ErrorCode;
 use wire::kafka::batch_builder;
 use wire::kafka::init_producer_id::InitProducerIdRequest;
-use wire::kafka::reserved_headers::{HALF_COMMIT, HALF_ROLLBACK, TIMER_CANCEL};
+use wire::kafka::reserved_headers::{HALF_ABANDON, HALF_COMMIT, HALF_ROLLBACK, TIMER_CANCEL};
 
 use crate::cluster::Cluster;
 use crate::error::{CliError, is_retriable};
@@ -71,7 +71,7 @@ pub fn reject_commands_by_offset(headers: &[(&str, Option<&[u8]>)]) -> Result<()
         let alternative = match name {
             TIMER_CANCEL => "timers cancel",
             HALF_COMMIT => "half commit",
-            HALF_ROLLBACK => "half rollback",
+            HALF_ROLLBACK | HALF_ABANDON => "half rollback",
             _ => continue,
         };
         if String::from_utf8_lossy(value.unwrap_or_default()).trim().parse::<i64>().is_ok() {

@@ -16,7 +16,7 @@ use reactor::Priority;
 use wire::kafka::Uuid;
 use wire_rocketmq::{Fields, Locator, decode_stored, names, property, request_code};
 
-use crate::calls::{By, Calls, Check, Find, FindProducers, Half, Queue};
+use crate::calls::{By, Calls, Check, Claim, Find, FindProducers, Half, Queue};
 use crate::client::Client;
 use crate::groups::Groups;
 use crate::limits::{CONNECTION_CHECKS_MAX, LOOKUP_OUTPUT_BYTES, SHARD_CHECKS_MAX};
@@ -49,10 +49,10 @@ impl Checks {
     }
 
     /// Serves a [`FindProducers`].
-    pub(crate) async fn find_producers(&self, request: FindProducers) -> Vec<bool> {
+    pub(crate) async fn find_producers(&self, request: FindProducers) -> Vec<Option<Claim>> {
         let mut found = Vec::with_capacity(request.0.len());
         for half in &request.0 {
-            found.push(self.choose_producer(half).is_some());
+            found.push(self.choose_producer(half).map(|(claim, _)| claim));
             reactor::yield_if_needed().await;
         }
         found
@@ -61,23 +61,18 @@ impl Checks {
     /// Serves a [`Check`], without waiting for any client.
     pub(crate) async fn check(self: &Rc<Self>, request: Check) {
         for half in &request.0 {
-            if !self.choose_producer(half).is_some_and(|client| self.enqueue(client, half)) {
+            if !self.choose_producer(half).is_some_and(|(_, client)| self.enqueue(client, half)) {
                 self.metrics.undelivered_checks.add(1);
             }
             reactor::yield_if_needed().await;
         }
     }
 
-    /// Chooses at random, so that a stuck producer does not get every repetition.
-    fn choose_producer(&self, half: &Half) -> Option<Rc<Client>> {
+    /// Chooses among equal claims at random, so that a stuck producer does not get every repetition.
+    fn choose_producer(&self, half: &Half) -> Option<(Claim, Rc<Client>)> {
         let mut producers = self.groups.producers(&half.group);
-        while !producers.is_empty() {
-            let client = producers.swap_remove(reactor::random_u64() as usize % producers.len());
-            if is_eligible(&client, half.queue, half.sender.as_deref()) {
-                return Some(client);
-            }
-        }
-        None
+        producers.sort_by_cached_key(|(claim, _)| (*claim, reactor::random_u64()));
+        producers.into_iter().rfind(|(_, client)| is_eligible(client, half.queue, half.sender.as_deref()))
     }
 
     fn enqueue(self: &Rc<Self>, client: Rc<Client>, half: &Half) -> bool {

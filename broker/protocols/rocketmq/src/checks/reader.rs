@@ -20,8 +20,8 @@ use reactor::resource::ClientKey;
 use storage::Watch;
 use wire::kafka::ErrorCode;
 use wire::kafka::record_view::RecordView;
-use wire::kafka::reserved_headers::{CHECK_ATTEMPT, CHECK_OFFSET, CHECK_PARTITION, CHECK_TOPIC, SENT_AT};
-use wire_rocketmq::{ENVELOPE_HEADER, property};
+use wire::kafka::reserved_headers::{CHECK_ATTEMPT, CHECK_OFFSET, CHECK_PARTITION, CHECK_TOPIC};
+use wire_rocketmq::ENVELOPE_HEADER;
 
 use crate::calls::{Check, FindProducers, Half, Queue};
 use crate::limits::{
@@ -105,14 +105,9 @@ async fn read_page(context: &Context, partition: &Partition, next: &mut i64) -> 
     Ok(halves)
 }
 
-/// Returns the half message of a check-back, if it is from a RocketMQ producer and its immunity has ended.
+/// Returns the half message of a check-back, if it is from a RocketMQ producer.
 fn parse(image: &MetadataImage, check: &RecordView<'_>) -> Option<Half> {
     check.header(ENVELOPE_HEADER)?;
-    let age_ms = check.timestamp.saturating_sub(header(check, SENT_AT)?);
-    let immunity_seconds = header::<i64>(check, property::CHECK_IMMUNITY_TIME_IN_SECONDS);
-    if immunity_seconds.is_some_and(|seconds| age_ms / 1_000 < seconds) {
-        return None;
-    }
     let topic = image.topic(&header::<String>(check, CHECK_TOPIC)?)?;
     Some(Half {
         queue: Queue { topic: topic.id.0, index: header(check, CHECK_PARTITION)? },
@@ -127,15 +122,15 @@ fn header<T: FromStr>(record: &RecordView<'_>, name: &str) -> Option<T> {
     std::str::from_utf8(record.header(name)?).ok()?.parse().ok()
 }
 
-/// Sends each check-back to a random gateway that has a producer for it. Returns the number that gateways received.
+/// Sends each check-back to a random gateway with the greatest claim to it. Returns the number that gateways received.
 async fn distribute(context: &Rc<Context>, halves: &[Half]) -> usize {
     let requests = rpc::live_shards(context).into_iter().map(|to| (to, FindProducers(halves.to_vec())));
     let responses = rpc::gather(context, requests.collect(), CHECK_CALL_TIMEOUT).await;
     let gateways: Vec<_> = responses.into_iter().filter_map(|(to, found)| Some((to, found?.ok()?))).collect();
     let mut assigned = BTreeMap::<_, Vec<Half>>::new();
     for (index, half) in halves.iter().enumerate() {
-        let eligible = gateways.iter().filter(|(_, found)| found.get(index) == Some(&true));
-        if let Some((to, _)) = eligible.max_by_key(|_| reactor::random_u64()) {
+        let eligible = gateways.iter().filter_map(|(to, claims)| Some((to, (*claims.get(index)?)?)));
+        if let Some((to, _)) = eligible.max_by_key(|(_, claim)| (*claim, reactor::random_u64())) {
             assigned.entry(*to).or_default().push(half.clone());
         }
     }

@@ -13,7 +13,9 @@ use wire_rocketmq::{Fields, names, request_code, response_code};
 
 use super::local_group::{self, LocalGroup, Registration};
 use super::requesters::Requesters;
-use crate::calls::{self, Calls, Changed, Inspect, Lock, Member, Members, Offsets, Queue, Seek, Selector};
+use crate::calls::{
+    self, Calls, Changed, Claim, Inspect, Lock, Member, Members, Offsets, Queue, Seek, Selector,
+};
 use crate::client::Client;
 use crate::limits::{CLIENT_ID_BYTES_MAX, GROUP_ENTRY_BYTES, HEARTBEAT_GROUPS_MAX, LOCK_QUEUES_MAX};
 use crate::request::{Failure, Outcome, Request, Response};
@@ -23,7 +25,7 @@ use crate::{access, topics};
 const FLAG_COMMIT_OFFSET: i32 = 1;
 
 /// The members of a producer group, by connection ID.
-type Producers = BTreeMap<u64, (Rc<Client>, Charge)>;
+type Producers = BTreeMap<u64, (Rc<Client>, Claim, Charge)>;
 
 /// The groups of a gateway's connections. All methods take wire names.
 pub(crate) struct Groups {
@@ -97,20 +99,31 @@ impl Groups {
     }
 
     /// Adds a connection to a producer group. This grants no permission.
-    pub(crate) fn add_producer(&self, client: &Rc<Client>, group: &str) -> Outcome<()> {
+    pub(crate) fn add_producer(&self, client: &Rc<Client>, group: &str, claim: Claim) -> Outcome<()> {
         let mut producers = self.producers.borrow_mut();
-        if !producers.get(group).is_some_and(|members| members.contains_key(&client.id())) {
+        if let Some((_, known, _)) =
+            producers.get_mut(group).and_then(|members| members.get_mut(&client.id()))
+        {
+            *known = claim.max(*known);
+        } else {
             let charge = local_group::charge(client, 8 * GROUP_ENTRY_BYTES + group.len())?;
-            producers.entry(group.to_owned()).or_default().insert(client.id(), (Rc::clone(client), charge));
+            producers
+                .entry(group.to_owned())
+                .or_default()
+                .insert(client.id(), (Rc::clone(client), claim, charge));
         }
         Ok(())
     }
 
     /// Returns the open connections of a producer group.
-    pub(crate) fn producers(&self, group: &str) -> Vec<Rc<Client>> {
+    pub(crate) fn producers(&self, group: &str) -> Vec<(Claim, Rc<Client>)> {
         let producers = self.producers.borrow();
-        let clients = producers.get(group).into_iter().flatten().map(|(_, (client, _))| client);
-        clients.filter(|client| !client.peer().liveness.is_closed()).cloned().collect()
+        let clients = producers
+            .get(group)
+            .into_iter()
+            .flatten()
+            .map(|(_, (client, claim, _))| (*claim, Rc::clone(client)));
+        clients.filter(|(_, client)| !client.peer().liveness.is_closed()).collect()
     }
 
     /// Fetches a group's new generation, which notifies its consumers.
@@ -140,7 +153,10 @@ impl Groups {
         check_limit("the number of groups", group_count, HEARTBEAT_GROUPS_MAX)?;
         client.peer().set_client_id(&heartbeat.client_id);
         self.requesters.register(client, &heartbeat.client_id);
-        let added = heartbeat.producer_groups.iter().try_for_each(|group| self.add_producer(client, group));
+        let added = heartbeat
+            .producer_groups
+            .iter()
+            .try_for_each(|group| self.add_producer(client, group, Claim::Heartbeat));
         let joining =
             heartbeat.consumers.iter().map(|consumer| self.join(request, &heartbeat.client_id, consumer));
         join_all(joining).await.into_iter().collect::<Outcome<()>>().and(added).map(|()| Response::default())

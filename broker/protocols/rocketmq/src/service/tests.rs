@@ -71,9 +71,9 @@ fn calls_keep_their_format() {
     let decide = calls::Decide {
         queue: QUEUE,
         offset: 3,
-        group: group(),
+        group: Some(group()),
         message_id: "id".to_owned(),
-        is_commit: true,
+        verdict: calls::Verdict::Abandon,
     };
     let sync = calls::SyncMembers { group: group(), from: GATEWAY, members: vec![member()], key: 5 };
     let lock = calls::Lock {
@@ -145,7 +145,7 @@ fn replies_keep_their_format() {
         Reply::Find(Ok(vec![Found { sender: Some("sender".to_owned()), encoded: Bytes::from("message") }])),
         Reply::Search(Ok(vec![calls::Match { offset: 1, timestamp_ms: 2, bytes: 3 }])),
         Reply::Decide(Ok(true)),
-        Reply::FindProducers(Ok(vec![true, false])),
+        Reply::FindProducers(Ok(vec![Some(calls::Claim::Heartbeat), None])),
         Reply::Check(Ok(())),
         Reply::FindRequester(Ok(true)),
         Reply::PushToRequester(Ok(true)),

@@ -140,6 +140,7 @@ impl<'a> StateReader<'a> {
             Some(Mark::Command { decision: Decision::Cancel, .. }) => RecordState::CancelCommand,
             Some(Mark::Command { decision: Decision::Commit, .. }) => RecordState::CommitCommand,
             Some(Mark::Command { decision: Decision::Rollback, .. }) => RecordState::RollbackCommand,
+            Some(Mark::Command { decision: Decision::Abandon, .. }) => RecordState::AbandonCommand,
             Some(Mark::Parking { .. } | Mark::Parked { .. }) => RecordState::ParkCommand,
             Some(mark @ (Mark::Delayed { .. } | Mark::Half { .. })) => {
                 let timers = self.replayed_timers().await?.ok_or(ErrorCode::OffsetNotAvailable)?;
@@ -150,6 +151,7 @@ impl<'a> StateReader<'a> {
                     (Status::Delayed, true) => RecordState::InOpenTransaction,
                     (Status::Delayed, false) => RecordState::Delayed,
                     (Status::Undecided, _) => RecordState::Undecided,
+                    (Status::Abandoned, _) => RecordState::Abandoned,
                     (Status::Committed, _) => RecordState::Committed,
                     (Status::Parked, _) => RecordState::Parked,
                     (Status::Other, _) => RecordState::Delivered,

@@ -4,13 +4,17 @@
 //! `__half_checks`. The application consumes it and produces a command. One interval after `half.check.max`
 //! check-backs, the leader [parks](super::parking) the half message, or keeps asking while it cannot.
 //!
+//! The half message of a RocketMQ producer has its first check-back in the next [round](round_at_or_after) after that
+//! time, or after its own immunity. An abandoned half message keeps its place in the schedule, without check-backs.
+//!
 //! A check-back counts only once it is committed, and the counts are not stored. A failure can therefore cause more
 //! check-backs and delay the parking, but never the reverse.
 
-use std::ops::Range;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use broker_config::topic_config::TopicConfig;
 use broker_controller::command::Mode;
 use broker_controller::commands::ensure_topic::EnsureTopic;
 use broker_metadata::topic_name::HALF_CHECKS_TOPIC;
@@ -19,13 +23,15 @@ use broker_shard::batch_codec::RECORDS_PER_YIELD;
 use broker_shard::partition::{Leadership, Role};
 use reactor::sync::Semaphore;
 use reactor::{Instant, YieldBudget};
+use roaring::RoaringTreemap;
 use tracing::warn;
 use wire::kafka::hidden::Mark;
+use wire::kafka::reserved_headers::{ROCKETMQ_ENVELOPE, ROCKETMQ_IMMUNITY};
 use wire::kafka::{ErrorCode, Str};
 
 use super::ReplicaTimers;
 use super::check_batch::CheckBatch;
-use super::check_schedule::{CheckSchedule, Span, slack_ms};
+use super::check_schedule::{CheckSchedule, Cohort, round_at_or_after, slack_ms};
 use super::parking::Producer;
 use super::records::{StoredRecord, read_record, read_records};
 use crate::append::transfer;
@@ -38,6 +44,8 @@ const READ_BYTES_MAX: usize = 512 << 10;
 const PAUSE_MS_MIN: i64 = 100;
 /// The longest pause while half messages are undecided, which bounds the time until a new setting takes effect.
 const PAUSE_MS_MAX: i64 = 1_000;
+/// The longest wait for a first check-back, after which the schedule forgets the half messages that were decided.
+const DEFERRAL_MS_MAX: i64 = 600_000;
 /// The pause after a failure.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How long failures must last before they are logged. Shorter ones are normal during a failover.
@@ -74,7 +82,7 @@ pub(super) struct History {
     schedule: CheckSchedule,
 }
 
-/// The check-backs of one partition, for as long as one leadership lasts and any half message is undecided.
+/// The check-backs of one partition, for as long as one leadership lasts and any half message is open.
 struct Checks<'a> {
     timers: &'a ReplicaTimers,
     context: &'a Rc<Context>,
@@ -95,7 +103,7 @@ impl ReplicaTimers {
         }
         let mut has_target = false;
         loop {
-            if self.is_leader() && self.has_undecided() {
+            if self.is_leader() && self.has_open() {
                 let leadership = self.partition.leadership();
                 let (started, schedule) = match self.check_history.take() {
                     Some(history) if history.leadership == leadership => (history.started, history.schedule),
@@ -126,8 +134,8 @@ impl ReplicaTimers {
             && context.shard.image().messaging().owner_of_topic(&self.partition.id.topic).is_none()
     }
 
-    fn has_undecided(&self) -> bool {
-        self.state.borrow().next_undecided(0).is_some()
+    fn has_open(&self) -> bool {
+        self.state.borrow().next_open(0).is_some()
     }
 
     /// Returns the target of this partition's check-backs, and creates its topic if that is missing.
@@ -159,7 +167,7 @@ impl ReplicaTimers {
 impl Checks<'_> {
     async fn run(mut self) {
         let (mut failing_since, mut is_logged) = (None, false);
-        while self.timers.partition.leadership() == self.leadership && self.timers.has_undecided() {
+        while self.timers.partition.leadership() == self.leadership && self.timers.has_open() {
             match self.step().await {
                 Ok(pause_ms) => {
                     (failing_since, is_logged) = (None, false);
@@ -195,97 +203,121 @@ impl Checks<'_> {
 
     /// Checks or parks half messages whose interval has passed. Returns the time until more are due.
     async fn repeat_checks(&mut self) -> Result<i64, CheckError> {
-        let Some(Span { offsets, checks, checked_ms, .. }) = self.schedule.next_span() else {
-            return Ok(PAUSE_MS_MAX);
-        };
-        let config = self.timers.partition.config();
+        let (config, now_ms) = (self.timers.partition.config(), self.now_ms());
+        let Some((cohort, _)) = self.schedule.first() else { return Ok(PAUSE_MS_MAX) };
         // Both times are rounded down.
-        let left_ms = (config.half_check_interval_ms - (self.now_ms() - checked_ms)).saturating_add(1);
+        let left_ms = config
+            .half_check_interval_ms
+            .saturating_sub(now_ms.saturating_sub(cohort.since_ms))
+            .saturating_add(1);
         if left_ms > 0 {
             return Ok(left_ms);
         }
-        if checks < config.half_check_max {
-            self.write_checks(offsets, checks, 0).await
+        if cohort.checks < config.half_check_max {
+            self.write_checks(Some(cohort)).await
         } else {
-            self.park(offsets, checks).await
+            self.park(cohort).await
         }
     }
 
     /// Checks half messages for the first time. Returns the time until more may be due.
     async fn start_checks(&mut self) -> Result<i64, CheckError> {
-        let offsets = self.schedule.unchecked_from()..self.timers.replayed_offset();
         let after_ms = self.timers.partition.config().half_check_after_ms;
-        let Some(first) = self.undecided_in(&offsets).next() else { return Ok(after_ms) };
+        let Some(first) = self.unseen().next() else { return Ok(after_ms) };
         // Most half messages are decided in time, so one record is read before a whole batch is.
         let first = read_record(&self.timers.partition, first).await.ok().flatten();
         match first.map_or(0, |first| time_until_age_ms(&first, after_ms)) {
-            0 => self.write_checks(offsets, 0, after_ms).await,
+            0 => self.write_checks(None).await,
             left_ms => Ok(left_ms),
         }
     }
 
-    /// Writes one batch of check-backs for the first half messages in `offsets`, which have had `checks` so far.
-    /// Stops at one that is younger than `age_ms_min`, and then returns the time until it is old enough.
-    async fn write_checks(
-        &mut self,
-        offsets: Range<i64>,
-        checks: i32,
-        age_ms_min: i64,
-    ) -> Result<i64, CheckError> {
+    /// Writes one batch of check-backs for the first half messages of the first `cohort`, or else for unseen ones. Stops
+    /// at an unseen one that is younger than `half.check.after.ms`, and then returns the time until it is old enough.
+    async fn write_checks(&mut self, cohort: Option<Cohort>) -> Result<i64, CheckError> {
         let (context, partition) = (self.context, &self.timers.partition);
         let target = self.timers.ensure_target(context).await?;
         let _permit = context.timers.check_permits.0.acquire(1).await;
         let topic = context.shard.image().topic_by_id(&partition.id.topic).map(|topic| topic.name.clone());
         let Some(topic) = topic.filter(|_| self.is_current()) else { return Ok(PAUSE_MS_MIN) };
-        let wanted = self.next_batch(&offsets);
+        let wanted = self.next_batch(cohort);
         let read = read_records(partition, &wanted, READ_BYTES_MAX).await;
         if !self.is_current() {
             return Ok(PAUSE_MS_MIN);
         }
         self.timers.drop_missing(context, &read.missing);
+        let (config, checks) = (partition.config(), cohort.map_or(0, |cohort| cohort.checks));
         let first_read = read.records.first().map_or(i64::MAX, |record| record.offset);
-        if let Some((unreadable, _)) = read.failed.iter().rfind(|(offset, _)| *offset < first_read) {
+        let unreadable = read.failed.iter().map(|(offset, _)| *offset).filter(|offset| *offset < first_read);
+        if let Some(last) = unreadable.clone().max() {
             // These records are tried again after an interval, and do not hold up the later ones.
-            self.record(offsets.start..unreadable + 1, checks);
+            self.schedule.remove(cohort, last + 1);
+            self.add(unreadable.map(|offset| offset as u64).collect(), checks, self.now_ms());
             return Ok(0);
         }
         let readable_end = read.failed.first().map_or(i64::MAX, |(offset, _)| *offset);
         let mut batch = CheckBatch::new(&topic, partition.id.index, checks + 1, target.message_bytes_max);
         let (mut count, mut pause_ms, mut budget) = (0, 0, YieldBudget::every(RECORDS_PER_YIELD));
+        // The half messages that use up a check-back, and those that wait for their first, by the length of that wait.
+        let (mut counted, mut deferred) = (RoaringTreemap::new(), BTreeMap::<i64, RoaringTreemap>::new());
+        let (age_ms_min, mut end) = (if cohort.is_none() { config.half_check_after_ms } else { 0 }, None);
+        let (wall_ms, now_ms) = (reactor::wall_clock_ms(), self.now_ms());
         for record in read.records.iter().take_while(|record| record.offset < readable_end) {
             pause_ms = time_until_age_ms(record, age_ms_min);
-            if pause_ms > 0 || !batch.try_push(record, reactor::wall_clock_ms()) {
+            if pause_ms > 0 {
                 break;
             }
-            count += 1;
+            if let Some(round_ms) =
+                first_round_ms(record, &config).filter(|at_ms| checks == 0 && *at_ms > wall_ms)
+            {
+                deferred
+                    .entry(DEFERRAL_MS_MAX.min(round_ms - wall_ms))
+                    .or_default()
+                    .insert(record.offset as u64);
+            } else {
+                if !self.timers.is_abandoned(record.offset) {
+                    if !batch.try_push(record, reactor::wall_clock_ms()) {
+                        break;
+                    }
+                    count += 1;
+                }
+                counted.insert(record.offset as u64);
+            }
+            end = Some(record.offset + 1);
             budget.step().await;
         }
-        let Some(end) = read.records[..count].last().map(|last| last.offset + 1) else { return Ok(pause_ms) };
+        let Some(end) = end else { return Ok(pause_ms) };
         drop(read);
-        let batch = batch.build().map_err(|_| CheckError::Write(ErrorCode::InvalidRecord))?;
-        transfer::append_once(context, target.id, batch).await.map_err(CheckError::Write)?;
-        context.shard.metrics.half_checks.add(count as u64);
-        self.record(offsets.start..end, checks + 1);
+        if count > 0 {
+            let batch = batch.build().map_err(|_| CheckError::Write(ErrorCode::InvalidRecord))?;
+            transfer::append_once(context, target.id, batch).await.map_err(CheckError::Write)?;
+            context.shard.metrics.half_checks.add(count);
+        }
+        self.schedule.remove(cohort, end);
+        self.add(counted, checks + 1, self.now_ms());
+        for (wait_ms, offsets) in deferred {
+            self.add(offsets, 0, now_ms + wait_ms - config.half_check_interval_ms);
+        }
         Ok(pause_ms)
     }
 
-    /// Begins to park the first half messages in `offsets`, or checks them once more if that is not possible. Returns
-    /// the time until there may be more to do.
-    async fn park(&mut self, offsets: Range<i64>, checks: i32) -> Result<i64, CheckError> {
-        let wanted = self.next_batch(&offsets);
+    /// Begins to park the first half messages of the first `cohort`, or checks them once more if that is not possible.
+    /// Returns the time until there may be more to do.
+    async fn park(&mut self, cohort: Cohort) -> Result<i64, CheckError> {
+        let wanted = self.next_batch(Some(cohort));
         if wanted.is_empty() {
             return Ok(0);
         }
         match self.timers.begin_parking(self.context, self.leadership, &wanted, &mut self.last_producer).await
         {
             Ok(Some(last_offset)) => {
-                self.schedule.remove(&(offsets.start..last_offset + 1));
+                self.schedule.remove(Some(cohort), last_offset + 1);
                 Ok(0)
             }
             Ok(None) => Ok(PAUSE_MS_MIN),
             Err(cause) => {
                 self.timers.report_parking_failure(self.context, &cause);
-                self.write_checks(offsets, checks, 0).await
+                self.write_checks(Some(cohort)).await
             }
         }
     }
@@ -295,29 +327,39 @@ impl Checks<'_> {
         self.timers.partition.leadership() == self.leadership && self.timers.is_up_to_date()
     }
 
-    /// Returns the offsets of the undecided half messages in `offsets`.
-    fn undecided_in(&self, offsets: &Range<i64>) -> impl Iterator<Item = i64> {
-        let (timers, end) = (self.timers, offsets.end);
-        let next = move |from| timers.state.borrow().next_undecided(from).filter(|offset| *offset < end);
-        std::iter::successors(next(offsets.start), move |offset| next(offset + 1))
-            .filter(move |offset| timers.staged_outcome(*offset).is_none())
+    /// Returns the offsets of the open half messages that have not been in a cohort.
+    fn unseen(&self) -> impl Iterator<Item = i64> {
+        let (timers, end) = (self.timers, self.timers.replayed_offset());
+        let next = move |from| timers.state.borrow().next_open(from).filter(|offset| *offset < end);
+        std::iter::successors(next(self.schedule.unseen_from()), move |offset| next(offset + 1))
+            .filter(move |offset| stays_open(timers, *offset))
     }
 
-    /// Returns the first undecided half messages in `offsets`. If there are none, the range leaves the schedule.
-    fn next_batch(&mut self, offsets: &Range<i64>) -> Vec<i64> {
-        let batch: Vec<i64> = self.undecided_in(offsets).take(CHECKS_PER_BATCH_MAX.count()).collect();
+    /// Returns the first open half messages of the first `cohort`, or else the first unseen ones. A cohort without any
+    /// leaves the schedule.
+    fn next_batch(&mut self, cohort: Option<Cohort>) -> Vec<i64> {
+        let (timers, count) = (self.timers, CHECKS_PER_BATCH_MAX.count());
+        let Some((_, offsets)) = self.schedule.first().filter(|_| cohort.is_some()) else {
+            return self.unseen().take(count).collect();
+        };
+        timers.state.borrow().retain_open(offsets);
+        let open = offsets.iter().map(|offset| offset as i64).filter(|offset| stays_open(timers, *offset));
+        let batch: Vec<i64> = open.take(count).collect();
         if batch.is_empty() {
-            self.schedule.remove(offsets);
+            self.schedule.remove(cohort, i64::MAX);
         }
         batch
     }
 
-    fn record(&mut self, offsets: Range<i64>, checks: i32) {
+    /// Schedules half messages that have had `checks` check-backs for one interval after `since_ms`.
+    fn add(&mut self, offsets: RoaringTreemap, checks: i32, since_ms: i64) {
         let config = self.timers.partition.config();
         let (interval_ms, checks_max) = (config.half_check_interval_ms, config.half_check_max);
-        // The spans that cannot be parked are merged, or the schedule would grow for as long as that lasts.
+        // The cohorts that cannot be parked are merged, or the schedule would grow for as long as that lasts.
         let slack_ms = if checks > checks_max { interval_ms } else { slack_ms(interval_ms, checks_max) };
-        self.schedule.record(offsets, checks.min(checks_max), self.now_ms(), slack_ms);
+        if !offsets.is_empty() {
+            self.schedule.add(offsets, Cohort { since_ms, checks: checks.min(checks_max) }, slack_ms);
+        }
     }
 
     fn now_ms(&self) -> i64 {
@@ -333,6 +375,25 @@ impl Drop for Checks<'_> {
             self.timers.check_history.set(Some(history));
         }
     }
+}
+
+/// Returns whether a half message that is open in the replayed state has no final outcome on its way.
+fn stays_open(timers: &ReplicaTimers, offset: i64) -> bool {
+    timers.staged_outcome(offset).is_none() || timers.is_abandoned(offset)
+}
+
+/// Returns the time of a half message's first check-back, if it is from a RocketMQ producer. Its immunity blocks
+/// retention like a delay, and so has the same limit.
+fn first_round_ms(record: &StoredRecord, config: &TopicConfig) -> Option<i64> {
+    let (half, Some(Mark::Half { appended_ms })) = (record.view(), record.mark()) else { return None };
+    half.header(ROCKETMQ_ENVELOPE)?;
+    let seconds =
+        half.header(ROCKETMQ_IMMUNITY).and_then(|text| str::from_utf8(text).ok()?.parse::<i64>().ok());
+    let immunity_ms = match seconds {
+        Some(seconds @ 0..) => seconds.saturating_mul(1_000).min(config.delay_ms_max),
+        _ => config.half_check_after_ms,
+    };
+    Some(round_at_or_after(appended_ms.saturating_add(immunity_ms), config.half_check_interval_ms))
 }
 
 /// Returns the time until a half message is `age_ms` old, or 0 if it is. One that a wrong clock has put further than

@@ -1,5 +1,5 @@
 //! Checks the commands of a produced batch against the log: the first decision about a record wins, an equal one
-//! succeeds, and any other is rejected.
+//! succeeds, and any other is rejected. Only [`Decision::Abandon`] can be followed by a commit or a rollback.
 //!
 //! A rejection is final for the client, so it rests only on committed records.
 
@@ -236,10 +236,12 @@ impl<'a> CommandChecker<'a> {
             let status = timers.state.borrow().status(offset);
             match (status, decision) {
                 (Status::Delayed, Decision::Cancel)
-                | (Status::Undecided, Decision::Commit | Decision::Rollback) => {
+                | (Status::Undecided, Decision::Abandon)
+                | (Status::Undecided | Status::Abandoned, Decision::Commit | Decision::Rollback) => {
                     self.decisions.insert(offset, decision);
                     return Ok(offset);
                 }
+                (Status::Abandoned, Decision::Abandon) => return Ok(offset),
                 _ => match self.read_mark(offset).await? {
                     // The producer has resent the record, and knows only the offset of the repetition.
                     Some(Mark::Duplicate { original }) if original < offset => offset = original,
@@ -295,7 +297,8 @@ fn check_repeat(mark: Option<Mark>, status: Status, decision: Decision) -> Resul
     let is_canceled = status == Status::Canceled;
     Err(match (mark, decision) {
         _ if status == Status::Parked => "the half message was already parked; redrive it to decide it",
-        (Some(Mark::Delayed { .. }), Decision::Cancel) | (Some(Mark::Half { .. }), Decision::Rollback)
+        (Some(Mark::Delayed { .. }), Decision::Cancel)
+        | (Some(Mark::Half { .. }), Decision::Rollback | Decision::Abandon)
             if is_canceled =>
         {
             return Ok(());
@@ -303,10 +306,12 @@ fn check_repeat(mark: Option<Mark>, status: Status, decision: Decision) -> Resul
         (Some(Mark::Half { .. }), Decision::Commit) if !is_canceled => return Ok(()),
         (Some(Mark::Delayed { .. }), Decision::Cancel) => ALREADY_DELIVERED,
         (Some(Mark::Half { .. }), Decision::Commit) => "the half message was already rolled back",
-        (Some(Mark::Half { .. }), Decision::Rollback) => "the half message was already committed",
+        (Some(Mark::Half { .. }), Decision::Rollback | Decision::Abandon) => {
+            "the half message was already committed"
+        }
         (Some(Mark::Half { .. }), Decision::Cancel) => "the record is a half message; use x-half-rollback",
         (_, Decision::Cancel) => "the record at that offset of this partition is not a delayed record",
-        (_, Decision::Commit | Decision::Rollback) => {
+        (_, Decision::Commit | Decision::Rollback | Decision::Abandon) => {
             "the record at that offset of this partition is not a half message"
         }
     }

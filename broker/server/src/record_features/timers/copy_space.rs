@@ -24,7 +24,7 @@ impl<'a> CopySpace<'a> {
 
     /// Follows a change of `state`. `batch` is its cause, unless that is a snapshot or a deletion.
     pub(super) fn update(&mut self, state: &TimerState, batch: Option<&BatchHeader>) {
-        let records = state.pending_count() + state.undecided_count();
+        let records = state.pending_count() + state.open_count();
         if records == self.records {
             return;
         }

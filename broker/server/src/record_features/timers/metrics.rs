@@ -89,7 +89,8 @@ impl ReplicaTimers {
         let oldest_undecided_age_ms = self.oldest_undecided_age_ms().await.unwrap_or(0);
         let TimerStats { pending, undecided, lag_ms, .. } = self.stats();
         // Without a pending record, retention waits only for a moment, until the log is replayed.
-        let pinned_bytes = if pending + undecided > 0 { self.partition.log.pinned_bytes() } else { 0 };
+        let is_pinned = self.with_state(|state| state.oldest_unresolved().is_some());
+        let pinned_bytes = if is_pinned { self.partition.log.pinned_bytes() } else { 0 };
         TimerGauges { lag_ms, pinned_bytes, oldest_undecided_age_ms, undecided, pending }
     }
 

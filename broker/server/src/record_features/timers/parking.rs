@@ -8,6 +8,8 @@
 //!
 //! A partition parks one batch at a time. A new leader repeats step 2, and the target ignores the batch if it has the
 //! first one. A copy keeps its `x-half` header, so a redrive makes it a half message again.
+//!
+//! An [abandoned](Decision::Abandon) half message is rolled back when it would be parked.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -17,6 +19,7 @@ use broker_controller::command::Mode;
 use broker_controller::commands::create_topic::CreateTopic;
 use broker_coordinator::producer_ids;
 use broker_metadata::topic_name::parking_topic;
+use broker_metrics::discards::Reason;
 use broker_shard::PartitionId;
 use broker_shard::batch_codec::{self, RECORDS_PER_YIELD};
 use broker_shard::error_codes::AppendError;
@@ -27,7 +30,7 @@ use reactor::resource::ClientKey;
 use tracing::warn;
 use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
 use wire::kafka::compression::Codec;
-use wire::kafka::hidden::{MARK_HEADER, Mark};
+use wire::kafka::hidden::{Decision, MARK_HEADER, Mark};
 use wire::kafka::record_batch::{Attributes, BatchError, BatchHeader, TimestampType};
 use wire::kafka::record_view::{HeaderView, RecordHead, write_record};
 use wire::kafka::reserved_headers::HALF;
@@ -118,7 +121,7 @@ impl Producer {
 }
 
 impl ReplicaTimers {
-    /// Performs step 1 for the first half messages at the ascending offsets `wanted`, which were undecided under
+    /// Performs step 1 for the first half messages at the ascending offsets `wanted`, which were open under
     /// `leadership`. Returns the offset up to which all are parked or decided, or `None` if the caller should try
     /// again shortly.
     pub(super) async fn begin_parking(
@@ -128,6 +131,10 @@ impl ReplicaTimers {
         wanted: &[i64],
         last_producer: &mut Option<Producer>,
     ) -> Result<Option<i64>, ParkError> {
+        // This comes first, because it needs no parking topic.
+        if wanted.iter().any(|offset| self.is_abandoned(*offset)) {
+            return self.roll_back_abandoned(context, leadership, wanted).await;
+        }
         if self.is_parking() {
             return if self.is_parking_stalled.get() { Err(ParkError::Stalled) } else { Ok(None) };
         }
@@ -140,7 +147,8 @@ impl ReplicaTimers {
         let mut offsets = self.choose_batch(wanted).await?;
         drop(permit);
         let (last_offset, lock) = (offsets.last().copied(), self.lock().await);
-        if lock.leadership != leadership || !self.is_up_to_date() || self.is_parking() {
+        let has_abandoned = offsets.iter().any(|offset| self.is_abandoned(*offset));
+        if lock.leadership != leadership || !self.is_up_to_date() || self.is_parking() || has_abandoned {
             return Ok(None);
         }
         offsets.retain(|offset| {
@@ -180,6 +188,39 @@ impl ReplicaTimers {
         if self.is_leader() && context.shard.log_limiter.allows() {
             warn!(partition = %self.partition.log.name(), %cause, "cannot park undecided half messages; retrying");
         }
+    }
+
+    /// Returns whether the last command about a half message, replayed or not, has abandoned it.
+    pub(super) fn is_abandoned(&self, offset: i64) -> bool {
+        self.staged_outcome(offset).map_or_else(
+            || self.state.borrow().status(offset) == Status::Abandoned,
+            |outcome| outcome == Outcome::Decided(Decision::Abandon),
+        )
+    }
+
+    /// Rolls back the abandoned half messages among `wanted`. The result is that of [`Self::begin_parking`].
+    async fn roll_back_abandoned(
+        &self,
+        context: &Context,
+        leadership: Leadership,
+        wanted: &[i64],
+    ) -> Result<Option<i64>, ParkError> {
+        let lock = self.lock().await;
+        // A half message has only one staged outcome at a time.
+        let is_ready = |offset: &i64| self.staged_outcome(*offset).is_none() && self.is_abandoned(*offset);
+        let offsets: Vec<i64> = wanted.iter().copied().filter(is_ready).collect();
+        if lock.leadership != leadership || !self.is_up_to_date() || offsets.is_empty() {
+            return Ok(None);
+        }
+        let mark = |target| Mark::Command { decision: Decision::Rollback, target };
+        self.append_marks(context, lock, &offsets, mark, &[]).await?;
+        context.shard.count_discards(Reason::Canceled, self.partition.id.topic, offsets.len() as u64);
+        Ok(wanted
+            .iter()
+            .zip(&offsets)
+            .take_while(|(wanted, done)| wanted == done)
+            .last()
+            .map(|(last, _)| *last))
     }
 
     fn is_parking(&self) -> bool {
@@ -271,7 +312,11 @@ impl ReplicaTimers {
         let marks = (0..).zip(offsets.iter().copied().map(mark)).collect();
         let batch = apply_marks(&self.partition, &batch, marks, &mut BatchCounts::default()).await?;
         let options = local::options(batch.bytes.len(), ClientKey::UNKNOWN);
-        let outcomes = offsets.iter().map(|offset| (*offset, Outcome::Parked)).collect();
+        let outcome = |offset: i64| match mark(offset) {
+            Mark::Command { decision, .. } => Outcome::Decided(decision),
+            _ => Outcome::Parked,
+        };
+        let outcomes = offsets.iter().map(|offset| (*offset, outcome(*offset))).collect();
         let appended = lock.append(&context.shard, &batch, options, outcomes).await?;
         record_append_metrics(context, &self.partition, &batch, appended);
         Ok(())

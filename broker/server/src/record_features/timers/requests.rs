@@ -7,8 +7,8 @@ use broker_config::topic_config::TopicConfig;
 use wire::kafka::hidden::Decision;
 use wire::kafka::record_view::HeaderView;
 use wire::kafka::reserved_headers::{
-    DELAY, DELAY_LEVEL, DELAY_LEVELS_MS, DELIVER_AT, HALF_COMMIT, HALF_ROLLBACK, MESSAGE_ID_PREFIX,
-    ReservedHeaders, TIMER_CANCEL,
+    DELAY, DELAY_LEVEL, DELAY_LEVELS_MS, DELIVER_AT, HALF_ABANDON, HALF_COMMIT, HALF_ROLLBACK,
+    MESSAGE_ID_PREFIX, ReservedHeaders, TIMER_CANCEL,
 };
 
 /// The maximum length of the group of a half message, and of the message ID in a command.
@@ -96,6 +96,7 @@ impl Command {
             Decision::Cancel => TIMER_CANCEL,
             Decision::Commit => HALF_COMMIT,
             Decision::Rollback => HALF_ROLLBACK,
+            Decision::Abandon => HALF_ABANDON,
         };
         let value = match &self.target {
             Target::Offset(offset) => offset.to_string().into_bytes(),
@@ -183,6 +184,7 @@ fn parse_header((name, value): HeaderView<'_>, rules: &Rules) -> Result<Option<R
     let decision = match name {
         _ if name == TIMER_CANCEL.as_bytes() => Decision::Cancel,
         _ if name == HALF_COMMIT.as_bytes() => Decision::Commit,
+        _ if name == HALF_ABANDON.as_bytes() => Decision::Abandon,
         _ => Decision::Rollback,
     };
     let id = || Target::MessageId(value.strip_prefix(MESSAGE_ID_PREFIX.as_bytes()).unwrap_or(value).into());

@@ -8,7 +8,7 @@ use super::state::StoredState;
 use crate::record_features::log_cache::{CacheFiles, ReplayPosition};
 
 /// The files `timers.snapshot` and `timers-<id>.run`.
-pub(super) const FILES: CacheFiles = CacheFiles { name: "timers", format: 3 };
+pub(super) const FILES: CacheFiles = CacheFiles { name: "timers", format: 4 };
 
 /// Everything that the replay has derived from the log.
 #[derive(Archive, Serialize, Deserialize)]

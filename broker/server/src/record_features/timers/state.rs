@@ -34,6 +34,8 @@ pub enum Status {
     Delayed,
     /// It has a half message without a decision.
     Undecided,
+    /// It has a half message that was rolled back provisionally, and can still be committed.
+    Abandoned,
     /// It has a committed half message that is still to be delivered.
     Committed,
     /// It has a record that was canceled or rolled back, or whose transaction was aborted.
@@ -49,6 +51,7 @@ pub enum Status {
 pub struct TimerState {
     delayed: RoaringTreemap,
     undecided: RoaringTreemap,
+    abandoned: RoaringTreemap,
     committed: RoaringTreemap,
     canceled: RoaringTreemap,
     parked: RoaringTreemap,
@@ -56,8 +59,8 @@ pub struct TimerState {
     parking: RoaringTreemap,
     /// The offset of the latest [`Mark::Parking`].
     parking_mark: i64,
-    /// The latest consecutive offsets that the timers have written themselves: copies, relocated records, and the
-    /// marks of parking.
+    /// The latest consecutive offsets that the timers have written themselves: copies, relocated records, the
+    /// marks of parking, and the rollbacks of abandoned half messages.
     own_writes: Range<i64>,
     /// The open transactions that have delayed records or half messages, by producer ID.
     transactions: BTreeMap<i64, OpenTransaction>,
@@ -79,6 +82,7 @@ struct OpenTransaction {
 pub(super) struct StoredState {
     delayed: Vec<u8>,
     undecided: Vec<u8>,
+    abandoned: Vec<u8>,
     committed: Vec<u8>,
     canceled: Vec<u8>,
     parked: Vec<u8>,
@@ -114,6 +118,7 @@ impl TimerState {
         let sets = [
             (&self.delayed, Status::Delayed),
             (&self.undecided, Status::Undecided),
+            (&self.abandoned, Status::Abandoned),
             (&self.committed, Status::Committed),
             (&self.canceled, Status::Canceled),
             (&self.parked, Status::Parked),
@@ -131,6 +136,23 @@ impl TimerState {
     /// Returns the number of half messages without a decision.
     pub fn undecided_count(&self) -> u64 {
         self.undecided.len()
+    }
+
+    /// Returns the number of *open* half messages, which are undecided or abandoned.
+    pub(super) fn open_count(&self) -> u64 {
+        self.undecided.len() + self.abandoned.len()
+    }
+
+    /// Returns the lowest offset of an open half message from `from` on.
+    pub(super) fn next_open(&self, from: i64) -> Option<i64> {
+        self.next_undecided(from).into_iter().chain(first_from(&self.abandoned, from)).min()
+    }
+
+    /// Removes all but the open half messages from `offsets`.
+    pub(super) fn retain_open(&self, offsets: &mut RoaringTreemap) {
+        let abandoned = &*offsets & &self.abandoned;
+        *offsets &= &self.undecided;
+        *offsets |= abandoned;
     }
 
     /// Returns the number of pending delayed records whose location is below `end`.
@@ -162,7 +184,7 @@ impl TimerState {
 
     /// Returns the lowest offset of a half message that may still be delivered or parked.
     pub(super) fn oldest_half_message(&self) -> Option<i64> {
-        let sets = [&self.undecided, &self.committed, &self.parking];
+        let sets = [&self.undecided, &self.abandoned, &self.committed, &self.parking];
         sets.into_iter().filter_map(RoaringTreemap::min).min().map(|offset| offset as i64)
     }
 
@@ -213,16 +235,25 @@ impl TimerState {
                 return Some(Timer { due_ms, offset });
             }
             Mark::Half { .. } => _ = self.undecided.insert(offset as u64),
+            Mark::Command { decision: Decision::Abandon, target } => {
+                if self.undecided.remove(target as u64) {
+                    self.abandoned.insert(target as u64);
+                }
+            }
             Mark::Command { decision, target } => {
                 let target = self.locate(target);
                 let source =
                     if decision == Decision::Cancel { &mut self.delayed } else { &mut self.undecided };
-                if source.remove(target as u64) {
+                let was_abandoned = decision != Decision::Cancel && self.abandoned.remove(target as u64);
+                if was_abandoned || source.remove(target as u64) {
                     if decision == Decision::Commit {
                         self.committed.insert(target as u64);
                         return Some(Timer { due_ms: Timer::AT_ONCE, offset: target });
                     }
                     self.canceled.insert(target as u64);
+                    if was_abandoned {
+                        self.add_own_write(offset);
+                    }
                 }
             }
             Mark::Duplicate { .. } => {}
@@ -266,11 +297,15 @@ impl TimerState {
     /// Records that the record with `first_offset` was delivered, or that the log has lost it.
     pub(super) fn resolve(&mut self, first_offset: i64) {
         let offset = self.locate(first_offset);
-        for set in [&mut self.delayed, &mut self.committed, &mut self.undecided, &mut self.parking] {
+        for set in self.unresolved_sets() {
             if set.remove(offset as u64) {
                 return;
             }
         }
+    }
+
+    fn unresolved_sets(&mut self) -> [&mut RoaringTreemap; 5] {
+        [&mut self.delayed, &mut self.committed, &mut self.undecided, &mut self.abandoned, &mut self.parking]
     }
 
     /// Applies a transaction marker, and returns the timers that [`Self::hold`] has kept for it.
@@ -282,7 +317,7 @@ impl TimerState {
         if result == TransactionResult::Commit || is_injected(InjectedBug::AbortedTimerFires) {
             return overdue;
         }
-        for set in [&mut self.delayed, &mut self.undecided, &mut self.committed] {
+        for set in [&mut self.delayed, &mut self.undecided, &mut self.abandoned, &mut self.committed] {
             *set -= &offsets;
         }
         self.canceled |= offsets;
@@ -312,8 +347,7 @@ impl TimerState {
                 !open.offsets.is_empty()
             });
         }
-        let sets = [&mut self.delayed, &mut self.undecided, &mut self.committed, &mut self.parking];
-        sets.into_iter().map(|set| set.remove_range(deleted)).sum()
+        self.unresolved_sets().into_iter().map(|set| set.remove_range(deleted)).sum()
     }
 
     pub(super) fn store(&self) -> StoredState {
@@ -321,6 +355,7 @@ impl TimerState {
         StoredState {
             delayed: encode_bitmap(&self.delayed),
             undecided: encode_bitmap(&self.undecided),
+            abandoned: encode_bitmap(&self.abandoned),
             committed: encode_bitmap(&self.committed),
             canceled: encode_bitmap(&self.canceled),
             parked: encode_bitmap(&self.parked),
@@ -340,6 +375,7 @@ impl TimerState {
         let mut state = Self {
             delayed: decode(stored.delayed)?,
             undecided: decode(stored.undecided)?,
+            abandoned: decode(stored.abandoned)?,
             committed: decode(stored.committed)?,
             canceled: decode(stored.canceled)?,
             parked: decode(stored.parked)?,
@@ -385,6 +421,24 @@ mod tests {
         assert_eq!([1, 2].map(|offset| state.status(offset)), [Status::Committed, Status::Canceled]);
         state.resolve(1);
         assert_eq!((state.status(1), state.oldest_unresolved()), (Status::Other, None));
+    }
+
+    #[test]
+    fn abandoned_half_message_pins_the_log_until_its_final_decision() {
+        let mut state = TimerState::default();
+        for offset in [1, 2] {
+            state.apply_hidden(offset, Mark::Half { appended_ms: 7 }, None);
+            command(&mut state, Decision::Abandon, offset);
+        }
+        let mut state = TimerState::restore(state.store()).unwrap();
+        assert_eq!((state.status(1), state.next_undecided(0)), (Status::Abandoned, None));
+        assert_eq!((state.oldest_unresolved(), state.next_open(2)), (Some(1), Some(2)));
+        assert!(command(&mut state, Decision::Commit, 1).is_some());
+        command(&mut state, Decision::Rollback, 2);
+        for (decision, target) in [(Decision::Abandon, 1), (Decision::Abandon, 2), (Decision::Commit, 2)] {
+            assert_eq!(command(&mut state, decision, target), None);
+        }
+        assert_eq!([1, 2].map(|offset| state.status(offset)), [Status::Committed, Status::Canceled]);
     }
 
     #[test]

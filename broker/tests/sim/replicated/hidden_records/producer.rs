@@ -389,6 +389,7 @@ pub(super) fn header_of(kind: Kind) -> Option<(&'static str, String)> {
                 Decision::Cancel => TIMER_CANCEL,
                 Decision::Commit => HALF_COMMIT,
                 Decision::Rollback => HALF_ROLLBACK,
+                Decision::Abandon => wire::kafka::reserved_headers::HALF_ABANDON,
             };
             return Some((name, id.map_or_else(|| target.to_string(), id_text)));
         }

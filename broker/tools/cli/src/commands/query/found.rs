@@ -130,6 +130,11 @@ impl FoundRecord {
             }
             RecordState::Canceled => format!("{id} is {kind} that was canceled."),
             RecordState::RolledBack => format!("{id} is a half message that was rolled back."),
+            RecordState::Abandoned => {
+                format!(
+                    "{id} is a half message that was rolled back provisionally, and can still be committed."
+                )
+            }
             RecordState::Parked => {
                 format!("{id} is a half message that was parked; see `corelane half parked {}`.", id.topic)
             }
@@ -139,6 +144,9 @@ impl FoundRecord {
             RecordState::CancelCommand => format!("{id} is a command that cancels {related}."),
             RecordState::CommitCommand => format!("{id} is a command that commits {related}."),
             RecordState::RollbackCommand => format!("{id} is a command that rolls back {related}."),
+            RecordState::AbandonCommand => {
+                format!("{id} is a command that rolls back {related} provisionally.")
+            }
             RecordState::Marker => format!("{id} is a marker that ends a transaction."),
         }
     }
@@ -163,12 +171,14 @@ impl FoundRecord {
             RecordState::Committed => "committed",
             RecordState::Canceled => "canceled",
             RecordState::RolledBack => "rolled-back",
+            RecordState::Abandoned => "abandoned",
             RecordState::Parked => "parked",
             RecordState::Delivered => "delivered",
             RecordState::Duplicate => "duplicate",
             RecordState::CancelCommand
             | RecordState::CommitCommand
             | RecordState::RollbackCommand
+            | RecordState::AbandonCommand
             | RecordState::ParkCommand => "command",
             RecordState::Marker => "marker",
         }
