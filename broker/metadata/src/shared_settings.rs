@@ -73,6 +73,10 @@ pub fn shared_settings(config: &BrokerConfig, image: &MetadataImage) -> Vec<(Str
         let rocketmq = &config.rocketmq;
         add("rocketmq.cluster.name", rocketmq.cluster_name.clone());
         add("rocketmq.broker.name", rocketmq.broker_name.clone());
+        add(
+            "rocketmq.delay.levels",
+            config.settings.text("rocketmq.delay.levels").unwrap_or_default().to_owned(),
+        );
         add("rocketmq.credentials.file", rocketmq.credentials_file.as_ref().map_or("", |_| "set").to_owned());
     }
     for listener in &config.listeners {

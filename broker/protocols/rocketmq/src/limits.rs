@@ -151,8 +151,8 @@ pub(crate) const SHARD_CHECKS_MAX: usize = 128 << 10;
 pub(crate) const BACKGROUND_COMMIT_TIMEOUT: Duration = Duration::from_secs(480);
 /// The decoded size from which a batch is kept for further lookups.
 pub(crate) const KEPT_BATCH_BYTES_MIN: usize = 16 << 10;
-/// The batches that are kept for lookups take at most this fraction of the `responses` budget, unless there is only one.
-pub(crate) const KEPT_BATCHES_DIVISOR: usize = 4;
+/// The batches that are kept for lookups take at most this fraction of `messaging_read_cache`, unless there is only one.
+pub(crate) const KEPT_BATCHES_DIVISOR: usize = 2;
 /// The number of offsets of one queue, 2^29 apart, among which a locator is resolved.
 pub(crate) const LOCATOR_CANDIDATES_MAX: i64 = 8;
 /// The output memory that a lookup reserves before it knows the size of its result.

@@ -8,11 +8,12 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use broker_filter::Filter;
+use broker_ledger::{Budget, Charge, Owner};
 use broker_server::context::Context;
 use broker_server::record_features::timers::records::StoredRecord;
 use broker_shard::partition::{Leadership, Partition};
 use bytes::Bytes;
-use reactor::resource::{ClientKey, Reservation};
+use reactor::resource::Reservation;
 use reactor::{Priority, YieldBudget};
 use wire::kafka::ErrorCode;
 use wire::kafka::record_batch::BatchHeader;
@@ -42,10 +43,14 @@ pub(crate) struct WholeBatch {
     used: Cell<u64>,
     /// Whether the batch is transactional, and its transaction is known to be committed.
     pub(crate) is_committed: Cell<bool>,
-    _memory: Option<Reservation>,
+    memory: Option<Charge>,
 }
 
 impl WholeBatch {
+    fn bytes(&self) -> usize {
+        self.memory.as_ref().map_or(0, Charge::bytes)
+    }
+
     /// Returns a copy of the record at `offset`, if there is one.
     pub(crate) fn record(&self, offset: i64) -> Option<StoredRecord> {
         let delta = i32::try_from(offset - self.header.base_offset).ok()?;
@@ -108,12 +113,16 @@ impl Remainders {
             position += record.encoded.len();
             budget.step().await;
         }
-        let (pool, header) = (context.shard.memory.responses(), decoded.header);
-        let memory = if position < KEPT_BATCH_BYTES_MIN {
+        let (pool, header) = (context.shard.ledger.pool(Budget::MessagingReadCache), decoded.header);
+        let (bytes, share) =
+            (position + index.capacity() * size_of::<(i32, u32)>(), pool.limit() / KEPT_BATCHES_DIVISOR);
+        let memory = if bytes < KEPT_BATCH_BYTES_MIN {
             None
         } else {
-            self.evict_down_to((pool.limit() / KEPT_BATCHES_DIVISOR).saturating_sub(position));
-            pool.try_reserve(ClientKey::current(), position + index.capacity() * size_of::<(i32, u32)>())
+            self.evict_down_to(share.saturating_sub(bytes));
+            // Queues may have filled the pool, and evict their own records to make room.
+            pool.try_charge(&Owner::BROKER, bytes)
+                .or_else(|| (bytes <= share).then(|| pool.force_charge(&Owner::BROKER, bytes)))
         };
         let is_kept = memory.is_some();
         let batch = Rc::new(WholeBatch {
@@ -124,7 +133,7 @@ impl Remainders {
             leadership,
             used: Cell::new(self.next_serial()),
             is_committed: Cell::new(false),
-            _memory: memory,
+            memory,
         });
         if is_kept {
             self.whole
@@ -148,11 +157,11 @@ impl Remainders {
     /// Drops the least recently used whole batches until the others have at most `bytes_max` bytes.
     fn evict_down_to(&self, bytes_max: usize) {
         let mut whole = self.whole.borrow_mut();
-        let mut bytes: usize = whole.values().map(|batch| batch.records.len()).sum();
+        let mut bytes: usize = whole.values().map(|batch| batch.bytes()).sum();
         while bytes > bytes_max
             && let Some(key) = whole.iter().min_by_key(|(_, batch)| batch.used.get()).map(|(key, _)| *key)
         {
-            bytes -= whole.remove(&key).map_or(0, |batch| batch.records.len());
+            bytes -= whole.remove(&key).map_or(0, |batch| batch.bytes());
         }
     }
 

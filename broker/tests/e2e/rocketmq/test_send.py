@@ -11,6 +11,8 @@ from testkit import remoting
 from testkit.cases import corelane_only, slow
 from testkit.remoting import COMPRESSED, MESSAGE_ILLEGAL, NO_TOPIC, NOT_AVAILABLE, SUCCESS, SYSTEM_ERROR
 
+RECALL, ILLEGAL_OPERATION = 370, 604
+
 MIB = 1 << 20
 
 
@@ -46,7 +48,6 @@ class Sends(RocketMqTest):
             "delay.ms.max": dict(properties={"TIMER_DELAY_SEC": 2**62}),
             "looks like seconds": dict(properties={"TIMER_DELIVER_MS": int(time.time()) + 60}),
             "cannot be delayed": dict(properties=half | {"DELAY": 1}),
-            "half.check.max": dict(properties=half | {"CHECK_IMMUNITY_TIME_IN_SECONDS": 3600}),
             "a batch cannot": dict(body=remoting.encode_batch("a", ("b", {"DELAY": 1})), code=remoting.SEND_BATCH),
             "corrupt": dict(sysFlag=COMPRESSED),
             "32767": dict(properties={"long": "x" * 40_000}),
@@ -92,6 +93,27 @@ class Sends(RocketMqTest):
         self.assertCountEqual([message.body.decode() for message in messages], delays)
         self.assertGreaterEqual(min(message.store_ms for message in messages), due_ms)
 
+    @corelane_only
+    def test_forwarded_timer_does_not_wait_again(self):
+        client, topic = self.client(), self.create_topic()
+        client.send(topic, properties={"TIMER_DELAY_MS": 20}).ok()
+        [due] = client.receive(self.group, topic)
+        self.assertLess(int(due.properties["TIMER_OUT_MS"]), int(due.properties["TIMER_DEQUEUE_MS"]))
+        forwarded = client.send(topic, "forwarded", due.properties | {"TIMER_DELAY_MS": 600_000}).ok()
+        self.assertEqual(client.receive(self.group, topic, 2)[1].offset, forwarded["queueOffset"])
+
+    @corelane_only
+    def test_timer_can_be_recalled_until_it_is_delivered(self):
+        client, topic, other = self.client(), self.create_topic(), self.create_topic(self.unique())
+        pending, due = (client.send(topic, properties={"TIMER_DELAY_MS": ms}).ok().fields for ms in (600_000, 1))
+        client.receive(self.group, topic)
+        for _ in range(2):
+            recalled = client.call(RECALL, topic=topic, recallHandle=pending["recallHandle"]).ok()
+            self.assertEqual(recalled.fields["msgId"], pending["transactionId"])
+        self.assert_code(client.call(RECALL, topic=topic, recallHandle=due["recallHandle"]), ILLEGAL_OPERATION, "delivered")
+        self.assert_code(client.call(RECALL, topic=other, recallHandle=pending["recallHandle"]), ILLEGAL_OPERATION)
+        self.assertNotIn("recallHandle", client.send(topic, properties={"DELAY": 18}).ok().fields)
+
 
 class Retries(RocketMqTest):
     def failed_message(self, client, **fields):
@@ -126,6 +148,17 @@ class Retries(RocketMqTest):
         locator = client.send(self.retry_topic, "undelayed").ok().locator - 1
         self.assertEqual(client.call(remoting.VIEW, offset=locator).ok().messages[0].properties["DELAY"], "5")
         self.assertEqual([message.body for message in client.receive(self.group, self.retry_topic)], [b"undelayed"])
+
+    @corelane_only
+    def test_interleaved_rejections_find_their_messages_in_large_batches(self):
+        client, topic = self.client(), self.create_topic()
+        bodies = [b"%500d" % number for number in range(200)]
+        client.send_batch(topic, *bodies[:100]).ok()
+        self.kafka_send(topic, *bodies[100:], config={"compression.type": "zstd", "linger.ms": 100})
+        messages, order = client.receive(self.group, topic, 200), (50, 199, 0, 100, 99, 150)
+        for index in order:
+            client.send_back(self.group, messages[index], level=-1).ok()
+        self.assertEqual([each.body for each in self.dead_letters(client, len(order))], [bodies[index] for index in order])
 
     def test_negative_level_and_own_limit_skip_the_retries(self):
         client = self.client()

@@ -7,6 +7,7 @@ from testkit.remoting import CHECK_TRANSACTION, COMMIT, END_TRANSACTION, MESSAGE
 from rocketmq_harness import RocketMqTest
 
 UNDELIVERED = "corelane_rocketmq_undelivered_checks_total"
+LATE = "corelane_rocketmq_late_commits_total"
 
 
 class TransactionTest(RocketMqTest):
@@ -18,7 +19,14 @@ class TransactionTest(RocketMqTest):
     def decide(self, client, check, decision=COMMIT):
         """Responds to a check-back with the fields that every client echoes."""
         fields = {name: check.fields[name] for name in ("tranStateTableOffset", "commitLogOffset", "msgId")}
-        return client.call(END_TRANSACTION, producerGroup=self.group, commitOrRollback=decision, **fields)
+        fields |= dict(producerGroup=self.group, commitOrRollback=decision, fromTransactionCheck=True)
+        return client.call(END_TRANSACTION, **fields)
+
+    def abandoned(self, client, body="body"):
+        """Sends a half message, and rolls it back like the response to a check-back."""
+        sent = client.send_half(self.topic, self.group, body).ok()
+        client.end_transaction(self.group, sent, ROLLBACK, fromTransactionCheck=True).ok()
+        return sent
 
     def delivered(self, count=1):
         return [message.body for message in self.client().receive(self.group, self.topic, count)]
@@ -72,6 +80,35 @@ class CheckBacks(TransactionTest):
         self.decide(client, second).ok()
         self.assertEqual(self.delivered(), [b"order"])
 
+    def test_commit_overrides_the_rollback_of_a_check_back(self):
+        self.create_checked_topic()
+        client = self.client()
+        withdrawn, slow_sent = self.abandoned(client, "withdrawn"), self.abandoned(client, "slow")
+        client.end_transaction(self.group, withdrawn, ROLLBACK).ok()
+        self.assert_code(client.end_transaction(self.group, withdrawn), MESSAGE_ILLEGAL, "already")
+        client.end_transaction(self.group, slow_sent).ok()
+        self.assertEqual(self.delivered(), [b"slow"])
+
+    def test_abandoned_message_is_rolled_back_instead_of_parked(self):
+        self.create_checked_topic()
+        client, late = self.client(), lambda: sum(node.metric(LATE) for node in self.broker.nodes)
+        sent, late_before = self.abandoned(client), late()
+        self.broker.cli("topic", "alter", self.topic, "--config=half.check.max=1")
+        # The third record is the broker's rollback.
+        self.eventually(lambda: client.pull(self.group, self.topic)["maxOffset"] == 3, "the final rollback")
+        self.assert_code(client.end_transaction(self.group, sent), MESSAGE_ILLEGAL, "already")
+        self.assertNotEqual(client.route(f"{self.topic}-half-parked").code, SUCCESS)
+        self.eventually(lambda: late() == late_before + 1, "the count of late commits")
+
+    def test_heartbeat_outranks_a_send_as_the_proxy_needs(self):
+        self.create_checked_topic()
+        sender, checker = self.client(), self.client()
+        checker.heartbeat(producers=[self.group]).ok()
+        sender.send_half(self.topic, self.group).ok()
+        checks = [checker.pushed(CHECK_TRANSACTION) for _ in range(3)]
+        self.decide(checker, checks[-1]).ok()
+        self.assertRaises(TimeoutError, sender.pushed, CHECK_TRANSACTION, 0)
+
     def test_successor_of_a_vanished_producer_resolves_its_backlog(self):
         self.create_checked_topic()
         sender, successor, bodies = self.client(), self.client(), {b"%d" % number for number in range(150)}
@@ -90,7 +127,7 @@ class CheckBacks(TransactionTest):
     def test_immune_and_kafka_half_messages_are_not_pushed(self):
         self.create_checked_topic()
         client = self.client()
-        client.send_half(self.topic, self.group, "immune", {"CHECK_IMMUNITY_TIME_IN_SECONDS": 60}).ok()
+        client.send_half(self.topic, self.group, "immune", {"CHECK_IMMUNITY_TIME_IN_SECONDS": 10_000}).ok()
         self.kafka_send(self.topic, b"kafka", headers={"x-half": self.group, "x-msg-id": "1"})
         client.send_half(self.topic, self.group, "due").ok()
         self.assertEqual(client.pushed(CHECK_TRANSACTION).bodies, [b"due"])
@@ -137,6 +174,15 @@ class Failover(TransactionTest):
         # This takes as long as a two-way request is retried.
         self.assertNotEqual(client.send(self.topic).code, SUCCESS)
         self.broker.start()
+        self.assertEqual(self.eventually(lambda: client.pull(self.group, self.topic).bodies), [b"body"])
+
+    def test_abandoned_message_can_be_committed_after_a_failover(self):
+        self.create_checked_topic()
+        leader = leader_of(self.broker, self.topic)
+        client = self.client(next(node for node in self.broker.nodes if node is not leader))
+        sent = self.abandoned(client)
+        leader.kill()
+        client.end_transaction(self.group, sent, one_way=True)
         self.assertEqual(self.eventually(lambda: client.pull(self.group, self.topic).bodies), [b"body"])
 
     def test_check_backs_continue_after_their_leader_is_killed(self):
