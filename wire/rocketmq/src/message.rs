@@ -7,7 +7,7 @@ use wire::kafka::Str;
 
 use crate::error::{DecodeError, parse};
 use crate::limits::GROUP_BYTES_MAX;
-use crate::property::{DELAY, PGROUP, Properties, TIMER_OUT_MS, TRAN_MSG};
+use crate::property::{DELAY, PGROUP, Properties, RETRY_TOPIC, TIMER_OUT_MS, TRAN_MSG};
 
 /// The properties that determine a [`Schedule`].
 const SCHEDULING: [&str; 6] =
@@ -71,6 +71,7 @@ impl Schedule {
         levels_ms: &[i64],
     ) -> Result<Self, DecodeError> {
         let (mut found, mut group, mut was_delivered) = ([None; SCHEDULING.len()], None, false);
+        let mut is_retry = false;
         for (name, value) in properties {
             if let Some(index) = SCHEDULING.iter().position(|known| *known == name) {
                 found[index] = Some((SCHEDULING[index], value));
@@ -78,6 +79,8 @@ impl Schedule {
                 group = Some(value);
             } else if name == TIMER_OUT_MS {
                 was_delivered = true;
+            } else if name == RETRY_TOPIC {
+                is_retry = true;
             }
         }
         let [half, level, seconds, millis, time, start_time] = found;
@@ -97,7 +100,9 @@ impl Schedule {
         } else {
             Self::Now
         };
-        if !half.is_some_and(|(_, value)| value.eq_ignore_ascii_case("true")) {
+        // A forwarded retry has the level of that retry, and any transaction of it was committed long ago.
+        let is_forwarded_retry = is_retry && matches!(delay, Self::Level(_));
+        if is_forwarded_retry || !half.is_some_and(|(_, value)| value.eq_ignore_ascii_case("true")) {
             return Ok(delay);
         }
         let group = group.ok_or(DecodeError::Missing(PGROUP))?;

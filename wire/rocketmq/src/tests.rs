@@ -148,6 +148,7 @@ fn delay_is_honored_or_rejected() {
         ("DELAY=0;TIMER_DELAY_SEC=9223372036854775807", Some(Schedule::After(i64::MAX))),
         ("__STARTDELIVERTIME=5", Some(Schedule::At(5))),
         ("TRAN_MSG=true;PGROUP=g", Some(Schedule::Half)),
+        ("TRAN_MSG=true;PGROUP=g;DELAY=1;RETRY_TOPIC=t", Some(Schedule::Level(1_000))),
         ("TIMER_DELAY_MS=5s", None),
         ("TRAN_MSG=true", None),
         ("TRAN_MSG=true;PGROUP=g;DELAY=1", None),
@@ -264,7 +265,8 @@ fn system_properties_are_derived_at_each_delivery() {
         ),
         (&long, long.clone(), 0),
     ] {
-        let (batch, mut out) = (batch(|batch| message(sent).push_to(batch, 5, false)), Vec::new());
+        let schedule = message(sent).schedule(&[1_000]).unwrap();
+        let (batch, mut out) = (batch(|batch| message(sent).push_to(batch, schedule, 5, false)), Vec::new());
         let at = Placement { topic: "t", topic_id: Uuid::ZERO, queue: 1, store_host: HOST, cluster: "c" };
         encode_stored(&first_record(&batch), &at, &mut out);
         assert_eq!(out[39], flags, "{sent}");
