@@ -38,21 +38,26 @@ use crate::request::{Failure, Outcome, Request, Response};
 const UNKNOWN: i32 = 0;
 const COMMIT: i32 = 8;
 const ROLLBACK: i32 = 12;
+/// Marks the `tranStateTableOffset` of a check-back, which its response repeats. The gRPC SDKs for Go, C++ and C# do not
+/// say that they respond to one. The number stays within the integers of JavaScript.
+pub(crate) const CHECK_MARK: i64 = 1 << 52;
 
 /// Handles `END_TRANSACTION`. The field `transactionId` is ignored, because several clients lose it.
 pub(crate) async fn end(calls: &Rc<Calls>, request: &Request) -> Outcome<Response> {
     let (client, fields) = (&request.client, &request.command.fields);
+    let marked_offset: i64 = fields.required("tranStateTableOffset")?;
+    let is_from_check = fields.is_true("fromTransactionCheck") || marked_offset & CHECK_MARK != 0;
     let verdict = match fields.required::<i32>("commitOrRollback")? {
         UNKNOWN => return Ok(Response::default()),
         COMMIT => Verdict::Commit,
-        ROLLBACK if fields.is_true("fromTransactionCheck") => Verdict::Abandon,
+        ROLLBACK if is_from_check => Verdict::Abandon,
         ROLLBACK => Verdict::Rollback,
         other => {
             return Err(Failure::system(format!("invalid commitOrRollback {other}: expected 0, 8 or 12")));
         }
     };
     let locator = Locator(fields.required("commitLogOffset")?);
-    let offset: i64 = fields.required("tranStateTableOffset")?;
+    let offset = marked_offset & !CHECK_MARK;
     let (group, message_id) = (fields.required_text("producerGroup")?, fields.required_text("msgId")?);
     if offset % Locator::OFFSET_PERIOD == i64::from(locator.low_offset()) {
         for queue in access::locate(client, locator, Operation::Write)? {

@@ -19,8 +19,7 @@ class TransactionTest(RocketMqTest):
     def decide(self, client, check, decision=COMMIT):
         """Responds to a check-back with the fields that every client echoes."""
         fields = {name: check.fields[name] for name in ("tranStateTableOffset", "commitLogOffset", "msgId")}
-        fields |= dict(producerGroup=self.group, commitOrRollback=decision, fromTransactionCheck=True)
-        return client.call(END_TRANSACTION, **fields)
+        return client.call(END_TRANSACTION, producerGroup=self.group, commitOrRollback=decision, **fields)
 
     def abandoned(self, client, body="body"):
         """Sends a half message, and rolls it back like the response to a check-back."""
@@ -83,7 +82,10 @@ class CheckBacks(TransactionTest):
     def test_commit_overrides_the_rollback_of_a_check_back(self):
         self.create_checked_topic()
         client = self.client()
-        withdrawn, slow_sent = self.abandoned(client, "withdrawn"), self.abandoned(client, "slow")
+        slow_sent = client.send_half(self.topic, self.group, "slow").ok()
+        # Like several gRPC SDKs, this response omits fromTransactionCheck.
+        self.decide(client, client.pushed(CHECK_TRANSACTION), ROLLBACK).ok()
+        withdrawn = self.abandoned(client, "withdrawn")
         client.end_transaction(self.group, withdrawn, ROLLBACK).ok()
         self.assert_code(client.end_transaction(self.group, withdrawn), MESSAGE_ILLEGAL, "already")
         client.end_transaction(self.group, slow_sent).ok()

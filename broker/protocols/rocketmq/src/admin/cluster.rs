@@ -46,7 +46,21 @@ pub(super) fn route(request: &Request) -> Outcome<Response> {
         "writeQueueNums": queues,
         "topicSysFlag": 0,
     });
-    Ok(respond(&json!({"brokerDatas": [broker(client)], "filterServerTable": {}, "queueDatas": [queues]})))
+    let mut broker = broker(client);
+    if name == config.rocketmq.cluster_name {
+        use_ip_address(client, &mut broker["brokerAddrs"]["0"]);
+    }
+    Ok(respond(&json!({"brokerDatas": [broker], "filterServerTable": {}, "queueDatas": [queues]})))
+}
+
+/// Replaces this node's host name by its IP address, if the client can reach that. Apache's proxy drops a check-back
+/// unless the route of the cluster's name has the IP address from which it came.
+fn use_ip_address(client: &Client, address: &mut Value) {
+    let (host, is_local) = (client.store_host(), client.peer().address().ip().to_canonical().is_loopback());
+    let is_reachable = !host.ip().is_unspecified() && (is_local || !host.ip().is_loopback());
+    if is_reachable && address.as_str() == Some(client.advertised_address()) {
+        *address = host.to_string().into();
+    }
 }
 
 /// Handles `GET_BROKER_CLUSTER_INFO`.

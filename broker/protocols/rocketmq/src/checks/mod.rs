@@ -21,6 +21,7 @@ use crate::client::Client;
 use crate::groups::Groups;
 use crate::limits::{CONNECTION_CHECKS_MAX, LOOKUP_OUTPUT_BYTES, SHARD_CHECKS_MAX};
 use crate::metrics::Metrics;
+use crate::transactions::CHECK_MARK;
 
 /// The number of the latest check-back for each queue and offset.
 type Backlog = BTreeMap<(Queue, i64), u32>;
@@ -129,7 +130,7 @@ impl Checks {
         let fields = Fields::new()
             .with("topic", &topic)
             .with("bname", &context.config.rocketmq.broker_name)
-            .with("tranStateTableOffset", offset)
+            .with("tranStateTableOffset", offset | CHECK_MARK)
             .with("commitLogOffset", locator.0)
             .with("msgId", message_id)
             .with("transactionId", message_id)
