@@ -65,7 +65,12 @@ pub struct Filter(Arc<Parsed>);
 struct Parsed {
     source: Box<str>,
     fingerprint: u64,
-    condition: Condition,
+    test: Test,
+}
+
+enum Test {
+    Condition(Condition),
+    Function(Box<dyn Fn(&RecordView<'_>) -> bool + Send + Sync>),
 }
 
 /// The reason why a text is not a filter.
@@ -93,13 +98,23 @@ impl Filter {
             None => parser::parse(source, Dialect::Filter)?,
         };
         let fingerprint = SipHasher13::new().hash(source.as_bytes());
-        Ok(Self(Arc::new(Parsed { source: source.into(), fingerprint, condition })))
+        Ok(Self(Arc::new(Parsed { source: source.into(), fingerprint, test: Test::Condition(condition) })))
+    }
+
+    /// Creates a filter from another language. `source` must determine `matches`, and must not be valid for
+    /// [`Self::parse`], because it identifies the filter in caches.
+    pub fn from_fn(source: &str, matches: impl Fn(&RecordView<'_>) -> bool + Send + Sync + 'static) -> Self {
+        let fingerprint = SipHasher13::new().hash(source.as_bytes());
+        Self(Arc::new(Parsed { source: source.into(), fingerprint, test: Test::Function(Box::new(matches)) }))
     }
 
     /// Returns whether the filter is true for `record`. A filter whose value is unknown does not match.
     #[must_use]
     pub fn matches(&self, record: &RecordView<'_>) -> bool {
-        self.0.condition.evaluate(record) == Some(true)
+        match &self.0.test {
+            Test::Condition(condition) => condition.evaluate(record) == Some(true),
+            Test::Function(matches) => matches(record),
+        }
     }
 
     /// Returns a hash of the filter's text, which is the same on every node.

@@ -206,7 +206,7 @@ fn quoted(text: &str) -> String {
     lossy(&out).into_owned()
 }
 
-fn read_body(body: &[u8], member: impl FnMut(&mut Parser<'_>, &str) -> Result<()>) -> Result<()> {
+pub(crate) fn read_body(body: &[u8], member: impl FnMut(&mut Parser<'_>, &str) -> Result<()>) -> Result<()> {
     if body.len() > JSON_BODY_BYTES_MAX {
         return Err(DecodeError::TooLarge { limit: JSON_BODY_BYTES_MAX });
     }
@@ -222,7 +222,7 @@ fn producer_group(parser: &mut Parser<'_>) -> Result<String> {
     Ok(group)
 }
 
-fn text(parser: &mut Parser<'_>) -> Result<String> {
+pub(crate) fn text(parser: &mut Parser<'_>) -> Result<String> {
     Ok(parser.string()?.unwrap_or_default())
 }
 

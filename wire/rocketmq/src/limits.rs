@@ -16,6 +16,8 @@ pub const PROPERTIES_BYTES_MAX: usize = i16::MAX as usize;
 pub const TOPIC_BYTES_MAX: usize = i8::MAX as usize;
 /// The longest name of a producer or consumer group.
 pub const GROUP_BYTES_MAX: usize = 255;
+/// The maximum number of messages in a batch acknowledgement.
+pub const BATCH_ACK_MESSAGES_MAX: usize = 4_096;
 
 /// The input and the output of one step of zlib decompression.
 pub(crate) const INFLATE_STEP_BYTES: usize = 16 << 10;

@@ -68,6 +68,10 @@ request_codes! {
     GET_SUBSCRIPTIONGROUP_CONFIG = 352,
     LITE_PULL_MESSAGE = 361,
     RECALL_MESSAGE = 370,
+    POP_MESSAGE = 200_050,
+    ACK_MESSAGE = 200_051,
+    CHANGE_MESSAGE_INVISIBLETIME = 200_053,
+    BATCH_ACK_MESSAGE = 200_151,
 }
 
 /// Returns the feature that an unsupported request belongs to, if users are likely to try it.
@@ -78,7 +82,9 @@ pub fn unsupported_feature(code: i32) -> Option<&'static str> {
         204 => "listing the connections of producers",
         223 | 307 | 309 => "calling a consumer through the broker",
         400 | 401 => "the assignment of queues by the broker",
-        200_050..=200_055 | 200_151 => "POP consumption",
+        200_052 => "peeking at messages",
+        200_054 | 200_055 => "notifying POP consumers",
+        200_070..=200_079 => "the use of lite topics",
         _ => return None,
     })
 }

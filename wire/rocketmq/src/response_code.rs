@@ -32,9 +32,15 @@ pub const SUBSCRIPTION_NOT_EXIST: i32 = 24;
 pub const SUBSCRIPTION_NOT_LATEST: i32 = 25;
 /// The consumer group does not exist.
 pub const SUBSCRIPTION_GROUP_NOT_EXIST: i32 = 26;
+/// A field is out of range.
+pub const INVALID_PARAMETER: i32 = 29;
 /// The consumer group has no members.
 pub const CONSUMER_NOT_ONLINE: i32 = 206;
 /// The message of a receipt handle is not locked by that handle.
 pub const NO_MESSAGE: i32 = 208;
+/// A pop found no message, and there is no room to wait for one. The client backs off.
+pub const POLLING_FULL: i32 = 209;
+/// A pop found no message. The client pops again immediately.
+pub const POLLING_TIMEOUT: i32 = 210;
 /// The request does not apply to its object, such as the recall of a timer that was delivered.
 pub const ILLEGAL_OPERATION: i32 = 604;

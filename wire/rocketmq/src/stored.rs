@@ -21,6 +21,8 @@ const MAGIC: u32 = 0xdaa3_20a7;
 const FIXED_BYTES: usize = 91;
 /// Room for the system properties of a usual message.
 const SYSTEM_PROPERTIES_BYTES: usize = 64;
+/// The position of the number of failed deliveries in a message with IPv4 hosts.
+const RECONSUME_TIMES_AT: usize = 72;
 
 /// The place at which a client sees a record.
 #[derive(Debug, Clone, Copy)]
@@ -74,6 +76,13 @@ pub fn encode_stored(record: &RecordView<'_>, at: &Placement<'_>, out: &mut Vec<
     });
     let size = (out.len() - start) as u32;
     out[start..start + 4].copy_from_slice(&size.to_be_bytes());
+}
+
+/// Adds failed deliveries to the first message that [`encode_stored`] wrote to `encoded`.
+pub fn add_reconsume_times(encoded: &mut [u8], count: u16) {
+    if let Some(field) = encoded.get_mut(RECONSUME_TIMES_AT..).and_then(<[u8]>::first_chunk_mut::<4>) {
+        *field = i32::from_be_bytes(*field).saturating_add(count.into()).to_be_bytes();
+    }
 }
 
 /// Decodes the first message that [`encode_stored`] wrote to `bytes`, and fails if it is truncated. It has no sender.

@@ -102,9 +102,79 @@ pub(crate) struct Pulled {
     pub(crate) body: Bytes,
 }
 
-/// Notifies a gateway that queues have grown.
+/// A queue for which a gateway waits, on behalf of its pulls or of the pops of one group.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Watched {
+    pub(crate) queue: Queue,
+    pub(crate) pop_group: Option<String>,
+}
+
+/// Notifies a gateway that queues may have messages.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
-pub(crate) struct Wake(pub(crate) Vec<Queue>);
+pub(crate) struct Wake(pub(crate) Vec<Watched>);
+
+/// The messages that one receipt holds in the queue of a POP group.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) struct Locks {
+    pub(crate) group: String,
+    pub(crate) queue: Queue,
+    pub(crate) receipt: u64,
+    /// The bits of the [`ClientKey`] that is charged for the leader's reads and memory.
+    pub(crate) key: u32,
+}
+
+/// Locks and reads available messages for a pop, without waiting for new ones. It replaces the receipt's earlier locks.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) struct Acquire {
+    pub(crate) locks: Locks,
+    pub(crate) invisible_ms: i64,
+    /// Whether a group without a committed offset starts at the first message.
+    pub(crate) starts_at_first: bool,
+    pub(crate) is_ordered: bool,
+    pub(crate) selector: Selector,
+    pub(crate) count_max: u32,
+    /// See [`Pull::bytes_max`].
+    pub(crate) bytes_max: u32,
+    /// See [`Pull::reserved_bytes`].
+    pub(crate) reserved_bytes: u32,
+    pub(crate) rendering: Rendering,
+    /// The gateway that gets a [`Wake`] if no backlog remains and a message becomes available.
+    pub(crate) wake: ShardAddress,
+}
+
+/// The response to an [`Acquire`].
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) struct Acquired {
+    /// The number of encoded messages in `body`.
+    pub(crate) count: u32,
+    /// An estimate of the messages that are still available. It is 0 only if there is none.
+    pub(crate) backlog: u64,
+    /// The body size of the next message if it exceeds `reserved_bytes` and would be the first. Otherwise 0.
+    pub(crate) required_bytes: u32,
+    pub(crate) body: Bytes,
+}
+
+/// Finishes popped messages.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) struct Acknowledge {
+    pub(crate) locks: Locks,
+    pub(crate) offsets: Vec<i64>,
+}
+
+/// Passes the lock of a popped message to a new receipt.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) struct ChangeLock {
+    pub(crate) locks: Locks,
+    pub(crate) offset: i64,
+    pub(crate) new_receipt: u64,
+    pub(crate) invisible_ms: i64,
+    /// Whether the running delivery counts.
+    pub(crate) counts: bool,
+}
+
+/// Takes back popped messages that have not reached their consumer.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) struct Cancel(pub(crate) Locks);
 
 /// The record that an [`Inspect`] looks for.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy)]

@@ -50,7 +50,7 @@ pub(crate) struct Client {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     Send,
-    /// Only memory limits pulls. Pausing the connection for them would delay the sends that they wait for.
+    /// Only memory limits pulls and pops. Pausing the connection for them would delay the sends that they wait for.
     Pull,
     Other,
 }
@@ -61,7 +61,9 @@ impl Kind {
             request_code::SEND_MESSAGE | request_code::SEND_MESSAGE_V2 | request_code::SEND_BATCH_MESSAGE => {
                 Self::Send
             }
-            request_code::PULL_MESSAGE | request_code::LITE_PULL_MESSAGE => Self::Pull,
+            request_code::PULL_MESSAGE | request_code::LITE_PULL_MESSAGE | request_code::POP_MESSAGE => {
+                Self::Pull
+            }
             _ => Self::Other,
         }
     }

@@ -95,6 +95,9 @@ impl RocketMq {
     ) -> LocalBoxFuture<'a, Outcome<Response>> {
         match request.command.code {
             code::PULL_MESSAGE | code::LITE_PULL_MESSAGE => Box::pin(self.pulls.pull(request, may_wait)),
+            code::POP_MESSAGE => Box::pin(self.pops.pop(request, may_wait)),
+            code::ACK_MESSAGE | code::BATCH_ACK_MESSAGE => Box::pin(self.pops.acknowledge(request)),
+            code::CHANGE_MESSAGE_INVISIBLETIME => Box::pin(self.pops.change_invisible_time(request)),
             code::CHECK_CLIENT_CONFIG => Box::pin(std::future::ready(check_filter(request))),
             code::SEARCH_OFFSET_BY_TIMESTAMP
             | code::GET_MAX_OFFSET

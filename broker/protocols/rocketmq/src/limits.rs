@@ -99,6 +99,25 @@ pub(crate) const REMAINDER_SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a progress request scans one queue for its next visible record.
 pub(crate) const VISIBLE_SCAN_TIMEOUT: Duration = Duration::from_millis(100);
 
+// POP.
+
+/// The maximum number of messages in one pop, as in RocketMQ.
+pub(crate) const POP_MESSAGES_MAX: i64 = 32;
+/// The longest invisible time, which is 7 days. Apache's proxy allows 12 hours by default.
+pub(crate) const INVISIBLE_MS_MAX: i64 = 7 * 24 * 3_600_000;
+/// The number of queues that a pop calls at once. It reserves [`PULL_BYTES_MAX`] for each.
+pub(crate) const POP_CALLS_MAX: usize = 4;
+/// How long a pop repeats a call, which delays the messages of its other queues. It outlasts a move between shards.
+pub(crate) const POP_RETRY_TIMEOUT: Duration = Duration::from_millis(250);
+/// The number of calls that a batch acknowledgement makes at once.
+pub(crate) const POP_ACK_CALLS_MAX: usize = 32;
+/// The number of unacknowledged orderly attempts that a gateway remembers for one group and topic.
+pub(crate) const POP_ATTEMPTS_MAX: usize = 64;
+/// The memory of a gateway's state for one POP group and topic, apart from its queues.
+pub(crate) const POP_SCHEDULE_BYTES: usize = 8 << 10;
+/// How long that state is kept after the start of the last pop. It outlasts a client's timeout of that pop.
+pub(crate) const POP_SCHEDULE_LIFETIME: Duration = Duration::from_secs(45);
+
 // Groups.
 
 /// How often a group flushes the commits of pulls and checks its timeouts.

@@ -20,7 +20,16 @@ reactor::metrics! {
             "failed RocketMQ requests that need an unsupported feature"
             "increases: the log names the client and the request";
         waiting_pulls: Gauge => Requests Summed "corelane_rocketmq_waiting_pulls"
-            "RocketMQ pulls that are reading or waiting for messages" "";
+            "RocketMQ pulls and pops that are reading or waiting for messages" "";
+        pops: Counter => Requests Summed "corelane_rocketmq_pops_total"
+            "RocketMQ POP requests" "";
+        pop_acks: Counter => Requests Summed "corelane_rocketmq_pop_acks_total"
+            "messages that RocketMQ POP consumers have acknowledged" "";
+        pop_changes: Counter => Requests Summed "corelane_rocketmq_pop_changes_total"
+            "changes of an invisible time, with which RocketMQ POP consumers renew locks and delay retries" "";
+        pop_stale_handles: Counter => Requests Summed "corelane_rocketmq_pop_stale_handles_total"
+            "RocketMQ requests that failed because of a stale receipt handle"
+            "keeps increasing: consumers take longer than their invisible time, so messages are repeated";
         undelivered_checks: Counter => Timers Summed "corelane_rocketmq_undelivered_checks_total"
             "transaction check-backs that reached no RocketMQ producer"
             "keeps increasing: start a producer of the group before its half messages are parked";

@@ -72,7 +72,7 @@ impl Pulls {
         let selector = if flags & FLAG_SUBSCRIPTION == 0 {
             self.registered_selector(request, stored_group.clone()).await?
         } else {
-            Selector::new(fields.text("subscription").unwrap_or_default(), is_sql(fields)?)
+            Selector::new(fields.text("subscription").unwrap_or_default(), is_sql(fields, "expressionType")?)
         };
         let requested_bytes = fields.optional::<i64>("maxMsgBytes")?.filter(|bytes| *bytes > 0);
         let mut pull = Pull {
@@ -145,7 +145,7 @@ impl Pulls {
 
     /// Makes the waiting pulls of these queues read again.
     pub(crate) fn wake(&self, wake: &Wake) {
-        self.waiters.wake(&wake.0);
+        self.waiters.wake(wake.0.iter().filter(|it| it.pop_group.is_none()).map(|it| it.queue));
     }
 
     /// Returns the filter of a pull that carries none. A new connection can pull for 30 seconds before its heartbeat.
@@ -158,7 +158,7 @@ impl Pulls {
         match self.groups.subscription(client, group, topic) {
             Some((registered, selector)) if registered >= version => Ok(selector),
             // The Java client filters by tag itself. The Go client reports the type `TAG` even for SQL92.
-            _ if *language == LANGUAGE_JAVA && !is_sql(fields)? => Ok(Selector::All),
+            _ if *language == LANGUAGE_JAVA && !is_sql(fields, "expressionType")? => Ok(Selector::All),
             Some(_) => Err(unknown(response_code::SUBSCRIPTION_NOT_LATEST)),
             None if version > 0 => Err(unknown(response_code::SUBSCRIPTION_NOT_EXIST)),
             // The Go client rotates between name servers, so another gateway may have received its heartbeat.
@@ -257,8 +257,9 @@ pub(crate) fn check_filter(request: &Request) -> Outcome<Response> {
     Ok(Response::default())
 }
 
-fn is_sql(fields: &Fields) -> Outcome<bool> {
-    match fields.text("expressionType").unwrap_or_default() {
+/// Returns whether the field `name` has the expression type of SQL92.
+pub(crate) fn is_sql(fields: &Fields, name: &str) -> Outcome<bool> {
+    match fields.text(name).unwrap_or_default() {
         "" | "TAG" => Ok(false),
         "SQL92" => Ok(true),
         other => Err(Failure::new(
@@ -269,7 +270,7 @@ fn is_sql(fields: &Fields) -> Outcome<bool> {
 }
 
 /// Returns the size limit of one pull. Like that of a fetch, it is at most one second of the client's quota.
-fn allowed_bytes(client: &Client, queue: Queue) -> usize {
+pub(crate) fn allowed_bytes(client: &Client, queue: Queue) -> usize {
     let (context, session) = (client.context(), client.peer().session.borrow());
     let quota = throttle::client_quota(context, Quota::ConsumerByteRate, &client.caller(&session));
     let turn = namespaces::turn_bytes(
@@ -288,7 +289,7 @@ async fn replaced(context: &Context, queue: Queue, leader: Option<Leader>) {
 }
 
 /// Sleeps for `duration`. Returns `false` if `deadline` or the closing of the connection cuts that short.
-async fn pause(client: &Client, duration: Duration, deadline: Instant) -> bool {
+pub(crate) async fn pause(client: &Client, duration: Duration, deadline: Instant) -> bool {
     let allowed = duration.min(deadline.since(reactor::now()));
     duration.is_zero()
         || (reactor::timeout(allowed, client.peer().liveness.closed()).await.is_err() && allowed == duration)

@@ -28,14 +28,14 @@ use crate::wake::Watches;
 /// Serves pulls for the queues that this shard leads.
 pub(crate) struct Reads {
     context: Rc<Context>,
-    watches: Rc<Watches>,
+    pub(crate) watches: Rc<Watches>,
     pub(crate) remainders: Rc<Remainders>,
 }
 
 /// The messages that one pull has collected.
 struct Page<'a> {
     pull: &'a Pull,
-    matcher: Matcher<'a>,
+    matcher: Matcher,
     /// The first offset that has been neither collected nor skipped.
     next: i64,
     count: u32,

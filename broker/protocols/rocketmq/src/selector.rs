@@ -1,6 +1,6 @@
 //! Evaluates the filters of subscriptions.
 
-use broker_filter::RocketMqSelector;
+use broker_filter::{Filter, RocketMqSelector};
 use wire::kafka::record_view::RecordView;
 use wire_rocketmq::{property, property_value, response_code};
 
@@ -8,10 +8,10 @@ use crate::calls::Selector;
 use crate::request::{Failure, Outcome};
 
 /// A parsed [`Selector`].
-pub(crate) enum Matcher<'a> {
+pub(crate) enum Matcher {
     All,
     /// The tags in ascending order.
-    Tags(Vec<&'a [u8]>),
+    Tags(Vec<Box<[u8]>>),
     Sql(RocketMqSelector),
 }
 
@@ -26,12 +26,12 @@ impl Selector {
     }
 
     /// Parses the expression, or fails with `SUBSCRIPTION_PARSE_FAILED`.
-    pub(crate) fn parse(&self) -> Outcome<Matcher<'_>> {
+    pub(crate) fn parse(&self) -> Outcome<Matcher> {
         match self {
             Self::All => Ok(Matcher::All),
             Self::Tags(list) => {
                 let tags = list.split("||").map(|tag| tag.trim_ascii().as_bytes());
-                let mut tags: Vec<_> = tags.filter(|tag| !tag.is_empty()).collect();
+                let mut tags: Vec<Box<[u8]>> = tags.filter(|tag| !tag.is_empty()).map(Box::from).collect();
                 tags.sort_unstable();
                 Ok(Matcher::Tags(tags))
             }
@@ -43,9 +43,20 @@ impl Selector {
             }),
         }
     }
+
+    /// Like [`Self::parse`], for a queue of the engine. Returns `None` if all messages match.
+    pub(crate) fn to_filter(&self) -> Outcome<Option<Filter>> {
+        let source = match self {
+            Self::All => return Ok(None),
+            Self::Tags(list) => format!("(RocketMQ TAG) {list}"),
+            Self::Sql(source) => format!("(RocketMQ SQL92) {source}"),
+        };
+        let matcher = self.parse()?;
+        Ok(Some(Filter::from_fn(&source, move |record| matcher.matches(record))))
+    }
 }
 
-impl Matcher<'_> {
+impl Matcher {
     pub(crate) fn matches(&self, record: &RecordView<'_>) -> bool {
         match self {
             Self::All => true,

@@ -25,7 +25,7 @@ use crate::groups::{GroupTable, Groups};
 use crate::limits::SERVED_CALLS_MAX;
 use crate::metrics::{Metrics, RocketMqSnapshot};
 use crate::outcome::Outcome;
-use crate::pop::position::Positions;
+use crate::pop::{PopLeader, Pops};
 use crate::pull::Pulls;
 use crate::read::Reads;
 use crate::send::Sends;
@@ -44,11 +44,12 @@ pub struct RocketMq {
     pub(crate) data_calls: Rc<Calls>,
     pub(crate) sends: Rc<Sends>,
     pub(crate) pulls: Pulls,
+    pub(crate) pops: Pops,
     pub(crate) groups: Rc<Groups>,
     pub(crate) admin: Admin,
     checks: Rc<Checks>,
     reads: Reads,
-    pub(crate) positions: Rc<Positions>,
+    pop_leader: PopLeader,
     group_table: Rc<GroupTable>,
     peer_calls: Semaphore,
 }
@@ -59,6 +60,7 @@ impl RocketMq {
         let (data_calls, group_calls) = (Calls::new(context), Calls::new(context));
         let metrics = Rc::<Metrics>::default();
         let groups = Groups::new(&group_calls);
+        let reads = Reads::new(context);
         let front_end = Rc::new(Self {
             context: Rc::clone(context),
             listeners: RefCell::default(),
@@ -66,8 +68,9 @@ impl RocketMq {
             clients: RefCell::default(),
             sends: Sends::new(context, &data_calls, &group_calls, &groups),
             pulls: Pulls::new(&data_calls, &group_calls, &groups),
-            reads: Reads::new(context),
-            positions: Positions::start(context, &group_calls),
+            pops: Pops::new(&data_calls),
+            pop_leader: PopLeader::new(context, &group_calls, &reads),
+            reads,
             admin: Admin::new(&data_calls, &group_calls),
             checks: Checks::new(&data_calls, &groups, &metrics),
             group_table: GroupTable::new(context),
@@ -126,7 +129,7 @@ serve_calls! { |shard, call|
     Append -> append::Appended = append::serve(&shard.context, call, || ()).await;
 
     Pull -> Pulled = shard.after_move(call.queue).await.reads.pull(call).await;
-    Wake -> () = { shard.pulls.wake(&call); Ok(()) };
+    Wake -> () = { shard.pulls.wake(&call); shard.pops.wake(&call); Ok(()) };
     Inspect -> Position = inspect::serve(&shard.after_move(call.queue).await.context, call).await;
 
     Find -> Vec<Found> = find::serve(&shard.after_move(call.queue).await.context, &shard.reads.remainders, call).await;
@@ -147,6 +150,10 @@ serve_calls! { |shard, call|
     GroupsOf -> Vec<String> = shard.group_table.groups_of(call).await;
     RegisterPop -> (i64, i64) = shard.group_table.register_pop(call).await;
     PublishPositions -> Vec<bool> = shard.group_table.publish_positions(call).await;
+    Acquire -> calls::Acquired = shard.pop_leader.acquire(call).await;
+    Acknowledge -> () = shard.pop_leader.acknowledge(call).await;
+    ChangeLock -> () = shard.pop_leader.change_lock(call).await;
+    Cancel -> () = shard.pop_leader.cancel(call).await;
 }
 
 /// Serves calls from this node, or with `IS_FOR_PEERS`, a limited number of calls from other nodes.

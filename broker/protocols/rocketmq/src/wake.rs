@@ -1,4 +1,4 @@
-//! Notifies the waiting pulls of a gateway that a queue has grown.
+//! Notifies the waiting pulls and pops of a gateway that a queue has messages.
 //!
 //! A long poll waits on its gateway, so it occupies no call slot. The leader keeps one watch for each queue and
 //! gateway, and sends a single [`Wake`] when that watch ends. A wake can be lost, so pulls also poll.
@@ -17,15 +17,15 @@ use reactor::resource::ClientKey;
 use reactor::sync::Notify;
 use storage::Watch;
 
-use crate::calls::{Queue, Wake};
+use crate::calls::{Queue, Wake, Watched};
 use crate::limits::{PULL_POLL_INTERVAL, PULL_WAIT_MAX, WATCH_BYTES};
 
 /// The leader's side: the gateways that wait for the queues of this shard.
 pub(crate) struct Watches {
     context: Rc<Context>,
-    watched: RefCell<BTreeSet<(Queue, ShardAddress)>>,
+    watched: RefCell<BTreeSet<(Watched, ShardAddress)>>,
     /// The queues for the next wake of each gateway to which a call is in flight.
-    unsent: RefCell<BTreeMap<ShardAddress, BTreeSet<Queue>>>,
+    unsent: RefCell<BTreeMap<ShardAddress, BTreeSet<Watched>>>,
 }
 
 /// The gateway's side: the queues that have pulls in progress.
@@ -60,35 +60,49 @@ impl Watches {
         gateway: ShardAddress,
         key: ClientKey,
     ) {
+        self.add_with(Watched { queue, pop_group: None }, gateway, key, || {
+            let watch = Watch::new(1);
+            partition.watch(&watch, 0);
+            let state = move || (partition.log.last_stable_offset(), partition.leadership());
+            let known = state();
+            async move {
+                while state() == known {
+                    watch.grown().await;
+                }
+            }
+        });
+    }
+
+    /// Like [`Self::add`], but waits for the future that `changed` returns. It is not called if the watch exists.
+    pub(crate) fn add_with<F: Future<Output = ()> + 'static>(
+        self: &Rc<Self>,
+        watched: Watched,
+        gateway: ShardAddress,
+        key: ClientKey,
+        changed: impl FnOnce() -> F,
+    ) {
         // Watches must leave room for the client's commits and subscriptions.
         let pool = self.context.shard.ledger.pool(Budget::MessagingConsumers);
         let Some(mut memory) = pool.memory().try_reserve(key, WATCH_BYTES + pool.limit() / 16) else {
             return;
         };
-        memory.force_resize(WATCH_BYTES);
-        if !self.watched.borrow_mut().insert((queue, gateway)) {
+        memory.force_resize(WATCH_BYTES + 2 * watched.pop_group.as_ref().map_or(0, String::len));
+        let entry = (watched, gateway);
+        if !self.watched.borrow_mut().insert(entry.clone()) {
             return;
         }
-        let watch = Watch::new(1);
-        partition.watch(&watch, 0);
-        let state = move || (partition.log.last_stable_offset(), partition.leadership());
-        let (watches, known) = (Rc::clone(self), state());
+        let (watches, changed) = (Rc::clone(self), changed());
         let task = async move {
-            let changed = async move {
-                while state() == known {
-                    watch.grown().await;
-                }
-            };
             let _ = reactor::timeout(PULL_WAIT_MAX, changed).await;
-            watches.watched.borrow_mut().remove(&(queue, gateway));
+            watches.watched.borrow_mut().remove(&entry);
             // Boxed to keep an idle watch small.
-            Box::pin(watches.wake(queue, gateway)).await;
+            Box::pin(watches.wake(entry.0, gateway)).await;
             drop(memory);
         };
         reactor::spawn(Priority::Latency, "rocketmq-watch", task).detach();
     }
 
-    async fn wake(&self, queue: Queue, gateway: ShardAddress) {
+    async fn wake(&self, queue: Watched, gateway: ShardAddress) {
         if let Some(unsent) = self.unsent.borrow_mut().get_mut(&gateway) {
             unsent.insert(queue);
             return;
@@ -109,9 +123,9 @@ impl Waiters {
         Waiter { waiters: self, queue, earlier_wakes: signal.wakes.get(), signal }
     }
 
-    pub(crate) fn wake(&self, queues: &[Queue]) {
+    pub(crate) fn wake(&self, queues: impl IntoIterator<Item = Queue>) {
         let signals = self.0.borrow();
-        for signal in queues.iter().filter_map(|queue| signals.get(queue)) {
+        for signal in queues.into_iter().filter_map(|queue| signals.get(&queue)) {
             signal.wakes.update(|wakes| wakes + 1);
             signal.notify.notify_all();
         }
@@ -147,7 +161,7 @@ mod tests {
         let (waiters, queue) = (Waiters::default(), Queue { topic: [1; 16], index: 0 });
         let earlier = waiters.register(queue);
         drop(waiters.register(queue));
-        waiters.wake(&[queue]);
+        waiters.wake([queue]);
         let later = waiters.register(queue);
         assert_eq!((earlier.woken().now_or_never(), later.woken().now_or_never()), (Some(()), None));
         drop((earlier, later));

@@ -116,6 +116,18 @@ class AccessKeys(SecureTest):
         self.broker.cli("user", "revoke", self.user, "read", "--group", self.group)
         self.assert_code(client.call(VIEW, offset=dead.locator), NO_PERMISSION)
 
+    def test_receipt_handle_needs_read_on_its_group_and_topic(self):
+        (admin := self.client()).send(self.create_topic()).ok()
+        (message,) = admin.pop(self.group, self.topic, pollTime=20_000).ok().popped
+        client = self.client(user=self.user)
+        for right in ("--topic", self.topic), ("--group", self.group):
+            self.grant("read", *right)
+            self.assert_code(client.pop(self.group, self.topic), NO_PERMISSION)
+            for code in remoting.ACK, remoting.CHANGE_INVISIBLE_TIME:
+                self.assert_code(client.ack(self.group, message, code, invisibleTime=0), NO_PERMISSION)
+            self.broker.cli("user", "revoke", self.user, "read", *right)
+        admin.ack(self.group, message).ok()
+
     def test_kafka_user_of_all_groups_cannot_reach_their_rejected_messages(self):
         self.client().send(self.dead_letter_topic, "private").ok()
         password, topic = self.broker.cli("user", "create", self.user).strip(), f"{self.group}.DLQ"

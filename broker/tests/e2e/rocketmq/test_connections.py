@@ -38,7 +38,7 @@ class ConnectionTest(RocketMqTest):
 class BadInput(ConnectionTest):
     def test_unsupported_request_gets_a_reason_in_its_own_encoding(self):
         client, before = self.client(), self.metric("unsupported_requests_total")
-        for client.binary, code in [(False, 200_050), (True, 26), (False, 400), (True, -1), (False, UNKNOWN_CODE)]:
+        for client.binary, code in [(False, 200_052), (True, 26), (False, 400), (True, -1), (False, UNKNOWN_CODE)]:
             self.assert_code(response := client.call(code), NOT_SUPPORTED, str(code))
             self.assertEqual(response.binary, client.binary)
         self.eventually(lambda: self.metric("unsupported_requests_total") == before + 5)

@@ -22,10 +22,12 @@ SEARCH_OFFSET, MAX_OFFSET, MIN_OFFSET, EARLIEST_TIME, VIEW, HEARTBEAT, UNREGISTE
 SEND_BACK, END_TRANSACTION, MEMBERS, CHECK_TRANSACTION, MEMBERS_CHANGED, LOCK, UNLOCK = range(36, 43)
 CHECK_FILTER, ROUTE, CLUSTER, SEND_V2, SEND_BATCH, LITE_PULL = 46, 105, 106, 310, 320, 361
 SEND_REPLY, SEND_REPLY_V2, PUSH_REPLY = 324, 325, 326
+POP, ACK, CHANGE_INVISIBLE_TIME, BATCH_ACK = 200_050, 200_051, 200_053, 200_151
 NAME_SERVER_CODES = (ROUTE, CLUSTER, 206, 216, 224)
 # Response codes.
 SUCCESS, SYSTEM_ERROR, NOT_SUPPORTED, MESSAGE_ILLEGAL, NOT_AVAILABLE, NO_PERMISSION, NO_TOPIC = 0, 1, 3, 13, 14, 16, 17
 PULL_NOT_FOUND, PULL_RETRY, OFFSET_MOVED, QUERY_NOT_FOUND, INVALID_FILTER, NO_SUBSCRIPTION = range(19, 25)
+INVALID_PARAMETER, NO_MESSAGE, POLLING_TIMEOUT = 29, 208, 210
 # The flags of a frame, and those of a message.
 RESPONSE, ONE_WAY = 1, 2
 COMPRESSED, PREPARED, COMMIT, ROLLBACK = 1, 4, 8, 12
@@ -60,6 +62,7 @@ class Message:
     store_ms: int
     store_host: tuple
     reconsume_times: int
+    handle: str = None
 
 
 @dataclasses.dataclass
@@ -94,6 +97,18 @@ class Frame:
     @property
     def bodies(self):
         return [message.body for message in self.messages]
+
+    @property
+    def popped(self):
+        """The messages of a pop, with their receipt handles."""
+        return [dataclasses.replace(message, handle=self.handle(message)) for message in self.messages]
+
+    def handle(self, message):
+        """The receipt handle that a client makes from the response to a pop or to a change of the invisible time."""
+        starts = dict(each.split()[1:] for each in self.fields.get("startOffsetInfo", "").split(";") if each)
+        start = starts.get(str(message.queue), message.offset)
+        lock = " ".join(self.fields[name] for name in ("popTime", "invisibleTime", "reviveQid"))
+        return f"{start} {lock} 0 {BROKER_NAME} {message.queue} {message.offset}"
 
     @property
     def locator(self):
@@ -336,6 +351,16 @@ class Client(Connection):
             assert pulled.code in (SUCCESS, PULL_NOT_FOUND, PULL_RETRY), pulled
             messages, offset = messages + pulled.messages, pulled["nextBeginOffset"]
         return messages
+
+    def pop(self, group, topic, **fields):
+        defaults = dict(consumerGroup=group, topic=topic, queueId=-1, maxMsgNums=32, invisibleTime=60_000, pollTime=0)
+        defaults |= dict(bornTime=now_ms(), initMode=0, expType="TAG", exp="*", order=False)
+        return self.call(POP, **defaults | fields)
+
+    def ack(self, group, message, code=ACK, **fields):
+        """Sends a request with the handle of a popped message."""
+        defaults = dict(consumerGroup=group, topic=message.topic, queueId=message.queue, offset=message.offset)
+        return self.call(code, **defaults | dict(extraInfo=message.handle) | fields)
 
     def send_back(self, group, message, level=0, **fields):
         topic = message.properties.get("RETRY_TOPIC", message.topic)

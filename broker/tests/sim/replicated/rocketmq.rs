@@ -2,14 +2,17 @@
 //!
 //! Producers never repeat a send, so a duplicate can only come from a gateway's own retries. Every acknowledged
 //! message must be pulled at its reported offset, and two clients must never hold the lock of the queue.
+//! [`pop`] has the guarantees for POP consumers.
 //!
 //! * `ROCKETMQ_SEEDS=500 cargo test --profile sim -p broker --test sim rocketmq_runs_of_many` runs that many seeds.
 //! * `SEED=7 cargo test --profile sim -p broker --test sim one_rocketmq_seed` runs one seed.
 
+mod pop;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use broker_metadata::topic_name::OFFSETS_TOPIC;
+use broker_metadata::topic_name::{OFFSETS_TOPIC, SHARE_TOPIC};
 use bytes::{Buf as _, Bytes};
 use futures_util::FutureExt as _;
 use reactor::Instant;
@@ -40,6 +43,7 @@ struct History {
     /// The times at which the messages were sent, by their bodies.
     sent_at: BTreeMap<Bytes, Instant>,
     lock_holder: Option<String>,
+    pops: BTreeMap<&'static str, pop::GroupHistory>,
 }
 
 impl RunPlan for Plan {
@@ -64,7 +68,7 @@ impl RunPlan for Plan {
     fn fault_profile(&self) -> FaultProfile {
         FaultProfile {
             name: "RocketMQ faults",
-            topics: &[TOPIC, OFFSETS_TOPIC],
+            topics: &[TOPIC, OFFSETS_TOPIC, SHARE_TOPIC],
             allows_unclean: false,
             special_fault: |faults, node| Box::pin(faults.delay_disk(node, SECOND)),
         }
@@ -101,12 +105,17 @@ fn run_plan(
         let client = |role: &str, index: u32| Application::new(workload, format!("{role}-{index}"));
         let producers = (0..4).map(|index| client("producer", index).produce().boxed_local());
         let rivals = (0..2).map(|index| client("rival", index).compete_for_lock().boxed_local());
-        let clients =
-            spawn_all(producers.chain(rivals).chain([client("consumer", 0).consume().boxed_local()]));
+        let poppers =
+            (0..4).map(|index| client("popper", index).pop(pop::GROUPS[index as usize % 2]).boxed_local());
+        let consumers = poppers.chain([client("consumer", 0).consume().boxed_local()]);
+        let clients = spawn_all(producers.chain(rivals).chain(consumers));
         script(workload, faults).await;
         workload.start_draining(faults).await;
         workload.within("all clients to be served", clients).await;
         workload.within("the queue to be read again", client("consumer", 1).consume()).await;
+        for group in pop::GROUPS {
+            workload.within("the last messages to be popped", client(group, 0).pop(group)).await;
+        }
     })
 }
 
@@ -136,7 +145,7 @@ impl Application {
             let (body, is_last) = (format!("{} {number}", self.name), self.workload.is_draining());
             let fields =
                 queue_fields().with("producerGroup", "producers").with("bornTimestamp", 0).with("flag", 0);
-            let sent_at = reactor::now();
+            let (fields, sent_at) = (fields.with("properties", pop::properties(&body)), reactor::now());
             self.workload.history.borrow_mut().sent_at.insert(body.clone().into(), sent_at);
             if let Some(sent) = self.call(request_code::SEND_MESSAGE, fields.with("sysFlag", 0), &body).await
             {
@@ -222,7 +231,13 @@ impl Application {
         let request =
             Command { fields, body: Bytes::from(body.to_owned()), ..Command::new(code, Encoding::Binary) };
         if let Ok(response) = exchange(&mut self.connection, &request).await {
-            if response.code == response_code::SUCCESS || response.fields.text("nextBeginOffset").is_some() {
+            let results = [
+                response_code::SUCCESS,
+                response_code::NO_MESSAGE,
+                response_code::POLLING_FULL,
+                response_code::POLLING_TIMEOUT,
+            ];
+            if results.contains(&response.code) || response.fields.text("nextBeginOffset").is_some() {
                 return Some(response);
             }
             tracing::info!(client = self.name, code = response.code, remark = ?response.remark, "request failed");
@@ -255,7 +270,11 @@ fn queue_fields() -> Fields {
 
 #[test]
 fn rocketmq_runs_of_many_seeds_keep_their_guarantees() {
-    harness::sweep("ROCKETMQ_SEEDS", run, &["acknowledged", "error responses", "locks granted"]);
+    harness::sweep(
+        "ROCKETMQ_SEEDS",
+        run,
+        &["acknowledged", "error responses", "locks granted", "long locks", "pops repeated"],
+    );
 }
 
 #[test]

@@ -1,3 +1,11 @@
 //! POP consumption, in which the broker tracks each message until it is acknowledged (decision 0132).
 
-pub(crate) mod position;
+mod gateway;
+mod leader;
+mod position;
+mod receive;
+mod schedule;
+mod schedules;
+
+pub(crate) use gateway::Pops;
+pub(crate) use leader::PopLeader;

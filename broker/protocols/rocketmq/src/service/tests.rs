@@ -41,6 +41,29 @@ fn member() -> Member {
     }
 }
 
+fn locks() -> calls::Locks {
+    calls::Locks { group: group(), queue: QUEUE, receipt: 3, key: 4 }
+}
+
+fn acquire() -> calls::Acquire {
+    calls::Acquire {
+        locks: locks(),
+        invisible_ms: 5,
+        starts_at_first: true,
+        is_ordered: false,
+        selector: Selector::All,
+        count_max: 6,
+        bytes_max: 7,
+        reserved_bytes: 8,
+        rendering: rendering(),
+        wake: GATEWAY,
+    }
+}
+
+fn change_lock() -> calls::ChangeLock {
+    calls::ChangeLock { locks: locks(), offset: 5, new_receipt: 6, invisible_ms: 7, counts: true }
+}
+
 #[test]
 fn calls_keep_their_format() {
     let append = calls::Append {
@@ -86,7 +109,7 @@ fn calls_keep_their_format() {
     let calls = [
         Call::Append(Box::new(append)),
         Call::Pull(Box::new(pull)),
-        Call::Wake(Box::new(calls::Wake(vec![QUEUE]))),
+        Call::Wake(Box::new(calls::Wake(vec![calls::Watched { queue: QUEUE, pop_group: Some(group()) }]))),
         Call::Inspect(Box::new(calls::Inspect { queue: QUEUE, seek: Seek::Last })),
         Call::Find(Box::new(calls::Find { queue: QUEUE, by: By::Offset(3), rendering: rendering() })),
         Call::Search(Box::new(search)),
@@ -117,6 +140,10 @@ fn calls_keep_their_format() {
             group: group(),
             positions: vec![(QUEUE, 3, Some(4))],
         })),
+        Call::Acquire(Box::new(acquire())),
+        Call::Acknowledge(Box::new(calls::Acknowledge { locks: locks(), offsets: vec![5] })),
+        Call::ChangeLock(Box::new(change_lock())),
+        Call::Cancel(Box::new(calls::Cancel(locks()))),
     ];
     assert_variants!("call", calls);
 }
@@ -159,6 +186,15 @@ fn replies_keep_their_format() {
         Reply::GroupsOf(Ok(vec![group()])),
         Reply::RegisterPop(Ok((1, 2))),
         Reply::PublishPositions(Ok(vec![true, false])),
+        Reply::Acquire(Ok(calls::Acquired {
+            count: 1,
+            backlog: 2,
+            required_bytes: 3,
+            body: Bytes::from("body"),
+        })),
+        Reply::Acknowledge(Ok(())),
+        Reply::ChangeLock(Ok(())),
+        Reply::Cancel(Ok(())),
     ];
     assert_variants!("reply", replies);
 }
