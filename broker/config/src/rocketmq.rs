@@ -10,6 +10,8 @@ use crate::properties;
 
 /// The setting that names the file with the access keys.
 pub const CREDENTIALS_FILE: &str = "rocketmq.credentials.file";
+/// The setting that names the users of proxies.
+pub const PROXY_USERS: &str = "rocketmq.proxy.users";
 
 settings! {
     /// Settings for RocketMQ clients.
@@ -24,6 +26,10 @@ settings! {
         /// Kafka clients authenticate or an authorizer is configured, unless the RocketMQ listeners require client
         /// certificates.
         "rocketmq.credentials.file" => credentials_file: Option<String> = None;
+        /// The access keys with which instances of Apache's rocketmq-proxy connect. These users can read the secret
+        /// keys and permissions of all other users in rocketmq.credentials.file, in order to check their clients. Use
+        /// the same value on every node.
+        "rocketmq.proxy.users" => proxy_users: Option<Vec<String>> = None;
         /// The delays for which the levels of RocketMQ clients stand, in sends and in retries. As in RocketMQ's
         /// messageDelayLevel, they are separated by spaces, and have the unit s, m, h or d. Use the same value on
         /// every node.
@@ -53,6 +59,11 @@ impl Setting for DelayLevels {
 }
 
 impl RocketMqSettings {
+    /// Returns whether `user` is in [`PROXY_USERS`].
+    pub fn is_proxy(&self, user: &str) -> bool {
+        self.proxy_users.iter().flatten().any(|proxy| proxy == user)
+    }
+
     /// Rejects names that clients cannot parse, and a listener that would admit anonymous clients to a secured node.
     /// The error has the name of the setting and the reason.
     pub(crate) fn check(
@@ -71,6 +82,9 @@ impl RocketMqSettings {
                     "expected 1 to 127 letters, digits, dots, underscores or hyphens".to_owned(),
                 ));
             }
+        }
+        if self.proxy_users.iter().flatten().next().is_some() && self.credentials_file.is_none() {
+            return Err((PROXY_USERS, format!("a proxy and its clients need keys; set {CREDENTIALS_FILE}")));
         }
         let open =
             listeners.iter().find(|it| it.protocol.service() == Service::RocketMq && !authenticates(it));
@@ -149,6 +163,13 @@ mod tests {
         assert!(config("listeners=PLAINTEXT://127.0.0.1:1,ROCKETMQ://0.0.0.0:2").is_err());
         assert!(config("advertised.listeners=ROCKETMQ://0.0.0.0:2").is_err());
         assert!(config("rocketmq.broker.name=a\"b").is_err());
+    }
+
+    #[test]
+    fn proxy_needs_the_credentials_file() {
+        assert!(config("rocketmq.proxy.users=a").is_err_and(|error| error.0.starts_with(PROXY_USERS)));
+        let settings = config("rocketmq.proxy.users=a,b rocketmq.credentials.file=keys").unwrap().rocketmq;
+        assert!(settings.is_proxy("b") && !settings.is_proxy("c"));
     }
 
     #[test]

@@ -116,9 +116,15 @@ impl Acls {
         mut visit: impl FnMut(&'a Acl),
     ) {
         let (Some(user), address) = (session.principal.user(), session.address.ip()) else { return };
+        let applies = |rule: &&Rule| match rule.host {
+            Some(Host::Subnet { .. }) if address == Session::UNKNOWN_HOST => {
+                rule.acl.permission == Permission::Deny
+            }
+            host => host.is_some_and(|host| host.contains(address)),
+        };
         for patterns in self.user_patterns(user) {
             patterns.for_each_match(resource, name, |rules| {
-                for rule in rules.iter().filter(|rule| rule.host.is_some_and(|host| host.contains(address))) {
+                for rule in rules.iter().filter(applies) {
                     visit(&rule.acl);
                 }
             });

@@ -1,7 +1,7 @@
 //! The identity of a connection's client. A session is a small value that accompanies calls to other shards
 //! and to the control thread.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use broker_config::limits::USER_BYTES_MAX;
@@ -53,11 +53,15 @@ impl Session {
     /// The session for the broker's internal operations.
     pub const INTERNAL: Session = Session {
         listener: ListenerId::FIRST,
-        address: SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0),
+        address: SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0),
         principal: Principal::Broker,
         software: ClientSoftware::Other,
         scopes: None,
     };
+
+    /// The address of a client that could be anywhere. No ACL with a host allows it, and each one can deny it. No
+    /// connection has this address.
+    pub const UNKNOWN_HOST: IpAddr = IpAddr::V4(Ipv4Addr::BROADCAST);
 
     /// Creates the anonymous session of a client that has just connected.
     pub fn new(listener: ListenerId, address: SocketAddr) -> Self {

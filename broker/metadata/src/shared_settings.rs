@@ -78,6 +78,7 @@ pub fn shared_settings(config: &BrokerConfig, image: &MetadataImage) -> Vec<(Str
             config.settings.text("rocketmq.delay.levels").unwrap_or_default().to_owned(),
         );
         add("rocketmq.credentials.file", rocketmq.credentials_file.as_ref().map_or("", |_| "set").to_owned());
+        add("rocketmq.proxy.users", rocketmq.proxy_users.as_deref().unwrap_or_default().join(","));
     }
     for listener in &config.listeners {
         let prefix = format!("listener.name.{}", listener.name.to_ascii_lowercase());

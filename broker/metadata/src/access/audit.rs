@@ -155,6 +155,11 @@ pub fn log_change(session: &Session, change: &str) {
     info!(target: "audit", user = session.principal.user(), client = %session.address.ip().to_canonical(), change, "changed");
 }
 
+/// Logs that a client has read the secret key of the user `name`. These lines are never suppressed.
+pub fn log_secret_read(session: &Session, name: &str) {
+    info!(target: "audit", user = session.principal.user(), client = %session.address.ip().to_canonical(), name, "read a secret key");
+}
+
 /// Flushes this thread's counts once per period, forever. The caller supplies `sleep` and `yield_now` for its
 /// executor.
 pub async fn flush_periodically<S: Future, R: Future>(

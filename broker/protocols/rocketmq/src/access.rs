@@ -6,8 +6,9 @@
 use std::sync::Arc;
 
 use broker_controller::limits::TOPIC_PARTITIONS_MAX;
+use broker_metadata::access::audit;
 use broker_metadata::image::{MetadataImage, Topic};
-use broker_metadata::view::{Access, AccessError, Operation, TopicRef, View};
+use broker_metadata::view::{Access, AccessError, Operation, Resource, TopicRef, View};
 use wire::kafka::{ErrorCode, Uuid};
 use wire_rocketmq::{Locator, names, response_code};
 
@@ -56,6 +57,13 @@ pub(crate) fn recheck(client: &Client, queue: Queue, operation: Operation) -> Ou
 
 /// Authorizes `access` to the consumer group with this wire name, and returns its stored name.
 pub(crate) fn group(client: &Client, name: &str, access: Access) -> Outcome<String> {
+    // A proxy removes this prefix before it checks its client, and so has checked another group.
+    if name.starts_with(names::RETRY_PREFIX) && client.is_proxy() {
+        return Err(Failure::new(
+            response_code::NO_PERMISSION,
+            format!("a proxy cannot use the group {name}"),
+        ));
+    }
     let stored = names::stored_group(name)?;
     with_view(client, |_, view| view.authorize_group(&stored, access))
         .map_err(|error| failure(error, &format!("group {stored}")))?;
@@ -88,6 +96,23 @@ pub(crate) fn locate(client: &Client, locator: Locator, operation: Operation) ->
         let denial = first.and_then(|queue| recheck(client, queue, operation).err());
         Err(denial.unwrap_or_else(|| Failure::system(format!("no message has the offset {}", locator.0))))
     })
+}
+
+/// If the client is a proxy, checks that a located queue belongs to the topic that the request names.
+///
+/// The proxy has authorized only that name, and takes the locator from a receipt handle, which its client can forge. A
+/// handle can also make it replace the name with that of a retry topic.
+pub(crate) fn confirm_origin(client: &Client, queue: Queue, named: Option<&str>) -> Outcome<()> {
+    if !client.is_proxy() {
+        return Ok(());
+    }
+    let topic = recheck(client, queue, Operation::Fetch)?;
+    let checked = named.filter(|name| names::retry_group(name).is_none());
+    if checked.is_some_and(|name| names::stored_topic(name).is_ok_and(|stored| *stored == *topic.name)) {
+        return Ok(());
+    }
+    audit::refused(&client.session(), Resource::Topic.into(), &topic.name, "a request that names this topic");
+    Err(Failure::new(response_code::NO_PERMISSION, "the receipt handle belongs to another topic"))
 }
 
 fn with_view<T>(client: &Client, read: impl FnOnce(&MetadataImage, View<'_>) -> T) -> T {

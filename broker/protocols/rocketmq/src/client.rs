@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use broker_ledger::Owner;
 use broker_metadata::client_quotas::Quota;
-use broker_metadata::session::{ClientSoftware, Session};
+use broker_metadata::session::{ClientSoftware, Principal, Session};
 use broker_metadata::view::TopicRef;
 use broker_server::context::Context;
 use broker_server::namespaces::{Charges, Subject};
@@ -106,6 +106,12 @@ impl Client {
     /// Returns a copy of the session against which requests are authorized.
     pub(crate) fn session(&self) -> Session {
         self.peer().session.borrow().clone()
+    }
+
+    /// Returns whether the client is a proxy, which acts for other users after it has checked their permissions.
+    pub(crate) fn is_proxy(&self) -> bool {
+        let session = self.peer().session.borrow();
+        matches!(&session.principal, Principal::User(user) if self.context().config.rocketmq.is_proxy(user))
     }
 
     /// Returns the key by which the client gets its share of memory, CPU time and calls.

@@ -14,6 +14,8 @@ pub(crate) const CONNECTION_REQUESTS_MAX: usize = 512;
 pub(crate) const REQUEST_OVERHEAD_BYTES: usize = 4 << 10;
 /// Requests pause while a connection has this many unsent bytes. Running reads may reserve as much again.
 pub(crate) const OUTPUT_BYTES_MAX: usize = 4 << 20;
+/// The most entries in the policies of one user of the proxy. They fit in [`OUTPUT_BYTES_MAX`].
+pub(crate) const POLICY_ENTRIES_MAX: usize = 10_000;
 /// How long a read waits for its client, or for memory.
 pub(crate) const OUTPUT_TIMEOUT: Duration = Duration::from_secs(30);
 /// A body of up to this size is copied into the output buffer, and a larger one is sent in place.

@@ -35,6 +35,7 @@ pub(crate) async fn send_back(calls: &Calls, outboxes: &Outboxes, request: &Requ
     let hints = Hints { topic: fields.text("originTopic"), message_id: fields.text("originMsgId") };
     let lookup = client.reserve_output(LOOKUP_OUTPUT_BYTES).await?;
     let (source, found) = find::by_locator(calls, client, locator, hints, false).await?;
+    access::confirm_origin(client, source, hints.topic)?;
     let mut message = decode_stored(found.encoded)?;
     let memory = draft::reserve(client, 2 * message.record_bytes_max()).await?;
     drop(lookup);

@@ -30,11 +30,12 @@ use crate::outcome::{Failure, Outcome};
 pub(crate) const AUTO_CREATE_TOPIC: &str = "TBW102";
 
 /// Returns a topic to which the client may write. Creates it if it is missing, provided that it belongs to a consumer
-/// group or `auto.create.topics.enable` is set.
+/// group or `auto.create.topics.enable` is set. A proxy does not check whether its client may create topics.
 pub(crate) async fn ensure_topic(client: &Client, name: &str, queues: i32) -> Outcome<Arc<Topic>> {
     match access::topic(client, name, Operation::Write) {
         Err(Failure { code: TOPIC_NOT_EXIST, .. })
-            if client.context().config.log.auto_create_topics || group_of(name).is_some() => {}
+            if (client.context().config.log.auto_create_topics && !client.is_proxy())
+                || group_of(name).is_some() => {}
         found => return found,
     }
     let creating = create_topic(client, name, queues.clamp(1, AUTO_CREATED_QUEUES_MAX));

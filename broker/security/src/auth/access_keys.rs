@@ -73,6 +73,11 @@ impl AccessKeys {
         SecretKey::new(self.current().by_user.get(user).map(String::as_str))
     }
 
+    /// Returns the secret key of `user` as text, for a proxy that verifies signatures itself.
+    pub fn reveal(&self, user: &str) -> Option<String> {
+        self.current().by_user.get(user).cloned()
+    }
+
     fn current(&self) -> Arc<Secrets> {
         self.current.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }

@@ -12,6 +12,8 @@ from testkit.remoting import CLUSTER, NO_PERMISSION, NO_TOPIC, QUERY, SUCCESS, V
 
 from rocketmq_harness import RocketMqTest
 
+GET_USER, GET_ACL = 3004, 3009
+
 
 class SecureTest(RocketMqTest):
     secure, settings = True, {"connection.failed.authentication.delay.ms": 0}
@@ -227,6 +229,66 @@ class AccessKeys(SecureTest):
             cluster = Cluster(1, {"rocketmq.credentials.file": file}, True, self.protocols)
             self.addCleanup(cluster.destroy)
             self.assertRaisesRegex(Exception, f"rocketmq.credentials.file.*{reason}", cluster.start)
+
+
+class Proxy(SecureTest):
+    """The administrator is the proxy's user, so that only its designation restricts it."""
+
+    nodes, settings = 1, SecureTest.settings | {"rocketmq.proxy.users": "admin"}
+
+    def entries(self):
+        policies = self.client().call(GET_ACL, subject=f"User:{self.user}").ok().json()["policies"]
+        return {(it["decision"], *it["actions"], it["resource"]) for policy in policies for it in policy["entries"]}
+
+    def test_only_a_proxy_reads_the_keys_of_enabled_users(self):
+        self.broker.cli("acl", "allow", self.user, "all", "--cluster")
+        proxy, operator = self.client(), self.client(user=self.user)
+        for code, field in [(GET_USER, {"username": self.user}), (GET_ACL, {"subject": f"User:{self.user}"})]:
+            self.assert_code(operator.call(code, **field), NO_PERMISSION, "rocketmq.proxy.users")
+        user = proxy.call(GET_USER, username=self.user).ok().json()
+        self.assertEqual((user["password"], user["userType"]), (self.broker.password, "Normal"))
+        self.broker.cli("user", "disable", self.user)
+        # After an error, the proxy would keep the key that it has.
+        for name in (self.user, "admin", self.broker.password):
+            self.assertFalse(proxy.call(GET_USER, username=name).ok().body)
+        self.assert_logged('read a secret key user="admin"')
+        self.assert_logged("found no usable key")
+        self.assertNotIn(self.broker.password, self.node.log_text())
+
+    def test_policies_follow_grants_and_denials(self):
+        self.assertEqual(self.entries(), set())
+        self.grant("read", "--group", f"shop.{self.group}")
+        self.broker.cli("acl", "allow", self.user, "read,write", "--prefix", "--topic", "shop")
+        self.broker.cli("acl", "deny", self.user, "write", "--topic", "shop.paid", "--host", "10.0.0.1")
+        self.broker.cli("acl", "allow", self.user, "read", "--topic", "local", "--host", "127.0.0.1")
+        expected = {
+            ("Allow", "Sub", f"Group:shop%{self.group}"),
+            ("Allow", "Pub", "Sub", "Topic:shop*"),
+            ("Allow", "Sub", "Topic:shop%paid"),
+            ("Deny", "Pub", "Topic:shop%paid"),
+        }
+        self.assertEqual(self.entries(), expected)
+
+    def test_proxy_reaches_only_the_names_that_it_has_checked(self):
+        proxy, other = self.client(), self.create_topic(self.unique())
+        self.assert_code(proxy.send(self.topic), NO_TOPIC)
+        proxy.send(self.create_topic()).ok()
+        proxy.send(self.retry_topic).ok()
+        (message,), (retry,) = (proxy.receive(self.group, topic) for topic in (self.topic, self.retry_topic))
+        for forged, topic in [(message, other), (message, None), (retry, self.retry_topic)]:
+            self.assert_code(proxy.send_back(self.group, forged, -1, originTopic=topic), NO_PERMISSION, "another topic")
+        self.assert_code(proxy.pull(self.retry_topic, self.topic), NO_PERMISSION, "cannot use the group")
+        proxy.send_back(self.group, message, -1, originTopic=self.topic).ok()
+
+    @slow
+    def test_proxy_gets_no_check_back_for_a_direct_client(self):
+        self.broker.cli("topic", "create", self.topic, "--config=delay.enable=true", "--config=half.check.after.ms=500")
+        self.grant("write", "--topic", self.topic)
+        (proxy := self.client()).heartbeat(producers=[self.group]).ok()
+        with contextlib.closing(self.client(user=self.user)) as direct:
+            direct.send_half(self.topic, self.group, b"direct").ok()
+        proxy.send_half(self.topic, self.group, b"proxied").ok()
+        self.assertEqual(proxy.pushed(remoting.CHECK_TRANSACTION).bodies, [b"proxied"])
 
 
 @slow

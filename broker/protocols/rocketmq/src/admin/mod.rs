@@ -4,6 +4,7 @@ mod cluster;
 mod consumers;
 mod json;
 mod offsets;
+mod proxy;
 mod queries;
 mod topic_configs;
 
@@ -56,6 +57,8 @@ impl Admin {
             code::INVOKE_BROKER_TO_RESET_OFFSET => offsets::reset(data, groups, request).await,
             code::QUERY_MESSAGE => queries::by_key(data, request).await,
             code::VIEW_MESSAGE_BY_ID => queries::by_locator(data, request).await,
+            code::AUTH_GET_USER => proxy::user(request),
+            code::AUTH_GET_ACL => proxy::acl(request).await,
             other => Err(Failure::unsupported(other)),
         }
     }

@@ -149,6 +149,11 @@ fn is_eligible(client: &Client, queue: Queue, sender: Option<&str>) -> bool {
     };
     let view = image.view_for(&session).unaudited();
     let allows = |operation| view.authorize_topic(&topic.name, operation).is_ok();
-    let is_sender = sender.is_some() && sender == session.principal.user();
-    !client.peer().liveness.is_closed() && allows(Operation::Write) && (is_sender || allows(Operation::Read))
+    let may_see = if client.is_proxy() {
+        // A proxy takes the group for the topic that its producers may write, which holds only for its own sends.
+        sender.is_some_and(|sender| client.context().config.rocketmq.is_proxy(sender))
+    } else {
+        (sender.is_some() && sender == session.principal.user()) || allows(Operation::Read)
+    };
+    !client.peer().liveness.is_closed() && allows(Operation::Write) && may_see
 }
