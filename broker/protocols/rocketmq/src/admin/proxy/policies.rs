@@ -77,7 +77,7 @@ impl Writer<'_> {
         let mut budget = YieldBudget::every(STEPS_PER_YIELD);
         let (mut prefixes, mut literals) = (BTreeSet::from([String::new()]), BTreeSet::new());
         // The ACLs of other users matter too, because they end `allow.everyone.if.no.acl.found`.
-        for acl in image.acls.list(None) {
+        for acl in image.acls().list(None) {
             match acl.pattern {
                 _ if acl.resource != self.resource => {}
                 Pattern::Prefixed => prefixes.extend(wire_prefixes(&acl.name)),
