@@ -173,7 +173,8 @@ impl Writer<'_> {
         prefixes.find_map(|prefix| self.regions.get(prefix).copied()).unwrap_or_default()
     }
 
-    /// Returns each wire name that can stand for a stored name. Both `%DLQ%G` and `G%DLQ` reach `G.DLQ`.
+    /// Returns each wire name that can stand for a stored name. A superfluous one is harmless, because it is
+    /// translated back before the decision.
     fn wire_names(&self, stored: &str) -> Vec<String> {
         let mut wire = vec![names::wire_group(stored)];
         if self.resource == Resource::Topic {
