@@ -6,7 +6,8 @@ x-node: &node
   image: corelane
   pull_policy: never
   restart: unless-stopped
-  stop_grace_period: 60s
+  # This includes up to 70 s for RocketMQ clients to move to other nodes.
+  stop_grace_period: 130s
   security_opt: [no-new-privileges]
   cap_drop: [ALL]
   read_only: true

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::time::Duration;
 
-use crate::definition::{Kind, Setting, settings};
+use crate::definition::{Check, Kind, Setting, settings};
 use crate::limits::USER_BYTES_MAX;
 use crate::listener::{Listener, Service};
 use crate::properties;
@@ -30,6 +31,10 @@ settings! {
         /// keys and permissions of all other users in rocketmq.credentials.file, in order to check their clients. Use
         /// the same value on every node.
         "rocketmq.proxy.users" => proxy_users: Option<Vec<String>> = None;
+        /// How long a stopping cluster node waits for a silent RocketMQ client, while its routes send clients to other
+        /// nodes. It must exceed the clients' intervals for route refreshes and heartbeats, which are 30 seconds by
+        /// default. A stop takes up to twice this time. With 0, the node closes its connections at once.
+        "rocketmq.drain.interval.ms" => drain_interval_ms: u64 = Some("35000"), check: Check::Between(0, 600_000);
         /// The delays for which the levels of RocketMQ clients stand, in sends and in retries. As in RocketMQ's
         /// messageDelayLevel, they are separated by spaces, and have the unit s, m, h or d. Use the same value on
         /// every node.
@@ -62,6 +67,11 @@ impl RocketMqSettings {
     /// Returns whether `user` is in [`PROXY_USERS`].
     pub fn is_proxy(&self, user: &str) -> bool {
         self.proxy_users.iter().flatten().any(|proxy| proxy == user)
+    }
+
+    /// Returns `rocketmq.drain.interval.ms`.
+    pub fn drain_interval(&self) -> Duration {
+        Duration::from_millis(self.drain_interval_ms)
     }
 
     /// Rejects names that clients cannot parse, and a listener that would admit anonymous clients to a secured node.

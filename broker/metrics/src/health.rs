@@ -115,7 +115,7 @@ pub enum NodeState {
     Unresponsive,
     /// The node is not fenced, but the observer cannot reach it at this advertised address.
     Unreachable(String),
-    /// The node is running, but it is fenced or has no controller.
+    /// The node is running, but it is stopping, is fenced or has no controller.
     Out,
     Down,
 }
@@ -354,9 +354,9 @@ impl Facts {
             NodeState::Unreachable(address) => Some(format!(
                 "node {id} is down, or its advertised address {address} is not reachable from this host"
             )),
-            NodeState::Out => self
-                .has_controller
-                .then(|| format!("node {id} is running, but it is fenced or cannot reach the controller")),
+            NodeState::Out => self.has_controller.then(|| {
+                format!("node {id} is running, but it is stopping, is fenced or cannot reach the controller")
+            }),
             NodeState::Down => Some(format!("node {id} is down")),
         }
     }

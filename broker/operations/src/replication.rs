@@ -35,6 +35,8 @@ pub struct NodeStatus {
     pub catching_up: usize,
     /// The number of loss reports in the cluster.
     pub loss_reports: u64,
+    /// Whether the node is shutting down. It can stay in the ISRs while it waits for its RocketMQ clients.
+    pub is_stopping: bool,
 }
 
 /// The pending elections that wait for the same node under the same limit.

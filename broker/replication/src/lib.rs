@@ -525,6 +525,11 @@ impl ReplicaManager {
         }
     }
 
+    /// Returns whether [`Self::hand_over`] was called.
+    pub fn is_stopping(&self) -> bool {
+        self.is_stopping.get()
+    }
+
     /// Drops the replica's leader state if its leadership has ended.
     fn drop_stale_leadership(&self, replica: &HostedReplica) {
         let Some(leader) = replica.leader.borrow_mut().take_if(|leader| !leader.is_current()) else { return };

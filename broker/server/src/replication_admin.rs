@@ -41,7 +41,8 @@ async fn status(Caller { context, .. }: Caller, _: Status) -> Reply<NodeStatus> 
     let catching_up = join_all(calls).await.into_iter().sum::<Result<usize, _>>();
     let catching_up = catching_up
         .map_err(|_| CommandError::new(ErrorCode::BrokerNotAvailable, "The node is shutting down."))?;
-    Ok(NodeStatus { catching_up, loss_reports: context.shard.image().losses().count() })
+    let is_stopping = context.replica_manager.as_ref().is_some_and(|manager| manager.is_stopping());
+    Ok(NodeStatus { catching_up, is_stopping, loss_reports: context.shard.image().losses().count() })
 }
 
 /// Counts the partitions without a leader by the ISR members that are down.

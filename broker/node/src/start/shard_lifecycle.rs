@@ -187,11 +187,13 @@ pub(super) async fn run(setup: ShardSetup) {
             mqtt.flush().await;
         }
     };
-    join(close_gateway, rocketmq.shut_down()).await;
+    join(close_gateway, rocketmq.start_shutdown()).await;
     broker_messaging::host::leave(&messaging).await;
     if let Some(replica_manager) = &context.replica_manager {
         replica_manager.hand_over().await;
     }
+    // RocketMQ clients can take a minute to move, for which the other protocols do not wait.
+    rocketmq.finish_shutdown().await;
     shut_down(&context, &mqtt, &listeners, &setup.disk).await;
     audit::flush_period(reactor::yield_if_needed).await;
 }

@@ -419,6 +419,26 @@ pub(crate) struct DeleteGroup(pub(crate) String);
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
 pub(crate) struct GroupsOf(pub(crate) [u8; 16]);
 
+/// Asks a node to take over the clients of a listener. The response is its address, or `None` if it cannot.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) struct Redirect {
+    pub(crate) listener: String,
+    /// The address that the caller advertises. A node with the same one is behind the same load balancer.
+    pub(crate) address: String,
+    /// Whether the response reaches no client.
+    pub(crate) is_probe: bool,
+}
+
+/// The advertised address of a listener.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) struct BrokerAddress {
+    /// The address as `host:port`.
+    pub(crate) text: String,
+    /// The host's IPv4 address, or zeros if it has none.
+    pub(crate) ip: [u8; 4],
+    pub(crate) port: u16,
+}
+
 /// The stored name of a consumer group. Calls to it reach its coordinator.
 #[derive(Debug, Clone)]
 pub(crate) struct GroupName(pub(crate) String);

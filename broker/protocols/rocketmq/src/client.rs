@@ -28,6 +28,7 @@ use crate::limits::{CONNECTION_REQUESTS_MAX, CONNECTION_SENDS_MAX, OUTPUT_TIMEOU
 use crate::metrics::Metrics;
 use crate::outcome::{Failure, Outcome};
 use crate::output::{Output, OutputPermit};
+use crate::reliance::Reliance;
 
 /// One connection. All producers and consumers of a client process share it.
 pub(crate) struct Client {
@@ -38,7 +39,8 @@ pub(crate) struct Client {
     pub(crate) encoding: Cell<Encoding>,
     /// Bounds the memory of the unfinished sends.
     pub(crate) send_window: Semaphore,
-    endpoint: Rc<Endpoint>,
+    pub(crate) endpoint: Rc<Endpoint>,
+    pub(crate) reliance: Reliance,
     key: ClientKey,
     owner: OnceCell<Owner>,
     /// The number of requests in progress, by [`Kind`].
@@ -76,6 +78,7 @@ impl Client {
         let address = connection.peer().address();
         Rc::new(Self {
             key: connection.context.client_keys.key_for(address, &address.port().to_string()),
+            reliance: Reliance::new(connection.context.config.rocketmq.drain_interval()),
             connection,
             metrics,
             output: Output::new(),
@@ -146,11 +149,6 @@ impl Client {
         if !delay.is_zero() {
             let _ = reactor::timeout(delay, self.peer().liveness.closed()).await;
         }
-    }
-
-    /// Returns the broker's address for routes, as `host:port`.
-    pub(crate) fn advertised_address(&self) -> &str {
-        &self.endpoint.address
     }
 
     /// Returns the broker's address for messages and offset message IDs.

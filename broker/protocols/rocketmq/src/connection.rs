@@ -29,7 +29,7 @@ use wire_rocketmq::limits::FRAME_BYTES_MAX;
 use crate::auth::Credentials;
 use crate::client::Client;
 use crate::endpoint::Endpoint;
-use crate::limits::{CLOSE_TIMEOUT, DRAIN_TIME, ISOLATION_TIMEOUT, SHUTDOWN_TIMEOUT, STEPS_PER_YIELD};
+use crate::limits::{CLOSE_TIMEOUT, FINAL_READ_TIME, ISOLATION_TIMEOUT, SHUTDOWN_TIMEOUT, STEPS_PER_YIELD};
 use crate::request::Request;
 use crate::service::RocketMq;
 
@@ -58,14 +58,16 @@ impl RocketMq {
                 .detach();
         }
         self.listeners.borrow_mut().push(Rc::clone(&socket));
-        let acceptor = Rc::new(Acceptor { shard: Rc::clone(self), endpoint: Rc::new(endpoint), unread });
+        let endpoint = Rc::new(endpoint);
+        self.redirects.add_endpoint(&endpoint);
+        let acceptor = Rc::new(Acceptor { shard: Rc::clone(self), endpoint, unread });
         let accepting = listener::accept(Rc::clone(&self.context), id, socket, rate_limiter, acceptor);
         reactor::spawn(Priority::Latency, "accept", accepting).detach();
     }
 
     /// Closes this shard's listeners and connections. Then waits, with a timeout, until the connections of all shards
-    /// have finished their sends and stored their offsets. The shard's coordinators must keep running until then.
-    pub async fn shut_down(&self) {
+    /// have finished their sends and stored their offsets.
+    pub(crate) async fn close(&self) {
         if self.listeners.borrow().is_empty() {
             return;
         }
@@ -116,7 +118,7 @@ impl RocketMq {
         for client in self.clients.borrow().values() {
             client.output.hold();
         }
-        reactor::sleep(DRAIN_TIME).await;
+        reactor::sleep(FINAL_READ_TIME).await;
         for client in self.clients.borrow().values() {
             client.peer().liveness.mark_closed();
         }
@@ -138,6 +140,7 @@ impl RocketMq {
             } else {
                 let session = client.session();
                 throttle::update_cpu_meter(context, &client.caller(&session));
+                client.reliance.on_request(request.command.code, reactor::now());
                 let pause = self.dispatch(request).await;
                 let pause = pause.max(throttle::charge_cpu_time(context, &client.caller(&session)).await);
                 if !pause.is_zero() {

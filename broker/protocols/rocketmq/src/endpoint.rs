@@ -8,6 +8,8 @@ use tracing::warn;
 /// The advertised address of a RocketMQ listener, in the two forms that the protocol uses.
 #[derive(Debug, Clone)]
 pub struct Endpoint {
+    /// The listener's name, which identifies its counterparts on other nodes.
+    pub(crate) listener: String,
     /// The broker's address in routes, as `host:port`.
     pub(crate) address: String,
     /// The `storeHost` of messages and of offset message IDs. Clients connect to it to look up such an ID.
@@ -27,6 +29,7 @@ impl Endpoint {
         if ipv4.is_none() {
             warn!(%address, "advertised RocketMQ host has no IPv4 address; lookups by offset message ID will fail");
         }
-        Self { address, store_host: ipv4.unwrap_or(SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, port)) }
+        let store_host = ipv4.unwrap_or(SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, port));
+        Self { listener: listener.name.clone(), address, store_host }
     }
 }

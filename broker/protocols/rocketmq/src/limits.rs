@@ -27,13 +27,26 @@ pub(crate) const LATE_ERROR_DELAY: Duration = Duration::from_secs(30);
 /// How long a client has to read the last responses and close its side.
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a node that is about to close its connections still reads the requests that are on their way.
-pub(crate) const DRAIN_TIME: Duration = Duration::from_millis(200);
+pub(crate) const FINAL_READ_TIME: Duration = Duration::from_millis(200);
 /// How long the last responses of a connection wait for each other.
 pub(crate) const OUTPUT_HOLD_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a node stays isolated before it closes its connections. It can also appear isolated during an election.
 pub(crate) const ISOLATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a shutdown waits for the connections of the node.
 pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(4);
+
+// The drain of a stopping node.
+
+/// How long the handover of leaderships waits for the decision on a drain. Without a drain, connections close first.
+pub(crate) const DRAIN_DECISION_TIMEOUT: Duration = Duration::from_millis(200);
+/// How often a draining node checks whether clients still rely on it.
+pub(crate) const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a client must be silent to count as moved, once its heartbeat is overdue.
+pub(crate) const DRAIN_QUIET_TIME: Duration = Duration::from_secs(3);
+/// How long a route waits for each node that might take over its client.
+pub(crate) const REDIRECT_CALL_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a drain continues while no other node can take over its clients.
+pub(crate) const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(2);
 
 // Calls between shards.
 
@@ -134,6 +147,9 @@ pub(crate) const GATEWAY_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a queue stays locked after a renewal, as in RocketMQ. Clients rely on a lock for 30 seconds.
 pub(crate) const LOCK_LEASE: Duration = Duration::from_secs(60);
+/// How long a new coordinator keeps a lock that is not renewed: the client's 30 seconds, which start when the previous
+/// coordinator's response arrives, and twice the timeout of that response.
+pub(crate) const INHERITED_LOCK_LEASE: Duration = Duration::from_secs(32);
 /// How long a lock request may take. After a second, the Java client closes its connection, which rebalances all of
 /// its groups. After an error, it keeps its locks.
 pub(crate) const LOCK_TIMEOUT: Duration = Duration::from_millis(850);

@@ -14,7 +14,7 @@ use broker_server::context::Context;
 use broker_server::rpc::{Service, Serving};
 use broker_shard::rpc::ServiceId;
 use reactor::TcpListener;
-use reactor::sync::Semaphore;
+use reactor::sync::{Notify, Semaphore};
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::admin::Admin;
@@ -28,6 +28,7 @@ use crate::outcome::Outcome;
 use crate::pop::{PopLeader, Pops};
 use crate::pull::Pulls;
 use crate::read::Reads;
+use crate::redirects::Redirects;
 use crate::send::Sends;
 use crate::{append, find, inspect, reply, transactions};
 
@@ -39,6 +40,10 @@ pub struct RocketMq {
     pub(crate) listeners: RefCell<Vec<Rc<TcpListener>>>,
     /// Whether connections are rejected because the node has lost contact with the cluster.
     pub(crate) is_isolated: Cell<bool>,
+    pub(crate) redirects: Rc<Redirects>,
+    /// The progress of the node's shutdown. Only the first shard updates it.
+    pub(crate) stage: Cell<Stage>,
+    pub(crate) stage_changed: Notify,
     /// The open connections, by their ID on this shard.
     pub(crate) clients: RefCell<BTreeMap<u64, Rc<Client>>>,
     pub(crate) data_calls: Rc<Calls>,
@@ -54,6 +59,15 @@ pub struct RocketMq {
     peer_calls: Semaphore,
 }
 
+/// The stages of a cluster node's shutdown, in their order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Stage {
+    Serving,
+    /// The node waits for its clients to move to other nodes.
+    Draining,
+    Closing,
+}
+
 impl RocketMq {
     /// Creates the front end of a shard. It serves calls from other shards until it is dropped.
     pub fn start(context: &Rc<Context>) -> Rc<Self> {
@@ -61,22 +75,26 @@ impl RocketMq {
         let metrics = Rc::<Metrics>::default();
         let groups = Groups::new(&group_calls);
         let reads = Reads::new(context);
+        let redirects = Redirects::new(context);
         let front_end = Rc::new(Self {
             context: Rc::clone(context),
             listeners: RefCell::default(),
             is_isolated: Cell::new(false),
+            stage: Cell::new(Stage::Serving),
+            stage_changed: Notify::new(),
             clients: RefCell::default(),
             sends: Sends::new(context, &data_calls, &group_calls, &groups),
             pulls: Pulls::new(&data_calls, &group_calls, &groups),
             pops: Pops::new(&data_calls),
             pop_leader: PopLeader::new(context, &group_calls, &reads),
             reads,
-            admin: Admin::new(&data_calls, &group_calls),
+            admin: Admin::new(&data_calls, &group_calls, &redirects),
             checks: Checks::new(&data_calls, &groups, &metrics),
             group_table: GroupTable::new(context),
             peer_calls: Semaphore::new(SERVED_CALLS_MAX),
             data_calls,
             groups,
+            redirects,
             metrics,
         });
         context.services.register::<RocketMqService<true>, _>(&front_end);
@@ -154,6 +172,8 @@ serve_calls! { |shard, call|
     Acknowledge -> () = shard.pop_leader.acknowledge(call).await;
     ChangeLock -> () = shard.pop_leader.change_lock(call).await;
     Cancel -> () = shard.pop_leader.cancel(call).await;
+
+    Redirect -> Option<calls::BrokerAddress> = Ok(shard.redirects.serve(call));
 }
 
 /// Serves calls from this node, or with `IS_FOR_PEERS`, a limited number of calls from other nodes.

@@ -8,6 +8,7 @@ import struct
 
 from testkit import remoting
 from testkit.cases import corelane_only, slow
+from testkit.ports import free_port
 from testkit.relay import in_background
 from testkit.remoting import CLUSTER, NOT_SUPPORTED, PULL_NOT_FOUND, RESPONSE, SUCCESS, SYSTEM_ERROR
 from testkit.remoting import encode, sized
@@ -223,6 +224,49 @@ class Stop(ConnectionTest):
         client = self.client()
         self.assertEqual(client.call(remoting.MAX_OFFSET, topic=topic, queueId=0)["offset"], 1 + len(responses))
         self.assertEqual(client.query_offset(self.group, topic)["offset"], 1)
+
+
+class Drain(ConnectionTest):
+    """The nodes also have the listener for the VIP channel, as in the migration guide."""
+
+    nodes, secure, settings = 3, False, {"rocketmq.drain.interval.ms": 3000}
+
+    @classmethod
+    def configure(cls, nodes):
+        for node in nodes:
+            node.rocketmq_port = node.name_server_port = free_port(3) + 2
+            main, vip = f"127.0.0.1:{node.rocketmq_port}", f"127.0.0.1:{node.rocketmq_port - 2}"
+            node.settings["listeners"] = f"PLAINTEXT://{node.address},ROCKETMQ://{main},VIP://{vip}"
+            node.settings["advertised.listeners"] = f"VIP://{main}"
+            node.settings["listener.security.protocol.map"] = "PLAINTEXT:PLAINTEXT,VIP:ROCKETMQ"
+
+    def routed_port(self, client):
+        [broker] = client.route(self.topic).ok().json()["brokerDatas"]
+        return int(broker["brokerAddrs"]["0"].split(":")[1])
+
+    def test_stopping_node_names_another_and_serves_until_its_clients_have_left(self):
+        (node, *others), topic = self.broker.nodes, self.create_topic()
+        client, vip = self.client(node), remoting.Client(node.rocketmq_port - 2)
+        self.addCleanup(vip.close)
+        self.assertEqual([self.routed_port(client), self.routed_port(vip)], [node.rocketmq_port] * 2)
+        client.heartbeat(self.group, {topic: "*"}).ok()
+        vip.send(topic).ok()
+        self.addCleanup((stopping := in_background(node.stop)).join)
+
+        ports = [other.rocketmq_port for other in others]
+        self.eventually(lambda: self.routed_port(client) in ports and self.routed_port(vip) in ports)
+        [broker] = client.call(CLUSTER).json()["brokerAddrTable"].values()
+        self.assertEqual(broker["brokerAddrs"]["0"], f"127.0.0.1:{self.routed_port(client)}")
+        for each in client, vip:
+            each.send(topic).ok()
+        verdict = self.broker.cli("cluster", "may-stop", others[0].settings["node.id"], check=False)
+        self.assertIn("cannot be stopped safely", verdict)
+        moved = self.client(others[0])
+        moved.id = client.id
+        moved.heartbeat(self.group, {topic: "*"}).ok()
+        stopping.join()
+        self.assertNotIn("may not have moved", node.log_text())
+        self.assertEqual(self.eventually(lambda: moved.members(self.group)), [client.id])
 
 
 class Isolation(ConnectionTest):

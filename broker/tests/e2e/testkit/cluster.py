@@ -46,6 +46,12 @@ class Node(Corelane):
         for name in protocols:
             self.add_listener(name + suffix.upper(), ports[name])
 
+    def add_listener(self, name, port):
+        super().add_listener(name, port)
+        if name.startswith("ROCKETMQ"):
+            # Otherwise a stop would wait for the clients that a test has left open.
+            self.settings.setdefault("rocketmq.drain.interval.ms", 0)
+
 
 class Cluster:
     """One or more nodes. If `secure`, they use TLS, SASL and an authorizer, and have no guest user."""

@@ -44,6 +44,7 @@ class Deployment(Cluster):
         for number, node in enumerate(self.nodes, 1):
             self.configure_node(number, node)
         self.amqp_port, self.rocketmq_port = self.ports["10.0.0.10:5672"], self.ports["10.0.0.10:9876"]
+        self.name_servers = f"127.0.0.1:{self.rocketmq_port}"
 
     def login_options(self):
         return ["--sasl-user", "admin", "--sasl-password-file", self.password_file]

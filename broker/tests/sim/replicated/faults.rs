@@ -167,6 +167,7 @@ pub(super) fn config(seed: u64, node: usize, count: usize, options: NodeOptions)
         ("share.coordinator.state.topic.num.partitions", "2".to_owned()),
         ("group.share.min.record.lock.duration.ms", "100".to_owned()),
         ("log.retention.check.interval.ms", "500".to_owned()),
+        ("rocketmq.drain.interval.ms", "500".to_owned()),
     ] {
         settings.set(name, &value, None).expect("invalid setting");
     }

@@ -1,8 +1,9 @@
 //! Presents the cluster as a single RocketMQ broker.
 //!
 //! The broker's name is part of a queue's identity, so routes must not follow the leaders of partitions. Every node
-//! reports the same name with its own advertised address, and forwards the requests that it receives.
+//! reports the same name with its own advertised address, unless it is leaving, and forwards the requests that it receives.
 
+use std::net::Ipv4Addr;
 use std::rc::Rc;
 
 use broker_metadata::image::Topic;
@@ -14,8 +15,10 @@ use wire_rocketmq::{names, request_code, response_code};
 
 use super::json::respond;
 use crate::access;
+use crate::calls::BrokerAddress;
 use crate::client::Client;
 use crate::limits::AUTO_CREATED_QUEUES_MAX;
+use crate::redirects::Redirects;
 use crate::request::{Failure, Outcome, Request, Response};
 use crate::topics::AUTO_CREATE_TOPIC;
 
@@ -25,7 +28,7 @@ pub(super) const READ_WRITE: i64 = 6;
 const READ_WRITE_INHERIT: i64 = 7;
 
 /// Handles `GET_ROUTEINFO_BY_TOPIC`.
-pub(super) fn route(request: &Request) -> Outcome<Response> {
+pub(super) async fn route(redirects: &Redirects, request: &Request) -> Outcome<Response> {
     let (client, name) = (&request.client, request.command.fields.required_text("topic")?);
     let config = &client.context().config;
     let (queues, permission) = if names::is_reply_topic(name, &config.rocketmq.cluster_name) {
@@ -46,28 +49,27 @@ pub(super) fn route(request: &Request) -> Outcome<Response> {
         "writeQueueNums": queues,
         "topicSysFlag": 0,
     });
-    let mut broker = broker(client);
-    if name == config.rocketmq.cluster_name {
-        use_ip_address(client, &mut broker["brokerAddrs"]["0"]);
-    }
+    let address = redirects.broker_address(client).await;
+    let by_ip = ip_address(client, &address).filter(|_| name == config.rocketmq.cluster_name);
+    let broker = broker(client, &by_ip.unwrap_or(address.text));
     Ok(respond(&json!({"brokerDatas": [broker], "filterServerTable": {}, "queueDatas": [queues]})))
 }
 
-/// Replaces this node's host name by its IP address, if the client can reach that. Apache's proxy drops a check-back
-/// unless the route of the cluster's name has the IP address from which it came.
-fn use_ip_address(client: &Client, address: &mut Value) {
-    let (host, is_local) = (client.store_host(), client.peer().address().ip().to_canonical().is_loopback());
-    let is_reachable = !host.ip().is_unspecified() && (is_local || !host.ip().is_loopback());
-    if is_reachable && address.as_str() == Some(client.advertised_address()) {
-        *address = host.to_string().into();
-    }
+/// Returns the broker's IP address and port, if the client can reach them. Apache's proxy drops a check-back unless the
+/// route of the cluster's name has the IP address from which it came.
+fn ip_address(client: &Client, broker: &BrokerAddress) -> Option<String> {
+    let (ip, is_local) =
+        (Ipv4Addr::from(broker.ip), client.peer().address().ip().to_canonical().is_loopback());
+    let is_reachable = !ip.is_unspecified() && (is_local || !ip.is_loopback());
+    is_reachable.then(|| format!("{ip}:{}", broker.port))
 }
 
 /// Handles `GET_BROKER_CLUSTER_INFO`.
-pub(super) fn describe(client: &Client) -> Response {
+pub(super) async fn describe(redirects: &Redirects, client: &Client) -> Response {
     let config = &client.context().config.rocketmq;
     let (cluster, name) = (config.cluster_name.as_str(), config.broker_name.as_str());
-    respond(&json!({"brokerAddrTable": {name: broker(client)}, "clusterAddrTable": {cluster: [name]}}))
+    let broker = broker(client, &redirects.broker_address(client).await.text);
+    respond(&json!({"brokerAddrTable": {name: broker}, "clusterAddrTable": {cluster: [name]}}))
 }
 
 /// Handles `GET_BROKER_RUNTIME_INFO`. The rates cover the whole cluster, in the latest sampling interval.
@@ -121,8 +123,8 @@ pub(super) fn permission(topic: &Topic) -> i64 {
     if topic.is_view() || topic.config.is_mirror() { READ_ONLY } else { READ_WRITE }
 }
 
-fn broker(client: &Client) -> Value {
+fn broker(client: &Client, address: &str) -> Value {
     let config = &client.context().config.rocketmq;
-    let addresses = json!({"0": client.advertised_address()});
+    let addresses = json!({"0": address});
     json!({"brokerAddrs": addresses, "brokerName": config.broker_name, "cluster": config.cluster_name})
 }

@@ -13,25 +13,31 @@ use std::rc::Rc;
 use wire_rocketmq::request_code as code;
 
 use crate::calls::Calls;
+use crate::redirects::Redirects;
 use crate::request::{Failure, Outcome, Request, Response};
 
 /// The administrative request handlers of one gateway.
 pub(crate) struct Admin {
     data_calls: Rc<Calls>,
     group_calls: Rc<Calls>,
+    redirects: Rc<Redirects>,
 }
 
 impl Admin {
-    pub(crate) fn new(data_calls: &Rc<Calls>, group_calls: &Rc<Calls>) -> Self {
-        Self { data_calls: Rc::clone(data_calls), group_calls: Rc::clone(group_calls) }
+    pub(crate) fn new(data_calls: &Rc<Calls>, group_calls: &Rc<Calls>, redirects: &Rc<Redirects>) -> Self {
+        Self {
+            data_calls: Rc::clone(data_calls),
+            group_calls: Rc::clone(group_calls),
+            redirects: Rc::clone(redirects),
+        }
     }
 
     /// Handles a request. Any code that is not listed here is unsupported.
     pub(crate) async fn handle(&self, request: &mut Request) -> Outcome<Response> {
         let (data, groups) = (&*self.data_calls, &*self.group_calls);
         match request.command.code {
-            code::GET_ROUTEINFO_BY_TOPIC => cluster::route(request),
-            code::GET_BROKER_CLUSTER_INFO => Ok(cluster::describe(&request.client)),
+            code::GET_ROUTEINFO_BY_TOPIC => cluster::route(&self.redirects, request).await,
+            code::GET_BROKER_CLUSTER_INFO => Ok(cluster::describe(&self.redirects, &request.client).await),
             code::GET_BROKER_RUNTIME_INFO => cluster::runtime_info(&request.client).await,
             code::PUT_KV_CONFIG | code::GET_KV_CONFIG | code::DELETE_KV_CONFIG => {
                 cluster::order_config(request)

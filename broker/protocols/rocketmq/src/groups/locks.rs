@@ -1,7 +1,8 @@
 //! The queue locks of orderly consumers.
 //!
-//! A lock's owner is stored with the queue's committed offset, and only the time of its last renewal is in memory. A
-//! new coordinator counts its own start as a renewal, because the previous one cannot have granted a later one.
+//! A lock's owner is stored with the queue's committed offset, and only the time of its last renewal is in memory. The
+//! previous coordinator cannot have granted a lock after the start of the new one, so the new one keeps each stored
+//! owner for as long as a client relies on a grant.
 
 use std::collections::BTreeMap;
 
@@ -9,12 +10,14 @@ use reactor::Instant;
 
 use super::offsets::Stored;
 use crate::calls::Queue;
-use crate::limits::LOCK_LEASE;
+use crate::limits::{INHERITED_LOCK_LEASE, LOCK_LEASE};
 
 /// The renewal times of one group's locks.
 pub(super) struct Leases {
     serving_since: Instant,
     renewed_at: BTreeMap<Queue, Instant>,
+    /// Whether a client was denied a lock that its stored owner had not renewed.
+    is_inheritance_awaited: bool,
 }
 
 /// The decision on a lock request.
@@ -28,12 +31,12 @@ pub(super) struct Decision {
 
 impl Leases {
     pub(super) fn new(serving_since: Instant) -> Self {
-        Self { serving_since, renewed_at: BTreeMap::new() }
+        Self { serving_since, renewed_at: BTreeMap::new(), is_inheritance_awaited: false }
     }
 
     /// Returns whether a queue has a stored owner whose lease has not expired.
     pub(super) fn is_locked(&self, state: &Stored, now: Instant) -> bool {
-        state.owner.is_some() && now < self.last_renewal(state.queue) + LOCK_LEASE
+        state.owner.is_some() && now < self.expiry(state.queue)
     }
 
     /// Renews the locks that a client owns, and selects the locks it may take. No owner may change between the read of
@@ -44,6 +47,7 @@ impl Leases {
             if state.is_owned_by(client_id) {
                 self.renew(state.queue, now);
             } else if self.is_locked(state, now) {
+                self.is_inheritance_awaited |= !self.renewed_at.contains_key(&state.queue);
                 continue;
             } else {
                 decision.changed.push(state.queue);
@@ -62,6 +66,11 @@ impl Leases {
         }
     }
 
+    /// Returns `true` once if a client was denied an inherited lock, and such locks have now expired.
+    pub(super) fn take_expired_inheritance(&mut self, now: Instant) -> bool {
+        now >= self.serving_since + INHERITED_LOCK_LEASE && std::mem::take(&mut self.is_inheritance_awaited)
+    }
+
     /// Frees the memory of expired leases, and returns the number of remaining ones.
     pub(super) fn prune(&mut self, now: Instant) -> usize {
         self.check_invariants(now);
@@ -69,8 +78,8 @@ impl Leases {
         self.renewed_at.len()
     }
 
-    fn last_renewal(&self, queue: Queue) -> Instant {
-        self.renewed_at.get(&queue).copied().unwrap_or(self.serving_since)
+    fn expiry(&self, queue: Queue) -> Instant {
+        self.renewed_at.get(&queue).map_or(self.serving_since + INHERITED_LOCK_LEASE, |at| *at + LOCK_LEASE)
     }
 
     fn renew(&mut self, queue: Queue, now: Instant) {

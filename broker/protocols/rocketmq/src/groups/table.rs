@@ -265,6 +265,11 @@ impl GroupTable {
                 let _ = group.publish_members(&group.roster.borrow().members(), ClientKey::UNKNOWN);
                 group.announce();
             }
+            if group.leases.borrow_mut().take_expired_inheritance(reactor::now()) {
+                // A waiting consumer would otherwise retry only at its periodic rebalance.
+                group.roster.borrow_mut().start_generation();
+                group.announce();
+            }
             let lease_bytes = group.leases.borrow_mut().prune(reactor::now()) * GROUP_ENTRY_BYTES;
             let bytes = lease_bytes + group.roster.borrow().memory_bytes();
             group.charge.borrow_mut().resize(GROUP_BYTES + bytes);

@@ -64,6 +64,10 @@ fn change_lock() -> calls::ChangeLock {
     calls::ChangeLock { locks: locks(), offset: 5, new_receipt: 6, invisible_ms: 7, counts: true }
 }
 
+fn redirect() -> calls::Redirect {
+    calls::Redirect { listener: "listener".to_owned(), address: "address".to_owned(), is_probe: true }
+}
+
 #[test]
 fn calls_keep_their_format() {
     let append = calls::Append {
@@ -144,6 +148,7 @@ fn calls_keep_their_format() {
         Call::Acknowledge(Box::new(calls::Acknowledge { locks: locks(), offsets: vec![5] })),
         Call::ChangeLock(Box::new(change_lock())),
         Call::Cancel(Box::new(calls::Cancel(locks()))),
+        Call::Redirect(Box::new(redirect())),
     ];
     assert_variants!("call", calls);
 }
@@ -195,6 +200,7 @@ fn replies_keep_their_format() {
         Reply::Acknowledge(Ok(())),
         Reply::ChangeLock(Ok(())),
         Reply::Cancel(Ok(())),
+        Reply::Redirect(Ok(Some(calls::BrokerAddress { text: "address".to_owned(), ip: [1; 4], port: 2 }))),
     ];
     assert_variants!("reply", replies);
 }

@@ -6,7 +6,9 @@ import java.util.Map;
 import java.util.Queue;
 import java.util.Scanner;
 import java.util.concurrent.Callable;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.LockSupport;
 import java.util.function.Consumer;
 import java.util.function.IntConsumer;
@@ -20,6 +22,7 @@ import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
 import org.apache.rocketmq.client.consumer.listener.MessageListenerOrderly;
 import org.apache.rocketmq.client.consumer.rebalance.AllocateMessageQueueAveragely;
 import org.apache.rocketmq.client.producer.LocalTransactionState;
+import org.apache.rocketmq.client.producer.SendCallback;
 import org.apache.rocketmq.client.producer.SendResult;
 import org.apache.rocketmq.client.producer.SendStatus;
 import org.apache.rocketmq.client.producer.TransactionListener;
@@ -107,12 +110,48 @@ public class Workload implements TransactionListener {
             });
         }
         repeat(number -> {
+            Message message = message("mixed", "batch", number);
+            send(message, () -> producer.send(List.of(message)));
+        });
+        repeat(number -> {
+            Message message = message("mixed", "async", number);
+            send(message, () -> sendWithCallback(message));
+        });
+        repeat(number -> sendOneWay(message("mixed", "one-way", number)));
+        repeat(number -> {
             Message message = message("mixed", "half", number);
             transactions.put(text(message), LocalTransactionState.UNKNOW);
             send(message, () -> producer.sendMessageInTransaction(message, number));
             // After a failed send, the local transaction has not run, but the half message may be stored.
             transactions.replace(text(message), LocalTransactionState.UNKNOW, LocalTransactionState.ROLLBACK_MESSAGE);
         });
+    }
+
+    private SendResult sendWithCallback(Message message) throws Exception {
+        var result = new CompletableFuture<SendResult>();
+        producer.send(message, new SendCallback() {
+            @Override
+            public void onSuccess(SendResult sent) {
+                result.complete(sent);
+            }
+
+            @Override
+            public void onException(Throwable error) {
+                result.completeExceptionally(error);
+            }
+        });
+        return result.get(1, TimeUnit.MINUTES);
+    }
+
+    /** Such a message is never acknowledged, so a crash may lose it. */
+    private void sendOneWay(Message message) {
+        print("sent", text(message));
+        try {
+            producer.sendOneway(message);
+        } catch (Exception error) {
+            System.err.println(text(message) + ": " + error);
+            print("failed", text(message));
+        }
     }
 
     /** Commits every second transaction, and leaves half of each kind to a check-back. */

@@ -42,8 +42,8 @@ FAULTS = (
 class Application:
     """Workload.java on one release of the client. Each of its two groups has the name of its topic."""
 
-    def __init__(self, deployment, release):
-        self.deployment, self.name, self.history = deployment, f"java{release[0]}", History()
+    def __init__(self, deployment, release, prefix="java"):
+        self.deployment, self.name, self.history = deployment, f"{prefix}{release[0]}", History()
         self.ordered, self.mixed = f"{self.name}-ordered", f"{self.name}-mixed"
         with contextlib.closing(Client(deployment.rocketmq_port, user="admin", secret=deployment.password)) as admin:
             for name in self.ordered, self.mixed:
@@ -51,7 +51,7 @@ class Application:
                 deployment.cli("user", "grant", "app", "read,write", "--topic", name, "--group", name)
         classes = packages.javac(rocketmq.jars(release), pathlib.Path(__file__).with_name("Workload.java"))
         (logs := WORK / "clients" / self.name).mkdir(parents=True)
-        options = [f"-Drocketmq.namesrv.addr=127.0.0.1:{deployment.rocketmq_port}", f"-Duser.home={logs}"]
+        options = [f"-Drocketmq.namesrv.addr={deployment.name_servers}", f"-Duser.home={logs}"]
         command = rocketmq.java(classes, "Workload", self.name, "app", deployment.password, options=options)
         self.errors, self.events = logs / "errors.log", logs / "events.log"
         with open(self.errors, "wb") as errors:

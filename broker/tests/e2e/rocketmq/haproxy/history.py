@@ -2,7 +2,7 @@
 
 import collections
 
-STREAMS = (*(f"ordered-{queue}" for queue in range(4)), "plain", "retried", "delayed", "half")
+STREAMS = (*(f"ordered-{queue}" for queue in range(4)), "plain", "retried", "delayed", "half", "batch", "async", "one-way")
 DELAY_MS = 5000
 
 

@@ -50,15 +50,16 @@ def traffic():
     run_unittest("traffic")
 
 
-@suite("rocketmq/haproxy", seconds=2400 + 240 * int(os.environ.get("ROUNDS", "0")))
+@suite("rocketmq/haproxy", seconds=3000 + 240 * int(os.environ.get("ROUNDS", "0")))
 def haproxy():
-    """Both Java clients on deploy/haproxy, under crashes, pauses, network partitions and restarts."""
+    """Both Java clients on deploy/haproxy, under crashes, pauses, network partitions and restarts, and without the proxy."""
     if IS_REFERENCE or NODES > 1 or SECURE:
         skip("it starts its own cluster from the files of the example")
     need("haproxy")
     use_python(*requirements.CLIENTS)
     run_unittest("test_history")
     run("python3", "faults.py")
+    run("python3", "restarts.py")
 
 
 @suite("rocketmq/pop-faults", "rocketmq/haproxy", seconds=1200 + 240 * int(os.environ.get("ROUNDS", "0")))

@@ -25,10 +25,11 @@ fn stored(index: i32, owner: Option<&str>) -> Stored {
 }
 
 #[test]
-fn new_coordinator_gives_a_stored_owner_a_full_lease() {
+fn new_coordinator_keeps_a_stored_owner_only_while_its_client_relies_on_the_lock() {
     let (mut leases, states) = (Leases::new(at(100)), [stored(0, Some("a"))]);
-    assert_eq!(leases.lock(&states, "b", at(159)), Decision::default());
-    assert_eq!(leases.lock(&states, "b", at(160)), Decision { held: vec![QUEUE], changed: vec![QUEUE] });
+    assert_eq!(leases.lock(&states, "b", at(131)), Decision::default());
+    assert_eq!([131, 132, 133].map(|now| leases.take_expired_inheritance(at(now))), [false, true, false]);
+    assert_eq!(leases.lock(&states, "b", at(133)), Decision { held: vec![QUEUE], changed: vec![QUEUE] });
 }
 
 #[test]
@@ -115,7 +116,7 @@ fn lock_has_one_holder_across_expiry_failed_writes_and_failovers() {
             now,
             leases: Leases::new(now),
             states: (0..3).map(|index| stored(index, None)).collect(),
-            expires_at: vec![now + LOCK_LEASE; 3],
+            expires_at: vec![now + INHERITED_LOCK_LEASE; 3],
             consumes_until: vec![[now; CLIENTS.len()]; 3],
         };
         for _ in 0..300 {
@@ -123,7 +124,7 @@ fn lock_has_one_holder_across_expiry_failed_writes_and_failovers() {
             match rng.u8(..20) {
                 0 => {
                     run.leases = Leases::new(run.now);
-                    run.expires_at.fill(run.now + LOCK_LEASE);
+                    run.expires_at.fill(run.now + INHERITED_LOCK_LEASE);
                 }
                 1..4 => _ = run.leases.prune(run.now),
                 // A commit removes an expired owner.

@@ -92,7 +92,7 @@ pub(crate) struct Node {
     lacks_disk: bool,
     /// Whether the node's disk is full or has failed. Such a node remains in the ISR of idle partitions.
     rejects_writes: bool,
-    /// Whether the node responded to this command and knows a controller.
+    /// Whether the node responded to this command, knows a controller, and is not stopping.
     pub(crate) is_up: bool,
     pub(crate) is_voter: bool,
     pub(crate) is_voter_only: bool,
@@ -128,7 +128,7 @@ pub(crate) struct PartitionState {
 }
 
 impl Node {
-    /// Returns "up", "down", or "out" for a node that is running but is fenced or has no controller.
+    /// Returns "up", "down", or "out" for a node that is running but is fenced, stopping or without a controller.
     pub(crate) fn liveness(&self) -> &'static str {
         match self {
             Self { is_up: true, lacks_disk: false, .. } => "up",
@@ -190,8 +190,9 @@ impl ClusterState {
         for ((id, address), probe) in addresses.into_iter().zip(probes) {
             let Ok(probe) = probe.map_err(|error| failure = Some(error)) else { continue };
             let node = self.nodes.entry(id).or_default();
+            let is_stopping = probe.replication.is_some_and(|status| status.is_stopping);
             (node.is_reachable, node.is_up, node.rejects_writes) =
-                (true, probe.has_controller, probe.rejects_writes);
+                (true, probe.has_controller && !is_stopping, probe.rejects_writes);
             self.replication.nodes.extend(probe.replication.map(|status| (id, status)));
             if newest.as_ref().is_none_or(|(_, known)| known.rank() < probe.rank()) {
                 newest = Some((address, probe));
