@@ -1,9 +1,11 @@
 //! Per-group settings (KIP-848, KIP-932, KIP-1071).
 //!
 //! A setting takes its default and range from the broker setting with the prefix `group.`, if there is one.
-//! None of these settings affects a classic group.
+//! None of these settings affects a classic group of Kafka consumers.
 
-use crate::definition::{Check, Definition, InvalidValue, Kind, Scope};
+pub mod rocketmq;
+
+use crate::definition::{Check, Definition, InvalidValue, Kind, Scope, elements};
 use crate::share_config::{
     BACKOFF, DEAD_LETTER_TOPIC, FILTER, OFFSET_RESET, parse_backoff, parse_offset_reset,
 };
@@ -83,6 +85,21 @@ pub static GROUP_CONFIG: &[Definition] = &[
     group_setting("streams.initial.rebalance.delay.ms", Kind::Int, "3000", Check::AtLeast(0),
         "How long the first assignment of an empty streams group waits for more members. The broker's \
          group.streams.initial.rebalance.delay.ms is the default."),
+    group_setting(rocketmq::CONSUME_ENABLE, Kind::Boolean, "true", Check::Any,
+        "Whether the group's RocketMQ consumers may pull or pop messages."),
+    group_setting(rocketmq::BROADCAST_ENABLE, Kind::Boolean, "true", Check::Any,
+        "Whether the group's RocketMQ push consumers may pull in broadcasting mode."),
+    group_setting(rocketmq::CONSUME_ORDERLY, Kind::Boolean, "false", Check::Any,
+        "Whether consumers that use RocketMQ's proxy receive the messages of each message group in order."),
+    group_setting(rocketmq::RETRIES_MAX, Kind::Int, "16", Check::Between(0, i32::MAX as i64 - 1),
+        "The number of retries before a message becomes a dead letter, for consumers that use RocketMQ's \
+         proxy, and for other RocketMQ consumers that do not send their own maxReconsumeTimes."),
+    group_setting(rocketmq::RETRY_POLICY, Kind::String, "", Check::Any,
+        "The delays before the retries of consumers that use RocketMQ's proxy: a list of milliseconds, or \
+         exponential:INITIAL_MS,MAX_MS,MULTIPLIER. If it is empty, RocketMQ's default applies."),
+    group_setting(rocketmq::REQUEST_MODES, Kind::List, "", Check::Any,
+        "Overrides rocketmq.request.mode for some topics, with entries TOPIC:pull, TOPIC:pop or TOPIC:pop:N. \
+         With N, a consumer pops only from its own queues and from those of N other members."),
 ];
 
 const fn group_setting(
@@ -113,6 +130,12 @@ pub fn check(definition: &Definition, value: &str) -> Result<(), InvalidValue> {
         }
         BACKOFF if parse_backoff(value).is_none() => {
             "either 'rocketmq' or a list of delays in milliseconds, of at most 30 days each"
+        }
+        rocketmq::RETRY_POLICY if !value.is_empty() && rocketmq::RetryPolicy::parse(value).is_none() => {
+            "either a list of delays in milliseconds or 'exponential:INITIAL_MS,MAX_MS,MULTIPLIER'"
+        }
+        rocketmq::REQUEST_MODES if elements(value).any(|it| rocketmq::parse_request_mode(it).is_none()) => {
+            "a list of entries of the format 'TOPIC:pull', 'TOPIC:pop' or 'TOPIC:pop:N'"
         }
         _ => return Ok(()),
     };

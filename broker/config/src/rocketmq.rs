@@ -22,6 +22,9 @@ settings! {
         /// The name of the one broker as which the whole cluster appears to RocketMQ clients. It is part of each
         /// queue's identity, so use the same value on every node, and do not change it while consumers exist.
         "rocketmq.broker.name" => broker_name: String = Some("broker-a");
+        /// Whether the RocketMQ consumers whose queues the broker assigns pull or pop, unless their group's
+        /// rocketmq.request.modes names the topic. Use the same value on every node.
+        "rocketmq.request.mode" => request_mode: String = Some("pull"), check: Check::OneOf(&["pull", "pop"]);
         /// A properties file with one line ACCESS_KEY=SECRET_KEY for each user. If set, every RocketMQ request must
         /// be signed, and its access key is the user name. The file is reloaded when it changes. It is required if
         /// Kafka clients authenticate or an authorizer is configured, unless the RocketMQ listeners require client

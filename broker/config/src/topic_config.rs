@@ -38,6 +38,9 @@ pub const MIRROR_SOURCE: &str = "mirror.source";
 /// The setting that marks the retry and dead-letter topics of a RocketMQ consumer group.
 pub const ROCKETMQ_GROUP: &str = "rocketmq.group";
 
+/// The setting that restricts the messages that RocketMQ's proxy accepts for a topic.
+pub const MESSAGE_TYPE: &str = "message.type";
+
 /// The setting that selects what an acknowledgement guarantees.
 pub const DURABILITY: &str = "durability";
 
@@ -227,6 +230,10 @@ settings! {
         /// client that may read the group may also read and write the topic. The broker sets it when it creates these
         /// topics. It is ignored on a topic with any other name.
         "rocketmq.group" => rocketmq_group: Option<String> = None, scope: Scope::Topic, check: Check::NotEmpty;
+        /// The type of message that RocketMQ's proxy accepts for the topic; MIXED accepts all four. It does not restrict
+        /// other clients. DELAY and TRANSACTION require delay.enable=true.
+        "message.type" => message_type: String = Some("MIXED"), scope: Scope::Topic,
+            check: Check::OneOf(&["MIXED", "NORMAL", "FIFO", "DELAY", "TRANSACTION"]);
         /// The durability guaranteed by an acknowledgement. With fsync, the record has been synced to disk. With
         /// async, it is synced shortly afterwards: a crash of the only replica, or of two replicas together, can lose
         /// it. With memory, it is only in the memory of one broker, and is lost when that broker stops or needs the
@@ -392,6 +399,11 @@ pub fn check_resolved(overrides: &Overrides, config: Option<&TopicConfig>) -> Re
     config.filter(|config| config.remote_storage).map_or(Ok(()), TopicConfig::check_tiering)?;
     if config.is_some_and(|config| config.has_async_replication() && config.dedup_window_ms > 0) {
         return Err("replication=async cannot be combined with dedup.window.ms".to_owned());
+    }
+    if let Some(TopicConfig { message_type, delay_enable: false, .. }) = config
+        && matches!(message_type.as_str(), "DELAY" | "TRANSACTION")
+    {
+        return Err(format!("message.type={message_type} requires delay.enable=true"));
     }
     let Some(config) = config.filter(|config| config.hides_records() && config.is_compacted()) else {
         return Ok(());

@@ -64,6 +64,21 @@ pub struct LockRequest {
     pub queues: Vec<MessageQueue>,
 }
 
+/// The body of a request for the queues of one consumer.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct AssignmentQuery {
+    /// The consumer group.
+    pub group: String,
+    /// The member that asks.
+    pub client_id: String,
+    /// The topic.
+    pub topic: String,
+    /// The name of the allocation strategy.
+    pub strategy: String,
+    /// Whether the member reads every queue.
+    pub is_broadcast: bool,
+}
+
 /// A client's name for a partition. It displays as a JSON object.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MessageQueue {
@@ -162,6 +177,27 @@ impl LockRequest {
     }
 }
 
+impl AssignmentQuery {
+    /// Decodes the body of `QUERY_ASSIGNMENT`.
+    pub fn decode(body: &[u8]) -> Result<Self> {
+        let mut query = Self::default();
+        read_body(body, |parser, key| {
+            match key.to_ascii_lowercase().as_str() {
+                "consumergroup" => query.group = text(parser)?,
+                "clientid" => query.client_id = text(parser)?,
+                "topic" => query.topic = text(parser)?,
+                "strategyname" => query.strategy = text(parser)?,
+                "messagemodel" => query.is_broadcast = is_variant(parser, "BROADCASTING", "0")?,
+                _ => parser.skip()?,
+            }
+            Ok(())
+        })?;
+        require("consumerGroup", &query.group)?;
+        require("topic", &query.topic)?;
+        Ok(query)
+    }
+}
+
 impl MessageQueue {
     fn read(parser: &mut Parser<'_>) -> Result<Self> {
         let mut queue = Self::default();
@@ -194,6 +230,13 @@ pub fn encode_locked(queues: &[MessageQueue]) -> Bytes {
 /// Returns the body of the response to `GET_CONSUMER_LIST_BY_GROUP`.
 pub fn encode_consumer_ids(client_ids: &[impl AsRef<str>]) -> Bytes {
     encode_list("consumerIdList", client_ids.iter().map(|id| quoted(id.as_ref())))
+}
+
+/// Returns the body of the response to `QUERY_ASSIGNMENT`.
+pub fn encode_assignment(queues: impl Iterator<Item = MessageQueue>, is_pop: bool) -> Bytes {
+    let mode = if is_pop { "POP" } else { "PULL" };
+    let assign = |queue| format!(r#"{{"messageQueue":{queue},"mode":"{mode}"}}"#);
+    encode_list("messageQueueAssignments", queues.map(assign))
 }
 
 fn encode_list(key: &str, elements: impl Iterator<Item = String>) -> Bytes {

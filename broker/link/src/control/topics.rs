@@ -36,7 +36,7 @@ const PINNED_SETTINGS: [&str; 6] = [
     "max.message.bytes",
 ];
 /// The settings that are copied if they differ from the local value, and if this broker accepts their value.
-const OTHER_SETTINGS: [&str; 19] = [
+const OTHER_SETTINGS: [&str; 20] = [
     "max.compaction.lag.ms",
     "min.cleanable.dirty.ratio",
     "segment.bytes",
@@ -56,6 +56,7 @@ const OTHER_SETTINGS: [&str; 19] = [
     "dedup.window.ms",
     "index.keys",
     "rocketmq.group",
+    "message.type",
 ];
 
 /// Returns whether a source topic stores the records of an application, unlike an internal topic or a view.

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use broker_config::group_config::rocketmq::{CONSUME_ENABLE, GroupSettings};
 use broker_controller::limits::TOPIC_PARTITIONS_MAX;
 use broker_metadata::access::audit;
 use broker_metadata::image::{MetadataImage, Topic};
@@ -68,6 +69,14 @@ pub(crate) fn group(client: &Client, name: &str, access: Access) -> Outcome<Stri
     with_view(client, |_, view| view.authorize_group(&stored, access))
         .map_err(|error| failure(error, &format!("group {stored}")))?;
     Ok(stored.into_owned())
+}
+
+/// Fails with `NO_PERMISSION` if the group with this stored name is disabled. Every pull and pop must check this.
+pub(crate) fn may_consume(client: &Client, group: &str) -> Outcome<()> {
+    if client.context().shard.with_image(|image| GroupSettings(image.group_overrides(group)).may_consume()) {
+        return Ok(());
+    }
+    Err(Failure::new(response_code::NO_PERMISSION, format!("group {group} has {CONSUME_ENABLE}=false")))
 }
 
 /// Authorizes `access` to the cluster.

@@ -183,7 +183,8 @@ pub(crate) enum Seek {
     Start,
     /// The first record at or after this time, in Unix milliseconds. If there is none, the end with timestamp -1.
     Time(i64),
-    /// The first visible record at or after this offset, with the timestamp of the record before this offset.
+    /// The first visible record at or after this offset, with the timestamp of the record before this offset. The end is
+    /// lowered by the number of undelivered delayed and half messages in between.
     VisibleFrom(i64),
     /// The end, with the timestamp of the last record.
     Last,
@@ -355,6 +356,16 @@ pub(crate) struct Membership {
     pub(crate) generation: u64,
     /// The sorted IDs. Empty while a new coordinator is still collecting them.
     pub(crate) client_ids: Vec<String>,
+    /// The resets that no consumer has followed yet, sorted by queue.
+    pub(crate) resets: Vec<PendingReset>,
+}
+
+/// A committed offset to which the consumer of a queue must be moved.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone, Copy)]
+pub(crate) struct PendingReset {
+    pub(crate) queue: Queue,
+    pub(crate) id: u64,
+    pub(crate) offset: i64,
 }
 
 /// Notifies a gateway that the members of a group must rebalance.
@@ -366,6 +377,10 @@ pub(crate) struct Changed(pub(crate) String);
 pub(crate) struct Commit {
     pub(crate) group: String,
     pub(crate) offsets: Vec<(Queue, i64)>,
+    /// The ID of a new reset, if the offsets come from an administrator.
+    pub(crate) reset: Option<u64>,
+    /// The IDs of the resets that the consumers of these queues have followed, sorted by queue.
+    pub(crate) followed: Vec<(Queue, u64)>,
     /// The bits of the [`ClientKey`] that is charged for the coordinator's memory.
     pub(crate) key: u32,
 }

@@ -108,6 +108,7 @@ impl RocketMq {
             | code::HEART_BEAT
             | code::UNREGISTER_CLIENT
             | code::GET_CONSUMER_LIST_BY_GROUP
+            | code::QUERY_ASSIGNMENT
             | code::LOCK_BATCH_MQ
             | code::UNLOCK_BATCH_MQ => Box::pin(self.groups.handle(request)),
             code::CONSUMER_SEND_MSG_BACK => Box::pin(self.sends.send_back(request)),

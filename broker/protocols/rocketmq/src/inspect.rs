@@ -15,7 +15,7 @@ pub(crate) async fn serve(context: &Context, Inspect { queue, seek }: Inspect) -
     let (partition, _) = shard.partition_or_source(queue.id()).ok_or(ErrorCode::NotLeaderOrFollower)?;
     partition.check_epoch(-1)?;
     let latest = OffsetQuery::Boundary(LogBoundary::Latest);
-    let max = partition.lookup_offset(latest, Isolation::Committed, key).await?.offset;
+    let mut max = partition.lookup_offset(latest, Isolation::Committed, key).await?.offset;
     let min = partition.log_start_offset();
     let (offset, timestamp_ms) = match seek {
         Seek::Start => (min, 0),
@@ -27,7 +27,11 @@ pub(crate) async fn serve(context: &Context, Inspect { queue, seek }: Inspect) -
         Seek::VisibleFrom(from) => {
             let (from, deadline) = (from.max(min).min(max), reactor::now() + VISIBLE_SCAN_TIMEOUT);
             let visible = shard.next_visible_offset(queue.id(), from, key, deadline).await;
-            (visible.unwrap_or(from).min(max), timestamp_before(context, &partition, from).await)
+            let visible = visible.unwrap_or(from).min(max);
+            if let Some(timers) = context.timers.get(partition.id) {
+                max -= timers.with_state(|state| state.undelivered_count_in(visible..max)) as i64;
+            }
+            (visible, timestamp_before(context, &partition, from).await)
         }
         Seek::Last => (max, timestamp_before(context, &partition, max).await),
     };

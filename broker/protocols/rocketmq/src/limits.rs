@@ -77,6 +77,8 @@ pub(crate) const BATCH_BYTES_MAX: usize = 256 << 10;
 pub(crate) const BATCHES_IN_FLIGHT_MAX: usize = 5;
 /// The number of queues up to which a send can create a topic, as in RocketMQ.
 pub(crate) const AUTO_CREATED_QUEUES_MAX: i32 = 8;
+/// The number of queues of the topic that is named after the cluster, as in RocketMQ.
+pub(crate) const CLUSTER_TOPIC_QUEUES: i32 = 16;
 /// The `max.message.bytes` of a new topic: RocketMQ's 4 MiB for the body, and room for its properties.
 pub(crate) const NEW_TOPIC_MESSAGE_BYTES_MAX: usize = (4 << 20) + (128 << 10);
 

@@ -7,6 +7,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
+use broker_config::group_config::rocketmq::{BROADCAST_ENABLE, GroupSettings};
 use broker_metadata::client_quotas::Quota;
 use broker_metadata::view::{Access, Operation, TopicRef};
 use broker_metrics::protocols::ClientProtocol;
@@ -15,6 +16,7 @@ use broker_server::namespaces::{self, Subject};
 use broker_server::route::Leader;
 use broker_server::rpc::HasLeader;
 use broker_server::throttle;
+use bytes::Bytes;
 use futures_util::future::{Either, select};
 use reactor::Instant;
 use wire_rocketmq::body::Subscription;
@@ -26,7 +28,7 @@ use crate::calls::{
     self, Calls, GroupName, Inspect, Members, Offsets, Pull, Pulled, Queue, Seek, Selector, Wake,
 };
 use crate::client::Client;
-use crate::groups::Groups;
+use crate::groups::{Groups, Resets};
 use crate::limits::{
     CALL_BACKOFF_MIN, PULL_BYTES_MAX, PULL_MESSAGES_MAX, PULL_POLL_INTERVAL, PULL_RETRY_BACKOFF,
     PULL_WAIT_MAX,
@@ -61,6 +63,7 @@ impl Pulls {
         let (group, topic) = (fields.required_text("consumerGroup")?, fields.required_text("topic")?);
         let acl_edition = client.context().shard.acl_edition();
         let stored_group = access::group(client, group, Access::Read)?;
+        access::may_consume(client, &stored_group)?;
         let queue = access::queue(client, topic, fields.required("queueId")?, Operation::Fetch)?;
         client.peer().read_topics.insert(queue.id().topic);
         let flags: i32 = fields.required("sysFlag")?;
@@ -87,7 +90,8 @@ impl Pulls {
             key: client.key().to_bits(),
         };
         let Pulled { code, mut next, min, max, count, body, .. } =
-            self.long_poll(client, &mut pull, deadline).await?;
+            self.long_poll(client, &mut pull, &self.groups.resets(group), deadline).await?;
+        access::may_consume(client, &stored_group)?;
         if pull.offset < 0 && code == response_code::PULL_OFFSET_MOVED {
             // An orderly consumer of Java 4.9 pulls from -1 after a failed offset query, and commits the response.
             // The log start would make it consume the whole queue again.
@@ -152,6 +156,13 @@ impl Pulls {
     async fn registered_selector(&self, request: &Request, stored_group: String) -> Outcome<Selector> {
         let (client, Command { language, fields, .. }) = (&*request.client, &request.command);
         let (group, topic) = (fields.required_text("consumerGroup")?, fields.required_text("topic")?);
+        // As in RocketMQ, the setting does not affect pulls that carry their filter.
+        if !GroupSettings(client.context().shard.image().group_overrides(&stored_group)).may_broadcast()
+            && self.groups.is_broadcast(client, group)
+        {
+            let remark = format!("group {stored_group} has {BROADCAST_ENABLE}=false");
+            return Err(Failure::new(response_code::NO_PERMISSION, remark));
+        }
         let version = fields.optional::<i64>("subVersion")?.unwrap_or(0);
         let unknown =
             |code| Failure::new(code, "the subscription is unknown until the client's next heartbeat");
@@ -175,13 +186,24 @@ impl Pulls {
     }
 
     /// Reads until there is a result for the client, `deadline` passes or the connection closes.
-    async fn long_poll(&self, client: &Client, pull: &mut Pull, deadline: Instant) -> Outcome<Pulled> {
+    async fn long_poll(
+        &self,
+        client: &Client,
+        pull: &mut Pull,
+        resets: &Resets,
+        deadline: Instant,
+    ) -> Outcome<Pulled> {
         let (context, liveness, queue) = (client.context(), &client.peer().liveness, pull.queue);
         let mut has_waited = false;
         loop {
             let (waiter, leader) = (self.waiters.register(queue), queue.leader(context));
+            let from = pull.offset;
             // Boxed to keep a waiting pull small.
             let pulled = Box::pin(self.read(client, pull, deadline.max(calls::deadline()))).await?;
+            if let Some(next) = resets.on_pulled(queue, from, pulled.next) {
+                let code = response_code::PULL_OFFSET_MOVED;
+                return Ok(Pulled { code, next, count: 0, body: Bytes::new(), ..pulled });
+            }
             // As in RocketMQ, new messages that do not match the filter do not end the wait.
             let is_skip = pulled.code == response_code::PULL_RETRY_IMMEDIATELY && pulled.next >= pulled.max;
             let keeps_waiting = pulled.code == response_code::PULL_NOT_FOUND || (has_waited && is_skip);

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use broker_config::group_config::rocketmq::GroupSettings;
 use broker_metadata::client_quotas::Quota;
 use broker_metadata::image::Topic;
 use broker_metadata::topic_name::OFFSETS_TOPIC;
@@ -19,8 +20,6 @@ use crate::outbox::Outboxes;
 use crate::request::{Failure, Outcome, Request, Response};
 use crate::{access, topics};
 
-/// The number of retries of a consumer that does not state its own limit.
-const DEFAULT_RETRIES_MAX: i32 = 16;
 /// The delay level of the first retry, 10 seconds by default. Each further retry takes the next level.
 const FIRST_RETRY_LEVEL: i32 = 3;
 
@@ -29,8 +28,8 @@ pub(crate) async fn send_back(calls: &Calls, outboxes: &Outboxes, request: &Requ
     let (client, fields) = (&*request.client, &request.command.fields);
     let (group, locator) = (fields.required_text("group")?, Locator(fields.required("offset")?));
     let level = fields.optional::<i32>("delayLevel")?.unwrap_or(0);
-    let retries_max = fields.optional("maxReconsumeTimes")?.unwrap_or(DEFAULT_RETRIES_MAX);
-    access::group(client, group, Access::Read)?;
+    let stored_group = access::group(client, group, Access::Read)?;
+    let retries_max = retries_max(client, &stored_group, fields.optional("maxReconsumeTimes")?);
 
     let hints = Hints { topic: fields.text("originTopic"), message_id: fields.text("originMsgId") };
     let lookup = client.reserve_output(LOOKUP_OUTPUT_BYTES).await?;
@@ -83,12 +82,12 @@ pub(crate) async fn divert(
     group: &str,
     header: &SendHeader<'_>,
 ) -> Outcome<Option<Arc<Topic>>> {
-    if header.reconsume_times <= header.reconsume_times_max.unwrap_or(DEFAULT_RETRIES_MAX) {
+    let stored = names::stored_group(group)?.into_owned();
+    if header.reconsume_times <= retries_max(client, &stored, header.reconsume_times_max) {
         // Until the first consumer has created the offsets topic, no group has a coordinator or a lock.
         if !client.context().shard.image().has_topic(OFFSETS_TOPIC) {
             return Ok(None);
         }
-        let stored = names::stored_group(group)?.into_owned();
         let members =
             group_calls.leader(GroupName(stored.clone()), client.key(), Members(stored), calls::deadline());
         let (_, has_locks) = members.await?;
@@ -97,4 +96,10 @@ pub(crate) async fn divert(
         }
     }
     topics::ensure_topic(client, &[DLQ_PREFIX, group].concat(), 1).await.map(Some)
+}
+
+/// Returns the number of retries before a dead letter. As in RocketMQ, a consumer's own limit overrides its group's.
+fn retries_max(client: &Client, stored_group: &str, requested: Option<i32>) -> i32 {
+    let image = client.context().shard.image();
+    requested.unwrap_or_else(|| GroupSettings(image.group_overrides(stored_group)).retries_max())
 }

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use broker_config::topic_config::{DURABILITY, ROCKETMQ_GROUP};
+use broker_config::topic_config::{DURABILITY, MESSAGE_TYPE, ROCKETMQ_GROUP};
 use broker_controller::ControlClient;
 use broker_controller::command::{Command, CommandError, Mode};
 use broker_controller::commands::create_topic::CreateTopic;
@@ -23,22 +23,39 @@ use wire_rocketmq::response_code::{NO_PERMISSION, TOPIC_NOT_EXIST};
 
 use crate::access;
 use crate::client::Client;
-use crate::limits::{AUTO_CREATED_QUEUES_MAX, NEW_TOPIC_MESSAGE_BYTES_MAX, RETRY_TIMEOUT};
+use crate::limits::{
+    AUTO_CREATED_QUEUES_MAX, CLUSTER_TOPIC_QUEUES, NEW_TOPIC_MESSAGE_BYTES_MAX, RETRY_TIMEOUT,
+};
 use crate::outcome::{Failure, Outcome};
 
 /// The topic whose route clients use to send to a topic that does not exist yet.
 pub(crate) const AUTO_CREATE_TOPIC: &str = "TBW102";
 
-/// Returns a topic to which the client may write. Creates it if it is missing, provided that it belongs to a consumer
-/// group or `auto.create.topics.enable` is set. A proxy does not check whether its client may create topics.
+/// Returns the number of queues of a *system topic*, which has a route before its first send creates it.
+///
+/// RocketMQ has these topics from the start. Tools and its proxy use their routes to find the brokers.
+pub(crate) fn system_queue_count(client: &Client, name: &str) -> Option<i32> {
+    let config = &client.context().config.rocketmq;
+    if name == config.cluster_name {
+        Some(CLUSTER_TOPIC_QUEUES)
+    } else {
+        (name == config.broker_name).then_some(1)
+    }
+}
+
+/// Returns a topic to which the client may write. Creates it if it is missing, provided that it is a system topic, it
+/// belongs to a consumer group, or `auto.create.topics.enable` is set. A proxy does not check whether its client may create
+/// topics.
 pub(crate) async fn ensure_topic(client: &Client, name: &str, queues: i32) -> Outcome<Arc<Topic>> {
+    let is_automatic =
+        || client.context().config.log.auto_create_topics || system_queue_count(client, name).is_some();
     match access::topic(client, name, Operation::Write) {
         Err(Failure { code: TOPIC_NOT_EXIST, .. })
-            if (client.context().config.log.auto_create_topics && !client.is_proxy())
-                || group_of(name).is_some() => {}
+            if (is_automatic() && !client.is_proxy()) || group_of(name).is_some() => {}
         found => return found,
     }
-    let creating = create_topic(client, name, queues.clamp(1, AUTO_CREATED_QUEUES_MAX));
+    let queues = system_queue_count(client, name).unwrap_or(queues.clamp(1, AUTO_CREATED_QUEUES_MAX));
+    let creating = create_topic(client, name, queues, None);
     // Boxed to keep the future of every connection small.
     let created = Box::pin(reactor::timeout(RETRY_TIMEOUT, creating)).await;
     created.map_err(|_| Failure::system(format!("topic {name} is still being created")))??;
@@ -47,7 +64,12 @@ pub(crate) async fn ensure_topic(client: &Client, name: &str, queues: i32) -> Ou
 
 /// Creates a topic unless it exists. This needs `Create` on the topic, or `Read` on the group of a retry or dead-letter
 /// topic, which always gets one queue.
-pub(crate) async fn create_topic(client: &Client, name: &str, queues: i32) -> Outcome<()> {
+pub(crate) async fn create_topic(
+    client: &Client,
+    name: &str,
+    queues: i32,
+    message_type: Option<&str>,
+) -> Outcome<()> {
     if name == AUTO_CREATE_TOPIC || topic_name::is_internal(name) {
         return Err(Failure::new(NO_PERMISSION, format!("the topic name {name} is reserved")));
     }
@@ -65,6 +87,7 @@ pub(crate) async fn create_topic(client: &Client, name: &str, queues: i32) -> Ou
             setting("index.keys", "true"),
         ],
     };
+    topic.configs.extend(message_type.map(|value| setting(MESSAGE_TYPE, value)));
     let created = if let Some(group) = group_of(name) {
         let group = access::group(client, group, Access::Read)?;
         if !client.context().shard.image().namespaces().have_same_owner(&group, &stored) {

@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 use std::rc::Rc;
 
 use broker_metadata::image::Topic;
-use broker_metadata::view::{Access, Operation};
+use broker_metadata::view::{Access, Operation, TopicRef};
 use broker_server::context::Context;
 use broker_server::monitor::MONITOR_SHARD;
 use serde_json::{Value, json};
@@ -20,7 +20,7 @@ use crate::client::Client;
 use crate::limits::AUTO_CREATED_QUEUES_MAX;
 use crate::redirects::Redirects;
 use crate::request::{Failure, Outcome, Request, Response};
-use crate::topics::AUTO_CREATE_TOPIC;
+use crate::topics::{self, AUTO_CREATE_TOPIC};
 
 // The values of `perm`, from RocketMQ's `PermName`.
 const READ_ONLY: i64 = 4;
@@ -33,6 +33,12 @@ pub(super) async fn route(redirects: &Redirects, request: &Request) -> Outcome<R
     let config = &client.context().config;
     let (queues, permission) = if names::is_reply_topic(name, &config.rocketmq.cluster_name) {
         (1, READ_WRITE)
+    } else if let Some(count) = topics::system_queue_count(client, name) {
+        // Every client may look up these routes, because they lead to the broker for other requests.
+        let image = client.context().shard.image();
+        let session = client.session();
+        let stored = image.view_for(&session).unaudited().find(TopicRef::Name(name), Operation::Describe);
+        (stored.map_or(count, |topic| queue_count(client, topic)), READ_WRITE_INHERIT)
     } else if name != AUTO_CREATE_TOPIC {
         let topic = access::topic(client, name, Operation::Describe)?;
         (queue_count(client, &topic), permission(&topic))
@@ -125,6 +131,10 @@ pub(super) fn permission(topic: &Topic) -> i64 {
 
 fn broker(client: &Client, address: &str) -> Value {
     let config = &client.context().config.rocketmq;
-    let addresses = json!({"0": address});
-    json!({"brokerAddrs": addresses, "brokerName": config.broker_name, "cluster": config.cluster_name})
+    json!({
+        "brokerAddrs": {"0": address},
+        "brokerName": config.broker_name,
+        "cluster": config.cluster_name,
+        "enableActingMaster": false,
+    })
 }

@@ -1,73 +1,17 @@
-//! Creates, describes and deletes consumer groups.
-//!
-//! A group has no stored configuration. As in `mqadmin`, it counts as existing if its retry topic does.
+//! Lists the members of consumer groups, and the groups of topics.
 
 use std::collections::BTreeSet;
 
-use broker_metadata::image::Topic;
-use broker_metadata::view::{Access, Operation, Resource};
+use broker_metadata::view::{Access, Operation};
 use broker_server::rpc;
 use serde_json::{Map, Value, json};
-use wire_rocketmq::names::{self, RETRY_PREFIX};
-use wire_rocketmq::{language_name, response_code};
+use wire_rocketmq::{language_name, names, response_code};
 
-use super::json::{Listing, parse, respond};
-use crate::calls::{self, Calls, DeleteGroup, GroupsOf, Members, Selector};
+use super::json::{Listing, respond};
+use crate::access;
+use crate::calls::{self, Calls, GroupsOf, Members, Selector};
 use crate::limits::{LOOKUP_OUTPUT_BYTES, RETRY_TIMEOUT};
 use crate::request::{Failure, Outcome, Request, Response};
-use crate::{access, topics};
-
-/// The settings that are rejected unless they have their default values, each with an alternative.
-const FIXED_SETTINGS: [(&str, &str); 4] = [
-    ("consumeEnable", "revoke the consumers' permissions instead"),
-    ("retryMaxTimes", "set maxReconsumeTimes on the consumers instead"),
-    ("retryQueueNums", "a retry topic has one queue"),
-    ("notifyConsumerIdsChangedEnable", "consumers are always notified"),
-];
-
-/// Handles `UPDATE_AND_CREATE_SUBSCRIPTIONGROUP`.
-pub(super) async fn update_group(request: &Request) -> Outcome<Response> {
-    let requested = parse(&request.command.body)?;
-    let name = requested["groupName"].as_str().unwrap_or_default();
-    access::group(&request.client, name, Access::Read)?;
-    let defaults = config(name);
-    for (setting, alternative) in FIXED_SETTINGS {
-        if let Some(value) = requested.get(setting).filter(|value| **value != defaults[setting]) {
-            let reason = format!("{setting}={value} is not supported; {alternative}");
-            return Err(Failure::new(response_code::REQUEST_CODE_NOT_SUPPORTED, reason));
-        }
-    }
-    topics::ensure_topic(&request.client, &format!("{RETRY_PREFIX}{name}"), 1).await?;
-    Ok(Response::default())
-}
-
-/// Handles `DELETE_SUBSCRIPTIONGROUP`. `mqadmin` deletes the retry and dead-letter topics itself.
-pub(super) async fn delete_group(calls: &Calls, request: &Request) -> Outcome<Response> {
-    let (client, fields) = (&request.client, &request.command.fields);
-    let group = access::group(client, fields.required_text("groupName")?, Access::Delete)?;
-    // RocketMQ 5 has renamed the field.
-    if fields.is_true("cleanOffset") || fields.is_true("removeOffset") {
-        calls.coordinator(&group, client.key(), DeleteGroup(group.clone()), calls::deadline()).await?;
-        let (image, session) = (client.context().shard.image(), client.session());
-        image.view_for(&session).audit_deletion("deleted", Resource::Group, &group);
-    }
-    Ok(Response::default())
-}
-
-/// Handles `GET_ALL_SUBSCRIPTIONGROUP_CONFIG`.
-pub(super) async fn list_groups(request: &mut Request) -> Outcome<Response> {
-    let entry = |topic: &str, _: &Topic| {
-        names::retry_group(topic).map(|name| format!("{}:{}", json!(name), config(name)))
-    };
-    Listing::table("subscriptionGroupTable").with_topics(request, &entry).await
-}
-
-/// Handles `GET_SUBSCRIPTIONGROUP_CONFIG`. As in RocketMQ, an unknown group has the default configuration.
-pub(super) fn describe_group(request: &Request) -> Outcome<Response> {
-    let name = request.command.fields.required_text("group")?;
-    access::group(&request.client, name, Access::Describe)?;
-    Ok(respond(&config(name)))
-}
 
 /// Handles `GET_CONSUMER_CONNECTION_LIST`.
 pub(super) async fn connections(calls: &Calls, request: &Request) -> Outcome<Response> {
@@ -123,19 +67,6 @@ pub(super) async fn groups_of_topic(request: &Request) -> Outcome<Response> {
         reactor::yield_if_needed().await;
     }
     Ok(listing.finish())
-}
-
-fn config(group: &str) -> Value {
-    json!({
-        "groupName": group,
-        "consumeEnable": true,
-        "consumeFromMinEnable": true,
-        "consumeBroadcastEnable": true,
-        "retryQueueNums": 1,
-        "retryMaxTimes": 16,
-        "brokerId": 0,
-        "notifyConsumerIdsChangedEnable": true,
-    })
 }
 
 fn subscription(topic: &str, selector: &Selector) -> Value {

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod consumers;
+mod group_configs;
 mod json;
 mod offsets;
 mod proxy;
@@ -52,10 +53,12 @@ impl Admin {
             }
             code::GET_ALL_TOPIC_CONFIG => topic_configs::list(request).await,
             code::GET_TOPIC_CONFIG => topic_configs::describe(request),
-            code::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP => consumers::update_group(request).await,
-            code::DELETE_SUBSCRIPTIONGROUP => consumers::delete_group(groups, request).await,
-            code::GET_ALL_SUBSCRIPTIONGROUP_CONFIG => consumers::list_groups(request).await,
-            code::GET_SUBSCRIPTIONGROUP_CONFIG => consumers::describe_group(request),
+            code::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP => group_configs::update(request).await,
+            code::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST => group_configs::update_list(request).await,
+            code::SET_MESSAGE_REQUEST_MODE => group_configs::set_request_mode(request).await,
+            code::DELETE_SUBSCRIPTIONGROUP => group_configs::delete(groups, request).await,
+            code::GET_ALL_SUBSCRIPTIONGROUP_CONFIG => group_configs::list(request).await,
+            code::GET_SUBSCRIPTIONGROUP_CONFIG => group_configs::describe(request),
             code::GET_CONSUMER_CONNECTION_LIST => consumers::connections(groups, request).await,
             code::QUERY_TOPIC_CONSUME_BY_WHO => consumers::groups_of_topic(request).await,
             code::GET_TOPIC_STATS_INFO => offsets::topic_status(data, request).await,

@@ -8,12 +8,11 @@ use broker_server::join::join_all;
 use serde_json::{Value, json};
 use wire::kafka::Uuid;
 use wire_rocketmq::body::MessageQueue;
-use wire_rocketmq::response_code;
 
 use super::cluster::queue_count;
 use super::json::{Listing, wire_name};
 use crate::access;
-use crate::calls::{self, Calls, Commit, Inspect, Members, Offsets, Position, Queue, Seek};
+use crate::calls::{self, Calls, Commit, Inspect, Offsets, Position, Queue, Seek};
 use crate::client::Client;
 use crate::limits::{ADMIN_CALLS_MAX, LOOKUP_OUTPUT_BYTES};
 use crate::request::{Failure, Outcome, Request, Response};
@@ -33,7 +32,7 @@ pub(super) async fn topic_status(calls: &Calls, request: &Request) -> Outcome<Re
     Ok(table.finish())
 }
 
-/// Handles `GET_CONSUME_STATS`. Progress counts from the next visible record, so pending timers are not shown as lag.
+/// Handles `GET_CONSUME_STATS`. The offsets are adjusted so that pending timers are not shown as lag.
 pub(super) async fn progress(data: &Calls, groups: &Calls, request: &Request) -> Outcome<Response> {
     let (client, fields) = (&request.client, &request.command.fields);
     let group = access::group(client, fields.required_text("consumerGroup")?, Access::Describe)?;
@@ -69,11 +68,11 @@ pub(super) async fn progress(data: &Calls, groups: &Calls, request: &Request) ->
     Ok(table.finish())
 }
 
-/// Handles `INVOKE_BROKER_TO_RESET_OFFSET`, for a group without members. Their next commits would undo the reset.
+/// Handles `INVOKE_BROKER_TO_RESET_OFFSET`. Running consumers are moved to the new offsets by their next pulls.
 pub(super) async fn reset(data: &Calls, groups: &Calls, request: &Request) -> Outcome<Response> {
     let (client, fields) = (&request.client, &request.command.fields);
-    let (name, group_name) = (fields.required_text("topic")?, fields.required_text("group")?);
-    let group = access::group(client, group_name, Access::Read)?;
+    let name = fields.required_text("topic")?;
+    let group = access::group(client, fields.required_text("group")?, Access::Read)?;
     let topic = access::topic(client, name, Operation::Fetch)?;
     // Only a forced reset skips messages. Clients have no such option for a single queue.
     let (queues, exact, may_skip) = match fields.optional::<i32>("queueId")? {
@@ -104,19 +103,9 @@ pub(super) async fn reset(data: &Calls, groups: &Calls, request: &Request) -> Ou
         offsets.push((queue, offset));
         reactor::yield_if_needed().await;
     }
-    let deadline = calls::deadline();
-    if !groups.coordinator(&group, client.key(), Members(group.clone()), deadline).await?.0.is_empty() {
-        let reason = format!("stop the consumers of group {group_name} before resetting its offsets");
-        return Err(Failure::new(response_code::REQUEST_CODE_NOT_SUPPORTED, reason));
-    }
-    groups
-        .coordinator(
-            &group,
-            client.key(),
-            Commit { group: group.clone(), offsets, key: client.key().to_bits() },
-            deadline,
-        )
-        .await?;
+    let (reset, key) = (Some(reactor::random_u64()), client.key().to_bits());
+    let commit = Commit { group: group.clone(), offsets, reset, followed: Vec::new(), key };
+    groups.coordinator(&group, client.key(), commit, calls::deadline()).await?;
     Ok(table.finish())
 }
 

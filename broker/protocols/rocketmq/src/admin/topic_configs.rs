@@ -2,6 +2,10 @@
 
 use std::rc::Rc;
 
+use broker_config::topic_config::MESSAGE_TYPE;
+use broker_controller::commands::alter_configs::{
+    AlterConfigs, ConfigChange, ConfigOperation, RESOURCE_TOPIC,
+};
 use broker_controller::commands::create_partitions::CreatePartitions;
 use broker_controller::commands::delete_topic::DeleteTopic;
 use broker_metadata::image::Topic;
@@ -98,9 +102,9 @@ pub(super) fn describe(request: &Request) -> Outcome<Response> {
 
 impl Update<'_> {
     async fn apply(&self, client: &Client) -> Outcome<()> {
-        let count = self.validate()?;
+        let (count, message_type) = (self.validate()?, self.message_type()?);
         let Ok(topic) = access::topic(client, self.name, Operation::Describe) else {
-            return topics::create_topic(client, self.name, count).await;
+            return topics::create_topic(client, self.name, count, message_type).await;
         };
         let needs_timers =
             self.attributes.iter().any(|(_, value)| matches!(*value, "DELAY" | "TRANSACTION" | "MIXED"));
@@ -114,6 +118,13 @@ impl Update<'_> {
         let current = queue_count(client, &topic);
         if count < current {
             return Err(self.unsupported(&format!("its {current} queues cannot be reduced to {count}")));
+        }
+        if let Some(value) = message_type.filter(|value| *value != topic.config.message_type) {
+            let set = ConfigOperation { name: MESSAGE_TYPE.into(), operation: 0, value: Some(value.into()) };
+            let change = ConfigChange::Incremental(vec![set]);
+            let command =
+                AlterConfigs { resource_type: RESOURCE_TOPIC, resource_name: topic.name.clone(), change };
+            topics::propose(client, command).await?;
         }
         if count > current {
             let command = CreatePartitions { topic: topic.name.clone(), count, assignments: None };
@@ -130,12 +141,21 @@ impl Update<'_> {
         if self.permission & READ_WRITE != READ_WRITE {
             return Err(self.unsupported("perm must be 6; restrict access with `corelane user grant`"));
         }
+        let count = i32::try_from(self.write_queues).ok().filter(|count| *count > 0);
+        count.ok_or_else(|| self.unsupported(&format!("it cannot have {} queues", self.write_queues)))
+    }
+
+    /// Returns the requested message type, if any, or rejects an attribute that would have no effect.
+    fn message_type(&self) -> Outcome<Option<&str>> {
+        let mut message_type = None;
         for attribute in &self.attributes {
             match *attribute {
-                // A new topic accepts all of these message types.
-                ("+message.type", "UNSPECIFIED" | "NORMAL" | "FIFO" | "DELAY" | "TRANSACTION" | "MIXED")
-                | ("+cleanup.policy", "DELETE")
-                | ("+queue.type", "SimpleCQ") => {}
+                ("+message.type", value @ ("NORMAL" | "FIFO" | "DELAY" | "TRANSACTION" | "MIXED")) => {
+                    message_type = Some(value);
+                }
+                // The proxy would reject every message for a topic of type `UNSPECIFIED`.
+                ("+message.type", "UNSPECIFIED") | ("-message.type", _) => message_type = Some("MIXED"),
+                ("+cleanup.policy", "DELETE") | ("+queue.type", "SimpleCQ") => {}
                 (name, value) => {
                     let reason =
                         format!("the attribute {name}={value} is not supported; see `corelane topic`");
@@ -143,8 +163,7 @@ impl Update<'_> {
                 }
             }
         }
-        let count = i32::try_from(self.write_queues).ok().filter(|count| *count > 0);
-        count.ok_or_else(|| self.unsupported(&format!("it cannot have {} queues", self.write_queues)))
+        Ok(message_type)
     }
 
     fn unsupported(&self, reason: &str) -> Failure {
@@ -163,6 +182,6 @@ fn config(client: &Client, name: &str, topic: &Topic) -> Value {
         "topicFilterType": "SINGLE_TAG",
         "topicSysFlag": 0,
         "order": false,
-        "attributes": {},
+        "attributes": {"message.type": topic.config.message_type},
     })
 }

@@ -8,11 +8,13 @@ use broker_ledger::Charge;
 use broker_metadata::view::{Access, Operation};
 use broker_server::join::join_all;
 use reactor::Priority;
-use wire_rocketmq::body::{self, Heartbeat, LockRequest};
+use wire_rocketmq::body::{self, AssignmentQuery, Heartbeat, LockRequest};
 use wire_rocketmq::{Fields, names, request_code, response_code};
 
+use super::assignment;
 use super::local_group::{self, LocalGroup, Registration};
 use super::requesters::Requesters;
+use super::resets::Resets;
 use crate::calls::{
     self, Calls, Changed, Claim, Inspect, Lock, Member, Members, Offsets, Queue, Seek, Selector,
 };
@@ -46,7 +48,7 @@ impl Groups {
         })
     }
 
-    /// Handles the request codes 14, 15, 34, 35, 38, 41 and 42. A 15 must have passed [`Self::note_commit`].
+    /// Handles the request codes 14, 15, 34, 35, 38, 41, 42 and 400. A 15 must have passed [`Self::note_commit`].
     pub(crate) async fn handle(self: &Rc<Self>, request: &Request) -> Outcome<Response> {
         let (client, fields) = (&request.client, &request.command.fields);
         match request.command.code {
@@ -56,6 +58,10 @@ impl Groups {
                 Ok(Response::default())
             }
             request_code::LOCK_BATCH_MQ | request_code::UNLOCK_BATCH_MQ => self.lock(request).await,
+            request_code::QUERY_ASSIGNMENT => {
+                let query = AssignmentQuery::decode(&request.command.body)?;
+                assignment::query(&*self.open(client, &query.group)?, client, &query).await
+            }
             code => {
                 let group = self.open(client, fields.required_text("consumerGroup")?)?;
                 let outcome = match code {
@@ -63,7 +69,10 @@ impl Groups {
                         return group.flush().await.map(|()| Response::default());
                     }
                     request_code::QUERY_CONSUMER_OFFSET => self.query_offset(&group, client, fields).await,
-                    _ => list_members(&group).await,
+                    _ => group
+                        .client_ids()
+                        .await
+                        .map(|ids| Response::with_body(body::encode_consumer_ids(&ids))),
                 };
                 if outcome.as_ref().is_err_and(|failure| failure.code == response_code::SYSTEM_ERROR) {
                     group.retry_rebalance(client);
@@ -79,18 +88,45 @@ impl Groups {
     pub(crate) fn note_commit(self: &Rc<Self>, request: &Request) -> Outcome<()> {
         let (client, fields) = (&request.client, &request.command.fields);
         let group = self.open(client, fields.required_text("consumerGroup")?)?;
-        if request.command.code == request_code::UPDATE_CONSUMER_OFFSET {
+        let is_pull = request.command.code != request_code::UPDATE_CONSUMER_OFFSET;
+        if is_pull {
+            group.watch(client)?;
+        } else {
             // The consumer may be handing the queue over.
             group.flush_soon();
-        } else {
-            group.watch(client)?;
-            if fields.optional::<i32>("sysFlag")?.unwrap_or(0) & FLAG_COMMIT_OFFSET == 0 {
-                return Ok(());
+        }
+        let commits = !is_pull || fields.optional::<i32>("sysFlag")?.unwrap_or(0) & FLAG_COMMIT_OFFSET != 0;
+        if !commits && group.resets.is_empty() {
+            return Ok(());
+        }
+        let queue = queue_of(client, fields)?;
+        let commit = commits.then(|| fields.required::<i64>("commitOffset")).transpose()?;
+        // A client sends a negative offset if it has none. Storing that would make the group skip its backlog.
+        let commit = commit.filter(|offset| *offset >= 0);
+        if is_pull && !group.resets.is_empty() {
+            let offset = fields.required("queueOffset")?;
+            if group.resets.on_pull(queue, offset, commit) {
+                // This commit ends the reset, even if the consumer itself never commits.
+                group.buffer_commit(client, queue, offset)?;
+                group.flush_soon();
             }
         }
-        let (queue, offset) = (queue_of(client, fields)?, fields.required::<i64>("commitOffset")?);
-        // A client sends a negative offset if it has none. Storing that would make the group skip its backlog.
-        if offset < 0 { Ok(()) } else { group.buffer_commit(client, queue, offset) }
+        match commit {
+            Some(offset) if group.resets.on_commit(queue, offset) => {
+                group.buffer_commit(client, queue, offset)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the resets that concern the pulls of a group.
+    pub(crate) fn resets(&self, group: &str) -> Rc<Resets> {
+        self.find(group).map(|group| Rc::clone(&group.resets)).unwrap_or_default()
+    }
+
+    /// Returns whether the connection's last heartbeat has made it a broadcasting member of a group.
+    pub(crate) fn is_broadcast(&self, client: &Client, group: &str) -> bool {
+        self.find(group).and_then(|group| group.with_member(client, |it| it.is_broadcast)) == Some(true)
     }
 
     /// Returns the version and the filter that the connection's last heartbeat gave for a topic.
@@ -290,17 +326,8 @@ impl Groups {
     }
 }
 
-async fn list_members(group: &LocalGroup) -> Outcome<Response> {
-    let client_ids = group.report().await?;
-    if client_ids.is_empty() {
-        // After an error, a Java consumer keeps its queues. An empty list would make it drop them.
-        return Err(Failure::system(format!("no consumer of group {} is known yet", group.name)));
-    }
-    Ok(Response::with_body(body::encode_consumer_ids(&client_ids)))
-}
-
 async fn starts_from_time(group: &LocalGroup, client: &Client) -> Outcome<bool> {
-    if let Some(starts_from_time) = group.starts_from_time(client) {
+    if let Some(starts_from_time) = group.with_member(client, |member| member.starts_from_time) {
         return Ok(starts_from_time);
     }
     // The Go client rotates between name servers, so another gateway may have received its heartbeat.

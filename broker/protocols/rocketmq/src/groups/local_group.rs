@@ -16,6 +16,7 @@ use reactor::sync::{Notify, Semaphore};
 use wire_rocketmq::{Fields, request_code};
 
 use super::members;
+use super::resets::Resets;
 use crate::calls::{self, Calls, Commit, GroupName, Lock, Member, Queue, Selector, SyncMembers};
 use crate::client::Client;
 use crate::limits::{
@@ -28,6 +29,7 @@ use crate::request::{Failure, Outcome};
 pub(super) struct LocalGroup {
     /// The stored name.
     pub(super) name: String,
+    pub(super) resets: Rc<Resets>,
     wire_name: String,
     context: Rc<Context>,
     calls: Rc<Calls>,
@@ -86,6 +88,7 @@ impl LocalGroup {
         Ok(Self {
             _charge: charge(client, GROUP_BYTES)?,
             name,
+            resets: Rc::default(),
             wire_name: wire_name.to_owned(),
             context: Rc::clone(client.context()),
             calls: Rc::clone(calls),
@@ -171,11 +174,11 @@ impl LocalGroup {
         Some((versions[index], member.subscriptions[index].1.clone()))
     }
 
-    /// Returns `None` if the connection has sent no heartbeat.
-    pub(super) fn starts_from_time(&self, client: &Client) -> Option<bool> {
+    /// Reads the connection's membership. Returns `None` if it has sent no heartbeat.
+    pub(super) fn with_member<T>(&self, client: &Client, read: impl FnOnce(&Member) -> T) -> Option<T> {
         let consumers = self.consumers.borrow();
         let registration = consumers.get(&client.id()).and_then(|consumer| consumer.registration.as_ref());
-        registration.map(|registration| registration.member.starts_from_time)
+        registration.map(|registration| read(&registration.member))
     }
 
     /// Makes `client` repeat a failed rebalance after the next successful report, and not only after 20 seconds.
@@ -203,12 +206,24 @@ impl LocalGroup {
                 key: self.key.to_bits(),
             };
             let membership = self.call(request, deadline).await?;
+            for queue in self.resets.update(&membership.resets) {
+                self.commits.borrow_mut().remove(&queue);
+            }
             if !membership.client_ids.is_empty() {
                 self.notify(membership.generation);
             }
             Ok(membership.client_ids)
         };
         self.reporting.run(report).await
+    }
+
+    /// Like [`Self::report`], but fails without members. A Java consumer then keeps its queues instead of dropping them.
+    pub(super) async fn client_ids(&self) -> Outcome<Vec<String>> {
+        let client_ids = self.report().await?;
+        if client_ids.is_empty() {
+            return Err(Failure::system(format!("no consumer of group {} is known yet", self.name)));
+        }
+        Ok(client_ids)
     }
 
     /// Buffers a commit for up to [`GROUP_TICK`]. It replaces the queue's previous one, even with a lower offset.
@@ -239,7 +254,10 @@ impl LocalGroup {
                 return self.flushing.latest.borrow().clone();
             }
             let offsets = commits.iter().map(|(queue, (offset, _))| (*queue, *offset)).collect();
-            let request = Commit { group: self.name.clone(), offsets, key: self.key.to_bits() };
+            let followed =
+                commits.keys().filter_map(|queue| Some((*queue, self.resets.followed(*queue)?))).collect();
+            let request =
+                Commit { group: self.name.clone(), offsets, reset: None, followed, key: self.key.to_bits() };
             self.call(request, reactor::now() + COMMIT_RETRY_TIMEOUT).await
         };
         self.flushing.run(flush).await

@@ -25,7 +25,7 @@ impl Roster {
     pub(super) fn new(generation: u64, serving_since: Instant, is_inherited: bool) -> Self {
         Self {
             reports: BTreeMap::new(),
-            membership: Membership { generation, client_ids: Vec::new() },
+            membership: Membership { generation, ..Membership::default() },
             complete_at: if is_inherited { serving_since + MEMBER_RECOVERY_TIME } else { serving_since },
         }
     }

@@ -5,6 +5,7 @@
 //! metadata too. It names the offset that it belongs to, so a tool that copies the metadata cannot keep it valid.
 
 use std::rc::Rc;
+use std::str::FromStr;
 
 use broker_coordinator::limits::OFFSETS_PER_YIELD;
 use broker_coordinator::runtime::GroupRuntime;
@@ -23,6 +24,8 @@ use crate::request::{Failure, Outcome};
 
 const OWNER_PREFIX: &str = "rocketmq-lock:";
 const POP_PREFIX: &str = "rocketmq-pop:";
+/// Starts the ID of a reset, which has the form of a registration. A semicolon separates it from any owner.
+const RESET_PREFIX: &str = "rocketmq-reset:";
 
 /// The stored state of one queue.
 #[derive(Clone, PartialEq, Eq)]
@@ -34,6 +37,8 @@ pub(super) struct Stored {
     pub(super) owner: Option<String>,
     /// The ID of the POP queue that has committed the offset. An `owner` replaces it.
     pub(super) registration: Option<i64>,
+    /// The ID of the reset that has stored the offset, until a consumer follows it. It excludes a `registration`.
+    pub(super) reset: Option<u64>,
     /// Whether a commit must be written even if it changes nothing, so that retention counts from now.
     pub(super) is_stale: bool,
 }
@@ -92,12 +97,14 @@ impl Store {
             Some((value.filter(|value| value.topic_id == topic.id), is_pending))
         })?;
         let (value, is_pending) = found.unwrap_or_default();
-        let absent = Stored { queue, offset: -1, owner: None, registration: None, is_stale: true };
+        let absent =
+            Stored { queue, offset: -1, owner: None, registration: None, reset: None, is_stale: true };
         let state = value.map_or(absent, |value| Stored {
             queue,
             offset: value.offset,
-            owner: value.metadata.strip_prefix(OWNER_PREFIX).map(str::to_owned),
-            registration: parse_registration(&value.metadata, value.offset),
+            owner: split_reset(&value.metadata).1.strip_prefix(OWNER_PREFIX).map(str::to_owned),
+            registration: parse_id(&value.metadata, POP_PREFIX, value.offset),
+            reset: parse_id(split_reset(&value.metadata).0, RESET_PREFIX, value.offset),
             is_stale: value.commit_timestamp < reactor::wall_clock_ms() - OFFSET_REFRESH_MS
                 || value.leader_epoch == MIRRORED_LEADER_EPOCH,
         });
@@ -181,6 +188,10 @@ impl Store {
             (Some(owner), _) => Some(format!("{OWNER_PREFIX}{owner}")),
             (None, registration) => registration.map(|id| format!("{POP_PREFIX}{id}@{}", state.offset)),
         };
+        let metadata = match state.reset {
+            Some(id) => Some(format!("{RESET_PREFIX}{id}@{};{}", state.offset, metadata.unwrap_or_default())),
+            None => metadata,
+        };
         let partition = OffsetCommitRequestPartition {
             partition_index: state.queue.index,
             committed_offset: state.offset,
@@ -195,7 +206,13 @@ pub(super) fn caller(client_key: ClientKey) -> Caller {
     Caller { client_key, ..Caller::default() }
 }
 
-fn parse_registration(metadata: &str, offset: i64) -> Option<i64> {
-    let (id, registered_offset) = metadata.strip_prefix(POP_PREFIX)?.split_once('@')?;
+/// Splits metadata into its reset, which may be empty, and the rest.
+fn split_reset(metadata: &str) -> (&str, &str) {
+    metadata.split_once(';').filter(|_| metadata.starts_with(RESET_PREFIX)).unwrap_or(("", metadata))
+}
+
+/// Returns the ID of a registration or a reset, if it belongs to `offset`.
+fn parse_id<T: FromStr>(metadata: &str, prefix: &str, offset: i64) -> Option<T> {
+    let (id, registered_offset) = metadata.strip_prefix(prefix)?.split_once('@')?;
     id.parse().ok().filter(|_| registered_offset.parse() == Ok(offset))
 }

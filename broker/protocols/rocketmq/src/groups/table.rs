@@ -18,8 +18,8 @@ use super::locks::{self, Decision, Leases};
 use super::members::{self, Roster};
 use super::offsets::{self, Store, Stored};
 use crate::calls::{
-    Changed, Commit, DeleteGroup, GroupsOf, Lock, Member, Members, Membership, Offsets, PublishPositions,
-    Queue, RegisterPop, SyncMembers,
+    Changed, Commit, DeleteGroup, GroupsOf, Lock, Member, Members, Membership, Offsets, PendingReset,
+    PublishPositions, Queue, RegisterPop, SyncMembers,
 };
 use crate::limits::{GROUP_BYTES, GROUP_ENTRY_BYTES, GROUP_TICK, MEMBER_RECOVERY_TIME};
 use crate::request::{Failure, Outcome};
@@ -55,22 +55,35 @@ impl GroupTable {
     }
 
     pub(crate) async fn sync_members(self: &Rc<Self>, request: SyncMembers) -> Outcome<Membership> {
-        let (group, now) = (self.group(&request.group)?, reactor::now());
+        let group = self.group(&request.group)?;
+        let (resets, now) = (group.pending_resets().await?, reactor::now());
         let SyncMembers { from, members, key, .. } = request;
         group.reserve(group.roster.borrow().growth_bytes(from, &members))?;
         let publish = |members: &[&Member]| group.publish_members(members, ClientKey::from_bits(key));
         group.roster.borrow_mut().report(from, members, now, publish)?;
         group.announce();
-        Ok(group.roster.borrow().membership(now))
+        Ok(Membership { resets, ..group.roster.borrow().membership(now) })
     }
 
+    /// Stores offsets. While a queue has a pending reset, the commits of consumers that have not followed it are ignored.
     pub(crate) async fn commit(self: &Rc<Self>, request: Commit) -> Outcome<()> {
-        let group = self.group(&request.group)?;
+        let (group, reset, followed) = (self.group(&request.group)?, request.reset, request.followed);
+        if reset.is_some() && group.roster.borrow().members().iter().any(|member| member.is_broadcast) {
+            let remark =
+                format!("the consumers of group {} broadcast, and store their own offsets", request.group);
+            return Err(Failure::new(response_code::REQUEST_CODE_NOT_SUPPORTED, remark));
+        }
         let (queues, offsets): (Vec<_>, Vec<_>) = request.offsets.into_iter().unzip();
         let update = group.update.acquire(1).await;
-        let (mut owners, mut changes) = (None, Vec::new());
+        let (mut owners, mut changes, mut changes_resets) = (None, Vec::new(), false);
         for (state, offset) in group.read(&queues).await?.into_iter().zip(offsets) {
-            let mut next = Stored { offset, registration: None, is_stale: false, ..state.clone() };
+            if reset.is_none()
+                && state.reset.is_some_and(|id| followed.binary_search(&(state.queue, id)).is_err())
+            {
+                continue;
+            }
+            changes_resets |= state.reset != reset;
+            let mut next = Stored { offset, registration: None, reset, is_stale: false, ..state.clone() };
             // An expired owner is removed, because the next coordinator would give it a new lease.
             if state.owner.is_some() && !group.leases.borrow().is_locked(&state, reactor::now()) {
                 owners = owners.or_else(|| group.owners.try_acquire(1));
@@ -88,6 +101,11 @@ impl GroupTable {
         run_to_completion(async move {
             let outcome = group.store.write(&changes, key).await;
             drop((owners, update));
+            if changes_resets {
+                // The gateways report at once, and so learn of the change.
+                group.roster.borrow_mut().start_generation();
+                group.announce();
+            }
             outcome
         })
         .await
@@ -108,7 +126,7 @@ impl GroupTable {
         }
         let id = (reactor::random_u64() >> 8) as i64;
         let offset = if state.offset < 0 { request.initial_offset } else { state.offset };
-        let next = Stored { offset, owner: None, registration: Some(id), ..state.clone() };
+        let next = Stored { offset, owner: None, registration: Some(id), reset: None, ..state.clone() };
         let store_registration = async move {
             let _permits = permits;
             group.store.replace(vec![(state, next)], ClientKey::from_bits(request.key)).await
@@ -337,6 +355,15 @@ impl Group {
     async fn read(&self, queues: &[Queue]) -> Outcome<Vec<Stored>> {
         let states = self.store.read(queues).await?;
         if self.is_current() { Ok(states) } else { Err(ErrorCode::NotCoordinator.into()) }
+    }
+
+    /// Returns the resets that no consumer has followed yet, sorted by queue.
+    async fn pending_resets(&self) -> Outcome<Vec<PendingReset>> {
+        let states = self.read(&self.store.queues()?).await?;
+        let pending = |it: &Stored| Some(PendingReset { queue: it.queue, id: it.reset?, offset: it.offset });
+        let mut resets: Vec<_> = states.iter().filter_map(pending).collect();
+        resets.sort_unstable_by_key(|reset| reset.queue);
+        Ok(resets)
     }
 
     /// Takes the place of a write for a call that changes nothing. A deposed coordinator must not renew a lock.

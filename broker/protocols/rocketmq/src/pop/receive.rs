@@ -293,6 +293,7 @@ impl<'a> Pop<'a> {
 /// Returns the stored name of a pop's group, and the ID and queue count of its topic.
 fn authorize(client: &Client, fields: &Fields) -> Outcome<(String, [u8; 16], usize)> {
     let group = access::group(client, fields.required_text("consumerGroup")?, Access::Read)?;
+    access::may_consume(client, &group)?;
     let topic = access::topic(client, fields.required_text("topic")?, Operation::Fetch)?;
     let queue_count = client.context().shard.image().source_of(&topic).partitions.len();
     Ok((group, topic.id.0, queue_count))

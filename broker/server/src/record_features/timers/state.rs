@@ -155,6 +155,12 @@ impl TimerState {
         *offsets |= abandoned;
     }
 
+    /// Returns the number of delayed records and half messages in `locations` that may still be delivered.
+    pub fn undelivered_count_in(&self, locations: Range<i64>) -> u64 {
+        let count = |set| count_below(set, locations.end) - count_below(set, locations.start);
+        [&self.delayed, &self.undecided, &self.abandoned, &self.committed].into_iter().map(count).sum()
+    }
+
     /// Returns the number of pending delayed records whose location is below `end`.
     pub(super) fn delayed_count_below(&self, end: i64) -> u64 {
         count_below(&self.delayed, end)

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use broker_client::cluster::{Cluster, IfMissing};
 use broker_client::connection::Connection;
 use broker_client::consumer_group::{
-    Group, VERSION_WITH_NAMES, committed_offsets, coordinator, describe_groups, find,
+    Group, ROCKETMQ, VERSION_WITH_NAMES, committed_offsets, coordinator, describe_groups, find,
 };
 use broker_client::error::CliError;
 use broker_client::offsets::{Bounds, Offsets, TOPICS_PER_REQUEST};
@@ -219,10 +219,7 @@ fn reset(cluster: &mut Cluster, args: &ResetArgs) -> Result<(), CliError> {
     });
     output::list(rows.collect(), &["topic", "partition", "position", "new_position", "change"])?;
     if members > 0 {
-        return Err(CliError::Failed(format!(
-            "group {id} is active with {}; stop its consumers first",
-            pluralize(members, "member")
-        )));
+        return Err(still_active(cluster, id, members));
     }
     let subject = format!("{} of group {id}", pluralize(new_offsets.len(), "offset"));
     if !output::should_apply(args.consent, &format!("Reset {subject}?"))? {
@@ -232,6 +229,14 @@ fn reset(cluster: &mut Cluster, args: &ResetArgs) -> Result<(), CliError> {
         .chunks(OFFSETS_PER_REQUEST)
         .try_for_each(|chunk| with_retries(|| apply(cluster, id, chunk)))?;
     output::print_message(&format!("reset {subject}"))
+}
+
+/// Returns the error for a reset of a group that has members.
+fn still_active(cluster: &mut Cluster, id: &str, members: usize) -> CliError {
+    let is_rocketmq = find(cluster, id).ok().flatten().is_some_and(|group| group.protocol == ROCKETMQ);
+    let alternative = if is_rocketmq { ", or use `mqadmin resetOffsetByTime` while they run" } else { "" };
+    let members = pluralize(members, "member");
+    CliError::Failed(format!("group {id} is active with {members}; stop its consumers first{alternative}"))
 }
 
 /// Commits offsets without being a group member, which the coordinator rejects unless the group is empty.

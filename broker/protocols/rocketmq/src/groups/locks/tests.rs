@@ -20,6 +20,7 @@ fn stored(index: i32, owner: Option<&str>) -> Stored {
         offset: -1,
         owner: owner.map(str::to_owned),
         registration: None,
+        reset: None,
         is_stale: false,
     }
 }
