@@ -9,7 +9,7 @@ import time
 from testkit import packages, rocketmq
 from testkit.cases import corelane_only
 from testkit.environment import WORK
-from testkit.remoting import BROKER_NAME, NO_TOPIC, SUCCESS, now_ms
+from testkit.remoting import BROKER_NAME, NO_TOPIC, SUCCESS
 
 from rocketmq_harness import RocketMqTest
 
@@ -163,7 +163,6 @@ class MqAdmin5(RocketMqTest):
         for command, reason in {
             f"updateTopic -c {CLUSTER} -t {self.topic} -r 1 -w 1": "cannot be reduced",
             f"updateTopicPerm -c {CLUSTER} -t {self.topic} -p 4": "corelane user grant",
-            f"resetOffsetByTime -g {self.group} -t {self.topic} -s {now_ms()}": "stop the consumers",
             f"updateBrokerConfig -c {CLUSTER} -k a -v b": "not supported",
         }.items():
             self.assertIn(reason, self.mqadmin(command, fails=True))

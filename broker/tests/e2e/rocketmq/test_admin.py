@@ -37,7 +37,7 @@ class Topics(RocketMqTest):
         for queues in 2, 3:
             client.create_topic(topic, queues, attributes="+message.type=FIFO").ok()
             self.assertEqual(client.call(TOPIC_CONFIG, topic=topic).json()["readQueueNums"], queues)
-        self.assert_code(client.call(UPDATE_GROUP, {"groupName": self.group, "consumeEnable": False}), NOT_SUPPORTED)
+        self.assert_code(client.call(UPDATE_GROUP, {"groupName": self.group, "retryQueueNums": 2}), NOT_SUPPORTED)
 
     def test_update_rejects_internal_topics_and_unavailable_message_types(self):
         client = self.client()
@@ -71,6 +71,9 @@ class Topics(RocketMqTest):
         client.commit(self.group, topic, 1).ok()
         progress = offset_table(client.call(PROGRESS, consumerGroup=self.group))[topic, 0]
         self.assertEqual((progress["brokerOffset"], progress["consumerOffset"]), (2, 2))
+        client.commit(self.group, topic, 0).ok()
+        end = lambda: offset_table(client.call(PROGRESS, consumerGroup=self.group))[topic, 0]["brokerOffset"]
+        self.eventually(lambda: end() == 1, "a lag of one message")
 
     def test_only_a_forced_reset_skips_messages(self):
         topic, client = self.create_topic(), self.client()

@@ -39,7 +39,7 @@ class ConnectionTest(RocketMqTest):
 class BadInput(ConnectionTest):
     def test_unsupported_request_gets_a_reason_in_its_own_encoding(self):
         client, before = self.client(), self.metric("unsupported_requests_total")
-        for client.binary, code in [(False, 200_052), (True, 26), (False, 400), (True, -1), (False, UNKNOWN_CODE)]:
+        for client.binary, code in [(False, 200_052), (True, 26), (False, 307), (True, -1), (False, UNKNOWN_CODE)]:
             self.assert_code(response := client.call(code), NOT_SUPPORTED, str(code))
             self.assertEqual(response.binary, client.binary)
         self.eventually(lambda: self.metric("unsupported_requests_total") == before + 5)
@@ -92,7 +92,7 @@ class BadInput(ConnectionTest):
         valid |= dict(msgId="other", clientID=client.id, isForce=True)
         extremes = [None, "", -1, 1, 4, 7, 2**31 - 1, -(2**31), 2**63 - 1, -(2**63), "%RETRY%", "é"]
         generator = random.Random(seed := random.randrange(2**32))
-        for code in [10, 11, 12, 14, 15, *range(29, 43), 46, 105, 200, 202, 203, 208, 222, 300, 320, 351, 361] * 12:
+        for code in [10, 11, 12, 14, 15, *range(29, 43), 46, 105, 200, 202, 203, 208, 222, 300, 320, 351, 361, 400, 401] * 12:
             changed = {name: generator.choice(extremes) for name in generator.sample(sorted(valid), 4)}
             client.call(code, b"{}", wait=False, **valid | changed, suspendTimeoutMillis=0)
         with self.subTest(seed=seed):

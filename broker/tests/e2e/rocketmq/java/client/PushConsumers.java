@@ -95,6 +95,21 @@ class PushConsumers extends ClientSuite {
         }
     }
 
+    public void consumerWithQueuesFromBrokerFollowsReset() throws Exception {
+        var consumer = consumer();
+        try {
+            consumer.getClass().getMethod("setClientRebalance", boolean.class).invoke(consumer, false);
+        } catch (NoSuchMethodException olderRelease) {
+            return;
+        }
+        createTopic(2);
+        sendAll(numbers(0, 4));
+        consumer.start();
+        assertReceives(numbers(0, 4));
+        ADMIN.resetOffsetByTimestamp(topic, group, 0, true);
+        assertReceives(numbers(0, 4));
+    }
+
     public void tagsFilter() throws Exception {
         createTopic(1);
         for (var tag : List.of("paid", "new", "in transit", "Paid")) {
