@@ -41,7 +41,8 @@ JUSTIFIED = {
     r"- (12|325) .*, code (1|22): field .*": "Clients do not read the fields of an error.",
     r"- (21|201) .*: (field total.*|key /(dataV|mappingDataV|topicQueueMapping|forbidden).*)": "Paging, replicas.",
     r". 28 .*: key /table/.*": "Most figures describe RocketMQ's store and thread pools.",
-    r"- .*: key .*/(enableActingMaster|classFilterMode|consumeTps|topicPutTps)": "Clients assume false or 0.",
+    r"- .*: key .*/(classFilterMode|consumeTps|topicPutTps)": "Clients assume false or 0.",
+    r"\+ (21|351) .*: key .*/message.type": "A topic without a type is reported as MIXED.",
     r"- 203 .*: key .*/(consumeFromWhere|codeSet|subVersion)": "Coordinators do not keep them.",
 }
 
