@@ -155,8 +155,8 @@ settings! {
         /// How long the first assignment of an empty streams group waits for more members to join.
         "group.streams.initial.rebalance.delay.ms" => streams_initial_delay_ms: i32 = Some("3000"),
             check: Check::AtLeast(0);
-        /// How long committed offsets are retained after a group becomes empty. The positions of corelane
-        /// redrive and of functions are retained until their topic or group is deleted.
+        /// How long committed offsets are retained after a group becomes empty. The positions of RocketMQ
+        /// groups, of corelane redrive and of functions are retained until their topic or group is deleted.
         "offsets.retention.minutes" => offsets_retention_minutes: i32 = Some("10080"), check: Check::AtLeast(1);
         /// How often the coordinator checks for expired offsets.
         "offsets.retention.check.interval.ms" => offsets_retention_check_interval_ms: i64 = Some("600000"),

@@ -55,6 +55,7 @@ pub use group::appends::{Append, AppendId, AppendResult};
 pub use group::classic::{GroupState, join_error_response};
 pub use group::cursor::ScanCursor;
 pub use group::effects::{Caller, Now, Outputs, Reply, ReservationRequest};
+pub use group::external::{PERMANENT, ROCKETMQ_PROTOCOL_TYPE};
 pub use group::group_coordinator::{GroupCoordinator, partition_for};
 pub use group::memory::GroupMemory;
 pub use group::offset_requests::{MIRRORED_LEADER_EPOCH, commit_record_bytes, fetch_groups, fetch_response};

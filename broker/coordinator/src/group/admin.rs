@@ -5,6 +5,7 @@ use wire::kafka::list_groups::{ListGroupsRequest, ListedGroup};
 use wire::kafka::{ErrorCode, Str};
 
 use super::classic::GroupState;
+use super::external::ROCKETMQ_PROTOCOL_TYPE;
 use super::group_coordinator::GroupCoordinator;
 use super::records::OffsetKey;
 
@@ -61,6 +62,15 @@ impl<T> GroupCoordinator<T> {
                     group_state: external.group_state.clone(),
                     group_type: Str::from_static(CLASSIC_GROUP_TYPE),
                 },
+                // Links learn from the protocol type that the offsets are permanent.
+                _ if group.state() == GroupState::Empty && self.has_only_permanent_offsets(group.id()) => {
+                    ListedGroup {
+                        group_id: group.id().clone(),
+                        protocol_type: Str::from_static(ROCKETMQ_PROTOCOL_TYPE),
+                        group_state: Str::from_static(GroupState::Empty.name()),
+                        group_type: Str::from_static(CLASSIC_GROUP_TYPE),
+                    }
+                }
                 (None, Some(consumer_group)) => consumer_group.to_listed_group(),
                 (None, None) => ListedGroup {
                     group_id: group.id().clone(),
@@ -73,5 +83,10 @@ impl<T> GroupCoordinator<T> {
             .filter(|group| matches_filter(&request.types_filter, &group.group_type))
             .filter(|group| matches_filter(&request.states_filter, &group.group_state))
             .collect()
+    }
+
+    fn has_only_permanent_offsets(&self, id: &Str) -> bool {
+        self.offsets.group(id).is_some_and(|offsets| offsets.permanent_count() == offsets.count())
+            && !self.consumer_groups.has_members(id)
     }
 }

@@ -2,6 +2,8 @@
 //!
 //! The protocol's front end tracks those members and accounts for their memory. The coordinator lists them, and
 //! protects the group as if it had Kafka members. They are not persisted: the front end reports them again after a load.
+//!
+//! The offsets of such a group are [`PERMANENT`] (decision 0135).
 
 use wire::kafka::describe_groups::{DescribedGroup, DescribedGroupMember};
 use wire::kafka::{ErrorCode, Str};
@@ -10,6 +12,11 @@ use super::classic::GroupState;
 use super::consumer::{GroupError, GroupType};
 use super::effects::{Caller, Now};
 use super::group_coordinator::GroupCoordinator;
+
+/// The protocol type of a group that has RocketMQ members, or no members and only [`PERMANENT`] offsets.
+pub const ROCKETMQ_PROTOCOL_TYPE: &str = "rocketmq";
+/// The retention time of a commit whose offsets never expire, and the expire timestamp of those offsets.
+pub const PERMANENT: i64 = i64::MAX;
 
 impl<T> GroupCoordinator<T> {
     /// Replaces the external members of a group, and creates the group if necessary.

@@ -20,6 +20,7 @@ use wire::kafka::{ErrorCode, Str};
 use super::appends::{AppendResult, Completion, client_error};
 use super::classic::GroupState;
 use super::effects::{Caller, Now, Outputs, Reply};
+use super::external::PERMANENT;
 use super::group_coordinator::GroupCoordinator;
 use super::offsets::GroupOffsets;
 use super::records::{OffsetKey, Record};
@@ -134,7 +135,10 @@ impl<T> GroupCoordinator<T> {
         request: &OffsetCommitRequest,
     ) -> (OffsetCommitResponse, Vec<Record>) {
         let now_ms = self.fx.now.wall_ms;
-        let retention_ms = request.retention_time_ms;
+        // A reset must not make a permanent offset expire. A commit of a Kafka member does.
+        let stays_permanent = request.member_id.is_empty()
+            && self.offsets.group(group).is_some_and(|offsets| offsets.permanent_count() > 0);
+        let retention_ms = if stays_permanent { PERMANENT } else { request.retention_time_ms };
         let expire_timestamp = if retention_ms == -1 { -1 } else { now_ms.saturating_add(retention_ms) };
         let mut response = OffsetCommitResponse::default();
         let mut records = Vec::new();

@@ -11,6 +11,7 @@ use reactor::resource::ClientKey;
 use wire::kafka::Str;
 use wire::kafka::consumer_offsets::OffsetCommitValue;
 
+use super::external::PERMANENT;
 use super::memory::{GroupMemory, MemoryCharge, OFFSET_BYTES, OFFSET_METADATA_INCLUDED_BYTES, TOPIC_BYTES};
 use super::records::{OffsetKey, Record, offset_weight};
 
@@ -40,6 +41,7 @@ struct Topic {
 pub(super) struct GroupOffsets {
     topics: BTreeMap<Str, Topic>,
     count: usize,
+    permanent_count: usize,
     /// The client that committed first and is charged for the group entry.
     client_key: ClientKey,
 }
@@ -152,10 +154,17 @@ impl Offsets {
     /// Makes a durable record visible. `None` deletes the offset.
     pub(super) fn apply(&mut self, key: &OffsetKey, value: Option<OffsetCommitValue>) {
         let weight = |value: &OffsetCommitValue| offset_weight(key, value);
+        let is_permanent = |value: &OffsetCommitValue| value.expire_timestamp == PERMANENT;
+        let becomes_permanent = value.as_ref().is_some_and(is_permanent);
         self.weight += value.as_ref().map_or(0, weight);
         let previous =
             std::mem::replace(&mut self.entry(key, ClientKey::UNKNOWN).committed, value.map(Box::new));
         self.weight -= previous.as_deref().map_or(0, weight);
+        if becomes_permanent != previous.as_deref().is_some_and(is_permanent)
+            && let Some(GroupOffsets { permanent_count: count, .. }) = self.groups.get_mut(&key.group)
+        {
+            *count = if becomes_permanent { *count + 1 } else { *count - 1 };
+        }
         self.update_metadata_charge(key);
         self.drop_if_unused(key);
     }
@@ -210,6 +219,11 @@ impl GroupOffsets {
     /// Returns the number of partitions with a durable or pending offset.
     pub(super) fn count(&self) -> usize {
         self.count
+    }
+
+    /// Returns the number of durable offsets that are [`PERMANENT`].
+    pub(super) fn permanent_count(&self) -> usize {
+        self.permanent_count
     }
 
     /// Returns the durable offset of a partition.

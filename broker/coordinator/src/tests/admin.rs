@@ -6,7 +6,7 @@ use wire::kafka::{ErrorCode, Str};
 
 use super::world::{Join, LogMode, World};
 use crate::limits::OFFSETS_PER_YIELD;
-use crate::{Caller, Reply, partition_for};
+use crate::{Caller, PERMANENT, Reply, partition_for};
 
 fn delete(world: &mut World, names: &[&str]) -> u64 {
     let token = world.token();
@@ -51,6 +51,25 @@ fn external_members_protect_their_group() {
     set_external_members(&mut world, 0).unwrap();
     assert_eq!(world.state(), "Empty");
     assert_eq!(world.commit(-1, "", 9), ErrorCode::None);
+}
+
+#[test]
+fn permanent_offset_expires_only_after_a_kafka_member_has_replaced_it() {
+    let (mut world, eight_days_ms) = (World::new(), 8 * 24 * 3_600_000);
+    let mut request = World::commit_request(-1, "", 7);
+    request.retention_time_ms = PERMANENT;
+    world.commit_with(9, &request);
+    world.reload();
+    assert_eq!(world.commit(-1, "", 3), ErrorCode::None, "a reset");
+    world.advance_time(eight_days_ms);
+    assert_eq!(world.offset(), 3);
+    let listed = &world.coordinator.list(&ListGroupsRequest::default())[0];
+    assert_eq!((&*listed.group_state, &*listed.protocol_type), ("Empty", "rocketmq"));
+
+    let (ids, generation) = world.stable_group(1);
+    assert_eq!(world.commit(generation, &ids[0], 9), ErrorCode::None);
+    world.advance_time(eight_days_ms);
+    assert_eq!(world.offset(), -1);
 }
 
 #[test]

@@ -8,7 +8,9 @@ use std::rc::Rc;
 
 use broker_controller::command::{CommandError, Mode};
 use broker_controller::commands::ensure_topic::EnsureTopic;
-use broker_coordinator::{Caller, MIRRORED_LEADER_EPOCH, Reply, partition_for};
+use broker_coordinator::{
+    Caller, MIRRORED_LEADER_EPOCH, PERMANENT, ROCKETMQ_PROTOCOL_TYPE, Reply, partition_for,
+};
 use broker_metadata::topic_name::OFFSETS_TOPIC;
 use broker_server::context::Context;
 use broker_server::join::join_all;
@@ -45,6 +47,7 @@ pub(crate) struct Commit {
     link: String,
     group: String,
     is_share_group: bool,
+    is_permanent: bool,
     /// The group's partition of `__consumer_offsets`.
     partition: i32,
     /// The offsets by source topic.
@@ -59,6 +62,8 @@ pub(super) type Groups = BTreeMap<Str, Group>;
 pub(super) struct Group {
     pub(super) has_members: bool,
     pub(super) is_share_group: bool,
+    /// Whether the offsets never expire.
+    pub(super) is_permanent: bool,
     /// The committed offsets, or the start offsets of a share group, by source topic.
     pub(super) offsets: BTreeMap<Str, Positions>,
 }
@@ -104,7 +109,8 @@ pub(super) async fn read(
                 return Err(LinkError::TooManyOffsets);
             }
             let has_members = has_members(&entry.group_state);
-            groups.insert(entry.group_id.detached(), Group { has_members, is_share_group: true, offsets });
+            let group = Group { has_members, is_share_group: true, is_permanent: false, offsets };
+            groups.insert(entry.group_id.detached(), group);
         }
         // Before Kafka 2.6, the list has no states.
         for group in listed.groups.iter_mut().filter(|group| group.group_state.is_empty()) {
@@ -125,7 +131,11 @@ pub(super) async fn read(
                 let response = connection.receive::<OffsetFetchRequest>(version).await?;
                 let action = || format!("read the offsets of group '{}'", entry.group_id);
                 check(response.error_code, action)?;
-                let mut group = Group { has_members: has_members(&entry.group_state), ..Group::default() };
+                let mut group = Group {
+                    has_members: has_members(&entry.group_state),
+                    is_permanent: entry.protocol_type == ROCKETMQ_PROTOCOL_TYPE,
+                    ..Group::default()
+                };
                 for topic in response.topics.iter().filter(|topic| topics.matches(&topic.name)) {
                     let offsets = group.offsets.entry(topic.name.detached()).or_default();
                     for partition in &topic.partitions {
@@ -206,6 +216,7 @@ async fn send(
         link: link.to_owned(),
         group: id.to_owned(),
         is_share_group: group.is_share_group,
+        is_permanent: group.is_permanent,
         partition: index,
         offsets: group.offsets.iter().map(|(topic, offsets)| (topic.to_string(), offsets.clone())).collect(),
     };
@@ -271,6 +282,9 @@ pub(crate) async fn serve_commit(
     for chunk in changed.chunks(ITEMS_PER_REQUEST) {
         let mut commit =
             OffsetCommitRequest { group_id: group.into(), topics: chunk.to_vec(), ..Default::default() };
+        if request.is_permanent {
+            commit.retention_time_ms = PERMANENT;
+        }
         // A failover may have happened while the previous chunk was being written.
         let image = context.shard.image();
         commit

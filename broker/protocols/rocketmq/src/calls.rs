@@ -422,6 +422,13 @@ pub(crate) struct Offsets {
     pub(crate) queue: Option<Queue>,
 }
 
+/// Requests the time of the oldest among a group's committed offsets in a topic.
+#[derive(Archive, Serialize, Deserialize, Debug, Clone)]
+pub(crate) struct OldestCommit {
+    pub(crate) group: String,
+    pub(crate) topic: [u8; 16],
+}
+
 /// Requests the members of a group, and whether any of its queues is locked.
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
 pub(crate) struct Members(pub(crate) String);

@@ -157,8 +157,6 @@ pub(crate) const INHERITED_LOCK_LEASE: Duration = Duration::from_secs(32);
 pub(crate) const LOCK_TIMEOUT: Duration = Duration::from_millis(850);
 /// How long commits, unlocks and transaction decisions are retried. They are one-way, so this must outlast a failover.
 pub(crate) const COMMIT_RETRY_TIMEOUT: Duration = Duration::from_secs(15);
-/// The age at which an unchanged offset is written again.
-pub(crate) const OFFSET_REFRESH_MS: i64 = 600_000;
 /// A new group reads a smaller queue from offset 0. RocketMQ does so while the first message is in memory.
 pub(crate) const YOUNG_QUEUE_BYTES_MAX: u64 = 1 << 30;
 /// The length of a client ID.

@@ -163,6 +163,7 @@ serve_calls! { |shard, call|
     Commit -> () = shard.group_table.commit(call).await;
     Lock -> Vec<Queue> = shard.group_table.lock(call).await;
     Offsets -> Vec<(Queue, i64)> = shard.group_table.offsets(call).await;
+    OldestCommit -> Option<i64> = shard.group_table.oldest_commit(call).await;
     Members -> (Vec<Member>, bool) = shard.group_table.members(call).await;
     DeleteGroup -> () = shard.group_table.delete_group(call).await;
     GroupsOf -> Vec<String> = shard.group_table.groups_of(call).await;

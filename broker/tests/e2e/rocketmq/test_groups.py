@@ -142,6 +142,13 @@ class Offsets(GroupTest):
         self.assert_code(timed.query_offset(self.group, self.topic), QUERY_NOT_FOUND)
         self.assertEqual(timed.query_offset(self.group, self.retry_topic).ok()["offset"], 0)
 
+    def test_queue_that_filled_after_a_commit_in_its_topic_is_read_from_the_start(self):
+        client = self.member(consumeFromWhere="CONSUME_FROM_TIMESTAMP")
+        client.commit(self.group, self.topic, 0).ok()
+        time.sleep(0.01)
+        client.send(self.topic, queue=1).ok()
+        self.assertEqual(self.offset(client, queue=1), 0)
+
 
 class Locks(GroupTest):
     def test_queue_has_one_holder_until_it_unlocks(self):

@@ -8,6 +8,7 @@ use broker_ledger::Charge;
 use broker_metadata::view::{Access, Operation};
 use broker_server::join::join_all;
 use reactor::Priority;
+use reactor::resource::ClientKey;
 use wire_rocketmq::body::{self, AssignmentQuery, Heartbeat, LockRequest};
 use wire_rocketmq::{Fields, names, request_code, response_code};
 
@@ -16,7 +17,7 @@ use super::local_group::{self, LocalGroup, Registration};
 use super::requesters::Requesters;
 use super::resets::Resets;
 use crate::calls::{
-    self, Calls, Changed, Claim, Inspect, Lock, Member, Members, Offsets, Queue, Seek, Selector,
+    self, Calls, Changed, Claim, Inspect, Lock, Member, Members, Offsets, OldestCommit, Queue, Seek, Selector,
 };
 use crate::client::Client;
 use crate::limits::{CLIENT_ID_BYTES_MAX, GROUP_ENTRY_BYTES, HEARTBEAT_GROUPS_MAX, LOCK_QUEUES_MAX};
@@ -251,18 +252,30 @@ impl Groups {
         let is_retry = names::retry_group(fields.required_text("topic")?).is_some();
         let offset = if let Some(&(_, offset)) = stored.first() {
             Some(offset)
-        } else if fields.text("setZeroIfNotFound") == Some("false")
-            || (!is_retry && starts_from_time(group, client).await?)
-        {
+        } else if fields.text("setZeroIfNotFound") == Some("false") {
             None
         } else {
-            let inspect = Inspect { queue, seek: Seek::Start };
-            let position = self.calls.leader(queue, client.key(), inspect, calls::deadline()).await?;
-            (is_retry || position.is_young()).then_some(position.min)
+            self.first_offset(group, client, queue, is_retry).await?
         };
         let not_found =
             || Failure::new(response_code::QUERY_NOT_FOUND, "the group has no offset in this queue");
         Ok(Response::with_fields(Fields::default().with("offset", offset.ok_or_else(not_found)?)))
+    }
+
+    /// Returns the start of a queue without a committed offset, if the group should read all of it.
+    async fn first_offset(
+        &self,
+        group: &LocalGroup,
+        client: &Client,
+        queue: Queue,
+        is_retry: bool,
+    ) -> Outcome<Option<i64>> {
+        let inspect = Inspect { queue, seek: Seek::Start };
+        let position = self.calls.leader(queue, client.key(), inspect, calls::deadline()).await?;
+        let reads_all = is_retry
+            || (position.is_young() && !starts_from_time(group, client).await?)
+            || holds_only_backlog(&self.calls, &group.name, queue, client.key()).await?;
+        Ok(reads_all.then_some(position.min))
     }
 
     async fn lock(self: &Rc<Self>, request: &Request) -> Outcome<Response> {
@@ -324,6 +337,21 @@ impl Groups {
             !members.is_empty()
         });
     }
+}
+
+/// Returns whether a queue was still empty or missing when the group with this stored name committed in its topic.
+pub(crate) async fn holds_only_backlog(
+    calls: &Calls,
+    group: &str,
+    queue: Queue,
+    key: ClientKey,
+) -> Outcome<bool> {
+    let oldest = OldestCommit { group: group.to_owned(), topic: queue.topic };
+    let Some(commit_ms) = calls.coordinator(group, key, oldest, calls::deadline()).await? else {
+        return Ok(false);
+    };
+    let first = calls.leader(queue, key, Inspect { queue, seek: Seek::Time(0) }, calls::deadline()).await?;
+    Ok(first.timestamp_ms > commit_ms)
 }
 
 async fn starts_from_time(group: &LocalGroup, client: &Client) -> Outcome<bool> {

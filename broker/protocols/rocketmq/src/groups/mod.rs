@@ -25,6 +25,6 @@ mod table;
 #[cfg(test)]
 mod testing;
 
-pub(crate) use gateway::Groups;
+pub(crate) use gateway::{Groups, holds_only_backlog};
 pub(crate) use resets::Resets;
 pub(crate) use table::GroupTable;

@@ -9,7 +9,7 @@ use std::str::FromStr;
 
 use broker_coordinator::limits::OFFSETS_PER_YIELD;
 use broker_coordinator::runtime::GroupRuntime;
-use broker_coordinator::{Caller, MIRRORED_LEADER_EPOCH, Reply, partition_for};
+use broker_coordinator::{Caller, MIRRORED_LEADER_EPOCH, PERMANENT, Reply, partition_for};
 use broker_server::context::Context;
 use reactor::resource::ClientKey;
 use wire::kafka::offset_commit::{
@@ -19,7 +19,6 @@ use wire::kafka::{ErrorCode, Str, Uuid};
 use wire_rocketmq::response_code;
 
 use crate::calls::Queue;
-use crate::limits::OFFSET_REFRESH_MS;
 use crate::request::{Failure, Outcome};
 
 const OWNER_PREFIX: &str = "rocketmq-lock:";
@@ -39,7 +38,7 @@ pub(super) struct Stored {
     pub(super) registration: Option<i64>,
     /// The ID of the reset that has stored the offset, until a consumer follows it. It excludes a `registration`.
     pub(super) reset: Option<u64>,
-    /// Whether a commit must be written even if it changes nothing, so that retention counts from now.
+    /// Whether a commit must be written even if it changes nothing, because the offset would expire or is a link's.
     pub(super) is_stale: bool,
 }
 
@@ -105,7 +104,7 @@ impl Store {
             owner: split_reset(&value.metadata).1.strip_prefix(OWNER_PREFIX).map(str::to_owned),
             registration: parse_id(&value.metadata, POP_PREFIX, value.offset),
             reset: parse_id(split_reset(&value.metadata).0, RESET_PREFIX, value.offset),
-            is_stale: value.commit_timestamp < reactor::wall_clock_ms() - OFFSET_REFRESH_MS
+            is_stale: value.expire_timestamp != PERMANENT
                 || value.leader_epoch == MIRRORED_LEADER_EPOCH,
         });
         Ok((state, is_pending))
@@ -130,7 +129,12 @@ impl Store {
     pub(super) async fn write(&self, states: &[Stored], key: ClientKey) -> Outcome<()> {
         for chunk in states.chunks(OFFSETS_PER_YIELD) {
             let topics = chunk.iter().filter_map(|state| self.encode(state)).collect();
-            let request = OffsetCommitRequest { group_id: self.group.clone(), topics, ..Default::default() };
+            let request = OffsetCommitRequest {
+                group_id: self.group.clone(),
+                retention_time_ms: PERMANENT,
+                topics,
+                ..Default::default()
+            };
             let committing = self
                 .runtime
                 .call(|groups, token, now| groups.commit_external(&caller(key), &request, token, now));
@@ -145,6 +149,21 @@ impl Store {
             }
         }
         Ok(())
+    }
+
+    /// Returns the time of the oldest among the stored commits in a topic.
+    pub(super) async fn oldest_commit_ms(&self, topic_id: Uuid) -> Outcome<Option<i64>> {
+        let topics = self.runtime.with_coordinator(|groups, _| groups.committed_partitions(&self.group))?;
+        let Some(topic) = topics.iter().find(|topic| topic.topic_id == topic_id) else { return Ok(None) };
+        let mut oldest_ms = None;
+        for &index in &topic.partition_indexes {
+            let value = self
+                .runtime
+                .with_coordinator(|groups, _| groups.committed_offset(&self.group, &topic.name, index))?;
+            oldest_ms = value.map(|value| value.commit_timestamp).into_iter().chain(oldest_ms).min();
+            reactor::yield_if_needed().await;
+        }
+        Ok(oldest_ms)
     }
 
     /// Deletes the group, unless it has members. Succeeds if it does not exist.

@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use broker_coordinator::ROCKETMQ_PROTOCOL_TYPE;
 use broker_coordinator::limits::OFFSETS_PER_YIELD;
 use broker_ledger::{Budget, Charge};
 use broker_server::context::Context;
@@ -18,14 +19,11 @@ use super::locks::{self, Decision, Leases};
 use super::members::{self, Roster};
 use super::offsets::{self, Store, Stored};
 use crate::calls::{
-    Changed, Commit, DeleteGroup, GroupsOf, Lock, Member, Members, Membership, Offsets, PendingReset,
+    Changed, Commit, DeleteGroup, GroupsOf, Lock, Member, Members, Membership, Offsets, OldestCommit, PendingReset,
     PublishPositions, Queue, RegisterPop, SyncMembers,
 };
 use crate::limits::{GROUP_BYTES, GROUP_ENTRY_BYTES, GROUP_TICK, MEMBER_RECOVERY_TIME};
 use crate::request::{Failure, Outcome};
-
-/// The protocol type that Kafka's `ListGroups` and `DescribeGroups` report.
-const PROTOCOL_TYPE: &str = "rocketmq";
 
 /// The active groups of this shard's coordinators, by stored name.
 pub(crate) struct GroupTable {
@@ -203,6 +201,10 @@ impl GroupTable {
         Ok(states.iter().filter(|state| state.offset >= 0).map(|state| (state.queue, state.offset)).collect())
     }
 
+    pub(crate) async fn oldest_commit(&self, request: OldestCommit) -> Outcome<Option<i64>> {
+        Store::open(&self.context, &request.group)?.oldest_commit_ms(Uuid(request.topic)).await
+    }
+
     pub(crate) async fn members(self: &Rc<Self>, request: Members) -> Outcome<(Vec<Member>, bool)> {
         let group = self.group(&request.0)?;
         let states = group.store.read(&group.store.queues()?).await?;
@@ -324,7 +326,7 @@ impl Group {
         let (store, caller) = (&self.store, offsets::caller(key));
         let described = members.iter().copied().map(members::describe).collect();
         let outcome = store.runtime.with_coordinator(|groups, now| {
-            groups.set_external_members(&caller, &store.group, PROTOCOL_TYPE, described, now)
+            groups.set_external_members(&caller, &store.group, ROCKETMQ_PROTOCOL_TYPE, described, now)
         })?;
         outcome.map_err(|error| store.failure(error))
     }

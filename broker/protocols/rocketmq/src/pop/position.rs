@@ -17,6 +17,7 @@ use wire::kafka::{ErrorCode, Str};
 use wire_rocketmq::response_code;
 
 use crate::calls::{self, Calls, PublishPositions, Queue, RegisterPop, Seek};
+use crate::groups::holds_only_backlog;
 use crate::inspect;
 use crate::outcome::{Failure, Outcome};
 
@@ -94,7 +95,11 @@ impl Positions {
         // Starting at the end of such a topic would delete its backlog.
         let keeps_backlog =
             self.context.shard.partition(queue.id()).is_some_and(|it| it.config().retention_consumed);
-        let initial_offset = if start == Start::Earliest || range.is_young() || keeps_backlog {
+        let initial_offset = if start == Start::Earliest
+            || range.is_young()
+            || keeps_backlog
+            || holds_only_backlog(&self.group_calls, group, queue, key).await?
+        {
             range.min
         } else {
             range.min.max(range.max - 1)
