@@ -15,7 +15,7 @@ pub const MQTT_SESSIONS_TOPIC: &str = "__mqtt_sessions";
 pub const MQTT_RETAINED_TOPIC: &str = "__mqtt_retained";
 /// The topic to which partition leaders write the check-backs of undecided half messages.
 pub const HALF_CHECKS_TOPIC: &str = "__half_checks";
-/// The end of the name of a [`parking_topic`].
+/// The end of the name of a [`parking_topic`]. `wire_rocketmq::names` reserves it.
 pub const PARKING_SUFFIX: &str = "-half-parked";
 
 /// The internal topics in which coordinators store their state.
@@ -70,8 +70,8 @@ pub fn check(name: &str) -> Result<(), String> {
     Err(format!("Topic name is invalid: {reason}"))
 }
 
-/// Returns the form in which colliding names are equal. Names collide because metric names replace '.' with
-/// '_'.
+/// Returns the form in which colliding names are equal. Names collide because Kafka's metric names replace '.'
+/// with '_'.
 pub fn normalized(name: &str) -> String {
     name.replace('.', "_")
 }

@@ -118,6 +118,13 @@ fn names_translate_in_both_directions() {
         ("a|-%b", "a.-.-.b"),
         ("%RETRY%ns%g", "ns.g.RETRY"),
         ("%DLQ%g", "g.DLQ"),
+        ("g%DLQ", "g.DLQ_"),
+        ("g%DLQ_", "g.DLQ__"),
+        ("%RETRY%g%DLQ", "g.DLQ.RETRY"),
+        ("%RETRY%g%-", "g.-.RETRY"),
+        ("g|RETRY", "g.-.RETRY_"),
+        ("t-half-parked", "t-half-parked_"),
+        ("t_", "t_"),
     ] {
         assert_eq!(names::stored_topic(name).unwrap(), stored);
         assert_eq!(names::wire_topic(stored), name);

@@ -122,6 +122,7 @@ pub(crate) fn create_topic(
         partitions: topic.partitions,
         replication_factor: topic.replication_factor.min(nodes),
         assignments: Vec::new(),
+        allows_similar_name: true,
         configs: topic.configs.iter().map(|(name, value)| (text(name), Some(text(value)))).collect(),
     };
     context.partitions_left = TOPIC_PARTITIONS_MAX;

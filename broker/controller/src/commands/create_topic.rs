@@ -35,6 +35,9 @@ pub struct CreateTopic {
     pub assignments: Vec<Assignment>,
     /// The configuration overrides. Null values are rejected.
     pub configs: Vec<(Str, Option<Str>)>,
+    /// Whether the name may differ from another only in `.` and `_`. Kafka forbids that because of its metric names.
+    /// Nothing here depends on the rule, so it does not apply to RocketMQ's topics or to copies of existing topics.
+    pub allows_similar_name: bool,
 }
 
 /// The manual replica assignment of one partition.
@@ -107,7 +110,7 @@ pub(super) fn create_near(
         let text = format!("Topic '{name}' already exists.");
         return Err(CommandError::new(ErrorCode::TopicAlreadyExists, text));
     }
-    if let Some(other) = colliding(context.image, name) {
+    if let Some(other) = colliding(context.image, name).filter(|_| !topic.allows_similar_name) {
         let text = format!("Topic '{name}' collides with existing topic: {other}");
         return Err(CommandError::new(ErrorCode::InvalidTopicException, text));
     }
@@ -167,7 +170,9 @@ fn colliding<'a>(image: &'a MetadataImage, name: &str) -> Option<&'a str> {
     if topic_name::is_internal(name) {
         return None;
     }
-    image.colliding(name).map(Str::as_str).or_else(|| topic_name::colliding_internal(name))
+    // A RocketMQ topic outside a namespace must not block a name inside it.
+    let other = image.colliding(name).filter(|other| image.namespaces().have_same_owner(name, other));
+    other.map(Str::as_str).or_else(|| topic_name::colliding_internal(name))
 }
 
 fn assign_replicas(context: &CommandContext<'_>, topic: &CreateTopic) -> Result<Assignments, CommandError> {

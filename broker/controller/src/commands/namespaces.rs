@@ -111,7 +111,10 @@ pub(super) fn prepare_topic<'a>(
     topic: &'a CreateTopic,
 ) -> Result<Cow<'a, CreateTopic>, CommandError> {
     let namespaces = image.namespaces();
-    if let Some(prefix) = namespaces.colliding(&topic.name).filter(|_| !image.has_topic(&topic.name)) {
+    if let Some(prefix) = namespaces
+        .colliding(&topic.name)
+        .filter(|_| !topic.allows_similar_name && !image.has_topic(&topic.name))
+    {
         let text = format!(
             "The name is reserved, because it could collide with a topic of the namespace with the prefix '{prefix}'."
         );

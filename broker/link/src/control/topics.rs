@@ -193,6 +193,7 @@ fn create(
         partitions: topic.partitions.len() as i32,
         replication_factor: -1,
         assignments: Vec::new(),
+        allows_similar_name: true,
         configs,
     };
     let (source, source_id, now_ms) = (source.to_owned(), topic.topic_id.0, reactor::wall_clock_ms());

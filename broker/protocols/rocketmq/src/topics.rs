@@ -80,6 +80,7 @@ pub(crate) async fn create_topic(
         partitions: queues,
         replication_factor: -1,
         assignments: Vec::new(),
+        allows_similar_name: true,
         // The broker's default may be compaction, which excludes delays.
         configs: vec![
             setting("cleanup.policy", "delete"),

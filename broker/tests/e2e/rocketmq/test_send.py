@@ -160,6 +160,14 @@ class Retries(RocketMqTest):
             client.send_back(self.group, messages[index], level=-1).ok()
         self.assertEqual([each.body for each in self.dead_letters(client, len(order))], [bodies[index] for index in order])
 
+    def test_topics_with_similar_names_do_not_interfere_with_dead_letters(self):
+        client = self.client()
+        for suffix in "_DLQ", "%DLQ":
+            client.send(self.create_topic(self.group + suffix), "unrelated").ok()
+        message = self.failed_message(client)
+        client.send_back(self.group, message, level=-1).ok()
+        self.assertEqual([each.body for each in self.dead_letters(client)], [message.body])
+
     def test_negative_level_and_own_limit_skip_the_retries(self):
         client = self.client()
         message = self.failed_message(client)

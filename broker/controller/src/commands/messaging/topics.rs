@@ -224,6 +224,7 @@ fn create_topic(
         partitions: 1,
         replication_factor: factor as i16,
         assignments: Vec::new(),
+        allows_similar_name: false,
         configs: settings
             .into_iter()
             .map(|(name, value)| (Str::from_static(name), Some(value.into())))

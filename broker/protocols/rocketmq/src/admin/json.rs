@@ -68,7 +68,8 @@ impl Listing {
 /// Returns the name by which RocketMQ clients can use a topic, if there is one.
 pub(super) fn wire_name(topic: &Topic) -> Option<String> {
     let name = names::wire_topic(&topic.name);
-    (!topic.internal && names::stored_topic(&name).is_ok()).then_some(name)
+    (!topic.internal && names::stored_topic(&name).is_ok_and(|stored| stored == topic.name.as_str()))
+        .then_some(name)
 }
 
 /// Returns a response with a compact body, because some clients split routes by hand.

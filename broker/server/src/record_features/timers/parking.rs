@@ -335,6 +335,7 @@ impl ReplicaTimers {
             let command = CreateTopic {
                 name: name.as_str().into(),
                 partitions: 1,
+                allows_similar_name: true,
                 replication_factor: replicas.min(image.assignable_nodes().count()) as i16,
                 configs: SETTINGS.map(|(name, value)| (name.into(), Some(value.into()))).into(),
                 ..Default::default()

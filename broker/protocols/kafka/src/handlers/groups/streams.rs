@@ -114,6 +114,7 @@ async fn create_internal_topics(
         partitions: topic.partitions,
         replication_factor: if topic.replication_factor == 0 { -1 } else { topic.replication_factor },
         assignments: Vec::new(),
+        allows_similar_name: false,
         configs: topic
             .topic_configs
             .iter()

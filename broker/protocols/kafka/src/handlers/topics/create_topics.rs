@@ -71,6 +71,7 @@ fn new_topic(topic: CreatableTopic) -> CreateTopic {
         partitions: topic.num_partitions,
         replication_factor: topic.replication_factor,
         assignments: topic.assignments.into_iter().map(assignment).collect(),
+        allows_similar_name: false,
         configs: topic.configs.into_iter().map(|config| (config.name, config.value)).collect(),
     }
 }
