@@ -377,7 +377,7 @@ pub fn short_string(bytes: &[u8]) -> Option<&str> {
 }
 
 fn properties_of_kafka_record(record: &RecordView<'_>) -> Bytes {
-    let (mut headers, mut content_type) = (Vec::new(), None);
+    let (mut headers, mut content_type, mut content_encoding) = (Vec::new(), None, None);
     if record.key.is_some() {
         put_header(&mut headers, GROUP_HEADER, record.key);
     }
@@ -386,11 +386,15 @@ fn properties_of_kafka_record(record: &RecordView<'_>) -> Bytes {
             None | Some(PROPERTIES_HEADER | EXCHANGE_HEADER | ROUTING_KEY_HEADER | MQTT_TOPIC_HEADER) => {}
             Some(GROUP_HEADER) if record.key.is_some() => {}
             Some(CONTENT_TYPE_HEADER) if value.and_then(short_string).is_some() => content_type = value,
+            Some(reserved_headers::CONTENT_ENCODING) if value.and_then(short_string).is_some() => {
+                content_encoding = value
+            }
             Some(name) => put_header(&mut headers, name, value),
         }
     }
     let properties = Properties {
         content_type,
+        content_encoding,
         headers: (!headers.is_empty()).then_some(&headers[..]),
         delivery_mode: Some(properties::PERSISTENT),
         timestamp: u64::try_from(record.timestamp).ok().map(|timestamp_ms| timestamp_ms / 1_000),

@@ -23,6 +23,55 @@ pub enum Compression {
 }
 
 impl Compression {
+    /// Reads the system flags of a message, and fails if they name an unknown compression.
+    pub(crate) fn from_sys_flag(sys_flag: i32) -> Result<Option<Self>, DecodeError> {
+        if sys_flag & 1 == 0 {
+            return Ok(None);
+        }
+        match (sys_flag >> 8) & 7 {
+            // Older clients have only zlib, and do not name it.
+            0 | 3 => Ok(Some(Self::Zlib)),
+            1 => Ok(Some(Self::Lz4)),
+            2 => Ok(Some(Self::Zstd)),
+            _ => Err(DecodeError::Malformed("unknown compression type: expected zlib, LZ4 or Zstandard")),
+        }
+    }
+
+    /// Returns the system flags of a message with such a body.
+    pub(crate) fn sys_flag(self) -> i32 {
+        match self {
+            Self::Zlib => 0x301,
+            Self::Lz4 => 0x101,
+            Self::Zstd => 0x201,
+        }
+    }
+
+    /// Returns the value of the header `content-encoding`. In HTTP, `deflate` means the zlib format.
+    pub(crate) fn content_encoding(self) -> &'static str {
+        match self {
+            Self::Zlib => "deflate",
+            Self::Lz4 => "lz4",
+            Self::Zstd => "zstd",
+        }
+    }
+
+    /// Returns the value of [`COMPRESSED_HEADER`](crate::property::COMPRESSED_HEADER) for a compressed `body`.
+    pub(crate) fn mark(self, body: &[u8]) -> String {
+        let mut crc = flate2::Crc::new();
+        crc.update(body);
+        format!("{},{:08x}", self.content_encoding(), crc.sum())
+    }
+
+    /// Reverses [`mark`](Self::mark). Returns `None` for the mark of another body, because Kafka applications often
+    /// copy headers to a new value, and a consumer that cannot decompress a body skips the rest of its pull.
+    pub(crate) fn from_mark(mark: &[u8], body: &[u8]) -> Option<Self> {
+        let is_named = |each: &Self| mark.starts_with(each.content_encoding().as_bytes());
+        [Self::Zlib, Self::Lz4, Self::Zstd]
+            .into_iter()
+            .find(is_named)
+            .filter(|named| named.mark(body).as_bytes() == mark)
+    }
+
     /// Decompresses `input` in steps, between which `pacer` can yield.
     ///
     /// # Errors

@@ -6,7 +6,7 @@ pub const FRAME_BYTES_MAX: usize = 16 << 20;
 pub const HEADER_BYTES_MAX: usize = 256 << 10;
 /// The maximum number of fields in a header.
 pub const FIELDS_MAX: usize = 64;
-/// The largest body of a message after decompression. It leaves room for the rest of a frame.
+/// The largest body of a message as it is stored. It leaves room for the rest of a frame.
 pub const BODY_BYTES_MAX: usize = 15 << 20;
 /// The largest JSON body of a request, which is enough to lock about 20,000 queues.
 pub const JSON_BODY_BYTES_MAX: usize = 2 << 20;

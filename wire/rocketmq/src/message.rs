@@ -5,6 +5,7 @@ use std::net::SocketAddrV4;
 use bytes::Bytes;
 use wire::kafka::Str;
 
+use crate::compression::Compression;
 use crate::error::{DecodeError, parse};
 use crate::limits::GROUP_BYTES_MAX;
 use crate::property::{DELAY, PGROUP, Properties, RETRY_TOPIC, TIMER_OUT_MS, TRAN_MSG};
@@ -28,7 +29,9 @@ pub struct Message {
     pub sender: Option<Str>,
     /// The system and user properties.
     pub properties: Properties,
-    /// The uncompressed body.
+    /// The compression of the body. Only a body that would otherwise be too large stays compressed.
+    pub compression: Option<Compression>,
+    /// The body.
     pub body: Bytes,
 }
 

@@ -30,6 +30,8 @@ pub const REPLY_TO_CLIENT: &str = "REPLY_TO_CLIENT";
 /// The record header that stores the fixed fields of a message as `1,FLAG,BORN_MS,RECONSUME_TIMES,BORN_HOST`,
 /// followed by `,USER` in a half message. The first number is the version of this format.
 pub const ENVELOPE_HEADER: &str = header::ROCKETMQ_ENVELOPE;
+/// The record header that marks a compressed value as `ENCODING,CRC32`.
+pub(crate) const COMPRESSED_HEADER: &str = "rocketmq-compressed";
 
 pub(crate) const NAME_END: u8 = 1;
 pub(crate) const VALUE_END: u8 = 2;
@@ -126,6 +128,7 @@ fn is_reserved(mut name: &str) -> bool {
         name = rest;
     }
     matches!(name, ENVELOPE_HEADER | MARK_HEADER | header::TAG | header::KEYS | header::SENT_AT)
+        || name == COMPRESSED_HEADER
         || name.starts_with(header::CHECK_PREFIX)
         || ReservedHeaders::of(name.as_bytes()) != ReservedHeaders::NONE
 }

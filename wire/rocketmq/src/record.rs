@@ -10,11 +10,12 @@ use wire::kafka::batch_builder::{BatchBuilder, NewRecord};
 use wire::kafka::record_view::RecordView;
 use wire::kafka::reserved_headers as header;
 
+use crate::compression::Compression;
 use crate::cursor::lossy;
 use crate::limits::PROPERTIES_BYTES_MAX;
 use crate::message::{Message, Schedule};
 use crate::property::{
-    self, DELAY, ENVELOPE_HEADER, KEYS, NAME_END, PGROUP, Properties, RETRY_TOPIC, TAGS, TIMER_OUT_MS,
+    self, COMPRESSED_HEADER, DELAY, ENVELOPE_HEADER, KEYS, NAME_END, PGROUP, Properties, RETRY_TOPIC, TAGS, TIMER_OUT_MS,
     UNIQ_KEY, VALUE_END, header_name, unescaped,
 };
 use crate::system::is_transient;
@@ -30,6 +31,8 @@ const ESSENTIAL: [(&str, &str); 5] = [
 ];
 /// An upper bound on a record's fixed fields, its envelope without the sender, and its delay header.
 const RECORD_OVERHEAD_BYTES: usize = 176;
+/// An upper bound on the two headers of a compressed value.
+const COMPRESSION_OVERHEAD_BYTES: usize = 64;
 /// An upper bound on the growth of a property as a header: two lengths and the escape prefix.
 const HEADER_OVERHEAD_BYTES: usize = 16;
 
@@ -48,6 +51,7 @@ pub(crate) struct Envelope<'a> {
 /// A record as RocketMQ clients see it.
 pub(crate) struct MessageView<'a> {
     pub(crate) envelope: Envelope<'a>,
+    pub(crate) compression: Option<Compression>,
     essential: [Option<&'a [u8]>; ESSENTIAL.len()],
     /// The due time, if the record is or was delayed.
     due_ms: Option<&'a [u8]>,
@@ -84,6 +88,7 @@ impl Message {
             reconsume_times,
             sender: sender.map(Str::from),
             properties: Properties(lossy(&properties).into_owned()),
+            compression: view.compression,
             body: Bytes::copy_from_slice(record.value.unwrap_or_default()),
         }
     }
@@ -93,7 +98,9 @@ impl Message {
         let text = &self.properties.0;
         let count = text.bytes().filter(|byte| *byte == NAME_END).count();
         // The key and the group of a half message each repeat the value of a property.
-        let headers = 2 * text.len() + count * HEADER_OVERHEAD_BYTES;
+        let headers = 2 * text.len()
+            + count * HEADER_OVERHEAD_BYTES
+            + self.compression.map_or(0, |_| COMPRESSION_OVERHEAD_BYTES);
         RECORD_OVERHEAD_BYTES + self.sender.as_deref().map_or(0, str::len) + headers + self.body.len()
     }
 
@@ -115,12 +122,17 @@ impl Message {
         };
         let names: PerProperty<Cow<'_, str>> = properties.iter().map(|(name, _)| header_name(name)).collect();
         let envelope = self.envelope();
+        let compressed = self.compression.map(|each| (each.content_encoding(), each.mark(&self.body)));
         let mut headers = PerProperty::<(&str, Option<&[u8]>)>::new();
         headers.extend(
             names.iter().zip(&properties).map(|(name, (_, value))| (&**name, Some(value.as_bytes()))),
         );
         if let Some((name, value)) = schedule {
             headers.push((name, Some(value.as_bytes())));
+        }
+        if let Some((encoding, mark)) = &compressed {
+            headers.push((header::CONTENT_ENCODING, Some(encoding.as_bytes())));
+            headers.push((COMPRESSED_HEADER, Some(mark.as_bytes())));
         }
         headers.push((ENVELOPE_HEADER, Some(envelope.as_slice())));
         let key = get(KEYS).filter(|_| is_compacted).or_else(|| get(SHARDING_KEY)).map(str::as_bytes);
@@ -160,11 +172,14 @@ impl<'a> Envelope<'a> {
 impl<'a> MessageView<'a> {
     pub(crate) fn new(record: &RecordView<'a>) -> Self {
         let (mut envelope, mut essential, mut due_ms) = (None, [None; ESSENTIAL.len()], None);
+        let mut mark = None;
         for (name, value) in record.headers() {
             if name == ENVELOPE_HEADER.as_bytes() {
                 envelope = value;
             } else if name == header::DELIVER_AT.as_bytes() {
                 due_ms = value;
+            } else if name == COMPRESSED_HEADER.as_bytes() {
+                mark = value;
             } else if let Some(index) = ESSENTIAL.iter().position(|(_, stored)| stored.as_bytes() == name) {
                 essential[index] = value;
             }
@@ -175,7 +190,8 @@ impl<'a> MessageView<'a> {
             let born_host = SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0);
             Envelope { flag: 0, born_ms: record.timestamp, reconsume_times: 0, born_host, sender: None }
         });
-        Self { envelope, essential, due_ms, record: *record }
+        let compression = mark.and_then(|mark| Compression::from_mark(mark, record.value?));
+        Self { envelope, compression, essential, due_ms, record: *record }
     }
 
     /// Returns the due time and the time of the send, if the record is the delivered copy of a RocketMQ timer.
@@ -201,7 +217,13 @@ impl<'a> MessageView<'a> {
             put("TIMER_ENQUEUE_MS", sent_ms);
             put("TIMER_DEQUEUE_MS", itoa::Buffer::new().format(self.record.timestamp).as_bytes());
         }
+        // The client undoes this encoding. The producer may have set a property with the same name.
+        let mut encoding = self.compression.map(|each| Some(each.content_encoding().as_bytes()));
         for (name, value) in self.record.headers() {
+            if encoding.take_if(|own| name == header::CONTENT_ENCODING.as_bytes() && *own == value).is_some()
+            {
+                continue;
+            }
             if let Some(name) = str::from_utf8(name).ok().and_then(unescaped)
                 && !name.is_empty()
                 // The encoded properties of an AMQP, MQTT or STOMP message can happen to be valid UTF-8.

@@ -101,16 +101,7 @@ impl<'a> SendHeader<'a> {
 
     /// Returns the compression of the body, and fails if it is unknown.
     pub fn compression(&self) -> Result<Option<Compression>, DecodeError> {
-        if self.sys_flag & 1 == 0 {
-            return Ok(None);
-        }
-        match (self.sys_flag >> 8) & 7 {
-            // Older clients have only zlib, and do not name it.
-            0 | 3 => Ok(Some(Compression::Zlib)),
-            1 => Ok(Some(Compression::Lz4)),
-            2 => Ok(Some(Compression::Zstd)),
-            _ => Err(DecodeError::Malformed("unknown compression type: expected zlib, LZ4 or Zstandard")),
-        }
+        Compression::from_sys_flag(self.sys_flag)
     }
 
     /// Returns the messages in the uncompressed `body`, whose memory they share.
@@ -167,6 +158,7 @@ impl<'a> SendHeader<'a> {
             born_host,
             reconsume_times,
             sender: None,
+            compression: None,
             properties: properties.into(),
             body,
         })

@@ -6,6 +6,7 @@ use bytes::{BufMut as _, Bytes};
 use wire::kafka::Uuid;
 use wire::kafka::record_view::RecordView;
 
+use crate::compression::Compression;
 use crate::cursor::{Cursor, lossy, put_prefixed};
 use crate::error::DecodeError;
 use crate::limits::{PROPERTIES_BYTES_MAX, TOPIC_BYTES_MAX};
@@ -39,7 +40,7 @@ pub struct Placement<'a> {
     pub cluster: &'a str,
 }
 
-/// Appends a record of any protocol as an uncompressed message, without allocating except to grow `out`.
+/// Appends a record of any protocol as a message. A usual record allocates only to grow `out`.
 pub fn encode_stored(record: &RecordView<'_>, at: &Placement<'_>, out: &mut Vec<u8>) {
     let (view, body, start) = (MessageView::new(record), record.value.unwrap_or_default(), out.len());
     let topic = &at.topic.as_bytes()[..at.topic.len().min(TOPIC_BYTES_MAX)];
@@ -54,7 +55,7 @@ pub fn encode_stored(record: &RecordView<'_>, at: &Placement<'_>, out: &mut Vec<
     out.put_i32(view.envelope.flag);
     out.put_i64(record.offset);
     out.put_i64(Locator::new(at.topic_id, at.queue, record.offset).0);
-    out.put_i32(system.flags);
+    out.put_i32(system.flags | view.compression.map_or(0, Compression::sys_flag));
     for (time_ms, host) in
         [(view.envelope.born_ms, view.envelope.born_host), (record.timestamp, at.store_host)]
     {
@@ -90,7 +91,8 @@ pub fn decode_stored(bytes: Bytes) -> Result<Message, DecodeError> {
     let mut cursor = Cursor(&bytes);
     cursor.take(16)?; // The size, magic number, checksum and queue.
     let flag = cursor.i32()?;
-    cursor.take(20)?; // The offset, locator and system flags.
+    cursor.take(16)?; // The offset and locator.
+    let compression = Compression::from_sys_flag(cursor.i32()?)?;
     let born_ms = i64::from_be_bytes(cursor.array()?);
     let born_host = SocketAddrV4::new(cursor.array::<4>()?.into(), cursor.i32()? as u16);
     cursor.take(16)?; // The broker's time and address.
@@ -99,5 +101,5 @@ pub fn decode_stored(bytes: Bytes) -> Result<Message, DecodeError> {
     let body = bytes.slice_ref(cursor.prefixed::<4>()?);
     cursor.prefixed::<1>()?; // The topic.
     let properties = Properties(lossy(cursor.prefixed::<2>()?).into_owned());
-    Ok(Message { flag, born_ms, born_host, reconsume_times, sender: None, properties, body })
+    Ok(Message { flag, born_ms, born_host, reconsume_times, sender: None, properties, compression, body })
 }

@@ -12,8 +12,8 @@ use wire::kafka::record_view::RecordView;
 use crate::body::{Consumer, Heartbeat, LockRequest, Subscription, encode_locked};
 use crate::limits::{FIELDS_MAX, PROPERTIES_BYTES_MAX};
 use crate::{
-    Command, DecodeError, Encoding, Fields, Locator, Message, Placement, Properties, Schedule, SendHeader,
-    encode_stored, language_name, names, request_code,
+    Command, Compression, DecodeError, Encoding, Fields, Locator, Message, Placement, Properties, Schedule,
+    SendHeader, decode_stored, encode_stored, language_name, names, request_code,
 };
 
 const HOST: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(10, 0, 0, 1), 9876);
@@ -29,7 +29,16 @@ fn properties(text: &str) -> Properties {
 
 fn message(text: &str) -> Message {
     let (properties, body) = (properties(text), Bytes::from_static(b"123456789"));
-    Message { flag: -2, born_ms: 3, born_host: HOST, reconsume_times: 4, sender: None, properties, body }
+    Message {
+        flag: -2,
+        born_ms: 3,
+        born_host: HOST,
+        reconsume_times: 4,
+        sender: None,
+        properties,
+        compression: None,
+        body,
+    }
 }
 
 fn batch(push: impl FnOnce(&mut BatchBuilder)) -> Bytes {
@@ -205,6 +214,28 @@ fn reserved_property_names_are_escaped_and_restored() {
     assert_eq!(record.header("rocketmq").unwrap(), b"1,-2,3,4,10.0.0.1:9876,a,b");
     assert_eq!(record.key.unwrap(), b"k");
     assert_eq!(Message::from_record(&record), sent);
+}
+
+#[test]
+fn compression_is_delivered_only_with_its_own_body() {
+    let sent = message("content-encoding=gzip;rocketmq-compressed=1;");
+    let sent = Message { compression: Some(Compression::Zlib), ..sent };
+    let stored = batch(|batch| sent.push_to(batch, 5, false));
+    let (record, mut out) = (first_record(&stored), Vec::new());
+    assert_eq!(record.header("content-encoding").unwrap(), b"deflate");
+    encode_stored(
+        &record,
+        &Placement { topic: "t", topic_id: Uuid::ZERO, queue: 1, store_host: HOST },
+        &mut out,
+    );
+    assert_eq!(decode_stored(out.into()).unwrap(), sent);
+
+    let headers: Vec<_> =
+        record.headers().map(|(name, value)| (str::from_utf8(name).unwrap(), value)).collect();
+    let copy = batch(|batch| {
+        batch.push(&NewRecord { timestamp: 5, key: None, value: Some(b"other"), headers: &headers });
+    });
+    assert_eq!(Message::from_record(&first_record(&copy)).compression, None);
 }
 
 #[test]

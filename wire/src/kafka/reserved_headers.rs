@@ -24,6 +24,8 @@ pub const DUPLICATE_ID: &str = "x-dedup-id";
 pub const KEYS: &str = "x-keys";
 /// The tag of the record, which filters call `tag`.
 pub const TAG: &str = "x-tag";
+/// The encoding of a record's value, as in HTTP.
+pub const CONTENT_ENCODING: &str = "content-encoding";
 /// The offset of the hidden original of a delivered record. The broker sets it.
 pub const ORIGIN_OFFSET: &str = "x-origin-offset";
 /// The timestamp of the hidden original of a delivered record. The broker sets it.

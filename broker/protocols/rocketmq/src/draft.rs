@@ -62,7 +62,7 @@ pub(crate) fn illegal(reason: impl std::fmt::Display) -> Failure {
 pub(crate) fn too_large(topic: &Topic) -> Failure {
     let (limit, name) = (bytes_max(topic), &topic.name);
     illegal(format!(
-        "the uncompressed message or batch exceeds the limit of {limit} bytes; see max.message.bytes of topic {name}"
+        "the message or batch exceeds the limit of {limit} bytes; see max.message.bytes of topic {name}"
     ))
 }
 
@@ -88,6 +88,11 @@ impl Draft {
             memory,
             now_ms: reactor::wall_clock_ms(),
         })
+    }
+
+    /// Returns whether `message` is certain to fit the topic's limit.
+    pub(crate) fn has_room_for(&self, message: &Message) -> bool {
+        self.records.size() + message.record_bytes_max() <= bytes_max(&self.topic)
     }
 
     /// Adds a message with its [`schedule`](Message::schedule), unless the topic's settings forbid it.

@@ -79,8 +79,8 @@ pub(crate) const BATCHES_IN_FLIGHT_MAX: usize = 5;
 pub(crate) const AUTO_CREATED_QUEUES_MAX: i32 = 8;
 /// The number of queues of the topic that is named after the cluster, as in RocketMQ.
 pub(crate) const CLUSTER_TOPIC_QUEUES: i32 = 16;
-/// The `max.message.bytes` of a new topic: RocketMQ's 4 MiB for the body, and room for its properties.
-pub(crate) const NEW_TOPIC_MESSAGE_BYTES_MAX: usize = (4 << 20) + (128 << 10);
+/// The `max.message.bytes` of a new topic: RocketMQ's 4 MiB, and room for the headers of a batch of small messages.
+pub(crate) const NEW_TOPIC_MESSAGE_BYTES_MAX: usize = 6 << 20;
 
 // Replies.
 

@@ -114,14 +114,15 @@ impl Sends {
         {
             return Err(Failure::new(SERVICE_NOT_AVAILABLE, NAMESPACE_FULL.message));
         }
-        let (body, _body_memory) = match header.compression().map_err(illegal)? {
-            Some(compression) => {
-                let (body, memory) =
-                    Box::pin(decompress(&client, &topic, compression, &command.body)).await?;
-                (body, Some(memory))
-            }
-            None => (command.body.clone(), None),
+        let compression = header.compression().map_err(illegal)?;
+        let decompressed = match compression {
+            Some(compression) => Box::pin(decompress(&client, &topic, compression, &command.body)).await?,
+            None => None,
         };
+        if header.is_batch && compression.is_some() && decompressed.is_none() {
+            return Err(draft::too_large(&topic));
+        }
+        let body = decompressed.as_ref().map_or(&command.body, |(body, _)| body).clone();
 
         // A client that has no route for a retry topic yet assumes the default number of queues.
         let index = if retry_group.is_some() { 0 } else { header.queue };
@@ -154,6 +155,13 @@ impl Sends {
             } else if retry_group.is_none() {
                 recall = RecallHandle::new(&client, header.topic, &message, schedule, draft.now_ms);
             }
+            // The size limit applies to the body as it was sent.
+            if compression.is_some()
+                && !header.is_batch
+                && (decompressed.is_none() || !draft.has_room_for(&message))
+            {
+                (message.compression, message.body) = (compression, command.body.clone());
+            }
             draft.push(&message, schedule)?;
             budget.step().await;
         }
@@ -175,22 +183,23 @@ impl Sends {
     }
 }
 
-/// Decompresses a body, and returns it with the memory for it and for its records.
+/// Decompresses a body, and returns it with the memory for it and for its records. Stops and returns `None` once it
+/// exceeds the topic's limit.
 async fn decompress(
     client: &Client,
     topic: &Topic,
     compression: Compression,
     body: &[u8],
-) -> Outcome<(Bytes, Charge)> {
+) -> Outcome<Option<(Bytes, Charge)>> {
     // The size is unknown, and most bodies are far below the topic's limit.
     let bytes_max = draft::bytes_max(topic);
     let mut limit = USUAL_BODY_BYTES_MAX.max(8 * body.len()).min(bytes_max);
     loop {
         let memory = draft::reserve(client, 2 * limit).await?;
         match compression.decompress(body, limit, &mut CodecYield::default()).await {
-            Ok(body) => return Ok((body, memory)),
+            Ok(body) => return Ok(Some((body, memory))),
             Err(DecodeError::TooLarge { .. }) if limit < bytes_max => limit = bytes_max,
-            Err(DecodeError::TooLarge { .. }) => return Err(draft::too_large(topic)),
+            Err(DecodeError::TooLarge { .. }) => return Ok(None),
             Err(error) => return Err(illegal(error)),
         }
     }

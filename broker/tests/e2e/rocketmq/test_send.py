@@ -68,10 +68,12 @@ class Sends(RocketMqTest):
         self.assert_code(client.send_half(topic, "producers", properties=keyed), MESSAGE_ILLEGAL, "delay.enable=true")
         self.assert_code(client.send(topic, bytes(200_000), keyed), MESSAGE_ILLEGAL, "max.message.bytes")
         bomb, fitting = zlib.compress(bytes(MIB)), zlib.compress(bytes(199_000))
-        self.assert_code(client.send(topic, bomb, keyed, sysFlag=COMPRESSED), MESSAGE_ILLEGAL, "max.message.bytes")
-        client.send(topic, fitting, keyed, sysFlag=COMPRESSED).ok()
-        [record] = self.kafka_receive(topic)
-        self.assertEqual((record.key(), record.value()), (b"key", bytes(199_000)))
+        for body in fitting, bomb, zlib.compress(bytes(199_999)):
+            client.send(topic, body, keyed, sysFlag=COMPRESSED).ok()
+        plain, *compressed = self.kafka_receive(topic, 3)
+        self.assertEqual((plain.key(), plain.value()), (b"key", bytes(199_000)))
+        self.assertEqual([len(zlib.decompress(record.value())) for record in compressed], [MIB, 199_999])
+        self.assertIn(("content-encoding", b"deflate"), compressed[0].headers())
 
     @corelane_only
     def test_connections_that_share_batches_get_their_own_offsets(self):
@@ -196,6 +198,13 @@ class Retries(RocketMqTest):
         client.end_transaction("producers", sent).ok()
         client.send_back(self.group, client.receive(self.group, self.topic)[0], level=-1).ok()
         self.assertEqual(len(self.dead_letters(client)), 1)
+
+    def test_body_that_is_too_large_to_decompress_stays_compressed_as_a_dead_letter(self):
+        client, body = self.client(), zlib.compress(bytes(7 * MIB))
+        message = self.failed_message(client, body=body, sysFlag=COMPRESSED)
+        client.send_back(self.group, message, level=-1).ok()
+        for each in message, *self.dead_letters(client):
+            self.assertEqual((each.body, each.sys_flag & COMPRESSED), (body, COMPRESSED))
 
     @slow
     @corelane_only
