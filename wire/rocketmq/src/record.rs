@@ -15,8 +15,8 @@ use crate::cursor::lossy;
 use crate::limits::PROPERTIES_BYTES_MAX;
 use crate::message::{Message, Schedule};
 use crate::property::{
-    self, COMPRESSED_HEADER, DELAY, ENVELOPE_HEADER, KEYS, NAME_END, PGROUP, Properties, RETRY_TOPIC, TAGS, TIMER_OUT_MS,
-    UNIQ_KEY, VALUE_END, header_name, unescaped,
+    self, COMPRESSED_HEADER, DELAY, ENVELOPE_HEADER, KEYS, NAME_END, PGROUP, Properties, RETRY_TOPIC, TAGS,
+    TIMER_OUT_MS, UNIQ_KEY, VALUE_END, header_name, unescaped,
 };
 use crate::system::is_transient;
 

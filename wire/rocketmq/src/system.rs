@@ -23,7 +23,7 @@ const FLAG_COMMITTED: i32 = 8;
 
 /// The facts about a record from which its system properties follow.
 pub(crate) struct SystemView<'a> {
-    /// The message's `sysFlag`. It never has the bits for compression or for IPv6 hosts.
+    /// The message's `sysFlag`, without the bits for compression. It never has those for IPv6 hosts.
     pub(crate) flags: i32,
     /// The ID of a transactional message.
     transaction_id: Option<&'a [u8]>,

@@ -220,15 +220,13 @@ fn reserved_property_names_are_escaped_and_restored() {
 fn compression_is_delivered_only_with_its_own_body() {
     let sent = message("content-encoding=gzip;rocketmq-compressed=1;");
     let sent = Message { compression: Some(Compression::Zlib), ..sent };
-    let stored = batch(|batch| sent.push_to(batch, 5, false));
+    let stored = batch(|batch| sent.push_to(batch, Schedule::Now, 5, false));
     let (record, mut out) = (first_record(&stored), Vec::new());
     assert_eq!(record.header("content-encoding").unwrap(), b"deflate");
-    encode_stored(
-        &record,
-        &Placement { topic: "t", topic_id: Uuid::ZERO, queue: 1, store_host: HOST },
-        &mut out,
-    );
-    assert_eq!(decode_stored(out.into()).unwrap(), sent);
+    assert_eq!(Message::from_record(&record), sent);
+    let at = Placement { topic: "t", topic_id: Uuid::ZERO, queue: 1, store_host: HOST, cluster: "c" };
+    encode_stored(&record, &at, &mut out);
+    assert_eq!(decode_stored(out.into()).unwrap().compression, sent.compression);
 
     let headers: Vec<_> =
         record.headers().map(|(name, value)| (str::from_utf8(name).unwrap(), value)).collect();

@@ -116,12 +116,11 @@ impl Sends {
         }
         let compression = header.compression().map_err(illegal)?;
         let decompressed = match compression {
-            Some(compression) => Box::pin(decompress(&client, &topic, compression, &command.body)).await?,
+            Some(codec) => {
+                Box::pin(decompress(&client, &topic, codec, &command.body, header.is_batch)).await?
+            }
             None => None,
         };
-        if header.is_batch && compression.is_some() && decompressed.is_none() {
-            return Err(draft::too_large(&topic));
-        }
         let body = decompressed.as_ref().map_or(&command.body, |(body, _)| body).clone();
 
         // A client that has no route for a retry topic yet assumes the default number of queues.
@@ -156,10 +155,8 @@ impl Sends {
                 recall = RecallHandle::new(&client, header.topic, &message, schedule, draft.now_ms);
             }
             // The size limit applies to the body as it was sent.
-            if compression.is_some()
-                && !header.is_batch
-                && (decompressed.is_none() || !draft.has_room_for(&message))
-            {
+            let is_too_large = || decompressed.is_none() || !draft.has_room_for(&message);
+            if compression.is_some() && !header.is_batch && is_too_large() {
                 (message.compression, message.body) = (compression, command.body.clone());
             }
             draft.push(&message, schedule)?;
@@ -184,12 +181,13 @@ impl Sends {
 }
 
 /// Decompresses a body, and returns it with the memory for it and for its records. Stops and returns `None` once it
-/// exceeds the topic's limit.
+/// exceeds the topic's limit. A batch then fails, because it cannot be split.
 async fn decompress(
     client: &Client,
     topic: &Topic,
     compression: Compression,
     body: &[u8],
+    is_batch: bool,
 ) -> Outcome<Option<(Bytes, Charge)>> {
     // The size is unknown, and most bodies are far below the topic's limit.
     let bytes_max = draft::bytes_max(topic);
@@ -199,6 +197,7 @@ async fn decompress(
         match compression.decompress(body, limit, &mut CodecYield::default()).await {
             Ok(body) => return Ok(Some((body, memory))),
             Err(DecodeError::TooLarge { .. }) if limit < bytes_max => limit = bytes_max,
+            Err(DecodeError::TooLarge { .. }) if is_batch => return Err(draft::too_large(topic)),
             Err(DecodeError::TooLarge { .. }) => return Ok(None),
             Err(error) => return Err(illegal(error)),
         }

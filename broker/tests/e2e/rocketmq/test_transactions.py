@@ -99,7 +99,7 @@ class CheckBacks(TransactionTest):
         # The third record is the broker's rollback.
         self.eventually(lambda: client.pull(self.group, self.topic)["maxOffset"] == 3, "the final rollback")
         self.assert_code(client.end_transaction(self.group, sent), MESSAGE_ILLEGAL, "already")
-        self.assertNotEqual(client.route(f"{self.topic}-half-parked").code, SUCCESS)
+        self.assertNotIn(f"{self.topic}-half-parked", self.broker.cli("topic", "list"))
         self.eventually(lambda: late() == late_before + 1, "the count of late commits")
 
     def test_heartbeat_outranks_a_send_as_the_proxy_needs(self):
