@@ -104,8 +104,7 @@ impl Store {
             owner: split_reset(&value.metadata).1.strip_prefix(OWNER_PREFIX).map(str::to_owned),
             registration: parse_id(&value.metadata, POP_PREFIX, value.offset),
             reset: parse_id(split_reset(&value.metadata).0, RESET_PREFIX, value.offset),
-            is_stale: value.expire_timestamp != PERMANENT
-                || value.leader_epoch == MIRRORED_LEADER_EPOCH,
+            is_stale: value.expire_timestamp != PERMANENT || value.leader_epoch == MIRRORED_LEADER_EPOCH,
         });
         Ok((state, is_pending))
     }

@@ -19,8 +19,8 @@ use super::locks::{self, Decision, Leases};
 use super::members::{self, Roster};
 use super::offsets::{self, Store, Stored};
 use crate::calls::{
-    Changed, Commit, DeleteGroup, GroupsOf, Lock, Member, Members, Membership, Offsets, OldestCommit, PendingReset,
-    PublishPositions, Queue, RegisterPop, SyncMembers,
+    Changed, Commit, DeleteGroup, GroupsOf, Lock, Member, Members, Membership, Offsets, OldestCommit,
+    PendingReset, PublishPositions, Queue, RegisterPop, SyncMembers,
 };
 use crate::limits::{GROUP_BYTES, GROUP_ENTRY_BYTES, GROUP_TICK, MEMBER_RECOVERY_TIME};
 use crate::request::{Failure, Outcome};
