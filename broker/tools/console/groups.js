@@ -39,6 +39,8 @@ function group(id) {
     { key: "lag", bar: true },
     "member",
   ]);
+  const popped = table("POP consumption", ["topic", "partition", "ready", "in_flight", "blocked"]);
+  popped.hidden = true;
   const members = table("Members", ["member", "instance_id", "client_id", "host", "partitions"]);
   const tools = [
     action("Reset offsets", `Reset offsets of ${id}`, {
@@ -83,9 +85,12 @@ function group(id) {
     });
     lag.add(description.lag);
     partitions.show(description.partitions);
+    const poppedRows = description.partitions.filter((row) => "in_flight" in row);
+    popped.show(poppedRows);
+    popped.hidden = !poppedRows.length;
     members.show(description.members);
   }
-  return { title: id, tools, parts: [summary, lag, partitions, members], refresh };
+  return { title: id, tools, parts: [summary, lag, partitions, popped, members], refresh };
 }
 
 export function transactions() {

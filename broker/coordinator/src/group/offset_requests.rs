@@ -278,7 +278,7 @@ impl<T> GroupCoordinator<T> {
         topics.filter(|topic| !topic.partition_indexes.is_empty()).collect()
     }
 
-    fn visible_offsets(&self, group_id: &str) -> Option<&GroupOffsets> {
+    pub(super) fn visible_offsets(&self, group_id: &str) -> Option<&GroupOffsets> {
         self.groups.get(group_id).filter(|group| group.state() != GroupState::Dead)?;
         self.offsets.group(group_id)
     }

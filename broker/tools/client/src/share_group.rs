@@ -72,9 +72,19 @@ impl ShareGroup {
                 groups.push(Self { id, state, members, topics: Vec::new() });
             }
         }
-        if groups.is_empty() {
-            return Ok(groups);
-        }
+        if groups.is_empty() { Ok(groups) } else { Self::with_queues(coordinator, groups) }
+    }
+
+    /// Describes the queues of a consumer group's POP consumers.
+    pub fn of_pop_consumers(cluster: &mut Cluster, id: &str) -> Result<Self, CliError> {
+        with_retries(|| {
+            let group =
+                Self { id: id.into(), state: Str::default(), members: Vec::new(), topics: Vec::new() };
+            Ok(Self::with_queues(consumer_group::coordinator(cluster, id)?, vec![group])?.remove(0))
+        })
+    }
+
+    fn with_queues(coordinator: &mut Connection, mut groups: Vec<Self>) -> Result<Vec<Self>, CliError> {
         let requested = groups
             .iter()
             .map(|group| DescribeShareGroupOffsetsRequestGroup { group_id: group.id.clone(), topics: None });

@@ -7,6 +7,7 @@
 use std::rc::Rc;
 use std::str::FromStr;
 
+use broker_config::group::POP_METADATA_PREFIX;
 use broker_coordinator::limits::OFFSETS_PER_YIELD;
 use broker_coordinator::runtime::GroupRuntime;
 use broker_coordinator::{Caller, MIRRORED_LEADER_EPOCH, PERMANENT, Reply, partition_for};
@@ -22,7 +23,6 @@ use crate::calls::Queue;
 use crate::request::{Failure, Outcome};
 
 const OWNER_PREFIX: &str = "rocketmq-lock:";
-const POP_PREFIX: &str = "rocketmq-pop:";
 /// Starts the ID of a reset, which has the form of a registration. A semicolon separates it from any owner.
 const RESET_PREFIX: &str = "rocketmq-reset:";
 
@@ -102,7 +102,7 @@ impl Store {
             queue,
             offset: value.offset,
             owner: split_reset(&value.metadata).1.strip_prefix(OWNER_PREFIX).map(str::to_owned),
-            registration: parse_id(&value.metadata, POP_PREFIX, value.offset),
+            registration: parse_id(&value.metadata, POP_METADATA_PREFIX, value.offset),
             reset: parse_id(split_reset(&value.metadata).0, RESET_PREFIX, value.offset),
             is_stale: value.expire_timestamp != PERMANENT || value.leader_epoch == MIRRORED_LEADER_EPOCH,
         });
@@ -204,7 +204,9 @@ impl Store {
         let name = self.context.shard.image().topic_by_id(&topic_id)?.name.clone();
         let metadata = match (&state.owner, state.registration) {
             (Some(owner), _) => Some(format!("{OWNER_PREFIX}{owner}")),
-            (None, registration) => registration.map(|id| format!("{POP_PREFIX}{id}@{}", state.offset)),
+            (None, registration) => {
+                registration.map(|id| format!("{POP_METADATA_PREFIX}{id}@{}", state.offset))
+            }
         };
         let metadata = match state.reset {
             Some(id) => Some(format!("{RESET_PREFIX}{id}@{};{}", state.offset, metadata.unwrap_or_default())),

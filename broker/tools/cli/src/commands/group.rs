@@ -18,6 +18,7 @@ use broker_client::position::{Position, Target};
 use broker_client::progress;
 use broker_client::retry::with_retries;
 use broker_client::share_group::{self, GROUP_TYPE, ShareGroup};
+use broker_config::group::POP_METADATA_PREFIX;
 use serde_json::{Value, json};
 use wire::kafka::delete_groups::DeleteGroupsRequest;
 use wire::kafka::list_groups::{ListGroupsRequest, ListedGroup};
@@ -31,6 +32,8 @@ use crate::args::groups::{GroupCommand, ResetArgs};
 
 pub(super) const GROUPS_PER_REQUEST: usize = 50;
 const OFFSETS_PER_REQUEST: usize = 1_000;
+/// The figures of a queue that `group describe` adds to the partitions that POP consumers read.
+const POP_FIGURES: [&str; 4] = ["ready", "in_flight", "blocked", "oldest_age_ms"];
 
 /// How far a consumer group has read one partition.
 pub(crate) struct GroupPosition {
@@ -146,28 +149,45 @@ pub(crate) fn descriptions(
     Ok((groups.iter().map(|group| group.description(&bounds)).collect(), outcome))
 }
 
-fn describe(cluster: &mut Cluster, id: &str) -> Result<(), CliError> {
+pub(super) fn describe(cluster: &mut Cluster, id: &str) -> Result<(), CliError> {
     let Some(mut group) = find(cluster, id)? else {
         let group = ShareGroup::find(cluster, id)?.ok_or_else(|| not_found(id))?;
         return queue::describe(cluster, &group);
     };
     let bounds = fetch_bounds(cluster, std::slice::from_mut(&mut group))?;
-    let description = group.description(&bounds);
+    let mut description = group.description(&bounds);
+    let mut columns = vec!["topic", "partition", "position", "end", "lag", "member"];
+    if has_pop_queues(&group) {
+        columns.splice(5.., POP_FIGURES);
+        for (topic, partition) in ShareGroup::of_pop_consumers(cluster, id)?.partitions() {
+            let mut rows = description["partitions"].as_array_mut().into_iter().flatten();
+            let row =
+                rows.find(|row| row["topic"] == **topic && row["partition"] == partition.partition_index);
+            if let Some(row) = row {
+                let figures = share_group::figures(&[partition]);
+                for name in POP_FIGURES {
+                    row[name] = figures[name].clone();
+                }
+            }
+        }
+    }
     let summary =
         output::table(&json!([group.summary(&bounds)]), &["group", "state", "protocol", "members", "lag"]);
     output::print(&description, |description| {
         output::sections([
             summary,
-            output::table(
-                &description["partitions"],
-                &["topic", "partition", "position", "end", "lag", "member"],
-            ),
+            output::table(&description["partitions"], &columns),
             output::table(
                 &description["members"],
                 &["member", "instance_id", "client_id", "host", "partitions"],
             ),
         ])
     })
+}
+
+/// Returns whether RocketMQ's POP consumers read any partition for a consumer group.
+pub(super) fn has_pop_queues(group: &Group) -> bool {
+    group.metadata.values().any(|metadata| metadata.starts_with(POP_METADATA_PREFIX))
 }
 
 fn reset(cluster: &mut Cluster, args: &ResetArgs) -> Result<(), CliError> {

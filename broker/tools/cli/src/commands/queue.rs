@@ -19,7 +19,8 @@
 //!   - `members`: `member`, `client_id`, `host`, `topics` and the number of assigned `partitions`.
 //!   - `settings`: the group's share settings, as the rows of `config get`.
 //!   - `problems`: sentences that say what holds records up, and what to do.
-//! - For an AMQP queue, `queue describe` prints the object of `amqp queue describe` instead.
+//! - For an AMQP queue, `queue describe` prints the object of `amqp queue describe` instead, and for a group of
+//!   RocketMQ's POP consumers that of `group describe`.
 //! - `queue create` prints one `{"message"}` per step.
 //! - For `queue dead-letters`, see [`dead_letters`].
 
@@ -29,6 +30,7 @@ pub(super) mod dead_letters;
 use std::time::Duration;
 
 use broker_client::cluster::{Cluster, IfMissing};
+use broker_client::consumer_group::find;
 use broker_client::dead_letter::{Origin, OriginReader};
 use broker_client::error::CliError;
 use broker_client::output::{self, note, pluralize};
@@ -62,6 +64,14 @@ pub(crate) fn run(command: &QueueCommand) -> Result<(), CliError> {
             match ShareGroup::get(&mut cluster, name) {
                 Ok(group) => describe(&mut cluster, &group),
                 Err(error) if *share_group => Err(error),
+                Err(_)
+                    if find(&mut cluster, name)
+                        .ok()
+                        .flatten()
+                        .is_some_and(|it| group::has_pop_queues(&it)) =>
+                {
+                    group::describe(&mut cluster, name)
+                }
                 Err(error) => amqp::describe_queue(cluster.bootstrap(), None, name).or(Err(error)),
             }
         }

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use broker_config::group::POP_METADATA_PREFIX;
 use broker_shard::PartitionId;
 use wire::kafka::consumer_group_records::QueuesValue;
 use wire::kafka::{ErrorCode, Str, Uuid};
@@ -16,6 +17,7 @@ use crate::group::consumer::state::FIRST_EPOCH;
 use crate::group::consumer::step::Step;
 use crate::group::effects::{Caller, Now, Outputs, Reply};
 use crate::group::group_coordinator::GroupCoordinator;
+use crate::group::offsets::GroupOffsets;
 
 /// A snapshot of the queues that a share group has, by topic name.
 #[derive(Clone, Debug, Default)]
@@ -44,6 +46,23 @@ impl<T> GroupCoordinator<T> {
         Ok(GroupQueues(
             self.consumer_groups.get(id).map(|group| group.state.queues.clone()).unwrap_or_default(),
         ))
+    }
+
+    /// Returns the POP queues that have registered with a consumer group (decision 0132).
+    pub fn pop_queues(&self, id: &str) -> GroupQueues {
+        let mut queues = BTreeMap::new();
+        for (topic, partitions) in self.visible_offsets(id).into_iter().flat_map(GroupOffsets::topics) {
+            let mut value = QueuesValue::default();
+            for (index, offset) in
+                partitions.filter(|(_, offset)| offset.metadata.starts_with(POP_METADATA_PREFIX))
+            {
+                value.topic_id = offset.topic_id;
+                value.states.resize(index as usize, QueueState::Deleted as i8);
+                value.states.push(QueueState::Ready as i8);
+            }
+            queues.extend((!value.states.is_empty()).then(|| (topic.clone(), Arc::new(value))));
+        }
+        GroupQueues(queues)
     }
 
     /// Returns whether a member has ever joined a share group. Only members advance its epoch.

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use broker_coordinator::group::consumer::{GroupError, GroupQueues, GroupType};
-use broker_metadata::view::{Access, AccessError, Operation, Resource, TopicRef};
+use broker_metadata::view::{Access, AccessError, Operation, POP_QUEUE_PREFIX, Resource, TopicRef};
 use broker_server::queue::commands::{self, CommandResult};
 use broker_shard::PartitionId;
 use broker_shard::queues::{QueueCommand, QueueStats};
@@ -92,8 +92,15 @@ async fn describe_group(
 ) -> Result<Vec<DescribeShareGroupOffsetsResponseTopic>, GroupError> {
     check_protocol_enabled(context, GroupType::Share)?;
     request.authorize_group(context, &group.group_id, Access::Describe)?;
-    // As in Kafka, a group that is not a share group has no offsets.
-    let queues = group_queues(context, &group.group_id).await?.unwrap_or_default();
+    // As in Kafka, a group that is not a share group has no offsets, unless it has POP consumers.
+    let id = group.group_id.clone();
+    let find_queues = with_runtime(context, &group.group_id, move |runtime| async move {
+        runtime.with_coordinator(|groups, _| match groups.group_queues(&id) {
+            Ok(queues) => (queues, id.to_string()),
+            Err(_) => (groups.pop_queues(&id), format!("{POP_QUEUE_PREFIX}{id}")),
+        })
+    });
+    let (queues, queue_name) = find_queues.await?;
     let image = context.shard.image();
     let count = match &group.topics {
         Some(topics) => topics.iter().map(|topic| 1 + topic.partitions.len()).sum(),
@@ -128,7 +135,7 @@ async fn describe_group(
         topics.push(DescribeShareGroupOffsetsResponseTopic { topic_name, topic_id, partitions });
     }
     drop(image);
-    let results = commands::execute(context, &group.group_id, &calls).await;
+    let results = commands::execute(context, &queue_name, &calls).await;
     yielding::for_each(positions.into_iter().zip(results), |((topic, position), result)| {
         let partition = &mut topics[topic].partitions[position];
         *partition = described_partition(partition.partition_index, result);
