@@ -4,7 +4,7 @@
 //! directory. A build reads exactly one version. Any change to the layout of stored data raises it.
 
 /// The version of the data format that this build reads and writes.
-pub const FORMAT_VERSION: u32 = 6;
+pub const FORMAT_VERSION: u32 = 7;
 
 const VERSION_PREFIX: &str = "corelane ";
 

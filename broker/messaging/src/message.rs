@@ -387,7 +387,7 @@ fn properties_of_kafka_record(record: &RecordView<'_>) -> Bytes {
             Some(GROUP_HEADER) if record.key.is_some() => {}
             Some(CONTENT_TYPE_HEADER) if value.and_then(short_string).is_some() => content_type = value,
             Some(reserved_headers::CONTENT_ENCODING) if value.and_then(short_string).is_some() => {
-                content_encoding = value
+                content_encoding = value;
             }
             Some(name) => put_header(&mut headers, name, value),
         }

@@ -68,16 +68,8 @@ fn redirect() -> calls::Redirect {
     calls::Redirect { listener: "listener".to_owned(), address: "address".to_owned(), is_probe: true }
 }
 
-#[test]
-fn calls_keep_their_format() {
-    let append = calls::Append {
-        queue: QUEUE,
-        batch: Bytes::from("batch"),
-        client: 3,
-        needs_timers: true,
-        may_ack_early: false,
-    };
-    let pull = calls::Pull {
+fn pull() -> calls::Pull {
+    calls::Pull {
         queue: QUEUE,
         offset: 3,
         count_max: 4,
@@ -87,6 +79,17 @@ fn calls_keep_their_format() {
         rendering: rendering(),
         wake: Some(GATEWAY),
         key: 7,
+    }
+}
+
+#[test]
+fn calls_keep_their_format() {
+    let append = calls::Append {
+        queue: QUEUE,
+        batch: Bytes::from("batch"),
+        client: 3,
+        needs_timers: true,
+        may_ack_early: false,
     };
     let search = calls::Search {
         queue: QUEUE,
@@ -112,7 +115,7 @@ fn calls_keep_their_format() {
     };
     let calls = [
         Call::Append(Box::new(append)),
-        Call::Pull(Box::new(pull)),
+        Call::Pull(Box::new(pull())),
         Call::Wake(Box::new(calls::Wake(vec![calls::Watched { queue: QUEUE, pop_group: Some(group()) }]))),
         Call::Inspect(Box::new(calls::Inspect { queue: QUEUE, seek: Seek::Last })),
         Call::Find(Box::new(calls::Find { queue: QUEUE, by: By::Offset(3), rendering: rendering() })),
