@@ -217,7 +217,7 @@ budgets! {
         holds: "Batches being appended to queues",
         full: "The sending shard retries";
     MessagingReadCache "messaging_read_cache" = pool(scaled(2, 32, 32)).counts(OnQueueHost),
-        holds: "Records that queues have read ahead",
+        holds: "Records that queues have read ahead, and batches from which RocketMQ consumers retry",
         full: "The oldest are evicted";
     MessagingConsumers "messaging_consumers" = pool(scaled(2, 128, 1024)).counts(OnGateway),
         holds: "Consumers, AMQP 1.0 sessions and links, selectors, and RocketMQ's pulls, subscriptions and queue locks",

@@ -35,7 +35,7 @@ class Groups(RocketMqTest):
     def configure(self, **settings):
         return self.admin.call(UPDATE_GROUP, {"groupName": self.group} | settings)
 
-    def settings(self):
+    def group_settings(self):
         return self.admin.call(GROUP_CONFIG, group=self.group).ok().json()
 
     def assignment(self, client, strategy="AVG", model="CLUSTERING"):
@@ -46,15 +46,15 @@ class Groups(RocketMqTest):
         return [(each["messageQueue"]["queueId"], each["mode"]) for each in response.json()["messageQueueAssignments"]]
 
     def test_settings_are_stored_until_the_group_is_deleted(self):
-        defaults = self.settings()
+        defaults = self.group_settings()
         exponential = {"type": "EXPONENTIAL", "exponentialRetryPolicy": {"initial": 1, "max": 9, "multiplier": 3}}
         for policy in exponential, {"type": "CUSTOMIZED", "customizedRetryPolicy": {"next": [5, 5, 7]}}:
             changed = defaults | dict(consumeMessageOrderly=True, retryMaxTimes=2, groupRetryPolicy=policy)
             self.admin.call(UPDATE_GROUPS, {"groupConfigList": [changed]}).ok()
-            self.assertEqual(self.settings(), changed)
+            self.assertEqual(self.group_settings(), changed)
         self.assert_code(self.configure(attributes={"+lite.bind.topic": "t"}), NOT_SUPPORTED, "lite")
         self.admin.call(DELETE_GROUP, groupName=self.group).ok()
-        self.assertEqual(self.settings(), defaults)
+        self.assertEqual(self.group_settings(), defaults)
 
     def test_settings_restrict_pulls_and_retries(self):
         client = self.admin
