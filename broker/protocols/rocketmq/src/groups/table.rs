@@ -136,7 +136,8 @@ impl GroupTable {
     pub(crate) async fn publish_positions(self: &Rc<Self>, request: PublishPositions) -> Outcome<Vec<bool>> {
         let group = self.group(&request.group)?;
         let queues: Vec<_> = request.positions.iter().map(|(queue, ..)| *queue).collect();
-        let update = group.update.acquire(1).await;
+        let may_write = request.positions.iter().any(|(.., offset)| offset.is_some());
+        let update = if may_write { Some(group.update.acquire(1).await) } else { None };
         let (mut registered, mut changes) = (Vec::new(), Vec::new());
         for (state, (_, id, offset)) in group.read(&queues).await?.into_iter().zip(request.positions) {
             registered.push(state.registration == Some(id));

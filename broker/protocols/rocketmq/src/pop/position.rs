@@ -25,7 +25,10 @@ use crate::outcome::{Failure, Outcome};
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
 /// The time without a request after which a queue is idle, and the interval at which it then publishes its position.
 const IDLE_TIME: Duration = Duration::from_secs(60);
-/// The age of a queue's last confirmation at which a pop waits for a new one.
+/// The age of a queue's last confirmation at which a pop asks for a new one, and how long it then waits. A consumer
+/// that starts after a reset or after a pull consumer therefore does not use the previous queue.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// The age of a queue's last confirmation at which a pop fails without a new one.
 const CONFIRMATION_LIFETIME: Duration = Duration::from_secs(10);
 /// The maximum number of groups that publish their positions at once.
 const CONCURRENT_GROUPS_MAX: usize = 64;
@@ -73,9 +76,15 @@ impl Positions {
         }
         let mut found = PopQueue::find(context, id, group).await?;
         if let Some(open) = found.as_ref().filter(|_| start.is_some())
-            && is_older(open.activity().confirmed_at.get(), CONFIRMATION_LIFETIME)
+            && is_older(open.activity().confirmed_at.get(), CHECK_INTERVAL)
         {
-            Box::pin(self.publish(group, std::slice::from_ref(open), calls::deadline())).await?;
+            let confirm =
+                Box::pin(self.publish(group, std::slice::from_ref(open), |_| None, calls::deadline()));
+            if is_older(open.activity().confirmed_at.get(), CONFIRMATION_LIFETIME) {
+                confirm.await?;
+            } else {
+                let _ = reactor::timeout(CHECK_INTERVAL, confirm).await;
+            }
             found = found.filter(|open| !open.is_closed());
         }
         let open = match (found, start) {
@@ -128,18 +137,23 @@ impl Positions {
             }
             // After a failure, the next round or the next pop tries again.
             let publish = async |(group, queues): (Str, Vec<_>)| {
-                let _ = self.publish(&group, &queues, reactor::now() + PUBLISH_INTERVAL).await;
+                let deadline = reactor::now() + PUBLISH_INTERVAL;
+                let _ = self.publish(&group, &queues, PopQueue::committed_start_offset, deadline).await;
             };
             stream::iter(due).for_each_concurrent(CONCURRENT_GROUPS_MAX, publish).await;
             reactor::sleep(broker_server::queue::coalesced(PUBLISH_INTERVAL)).await;
         }
     }
 
-    /// Commits the positions of a group's queues, and deletes those that are no longer registered.
-    async fn publish(&self, group: &str, queues: &[PopQueue], deadline: Instant) -> Outcome<()> {
-        let position = |queue: &PopQueue| {
-            (queue.partition().id.into(), queue.registration(), queue.committed_start_offset())
-        };
+    /// Commits the `offset` of each of a group's queues, if any, and deletes those that are no longer registered.
+    async fn publish(
+        &self,
+        group: &str,
+        queues: &[PopQueue],
+        offset: fn(&PopQueue) -> Option<i64>,
+        deadline: Instant,
+    ) -> Outcome<()> {
+        let position = |queue: &PopQueue| (queue.partition().id.into(), queue.registration(), offset(queue));
         let call =
             PublishPositions { group: group.to_owned(), positions: queues.iter().map(position).collect() };
         let registered = self.group_calls.coordinator(group, ClientKey::UNKNOWN, call, deadline).await?;
