@@ -43,6 +43,9 @@ JUSTIFIED = {
     r". 28 .*: key /table/.*": "Most figures describe RocketMQ's store and thread pools.",
     r"- .*: key .*/(classFilterMode|consumeTps|topicPutTps)": "Clients assume false or 0.",
     r"\+ (21|351) .*: key .*/message.type": "A topic without a type is reported as MIXED.",
+    r"- 200050 -, .*: field (msg|start)OffsetInfo": "Without them, clients make each handle from its message's offset.",
+    r"- 200050 .* after 1 failures: property (1ST_POP_TIME|POP_CK|ORIGIN_GROUP=.*)": "A retry is not a stored copy.",
+    r"\+ 370 .*: field TRACE_ON=true": "A recall has the trace fields of a send.",
     r"- 203 .*: key .*/(consumeFromWhere|codeSet|subVersion)": "Coordinators do not keep them.",
 }
 

@@ -54,7 +54,7 @@ pub(crate) async fn recall(calls: &Calls, request: &Request) -> Outcome<Response
     let (index, offset, message_id) =
         decode(fields.required_text("recallHandle")?, topic).ok_or_else(invalid)?;
     let queue = access::queue(client, topic, index, Operation::Write)?;
-    let response = Response::with_fields(Fields::new().with("msgId", &message_id));
+    let response = Response::with_fields(Fields::for_send_response().with("msgId", &message_id));
     let decide = Decide { queue, offset, group: None, message_id, verdict: Verdict::Recall };
     calls
         .leader(queue, client.key(), decide, calls::deadline())
