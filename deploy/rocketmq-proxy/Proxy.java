@@ -29,8 +29,13 @@ public class Proxy extends ProxyStartup {
             }
             serve(arguments[1]);
         } catch (Exception failure) {
-            System.err.println("cannot start the proxy: " + failure);
             failure.printStackTrace();
+            System.err.println("cannot start the proxy: " + failure);
+            // The creation of this topic is the proxy's first request, so it fails for any problem with the broker.
+            if (failure.toString().contains("create system broadcast topic")) {
+                System.err.println("check that Corelane is running at --name-servers, with the name in --cluster. "
+                    + "A secured broker also needs --broker-ca, --key-file and the proxy's grants.");
+            }
             System.exit(1);
         }
     }
