@@ -271,8 +271,11 @@ impl Queue {
             Isolation::Committed => self.partition.log.last_stable_offset().0,
             Isolation::Uncommitted => self.partition.high_watermark(),
         };
-        let admits_new =
-            self.shard_bytes.get() < self.shard_bytes_max || self.charged_bytes.get() < SMALL_QUEUE_BYTES;
+        let (own_bytes, free_bytes) =
+            (self.charged_bytes.get(), self.shard_bytes_max.saturating_sub(self.shard_bytes.get()));
+        // Each failed POP message has a lock of its own for hours, so one group could use up the memory of all others.
+        let has_room = if self.driver == Driver::Pop { own_bytes < free_bytes } else { free_bytes > 0 };
+        let admits_new = has_room || own_bytes < SMALL_QUEUE_BYTES;
         Horizon { visible_end, admits_new, scans_ahead: true }
     }
 
