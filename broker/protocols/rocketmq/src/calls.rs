@@ -390,8 +390,8 @@ pub(crate) struct Commit {
 pub(crate) struct RegisterPop {
     pub(crate) group: String,
     pub(crate) queue: Queue,
-    /// The offset to commit if the group has none.
-    pub(crate) initial_offset: i64,
+    /// The offsets to commit in those of the topic's queues in which the group has none.
+    pub(crate) initial_offsets: Vec<(Queue, i64)>,
     /// The bits of the [`ClientKey`] that is charged for the coordinator's memory.
     pub(crate) key: u32,
 }
@@ -402,6 +402,8 @@ pub(crate) struct PublishPositions {
     pub(crate) group: String,
     /// Each queue with the ID of its registration, and its oldest unacknowledged offset if that is known.
     pub(crate) positions: Vec<(Queue, i64, Option<i64>)>,
+    /// Whether consumers have used any of these queues recently.
+    pub(crate) has_consumers: bool,
 }
 
 /// Acquires, renews or releases the locks of an orderly consumer. The response lists the queues that it holds.

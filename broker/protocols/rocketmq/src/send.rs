@@ -16,7 +16,7 @@ use broker_shard::codec_yield::CodecYield;
 use bytes::Bytes;
 use reactor::YieldBudget;
 use wire::kafka::Str;
-use wire_rocketmq::property::{PGROUP, TRAN_MSG, UNIQ_KEY};
+use wire_rocketmq::property::{PGROUP, REPLY_TO_CLIENT, TRAN_MSG, UNIQ_KEY};
 use wire_rocketmq::response_code::SERVICE_NOT_AVAILABLE;
 use wire_rocketmq::{Compression, DecodeError, Fields, Locator, Message, Schedule, SendHeader, names};
 
@@ -131,6 +131,7 @@ impl Sends {
         draft.may_ack_early = retry_group.is_none();
         let (mut fields, mut budget) = (Fields::for_send_response(), YieldBudget::every(STEPS_PER_YIELD));
         let mut recall = None;
+        let reply_to = header.requester().and_then(|id| self.groups.requesters.address_request(&client, id));
         for message in header.messages(body, born_host(&client)) {
             let mut message = message.map_err(illegal)?;
             if is_dead_letter {
@@ -141,6 +142,9 @@ impl Sends {
             if !message.properties.iter().any(|(name, _)| name == UNIQ_KEY) {
                 let (high, low) = (reactor::random_u64(), reactor::random_u64());
                 message.properties.set(UNIQ_KEY, format_args!("{high:016X}{low:016X}"));
+            }
+            if let Some(address) = &reply_to {
+                message.properties.set(REPLY_TO_CLIENT, address);
             }
             let schedule =
                 message.schedule(&client.context().config.rocketmq.delay_levels.0).map_err(illegal)?;
@@ -166,9 +170,6 @@ impl Sends {
             && let Some(batch_id) = header.property(UNIQ_KEY)
         {
             fields = fields.with("transactionId", batch_id);
-        }
-        if let Some(client_id) = header.requester() {
-            self.groups.requesters.register_if_new(&client, client_id);
         }
         Ok((draft, fields, recall))
     }

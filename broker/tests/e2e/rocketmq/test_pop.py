@@ -58,6 +58,19 @@ class Pops(PopTest):
             self.ack(message).ok()
         self.eventually(lambda: self.consumer.query_offset(self.group, self.topic, 4).fields.get("offset") == "1")
 
+    @corelane_only
+    def test_first_pop_chooses_the_start_of_all_queues_and_protects_its_group(self):
+        self.create_topic(queues=6)
+        for body in "old", "last":
+            for queue in range(6):
+                self.producer.send(self.topic, body, queue=queue).ok()
+        self.broker.cli("topic", "trim", self.topic, "--before", "1", "--yes")
+        self.take(initMode=1, maxMsgNums=1)
+        for queue in [*range(6)] * 2:
+            self.producer.send(self.topic, "new", queue=queue).ok()
+        self.assertEqual(sorted(it.body for it in self.take(17, initMode=1)), [b"last"] * 5 + [b"new"] * 12)
+        self.assertIn("pop-consumers", self.broker.cli("queue", "describe", self.group))
+
     def test_filters_select_by_tag_and_by_property(self):
         self.fill(("a", {"TAGS": "red", "size": 1}), ("b", {"TAGS": "blue", "size": 2}), "c")
         self.assertEqual([it.body for it in self.take(exp="green || blue")], [b"b"])
@@ -143,3 +156,19 @@ class Locks(PopTest):
         self.assert_code(self.consumer.pop(self.group, self.retry_topic), NOT_SUPPORTED, "retry topic")
         for code in 200_052, 200_054, 200_055, 200_070:
             self.assert_code(self.consumer.call(code), NOT_SUPPORTED, str(code))
+
+
+@corelane_only
+class Memory(PopTest):
+    nodes, settings = 1, {"cores": 1, "queues.bytes": 1 << 20}
+
+    def test_group_that_fails_every_message_leaves_memory_for_others(self):
+        self.create_topic()
+        for _ in range(50):
+            self.producer.send_batch(self.topic, *["x"] * 100).ok()
+        failed = 0
+        while messages := self.pop(pollTime=100, maxMsgNums=32).popped:
+            failed += sum(self.change(message, 3_600_000).code == SUCCESS for message in messages)
+        self.assertLess(failed, 5000)
+        self.group += "-other"
+        self.take(100)

@@ -13,14 +13,19 @@ from rocketmq_harness import RocketMqTest
 class Replies(RocketMqTest):
     """Unlike Corelane, RocketMQ waits until the requester confirms a reply, which these clients never do."""
 
+    def request(self, requester, topic):
+        """Sends the first message of a topic as a request, and returns the address that its responder sees."""
+        requester.send(topic, properties={"REPLY_TO_CLIENT": requester.id}).ok()
+        return self.client().pull(self.group, topic, 0).messages[0].properties["REPLY_TO_CLIENT"]
+
     def test_reply_reaches_a_requester_before_and_after_its_first_heartbeat(self):
         requester, responder, topic = self.client(), self.client(), self.create_topic()
         responder.heartbeat(producers=[self.group]).ok()
+        address = self.request(requester, topic)
         # The responder forwards the request, which must not make it a requester.
-        for client in requester, responder:
-            client.send(topic, properties={"REPLY_TO_CLIENT": requester.id}).ok()
+        responder.send(topic, properties={"REPLY_TO_CLIENT": address}).ok()
         responder.route(REPLY_TOPIC).ok()
-        responder.reply(requester.id, "small", {"CORRELATION_ID": "1"}, flag=7).ok()
+        responder.reply(address, "small", {"CORRELATION_ID": "1"}, flag=7).ok()
         pushed = requester.pushed(PUSH_REPLY)
         self.assertEqual((pushed.body, pushed["flag"], responder.received), (b"small", 7, []))
         self.assertEqual(remoting.decode_properties(pushed.fields["properties"])["CORRELATION_ID"], "1")
@@ -29,21 +34,28 @@ class Replies(RocketMqTest):
         reconnected.id = requester.id
         reconnected.heartbeat(producers=[self.group]).ok()
         requester.close()
-        responder.reply(requester.id, body, code=remoting.SEND_REPLY).ok()
+        responder.reply(address, body, code=remoting.SEND_REPLY).ok()
         self.assertEqual(reconnected.pushed(PUSH_REPLY).body, body)
 
         reconnected.close()
-        self.eventually(lambda: responder.reply(requester.id).code == SYSTEM_ERROR)
-        self.assert_code(responder.reply(requester.id), SYSTEM_ERROR, f"channel of <{requester.id}> not found")
+        self.eventually(lambda: responder.reply(address).code == SYSTEM_ERROR)
+        self.assert_code(responder.reply(address), SYSTEM_ERROR, f"channel of <{address}> not found")
         self.assert_code(responder.reply(None), SYSTEM_ERROR, "REPLY_TO_CLIENT")
 
-    def test_reply_needs_write_on_the_reply_topic(self):
+    def test_reply_needs_write_and_reaches_no_other_user(self):
         if not self.broker.secure:
             self.skipTest("needs SECURE=1")
         requester, responder = self.client(), self.client(user=(user := self.new_user()))
-        requester.heartbeat(producers=[self.group]).ok()
+        address = self.request(requester, self.create_topic())
+        impostors = [responder, self.client(user=user)]
+        for impostor, claimed in zip(impostors, [requester.id, address]):
+            impostor.id = claimed
+            impostor.heartbeat(producers=[self.group]).ok()
         responder.route(REPLY_TOPIC).ok()
-        self.assert_code(responder.reply(requester.id, "denied"), NO_PERMISSION, REPLY_TOPIC)
+        self.assert_code(responder.reply(address, "denied"), NO_PERMISSION, REPLY_TOPIC)
         self.broker.cli("user", "grant", user, "write", "--topic", REPLY_TOPIC)
-        self.eventually(lambda: responder.reply(requester.id, "allowed").code == remoting.SUCCESS)
+        self.eventually(lambda: responder.reply(address, "allowed").code == remoting.SUCCESS)
         self.assertEqual(requester.pushed(PUSH_REPLY).body, b"allowed")
+        for impostor in impostors:
+            impostor.route(REPLY_TOPIC).ok()
+            self.assertEqual(impostor.received, [])

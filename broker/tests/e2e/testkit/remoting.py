@@ -149,6 +149,8 @@ def signature(secret, fields, body):
 
 def encode(code, fields, body=b"", opaque=0, flag=0, binary=False, language="JAVA", version=VERSION_4_9_8):
     """Returns a frame with its length. In a JSON header, the fields keep their types."""
+    # The codes of POP do not fit in a binary header.
+    binary = binary and code < 1 << 15
     if binary:
         pairs = b"".join(sized(2, name.encode()) + sized(4, as_text(value).encode()) for name, value in fields.items())
         header = struct.pack(">hBhiii", code, LANGUAGES.index(language), version, opaque, flag, 0) + sized(4, pairs)

@@ -228,8 +228,9 @@ impl Application {
             self.connection.address =
                 rocketmq_address(self.random.below(self.workload.plan.nodes() as u64) as usize);
         }
-        let request =
-            Command { fields, body: Bytes::from(body.to_owned()), ..Command::new(code, Encoding::Binary) };
+        // The codes of POP do not fit in a binary header.
+        let encoding = if i16::try_from(code).is_ok() { Encoding::Binary } else { Encoding::Json };
+        let request = Command { fields, body: Bytes::from(body.to_owned()), ..Command::new(code, encoding) };
         if let Ok(response) = exchange(&mut self.connection, &request).await {
             let results = [
                 response_code::SUCCESS,

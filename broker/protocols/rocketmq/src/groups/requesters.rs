@@ -1,4 +1,7 @@
-//! The connections of a gateway that can receive replies, by client ID.
+//! The connections of a gateway that can receive replies, by *reply address*.
+//!
+//! The address is the client ID, followed by the user if there is one. A client chooses its ID, so the ID alone would
+//! let any user receive the replies of another. The gateway writes the address into each request.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -7,13 +10,16 @@ use std::rc::Rc;
 use crate::client::Client;
 use crate::limits::CLIENT_ID_BYTES_MAX;
 
-/// A client ID and a connection ID.
+/// Separates the two parts of an address.
+const USER_SEPARATOR: &str = ";user=";
+
+/// An address and a connection ID.
 type Key = (Rc<str>, u64);
 
-/// Each connection has at most one ID, which bounds the memory. Several connections can have the same ID.
+/// Each connection has at most one address, which bounds the memory. Several connections can have the same one.
 #[derive(Default)]
 pub(crate) struct Requesters {
-    /// The client IDs by connection ID.
+    /// The addresses by connection ID.
     ids: RefCell<BTreeMap<u64, Rc<str>>>,
     clients: RefCell<BTreeMap<Key, Rc<Client>>>,
 }
@@ -22,17 +28,19 @@ impl Requesters {
     /// Registers a connection under the client ID of its heartbeat.
     pub(crate) fn register(&self, client: &Rc<Client>, id: &str) {
         self.remove(client);
-        let id = Rc::<str>::from(id);
+        let Some(id) = address(client, id).map(Rc::<str>::from) else { return };
         self.clients.borrow_mut().insert((Rc::clone(&id), client.id()), Rc::clone(client));
         self.ids.borrow_mut().insert(client.id(), id);
     }
 
-    /// Registers a connection that sends a request before its first heartbeat. Any other keeps its ID, because it may
-    /// be forwarding the request of another client.
-    pub(crate) fn register_if_new(&self, client: &Rc<Client>, id: &str) {
+    /// Returns the address for a request that names the client ID `id`, or `None` if it has an address already, as when it
+    /// is forwarded. Registers a connection that has not sent a heartbeat yet.
+    pub(crate) fn address_request(&self, client: &Rc<Client>, id: &str) -> Option<String> {
+        let address = address(client, id)?;
         if id.len() <= CLIENT_ID_BYTES_MAX && !self.ids.borrow().contains_key(&client.id()) {
             self.register(client, id);
         }
+        Some(address)
     }
 
     pub(crate) fn remove(&self, client: &Client) {
@@ -41,9 +49,15 @@ impl Requesters {
         }
     }
 
-    /// Returns the connections with this client ID.
+    /// Returns the connections with this address.
     pub(crate) fn find(&self, id: &str) -> Vec<Rc<Client>> {
         let (id, clients) = (Rc::<str>::from(id), self.clients.borrow());
         clients.range((Rc::clone(&id), 0)..=(id, u64::MAX)).map(|(_, client)| Rc::clone(client)).collect()
     }
+}
+
+fn address(client: &Client, id: &str) -> Option<String> {
+    let session = client.session();
+    let with_user = |user| format!("{id}{USER_SEPARATOR}{user}");
+    (!id.contains(USER_SEPARATOR)).then(|| session.principal.user().map_or_else(|| id.to_owned(), with_user))
 }

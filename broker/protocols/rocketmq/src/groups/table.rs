@@ -3,6 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use std::time::Duration;
 
 use broker_coordinator::ROCKETMQ_PROTOCOL_TYPE;
 use broker_coordinator::limits::OFFSETS_PER_YIELD;
@@ -12,6 +13,7 @@ use broker_server::rpc;
 use reactor::resource::ClientKey;
 use reactor::sync::Semaphore;
 use reactor::{Instant, Priority};
+use wire::kafka::describe_groups::DescribedGroupMember;
 use wire::kafka::{ErrorCode, Uuid};
 use wire_rocketmq::{names, response_code};
 
@@ -24,6 +26,11 @@ use crate::calls::{
 };
 use crate::limits::{GROUP_BYTES, GROUP_ENTRY_BYTES, GROUP_TICK, MEMBER_RECOVERY_TIME};
 use crate::request::{Failure, Outcome};
+
+/// The member that stands for all POP consumers of a group. Apache's proxy does not report them.
+const POP_MEMBER: &str = "pop-consumers";
+/// How long that member is listed after the last report of a POP queue, which is sent every second.
+const POP_REPORT_LIFETIME: Duration = Duration::from_secs(5);
 
 /// The active groups of this shard's coordinators, by stored name.
 pub(crate) struct GroupTable {
@@ -39,6 +46,8 @@ struct Group {
     /// The generation of which the gateways were last notified.
     announced: Cell<u64>,
     is_announcing: Cell<bool>,
+    /// When a POP queue last reported consumers, unless that has expired.
+    popped_at: Cell<Option<Instant>>,
     leases: RefCell<Leases>,
     /// Held while the owners of locks are decided or written. A renewal needs only this, so it waits for no commit.
     owners: Semaphore,
@@ -123,13 +132,29 @@ impl GroupTable {
             return Err(Failure::new(response_code::SERVICE_NOT_AVAILABLE, remark));
         }
         let id = (reactor::random_u64() >> 8) as i64;
-        let offset = if state.offset < 0 { request.initial_offset } else { state.offset };
-        let next = Stored { offset, owner: None, registration: Some(id), reset: None, ..state.clone() };
+        let (queues, offsets): (Vec<_>, Vec<_>) = request.initial_offsets.into_iter().unzip();
+        let (mut changes, mut offset) = (Vec::new(), state.offset);
+        for (other, initial) in group.read(&queues).await?.into_iter().zip(offsets) {
+            if other.offset < 0 && other.queue == request.queue {
+                offset = initial;
+            } else if other.offset < 0 {
+                changes.push((other.clone(), Stored { offset: initial, ..other }));
+            }
+        }
+        if offset < 0 {
+            return Err(ErrorCode::OffsetNotAvailable.into());
+        }
+        changes.push((
+            state.clone(),
+            Stored { offset, owner: None, registration: Some(id), reset: None, ..state },
+        ));
         let store_registration = async move {
             let _permits = permits;
-            group.store.replace(vec![(state, next)], ClientKey::from_bits(request.key)).await
+            group.store.replace(changes, ClientKey::from_bits(request.key)).await
         };
-        run_to_completion(store_registration).await.map(|()| (id, offset))
+        run_to_completion(store_registration).await?;
+        self.group(&request.group)?.note_pop_consumers();
+        Ok((id, offset))
     }
 
     /// Commits the positions of the POP queues that are still registered, and returns which those are.
@@ -143,6 +168,9 @@ impl GroupTable {
             registered.push(state.registration == Some(id));
             let offset = offset.filter(|offset| state.registration == Some(id) && *offset != state.offset);
             changes.extend(offset.map(|offset| (state.clone(), Stored { offset, ..state })));
+        }
+        if request.has_consumers && registered.contains(&true) {
+            group.note_pop_consumers();
         }
         if !changes.is_empty() {
             run_to_completion(async move {
@@ -262,6 +290,7 @@ impl GroupTable {
             roster: RefCell::new(Roster::new(generation, serving_since, is_inherited)),
             announced: Cell::new(generation),
             is_announcing: Cell::new(false),
+            popped_at: Cell::new(None),
             leases: RefCell::new(Leases::new(serving_since)),
             owners: Semaphore::new(1),
             update: Semaphore::new(1),
@@ -281,7 +310,11 @@ impl GroupTable {
     async fn maintain(self: Rc<Self>, group: Rc<Group>) {
         reactor::sleep(MEMBER_RECOVERY_TIME).await;
         while group.is_current() {
-            if group.roster.borrow_mut().expire(reactor::now()) {
+            let has_pop_ended = group.popped_at.get().is_some_and(|at| at.elapsed() > POP_REPORT_LIFETIME);
+            if has_pop_ended {
+                group.popped_at.set(None);
+            }
+            if group.roster.borrow_mut().expire(reactor::now()) || has_pop_ended {
                 // The coordinator always accepts fewer members.
                 let _ = group.publish_members(&group.roster.borrow().members(), ClientKey::UNKNOWN);
                 group.announce();
@@ -295,7 +328,7 @@ impl GroupTable {
             let bytes = lease_bytes + group.roster.borrow().memory_bytes();
             group.charge.borrow_mut().resize(GROUP_BYTES + bytes);
             // Any reference besides the table's and this task's belongs to a running call.
-            if bytes == 0 && Rc::strong_count(&group) == 2 {
+            if bytes == 0 && group.popped_at.get().is_none() && Rc::strong_count(&group) == 2 {
                 break;
             }
             reactor::sleep(GROUP_TICK).await;
@@ -322,10 +355,24 @@ impl Group {
         Ok(())
     }
 
+    /// Lists the group's POP consumers as one member, which protects it like any other running group.
+    fn note_pop_consumers(&self) {
+        if self.popped_at.replace(Some(reactor::now())).is_none()
+            && self.publish_members(&self.roster.borrow().members(), ClientKey::UNKNOWN).is_err()
+        {
+            self.popped_at.set(None);
+        }
+    }
+
     /// Passes the members of all gateways to the group coordinator.
     fn publish_members(&self, members: &[&Member], key: ClientKey) -> Outcome<()> {
         let (store, caller) = (&self.store, offsets::caller(key));
-        let described = members.iter().copied().map(members::describe).collect();
+        let pop_consumers = self.popped_at.get().map(|_| DescribedGroupMember {
+            member_id: POP_MEMBER.into(),
+            client_id: POP_MEMBER.into(),
+            ..DescribedGroupMember::default()
+        });
+        let described = members.iter().copied().map(members::describe).chain(pop_consumers).collect();
         let outcome = store.runtime.with_coordinator(|groups, now| {
             groups.set_external_members(&caller, &store.group, ROCKETMQ_PROTOCOL_TYPE, described, now)
         })?;

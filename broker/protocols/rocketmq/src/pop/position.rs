@@ -16,9 +16,9 @@ use reactor::{Instant, Priority};
 use wire::kafka::{ErrorCode, Str};
 use wire_rocketmq::response_code;
 
-use crate::calls::{self, Calls, PublishPositions, Queue, RegisterPop, Seek};
+use crate::calls::{self, Calls, Inspect, Offsets, PublishPositions, Queue, RegisterPop, Seek};
 use crate::groups::holds_only_backlog;
-use crate::inspect;
+use crate::limits::PULL_WAIT_MAX;
 use crate::outcome::{Failure, Outcome};
 
 /// The interval at which a queue that is in use publishes its position, and so notices a reset.
@@ -30,8 +30,8 @@ const IDLE_TIME: Duration = Duration::from_secs(60);
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The age of a queue's last confirmation at which a pop fails without a new one.
 const CONFIRMATION_LIFETIME: Duration = Duration::from_secs(10);
-/// The maximum number of groups that publish their positions at once.
-const CONCURRENT_GROUPS_MAX: usize = 64;
+/// The maximum number of concurrent calls of one task.
+const CONCURRENT_CALLS_MAX: usize = 64;
 
 /// Where a group without a committed offset starts (`initMode`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -100,20 +100,8 @@ impl Positions {
     }
 
     async fn create(&self, group: &str, queue: Queue, start: Start, key: ClientKey) -> Outcome<PopQueue> {
-        let range = inspect::serve(&self.context, calls::Inspect { queue, seek: Seek::Start }).await?;
-        // Starting at the end of such a topic would delete its backlog.
-        let keeps_backlog =
-            self.context.shard.partition(queue.id()).is_some_and(|it| it.config().retention_consumed);
-        let initial_offset = if start == Start::Earliest
-            || range.is_young()
-            || keeps_backlog
-            || holds_only_backlog(&self.group_calls, group, queue, key).await?
-        {
-            range.min
-        } else {
-            range.min.max(range.max - 1)
-        };
-        let register = RegisterPop { group: group.to_owned(), queue, initial_offset, key: key.to_bits() };
+        let initial_offsets = self.initial_offsets(group, queue, start, key).await?;
+        let register = RegisterPop { group: group.to_owned(), queue, initial_offsets, key: key.to_bits() };
         let (registration, offset) =
             self.group_calls.coordinator(group, key, register, calls::deadline()).await?;
         let open = PopQueue::create(&self.context, queue.id(), group, registration, offset).await?;
@@ -121,6 +109,45 @@ impl Positions {
             open.activity().confirmed_at.set(Some(reactor::now()));
         }
         Ok(open)
+    }
+
+    /// Returns where a group starts in `queue` if it has no offset there. A group that is new to the topic starts in all
+    /// queues at once, because it would otherwise skip the messages that arrive until a pop reaches their queue.
+    async fn initial_offsets(
+        &self,
+        group: &str,
+        queue: Queue,
+        start: Start,
+        key: ClientKey,
+    ) -> Outcome<Vec<(Queue, i64)>> {
+        let (calls, offsets) = (&self.group_calls, Offsets { group: group.to_owned(), queue: None });
+        let stored = calls.coordinator(group, key, offsets, calls::deadline()).await?;
+        if stored.iter().any(|(other, _)| *other == queue) {
+            return Ok(Vec::new());
+        }
+        let is_new = stored.iter().all(|(other, _)| other.topic != queue.topic);
+        let topic = self.context.shard.image().topic_by_id(&queue.id().topic).cloned();
+        let topic = topic.ok_or(ErrorCode::UnknownTopicId)?;
+        // Starting at the end of a topic with `retention.consumed` would delete its backlog.
+        let reads_all = start == Start::Earliest
+            || topic.config.retention_consumed
+            || (!is_new && holds_only_backlog(calls, group, queue, key).await?);
+        let (indexes, deadline) = (
+            if is_new { 0..topic.partitions.len() as i32 } else { queue.index..queue.index + 1 },
+            calls::deadline(),
+        );
+        let start_of = async |index| {
+            let queue = Queue { index, ..queue };
+            let inspect = calls.leader(queue, key, Inspect { queue, seek: Seek::Start }, deadline);
+            let offset = match reactor::timeout(deadline.since(reactor::now()), inspect).await {
+                Ok(Ok(range)) if reads_all || range.is_young() => range.min,
+                Ok(Ok(range)) => range.min.max(range.max - 1),
+                // Without a leader, only the start of a queue is sure to precede its new messages.
+                _ => 0,
+            };
+            (queue, offset)
+        };
+        Ok(stream::iter(indexes).map(start_of).buffer_unordered(CONCURRENT_CALLS_MAX).collect().await)
     }
 
     async fn run(self: Rc<Self>) {
@@ -140,7 +167,7 @@ impl Positions {
                 let deadline = reactor::now() + PUBLISH_INTERVAL;
                 let _ = self.publish(&group, &queues, PopQueue::committed_start_offset, deadline).await;
             };
-            stream::iter(due).for_each_concurrent(CONCURRENT_GROUPS_MAX, publish).await;
+            stream::iter(due).for_each_concurrent(CONCURRENT_CALLS_MAX, publish).await;
             reactor::sleep(broker_server::queue::coalesced(PUBLISH_INTERVAL)).await;
         }
     }
@@ -154,8 +181,11 @@ impl Positions {
         deadline: Instant,
     ) -> Outcome<()> {
         let position = |queue: &PopQueue| (queue.partition().id.into(), queue.registration(), offset(queue));
-        let call =
-            PublishPositions { group: group.to_owned(), positions: queues.iter().map(position).collect() };
+        // A consumer starts another pop at least this often.
+        let has_consumers =
+            queues.iter().any(|queue| !is_older(queue.activity().used_at.get(), PULL_WAIT_MAX));
+        let positions = queues.iter().map(position).collect();
+        let call = PublishPositions { group: group.to_owned(), positions, has_consumers };
         let registered = self.group_calls.coordinator(group, ClientKey::UNKNOWN, call, deadline).await?;
         for (queue, is_registered) in queues.iter().zip(registered) {
             if is_registered {

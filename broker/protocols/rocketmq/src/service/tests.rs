@@ -147,12 +147,13 @@ fn calls_keep_their_format() {
         Call::RegisterPop(Box::new(calls::RegisterPop {
             group: group(),
             queue: QUEUE,
-            initial_offset: 3,
+            initial_offsets: vec![(QUEUE, 3)],
             key: 4,
         })),
         Call::PublishPositions(Box::new(calls::PublishPositions {
             group: group(),
             positions: vec![(QUEUE, 3, Some(4))],
+            has_consumers: true,
         })),
         Call::Acquire(Box::new(acquire())),
         Call::Acknowledge(Box::new(calls::Acknowledge { locks: locks(), offsets: vec![5] })),

@@ -4,6 +4,7 @@ import java.util.concurrent.LinkedBlockingQueue;
 import org.apache.rocketmq.client.producer.SendCallback;
 import org.apache.rocketmq.client.producer.SendResult;
 import org.apache.rocketmq.client.producer.SendStatus;
+import org.apache.rocketmq.spring.core.RocketMQLocalRequestCallback;
 import org.apache.rocketmq.spring.core.RocketMQLocalTransactionState;
 import org.apache.rocketmq.spring.core.RocketMQTemplate;
 import org.springframework.boot.SpringApplication;
@@ -62,9 +63,21 @@ public class SpringSuite extends RocketMqScenarios {
         assertReceives("decided", "checked COMMIT", "local COMMIT");
     }
 
+    /** The starter has client 5.3.2, whose synchronous request stops waiting as soon as it is sent. */
     public void requestGetsItsReply() throws Exception {
-        String reply = template.sendAndReceive(topic("asked"), "request", String.class, TIMEOUT_MS);
-        assertEquals("reply to request", reply);
+        var replies = new LinkedBlockingQueue<Object>();
+        template.sendAndReceive(topic("asked"), "request", new RocketMQLocalRequestCallback<String>() {
+            @Override
+            public void onSuccess(String reply) {
+                if (reply != null) replies.add(reply);
+            }
+
+            @Override
+            public void onException(Throwable failure) {
+                replies.add(failure);
+            }
+        }, TIMEOUT_MS);
+        assertEquals(List.of("reply to request"), take(replies, 1));
     }
 
     public void tagsFilter() throws Exception {

@@ -601,6 +601,7 @@ impl ClusterState {
             let liveness = if node.is_up { "up".to_owned() } else { node.liveness().to_uppercase() };
             let detail = match node {
                 Node { lacks_disk: true, .. } => "; awaiting disk replacement",
+                _ if self.replication.nodes.get(id).is_some_and(|status| status.is_stopping) => "; stopping",
                 Node { is_up: false, is_reachable: true, .. } => {
                     "; running, but fenced or without a controller"
                 }
