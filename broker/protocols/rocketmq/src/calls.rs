@@ -390,8 +390,9 @@ pub(crate) struct Commit {
 pub(crate) struct RegisterPop {
     pub(crate) group: String,
     pub(crate) queue: Queue,
-    /// The offsets to commit in those of the topic's queues in which the group has none.
-    pub(crate) initial_offsets: Vec<(Queue, i64)>,
+    /// The offsets to commit in those of the topic's queues in which the group has none. Without this list, no
+    /// consumer has asked for the queue, and the call fails unless the group has an offset and no pull consumers.
+    pub(crate) initial_offsets: Option<Vec<(Queue, i64)>>,
     /// The bits of the [`ClientKey`] that is charged for the coordinator's memory.
     pub(crate) key: u32,
 }

@@ -108,11 +108,12 @@ impl PopQueue {
         }
     }
 
-    /// Deletes the queue with its locks.
-    pub fn delete(&self, context: &Context) {
+    /// Deletes the queue with its locks. `next_offset` is where the group continues, if it does.
+    pub fn delete(&self, context: &Context, next_offset: Option<i64>) {
         let owner = context.queues.owners.borrow().get(&self.0.partition.id).cloned();
         if let Some(owner) = owner.filter(|_| !self.is_closed()) {
-            count_skipped(&self.0, Reason::Deleted, i64::MAX);
+            let reason = if next_offset.is_some() { Reason::Purged } else { Reason::Deleted };
+            count_skipped(&self.0, reason, next_offset.unwrap_or(i64::MAX));
             let tombstone = Tombstone { stamp: Stamp::default(), deleted_at_ms: reactor::wall_clock_ms() };
             owner.remove(&self.0.name, tombstone);
             owner.journal.mark_changed();

@@ -71,6 +71,17 @@ class Pops(PopTest):
         self.assertEqual(sorted(it.body for it in self.take(17, initMode=1)), [b"last"] * 5 + [b"new"] * 12)
         self.assertIn("pop-consumers", self.broker.cli("queue", "describe", self.group))
 
+    @corelane_only
+    def test_reset_group_keeps_its_backlog_on_a_topic_that_deletes_consumed_messages(self):
+        self.broker.cli("topic", "create", self.topic, "--partitions", 1, "--config", "retention.consumed=true")
+        self.eventually(lambda: self.producer.send(self.topic, "kept").code == SUCCESS)
+        self.take()
+        self.consumer.commit(self.group, self.topic, 0).ok()
+        self.ack(self.consumer.pop(other := self.group + "-other", self.topic, pollTime=1000).popped[0], consumerGroup=other).ok()
+        # Stale queues and consumed messages are each deleted once per second.
+        time.sleep(2.5)
+        self.assertEqual(self.take()[0].body, b"kept")
+
     def test_filters_select_by_tag_and_by_property(self):
         self.fill(("a", {"TAGS": "red", "size": 1}), ("b", {"TAGS": "blue", "size": 2}), "c")
         self.assertEqual([it.body for it in self.take(exp="green || blue")], [b"b"])

@@ -132,7 +132,11 @@ impl GroupTable {
             return Err(Failure::new(response_code::SERVICE_NOT_AVAILABLE, remark));
         }
         let id = (reactor::random_u64() >> 8) as i64;
-        let (queues, offsets): (Vec<_>, Vec<_>) = request.initial_offsets.into_iter().unzip();
+        let has_consumers = request.initial_offsets.is_some();
+        if !has_consumers && (state.offset < 0 || !group.roster.borrow().members().is_empty()) {
+            return Err(Failure::new(response_code::QUERY_NOT_FOUND, "the group needs no POP queue"));
+        }
+        let (queues, offsets): (Vec<_>, Vec<_>) = request.initial_offsets.into_iter().flatten().unzip();
         let (mut changes, mut offset) = (Vec::new(), state.offset);
         for (other, initial) in group.read(&queues).await?.into_iter().zip(offsets) {
             if other.offset < 0 && other.queue == request.queue {
@@ -153,7 +157,9 @@ impl GroupTable {
             group.store.replace(changes, ClientKey::from_bits(request.key)).await
         };
         run_to_completion(store_registration).await?;
-        self.group(&request.group)?.note_pop_consumers();
+        if has_consumers {
+            self.group(&request.group)?.note_pop_consumers();
+        }
         Ok((id, offset))
     }
 

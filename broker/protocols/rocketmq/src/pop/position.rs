@@ -74,23 +74,27 @@ impl Positions {
             let remark = "POP consumers cannot read a view; subscribe to its source topic with a filter";
             return Err(Failure::new(response_code::REQUEST_CODE_NOT_SUPPORTED, remark));
         }
-        let mut found = PopQueue::find(context, id, group).await?;
+        let found = PopQueue::find(context, id, group).await?;
+        let mut is_stale = false;
         if let Some(open) = found.as_ref().filter(|_| start.is_some())
             && is_older(open.activity().confirmed_at.get(), CHECK_INTERVAL)
         {
             let confirm =
                 Box::pin(self.publish(group, std::slice::from_ref(open), |_| None, calls::deadline()));
-            if is_older(open.activity().confirmed_at.get(), CONFIRMATION_LIFETIME) {
-                confirm.await?;
+            let stale = if is_older(open.activity().confirmed_at.get(), CONFIRMATION_LIFETIME) {
+                confirm.await?
             } else {
-                let _ = reactor::timeout(CHECK_INTERVAL, confirm).await;
-            }
-            found = found.filter(|open| !open.is_closed());
+                reactor::timeout(CHECK_INTERVAL, confirm).await.ok().and_then(Result::ok).unwrap_or_default()
+            };
+            is_stale = !stale.is_empty() || open.is_closed();
         }
         let open = match (found, start) {
+            (stale, Some(start)) if is_stale || stale.is_none() => {
+                let initial_offsets = Box::pin(self.initial_offsets(group, queue, start, key)).await?;
+                Box::pin(self.create(group, queue, Some(initial_offsets), stale.as_ref(), key)).await?
+            }
             (Some(open), _) => open,
-            (None, Some(start)) => Box::pin(self.create(group, queue, start, key)).await?,
-            (None, None) => {
+            (None, _) => {
                 let remark = "the receipt handle is stale: its group was reset or deleted";
                 return Err(Failure::new(response_code::NO_MESSAGE, remark));
             }
@@ -99,11 +103,19 @@ impl Positions {
         Ok(open)
     }
 
-    async fn create(&self, group: &str, queue: Queue, start: Start, key: ClientKey) -> Outcome<PopQueue> {
-        let initial_offsets = self.initial_offsets(group, queue, start, key).await?;
+    /// Registers a queue and creates it. The `stale` one keeps the log from being deleted until then.
+    async fn create(
+        &self,
+        group: &str,
+        queue: Queue,
+        initial_offsets: Option<Vec<(Queue, i64)>>,
+        stale: Option<&PopQueue>,
+        key: ClientKey,
+    ) -> Outcome<PopQueue> {
         let register = RegisterPop { group: group.to_owned(), queue, initial_offsets, key: key.to_bits() };
         let (registration, offset) =
             self.group_calls.coordinator(group, key, register, calls::deadline()).await?;
+        stale.inspect(|stale| stale.delete(&self.context, Some(offset)));
         let open = PopQueue::create(&self.context, queue.id(), group, registration, offset).await?;
         if open.registration() == registration {
             open.activity().confirmed_at.set(Some(reactor::now()));
@@ -165,21 +177,38 @@ impl Positions {
             // After a failure, the next round or the next pop tries again.
             let publish = async |(group, queues): (Str, Vec<_>)| {
                 let deadline = reactor::now() + PUBLISH_INTERVAL;
-                let _ = self.publish(&group, &queues, PopQueue::committed_start_offset, deadline).await;
+                let stale = self.publish(&group, &queues, PopQueue::committed_start_offset, deadline).await;
+                for queue in stale.unwrap_or_default() {
+                    self.retire(&queue).await;
+                }
             };
             stream::iter(due).for_each_concurrent(CONCURRENT_CALLS_MAX, publish).await;
             reactor::sleep(broker_server::queue::coalesced(PUBLISH_INTERVAL)).await;
         }
     }
 
-    /// Commits the `offset` of each of a group's queues, if any, and deletes those that are no longer registered.
+    /// Deletes a queue that is no longer registered. With `retention.consumed`, only a queue protects its group's backlog,
+    /// so a group that was reset gets another one at once.
+    async fn retire(&self, stale: &PopQueue) {
+        let partition = stale.partition();
+        if partition.config().retention_consumed {
+            let replace =
+                self.create(stale.group(), partition.id.into(), None, Some(stale), ClientKey::UNKNOWN);
+            if !matches!(replace.await, Err(Failure { code, .. }) if code != response_code::SYSTEM_ERROR) {
+                return;
+            }
+        }
+        stale.delete(&self.context, None);
+    }
+
+    /// Commits the `offset` of each of a group's queues, if any, and returns the queues that are no longer registered.
     async fn publish(
         &self,
         group: &str,
         queues: &[PopQueue],
         offset: fn(&PopQueue) -> Option<i64>,
         deadline: Instant,
-    ) -> Outcome<()> {
+    ) -> Outcome<Vec<PopQueue>> {
         let position = |queue: &PopQueue| (queue.partition().id.into(), queue.registration(), offset(queue));
         // A consumer starts another pop at least this often.
         let has_consumers =
@@ -187,14 +216,15 @@ impl Positions {
         let positions = queues.iter().map(position).collect();
         let call = PublishPositions { group: group.to_owned(), positions, has_consumers };
         let registered = self.group_calls.coordinator(group, ClientKey::UNKNOWN, call, deadline).await?;
+        let mut stale = Vec::new();
         for (queue, is_registered) in queues.iter().zip(registered) {
             if is_registered {
                 queue.activity().confirmed_at.set(Some(reactor::now()));
             } else {
-                queue.delete(&self.context);
+                stale.push(queue.clone());
             }
         }
-        Ok(())
+        Ok(stale)
     }
 }
 

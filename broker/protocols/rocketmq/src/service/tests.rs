@@ -147,7 +147,7 @@ fn calls_keep_their_format() {
         Call::RegisterPop(Box::new(calls::RegisterPop {
             group: group(),
             queue: QUEUE,
-            initial_offsets: vec![(QUEUE, 3)],
+            initial_offsets: Some(vec![(QUEUE, 3)]),
             key: 4,
         })),
         Call::PublishPositions(Box::new(calls::PublishPositions {
