@@ -22,7 +22,7 @@ use super::owner::Owner;
 use super::{AcquireLimits, Delivery};
 use crate::context::Context;
 
-/// The maximum number of invisible messages of one group on one partition, including those that wait for a retry.
+/// The maximum number of invisible messages of one group on one partition, including pending retries.
 const LOCKS_MAX: u64 = 100_000;
 /// The driver state of a queue whose consumers are orderly.
 const ORDERED: &[u8] = &[1];

@@ -1,6 +1,6 @@
 //! Creates, configures, describes and deletes consumer groups.
 //!
-//! A group's settings are among its Kafka group configs, and only those that differ from the defaults are stored. As in
+//! A group's settings are among its Kafka group configs, and only the values that differ from the defaults are stored. As in
 //! `mqadmin`, a group counts as existing if its retry topic does.
 
 use broker_config::group_config::rocketmq::{self as settings, GroupSettings, RequestMode, RetryPolicy};

@@ -44,7 +44,7 @@ struct State {
 
 #[derive(Default)]
 struct QueueState {
-    /// The leader's last estimate of the available messages, less those that have been asked for since.
+    /// The leader's last estimate of the available messages, less the number requested since.
     backlog: u64,
     required_bytes: u32,
     /// The number of failed calls whose locks are still being canceled, and the last failure.

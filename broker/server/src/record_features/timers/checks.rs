@@ -258,7 +258,7 @@ impl Checks<'_> {
         let readable_end = read.failed.first().map_or(i64::MAX, |(offset, _)| *offset);
         let mut batch = CheckBatch::new(&topic, partition.id.index, checks + 1, target.message_bytes_max);
         let (mut count, mut pause_ms, mut budget) = (0, 0, YieldBudget::every(RECORDS_PER_YIELD));
-        // The half messages that use up a check-back, and those that wait for their first, by the length of that wait.
+        // The half messages that use up a check-back, and the ones awaiting their first, by the length of that wait.
         let (mut counted, mut deferred) = (RoaringTreemap::new(), BTreeMap::<i64, RoaringTreemap>::new());
         let (age_ms_min, mut end) = (if cohort.is_none() { config.half_check_after_ms } else { 0 }, None);
         let (wall_ms, now_ms) = (reactor::wall_clock_ms(), self.now_ms());
