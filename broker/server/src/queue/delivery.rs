@@ -154,7 +154,7 @@ impl Queue {
     }
 
     fn readiness(&self, consumer: &str) -> Readiness {
-        if self.pauses.get() > 0 {
+        if self.pauses.get() > 0 || self.is_short_of_lock_memory() {
             Readiness::Empty
         } else {
             self.machine.borrow().readiness(consumer, self.horizon())

@@ -86,6 +86,8 @@ pub struct Queue {
     pub(super) discards: DiscardCounter,
     pub(super) warnings: Warnings,
     pub(super) charged_bytes: Cell<usize>,
+    /// The memory of all queues that a POP group has on this shard.
+    pop_group_bytes: Option<Rc<Cell<usize>>>,
     shard_bytes: Rc<Cell<usize>>,
     shard_bytes_max: usize,
 }
@@ -111,6 +113,7 @@ impl Queue {
         };
         let queue = Self {
             discards: DiscardCounter::new(&context.shard, &group, partition.id.topic),
+            pop_group_bytes: (driver == Driver::Pop).then(|| context.queues.pop_groups.bytes_of(&group)),
             name,
             group,
             driver,
@@ -271,12 +274,15 @@ impl Queue {
             Isolation::Committed => self.partition.log.last_stable_offset().0,
             Isolation::Uncommitted => self.partition.high_watermark(),
         };
-        let (own_bytes, free_bytes) =
-            (self.charged_bytes.get(), self.shard_bytes_max.saturating_sub(self.shard_bytes.get()));
-        // Each failed POP message has a lock of its own for hours, so one group could use up the memory of all others.
-        let has_room = if self.driver == Driver::Pop { own_bytes < free_bytes } else { free_bytes > 0 };
-        let admits_new = has_room || own_bytes < SMALL_QUEUE_BYTES;
+        let admits_new = self.has_memory() || self.charged_bytes.get() < SMALL_QUEUE_BYTES;
         Horizon { visible_end, admits_new, scans_ahead: true }
+    }
+
+    /// Returns whether the queue may grow. Each failed POP message has a lock of its own for hours, so a POP group may
+    /// take only as much memory as it leaves to others.
+    pub(super) fn has_memory(&self) -> bool {
+        let group_bytes = self.pop_group_bytes.as_ref().map_or(0, |bytes| bytes.get());
+        self.shard_bytes.get() + group_bytes < self.shard_bytes_max
     }
 
     /// Returns a reader of the records that the group may receive.
@@ -305,7 +311,10 @@ impl Queue {
     }
 
     fn charge(&self, bytes: usize) {
-        self.shard_bytes.set(self.shard_bytes.get() + bytes - self.charged_bytes.replace(bytes));
+        let previous = self.charged_bytes.replace(bytes);
+        for total in self.pop_group_bytes.iter().chain([&self.shard_bytes]) {
+            total.set(total.get() + bytes - previous);
+        }
     }
 
     /// Returns the age of the oldest unfinished record, using the newest timestamp of its batch.

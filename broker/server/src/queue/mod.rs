@@ -67,6 +67,7 @@ pub struct Queues {
     series: RefCell<Option<Arc<QueueSeries>>>,
     absent: registration::AbsentQueues,
     pop_queue_added: Notify,
+    pop_groups: pop::GroupSizes,
 }
 
 impl Queues {

@@ -3,8 +3,9 @@
 //! Their locks belong to a [`Receipt`] and not to a connection, and are committed before a consumer learns of them.
 //! The RocketMQ front end creates and deletes the queues, following the committed offsets of their groups.
 
-use std::cell::Cell;
-use std::rc::Rc;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::{Rc, Weak};
 
 use broker_filter::Filter;
 use broker_metadata::view::POP_QUEUE_PREFIX;
@@ -24,6 +25,8 @@ use crate::context::Context;
 
 /// The maximum number of invisible messages of one group on one partition, including pending retries.
 const LOCKS_MAX: u64 = 100_000;
+/// The number of invisible messages below which a queue delivers even if its group has no memory left.
+const LOCKS_MIN: u64 = 32;
 /// The driver state of a queue whose consumers are orderly.
 const ORDERED: &[u8] = &[1];
 
@@ -44,6 +47,32 @@ pub struct Activity {
     pub used_at: Cell<Option<Instant>>,
     /// The last time at which the group's coordinator confirmed the queue's registration.
     pub confirmed_at: Cell<Option<Instant>>,
+}
+
+/// The memory of each POP group on one shard, in bytes.
+#[derive(Default)]
+pub(super) struct GroupSizes(RefCell<BTreeMap<Str, Weak<Cell<usize>>>>);
+
+impl GroupSizes {
+    /// Returns the counter that a group's queues share.
+    pub(super) fn bytes_of(&self, group: &Str) -> Rc<Cell<usize>> {
+        let sizes = &mut *self.0.borrow_mut();
+        sizes.get(group).and_then(Weak::upgrade).unwrap_or_else(|| {
+            sizes.retain(|_, bytes| bytes.strong_count() > 0);
+            let bytes = Rc::default();
+            sizes.insert(group.clone(), Rc::downgrade(&bytes));
+            bytes
+        })
+    }
+}
+
+impl Queue {
+    /// Returns whether a POP queue must deliver nothing, not even the records that it has scanned, until locks end.
+    pub(super) fn is_short_of_lock_memory(&self) -> bool {
+        self.driver == Driver::Pop
+            && !self.has_memory()
+            && self.machine.borrow().depth(0).in_flight >= LOCKS_MIN
+    }
 }
 
 /// Takes back the records of a receipt unless it is disarmed.
@@ -173,6 +202,9 @@ impl PopQueue {
         limits: AcquireLimits,
     ) -> Result<Delivery, ErrorCode> {
         self.cancel(receipt);
+        if self.0.is_short_of_lock_memory() {
+            return self.0.check_open().map(|()| Delivery::default());
+        }
         let delivery = self.0.acquire_for(&receipt.holder(), Some(lock_ms), limits).await?;
         if !delivery.acquired.is_empty() {
             let mut undelivered = Undelivered(self, Some(receipt));

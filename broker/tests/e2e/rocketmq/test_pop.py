@@ -174,12 +174,12 @@ class Memory(PopTest):
     nodes, settings = 1, {"cores": 1, "queues.bytes": 1 << 20}
 
     def test_group_that_fails_every_message_leaves_memory_for_others(self):
-        self.create_topic()
-        for _ in range(50):
-            self.producer.send_batch(self.topic, *["x"] * 100).ok()
+        self.create_topic(queues=8)
+        for queue in range(8):
+            self.producer.send_batch(self.topic, *["x"] * 1000, queue=queue).ok()
         failed = 0
         while messages := self.pop(pollTime=100, maxMsgNums=32).popped:
             failed += sum(self.change(message, 3_600_000).code == SUCCESS for message in messages)
-        self.assertLess(failed, 5000)
+        self.assertLess(failed, 3000)
         self.group += "-other"
-        self.take(100)
+        self.take(500)

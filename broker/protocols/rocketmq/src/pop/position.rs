@@ -167,7 +167,9 @@ impl Positions {
             let mut due = BTreeMap::<_, Vec<_>>::new();
             for queue in PopQueue::all(&self.context).await {
                 let activity = queue.activity();
-                if !is_older(activity.used_at.get(), IDLE_TIME)
+                // With `retention.consumed`, a reset must take effect before other groups have moved on.
+                if queue.partition().config().retention_consumed
+                    || !is_older(activity.used_at.get(), IDLE_TIME)
                     || is_older(activity.confirmed_at.get(), IDLE_TIME)
                 {
                     due.entry(queue.group().clone()).or_default().push(queue);
