@@ -62,9 +62,18 @@ impl Message {
 
     /// Removes the properties that delay the message or make it a half message.
     pub fn clear_schedule(&mut self) {
+        self.clear_transaction();
         for name in SCHEDULING {
             self.properties.remove(name);
         }
+    }
+
+    /// Makes the copy of a delivered message an ordinary one. The copy keeps `PGROUP` only to show that it comes from a
+    /// transaction, because Apache's proxy sets that property on every message.
+    pub fn clear_transaction(&mut self) {
+        let is_transactional =
+            self.properties.get(TRAN_MSG).is_some_and(|it| it.eq_ignore_ascii_case("true"));
+        self.properties.remove(if is_transactional { TRAN_MSG } else { PGROUP });
     }
 }
 

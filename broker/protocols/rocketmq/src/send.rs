@@ -16,7 +16,7 @@ use broker_shard::codec_yield::CodecYield;
 use bytes::Bytes;
 use reactor::YieldBudget;
 use wire::kafka::Str;
-use wire_rocketmq::property::{PGROUP, REPLY_TO_CLIENT, TRAN_MSG, UNIQ_KEY};
+use wire_rocketmq::property::{PGROUP, REPLY_TO_CLIENT, UNIQ_KEY};
 use wire_rocketmq::response_code::SERVICE_NOT_AVAILABLE;
 use wire_rocketmq::{Compression, DecodeError, Fields, Locator, Message, Schedule, SendHeader, names};
 
@@ -137,7 +137,7 @@ impl Sends {
             if is_dead_letter {
                 message.clear_schedule();
             } else if retry_group.is_some() {
-                message.properties.remove(TRAN_MSG);
+                message.clear_transaction();
             }
             if !message.properties.iter().any(|(name, _)| name == UNIQ_KEY) {
                 let (high, low) = (reactor::random_u64(), reactor::random_u64());
