@@ -295,7 +295,9 @@ impl Controller {
             self.run_round(&mut jobs).await;
             while let Either::Left(_) = select(pin!(self.pending.respond_next()), pin!(yield_now())).await {}
         }
-        // Shards that stop drop their updates, which releases the remaining responses.
+        // Shards that stop drop their updates, which releases the remaining responses. An update that a shard has not
+        // received is dropped only with both ends of its channel.
+        self.shards.clear();
         while !self.pending.waiting.is_empty() {
             self.pending.respond_next().await;
         }

@@ -411,6 +411,23 @@ fn data_directory_of_another_node_is_rejected() {
 }
 
 #[test]
+fn stop_completes_although_a_stopped_shard_never_received_an_image() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut control =
+        ControlPlane::open(LoadedMetadata::open(&options(dir.path(), 1, &[])).unwrap()).unwrap();
+    let updates = control.subscribe(ShardId(0)).unwrap();
+    let control = RunningControl::spawn(control);
+    let client = control.client();
+    let request = std::thread::spawn(move || wait(client.propose(vec![topic("a", 1, 1)], Mode::Apply)));
+    while updates.is_empty() {
+        std::thread::yield_now();
+    }
+    drop(updates);
+    control.stop();
+    request.join().unwrap().unwrap();
+}
+
+#[test]
 fn stopped_control_plane_rejects_commands() {
     let dir = tempfile::tempdir().unwrap();
     let control = start(dir.path(), 1, &[]);
