@@ -1,7 +1,7 @@
 //! Restores the locks of a previous owner, for a driver whose consumers outlive a failover.
 //!
-//! Their locks are not stored. Such a driver asks its consumers which records they hold, and stores only what it needs
-//! in order to find them.
+//! Without durable locks, such a driver asks its consumers which records they hold, and stores only what it needs in
+//! order to find them.
 
 use std::ops::Range;
 use std::rc::Rc;

@@ -1,6 +1,6 @@
 //! The queues of RocketMQ's POP consumers (decision 0132).
 //!
-//! Their locks belong to a [`Receipt`] and not to a connection, and are committed before a consumer learns of them.
+//! A POP lock belongs to a [`Receipt`] and not to a connection, and is committed before the consumer gets its message.
 //! The RocketMQ front end creates and deletes the queues, following the committed offsets of their groups.
 
 use std::cell::{Cell, RefCell};
