@@ -209,3 +209,25 @@ impl Manifest {
         Ok(self.pages.iter().map(|page| page.key.clone()).chain(objects).collect())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn manifest_keeps_its_format() {
+        let page = Page { key: "page".into(), start: 1, end: 2, bytes: 3, max_timestamp: 4, objects: 5 };
+        let key = new_key("dir", 6, 7, "data");
+        let entry = ObjectEntry {
+            key,
+            start: 8,
+            end: 9,
+            bytes: 10,
+            footer_bytes: 11,
+            footer_crc: 12,
+            max_timestamp: 13,
+        };
+        let manifest = Manifest { pages: vec![page], objects: vec![entry], epochs: Vec::new() };
+        golden::assert_bytes!("manifest", [seal(&manifest.to_bytes())]);
+    }
+}

@@ -5,7 +5,7 @@
 //!
 //! A new record type can be appended to [`Record`], behind a [gate](crate::version::Gate), if it is no larger than the
 //! largest existing variant, which determines the layout of all. Any other change needs a new format version. The
-//! fixtures enforce this.
+//! golden files enforce this.
 // rkyv's derive macros generate undocumented types.
 #![allow(missing_docs)]
 

@@ -104,61 +104,51 @@ const _: () =
 
 #[cfg(test)]
 mod tests {
-    use rkyv::rancor::Error;
+    use golden::{archive, assert_bytes, assert_variants};
 
     use super::*;
 
-    /// Returns an archive as 32-bit words.
-    fn words(archive: &[u8]) -> Vec<i32> {
-        archive.chunks(4).map(|word| i32::from_le_bytes(word.try_into().unwrap())).collect()
-    }
-
     #[test]
-    fn requests_keep_their_peer_format() {
-        for (body, expected) in [
-            (ReplicaRequest::Open(7), [0, 7, 0, 0]),
-            (ReplicaRequest::Truncate(7), [1, 0, 7, 0]),
-            (ReplicaRequest::Reset(7), [2, 0, 7, 0]),
-            (ReplicaRequest::WriteMarker, [3, 0, 0, 0]),
-            (ReplicaRequest::Batches(7), [4, 7, 0, 0]),
-            (ReplicaRequest::LogStart(7), [5, 0, 7, 0]),
-            (ReplicaRequest::HighWatermark(7), [6, 0, 7, 0]),
-            (ReplicaRequest::ConfirmLeader(7), [7, 0, 7, 0]),
-            (ReplicaRequest::ProducerState(7, 8), [8, 7, 8, 0]),
-            (ReplicaRequest::Checkpoint, [9, 0, 0, 0]),
-            (ReplicaRequest::Cleaned(7), [10, 0, 7, 0]),
-            (ReplicaRequest::CaughtUp, [11, 0, 0, 0]),
-            (ReplicaRequest::RequestReceipt(7), [12, 0, 7, 0]),
-        ] {
-            let frame = LeaderFrame { image_version: 3, items: vec![Item { log: 1, session_id: 2, body }] };
-            let expected = [&[1, 0, 2, 0], &expected[..], &[3, 0, -40, 1]].concat();
-            assert_eq!(words(&rkyv::to_bytes::<Error>(&frame).unwrap()), expected, "{frame:?}");
-        }
-    }
-
-    #[test]
-    fn responses_keep_their_peer_format() {
-        for (body, start) in [
-            (ReplicaResponse::Truncated { start: 7, end: 8 }, &[1, 0, 7, 0, 8][..]),
-            (ReplicaResponse::MarkerWritten(7), &[2, 0, 7]),
-            (ReplicaResponse::Synced(7), &[3, 0, 7]),
-            (ReplicaResponse::LogStart(7), &[4, 0, 7]),
-            (ReplicaResponse::Confirmed(7), &[5, 0, 7]),
-            (ReplicaResponse::Checkpointed, &[6]),
-            (ReplicaResponse::Cleaned(7), &[7, 0, 7]),
-            (ReplicaResponse::Rejected, &[8]),
-            (ReplicaResponse::Offline, &[9]),
-            (ReplicaResponse::Corrupt, &[10]),
-            (ReplicaResponse::WriteFault, &[11]),
-            (ReplicaResponse::Received(7), &[12, 0, 7]),
-            (ReplicaResponse::FinalEnd(7, 8), &[13, 7, 8]),
-        ] {
-            let frame =
-                FollowerFrame { completed_frames: 3, items: vec![Item { log: 1, session_id: 2, body }] };
-            let expected = [&[1, 0, 2, 0], start, &[0; 8][start.len()..], &[3, -52, 1]].concat();
-            assert_eq!(words(&rkyv::to_bytes::<Error>(&frame).unwrap()), expected, "{frame:?}");
-        }
-        let state = ReplicaResponse::LogState { start: 7, end: 8, epochs: vec![(5, 6)] };
-        assert_eq!(words(&rkyv::to_bytes::<Error>(&state).unwrap()), [5, 0, 6, 0, 0, 0, 7, 0, 8, 0, -40, 1]);
+    fn frames_keep_their_format() {
+        let requests = [
+            ReplicaRequest::Open(7),
+            ReplicaRequest::Truncate(7),
+            ReplicaRequest::Reset(7),
+            ReplicaRequest::WriteMarker,
+            ReplicaRequest::Batches(7),
+            ReplicaRequest::LogStart(7),
+            ReplicaRequest::HighWatermark(7),
+            ReplicaRequest::ConfirmLeader(7),
+            ReplicaRequest::ProducerState(7, 8),
+            ReplicaRequest::Checkpoint,
+            ReplicaRequest::Cleaned(7),
+            ReplicaRequest::CaughtUp,
+            ReplicaRequest::RequestReceipt(7),
+        ];
+        assert_variants!("request", requests);
+        let responses = [
+            ReplicaResponse::LogState { start: 7, end: 8, epochs: vec![(5, 6)] },
+            ReplicaResponse::Truncated { start: 7, end: 8 },
+            ReplicaResponse::MarkerWritten(7),
+            ReplicaResponse::Synced(7),
+            ReplicaResponse::LogStart(7),
+            ReplicaResponse::Confirmed(7),
+            ReplicaResponse::Checkpointed,
+            ReplicaResponse::Cleaned(7),
+            ReplicaResponse::Rejected,
+            ReplicaResponse::Offline,
+            ReplicaResponse::Corrupt,
+            ReplicaResponse::WriteFault,
+            ReplicaResponse::Received(7),
+            ReplicaResponse::FinalEnd(7, 8),
+        ];
+        assert_variants!("response", responses);
+        let request = Item { log: 1, session_id: 2, body: ReplicaRequest::Open(7) };
+        let response = Item { log: 1, session_id: 2, body: ReplicaResponse::Synced(7) };
+        let frames = [
+            archive(&LeaderFrame { image_version: 3, items: vec![request] }),
+            archive(&FollowerFrame { completed_frames: 3, items: vec![response] }),
+        ];
+        assert_bytes!("frames", frames);
     }
 }

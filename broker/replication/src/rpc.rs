@@ -307,3 +307,16 @@ impl ResponseQueue {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn request_envelope_keeps_its_format() {
+        let target = ShardAddress::new(broker_config::ids::NodeId(3), ShardId(4));
+        let request = ShardRequest::NodeReport(broker_shard::rpc::NodeReportRequest);
+        let requests: Vec<RequestEnvelope> = vec![(1, 2, request, Some(target))];
+        golden::assert_bytes!("rpc_envelope", [golden::archive(&requests)]);
+    }
+}

@@ -369,4 +369,22 @@ mod tests {
             decode_entries(Bytes::from(bytes), rng.u32(..8));
         }
     }
+
+    #[test]
+    fn entries_keep_their_format() {
+        use EntryKind::{Append, Carry, EpochMarker, LogStart, Reference, Truncate, TruncateFully};
+        let entry = Entry {
+            kind: Append,
+            log: LogId(1),
+            segment: SegmentId::new(2, 0x0a0b_0c0d),
+            position: Position(3),
+            offset: Offset(4),
+            batch_bytes: 9,
+            fragment_start: 5,
+            epoch: LeaderEpoch(6),
+            length: 7,
+        };
+        let kinds = [Append, Carry, Truncate, LogStart, EpochMarker, TruncateFully, Reference];
+        golden::assert_bytes!("commit_entries", kinds.map(|kind| Entry { kind, ..entry }.encode(8)));
+    }
 }

@@ -223,3 +223,24 @@ impl LogCore {
         self.start.max(self.cleaned_up_to())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn transactions_keep_their_format() {
+        let ended =
+            CompletedTransaction { producer_id: 1, first_offset: 3, marker_offset: 4, last_stable_offset: 2 };
+        let transactions = Transactions {
+            open: [(5, (6, 7))].into(),
+            first_offsets: [6].into(),
+            completed: [(ended, 8)].into(),
+            aborted: [ended].into(),
+            files: vec![AbortedFile { number: 9, count: 10, crc: 11, first_offset: 12, end_offset: 13 }],
+            next_file: 14,
+            pending_deletion: vec![15],
+        };
+        golden::assert_bytes!("transactions", [transactions.encode()]);
+    }
+}

@@ -148,3 +148,23 @@ impl UncommittedRecord {
         ))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn record_keeps_its_format() {
+        let record = UncommittedRecord {
+            id: 1,
+            base_offset: 2,
+            max_timestamp: 3,
+            last_seen: 4,
+            base_sequence: 5,
+            last_offset_delta: 6,
+            content: 7,
+            epoch: 8,
+        };
+        golden::assert_bytes!("uncommitted_batch", [golden::archive(&record)]);
+    }
+}

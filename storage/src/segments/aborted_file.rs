@@ -146,3 +146,28 @@ pub(crate) fn is_file_name(name: &str) -> bool {
     let number = name.strip_prefix("aborted-").and_then(|rest| rest.strip_suffix(".txnindex"));
     number.is_some_and(|number| !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit()))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn file_keeps_its_format() {
+        let dir = tempfile::tempdir().unwrap();
+        let content = [1_i64, 3, 4, 2].map(i64::to_be_bytes).concat();
+        std::fs::write(dir.path().join("aborted-7.txnindex"), &content).unwrap();
+        let info = AbortedFile {
+            number: 7,
+            count: 1,
+            crc: crc32c::crc32c(&content),
+            first_offset: 3,
+            end_offset: 5,
+        };
+        let path = dir.path().to_path_buf();
+        let entries =
+            reactor::Builder::new("test").run(move || async move { read(&path, info).await.unwrap() });
+        let expected =
+            CompletedTransaction { producer_id: 1, first_offset: 3, marker_offset: 4, last_stable_offset: 2 };
+        assert_eq!(entries.unwrap(), [expected]);
+    }
+}

@@ -368,6 +368,16 @@ mod tests {
     }
 
     #[test]
+    fn salvage_file_keeps_its_format() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().to_path_buf();
+        let main = || async move { write(&path, LOG, "orders-3", &sample()).await.unwrap() };
+        let file = reactor::Builder::new("test").run(main).unwrap();
+        let name = file.file_name().unwrap().as_encoded_bytes();
+        golden::assert_bytes!("salvage", [name, &std::fs::read(&file).unwrap()]);
+    }
+
+    #[test]
     fn bit_flip_or_truncation_is_detected() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().to_path_buf();

@@ -217,6 +217,17 @@ fn reserved_property_names_are_escaped_and_restored() {
 }
 
 #[test]
+fn record_keeps_its_format() {
+    let sent = message("TAGS=t;KEYS=k;UNIQ_KEY=id;PGROUP=g;__SHARDINGKEY=s;x-delay=1;own=2;");
+    let sent = Message { sender: Some("ann".into()), compression: Some(Compression::Zlib), ..sent };
+    let schedules = [Schedule::Half, Schedule::After(6), Schedule::At(7)];
+    golden::assert_bytes!(
+        "record",
+        schedules.map(|schedule| batch(|batch| sent.push_to(batch, schedule, 5, false)))
+    );
+}
+
+#[test]
 fn compression_is_delivered_only_with_its_own_body() {
     let sent = message("content-encoding=gzip;rocketmq-compressed=1;");
     let sent = Message { compression: Some(Compression::Zlib), ..sent };

@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn mark_is_read_back_only_from_a_flagged_batch() {
+    fn marks_keep_their_format_and_are_read_only_from_a_flagged_batch() {
         let mut builder = BatchBuilder::new(Codec::None);
         builder.push(&NewRecord { value: Some(b"v"), ..NewRecord::default() });
         let bytes = builder.build().unwrap();
@@ -212,13 +212,17 @@ mod tests {
             Mark::Parking { target: 9 },
             Mark::Parked { target: 9 },
         ];
+        let mut stored = vec![Vec::new()];
+        write_relocated(&mut stored[0], 0, &record, 3, 500);
         for mark in commands.into_iter().chain(others) {
             let (mut marked, mut visible) = (Vec::new(), Vec::new());
             mark.write(&mut marked, &record);
+            stored.push(marked.clone());
             let marked = RecordView::parse(&flagged, &marked).unwrap();
             assert_eq!((Mark::of(&flagged, &marked), Mark::of(&plain, &marked)), (Some(mark), None));
             write_visible(&mut visible, &marked);
             assert_eq!(Mark::of(&flagged, &RecordView::parse(&flagged, &visible).unwrap()), None);
         }
+        golden::assert_bytes!("hidden_records", stored);
     }
 }

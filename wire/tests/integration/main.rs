@@ -10,6 +10,7 @@ mod amqp_frames;
 mod amqp;
 mod golden;
 mod golden_versions;
+mod internal_topics;
 mod messages;
 mod oracle;
 mod records;

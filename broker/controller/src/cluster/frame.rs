@@ -107,18 +107,3 @@ pub(super) async fn read_exact(stream: &Transport, count: usize) -> io::Result<B
 pub fn malformed(reason: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason.to_string())
 }
-
-/// Asserts the bytes of a frame's head, given as 32-bit words: the data that the value points to, and the start of the
-/// value itself, whose remaining bytes are zero.
-#[cfg(test)]
-#[track_caller]
-pub(super) fn assert_archive<T>(head: &T, data: &[i32], root: &[i32])
-where
-    T: for<'a> Serialize<HighSerializer<AlignedVec, ArenaHandle<'a>, Error>>,
-{
-    let mut expected = [data, root].concat();
-    expected.resize(data.len() + size_of::<T::Archived>() / 4, 0);
-    let bytes = rkyv::to_bytes::<Error>(head).unwrap();
-    let words: Vec<i32> = bytes.chunks(4).map(|mut word| bytes::Buf::get_i32_le(&mut word)).collect();
-    assert_eq!(words, expected);
-}

@@ -474,8 +474,9 @@ fn denied(reason: String) -> io::Error {
 
 #[cfg(test)]
 mod tests {
+    use golden::{archive, assert_bytes, assert_variants};
+
     use super::*;
-    use crate::cluster::frame::assert_archive;
 
     fn check(supported: u8, cluster: u8) -> Result<(), String> {
         let capabilities = Capabilities::decode(&[supported, 0]).unwrap();
@@ -498,22 +499,34 @@ mod tests {
     }
 
     #[test]
-    fn handshake_keeps_its_peer_format() {
+    fn handshake_keeps_its_format() {
         let identity = Identity {
             disk: DiskInfo { id: 1, shards: 2 },
             incarnation: 3,
             node: Some(NodeId(4)),
-            seeds: Vec::new(),
+            seeds: vec!["a:1".to_owned()],
             origin: DataDirOrigin::Empty,
-            capabilities: Capabilities { version: 21, is_vote_only: true },
+            capabilities: Capabilities { version: 27, is_vote_only: true },
         };
-        assert_eq!(identity.capabilities.encode().concat(), [21, 1]);
-        let identity_words = [1, 0, 2, 0, 3, 0, 1, 4, -32, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
-        let welcome: Welcome = Ok((identity.clone(), Vec::new()));
-        let welcome_words = [&[0, 0], &identity_words[..8], &[-40], &identity_words[9..], &[-88, 0]].concat();
-        assert_archive(&welcome, &[], &welcome_words);
-        let purpose = Purpose::Rpc { from: 5, to: 6 };
-        let hello = Hello { identity, purpose, challenge: [0; 16], proof: Vec::new() };
-        assert_archive(&hello, &[], &[&identity_words[..], &[4, 5, 6, 0, 0, 0, 0, -108, 0]].concat());
+        let capabilities = identity.capabilities.encode().concat();
+        let [welcome, rejection]: [Welcome; 2] = [Ok((identity.clone(), vec![7])), Err("reason".to_owned())];
+        // The integration test `data_format::handshake` sends this hello to a node.
+        let hello = Hello { identity, purpose: Purpose::Probe, challenge: [5; 16], proof: vec![6; 32] };
+        assert_bytes!("handshake", [archive(&hello), archive(&welcome), archive(&rejection), capabilities]);
+        let purposes = [
+            Purpose::Probe,
+            Purpose::Join { position: 5, replaces_disk: true },
+            Purpose::Quorum,
+            Purpose::Replication { from: 5, to: 6 },
+            Purpose::Rpc { from: 5, to: 6 },
+        ];
+        assert_variants!("purpose", purposes);
+        let bootstrap = ClusterBootstrap { cluster_id: "id".to_owned(), initial_nodes: Vec::new() };
+        let origins = [
+            DataDirOrigin::Empty,
+            DataDirOrigin::Standalone { cluster_id: "id".to_owned(), node: NodeId(1) },
+            DataDirOrigin::Member(Registrations { version: 1, nodes: Vec::new() }, bootstrap),
+        ];
+        assert_variants!("data_dir_origin", origins);
     }
 }

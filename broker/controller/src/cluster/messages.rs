@@ -240,54 +240,50 @@ mod tests {
     use broker_metadata::records::registration::NodeRegistration;
 
     use super::*;
-    use crate::cluster::frame::assert_archive;
 
-    const POSITION: LogPosition = LogPosition { term: 2, index: 2 };
+    const POSITION: LogPosition = LogPosition { term: 2, index: 5 };
 
     #[test]
-    fn raft_messages_keep_their_peer_format() {
-        let check = |body, data: &[i32], root: &[i32]| {
-            let message = PeerMessage::Raft(Message { term: 9, body });
-            assert_archive(&message, data, &[&[0, 0, 9, 0], root].concat());
-        };
-        check(MessageBody::PreVoteRequest { last: POSITION }, &[], &[0, 0, 2, 0, 2]);
-        check(MessageBody::PreVoteResponse { granted: true }, &[], &[0x101]);
-        check(MessageBody::VoteRequest { last: POSITION }, &[], &[2, 0, 2, 0, 2]);
-        check(MessageBody::VoteResponse { granted: true }, &[], &[0x103]);
+    fn raft_messages_keep_their_format() {
         let entries = vec![Entry { term: 3, body: EntryBody::Records(Bytes::from_static(&[8])) }];
-        let append = MessageBody::Append { prev: POSITION, entries, commit: 4 };
-        check(append, &[8, 0, 3, 0, 1, -20, 1, 0], &[4, 0, 2, 0, 2, 0, -64, 1, 4]);
         let voters = Voters::new([Member { node: NodeId(3), disk: 4 }]).unwrap();
-        let snapshot = MessageBody::Snapshot(SnapshotMeta { last: POSITION, voters });
-        check(snapshot, &[3, 0, 4, 0], &[5, 0, 2, 0, 2, 0, -56, 1]);
-        check(MessageBody::AppendAck { synced: 3 }, &[], &[6, 0, 3]);
-        check(MessageBody::AppendRejected { index: 3, retry_index: 4 }, &[], &[7, 0, 3, 0, 4]);
-        check(MessageBody::TimeoutNow, &[], &[8]);
+        let bodies = [
+            MessageBody::PreVoteRequest { last: POSITION },
+            MessageBody::PreVoteResponse { granted: true },
+            MessageBody::VoteRequest { last: POSITION },
+            MessageBody::VoteResponse { granted: true },
+            MessageBody::Append { prev: POSITION, entries, commit: 4 },
+            MessageBody::Snapshot(SnapshotMeta { last: POSITION, voters }),
+            MessageBody::AppendAck { synced: 3 },
+            MessageBody::AppendRejected { index: 3, retry_index: 4 },
+            MessageBody::TimeoutNow,
+        ];
+        golden::assert_variants!("raft_message", bodies);
     }
 
     #[test]
-    fn other_messages_keep_their_peer_format() {
-        assert_eq!(size_of::<ArchivedPeerMessage>(), 56);
-        assert_archive(&PeerMessage::RequestLease, &[], &[1]);
-        assert_archive(&PeerMessage::LeaseGranted(POSITION), &[], &[2, 0, 2, 0, 2]);
-        let propose = PeerMessage::Propose { after: POSITION, batches: Some(Bytes::from_static(&[8])) };
-        assert_archive(&propose, &[8, 0], &[3, 0, 2, 0, 2, 0, 1, -36, 1]);
+    fn peer_messages_keep_their_format() {
         let progress = DiskProgress { index: 2, incarnation: 3 };
         let status = PeerStatus { applied_version: 1, progress, wall_clock_ms: 4, disk_latency_ms: Some(5) };
-        assert_archive(&PeerMessage::Status(status), &[], &[4, 0, 1, 0, 2, 0, 3, 0, 4, 0, 1, 5]);
         let nodes = vec![NodeRegistration { progress, ..NodeRegistration::new(NodeId(6), 7) }];
-        let registrations = PeerMessage::Registrations(Registrations { version: 9, nodes });
-        assert_archive(&registrations, &[6, 0, 1, 0, 7, 0, -1, -1, 0, 0, 2, 0, 3, 0], &[5, 0, 9, 0, -72, 1]);
-        let report = ReplicaReport {
+        let report = |is_confirmed| ReplicaReport {
             log: 1,
             epoch_bump_version: 2,
             log_state: Some((3, 4, 5)),
-            is_confirmed: true,
+            is_confirmed,
             is_candidate: false,
             has_write_fault: true,
         };
-        let data = [1, 0, 2, 0, 1, 0, 3, 0, 4, 0, 5, 0, 0x1_0001, 0];
-        assert_archive(&PeerMessage::ElectionReports(vec![report]), &data, &[6, -60, 1]);
-        assert_archive(&PeerMessage::Left(2), &[], &[7, 0, 2]);
+        let messages = [
+            PeerMessage::Raft(Message { term: 9, body: MessageBody::TimeoutNow }),
+            PeerMessage::RequestLease,
+            PeerMessage::LeaseGranted(POSITION),
+            PeerMessage::Propose { after: POSITION, batches: Some(Bytes::from_static(&[8])) },
+            PeerMessage::Status(status),
+            PeerMessage::Registrations(Registrations { version: 9, nodes }),
+            PeerMessage::ElectionReports(vec![report(true), report(false)]),
+            PeerMessage::Left(2),
+        ];
+        golden::assert_variants!("peer_message", messages);
     }
 }

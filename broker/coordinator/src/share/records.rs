@@ -92,3 +92,20 @@ fn decode_change(mut value: Bytes) -> Option<Change> {
     };
     Some(Change { owner, has_queues: flags & HAS_QUEUES != 0, part })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn records_keep_their_format() {
+        let key = PartitionId { topic: Uuid([1; 16]), index: 2 };
+        let chain = ChainId { token: 3, number: 4 };
+        let part = |has_snapshot| Some(ChainPart { chain, position: 5, has_snapshot, bytes: "state".into() });
+        let change =
+            |has_queues, part| Some(Change { owner: Owner { leader_epoch: 6, token: 7 }, has_queues, part });
+        let changes = [None, change(true, None), change(false, part(false)), change(true, part(true))];
+        let batches = changes.map(|change| encode_batch(&[Record { key, change }], 8).unwrap());
+        golden::assert_bytes!("share_state", batches);
+    }
+}

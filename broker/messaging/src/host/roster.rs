@@ -120,4 +120,17 @@ mod tests {
         tracker.remove_idle(|_, due| due <= now + ROSTER_LINGER);
         assert_eq!((tracker.version, tracker.gateways(), tracker.next_removal), (2, vec![], None));
     }
+
+    #[test]
+    fn roster_keeps_its_format() {
+        let gateway = Gateway { address: ShardAddress::new(NodeId(1), ShardId(2)), process: ProcessId(3) };
+        let roster = Roster {
+            gateways: vec![gateway],
+            sole_consumers: vec![SoleConsumer { gateway, subscription: SubscriptionId(4), is_elected: true }],
+            uncertain_end: 5,
+            is_suspended: false,
+            has_had_consumer: true,
+        };
+        golden::assert_bytes!("roster", [golden::archive(&roster)]);
+    }
 }

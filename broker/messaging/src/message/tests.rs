@@ -130,3 +130,15 @@ fn malformed_amqp_headers_are_ignored() {
     let message = from_kafka(NewRecord { headers: &headers, ..NewRecord::default() });
     assert_eq!([message.exchange, message.routing_key], ["", "orders"]);
 }
+
+#[test]
+fn stored_message_keeps_its_format() {
+    let properties = Properties { priority: Some(2), expiration: Some(b"60"), ..Properties::default() };
+    let (mut sent, mut queue) = (message("body", properties), queue("orders"));
+    sent.join_group("group");
+    (sent.forwarded, sent.duplicate_id) = (Some(3), DuplicateId::new(&sent, b"id"));
+    queue.settings.priority_max = 3;
+    let mut batch = BatchBuilder::new(Codec::None);
+    sent.push_to(&mut batch, &queue, 5);
+    golden::assert_bytes!("stored_message", [batch.build().unwrap()]);
+}

@@ -201,6 +201,7 @@ fn session_events_keep_their_format() {
         Event::NotAnnotated(SUBSCRIPTION, AnnotationError::NoMemory),
     ];
     assert_variants!("event", events);
+    assert_variants!("annotation_error", [AnnotationError::TooLarge, AnnotationError::NoMemory]);
     let replies = [
         Reply::Done,
         Reply::Subscribed { instance: 1, position: Some(2) },

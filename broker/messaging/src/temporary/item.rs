@@ -172,3 +172,14 @@ fn decode_arguments(encoded: &[u8]) -> (Table, Option<Arc<Authority>>) {
     };
     (arguments, declarer)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn exchange_kinds_keep_their_format() {
+        use ExchangeKind::{ConsistentHash, Direct, Fanout, Headers, JmsTopic, Topic};
+        assert_eq!(EXCHANGE_KINDS[..6], [Direct, Fanout, Topic, Headers, JmsTopic, ConsistentHash]);
+    }
+}

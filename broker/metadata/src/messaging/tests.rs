@@ -14,6 +14,7 @@ use super::vhost::{Permission, Permissions, Vhost};
 use crate::image::{LocalContext, MetadataImage};
 use crate::records::messaging::{BindingRecord, ExchangeRecord, MessagingRecord, QueueRecord};
 use crate::records::route_summary::RouteSummary;
+use crate::records::rule::{Direction, Rule};
 use crate::records::{self, Record};
 
 fn empty() -> MetadataImage {
@@ -111,9 +112,33 @@ fn settings(kind: QueueType, arguments: &Table, definition: Table) -> QueueSetti
 }
 
 #[test]
-fn fixture_decodes() {
-    let batch: Vec<_> = definitions().into_iter().chain(removals()).map(Record::from).collect();
-    records::tests::assert_fixture("messaging", &batch);
+fn records_keep_their_format() {
+    let (vhost, name) = (|| "acme".to_owned(), || "name".to_owned());
+    let directions =
+        [Direction::ToKafka { key_level: Some(1) }, Direction::ToMqtt { partitions_from_end: 2 }];
+    golden::assert_variants!("rule_direction", directions);
+    let rule = Rule {
+        id: [1; 16],
+        vhost: vhost(),
+        name: name(),
+        direction: Direction::ToKafka { key_level: None },
+        mqtt_topic: "a/#".into(),
+        kafka_topic: "orders".into(),
+        topic_id: [2; 16],
+        owner: records::tests::authority(),
+    };
+    let summary = RouteSummary { topic: [1; 16], words: vec![7] };
+    let (write, read) = (vec!["a".into()], vec!["b".into()]);
+    let others = vec![
+        MessagingRecord::TopicPermissions { vhost: vhost(), user: name(), write, read },
+        MessagingRecord::RemoveTopicPermissions { vhost: vhost(), user: name() },
+        MessagingRecord::GlobalParameter { name: name(), value: "1".into() },
+        MessagingRecord::RemoveGlobalParameter { name: name() },
+        MessagingRecord::Rule(Box::new(rule)),
+        MessagingRecord::RemoveRule { vhost: vhost(), name: name() },
+        MessagingRecord::RouteSummary { partition: 3, summary: Some(Box::new(summary)) },
+    ];
+    golden::assert_variants!("messaging", [definitions(), removals(), others].concat());
 }
 
 #[test]

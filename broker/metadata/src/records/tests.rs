@@ -1,4 +1,4 @@
-//! Tests of the encoding of records. The fixtures pin the layout of the current format version.
+//! Tests of the encoding of records. The golden files pin their layout.
 
 use std::num::NonZeroU32;
 
@@ -6,15 +6,17 @@ use broker_config::ids::NodeId;
 use broker_consensus::quorum::{
     Entry, EntryBody, LogPosition, Member, RaftWrite, SnapshotMeta, Vote, Voters,
 };
+use golden::{archive, assert_bytes, assert_variants};
 
 use super::access::{AccessRecord, Authority, ForwardId, Object, Rights};
 use super::acl::{Access, Acl, Pattern, Permission, Resource};
-use super::backup::{BackupState, Operation};
-use super::link::{LinkChange, LinkDefinition, LinkState};
+use super::backup::{BackupState, Operation, OperationKind, Phase};
+use super::link::{LinkChange, LinkDefinition, LinkState, Mirror};
 use super::local::{ClusterBootstrap, DiskInfo, InitialNode, LocalRecord};
 use super::loss::{LossRecord, LossReport};
+use super::messaging::{BindingRecord, MessagingRecord};
 use super::registration::NodeRegistration;
-use super::remote::{ClaimId, PointerStage, RemotePointer, RemoteRecord};
+use super::remote::{ClaimId, NodeIdentity, Offer, OfferState, PointerStage, RemotePointer, RemoteRecord};
 use super::user::{CredentialRecord, UserRecord};
 use super::*;
 use crate::version::NodeRoles;
@@ -72,14 +74,101 @@ pub(crate) fn quota_and_group_samples() -> Vec<Record> {
     ]
 }
 
-fn cluster_samples() -> Vec<Record> {
-    let (topic, node, disk) = (TOPIC, NodeId(1), DiskInfo { id: 9, shards: 2 });
+fn acl() -> Acl {
+    Acl {
+        principal: "User:ann".into(),
+        resource: Resource::Topic,
+        name: "pay".into(),
+        pattern: Pattern::Prefixed,
+        host: "*".into(),
+        access: Access::Delete,
+        permission: Permission::Allow,
+    }
+}
+
+pub(crate) fn authority() -> Authority {
+    let (user, host) = ("ann".into(), "::1".into());
+    Authority { user, host, acts_as_operator: true, has_password: false, is_unowned: true }
+}
+
+fn backup_state() -> BackupState {
+    let operation = Operation {
+        number: 1,
+        kind: OperationKind::Restore,
+        backup_id: 2,
+        arguments: "{}".into(),
+        token: 3,
+        phase: Phase::Finishing,
+        is_canceled: true,
+        done_bytes: 4,
+        total_bytes: 5,
+        started_ms: 6,
+        error: Some("failed".into()),
+    };
+    BackupState {
+        running: Some(operation.clone()),
+        finished: vec![operation],
+        last_backup_id: 7,
+        base: Some("base".into()),
+        last_attempt_ms: 8,
+        last_success_ms: 9,
+        failures: 10,
+    }
+}
+
+#[test]
+fn records_keep_their_format() {
+    let (topic, iterations) = (TOPIC, NonZeroU32::MIN);
+    let credential = CredentialRecord { salt: vec![1], iterations, stored_key: vec![2], server_key: vec![3] };
+    let user = UserRecord { name: "ann".into(), mechanism: 1, credential: Some(credential), secret: [4; 32] };
+    let roles = NodeRoles { is_voter_only: true, is_direct: false, voter_override: Some(true) };
+    let registration = NodeRegistration {
+        address: "host:9092".into(),
+        is_decommissioning: true,
+        progress: registration::DiskProgress { index: 2, incarnation: 3 },
+        ..NodeRegistration::new(NodeId(1), 9)
+    };
+    let others = vec![
+        Record::Partition { topic, index: 1, state: Box::new(replicated()) },
+        Record::Slot { topic, index: 1, node: 2, slot: 3 },
+        Record::BrokerConfig { node: Some(1), name: "name".into(), value: Some("value".into()) },
+        Record::Liveness { node: 1, is_live: true },
+        Record::LogStart { topic, index: 1, start: 6 },
+        Record::Local(Box::new(LocalRecord::Served)),
+        Record::Registration(Box::new(registration)),
+        Record::LostDisk { node: 2 },
+        Record::RemoveNode { node: 2 },
+        Record::Reassignment { topic, index: 1, from: vec![1], to: vec![2, 3] },
+        Record::Version { version: 27 },
+        Record::Roles { node: 1, roles },
+        Record::User(Box::new(user)),
+        Record::Acl(Box::new(acl())),
+        Record::RemoveAcl(Box::new(acl())),
+        MessagingRecord::RemoveUser { name: "ann".into() }.into(),
+        Record::Disks { node: 1, count: 3, offline: 2, lost: 4 },
+        RemoteRecord::ConfirmClaim.into(),
+        Record::Backup(Box::new(backup_state())),
+        LinkChange::Remove.into_record("old"),
+        Record::UnprovenElection { topic, index: 1, epoch: 7 },
+        Record::Loss(Box::new(LossRecord::Clear)),
+        AccessRecord::Disabled { user: "bob".into(), is_disabled: true }.into(),
+    ];
+    assert_variants!("record", [samples(), quota_and_group_samples(), others].concat());
+    let kinds = [OperationKind::Create, OperationKind::Check, OperationKind::Delete, OperationKind::Restore];
+    assert_variants!("backup_kind", kinds);
+    assert_variants!("backup_phase", [Phase::Preparing, Phase::Copying, Phase::Finishing]);
+}
+
+#[test]
+fn cluster_records_keep_their_format() {
+    let (node, disk) = (NodeId(1), DiskInfo { id: 9, shards: 2 });
     let bootstrap =
         ClusterBootstrap { cluster_id: "cluster".into(), initial_nodes: vec![InitialNode { node, disk }] };
     let voters = Voters::new([Member { node, disk: 9 }]).unwrap();
     let bodies = [EntryBody::NoOp, EntryBody::Records(vec![1].into()), EntryBody::Voters(voters.clone())];
+    assert_variants!("raft_entry", bodies);
     let write = RaftWrite {
-        vote: Vote { term: 2, voted_for: None },
+        vote: Vote { term: 2, voted_for: Some(Member { node, disk: 8 }) },
         base: Some(SnapshotMeta { last: LogPosition { term: 1, index: 3 }, voters }),
         first_index: 4,
         entries: bodies.map(|body| Entry { term: 2, body }).into(),
@@ -92,103 +181,121 @@ fn cluster_samples() -> Vec<Record> {
         LocalRecord::Served,
         LocalRecord::Raft(write),
     ];
-    let (name, saved) = ("orders".to_owned(), "file".to_owned());
-    let report =
-        LossReport { topic: name, partition: 1, node: 2, from: 3, to: 9, committed: 4, time_ms: 5, saved };
-    let roles = NodeRoles { is_voter_only: true, is_direct: false, voter_override: Some(true) };
-    let mut records = vec![
-        Record::Version { version: 21 },
-        Record::Registration(Box::new(NodeRegistration::new(node, 9))),
-        Record::Roles { node: 1, roles },
-        Record::Liveness { node: 1, is_live: true },
-        Record::Disks { node: 1, count: 3, offline: 2, lost: 4 },
-        Record::Partition { topic, index: 1, state: Box::new(replicated()) },
-        Record::LogStart { topic, index: 1, start: 6 },
-        Record::Reassignment { topic, index: 1, from: vec![1], to: vec![2, 3] },
-        Record::UnprovenElection { topic, index: 1, epoch: 7 },
-        Record::Loss(Box::new(LossRecord::Report(report))),
-        Record::LostDisk { node: 2 },
-        Record::RemoveNode { node: 2 },
+    assert_variants!("local", local);
+    let (topic, saved) = ("orders".to_owned(), "file".to_owned());
+    let report = LossReport { topic, partition: 1, node: 2, from: 3, to: 9, committed: 4, time_ms: 5, saved };
+    assert_variants!("loss", [LossRecord::Report(report), LossRecord::Omit(1), LossRecord::Clear]);
+}
+
+#[test]
+fn access_records_keep_their_format() {
+    let (vhost, name) = (|| "acme".to_owned(), || "name".to_owned());
+    let grant = |rights| AccessRecord::Grant { user: "ann".into(), object: Object::Group(name()), rights };
+    let records = [
+        grant(Rights::READ),
+        grant(Rights::WRITE),
+        AccessRecord::Disabled { user: "bob".into(), is_disabled: true },
+        AccessRecord::Owner { forward: ForwardId::View(name()), owner: authority() },
+        AccessRecord::Owner {
+            forward: ForwardId::View(name()),
+            owner: Authority { is_unowned: false, ..authority() },
+        },
     ];
-    records.extend(local.map(Box::new).map(Record::Local));
-    records
-}
-
-fn access_samples() -> Vec<Record> {
-    let credential = CredentialRecord {
-        salt: vec![1],
-        iterations: NonZeroU32::MIN,
-        stored_key: vec![2],
-        server_key: vec![3],
+    assert_variants!("access", records);
+    let objects = [
+        Object::Topic(name()),
+        Object::Group(name()),
+        Object::TransactionalId(name()),
+        Object::Queue { vhost: vhost(), name: name() },
+        Object::Exchange { vhost: vhost(), name: name() },
+        Object::MqttTopic { vhost: vhost(), filter: name() },
+    ];
+    assert_variants!("access_object", objects);
+    let binding = BindingRecord {
+        vhost: vhost(),
+        source: "from".into(),
+        destination: "to".into(),
+        is_to_queue: true,
+        routing_key: "key".into(),
+        arguments: vec![1],
     };
-    let user = UserRecord { name: "ann".into(), mechanism: 1, credential: Some(credential), secret: [4; 32] };
-    let acl = Box::new(Acl {
-        principal: "User:ann".into(),
-        resource: Resource::Topic,
-        name: "pay".into(),
-        pattern: Pattern::Prefixed,
-        host: "*".into(),
-        access: Access::Write,
-        permission: Permission::Deny,
-    });
-    let owner =
-        Authority { user: "ann".into(), host: "::1".into(), acts_as_operator: true, ..Authority::default() };
-    vec![
-        Record::User(Box::new(user)),
-        Record::Acl(acl.clone()),
-        Record::RemoveAcl(acl),
-        AccessRecord::Grant { user: "ann".into(), object: Object::Group("g".into()), rights: Rights::READ }
-            .into(),
-        AccessRecord::Disabled { user: "bob".into(), is_disabled: true }.into(),
-        AccessRecord::Owner { forward: ForwardId::View("paid".into()), owner }.into(),
-    ]
+    let forwards = [
+        ForwardId::View(name()),
+        ForwardId::Group(name()),
+        ForwardId::Queue { vhost: vhost(), name: name() },
+        ForwardId::Exchange { vhost: vhost(), name: name() },
+        ForwardId::Policy { vhost: vhost(), name: name() },
+        ForwardId::Binding(Box::new(binding)),
+        ForwardId::Rule { vhost: vhost(), name: name() },
+    ];
+    assert_variants!("forward", forwards);
+    let codes = (Resource::EACH.iter().map(archive).chain(Pattern::EACH.iter().map(archive)))
+        .chain(Access::EACH.iter().map(archive).chain(Permission::EACH.iter().map(archive)));
+    assert_bytes!("acl_codes", codes);
 }
 
-fn remote_samples() -> Vec<Record> {
-    let pointer =
-        RemotePointer { sequence: 2, start: 3, end: 4, manifest: "m".into(), ..RemotePointer::default() };
-    let operation =
-        Operation { number: 1, backup_id: 2, error: Some("failed".into()), ..Operation::default() };
+#[test]
+fn tiering_records_keep_their_format() {
+    let pointer = RemotePointer {
+        sequence: 2,
+        base_sequence: 1,
+        start: 3,
+        end: 4,
+        needed_from: 5,
+        last_epoch: 6,
+        bytes: 7,
+        manifest: "m".into(),
+    };
+    let (partition, offer) = ((TOPIC, 1), Offer { pointer: pointer.clone(), state: OfferState::Conflict });
+    let identity = NodeIdentity { inode: 1, created_ns: 2, addresses: vec!["host:9092".into()] };
+    let records = [
+        RemoteRecord::Pointer { partition, stage: PointerStage::Pending, pointer: Some(pointer) },
+        RemoteRecord::Offer { partition, offer: Some(offer) },
+        RemoteRecord::BeginClaim(ClaimId { number: 1, token: 2 }),
+        RemoteRecord::ConfirmClaim,
+        RemoteRecord::Node { node: 3, identity, is_owner: true },
+        RemoteRecord::Fence("reason".into()),
+        RemoteRecord::Adopt(1),
+    ];
+    assert_variants!("remote", records);
+    assert_variants!("pointer_stage", [PointerStage::Current, PointerStage::Pending, PointerStage::Claimed]);
+    let states = [OfferState::Compare, OfferState::KeepLocal, OfferState::KeepBucket, OfferState::Conflict];
+    assert_variants!("offer_state", states);
+}
+
+#[test]
+fn link_records_keep_their_format() {
+    use LinkState::{Active, Detached, FailedOver, Paused, Promoted};
     let link = LinkDefinition {
         bootstrap: "source:9092".into(),
-        config: None,
+        config: Some("file".into()),
         cluster_id: "source".into(),
         topics: ".*".into(),
         groups: "g".into(),
         prefix: "old.".into(),
         byte_rate: Some(5),
         copies_acls: true,
-        state: LinkState::Paused,
+        state: Promoted,
     };
-    vec![
-        RemoteRecord::Pointer { partition: (TOPIC, 1), stage: PointerStage::Pending, pointer: Some(pointer) }
-            .into(),
-        RemoteRecord::BeginClaim(ClaimId { number: 1, token: 2 }).into(),
-        Record::Backup(Box::new(BackupState {
-            finished: vec![operation],
-            failures: 1,
-            ..BackupState::default()
-        })),
-        LinkChange::Define(link).into_record("old"),
-    ]
-}
-
-/// Asserts that the fixture `name` of the current format version decodes to `batch`. Writes a missing one.
-pub(crate) fn assert_fixture(name: &str, batch: &[Record]) {
-    let path = format!("{}/src/fixtures/{name}.v{FORMAT_VERSION}", env!("CARGO_MANIFEST_DIR"));
-    let Ok(bytes) = std::fs::read(&path) else {
-        std::fs::write(&path, encode(batch).unwrap()).unwrap();
-        panic!("{path} was missing and has been written; only a new format version may change a fixture");
+    let mirror = Mirror {
+        topic: TOPIC,
+        source_id: [8; 16],
+        state: FailedOver,
+        generation: 1,
+        stopped: vec![(2, "reason".into())],
+        skips_gaps: true,
+        caught_up_ms: 4,
+        promoted_end: 5,
     };
-    assert_eq!(decode(&bytes).unwrap(), batch);
-}
-
-#[test]
-fn fixture_decodes() {
-    let batch = [samples(), quota_and_group_samples(), cluster_samples(), access_samples(), remote_samples()]
-        .concat();
-    assert_fixture("records", &batch);
-    assert_eq!(size_of::<ArchivedRecord>(), 40);
+    let changes = [
+        LinkChange::Define(link),
+        LinkChange::Remove,
+        LinkChange::Mirror("orders".into(), Some(mirror)),
+        LinkChange::CopiedAcl(acl()),
+        LinkChange::RevokedAcl(acl()),
+    ];
+    assert_variants!("link", changes);
+    assert_variants!("link_state", [Active, Paused, Promoted, FailedOver, Detached]);
 }
 
 #[test]

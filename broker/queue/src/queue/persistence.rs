@@ -471,3 +471,43 @@ fn read_range(input: &mut Decoder<'_>, position: &mut i64) -> Result<Range<i64>,
     *position = start + i64::from(input.unsigned::<u32>()?);
     if start < *position && *position < 1 << 60 { Ok(start..*position) } else { Err(DecodeError::Malformed) }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn snapshot_and_update_keep_their_format() {
+        use DeadReason::{DeliveryLimit, Expired, Overflow, Rejected};
+        let mut queue = Queue::new(Stamp(1, 2), 40, Policy { has_durable_locks: true, ..Policy::default() });
+        let states = [State::Available, State::Backoff, State::Acquired].into_iter();
+        for (state, offset) in
+            states.chain([Rejected, DeliveryLimit, Expired, Overflow].map(State::Archiving)).zip(10..)
+        {
+            let mut entry = Entry { state, deliveries: 3, returns: u8::from(offset == 10), ..Entry::new(0) };
+            if let State::Backoff | State::Acquired = state {
+                let holder = (state == State::Acquired).then(|| "holder".into());
+                entry.hold = queue.holds.add(offset..offset + 1, holder, 0, 1_000);
+            }
+            queue.transition(offset..offset + 1, None, Some(entry));
+        }
+        queue.dead.insert(20..22, ());
+        queue.dead_total = 4;
+        let sources = vec![13..14, 15..17];
+        queue.transfer =
+            Some(Transfer { topic: [5; 16], partition: 6, producer_id: 7, producer_epoch: 8, sources });
+        queue.set_ttl(9, 60_000);
+        queue.set_annotations(10, b"note");
+        queue.set_driver_state(b"driver".to_vec());
+        let writes = [true, false].map(|is_snapshot| {
+            let (clock, log_epoch) =
+                (Clock { now_ms: 0, wall_ms: 30 }, LogEpoch { epoch: 31, start_offset: 32 });
+            let mut encoder = StateEncoder::new(is_snapshot, clock, log_epoch);
+            encoder.add_queue("group", &mut queue);
+            encoder.add_tombstone("gone", Tombstone { stamp: Stamp(33, 34), deleted_at_ms: 35 });
+            queue.changes.offsets.insert(16..18, ());
+            encoder.finish()
+        });
+        golden::assert_bytes!("writes", writes);
+    }
+}

@@ -199,14 +199,16 @@ fn searches_lose_and_repeat_no_record_under_random_operations_and_reloads() {
 }
 
 #[test]
-fn queue_that_was_never_searched_writes_the_format_of_version_19() {
+fn priorities_and_skipped_records_keep_their_format() {
     let mut h = Harness::new(Policy { order: DeliveryOrder::Priority, ..Policy::default() });
     h.append([(None, 0), (None, 1), (None, 1)]);
     h.fetch(CONSUMER, 1);
     h.commit(true);
-    // The stamp and the dead records, 32 cursors, no transfer, the two records of level 1, and the end.
-    let item: [&[u8]; 5] = [b"group\0\0\0", &[32, 0], &[3; 31], &[0], &[3, 1, 1, 1, 1, 3, 0, 1, 1, 0, 0]];
-    assert!(h.writes[0].ends_with(&item.concat()), "{:?}", h.writes[0]);
+    h.append([(None, 0), (None, 2), (None, 2)]);
+    h.search(2, 0..6, &|_| false);
+    h.commit(false);
+    assert!(h.queue.skipped_bytes() > 0);
+    golden::assert_bytes!("searched_writes", &h.writes);
 }
 
 #[test]

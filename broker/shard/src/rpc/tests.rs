@@ -169,3 +169,15 @@ fn share_state_messages_keep_their_format() {
     ];
     assert_variants!("state_response", responses);
 }
+
+#[test]
+fn reports_keep_their_format() {
+    use SubjectKind::{Disk, Forward, Group, MqttRule, MqttSession, Queue, ShareGroup, Topic};
+    use Symptom::{
+        DeadLetters, DiskFilling, FallingBehind, ForwardPaused, NearlyFull, NoConsumers, Rebalancing, Stuck,
+    };
+    assert_variants!("subject_kind", [Group, ShareGroup, Queue, MqttSession, MqttRule, Topic, Forward, Disk]);
+    let symptoms =
+        [DiskFilling, ForwardPaused, Stuck, Rebalancing, NearlyFull, NoConsumers, FallingBehind, DeadLetters];
+    assert_variants!("symptom", symptoms);
+}

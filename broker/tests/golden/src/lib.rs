@@ -1,14 +1,15 @@
-//! Compares the archives of the messages between nodes with recorded bytes, and generated pages with their files.
+//! Compares stored formats and the messages between nodes with recorded bytes, and generated pages with their files.
 //!
 //! The layout of an rkyv archive follows the declaration of its type, so reordering variants, adding a field or
-//! adding a larger variant changes the peer format without a compiler error. [`assert_variants!`] makes that a test
-//! failure.
+//! adding a larger variant changes a format without a compiler error. [`assert_variants!`] and [`assert_bytes!`] make
+//! that a test failure.
 //!
-//! To record the bytes, run the test with `UPDATE_GOLDEN=1`. Once a format has been released, its file may only gain
-//! lines.
+//! The recorded formats are frozen (decision 0147). `UPDATE_GOLDEN=1` therefore adds lines to a file, but never changes
+//! or removes one.
 #![forbid(unsafe_code)]
 #![allow(clippy::unwrap_used, reason = "tests should panic on unexpected errors")]
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -24,49 +25,63 @@ const UPDATE_PAGES: &str = "UPDATE_DOCS=1 cargo test --workspace --lib --test ti
 
 /// Checks the archives of an enum against the file `golden/NAME.txt` of the calling crate.
 ///
-/// The arguments are `NAME` and an array with a value of every variant, in the order of their declaration. A variant
-/// may have several values in a row.
+/// The arguments are `NAME` and an array with at least one value of every variant.
 #[macro_export]
 macro_rules! assert_variants {
     ($name:literal, $values:expr $(,)?) => {
-        $crate::assert_file(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/", $name, ".txt"), &$values)
+        $crate::assert_variants(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/", $name, ".txt"), &$values)
     };
 }
 
+/// Checks byte strings against the file `golden/NAME.txt` of the calling crate.
+///
+/// The arguments are `NAME` and the encoded values. [`archive`] encodes a value with rkyv.
+#[macro_export]
+macro_rules! assert_bytes {
+    ($name:literal, $values:expr $(,)?) => {
+        $crate::assert_bytes(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/", $name, ".txt"), $values)
+    };
+}
+
+/// Returns the rkyv archive of a value.
+pub fn archive<T>(value: &T) -> Vec<u8>
+where
+    T: for<'a> Serialize<HighSerializer<AlignedVec, ArenaHandle<'a>, BoxedError>>,
+{
+    rkyv::to_bytes::<BoxedError>(value).unwrap().into_vec()
+}
+
+/// Implements [`assert_bytes!`]. Each line of the file has a value in hexadecimal.
+pub fn assert_bytes(path: &str, values: impl IntoIterator<Item: AsRef<[u8]>>) {
+    let mut text = String::new();
+    values.into_iter().for_each(|value| push_line(&mut text, value.as_ref()));
+    assert_file(path, &text);
+}
+
 /// Implements [`assert_variants!`]. Each line of the file has a variant's index and an archive in hexadecimal.
-pub fn assert_file<T>(path: &str, values: &[T])
+pub fn assert_variants<T>(path: &str, values: &[T])
 where
     T: Archive + for<'a> Serialize<HighSerializer<AlignedVec, ArenaHandle<'a>, BoxedError>>,
     T::Archived: for<'a> CheckBytes<HighValidator<'a, BoxedError>>,
 {
     let root_bytes = size_of::<T::Archived>();
-    let (mut text, mut variants) = (String::new(), 0);
-    for value in values {
-        let archive = rkyv::to_bytes::<BoxedError>(value).unwrap();
+    let (mut text, mut tags) = (String::new(), BTreeSet::new());
+    for archive in values.iter().map(archive) {
         // An archive ends with its root, and an enum starts with its tag.
         let tag = archive[archive.len() - root_bytes];
-        assert!(tag == variants || tag + 1 == variants, "{path}: expected variant {variants}, found {tag}");
-        variants = tag + 1;
+        tags.insert(tag);
         write!(text, "{tag} ").unwrap();
-        for byte in archive.as_slice() {
-            write!(text, "{byte:02x}").unwrap();
-        }
-        text.push('\n');
+        push_line(&mut text, &archive);
     }
 
+    let variants = (0..=u8::MAX).find(|tag| !tags.contains(tag)).unwrap();
     let mut next_variant: AlignedVec = AlignedVec::new();
     next_variant.resize(root_bytes, 0);
     next_variant[0] = variants;
     let is_complete = rkyv::access::<T::Archived, BoxedError>(&next_variant)
         .is_err_and(|error| error.to_string().contains(&format!("invalid discriminant '{variants}'")));
     assert!(is_complete, "{path}: there is no value of variant {variants}");
-
-    if std::env::var_os("UPDATE_GOLDEN").is_some() {
-        fs::create_dir_all(Path::new(path).parent().unwrap()).unwrap();
-        fs::write(path, &text).unwrap();
-    }
-    let recorded = fs::read_to_string(path).unwrap_or_default();
-    assert_eq!(text, recorded, "{path}: the peer format has changed; if intended, run with UPDATE_GOLDEN=1");
+    assert_file(path, &text);
 }
 
 /// Returns the text of a page, or nothing if it does not exist. `path` is relative to the workspace root.
@@ -87,4 +102,47 @@ pub fn assert_page(path: &str, text: &str) {
 
 fn in_workspace(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..").join(path)
+}
+
+fn push_line(text: &mut String, bytes: &[u8]) {
+    for byte in bytes {
+        write!(text, "{byte:02x}").unwrap();
+    }
+    text.push('\n');
+}
+
+fn assert_file(path: &str, text: &str) {
+    let recorded = fs::read_to_string(path).unwrap_or_default();
+    if let Some(line) = first_lost_line(&recorded, text) {
+        panic!(
+            "{path}:{line}: a frozen format has changed; see the compatibility rules in CONTRIBUTING.md. The \
+             bytes are now:\n{text}"
+        );
+    }
+    if text != recorded {
+        assert!(
+            std::env::var_os("UPDATE_GOLDEN").is_some(),
+            "{path} lacks new values; run with UPDATE_GOLDEN=1"
+        );
+        fs::create_dir_all(Path::new(path).parent().unwrap()).unwrap();
+        fs::write(path, text).unwrap();
+    }
+}
+
+/// Returns the number of the first line of `recorded` that `text` has changed, moved or removed.
+fn first_lost_line(recorded: &str, text: &str) -> Option<usize> {
+    let mut lines = text.lines();
+    recorded.lines().position(|old| !lines.any(|new| new == old)).map(|index| index + 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recorded_file_can_only_gain_lines() {
+        let texts = ["a\nb", "x\na\ny\nb\nz", "a", "a\nc", "b\na", "b"];
+        let lost = texts.map(|text| first_lost_line("a\nb", text));
+        assert_eq!(lost, [None, None, Some(2), Some(2), Some(2), Some(1)]);
+    }
 }

@@ -3,7 +3,9 @@
 use reactor::resource::ClientKey;
 
 use super::*;
+use crate::checkpoint::{Frame, RingSummary};
 use crate::data_dir::age_clock::ClockReading;
+use crate::handover_file::{BlankFile, Handover, TailPiece};
 use crate::log_state::IncomingBatch;
 use crate::producer_state::{ContentCrc, ProducerBatch, ProducerState};
 use crate::types::{LeaderEpoch, ProducerEpoch, ProducerId, Sequence};
@@ -166,4 +168,71 @@ fn delta_without_predecessor_is_rejected() {
     let _ = LogRecord::capture(LogId(1), &mut core, Lsn::default(), RecordScope::Full);
     let mut delta = LogRecord::capture(LogId(1), &mut core, Lsn::default(), RecordScope::Delta);
     assert!(!delta.merge_previous(None));
+}
+
+/// Returns a record in which no two fields have the same value.
+fn distinct_record() -> LogRecord {
+    let segment = SegmentRecord {
+        base: 1,
+        generation: 2,
+        bytes: 3,
+        next_offset: 4,
+        first_timestamp: 5,
+        largest_timestamp: 6,
+        largest_offset: 7,
+        synced: 8,
+        allocated: 9,
+        indexes: Some(IndexRecord { offsets_kept: 10, offsets: vec![11], times_kept: 12, times: vec![13] }),
+    };
+    let extras = LogExtras {
+        latest_marked_epoch: Some(14),
+        high_watermark: Some(15),
+        uncommitted: Vec::new(),
+        pending_outputs: vec![SegmentName { base: 16, generation: 17 }],
+        cleaned_up_to: Some(18),
+        delete_horizon_ms: Some(19),
+        transactions: Some(vec![20]),
+        flagged: Some(21..22),
+        move_count: 23,
+    };
+    LogRecord {
+        id: 24,
+        name: "t-0".to_owned(),
+        lsn_sequence: 25,
+        lsn_entry: 26,
+        start: 27,
+        end: 28,
+        first_base: 29,
+        inherited_below: 30,
+        segments: vec![segment],
+        epochs: vec![31],
+        producers: Some(vec![32]),
+        pending_deletion: vec![SegmentName { base: 33, generation: 34 }],
+        extras: Some(Box::new(extras)),
+    }
+}
+
+#[test]
+fn checkpoint_frame_keeps_its_format() {
+    let summary = Some(RingSummary { ring_id: [1; 16], incarnation: 2, incarnation_start: 3, reclaimed: 4 });
+    let frame = Frame { logs: vec![distinct_record()], removed: vec![5], summary, released: [(6, 7)].into() };
+    golden::assert_bytes!("checkpoint_frame", [golden::archive(&frame)]);
+}
+
+#[test]
+fn handover_file_keeps_its_format() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().to_path_buf();
+    let main = || async move {
+        let tail =
+            vec![TailPiece { segment: SegmentName { base: 1, generation: 2 }, position: 3, bytes: vec![4] }];
+        let handover =
+            Handover { record: distinct_record(), tail, source_ring_id: [5; 16], source_sequence: 6 };
+        let file = BlankFile::create(&path).await.unwrap();
+        file.fill([&handover].into_iter()).await.unwrap();
+        std::fs::read(&file.path).unwrap()
+    };
+    let bytes = reactor::Builder::new("test").run(main).unwrap();
+    let end = bytes.iter().rposition(|byte| *byte != 0).unwrap();
+    golden::assert_bytes!("handover", [&bytes[..=end]]);
 }

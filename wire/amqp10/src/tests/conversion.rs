@@ -40,6 +40,12 @@ fn properties_convert_in_both_directions() {
 }
 
 #[test]
+fn stored_properties_and_envelope_keep_their_format() {
+    let messages = [PROTON_MESSAGE, "005371c10100 00537345 00537645 00537645 005378c10100"];
+    golden::assert_bytes!("stored_properties", messages.map(|message| store(&hex(message)).0));
+}
+
+#[test]
 fn every_kind_of_body_arrives_unchanged() {
     let plain = [
         ("005375a00161", "61"),

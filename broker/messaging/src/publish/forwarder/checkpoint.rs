@@ -110,3 +110,16 @@ impl Forwarding {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn checkpoint_keeps_its_format() {
+        use StoredTarget::{Mqtt, Queue, Reply, Topic};
+        golden::assert_variants!("forward_target", [Queue([1; 16]), Topic([2; 16]), Mqtt, Reply]);
+        let checkpoint = Checkpoint { stored: vec![1..2, 3..4], lanes: vec![(Mqtt, vec![5..6, 7..8])] };
+        golden::assert_bytes!("forward_checkpoint", [golden::archive(&checkpoint)]);
+    }
+}

@@ -136,4 +136,10 @@ mod tests {
             assert_eq!((lanes.routed_end, lanes.next(0, 0), lanes.next(1, 0)), (routed_end, None, lane));
         }
     }
+
+    #[test]
+    fn checkpoint_keeps_its_format() {
+        let checkpoint = Checkpoint { routed_end: 1, starts: vec![(2, 3)] };
+        golden::assert_bytes!("rule_checkpoint", [golden::archive(&checkpoint)]);
+    }
 }

@@ -123,3 +123,14 @@ impl LogStore {
         Ok(self.share.update(|machine, now_ms| machine.restore_lock(name, offsets, now_ms)))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn driver_state_keeps_its_format() {
+        let state = DriverState { roster: vec![1], forwarding: vec![2] };
+        golden::assert_bytes!("driver_state", [golden::archive(&state)]);
+    }
+}

@@ -236,3 +236,19 @@ fn parse_id<T: FromStr>(metadata: &str, prefix: &str, offset: i64) -> Option<T> 
     let (id, registered_offset) = metadata.strip_prefix(prefix)?.split_once('@')?;
     id.parse().ok().filter(|_| registered_offset.parse() == Ok(offset))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_locks_resets_and_pop_queues_keep_their_format() {
+        let (reset, rest) = split_reset("rocketmq-reset:3@7;rocketmq-lock:a;b");
+        assert_eq!(
+            (parse_id(reset, RESET_PREFIX, 7), rest.strip_prefix(OWNER_PREFIX)),
+            (Some(3), Some("a;b"))
+        );
+        assert_eq!(parse_id("rocketmq-pop:4@7", POP_METADATA_PREFIX, 7), Some(4));
+        assert_eq!(broker_metadata::view::POP_QUEUE_PREFIX, "__pop:");
+    }
+}

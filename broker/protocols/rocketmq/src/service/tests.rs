@@ -5,7 +5,9 @@ use bytes::Bytes;
 use golden::assert_variants;
 
 use super::{Call, Reply};
-use crate::calls::{self, By, Found, Half, Member, Position, Pulled, Queue, Rendering, Seek, Selector};
+use crate::calls::{
+    self, By, Found, Half, Member, Position, Pulled, Queue, Rendering, Seek, Selector, Verdict,
+};
 use crate::outcome::Failure;
 
 const QUEUE: Queue = Queue { topic: [1; 16], index: 2 };
@@ -104,7 +106,7 @@ fn calls_keep_their_format() {
         offset: 3,
         group: Some(group()),
         message_id: "id".to_owned(),
-        verdict: calls::Verdict::Abandon,
+        verdict: Verdict::Abandon,
     };
     let sync = calls::SyncMembers { group: group(), from: GATEWAY, members: vec![member()], key: 5 };
     let lock = calls::Lock {
@@ -174,6 +176,8 @@ fn arguments_keep_their_format() {
     assert_variants!("seek", [Seek::Start, Seek::Time(1), Seek::VisibleFrom(1), Seek::Last]);
     let low_offset = By::LowOffset { bits: 2, includes_hidden: true };
     assert_variants!("by", [By::Offset(1), low_offset, By::Undecided { offset: 1, attempt: 2 }]);
+    assert_variants!("verdict", [Verdict::Commit, Verdict::Rollback, Verdict::Abandon, Verdict::Recall]);
+    assert_variants!("claim", [calls::Claim::Send, calls::Claim::Heartbeat]);
 }
 
 #[test]

@@ -184,4 +184,15 @@ mod tests {
         assert_eq!(buffer.search(1, &(0..100)), None);
         assert!(buffer.has_room_for(1_300, 2_000) && !buffer.has_room_for(100 + SPAN_MAX, 2_000));
     }
+
+    #[test]
+    fn snapshot_keeps_its_format() {
+        let contents = Contents {
+            position: ReplayPosition { offset: 1, witness: Some((2, 3)) },
+            runs: vec![Run { id: 4, len: 5, first_offset: 6, end_offset: 7 }],
+            buffer: Buffer { first_offset: 8, entries: vec![Entry::new(9, 10)] },
+            log_bytes: 11,
+        };
+        golden::assert_bytes!("key_index", [golden::archive(&contents)]);
+    }
 }

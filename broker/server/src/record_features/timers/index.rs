@@ -266,4 +266,11 @@ mod tests {
         };
         reactor::Builder::new("test").run(test).unwrap();
     }
+
+    #[test]
+    fn stored_index_keeps_its_format() {
+        let head = Timer { due_ms: 1, offset: 2 };
+        let runs = vec![Run { id: 3, len: 4, next: 5, head, first_offset: 6, last_offset: 7 }];
+        golden::assert_bytes!("timer_index", [golden::archive(&StoredIndex { buffer: vec![head], runs })]);
+    }
 }

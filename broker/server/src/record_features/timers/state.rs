@@ -551,4 +551,22 @@ mod tests {
         assert_eq!((state.remove_below(0), state.remove_below(6)), (0, 2));
         assert_eq!(state.oldest_unresolved(), Some(70_000));
     }
+
+    #[test]
+    fn stored_state_keeps_its_format() {
+        let state = StoredState {
+            delayed: vec![1],
+            undecided: vec![2],
+            abandoned: vec![3],
+            committed: vec![4],
+            canceled: vec![5],
+            parked: vec![6],
+            parking: vec![7],
+            parking_mark: 8,
+            own_writes: 9..10,
+            transactions: vec![(11, vec![12], vec![Timer { due_ms: 13, offset: 14 }])],
+            relocated: vec![(vec![15], vec![16])],
+        };
+        golden::assert_bytes!("timer_state", [golden::archive(&state)]);
+    }
 }

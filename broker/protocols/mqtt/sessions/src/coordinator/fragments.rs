@@ -181,4 +181,12 @@ mod tests {
             log.iter().filter_map(|fragment| Some(assembler.push(fragment)?.to_vec())).collect();
         assert_eq!(loaded, [&b"complete"[..], b"ok"]);
     }
+
+    #[test]
+    fn batches_keep_their_format() {
+        let (starts, value) = (Starts { replay_from: Offset(9), kept_from: Offset(4) }, Bytes::from("value"));
+        let fragment = Fragment::split(&value, 3).last().unwrap();
+        let batches = [fragment.encode_batch(starts, 1), encode_items(&[value.clone(), value], starts, 1)];
+        golden::assert_bytes!("batches", batches.map(Result::unwrap));
+    }
 }

@@ -205,3 +205,15 @@ fn decode_page(id: SessionId, page: &PageRef, item: Item) -> Option<Vec<PageEntr
     entries.retain(|paged| paged.sequence >= page.first);
     (found == id && PageRef::of(&entries, page.location, page.item_bytes) == Some(*page)).then_some(entries)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn items_keep_their_format() {
+        let body: BodyItem = (MessageId::default(), crate::protocol::tests::publication());
+        let page: PageItem = (SessionId(2), Vec::new());
+        golden::assert_bytes!("backlog-items", [golden::archive(&body), golden::archive(&page)]);
+    }
+}

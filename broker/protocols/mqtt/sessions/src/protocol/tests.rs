@@ -243,3 +243,12 @@ fn relays_keep_their_format() {
     assert_variants!("member-status", [MemberStatus::Online, MemberStatus::Offline, MemberStatus::Left]);
     assert_variants!("offered-to", [OfferedTo::AllExcept(vec![group()]), OfferedTo::Only(group())]);
 }
+
+#[test]
+fn session_partitions_keep_their_format() {
+    let sessions = [("/", "a"), ("/", "b"), ("acme", "a")];
+    golden::assert_bytes!(
+        "partitions",
+        sessions.map(|(vhost, id)| super::partition_for(vhost, id, 61).to_be_bytes())
+    );
+}

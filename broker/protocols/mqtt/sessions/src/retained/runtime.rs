@@ -321,3 +321,15 @@ fn quota_bytes(image: &MetadataImage, vhost: &str) -> usize {
     let quotas = namespaces.filter_map(|namespace| namespace.settings.quota(NamespaceQuota::StorageBytes));
     quotas.min().map_or(usize::MAX, |bytes| bytes as usize)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn records_keep_their_format() {
+        let changes: Changes =
+            vec![Message { publication: crate::protocol::tests::publication(), user: "alice".to_owned() }];
+        golden::assert_bytes!("retained-records", [FENCES_KEY, MESSAGES_KEY, &golden::archive(&changes)]);
+    }
+}
