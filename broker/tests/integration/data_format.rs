@@ -1,9 +1,17 @@
-//! Checks that the data format does not change unnoticed.
+//! Checks that this build reads what every release has stored (decision 0147).
 //!
-//! [`FIXTURE`] holds the data directory of a killed two-core broker that uses every feature with stored state, and
-//! the definitions that it exported. Nothing in it expires, because it only gets older. [`ADVICE`] says how to
-//! record it again.
+//! A release has one fixture, `fixtures/<version>.tar.gz`, which is never recorded again. Nothing in it expires, because
+//! it only gets older.
+//!
+//! | Path | Contents |
+//! |---|---|
+//! | `data/` | A killed two-core broker with records, groups, transactions, queues, timers and MQTT sessions |
+//! | `definitions.json`, `backups/` | Its exported definitions, and a bucket with its cluster backup |
+//! | `file-backup/` | A file backup from before it had any records |
+//! | `cluster/` | A killed [`cluster`] and its bucket |
 
+mod cluster;
+mod handshake;
 mod refusals;
 
 use std::fs;
@@ -13,6 +21,7 @@ use std::process::Command;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
 use rdkafka::producer::Producer as _;
 use rdkafka::{Offset, TopicPartitionList};
+use testkit::disks::corelane;
 use testkit::mqtt_client::Client;
 use testkit::mqtt_packet::{PUBACK, Packet, QOS_1, SUBACK};
 use testkit::records::{
@@ -20,10 +29,9 @@ use testkit::records::{
 };
 use testkit::{Broker, Cli, eventually, free_port, metrics};
 
-const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/all-features.tar.gz");
-const ADVICE: &str = "This build does not read the recorded data directory as expected. If a format has changed on \
-    purpose, raise storage::FORMAT_VERSION and record it again:\n    \
-    UPDATE_GOLDEN=1 cargo test --workspace --test integration recorded_data_dir";
+/// The version and the CRC-32C of each fixture. To record one, add the version of this build and run:
+/// `UPDATE_GOLDEN=1 cargo test --workspace --test integration recorded_`
+const FIXTURES: [(&str, u32); 1] = [("0.1.0", 0x7e1a_e0b1)];
 
 const TOPIC: &str = "orders";
 const PARTITIONS: i32 = 2;
@@ -56,7 +64,7 @@ const SETTINGS: [&str; 13] = [
     "transactional.id.expiration.ms=2147483647",
 ];
 
-const DEFINITIONS: [&str; 22] = [
+const DEFINITIONS: [&str; 29] = [
     "config set log.retention.bytes=123456789012",
     "topic create orders -p 2 -c index.keys=true",
     "topic create gone -p 3",
@@ -79,23 +87,38 @@ const DEFINITIONS: [&str; 22] = [
     "queue create mail --type quorum",
     "queue create inbox --vhost acme",
     "amqp bind events mail --key mail.*",
+    "queue create urgent --arg x-max-priority=5",
+    "queue create history --type stream",
+    "amqp bind events history --key mail.*",
+    "topic create readings -p 1",
+    "mqtt rule to-kafka up meters/# readings --key-level 2",
+    "user grant guest read --topic pay*",
+    "queue create jms --type jms",
 ];
 
 #[test]
-fn recorded_data_dir_opens_with_all_data() {
-    let dir = tempfile::tempdir().unwrap();
-    if std::env::var_os("UPDATE_GOLDEN").is_some() {
-        let source = tempfile::tempdir().unwrap();
-        generate(source.path());
-        fs::create_dir_all(Path::new(FIXTURE).parent().unwrap()).unwrap();
-        let options = ["--exclude=reserve", "--exclude=lock", "--owner=0", "--group=0"];
-        tar(source.path(), &[&options[..], &["-czf", FIXTURE, "data", "definitions.json"]].concat());
-    }
-    let outcome = std::panic::catch_unwind(|| {
-        tar(dir.path(), &["-xzf", FIXTURE]);
+fn recorded_data_and_backups_are_read() {
+    for (version, expected_crc) in FIXTURES {
+        let fixture = format!("{}/tests/fixtures/{version}.tar.gz", env!("CARGO_MANIFEST_DIR"));
+        let is_due = version == env!("CARGO_PKG_VERSION") && !Path::new(&fixture).exists();
+        if is_due && std::env::var_os("UPDATE_GOLDEN").is_some() {
+            let source = tempfile::tempdir().unwrap();
+            generate(source.path());
+            cluster::generate(source.path());
+            let options = ["--exclude=reserve", "--exclude=lock", "--owner=0", "--group=0", "--sort=name"];
+            tar(source.path(), &[&options[..], &["-czf", &fixture, "."]].concat());
+        }
+        let crc = crc32c::crc32c(&fs::read(&fixture).unwrap());
+        assert!(crc == expected_crc, "{fixture} has the checksum {crc:#x}; a fixture is recorded only once");
+        let dir = tempfile::tempdir().unwrap();
+        tar(dir.path(), &["-xzf", &fixture]);
+        println!(
+            "A failure below means that this build cannot read the data of {version}; see CONTRIBUTING.md."
+        );
+        check_backups(dir.path());
         check(dir.path());
-    });
-    assert!(outcome.is_ok(), "{ADVICE}");
+        cluster::check(dir.path());
+    }
 }
 
 #[test]
@@ -105,7 +128,7 @@ fn generated_data_dir_opens_with_all_data() {
     check(dir.path());
 }
 
-/// A broker with an MQTT listener, whose data is in the subdirectory `data`.
+/// A broker with an MQTT listener, whose data and bucket are in one directory.
 struct Node {
     broker: Broker,
     cli: Cli,
@@ -113,11 +136,12 @@ struct Node {
 }
 
 impl Node {
-    fn start(dir: &Path) -> Self {
+    fn start(dir: &Path, data: &str) -> Self {
         let (port, mqtt_port) = (free_port(), free_port());
         let listeners = format!("listeners=PLAINTEXT://127.0.0.1:{port},MQTT://127.0.0.1:{mqtt_port}");
-        let settings = [&[listeners.as_str()], &SETTINGS[..]].concat();
-        let broker = Broker::launch(port, Some(&dir.join("data")), &[], &settings);
+        let bucket = format!("remote.log.storage.url=file://{}/backups", dir.display());
+        let settings = [&[listeners.as_str(), &bucket], &SETTINGS[..]].concat();
+        let broker = Broker::launch(port, Some(&dir.join(data)), &[], &settings);
         broker.wait_ready();
         Self { cli: broker.cli(), broker, mqtt_port }
     }
@@ -139,13 +163,16 @@ impl Node {
 /// Writes the contents of the fixture to `dir`. A clean restart in the middle puts some state in checkpoints and
 /// segments, and leaves the rest in the commit logs.
 fn generate(dir: &Path) {
-    let mut node = Node::start(dir);
+    fs::create_dir(dir.join("backups")).unwrap();
+    let mut node = Node::start(dir, "data");
     let (cli, password) = (node.cli.clone(), dir.join("password"));
     fs::write(&password, "guest").unwrap();
     cli.ok(&format!("user create guest --password-file {}", password.display()));
     for line in DEFINITIONS {
         cli.ok(line);
     }
+    fs::remove_file(password).unwrap();
+    corelane(&format!("backup create {0}/file-backup --data {0}/data", dir.display())).unwrap();
     (0..CODECS.len() - 1).for_each(|round| write_orders(&node, round));
     write_table(&node);
     write_transactions(&node);
@@ -156,6 +183,8 @@ fn generate(dir: &Path) {
     for body in ["x", "y", "z"] {
         cli.ok(&format!("amqp publish --queue mail {body}"));
     }
+    cli.ok("amqp publish --queue urgent -p priority=1 low");
+    cli.ok("amqp publish --queue urgent -p priority=4 high");
     node.connect("reader", false).call(&Packet::subscribe("meters/+"), SUBACK);
     node.connect("device", false).retain("home/temperature", "21.5");
     node.broker.stop();
@@ -172,6 +201,7 @@ fn generate(dir: &Path) {
     assert_eq!(node.take_mail(1), "x");
     node.connect("device", true).call(&Packet::publish(QOS_1, 1, "meters/1", "queued"), PUBACK);
     fs::write(dir.join("definitions.json"), cli.ok("backup export")).unwrap();
+    cli.ok("backup create --cluster");
     node.broker.kill();
 }
 
@@ -214,7 +244,7 @@ fn write_transactions(node: &Node) {
 
 /// Opens what [`generate`] has written to `dir`, and reads all of it back.
 fn check(dir: &Path) {
-    let mut node = Node::start(dir);
+    let mut node = Node::start(dir, "data");
     let cli = node.cli.clone();
     assert_eq!(cli.ok("backup export"), fs::read_to_string(dir.join("definitions.json")).unwrap());
     check_orders(&node);
@@ -245,8 +275,20 @@ fn check(dir: &Path) {
     assert_eq!(cli.ok("consume jobs --share-group workers --count 2"), "c\nd\n");
     cli.ok("amqp publish --exchange events --key mail.new routed");
     assert_eq!(node.take_mail(9), "yzrouted");
+    assert_eq!(cli.ok("queue get urgent -n 2 --raw").replace('\n', ""), "highlow");
+    assert_eq!(cli.ok("consume readings --exit --format %k,%v"), "1,queued");
     assert_eq!(node.connect("reader", true).receive().payload(), "queued");
     assert_eq!(cli.json("mqtt retained list")[0]["preview"], "21.5");
+}
+
+fn check_backups(dir: &Path) {
+    corelane(&format!("backup restore {0}/file-backup --data {0}/from-files", dir.display())).unwrap();
+    assert!(Node::start(dir, "from-files").cli.ok("topic list").contains("gone"));
+    let node = Node::start(dir, "from-bucket");
+    node.cli.ok("backup restore --cluster");
+    assert_eq!(node.cli.ok("backup export"), fs::read_to_string(dir.join("definitions.json")).unwrap());
+    check_orders(&node);
+    assert_eq!(node.take_mail(9), "yz");
 }
 
 fn check_orders(node: &Node) {
