@@ -3,8 +3,8 @@
 //! A node exits when it meets an unknown record type, so the version is raised only once all nodes support the next
 //! one. A cluster or a standalone node writes its first version when it is created.
 //!
-//! Compatibility is owed to releases, and a release adds at most one cluster version. Whatever the previous release
-//! cannot handle gets a [`Gate`]. No other code may depend on the version, which the `tidy` test checks.
+//! The version of 0.1.0 is frozen (decision 0147), and each later release adds at most one. Whatever the previous
+//! release cannot handle gets a [`Gate`]. No other code may depend on the version, which the `tidy` test checks.
 
 use broker_config::broker_ids::{DIRECT_NODE_MAX, IDS_PER_NODE};
 use broker_config::ids::NodeId;

@@ -1,10 +1,14 @@
-//! Checks that every cluster version belongs to a release, and that only gates depend on it (decision 0118).
+//! Checks that every cluster version belongs to a release, and that only gates depend on it (decisions 0118
+//! and 0147).
 //!
 //! The compiler checks the remaining step: a gate's version is above `OLDEST`, and at most `NEWEST`.
 
 use broker_config::node_roles::{NEWEST, OLDEST};
 
 use crate::{code_lines, crate_sources, is_source, path_matcher, read};
+
+/// The first release and its cluster version. Its formats are frozen, even while it is a candidate.
+const FIRST_RELEASE: (&str, u8) = ("0.1.0", 27);
 
 /// The code that stores, raises, exchanges or displays the cluster version.
 const MECHANISM: &[&str] = &[
@@ -30,7 +34,8 @@ fn check_versions(changelog: &str, oldest: u8, newest: u8) -> Result<(), String>
     let mut versions = Vec::new();
     for section in changelog.split("\n## ").skip(1) {
         let heading = section.lines().next().unwrap_or_default().to_lowercase();
-        if !versions.is_empty() && ["unreleased", "candidate"].iter().any(|word| heading.contains(word)) {
+        let is_unreleased = ["unreleased", "candidate"].iter().any(|word| heading.contains(word));
+        if !versions.is_empty() && is_unreleased && !heading.starts_with(FIRST_RELEASE.0) {
             return Err(format!("{heading} was never released, so no compatibility is owed to it"));
         }
         let mut mentions = section.split("cluster version ").skip(1);
@@ -45,8 +50,17 @@ fn check_versions(changelog: &str, oldest: u8, newest: u8) -> Result<(), String>
     {
         return Err(format!("a release adds at most one cluster version, but {newer} follows {older}"));
     }
+    if versions.last() != Some(&FIRST_RELEASE.1) {
+        return Err(format!(
+            "the cluster version of {} is frozen: add a section and a gate",
+            FIRST_RELEASE.0
+        ));
+    }
     if !versions.contains(&oldest) {
-        return Err(format!("no release has cluster version {oldest}: change the format without a gate"));
+        return Err(format!("no release has cluster version {oldest}"));
+    }
+    if let Some(previous) = versions.get(1).filter(|previous| **previous < oldest) {
+        return Err(format!("a rolling upgrade needs cluster version {previous} of the previous release"));
     }
     Ok(())
 }
@@ -80,12 +94,15 @@ fn version_without_a_release_is_rejected() {
             |(heading, version): &(&str, u8)| format!("\n## {heading}\nIt has cluster version {version}.");
         check_versions(&sections.iter().map(section).collect::<Vec<_>>().concat(), oldest, newest)
     };
-    assert_eq!(check(&[("Unreleased", 22), ("0.1.1", 21), ("0.1.0", 21)], 21, 22), Ok(()));
+    let first = ("0.1.0 (release candidate)", 27);
+    assert_eq!(check(&[("Unreleased", 28), ("0.1.1", 27), first], 27, 28), Ok(()));
     for (result, reason) in [
-        (check(&[("0.1.0 (release candidate)", 21)], 21, 22), "must name cluster version 22"),
-        (check(&[("0.1.0 (release candidate)", 22)], 21, 22), "no release has cluster version 21"),
-        (check(&[("Unreleased", 22), ("0.1.0 (release candidate)", 21)], 21, 22), "never released"),
-        (check(&[("Unreleased", 23), ("0.1.0", 21)], 21, 23), "at most one"),
+        (check(&[first], 27, 28), "must name cluster version 28"),
+        (check(&[first], 26, 27), "no release has cluster version 26"),
+        (check(&[(first.0, 28)], 28, 28), "is frozen"),
+        (check(&[("Unreleased", 28), first], 28, 28), "needs cluster version 27"),
+        (check(&[("Unreleased", 28), ("0.2.0 (release candidate)", 28), first], 27, 28), "never released"),
+        (check(&[("Unreleased", 29), first], 27, 29), "at most one"),
     ] {
         assert!(result.as_ref().is_err_and(|error| error.contains(reason)), "{reason}: {result:?}");
     }
