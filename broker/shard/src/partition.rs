@@ -234,8 +234,8 @@ impl Partition {
 
     /// Applies a new role or leader epoch, and returns whether anything changed.
     ///
-    /// Waiters from the previous leadership fail, and none of its batches can be staged afterwards, so the
-    /// log may now be truncated.
+    /// Waiters from the previous leadership fail, except for the appends to a memory log that keeps its leader. None
+    /// of its batches can be staged afterwards, so the log may now be truncated.
     pub fn set_leadership(&self, new: Leadership) -> bool {
         let old = self.leadership.replace(new);
         if old == new {
@@ -604,7 +604,9 @@ impl Partition {
         let durable = self
             .while_leading(appended.epoch, appended.purpose, pin!(self.log.wait_durable(appended.ticket)))
             .await?;
-        if self.leadership() != (Leadership { role: Role::Leader, epoch: appended.epoch }) {
+        let Leadership { role, epoch } = self.leadership();
+        // A memory log is never truncated or replicated, so an epoch that gives it further offsets keeps the batch.
+        if role != Role::Leader || (epoch != appended.epoch && !self.log.is_in_memory()) {
             return Err(AppendError::NotLeader);
         }
         durable.map_err(AppendError::Storage)?;

@@ -1,5 +1,4 @@
-//! Tests of a replicated partition. The tests stand in for the followers by advancing the high watermark
-//! themselves.
+//! Tests of a partition. The tests stand in for its followers by advancing the high watermark themselves.
 
 use std::pin::pin;
 
@@ -20,12 +19,18 @@ fn leader(epoch: i32) -> Leadership {
 }
 
 fn with_partition<Fut: Future<Output = ()> + 'static>(test: impl FnOnce(Partition) -> Fut + 'static) {
+    with_log_config(LogConfig { replicas: Replicas::Several, ..LogConfig::default() }, test);
+}
+
+fn with_log_config<Fut: Future<Output = ()> + 'static>(
+    config: LogConfig,
+    test: impl FnOnce(Partition) -> Fut + 'static,
+) {
     let dir = tempfile::tempdir().unwrap();
     let options =
         StoreOptions { free_bytes_min: 0, direct: DirectIo::Off, ..StoreOptions::new(dir.path(), 0) };
     let run = move || async move {
         let (store, _) = Store::open(options, &Catalog::default()).await.unwrap();
-        let config = LogConfig { replicas: Replicas::Several, ..LogConfig::default() };
         let log = store.create_log(LogSpec { id: LogId(1), name: "orders-0".to_owned(), config }).unwrap();
         let (none, started) = (Overrides::new(), Settings::default());
         let config =
@@ -98,6 +103,19 @@ fn append_is_not_acknowledged_by_high_watermark_of_later_epoch() {
         partition.advance_high_watermark(Offset(1));
         assert!(matches!(waiting.await, Err(AppendError::NotLeader)));
         assert!(matches!(partition.wait_for_acks(truncated).await, Err(AppendError::NotLeader)));
+    });
+}
+
+#[test]
+fn append_to_memory_log_is_acknowledged_in_later_epoch_until_the_replica_is_removed() {
+    with_log_config(LogConfig { is_in_memory: true, ..LogConfig::default() }, |partition| async move {
+        let stored = append(&partition, Acks::All).await.unwrap();
+        partition.set_leadership(leader(2));
+        partition.wait_for_acks(stored).await.unwrap();
+        let next = append(&partition, Acks::All).await.unwrap();
+        assert_eq!(next.base_offset.0, stored.base_offset.0 + 1);
+        partition.set_leadership(Leadership { role: Role::Removed, ..leader(2) });
+        assert!(matches!(partition.wait_for_acks(next).await, Err(AppendError::NotLeader)));
     });
 }
 
