@@ -75,6 +75,16 @@ enum TransferError {
     Closed,
 }
 
+/// The dead letters of one transfer.
+struct DeadBatch {
+    /// The encoded batch, unless it would be empty.
+    bytes: Option<Bytes>,
+    /// The offsets of the source records.
+    sources: Vec<Range<i64>>,
+    /// One reason for each record of which neither the original nor a copy will remain.
+    discards: Vec<Reason>,
+}
+
 /// Transfers dead letters until none waits or an attempt fails, and schedules the next run.
 pub(super) async fn transfer_all(context: Rc<Context>, queue: Rc<Queue>) {
     let mut result = Ok(());
@@ -112,7 +122,7 @@ async fn transfer_once(context: &Rc<Context>, queue: &Queue) -> Result<(), Trans
             if is_injected(InjectedBug::CopyWithoutSequence) {
                 (transfer.producer_id, transfer.producer_epoch) = next_producer(context, queue)?;
             }
-            let batch = build_batch(context, queue, &transfer, false).await?.0;
+            let batch = build_batch(context, queue, &transfer, false).await?;
             (transfer, batch)
         }
         (None, Some(topic)) => begin(context, queue, topic).await?,
@@ -125,11 +135,13 @@ async fn transfer_once(context: &Rc<Context>, queue: &Queue) -> Result<(), Trans
         queue.update(broker_queue::Queue::complete_transfer);
     }
     let target = PartitionId { topic: Uuid(transfer.topic), index: transfer.partition };
-    let appended = match batch {
-        Some(batch) => transfer::append_once(context, target, batch).await,
+    let appended = match batch.bytes {
+        Some(bytes) => transfer::append_once(context, target, bytes).await,
         None => Ok(()),
     };
     let Err(code) = appended else {
+        // Only this attempt counts, because a record can be deleted between two attempts.
+        batch.discards.into_iter().for_each(|reason| queue.discards.count(reason, 1));
         queue.update(broker_queue::Queue::complete_transfer);
         return Ok(());
     };
@@ -164,7 +176,7 @@ async fn begin(
     context: &Rc<Context>,
     queue: &Queue,
     topic: &str,
-) -> Result<(Transfer, Option<Bytes>), TransferError> {
+) -> Result<(Transfer, DeadBatch), TransferError> {
     let target = find_target(context, queue, topic).await?;
     let (producer_id, producer_epoch) = next_producer(context, queue)?;
     let mut transfer = Transfer {
@@ -174,8 +186,8 @@ async fn begin(
         producer_epoch,
         sources: Vec::new(),
     };
-    let batch;
-    (batch, transfer.sources) = build_batch(context, queue, &transfer, true).await?;
+    let batch = build_batch(context, queue, &transfer, true).await?;
+    transfer.sources.clone_from(&batch.sources);
     queue.check_open().map_err(|_| TransferError::Closed)?;
     queue.update(|machine| machine.begin_transfer(transfer.clone()));
     if !is_injected(InjectedBug::CopyBeforeIntent) {
@@ -225,13 +237,13 @@ fn next_producer(context: &Context, queue: &Queue) -> Result<(i64, i16), Transfe
 }
 
 /// Builds the dead letters of the queue's current transfer or, if `is_new`, of as many waiting records as fit
-/// into one batch. Returns the batch, unless it would be empty, and the offsets that it covers.
+/// into one batch.
 async fn build_batch(
     context: &Context,
     queue: &Queue,
     transfer: &Transfer,
     is_new: bool,
-) -> Result<(Option<Bytes>, Vec<Range<i64>>), TransferError> {
+) -> Result<DeadBatch, TransferError> {
     let (source, message_bytes_max) = {
         let image = context.shard.image();
         let source = image.topic_by_id(&queue.partition.id.topic).ok_or(TransferError::Closed)?;
@@ -245,6 +257,7 @@ async fn build_batch(
     // The records may no longer match the group's filter and isolation level.
     let mut reader = Reader::new(&queue.partition, Isolation::Uncommitted, ClientKey::UNKNOWN);
     let (mut covered, mut records, mut decoded) = (Vec::<Range<i64>>::new(), Vec::new(), 0..0);
+    let mut discards = Vec::new();
     for letter in letters {
         let is_deleted = letter.offset < queue.partition.log_start_offset();
         if !is_deleted && !decoded.contains(&letter.offset) {
@@ -279,10 +292,10 @@ async fn build_batch(
                 break;
             }
             dead.push_to(&mut builder);
-            if is_new && record.is_none() {
-                queue.discards.count(Reason::Overtaken, 1);
-            } else if is_new && copied.is_none() && queue.partition.config().retention_consumed {
-                queue.discards.count(reason_for(DiscardCause::Dead(letter.reason)), 1);
+            if record.is_none() {
+                discards.push(Reason::Overtaken);
+            } else if copied.is_none() && queue.partition.config().retention_consumed {
+                discards.push(reason_for(DiscardCause::Dead(letter.reason)));
             }
         }
         match covered.last_mut() {
@@ -290,8 +303,9 @@ async fn build_batch(
             _ => covered.push(letter.offset..letter.offset + 1),
         }
     }
-    let batch = (builder.record_count() > 0).then(|| builder.build()).transpose();
-    Ok((batch.map_err(|_| TransferError::Append(ErrorCode::InvalidRecord))?, covered))
+    let bytes = (builder.record_count() > 0).then(|| builder.build()).transpose();
+    let bytes = bytes.map_err(|_| TransferError::Append(ErrorCode::InvalidRecord))?;
+    Ok(DeadBatch { bytes, sources: covered, discards })
 }
 
 /// The contents of one dead letter.

@@ -1,7 +1,8 @@
 //! The transfer of rejected, failing and expired records to a dead-letter topic.
 
-use testkit::eventually;
+use testkit::admin::Admin;
 use testkit::share::*;
+use testkit::{Broker, eventually, metrics};
 use wire::kafka::ErrorCode;
 use wire::kafka::batch_builder::NewRecord;
 use wire::kafka::compression::Codec;
@@ -77,6 +78,26 @@ fn record_waits_for_an_unwritable_target_while_the_queue_continues() {
     eventually("the error is cleared", || {
         group.stats().dead_letter_error.is_none() && group.stats().dead == 1
     });
+}
+
+#[test]
+fn record_that_is_deleted_between_two_attempts_of_its_transfer_is_counted() {
+    let broker = Broker::spawn(&[]);
+    let group = ShareGroup::create(&broker, 1, &[], &[COPY]);
+    // A compacted topic rejects a record without a key, after the transfer has begun.
+    let target = create_target(&group, &[ENABLE, ("cleanup.policy", "compact")]);
+    group.produce_records(0, &[new_record(b"job")]);
+    let mut consumer = group.consumer("member");
+    consumer.poll();
+    assert_eq!(consumer.acknowledge(0..=0, REJECT), ErrorCode::None);
+    eventually("the append has failed", || {
+        group.stats().dead_letter_error.is_some_and(|error| error.contains("cannot be written"))
+    });
+    Admin::new(&broker).delete_records(&group.topic, 0, 1).unwrap();
+    set_configs(broker.bootstrap(), TOPIC_RESOURCE, &target.topic, &[("cleanup.policy", "delete")]);
+    assert_eq!(description(&target.consumer("reader").poll()[0], "record.omitted"), "deleted");
+    eventually("the transfer has ended", || group.stats().dead == 1);
+    assert_eq!(metrics::discarded(&broker, "overtaken"), 1);
 }
 
 #[test]
