@@ -94,8 +94,14 @@ pub(super) async fn await_drained(workload: &Workload) {
 pub(super) async fn read_results(workload: &Workload) {
     for partition in 0..workload.plan.partitions.min(2) {
         for record in read_log(workload, DEAD_LETTER_TOPIC, partition).await {
-            let (group, letter) = parse_dead_letter(workload, &record)
-                .unwrap_or_else(|| workload.fail(&format!("a dead letter is incomplete: {record:?}")));
+            let incomplete = || -> ! { workload.fail(&format!("a dead letter is incomplete: {record:?}")) };
+            let (group, position) = parse_source(workload, &record).unwrap_or_else(|| incomplete());
+            if description(&record, "record.omitted").as_deref() == Some("deleted") {
+                workload.count("dead letters of deleted records", 1);
+                workload.history.borrow_mut().groups[group].omitted_records.push(position);
+                continue;
+            }
+            let letter = parse_dead_letter(&record, position).unwrap_or_else(|| incomplete());
             let event = match letter.reason {
                 DeadReason::Rejected => "dead letters after a rejection",
                 DeadReason::DeliveryLimit => "dead letters at the limit",
@@ -210,7 +216,8 @@ async fn restart_group_repeatedly(workload: Rc<Workload>) {
         }
         suspend(&workload, 0).await;
         let mut offsets = vec![0; workload.plan.partitions as usize];
-        match client.random.below(4) {
+        let choice = client.random.below(4);
+        match choice {
             0 => delete_group(&workload, &mut client, 0).await,
             1 => delete_offsets(&workload, &mut client).await,
             _ => {
@@ -222,19 +229,25 @@ async fn restart_group_repeatedly(workload: Rc<Workload>) {
                 reset_offsets(&workload, &mut client, &offsets).await;
             }
         }
-        let start = |(partition, offset_min)| {
-            // What other groups or the last generation have consumed can be deleted before the new queue exists.
-            let offset_max = if workload.plan.deletes_consumed { i64::MAX } else { offset_min };
-            (partition, Start { offset_min, offset_max, owner: OwnerId::latest(partition) })
-        };
-        let generation =
-            Generation { starts: (0..).zip(offsets).map(start).collect(), deliveries: Vec::new() };
-        workload.history.borrow_mut().groups[0].generations.push(generation);
+        workload.history.borrow_mut().groups[0]
+            .generations
+            .push(Generation { follows_deletion: choice < 2, ..new_generation(&workload, &offsets) });
         resume(&workload, 0);
     }
 }
 
-async fn reset_offsets(workload: &Workload, client: &mut RoutingClient, offsets: &[i64]) {
+/// Returns the generation of a group that has just been restarted at `offsets`.
+pub(super) fn new_generation(workload: &Workload, offsets: &[i64]) -> Generation {
+    let start = |(partition, &offset_min)| {
+        // What other groups or the last generation have consumed can be deleted before the new queue has read it.
+        let offset_max = if workload.plan.deletes_consumed { i64::MAX } else { offset_min };
+        (partition, Start { offset_min, offset_max, owner: OwnerId::latest(partition) })
+    };
+    Generation { starts: (0..).zip(offsets).map(start).collect(), ..Generation::default() }
+}
+
+/// Resets the first group, whose consumers must be suspended.
+pub(super) async fn reset_offsets(workload: &Workload, client: &mut RoutingClient, offsets: &[i64]) {
     let partition = |(partition_index, &start_offset)| AlterShareGroupOffsetsRequestPartition {
         partition_index,
         start_offset,
@@ -352,28 +365,32 @@ async fn read_log(workload: &Workload, topic: &'static str, partition: i32) -> V
     }
 }
 
-/// Returns the index of a dead letter's group, and its contents.
-fn parse_dead_letter(workload: &Workload, record: &Record) -> Option<(usize, DeadLetter)> {
-    let header = |name: &str| {
-        let name = format!("__dlq.errors.{name}");
-        let header = record.headers.iter().find(|header| header.key == name.as_bytes())?;
-        String::from_utf8(header.value?.to_vec()).ok()
-    };
-    let (group, message) = (header("group")?, header("message")?);
+/// Returns the value of a header that describes a dead letter.
+fn description(record: &Record, name: &str) -> Option<String> {
+    let name = format!("__dlq.errors.{name}");
+    let header = record.headers.iter().find(|header| header.key == name.as_bytes())?;
+    String::from_utf8(header.value?.to_vec()).ok()
+}
+
+/// Returns the index of a dead letter's group, and the partition and offset of its source record.
+fn parse_source(workload: &Workload, record: &Record) -> Option<(usize, (i32, i64))> {
+    let header = |name| description(record, name);
+    let position = (header("partition")?.parse().ok()?, header("offset")?.parse().ok()?);
+    let group = header("group")?;
+    Some((workload.plan.groups.iter().position(|each| each.name == group)?, position))
+}
+
+fn parse_dead_letter(record: &Record, (partition, offset): (i32, i64)) -> Option<DeadLetter> {
+    let message = description(record, "message")?;
     let reasons = [
         ("rejected", DeadReason::Rejected),
         ("delivery count", DeadReason::DeliveryLimit),
         ("time to live", DeadReason::Expired),
     ];
-    let letter = DeadLetter {
-        record: RecordId {
-            partition: header("partition")?.parse().ok()?,
-            offset: header("offset")?.parse().ok()?,
-            number: number_of(record)?,
-        },
+    Some(DeadLetter {
+        record: RecordId { partition, offset, number: number_of(record)? },
         reason: reasons.into_iter().find(|(words, _)| message.contains(words))?.1,
-        delivery_count: header("delivery.count")?.parse().ok()?,
+        delivery_count: description(record, "delivery.count")?.parse().ok()?,
         timestamp_ms: record.timestamp,
-    };
-    Some((workload.plan.groups.iter().position(|each| each.name == group)?, letter))
+    })
 }

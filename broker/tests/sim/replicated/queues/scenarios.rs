@@ -3,10 +3,13 @@
 //! In the scenarios with three nodes, the owner, the share coordinator and the dead-letter topic each have a
 //! node of their own, so that a fault affects one of them.
 
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
 use broker_coordinator::limits::SNAPSHOT_APPENDED_MIN;
+use broker_metrics::discards::Reason;
+use broker_node::start::simulated;
 use broker_server::limits::QUEUE_SNAPSHOT_AFTER_BYTES_MIN;
 use broker_shard::queues::{QueueCommand, QueueStamp};
 use broker_shard::share_state::{ChainId, ChainPart, StateRequest, StateResponse};
@@ -22,7 +25,8 @@ use super::super::harness::{self, Scenario};
 use super::super::inspect::{self, leader_of, partition_id, replicas};
 use super::super::test_cluster::SECOND;
 use super::faults::{execute, on_shard, repeat_old_command};
-use super::operator::{enable_dead_letters, resume, suspend};
+use super::history::Outcome;
+use super::operator::{enable_dead_letters, new_generation, reset_offsets, resume, suspend};
 use super::owners::STATE_TOPIC;
 use super::plan::{GroupPlan, Order, Placement, Plan};
 use super::{DEAD_LETTER_TOPIC, Workload, run_plan, until};
@@ -35,7 +39,7 @@ const TARGET: usize = 2;
 const STALL: Duration = Duration::from_secs(20);
 
 /// Every scenario, with the injected bugs that it detects.
-pub(crate) const SCENARIOS: [(Scenario, &[InjectedBug]); 11] = [
+pub(crate) const SCENARIOS: [(Scenario, &[InjectedBug]); 12] = [
     (
         state_log_is_trimmed,
         &[
@@ -93,6 +97,7 @@ pub(crate) const SCENARIOS: [(Scenario, &[InjectedBug]); 11] = [
     (unclean_election_reuses_offsets, &[InjectedBug::QueueNotTruncated]),
     (state_log_is_corrupted, &[InjectedBug::StateGapIgnored]),
     (full_disk_accepts_acknowledgements, &[]),
+    (unconfirmed_deletion_returns_after_reset, &[]),
 ];
 
 /// Returns a plan in which each role has its own node.
@@ -281,7 +286,7 @@ fn full_disk_accepts_acknowledgements(seed: u64, injected: Option<InjectedBug>) 
         sleep(3 * SECOND).await;
         // This is just below `free.bytes.min`. Coordinators may use half of that reserve.
         faults.fill_disk(0, 1_000 << 10).await;
-        let is_full = || broker_node::start::simulated::shards().iter().all(|shard| shard.store.is_full());
+        let is_full = || simulated::shards().iter().all(|shard| shard.store.is_full());
         workload.within("the disk to count as full", until(is_full)).await;
         resume(workload, 0);
         for _ in 0..3 {
@@ -289,6 +294,92 @@ fn full_disk_accepts_acknowledgements(seed: u64, injected: Option<InjectedBug>) 
         }
         assert!(is_full());
     })
+}
+
+/// A leader deletes consumed records while it is cut off, and the group is reset to them on its successor. The next
+/// election completes the deletion. The group must lose no other record, and each one that it loses must be counted.
+fn unconfirmed_deletion_returns_after_reset(seed: u64, injected: Option<InjectedBug>) -> Counts {
+    let groups = vec![GroupPlan { delivery_limit: 1, locks_max: 5, ..GroupPlan::plain() }];
+    let plan = Plan { groups, deletes_consumed: true, ..Plan::plain(seed, 3) };
+    let counts = run_plan(plan, injected, async |workload, faults| {
+        let deleted =
+            workload.within("an unconfirmed deletion", reset_during_deletion(workload, faults)).await;
+        let has_outcome = |offset: i64, outcome| {
+            let mut history = workload.history.borrow_mut();
+            let deliveries =
+                history.groups[0].deliveries().iter().filter(|each| each.record.offset == offset);
+            deliveries.flat_map(|each| &each.acknowledgements).any(|each| each.outcome == outcome)
+        };
+        // One of the records waits for its dead letter, and the last ones are not delivered.
+        let client = workload.client(0, "scenario");
+        enable_dead_letters(workload, &client, false).await;
+        sleep(SECOND / 5).await;
+        resume(workload, 0);
+        let has_died = || deleted.clone().any(|offset| has_outcome(offset, Outcome::Release));
+        workload.within("a record to die", until(has_died)).await;
+        suspend(workload, 0).await;
+
+        faults.heal().await;
+        let is_healthy = || inspect::newest_image().is_some_and(|image| inspect::is_healthy(&image, 3));
+        workload.within("the replica to rejoin the ISR", until(is_healthy)).await;
+        cut_off_leader(workload, faults).await;
+        faults.heal().await;
+        let has_returned = || replicas(TOPIC).iter().all(|replica| replica.log_start_offset() >= deleted.end);
+        workload.within("the deletion to be completed", until(has_returned)).await;
+        enable_dead_letters(workload, &client, true).await;
+        resume(workload, 0);
+        let lost = deleted.clone().filter(|offset| !has_outcome(*offset, Outcome::Accept)).count();
+        workload.count("records overtaken", lost);
+        let counted =
+            || simulated::shards().iter().map(|shard| shard.discards.total(Reason::Overtaken)).sum::<u64>();
+        workload.within("the lost records to be counted", until(|| counted() >= lost as u64)).await;
+    });
+    assert!(counts.0.contains_key("dead letters of deleted records"), "seed {seed}: {:?}", counts.0);
+    counts
+}
+
+/// Resets the suspended group to offsets that only a deposed leader has deleted, and returns them.
+async fn reset_during_deletion(workload: &Workload, faults: &mut Faults) -> Range<i64> {
+    /// More than enough records for one that every consumer releases.
+    const DELETED_MIN: i64 = 50;
+    let client = workload.client(0, "resets");
+    let starts = || replicas(TOPIC).into_iter().map(|replica| replica.log_start_offset());
+    loop {
+        // Waiting dead letters hold back the deletion, which then covers many records at once.
+        enable_dead_letters(workload, &client, false).await;
+        sleep(5 * SECOND).await;
+        suspend(workload, 0).await;
+        enable_dead_letters(workload, &client, true).await;
+        while execute("workers", QueueCommand::Describe)
+            .await
+            .is_none_or(|stats| stats.dead_letters_waiting > 0)
+        {
+            sleep(SECOND / 500).await;
+        }
+        // Any command commits the state of all queues.
+        execute("victim", QueueCommand::Delete(QueueStamp::default())).await;
+        cut_off_leader(workload, faults).await;
+        reset_offsets(workload, &mut workload.client(0, "resets"), &[0]).await;
+        let mut generation = new_generation(workload, &[0]);
+        sleep(SECOND).await;
+        let deleted = starts().min().unwrap()..starts().max().unwrap();
+        generation.starts.values_mut().for_each(|start| start.offset_max = deleted.end);
+        workload.history.borrow_mut().groups[0].generations.push(generation);
+        if deleted.end - deleted.start >= DELETED_MIN {
+            return deleted;
+        }
+        // The followers have learned of the deletion, or the new leader has repeated it before the reset.
+        faults.heal().await;
+        resume(workload, 0);
+    }
+}
+
+/// Cuts off the leader of the first partition from its peers, and waits until they have replaced it.
+async fn cut_off_leader(workload: &Workload, faults: &Faults) {
+    workload.within("a leader", until(|| leader_of(TOPIC, 0).is_some())).await;
+    let old = leader_of(TOPIC, 0).unwrap();
+    faults.set_peer_links(old, Link::Partitioned).await;
+    workload.within("an election", until(|| leader_of(TOPIC, 0).is_some_and(|new| new != old))).await;
 }
 
 /// Stalls the coordinator's disk just before the consumers start on a backlog. Returns the queue's start offset
