@@ -355,7 +355,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: 'Queues use {{ $value | humanizePercentage }} of their memory on a shard of {{ $labels.instance }}'
-          description: 'At the limit, large queues deliver no new records and no queue is created. See docs/troubleshoot/queue-memory.md.'
+          description: 'At 87.5%, large queues deliver no new records. At the limit, no queue is created. See docs/troubleshoot/queue-memory.md.'
 
       - alert: CorelaneSelectorStalled
         expr: sum by (job, instance) (increase(corelane_amqp_stalled_searches_total[30m])) > 0

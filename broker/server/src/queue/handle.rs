@@ -31,6 +31,8 @@ use crate::forwards::ReportedPause;
 
 /// The memory below which a queue may grow even if all queues together are at their limit.
 const SMALL_QUEUE_BYTES: usize = 16 << 10;
+/// `queues.bytes` divided by this number is reserved for new and small queues.
+const RESERVE_DIVISOR: usize = 8;
 /// The number of revivable records whose offsets [`QueueStats`] lists.
 const REVIVABLE_OFFSETS_MAX: usize = 20;
 
@@ -292,7 +294,7 @@ impl Queue {
     /// take only as much memory as it leaves to others.
     pub(super) fn has_memory(&self) -> bool {
         let group_bytes = self.pop_group_bytes.as_ref().map_or(0, |bytes| bytes.get());
-        self.shard_bytes.get() + group_bytes < self.shard_bytes_max
+        self.shard_bytes.get() + group_bytes < self.shard_bytes_max - self.shard_bytes_max / RESERVE_DIVISOR
     }
 
     /// Returns a reader of the records that the group may receive.
