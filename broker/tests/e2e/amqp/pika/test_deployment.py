@@ -137,7 +137,8 @@ class Startup(unittest.TestCase):
             channel = connection.channel()
             channel.basic_consume("orders", lambda *_: None)
             channel.basic_publish("", "orders", b"job")
-            eventually(lambda: connection.process_data_events(0.05) or channel.is_closed)
+            with self.assertRaisesRegex(pika.exceptions.ChannelClosedByBroker, "consumer timeout"):
+                eventually(lambda: connection.process_data_events(0.05))
 
     def test_client_certificates_are_required_and_log_in_only_if_enabled(self):
         broker = self.deploy("", ACCESS, nodes=1, secure=False, protocols=("MANAGEMENT",))
