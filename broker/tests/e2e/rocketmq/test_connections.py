@@ -5,6 +5,7 @@ import random
 import select
 import socket
 import struct
+import time
 
 from testkit import remoting
 from testkit.cases import corelane_only, slow
@@ -162,9 +163,12 @@ class Limits(ConnectionTest):
         client, topic, body = self.client(), self.create_topic(), bytes(200_000)
         client.send(topic, body).ok()
         pulls = [client.pull(self.group, topic, wait=False) for _ in range(200)]
-        self.eventually(lambda: self.unread_bytes() > 2 << 20)
+        # The socket's send buffer can take nearly all of the 4 MiB that a connection queues.
+        self.eventually(lambda: self.unread_bytes() > 0)
         self.assert_serves()
-        self.assertLess(self.unread_bytes(), 10 << 20)
+        for _ in range(10):
+            time.sleep(0.1)
+            self.assertLess(self.unread_bytes(), 10 << 20)
         for pull in pulls:
             self.assertEqual(client.response(pull).bodies, [body])
 
