@@ -118,12 +118,17 @@ class Client:
 
     def disconnect(self, **values):
         self.paho.disconnect(properties=self.properties(PacketTypes.DISCONNECT, values))
-        self.paho.loop_stop()
+        self.stop_thread()
+
+    def stop_thread(self):
+        # paho fails if its thread ends by itself between the test for it and the join.
+        with contextlib.suppress(AttributeError):
+            self.paho.loop_stop()
 
     def vanish(self):
         """Closes the connection without a DISCONNECT packet."""
         self.paho.socket().shutdown(socket.SHUT_RDWR)
-        self.paho.loop_stop()
+        self.stop_thread()
 
 
 class MqttTest(BrokerTest):

@@ -224,7 +224,7 @@ class Outage(MqttTest):
         self.broker.nodes[0].pause()
         with ThreadPoolExecutor() as pool:
             connections, topics = pool.map(lambda noun: self.broker.json(noun, "list"), ["connection", "topic"])
-        self.assertEqual({row["broker"] for row in connections}, {2, 3})
+        self.assertEqual({row["node"] for row in connections}, {2, 3})
         self.assertEqual([row["topic"] for row in topics], ["t"])
 
 
