@@ -5,7 +5,6 @@ mod cluster;
 mod invocation;
 mod output;
 mod parse;
-mod profile;
 mod queue;
 mod read;
 mod security;
@@ -19,10 +18,8 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 pub(crate) use cluster::{ClusterArgs, TargetArgs};
 pub(crate) use invocation::{Invocation, commands_and_options};
 pub(crate) use output::OutputArgs;
-pub(crate) use profile::ProfileArgs;
 pub(crate) use queue::QueueArgs;
 pub(crate) use read::ReadArgs;
-pub(crate) use security::SecurityArgs;
 pub(crate) use transaction::TransactionArgs;
 pub(crate) use write::WriteArgs;
 
@@ -65,8 +62,6 @@ pub(crate) enum Command {
     Groups(GroupsArgs),
     /// Run several commands concurrently or in sequence, as described in a scenario file.
     Scenario(ScenarioArgs),
-    /// Profile this machine and a broker running on it, for capacity planning (`perf-reports plan`).
-    Profile(ProfileArgs),
 }
 
 #[derive(Debug, Clone, Args)]
@@ -267,38 +262,31 @@ impl Command {
             Self::Topics(_) => "topics",
             Self::Groups(_) => "groups",
             Self::Scenario(_) => "scenario",
-            Self::Profile(_) => "profile",
         }
     }
 
     /// Returns the bootstrap server address.
     pub(crate) fn bootstrap(&self) -> &str {
-        self.cluster_args().map_or_else(|args| &args.bootstrap, |cluster| &cluster.bootstrap)
+        &self.cluster_args().bootstrap
     }
 
     /// Builds the client configuration, reading any certificate and password files.
     pub(crate) fn connect_config(&self) -> Result<ConnectConfig, ClientError> {
-        match self.cluster_args() {
-            Ok(cluster) => cluster.connect_config(),
-            Err(args) => args.connect_config(),
-        }
+        self.cluster_args().connect_config()
     }
 
-    /// Returns the cluster options, or `Err` with the `profile` command's options. That command targets a
-    /// single local broker and defines its own connection options.
-    fn cluster_args(&self) -> Result<&ClusterArgs, &ProfileArgs> {
+    fn cluster_args(&self) -> &ClusterArgs {
         match self {
-            Self::Produce(args) => Ok(&args.target.cluster),
-            Self::Consume(args) => Ok(&args.target.cluster),
-            Self::Latency(args) => Ok(&args.target.cluster),
-            Self::Verify(args) => Ok(&args.target.cluster),
-            Self::Soak(args) => Ok(&args.verify.target.cluster),
-            Self::Queue(args) => Ok(&args.target.cluster),
-            Self::Connections(args) => Ok(&args.cluster),
-            Self::Topics(args) => Ok(&args.cluster),
-            Self::Groups(args) => Ok(&args.target.cluster),
-            Self::Scenario(args) => Ok(&args.cluster),
-            Self::Profile(args) => Err(args),
+            Self::Produce(args) => &args.target.cluster,
+            Self::Consume(args) => &args.target.cluster,
+            Self::Latency(args) => &args.target.cluster,
+            Self::Verify(args) => &args.target.cluster,
+            Self::Soak(args) => &args.verify.target.cluster,
+            Self::Queue(args) => &args.target.cluster,
+            Self::Connections(args) => &args.cluster,
+            Self::Topics(args) => &args.cluster,
+            Self::Groups(args) => &args.target.cluster,
+            Self::Scenario(args) => &args.cluster,
         }
     }
 }

@@ -113,18 +113,3 @@ pub(crate) const CONCURRENT_CONNECTS_MAX: usize = 64;
 
 /// Maximum topics per `CreateTopics` or `DeleteTopics` request.
 pub(crate) const TOPICS_PER_REQUEST_MAX: usize = 10_000;
-
-/// Polling interval while a profile point is measured.
-pub(crate) const PROFILE_POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-/// Block size of the profile's disk benchmark.
-pub(crate) const PROFILE_BLOCK_BYTES: usize = 1 << 20;
-
-/// Size of one send in the profile's loopback benchmark.
-pub(crate) const PROFILE_LOOPBACK_SEND_BYTES: usize = 256 << 10;
-
-/// Maximum wait for the broker to become idle between two profile points.
-pub(crate) const PROFILE_IDLE_WAIT_MAX: Duration = Duration::from_secs(10);
-
-/// Maximum wait for deleted topics to release their disk space.
-pub(crate) const PROFILE_SPACE_WAIT_MAX: Duration = Duration::from_secs(90);

@@ -37,7 +37,6 @@ mod part;
 mod payload;
 mod process;
 mod producer;
-mod profile;
 mod progress;
 mod queue;
 mod random;
@@ -89,9 +88,6 @@ fn main() -> ExitCode {
 
 fn execute(invocation: Invocation, command_line: Vec<String>) -> Result<Outcome, ClientError> {
     let Invocation { output, command, settings } = invocation;
-    if let Command::Profile(args) = &command {
-        return profile::run_profile(args, &output, command_line, interrupt::install_handler()?);
-    }
     let name = command.name().to_owned();
     let (parts, scenario) = match command {
         Command::Scenario(args) => {

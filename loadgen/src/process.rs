@@ -45,36 +45,6 @@ impl Usage {
     }
 }
 
-/// Returns the CPU seconds used by the whole host since boot, or `None` if unavailable.
-pub(crate) fn host_cpu_seconds() -> Option<f64> {
-    host_cpu(&fs::read_to_string("/proc/stat").ok()?)
-}
-
-/// Sums the busy time in the first line of `/proc/stat`, whose fields are user, nice, system, idle, iowait,
-/// irq and softirq.
-fn host_cpu(stat: &str) -> Option<f64> {
-    let ticks = stat.lines().next()?.strip_prefix("cpu ")?.split_ascii_whitespace();
-    let ticks: Vec<u64> = ticks.take(7).map(str::parse).collect::<Result<_, _>>().ok()?;
-    let [user, nice, system, _idle, _iowait, irq, softirq] = ticks[..] else { return None };
-    Some((user + nice + system + irq + softirq) as f64 / TICKS_PER_SECOND)
-}
-
-/// Returns the number of CPUs in the affinity mask of process `pid`, or `None` if unavailable.
-pub(crate) fn allowed_cores(pid: u32) -> Option<usize> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let list = status.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:"))?;
-    count_cpu_list(list.trim())
-}
-
-/// Counts the CPUs in a list such as `0-2,5`.
-fn count_cpu_list(list: &str) -> Option<usize> {
-    let count = |range: &str| {
-        let (first, last) = range.split_once('-').unwrap_or((range, range));
-        (last.parse::<usize>().ok()? + 1).checked_sub(first.parse().ok()?)
-    };
-    list.split(',').map(count).sum()
-}
-
 /// Returns the command line of process `pid`, or `None` if unavailable.
 pub(crate) fn command_line(pid: u32) -> Option<Vec<String>> {
     let args = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
@@ -107,22 +77,6 @@ mod tests {
         let stat = "7 (a) b (c)) S 1 7 7 0 -1 4194560 300 0 0 0 150 50 0 0 20 0 9 0 1";
         assert_eq!(cpu_seconds(stat), Some(2.0));
         assert_eq!(cpu_seconds("nonsense"), None);
-    }
-
-    #[test]
-    fn host_cpu_excludes_idle_and_iowait() {
-        let stat = "cpu  100 20 30 4000 500 6 44 7 0 0\ncpu0 1 1 1 1 1 1 1 1 1 1\n";
-        assert_eq!(host_cpu(stat), Some(2.0));
-        assert_eq!(host_cpu("cpu  1 2 3"), None);
-        assert!(host_cpu_seconds().is_some_and(|seconds| seconds > 0.0));
-    }
-
-    #[test]
-    fn counts_cpu_lists() {
-        assert_eq!(count_cpu_list("0-2,5"), Some(4));
-        assert_eq!(count_cpu_list("3"), Some(1));
-        assert_eq!(count_cpu_list("3-1"), None);
-        assert!(allowed_cores(std::process::id()).is_some_and(|cores| cores > 0));
     }
 
     #[test]

@@ -324,7 +324,7 @@ impl ScenarioParser<'_> {
 
 /// Returns whether `command` can be used in a scenario.
 fn is_part(command: &str) -> bool {
-    !matches!(command, "scenario" | "profile")
+    command != "scenario"
 }
 
 /// Returns whether `key` is the scenario spelling of the command-line option `option`.

@@ -114,7 +114,6 @@ mod tests {
                 ("b:1", crate::args::StartPosition::End)
             );
         }
-        assert_eq!(parse("loadgen profile -s b:1 --dir d --out o").command.bootstrap(), "b:1");
     }
 
     #[test]

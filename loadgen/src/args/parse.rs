@@ -61,16 +61,6 @@ pub(super) fn seconds(text: &str) -> Result<f64, String> {
     parse_number(text, 0.0, 1e9)
 }
 
-/// Parses `profile --seconds`: the duration of each measurement, from 0.1 s to one hour.
-pub(super) fn point_seconds(text: &str) -> Result<f64, String> {
-    parse_number(text, 0.1, 3600.0)
-}
-
-/// Parses `profile --space`: the maximum disk space to use, in GB.
-pub(super) fn profile_space(text: &str) -> Result<f64, String> {
-    parse_number(text, 0.01, 1e6)
-}
-
 pub(super) fn fraction(text: &str) -> Result<f64, String> {
     parse_number(text, 0.0, 1.0)
 }

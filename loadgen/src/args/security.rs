@@ -46,16 +46,6 @@ pub(crate) struct SecurityArgs {
 }
 
 impl SecurityArgs {
-    /// Returns Kafka's name for the security protocol, such as `SASL_SSL`.
-    pub(crate) fn protocol(&self) -> &'static str {
-        match (self.uses_tls(), self.sasl_user.is_some() || self.sasl_config.is_some()) {
-            (false, false) => "PLAINTEXT",
-            (true, false) => "SSL",
-            (false, true) => "SASL_PLAINTEXT",
-            (true, true) => "SASL_SSL",
-        }
-    }
-
     /// Loads the certificate, key and password files.
     pub(crate) fn load(&self) -> Result<Security, ClientError> {
         let client_cert = self.tls_cert.as_deref();
@@ -71,16 +61,6 @@ impl SecurityArgs {
             _ => self.sasl_config.as_deref().map(|file| read_login(file, self.uses_tls())).transpose()?,
         };
         Ok(Security { tls: tls.transpose()?, sasl: login })
-    }
-
-    /// Returns these options as command-line arguments.
-    pub(crate) fn to_args(&self) -> Vec<String> {
-        let options = self.scenario_defaults().into_iter().filter_map(|(key, value)| Some((key, value?)));
-        let to_arg = |(key, value): (&str, String)| match key {
-            "tls" => "--tls".to_owned(),
-            _ => format!("--{}={value}", key.replace('_', "-")),
-        };
-        options.map(to_arg).collect()
     }
 
     /// Returns these options as default settings for the parts of a scenario.
@@ -99,7 +79,7 @@ impl SecurityArgs {
         ]
     }
 
-    pub(crate) fn uses_tls(&self) -> bool {
+    fn uses_tls(&self) -> bool {
         self.tls || self.tls_ca.is_some() || self.tls_cert.is_some() || self.tls_name.is_some()
     }
 }

@@ -7,7 +7,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use wire::kafka::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
-use wire::kafka::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
 use wire::kafka::find_coordinator::FindCoordinatorRequest;
 use wire::kafka::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
@@ -191,27 +190,6 @@ impl Cluster {
             }
         }
         Ok(())
-    }
-
-    /// Deletes a topic. Succeeds if the topic does not exist.
-    pub(crate) async fn delete_topic(&self, name: &str) -> Result<(), ClientError> {
-        let connection = self.connection().await?;
-        let is_v6_or_later = connection.version::<DeleteTopicsRequest>()? >= 6;
-        let state = DeleteTopicState { name: Some(name.to_owned().into()), ..Default::default() };
-        let request = DeleteTopicsRequest {
-            topics: if is_v6_or_later { vec![state] } else { Vec::new() },
-            topic_names: if is_v6_or_later { Vec::new() } else { vec![name.to_owned().into()] },
-            timeout_ms: self.timeout.as_millis() as i32,
-        };
-        let response = connection.call_with_timeout(self.timeout, &request).await?;
-        let accepted_codes = [0, ErrorCode::UnknownTopicOrPartition.code()];
-        match response.responses.iter().find(|topic| !accepted_codes.contains(&topic.error_code)) {
-            None => Ok(()),
-            Some(topic) => {
-                let context = format!("cannot delete topic {name}");
-                Err(ClientError::broker(context, topic.error_code, topic.error_message.as_deref()))
-            }
-        }
     }
 
     /// Waits for a newly created topic to appear in the broker's metadata.

@@ -263,42 +263,6 @@ fn group_churn_times_each_rebalance() {
     assert!(longest > 1.0, "{}", run.text);
 }
 
-/// Runs a `profile` command that is expected to fail immediately, and returns its output.
-fn failed_profile(broker: &str, line: &str) -> String {
-    let dir = tempfile::tempdir().unwrap();
-    let path = |name: &str| dir.path().join(name).display().to_string();
-    std::fs::write(path("there.json"), "{}").unwrap();
-    let line = format!("profile --quick --seconds 0.1 --dir {} {line}", dir.path().display());
-    let run =
-        Run::against(broker, &line.replace("OUT", &path("out.json")).replace("THERE", &path("there.json")));
-    assert_eq!(run.status, Some(2), "{line}: {}", run.text);
-    run.text
-}
-
-#[test]
-fn invalid_profile_fails_with_one_line_error() {
-    let broker = Broker::start(Fault::None).address.to_string();
-    let own_pid = std::process::id();
-    let unreachable = "127.0.0.1:1";
-    for (address, line, expected) in [
-        (broker.as_str(), "--out OUT".to_owned(), "a profile needs --pid"),
-        (&broker, "--out OUT --pid 999999999".to_owned(), "there is no process 999999999"),
-        (unreachable, format!("--out OUT --pid {own_pid}"), "cannot connect to 127.0.0.1:1"),
-        (&broker, format!("--out OUT --pid {own_pid} --space 900000"), "free up space or lower --space"),
-        (&broker, format!("--out THERE --pid {own_pid}"), "already exists"),
-        (&broker, format!("--out THERE --resume --pid {own_pid}"), "not a profile"),
-        (&broker, format!("--out OUT --resume --pid {own_pid}"), "cannot read"),
-        (
-            &broker,
-            format!("--out OUT --json x.json --pid {own_pid}"),
-            "--json FILE and --hdr are not supported",
-        ),
-    ] {
-        let output = failed_profile(address, &line);
-        assert!(output.contains(expected) && output.lines().count() == 1, "{line}: {output}");
-    }
-}
-
 const TRANSACTIONS: &str = "verify --partitions 3 --records 5000 --size 100 --batch-bytes 2000 --threads 2 --rate 20000 \
                             --transactional-id-prefix t- --transaction-every 70 --abort-share 0.3 --seed 5";
 

@@ -1,5 +1,4 @@
 //! Runs each load generator command against the broker binary and checks the results in its run file.
-//! Profiles are tested in `profile.rs`.
 
 use std::fs;
 use std::path::PathBuf;

@@ -2,4 +2,3 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests should panic on unexpected errors")]
 
 mod commands;
-mod profile;
