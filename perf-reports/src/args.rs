@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
 
+use crate::plan::Protocol;
 use crate::units;
 
 /// Builds reports, comparisons, regression checks and capacity plans from loadgen run files (`loadgen
@@ -61,10 +62,10 @@ pub(crate) enum Command {
     /// Estimate the hardware needed for a workload from a measured profile of a host and broker.
     ///
     /// The profile contains only measurements; `perf-reports/PROFILE_FORMAT.md` describes it and the model.
-    /// Every plan lists its assumptions, what is extrapolated, and the model's error on points that were not
-    /// used for fitting. If the requirements cannot be met, the command prints the reason and exits with 1.
+    /// Every plan lists its assumptions, what is extrapolated, and the model's error on workloads that were
+    /// not used for fitting. If the requirements cannot be met, the command prints the reason and exits with 1.
     #[command(
-        after_help = "Example:\n  perf-reports plan --profile profile.json --ingress 200MB/s --retention 3d --p99 20ms --disk 30TB"
+        after_help = "Example:\n  perf-reports plan --profile profile.json --ingress 200MB/s --retention 3d --disk 30TB"
     )]
     Plan(Box<PlanArgs>),
 }
@@ -153,24 +154,52 @@ pub(crate) struct CheckArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct PlanArgs {
-    /// Profile written by `loadgen profile`.
+    /// Profile written by `perf-reports/compare/profile`.
     #[arg(long, value_name = "PROFILE.json")]
     pub(crate) profile: PathBuf,
-    /// Show the fitted costs, and compare predictions with measurements for points that were not used for
-    /// fitting.
+    /// Show the fitted costs, and compare predictions with measurements for workloads that were not used
+    /// for fitting.
     #[arg(long)]
     pub(crate) validate: bool,
     /// Producer throughput after compression, such as 200MB/s or 5TB/d; a bare number is in MB/s.
     #[arg(long, value_name = "RATE", value_parser = |text: &str| units::rate(text, 1e6))]
-    #[arg(required_unless_present = "validate", requires_all = ["retention", "p99"])]
+    #[arg(required_unless_present = "validate", requires = "retention")]
     pub(crate) ingress: Option<f64>,
-    /// Record size [default: 1KiB].
+    /// Protocol of the producers and consumers.
+    #[arg(long, value_enum, default_value_t = Protocol::Kafka)]
+    pub(crate) protocol: Protocol,
+    /// Size of a record or message [default: 1KiB].
     #[arg(long, value_name = "SIZE", value_parser = |text: &str| units::size(text, 1.0))]
     pub(crate) record: Option<f64>,
-    /// Total number of partitions, not counting replicas [default: 100].
+    /// Number of producers or publishing connections [default: as few as can send the ingress].
+    #[arg(long, value_name = "COUNT", value_parser = count)]
+    pub(crate) producers: Option<f64>,
+    /// Requests or messages that a producer sends without waiting for an acknowledgement [default: 5 for Kafka,
+    /// 100 for AMQP, 1 for MQTT].
+    #[arg(long, value_name = "COUNT", value_parser = count)]
+    pub(crate) in_flight: Option<f64>,
+    /// Kafka only: the producers' `batch.size` [default: 16KiB].
+    #[arg(long, value_name = "SIZE", value_parser = |text: &str| units::size(text, 1.0))]
+    pub(crate) batch: Option<f64>,
+    /// Kafka only: the producers' `linger.ms` [default: 5].
+    #[arg(long, value_name = "MS", value_parser = |text: &str| non_negative(text.trim_end_matches("ms")))]
+    pub(crate) linger: Option<f64>,
+    /// Kafka only: records have keys, so a producer fills a batch for every partition at once.
+    #[arg(long)]
+    pub(crate) keyed: bool,
+    /// Kafka only: number of partitions, not counting replicas [default: 48].
     #[arg(long, value_name = "COUNT", value_parser = count)]
     pub(crate) partitions: Option<f64>,
-    /// Retention time, such as 7d, 12h, 30m or 90s.
+    /// Kafka only: number of consumers in each group [default: 1].
+    #[arg(long, value_name = "COUNT", value_parser = count)]
+    pub(crate) consumers: Option<f64>,
+    /// AMQP only: number of queues, each with one consumer [default: 48].
+    #[arg(long, value_name = "COUNT", value_parser = count)]
+    pub(crate) queues: Option<f64>,
+    /// MQTT only: number of connected clients with a persistent session [default: the producers].
+    #[arg(long, value_name = "COUNT", value_parser = count)]
+    pub(crate) sessions: Option<f64>,
+    /// Retention time, such as 7d, 12h, 30m or 90s. For AMQP and MQTT, the longest backlog that the disks must hold.
     #[arg(long, value_name = "TIME", value_parser = units::seconds, required_unless_present = "validate")]
     pub(crate) retention: Option<f64>,
     /// Plan with tiered storage, and keep records on the disks for this long, such as 6h.
@@ -179,13 +208,11 @@ pub(crate) struct PlanArgs {
     /// Percentage of reads that are served from tiered storage [default: 0].
     #[arg(long, value_name = "%", value_parser = percent, requires = "local_retention")]
     pub(crate) remote_reads: Option<f64>,
-    /// Target p99 produce latency, from a record's intended send time to its acknowledgement, such as 20ms.
-    #[arg(long, value_name = "TIME", value_parser = units::milliseconds, required_unless_present = "validate")]
-    pub(crate) p99: Option<f64>,
-    /// Number of consumer groups that read each record [default: 1, or 0 with --queue-groups].
+    /// Number of consumer groups or MQTT subscribers that receive each record [default: 1, or 0 with
+    /// --queue-groups].
     #[arg(long, value_parser = non_negative)]
     pub(crate) fan_out: Option<f64>,
-    /// Number of share groups (queues) that consume and acknowledge each record.
+    /// Kafka only: number of share groups that consume and acknowledge each record.
     #[arg(long, value_name = "COUNT", default_value_t = 0.0, value_parser = non_negative)]
     pub(crate) queue_groups: f64,
     /// Plan for TLS, both to clients and between nodes.
@@ -200,9 +227,6 @@ pub(crate) struct PlanArgs {
     /// Years of growth to plan for.
     #[arg(long, default_value_t = 1.0, value_parser = non_negative)]
     pub(crate) years: f64,
-    /// Producer batch size [default: 16KiB].
-    #[arg(long, value_name = "SIZE", value_parser = |text: &str| units::size(text, 1.0))]
-    pub(crate) batch: Option<f64>,
     /// Percentage of reads that are served from disk rather than memory.
     #[arg(long, value_name = "%", default_value_t = 0.0, value_parser = percent)]
     pub(crate) cold: f64,
@@ -222,7 +246,7 @@ pub(crate) struct PlanArgs {
     /// Network bandwidth per machine, such as 10Gbit/s or 10 [default: chosen from 1 to 100 Gbit/s].
     #[arg(long, value_name = "RATE", value_parser = |text: &str| units::rate(text, units::GBIT))]
     pub(crate) nic: Option<f64>,
-    /// Round-trip time between nodes, which replication adds to the latency.
+    /// Round-trip time of the network, from a client to a node and between nodes.
     #[arg(long, value_name = "TIME", default_value = "0.5ms", value_parser = units::milliseconds)]
     pub(crate) round_trip: f64,
     /// Maximum planned utilization of CPU, network and disk bandwidth, in percent.
@@ -325,11 +349,11 @@ mod tests {
 
     #[test]
     fn plan_parses_units_and_rejects_invalid_values() {
-        let line = "plan --profile p --ingress 50 --record 1024 --partitions 60 --retention 7d --p99 20";
+        let line = "plan --profile p --ingress 50 --record 1024 --partitions 60 --retention 7d";
         let Ok(Command::Plan(args)) = parse(line) else { panic!("failed to parse") };
         assert_eq!((args.retention, args.replication), (Some(7.0 * 86_400.0), 1));
         assert!(parse("plan --profile p --validate").is_ok());
-        assert!(parse("plan --profile p --ingress 50").is_err(), "--retention and --p99 are required");
+        assert!(parse("plan --profile p --ingress 50").is_err(), "--retention is required");
         for bad in ["--retention 7", "--retention -1h", "--load-max 120", "--partitions 1.5", "--ingress 0"] {
             let name = bad.split(' ').next().unwrap();
             let words: Vec<&str> = line.split(' ').skip(1).collect();

@@ -43,7 +43,6 @@ pub(crate) struct LineChart {
     pub(crate) y: Axis,
     pub(crate) series: Vec<Series>,
     target_ms: Option<f64>,
-    planned: Option<(f64, f64)>,
 }
 
 impl LineChart {
@@ -63,21 +62,16 @@ impl LineChart {
             description: description.into(),
             series,
             target_ms: None,
-            planned: None,
         }
     }
 
-    /// Adds a horizontal line at the target latency and a marker at the planned point, extending the axes to
-    /// include both.
-    pub(crate) fn with_markers(self, target_ms: Option<f64>, planned: Option<(f64, f64)>) -> Self {
-        let points = || self.series.iter().flat_map(|line| &line.points).chain(&planned);
-        let x = Axis::covering(&self.x.label, self.x.scale, points().map(|point| point.0));
-        // Leave space for the labels: above the target line and below the planned point.
-        let label_extents =
-            target_ms.into_iter().flat_map(|ms| [ms, ms * 1.2]).chain(planned.map(|point| point.1 / 1.4));
-        let y =
-            Axis::covering(&self.y.label, self.y.scale, points().map(|point| point.1).chain(label_extents));
-        Self { x, y, target_ms, planned, ..self }
+    /// Adds a horizontal line at the target latency, extending the y axis to include it.
+    pub(crate) fn with_target(self, target_ms: Option<f64>) -> Self {
+        let values = self.series.iter().flat_map(|line| &line.points).map(|point| point.1);
+        // Leave space for the label above the line.
+        let label_extents = target_ms.into_iter().flat_map(|ms| [ms, ms * 1.2]);
+        let y = Axis::covering(&self.y.label, self.y.scale, values.chain(label_extents));
+        Self { y, target_ms, ..self }
     }
 
     /// Returns whether the chart has no points.
@@ -89,7 +83,7 @@ impl LineChart {
     pub(crate) fn svg(&self, id: &str) -> String {
         let mut out = svg_header(id, &self.title, &self.description, HEIGHT);
         self.grid(&mut out);
-        self.markers(&mut out);
+        self.target_line(&mut out);
         for (index, line) in self.series.iter().enumerate() {
             self.line(&mut out, index, line);
         }
@@ -97,7 +91,7 @@ impl LineChart {
         out
     }
 
-    fn markers(&self, out: &mut String) {
+    fn target_line(&self, out: &mut String) {
         let (right, bottom) = (WIDTH - MARGIN_RIGHT, HEIGHT - MARGIN_BOTTOM);
         let height = |ms: f64| Some(bottom - self.y.position(ms)? * (bottom - MARGIN_TOP));
         if let Some(ms) = self.target_ms
@@ -110,19 +104,6 @@ impl LineChart {
                 MARGIN_LEFT + 4.0,
                 y - 4.0,
                 compact(ms)
-            );
-        }
-        if let Some((load, ms)) = self.planned
-            && let (Some(position), Some(y)) = (self.x.position(load), height(ms))
-        {
-            let (x, anchor) =
-                (MARGIN_LEFT + position * (right - MARGIN_LEFT), if position > 0.5 { " end" } else { "" });
-            let _ = write!(
-                out,
-                "<circle class=\"planned\" cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"5\"/>\
-                 <text class=\"note{anchor}\" x=\"{x:.1}\" y=\"{:.1}\">planned: {} ms</text>",
-                y + 16.0,
-                significant(ms)
             );
         }
     }
@@ -278,10 +259,9 @@ mod tests {
     }
 
     #[test]
-    fn axes_extend_to_include_markers() {
-        let svg = chart(vec![(0.0, 1.0), (1.0, 2.0)]).with_markers(Some(50.0), Some((2.0, 10.0))).svg("k");
-        // The axis spans 1 to 100 ms, so 10 ms is in the middle.
-        assert!(svg.contains("class=\"planned\" cx=\"346.0\" cy=\"105.0\""), "{svg}");
+    fn axis_extends_to_include_the_target() {
+        let svg = chart(vec![(0.0, 1.0), (1.0, 2.0)]).with_target(Some(50.0)).svg("k");
+        // The axis spans 1 to 100 ms.
         assert!(
             svg.contains("class=\"target\" d=\"M44 38.6H346\"") && svg.contains("target: 50 ms"),
             "{svg}"

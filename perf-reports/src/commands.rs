@@ -126,7 +126,7 @@ fn plan(args: &PlanArgs) -> Result<Outcome, ReportError> {
             Ok(Outcome::Passed)
         }
         Err(PlanError::Profile(reason)) => Err(unusable(reason)),
-        Err(PlanError::MissingInput(message)) => Err(ReportError::invalid_input(message)),
+        Err(PlanError::Input(message)) => Err(ReportError::invalid_input(message)),
         Err(PlanError::Infeasible(reason)) => {
             eprintln!("perf-reports: {reason}");
             Ok(Outcome::Failed)
@@ -135,23 +135,30 @@ fn plan(args: &PlanArgs) -> Result<Outcome, ReportError> {
 }
 
 /// Builds the planning requirements from the arguments. Returns `None` if only `--validate` was requested.
-fn requirements(args: &PlanArgs) -> Option<Requirements> {
+pub(crate) fn requirements(args: &PlanArgs) -> Option<Requirements> {
     Some(Requirements {
         ingress_bytes_per_s: args.ingress?,
         fan_out: args.fan_out.unwrap_or(if args.queue_groups > 0.0 { 0.0 } else { 1.0 }),
         queue_groups: args.queue_groups,
         tls: args.tls,
         cold_share: args.cold / 100.0,
+        protocol: args.protocol,
         record_bytes: args.record,
+        producers: args.producers,
+        in_flight: args.in_flight,
         batch_bytes: args.batch,
+        linger_ms: args.linger,
+        keyed: args.keyed,
         partitions: args.partitions,
+        consumers: args.consumers,
+        queues: args.queues,
+        sessions: args.sessions,
         retention_s: args.retention?,
         tiering: args.local_retention.map(|local_retention_s| plan::Tiering {
             local_retention_s,
             read_share: args.remote_reads.unwrap_or(0.0) / 100.0,
         }),
         replication: args.replication,
-        p99_ms: args.p99?,
         growth: args.growth / 100.0,
         years: args.years,
         node_cores: args.node_cores,

@@ -28,7 +28,7 @@ pub(crate) enum ReportError {
     /// A file has an unsupported format version.
     #[error(
         "{path} has format {found}, but only a {expected} of format {known} is supported; use the \
-         perf-reports version that matches the loadgen that wrote it"
+         perf-reports version that matches the tool that wrote it"
     )]
     Format { path: PathBuf, expected: &'static str, found: String, known: u64 },
     /// The request cannot be carried out with the given input.

@@ -189,7 +189,7 @@ fn spectrum(name: &str, labeled_parts: &[(String, &Part)], target_ms: Option<f64
         ("ms", Scale::Log),
         series,
     );
-    lines(chart.with_markers(target_ms, None), Some(table))
+    lines(chart.with_target(target_ms), Some(table))
 }
 
 /// Charts latency over time: the median, p99 and maximum for a single run, or the p99 of each of several
@@ -222,7 +222,7 @@ fn over_time(name: &str, labeled_parts: &[(String, &Part)], target_ms: Option<f6
         ("ms", Scale::Log),
         series,
     );
-    lines(chart.with_markers(target_ms, None), None)
+    lines(chart.with_target(target_ms), None)
 }
 
 /// Charts latency against throughput. Runs that differ only in their load form one series.
@@ -261,7 +261,7 @@ fn throughput(name: &str, runs: &[Run], target_ms: Option<f64>) -> Option<Block>
         ("p99, ms", Scale::Log),
         series,
     );
-    lines(chart.with_markers(target_ms, None), Some(table))
+    lines(chart.with_target(target_ms), Some(table))
 }
 
 fn bars(runs: &[Run], metric: &str, title: &str, unit: &str, description: &str) -> Option<Block> {

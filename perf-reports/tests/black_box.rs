@@ -134,119 +134,57 @@ fn bad_input_prints_one_line_and_exits_with_two() {
 /// Returns the profile of a broker that uses 0.5 CPU seconds per GB and 10 µs per request, and gets half of
 /// two cores.
 fn profile() -> Value {
-    let mut points = Vec::new();
-    for (index, batch) in [1024.0, 16_384.0, 131_072.0].into_iter().enumerate() {
-        let saturated = 1.0 / (0.5e-9 + 10e-6 / batch);
-        for (step, load) in [0.2, 0.4, 0.6, 0.8, 1.0].into_iter().enumerate() {
-            let bytes = saturated * load * 10.0;
-            let traffic = json!({"bytes": bytes, "records": bytes / 1024.0, "batches": bytes / batch, "requests": bytes / batch});
-            let latency = json!({"p50": 0.5, "p99": 1.0 / (1.0 - load), "p99.9": 3.0 / (1.0 - load)});
-            points.push(json!({
-                "name": format!("{batch} at {load}"), "series": format!("{batch}"), "start_s": 0, "seconds": 10.0,
-                "role": if index == 1 && step == 2 { "held_out" } else { "calibration" },
-                "saturated": load >= 1.0, "record_bytes": 1024.0, "partitions": 6, "written": traffic, "read": traffic,
-                "broker": {"cpu_s": load * 10.0, "resident_bytes_max": 100e6, "written_bytes": bytes * 2.0},
-                "host_cpu_s": load * 20.0, "latency_ms": if load < 1.0 { latency } else { Value::Null }}));
-        }
-    }
-    json!({"kind": "profile", "format": 1, "tool": {"name": "loadgen", "version": "0.1.0", "build": "release"},
-        "started_at": "2026-11-21T20:00:00.000Z", "host": {"name": "h", "cpu_model": "c", "kernel": "6.1", "cores": 2},
-        "broker": {"name": "b", "cores": 2}, "clients_on_host": true,
-        "limits": {"sync_p50_ms": 0.1, "append_bytes_per_s": 1e9, "read_bytes_per_s": 1e9, "network_bytes_per_s": 4e9,
-            "network": "loopback", "disk_bytes": 1e12}, "points": points})
+    serde_json::from_str(include_str!("../reports/profile/profile.json")).unwrap()
 }
 
-const PLAN_COMMAND: &str = "plan --profile profile.json --ingress 200 --record 1024 --batch 131072 --partitions 60 --retention 1h --disk 1000 --p99";
+const REPORTS_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/reports");
+const PLAN_COMMAND: &str = "plan --profile profile.json --ingress 20 --retention 1h";
 
 #[test]
 fn plan_writes_text_json_and_html_with_model_error() {
     let dir = dir_with(&[("profile.json", &profile())]);
-    let output = perf_reports(dir.path(), &format!("{PLAN_COMMAND} 50 --json plan.json --out plan.html"));
+    let output =
+        perf_reports(dir.path(), &format!("{PLAN_COMMAND} --disk 1TB --json plan.json --out plan.html"));
     let text = output_text(&output);
     assert!(output.status.success(), "{text}");
-    for part in ["One machine", "is the bottleneck", "Median", "extrapolated"] {
-        assert!(text.contains(part), "{part} in {text}");
+    for part in ["One machine", "is the bottleneck", "--batch 16384", "Latency is not predicted"] {
+        assert!(text.replace("\n  ", " ").contains(part), "{part} in {text}");
     }
     let json: Value =
         serde_json::from_str(&fs::read_to_string(dir.path().join("plan.json")).unwrap()).unwrap();
     assert_eq!(json["figures"]["nodes"]["value"], 1.0);
-    assert!(fs::read_to_string(dir.path().join("plan.html")).unwrap().contains("<polyline"));
-    let validated = perf_reports(dir.path(), "plan --profile profile.json --validate");
-    assert!(
-        validated.status.success() && output_text(&validated).contains("16384 at 0.6"),
-        "{}",
-        output_text(&validated)
-    );
+    let page = fs::read_to_string(dir.path().join("plan.html")).unwrap();
+    assert!(page.contains("<svg") && page.contains("Median error") && page.contains("kafka 1024B"));
 }
 
 #[test]
-fn infeasible_plan_prints_one_line_and_exits_with_one() {
-    let mut later = profile();
-    later["format"] = json!(2);
-    let dir = dir_with(&[("profile.json", &profile()), ("later.json", &later)]);
-    let output = perf_reports(dir.path(), &format!("{PLAN_COMMAND} 0.5"));
-    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert_eq!(output.status.code(), Some(1), "{stderr}");
-    assert!(stderr.contains("a p99 of 0.500 ms cannot be met") && stderr.lines().count() == 1, "{stderr}");
-    let output = perf_reports(dir.path(), "plan --profile later.json --validate");
-    assert_eq!(output.status.code(), Some(2));
-    assert!(output_text(&output).contains("later.json has format 2"));
-}
-
-const REPORTS_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/reports");
-/// A recorded profile with a noisy p99, from before profiles measured replication, TLS and queues.
-const PLAINTEXT_PROFILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/plaintext_profile.json");
-
-#[test]
-fn bundled_profile_supports_replication_tls_and_queues() {
-    let line = "plan --profile profile/profile.json --ingress 1MB/s --retention 1d --p99 10s --disk 8TB \
-                --replicas 3 --tls --queue-groups 1";
-    let output = perf_reports(Path::new(REPORTS_DIR), line);
-    assert!(output.status.success(), "{}", output_text(&output));
-}
-
-#[test]
-fn plan_requires_disk_size_and_prints_summary() {
-    let dir = dir_with(&[]);
-    fs::copy(PLAINTEXT_PROFILE, dir.path().join("p.json")).unwrap();
-    let line = "plan --profile p.json --ingress 200MB/s --retention 3d --p99 20ms";
-    let without_disk = perf_reports(dir.path(), line);
-    assert_eq!(without_disk.status.code(), Some(2));
-    assert!(
-        output_text(&without_disk).contains("stores 51.8 TB in total; specify the disk size"),
-        "{}",
-        output_text(&without_disk)
-    );
-    let text =
-        output_text(&perf_reports(dir.path(), &format!("{line} --disk 8TB --disks-max 8 --out p.html")));
-    assert!(
-        text.starts_with("One machine with 8 cores, 8 × 8 TB and 10 Gbit/s; disk space is the bottleneck.\n"),
-        "{text}"
-    );
-    let page = fs::read_to_string(dir.path().join("p.html")).unwrap();
-    for part in
-        ["8 disks in log.dirs", "syncs in 0.118 ms", "16,384 B (--batch)", ">target: 20 ms", ">planned: "]
-    {
-        assert!(page.contains(part), "{part}");
+fn plan_that_cannot_be_made_prints_one_line() {
+    let mut old = profile();
+    old["format"] = json!(1);
+    let dir = dir_with(&[("profile.json", &profile()), ("old.json", &old)]);
+    for (line, status, part) in [
+        (
+            format!("{PLAN_COMMAND} --disk 1TB --partitions 1 --batch 1KiB --producers 1"),
+            1,
+            "producers would exceed",
+        ),
+        (PLAN_COMMAND.to_owned(), 2, "stores 72 GB in total; specify the disk size"),
+        (format!("{PLAN_COMMAND} --disk 1TB --protocol mqtt --keyed"), 2, "--keyed applies only to Kafka"),
+        (format!("{PLAN_COMMAND} --disk 1TB --protocol amqp --fan-out 2"), 2, "delivers each message once"),
+        ("plan --profile old.json --validate".to_owned(), 2, "old.json has format 1"),
+    ] {
+        let output = perf_reports(dir.path(), &line);
+        let text = output_text(&output);
+        assert_eq!(output.status.code(), Some(status), "{text}");
+        assert!(text.contains(part) && text.lines().count() == 1, "{part} in {text}");
     }
 }
 
 #[test]
-fn noisy_profile_leaves_a_latency_target_unconfirmed_instead_of_rejecting_it() {
-    let dir = dir_with(&[]);
-    fs::copy(PLAINTEXT_PROFILE, dir.path().join("profile.json")).unwrap();
-    let plan = |p99: &str| {
-        let line = "plan --profile profile.json --ingress 1MB/s --retention 1d --disk 8TB --replicas 3 --p99";
-        let output = perf_reports(dir.path(), &format!("{line} {p99}"));
-        assert!(output.status.success(), "{}", output_text(&output));
-        output_text(&output)
-    };
-    let text = plan("10ms");
-    assert!(
-        text.starts_with("Three machines with 2 cores") && text.contains("10 ms is unconfirmed"),
-        "{text}"
-    );
-    assert!(!plan("500ms").contains("unconfirmed"));
+fn committed_validation_matches_the_bundled_profile() {
+    let (dir, command) = (Path::new(REPORTS_DIR).join("profile"), "plan --profile profile.json --validate");
+    let is_same = perf_reports(&dir, command).stdout == fs::read(dir.join("validation.txt")).unwrap();
+    assert!(is_same, "validation.txt differs: run `perf-reports {command}`");
 }
 
 #[test]
@@ -259,7 +197,7 @@ fn json_flag_prints_only_json_and_overwrites_no_run_file() {
         ("compare kept/a.json b.json --json", "pairs"),
         ("check --baseline kept --json b.json", "figures"),
         ("plan --json --profile profile.json --validate", "cases"),
-        (&format!("{PLAN_COMMAND} 50 --json"), "conditions"),
+        (&format!("{PLAN_COMMAND} --disk 1TB --json"), "conditions"),
     ] {
         let json: Value = serde_json::from_slice(&perf_reports(dir.path(), line).stdout).expect(line);
         assert!(!json[field][0].is_null(), "{line}: {json}");

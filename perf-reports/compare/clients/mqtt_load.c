@@ -1,22 +1,25 @@
 // An MQTT 3.1.1 load client that checks the sequence number of every delivery.
 //
-// usage: mqtt_load PORT TOPICS SUBSCRIBERS QOS WINDOW PAYLOAD_BYTES SECONDS
+// usage: mqtt_load PORT TOPICS SUBSCRIBERS QOS WINDOW PAYLOAD_BYTES SECONDS [RATE]
 //
 // Each topic has one publisher and SUBSCRIBERS subscribers, whose sessions are persistent if QOS is 1. Like a device,
 // each subscriber also subscribes to a topic of its own. A publisher stays at most WINDOW messages ahead of its
-// acknowledgements and of its slowest subscriber, so a broker has no reason to drop anything.
+// acknowledgements and of its slowest subscriber, so a broker has no reason to drop anything. With a RATE,
+// the publishers together send that many messages per second, with random gaps.
 //
 // The client prints a line of JSON once it has connected, and another once every message has arrived. After each, it
 // waits for a line on its standard input, so that the caller can measure the broker.
 
 #include <arpa/inet.h>
 #include <err.h>
+#include <math.h>
 #include <netinet/tcp.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/epoll.h>
+#include <sys/select.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -155,9 +158,11 @@ static int in_flight(const struct client *publisher) {
     return publisher->sent - complete;
 }
 
-static void fill_window(struct client *publisher) {
+// Sends up to `wanted` messages, as far as the window allows, and returns their number.
+static int publish(struct client *publisher, int wanted) {
     static const uint8_t padding[PAYLOAD_MAX];
-    for (int count = in_flight(publisher); count < window; count++, publisher->sent++) {
+    int room = window - in_flight(publisher), count = wanted < room ? wanted : room;
+    for (int index = 0; index < count; index++, publisher->sent++) {
         put_header(PUBLISH | qos << 1, 2 + strlen(publisher->topic) + 2 * qos + payload_bytes);
         put_string(publisher->topic);
         if (qos) put_u16(1 + publisher->sent % UINT16_MAX);
@@ -165,6 +170,18 @@ static void fill_window(struct client *publisher) {
         put(padding, payload_bytes - sizeof publisher->sent);
     }
     flush(publisher);
+    return count;
+}
+
+// Handles packets until `due`.
+static void poll_until(double due) {
+    for (double left = due - now(); left > 0; left = due - now()) {
+        fd_set readable;
+        FD_ZERO(&readable);
+        FD_SET(poller, &readable);
+        struct timeval timeout = {left, (left - (long)left) * 1e6};
+        if (select(poller + 1, &readable, NULL, NULL, &timeout) > 0) poll_clients();
+    }
 }
 
 static void report(double started, uint64_t deliveries) {
@@ -174,7 +191,8 @@ static void report(double started, uint64_t deliveries) {
 }
 
 int main(int argc, char **argv) {
-    if (argc != 8) errx(2, "usage: mqtt_load PORT TOPICS SUBSCRIBERS QOS WINDOW PAYLOAD_BYTES SECONDS");
+    if (argc != 8 && argc != 9)
+        errx(2, "usage: mqtt_load PORT TOPICS SUBSCRIBERS QOS WINDOW PAYLOAD_BYTES SECONDS [RATE]");
     int *options[] = {&port, &topics, &subscribers, &qos, &window, &payload_bytes};
     for (int index = 0; index < 6; index++) *options[index] = atoi(argv[1 + index]);
     if (qos > 1 || window > WINDOW_MAX || payload_bytes < 8 || payload_bytes > PAYLOAD_MAX)
@@ -184,7 +202,7 @@ int main(int argc, char **argv) {
     poller = epoll_create1(0);
     if (!clients || poller < 0) err(1, "setup");
 
-    double started = now(), seconds = atof(argv[7]);
+    double started = now(), seconds = atof(argv[7]), rate = argc > 8 ? atof(argv[8]) : 0;
     for (int index = 0; index < count; index++) {
         struct client *client = &clients[index];
         client->is_publisher = index % stride == 0;
@@ -196,10 +214,15 @@ int main(int argc, char **argv) {
     while (handshakes) poll_clients();
     report(started, 0);
 
-    started = now();
+    double due = started = now();
     do {
-        for (int index = 0; index < count; index += stride) fill_window(&clients[index]);
-        poll_clients();
+        if (rate) {
+            poll_until(due -= log(1 - drand48()) / rate);
+            while (!publish(&clients[lrand48() % topics * stride], 1)) poll_clients();
+        } else {
+            for (int index = 0; index < count; index += stride) publish(&clients[index], window);
+            poll_clients();
+        }
     } while (now() - started < seconds);
     uint64_t deliveries = 0;
     for (int index = 0; index < count; index += stride) {

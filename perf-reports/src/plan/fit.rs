@@ -9,9 +9,42 @@ const RESIDUAL_EPSILON: f64 = 1e-12;
 /// A pivot below this threshold means that the normalized column is numerically dependent on the others.
 const PIVOT_EPSILON: f64 = 1e-10;
 
+/// The non-negative weights of a sum of `N` terms.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Weights<const N: usize>(pub(super) [f64; N]);
+
+impl<const N: usize> Default for Weights<N> {
+    fn default() -> Self {
+        Self([0.0; N])
+    }
+}
+
+impl<const N: usize> Weights<N> {
+    /// Finds the weights with the least squared relative error. A row has the terms and their measured sum.
+    pub(super) fn fit(rows: impl IntoIterator<Item = ([f64; N], f64)>) -> Self {
+        Self::fit_excess(rows.into_iter().map(|(terms, measured)| (terms, 0.0, measured)))
+    }
+
+    /// Like [`Weights::fit`], but each row also has the part of its measurement that is already explained.
+    pub(super) fn fit_excess(rows: impl IntoIterator<Item = ([f64; N], f64, f64)>) -> Self {
+        let (rows, targets): (Vec<_>, Vec<_>) = rows
+            .into_iter()
+            .filter(|(_, _, measured)| *measured > 0.0)
+            .map(|(terms, explained, measured)| {
+                (terms.map(|term| term / measured), 1.0 - explained / measured)
+            })
+            .unzip();
+        non_negative(&rows, &targets).map_or_else(Self::default, Self)
+    }
+
+    pub(super) fn apply(&self, terms: [f64; N]) -> f64 {
+        self.0.iter().zip(terms).map(|(weight, term)| weight * term).sum()
+    }
+}
+
 /// Returns the costs `c ≥ 0` that minimize the sum of squares of `rows · c − targets`, or `None` if there are
 /// no rows.
-pub(crate) fn non_negative<const N: usize>(rows: &[[f64; N]], targets: &[f64]) -> Option<[f64; N]> {
+fn non_negative<const N: usize>(rows: &[[f64; N]], targets: &[f64]) -> Option<[f64; N]> {
     assert_eq!(rows.len(), targets.len(), "each row needs one target");
     if rows.is_empty() {
         return None;

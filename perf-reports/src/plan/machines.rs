@@ -2,11 +2,11 @@
 
 use std::ops::RangeInclusive;
 
-use super::model::Model;
 use super::profile::Profile;
 use super::range::Range;
 use super::requirements::Requirements;
 use super::sizing::{NODES_MAX, Node, NodeLoad, Resource};
+use super::validate::{Metric, Validation};
 use crate::number::{compact, significant};
 use crate::units::{GBIT, format_size};
 
@@ -25,22 +25,20 @@ pub(super) const GAIN_PER_DOUBLING: f64 = 1.6;
 pub(super) fn candidates(
     profile: &Profile,
     requirements: &Requirements,
-    model: &Model,
+    validation: &Validation,
     disk_bytes: f64,
-    cpu_error: f64,
 ) -> Vec<Node> {
-    // If clients shared the profiled host, a broker on a dedicated node also gets their share of the CPU.
-    let dedicated_share = model.busy.filter(|_| profile.clients_on_host);
+    let cpu_error = validation.error_factor(&[Metric::Cpu, Metric::Saturation]);
     let mut candidates = Vec::new();
     for cores in requirements.node_cores.map_or(CORE_COUNTS.to_vec(), |given| vec![given]) {
-        let scaling_loss = (2.0 / GAIN_PER_DOUBLING).powf((cores / profile.broker.cores).log2().max(0.0));
+        let scaling_loss = (2.0 / GAIN_PER_DOUBLING).powf((cores / profile.shards).log2().max(0.0));
         for network_bytes_per_s in
             requirements.nic_bytes_per_s.map_or(NETWORK_BYTES_PER_S.to_vec(), |given| vec![given])
         {
             candidates.push(Node {
                 cores,
                 cpu_error: Range { high: cpu_error * scaling_loss, ..Range::around(1.0, cpu_error) },
-                usable: dedicated_share.map_or(model.usable, |busy| busy.max(model.usable)),
+                disk_error: Range::around(1.0, validation.error_factor(&[Metric::Disk])),
                 network_bytes_per_s,
                 disk_bytes,
                 disk_bytes_per_s: requirements.disk_bytes_per_s,
@@ -100,7 +98,7 @@ pub(super) fn summary(nodes: Range, node: &Node, disks: f64, limit: Resource) ->
 pub(super) fn resource_usage(node: &Node, node_load: &NodeLoad) -> Vec<(String, f64)> {
     let disk_throughput = (node_load.disk_written + node_load.disk_read) / node_load.disks;
     let shares = [
-        ("CPU capacity", Some(node_load.utilization)),
+        ("saturation", Some(node_load.utilization)),
         ("disk space", Some(node_load.disk_space / (node_load.disks * node.disk_bytes))),
         ("disk bandwidth", node.disk_bytes_per_s.map(|speed| disk_throughput / speed)),
         ("network", Some(node_load.network_in.max(node_load.network_out) / node.network_bytes_per_s)),
@@ -130,13 +128,11 @@ pub(super) fn conditions(
         "Each disk must be rated for at least {} drive writes per day (DWPD).",
         compact(drive_writes)
     ));
-    if let Some(sync) = profile.limits.sync_p50_ms {
-        conditions.push(format!(
-            "The profiled disk syncs in {} ms. Many disks are slower, which raises p99; run loadgen \
-             profile on your hardware.",
-            significant(sync)
-        ));
-    }
+    conditions.push(format!(
+        "The profiled disk syncs in {} ms. On a slower disk, latency is higher and each producer sends less. The \
+         profile's clients used the loopback interface, so the CPU time of a real network is not included.",
+        significant(profile.disk.sync_p50_ms)
+    ));
     if node_load.disks > 1.0 {
         conditions.push(format!(
             "List one directory on each of the {} disks in log.dirs; see docs/operate/disks.md.",
@@ -180,63 +176,4 @@ pub(super) fn conditions(
         );
     }
     conditions
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::plan::samples::{sample_requirements, truth};
-    use crate::plan::{PlanError, compute_plan};
-
-    #[test]
-    fn chooses_fewest_and_then_smallest_machines() {
-        let profile = truth().profile();
-        // 100 MB/s for a day is 8.64 TB, and exceeds 70% of 1 Gbit/s.
-        let small = Requirements { disk_bytes: Some(4e12), ..sample_requirements() };
-        let one_disk = Requirements { disks_max: 1, ..sample_requirements() };
-        for (input, prefix) in [
-            (
-                small.clone(),
-                "One machine with 4 cores, 3 × 4 TB and 10 Gbit/s; disk space is the bottleneck.",
-            ),
-            (
-                Requirements { disks_max: 1, ..small },
-                "Three machines with 2 cores, 4 TB and 1 Gbit/s each; disk space",
-            ),
-            // Each byte is written twice.
-            (
-                Requirements { disk_bytes_per_s: Some(150e6), ..one_disk.clone() },
-                "Two machines with 2 cores, 20 TB and 10 Gbit/s each; disk bandwidth",
-            ),
-            // Each of the two surviving nodes stores one replica, not one and a half.
-            (Requirements { replication: 3, disk_bytes: Some(11e12), ..one_disk }, "Three machines"),
-            // One node out of two is not a majority.
-            (Requirements { replication: 2, ..sample_requirements() }, "Three machines"),
-            (
-                Requirements { ingress_bytes_per_s: 2e9, retention_s: 60.0, ..sample_requirements() },
-                "One to two (expected: one) machines with 4 cores",
-            ),
-        ] {
-            let summary = compute_plan(&profile, &input).unwrap().summary;
-            assert!(summary.starts_with(prefix), "{summary} does not start with {prefix}");
-        }
-    }
-
-    #[test]
-    fn conditions_state_endurance_and_usable_cores() {
-        let input = Requirements { disk_bytes: Some(4e12), ..sample_requirements() };
-        let text = compute_plan(&truth().profile(), &input).unwrap().conditions.join(" ");
-        assert!(text.contains("1.44 drive writes") && text.contains("3 of the 4 cores"), "{text}");
-    }
-
-    #[test]
-    fn disk_size_is_required_even_if_profile_has_one() {
-        let found = compute_plan(
-            &truth().profile(),
-            &Requirements { disk_bytes: None, replication: 3, ..sample_requirements() },
-        );
-        assert!(
-            matches!(found, Err(PlanError::MissingInput(message)) if message.contains("25.9 TB") && message.contains("--disk"))
-        );
-    }
 }

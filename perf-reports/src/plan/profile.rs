@@ -1,138 +1,99 @@
-//! The measured profile of a host and broker, as specified in `perf-reports/PROFILE_FORMAT.md` (format 1).
+//! The measured profile of a host and broker, as specified in `perf-reports/PROFILE_FORMAT.md`.
 
 use std::path::Path;
 
 use serde_derive::Deserialize;
 
-use super::model::{Traffic, Work};
+use super::traffic::Cluster;
+use super::workload::Workload;
 use crate::error::ReportError;
 use crate::file::FileKind;
-use crate::run::{Host, Tool};
+use crate::number::median;
 
-const PROFILE: FileKind = FileKind { name: "profile", kind: Some("profile"), format: 1 };
+const PROFILE: FileKind = FileKind { name: "profile", kind: Some("profile"), format: 2 };
 
-#[derive(Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize)]
 pub(crate) struct Profile {
-    pub(crate) tool: Tool,
-    pub(crate) started_at: String,
-    pub(crate) host: Host,
-    pub(crate) broker: ProfiledBroker,
-    /// Whether the clients ran on the broker's host and competed with it for CPU.
-    pub(crate) clients_on_host: bool,
-    pub(crate) limits: Limits,
-    pub(crate) points: Vec<Point>,
-    #[serde(default)]
-    pub(crate) features: Vec<FeaturePoint>,
+    pub(super) started_at: String,
+    pub(super) host: Host,
+    /// The name and version of the broker.
+    pub(super) broker: String,
+    /// The shards of the standalone broker.
+    pub(super) shards: f64,
+    pub(super) disk: Disk,
+    /// The resident memory of a connected MQTT client with a persistent session.
+    pub(super) mqtt_session_bytes: f64,
+    pub(super) workloads: Vec<NamedWorkload>,
+    pub(super) runs: Vec<Run>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
-pub(crate) struct ProfiledBroker {
-    pub(crate) name: String,
-    pub(crate) cores: f64,
-    /// Kafka's name for the security protocol of the points.
-    #[serde(default)]
-    pub(crate) protocol: String,
+pub(super) struct Host {
+    pub(super) cpu: String,
+    pub(super) cores: f64,
 }
 
-/// The host's raw disk and network limits, measured without the broker.
+/// The limits of the disk, measured without the broker.
+#[derive(Clone, Copy, Debug, Deserialize)]
+pub(super) struct Disk {
+    pub(super) sync_p50_ms: f64,
+    pub(super) write_bytes_per_s: f64,
+    pub(super) read_bytes_per_s: f64,
+}
+
 #[derive(Clone, Debug, Deserialize)]
-pub(crate) struct Limits {
-    #[serde(default)]
-    pub(crate) sync_p50_ms: Option<f64>,
-    pub(crate) append_bytes_per_s: f64,
-    pub(crate) read_bytes_per_s: f64,
-    pub(crate) network_bytes_per_s: f64,
-    pub(crate) network: Network,
+pub(super) struct NamedWorkload {
+    pub(super) name: String,
+    pub(super) held_out: bool,
+    #[serde(flatten)]
+    pub(super) workload: Workload,
 }
 
-/// The interface over which the network was measured.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum Network {
-    Loopback,
-    Nic,
-}
-
-/// Whether a point is used to fit the model or only to validate it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Role {
-    Calibration,
-    HeldOut,
-}
-
-/// One measurement run.
+/// One measurement of a workload. On a cluster, the figures are the totals of all nodes.
 #[derive(Clone, Debug, Deserialize)]
-pub(crate) struct Point {
-    pub(crate) name: String,
-    /// The name shared by repetitions of the same measurement.
-    #[serde(default)]
-    pub(crate) case: Option<String>,
-    /// The name shared by points that differ only in load.
-    pub(crate) series: String,
-    pub(crate) role: Role,
-    pub(crate) seconds: f64,
-    /// Whether the point was unthrottled. `Model::is_saturated` also checks that the broker was the limit.
-    pub(crate) saturated: bool,
-    pub(crate) record_bytes: f64,
-    pub(crate) partitions: f64,
-    pub(crate) written: Traffic,
-    pub(crate) read: Traffic,
-    pub(crate) broker: BrokerUsage,
-    /// The CPU time of all processes on the host.
-    #[serde(default)]
-    pub(crate) host_cpu_s: Option<f64>,
-    /// The produce latency. Only open-loop points have one.
-    #[serde(default)]
-    pub(crate) latency_ms: Option<Percentiles>,
+pub(super) struct Run {
+    pub(super) workload: String,
+    /// The nominal records per second, or `None` if the producers sent as fast as they could.
+    pub(super) rate: Option<f64>,
+    pub(super) seconds: f64,
+    pub(super) records: f64,
+    pub(super) cpu_s: f64,
+    pub(super) client_cpu_s: f64,
+    pub(super) shard_cpu_s: Vec<f64>,
+    pub(super) disk_bytes: f64,
+    pub(super) bypassed_bytes: f64,
+    pub(super) resident_bytes: f64,
+    pub(super) p50_ms: Option<f64>,
+    pub(super) p99_ms: Option<f64>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum Feature {
-    Replication,
-    Tls,
-    Queue,
-    #[serde(other)]
-    Unknown,
+/// The runs of one workload at one rate. There is at least one.
+#[derive(Clone, Debug)]
+pub(super) struct Case<'a> {
+    pub(super) name: &'a str,
+    pub(super) workload: Workload,
+    pub(super) is_held_out: bool,
+    /// The nodes on which the runs took place.
+    pub(super) cluster: Cluster,
+    pub(super) rate: Option<f64>,
+    pub(super) runs: Vec<&'a Run>,
 }
 
-/// A run with a feature and, except for queues, the same run without it.
-#[derive(Clone, Debug, Deserialize)]
-pub(crate) struct FeaturePoint {
-    pub(crate) feature: Feature,
-    pub(crate) record_bytes: f64,
-    pub(crate) batch_bytes: f64,
-    pub(crate) replicas: f64,
-    pub(crate) baseline: Option<Measurement>,
-    pub(crate) measured: Measurement,
-}
+impl Case<'_> {
+    pub(super) fn median(&self, figure: impl Fn(&Run) -> f64) -> f64 {
+        median(&self.runs.iter().map(|run| figure(run)).collect::<Vec<_>>()).unwrap_or(f64::NAN)
+    }
 
-/// One run of a feature point. On a cluster, the usage is the total of all nodes.
-#[derive(Clone, Debug, Deserialize)]
-pub(crate) struct Measurement {
-    pub(crate) written: Traffic,
-    pub(crate) read: Traffic,
-    pub(crate) broker: BrokerUsage,
-    pub(crate) latency_ms: Option<Percentiles>,
-}
+    pub(super) fn records_per_s(&self) -> f64 {
+        self.median(|run| run.records / run.seconds)
+    }
 
-/// The resources that the broker process used.
-#[derive(Clone, Debug, Deserialize)]
-pub(crate) struct BrokerUsage {
-    pub(crate) cpu_s: f64,
-    #[serde(default)]
-    pub(crate) resident_bytes_max: Option<f64>,
-    /// Bytes written to disk.
-    #[serde(default)]
-    pub(crate) written_bytes: Option<f64>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Deserialize)]
-pub(crate) struct Percentiles {
-    pub(crate) p99: f64,
-    #[serde(rename = "p99.9")]
-    pub(crate) p999: f64,
+    /// Returns the median and the p99 of the latency, if the client measured it.
+    pub(super) fn latency_ms(&self) -> Option<(f64, f64)> {
+        let (p50, p99): (Vec<f64>, Vec<f64>) =
+            self.runs.iter().filter_map(|run| run.p50_ms.zip(run.p99_ms)).unzip();
+        median(&p50).zip(median(&p99))
+    }
 }
 
 impl Profile {
@@ -144,135 +105,65 @@ impl Profile {
         Ok(profile)
     }
 
-    /// Validates the invariants that the model relies on.
-    fn check(&self) -> Result<(), String> {
-        let limits = &self.limits;
-        for (name, value) in [
-            ("broker.cores", self.broker.cores),
-            ("limits.append_bytes_per_s", limits.append_bytes_per_s),
-            ("limits.read_bytes_per_s", limits.read_bytes_per_s),
-            ("limits.network_bytes_per_s", limits.network_bytes_per_s),
-        ] {
-            check_positive(name, value)?;
+    /// Groups the runs by workload and rate. It leaves out a run that a stall has left without traffic.
+    pub(super) fn cases(&self) -> impl Iterator<Item = Case<'_>> {
+        self.workloads.iter().flat_map(|named| {
+            let is_usable =
+                |run: &&Run| run.workload == named.name && run.records > 0.0 && run.disk_bytes > 0.0;
+            let mut runs: Vec<&Run> = self.runs.iter().filter(is_usable).collect();
+            runs.sort_by(|a, b| a.rate.unwrap_or(f64::INFINITY).total_cmp(&b.rate.unwrap_or(f64::INFINITY)));
+            let nodes = named.workload.replicas;
+            let cluster = Cluster { nodes, shards: if nodes > 1.0 { 1.0 } else { self.shards }, disks: 1.0 };
+            let cases = runs.chunk_by(|a, b| a.rate == b.rate).map(|runs| Case {
+                name: &named.name,
+                workload: named.workload,
+                is_held_out: named.held_out,
+                cluster,
+                rate: runs[0].rate,
+                runs: runs.to_vec(),
+            });
+            cases.collect::<Vec<_>>()
+        })
+    }
+
+    pub(super) fn resident_bytes_max(&self) -> f64 {
+        self.runs.iter().map(|run| run.resident_bytes).fold(0.0, f64::max)
+    }
+
+    /// Checks that the values by which the model divides are positive.
+    pub(super) fn check(&self) -> Result<(), String> {
+        let check = |owner: &str, fields: &[(&str, f64)]| match fields.iter().find(|field| field.1 <= 0.0) {
+            Some((field, value)) => Err(format!("{field} of {owner} is {value}, but must be positive")),
+            None => Ok(()),
+        };
+        check("the profile", &[("shards", self.shards), ("host.cores", self.host.cores)])?;
+        let Disk { sync_p50_ms, write_bytes_per_s, read_bytes_per_s } = self.disk;
+        check(
+            "the disk",
+            &[
+                ("sync_p50_ms", sync_p50_ms),
+                ("write_bytes_per_s", write_bytes_per_s),
+                ("read_bytes_per_s", read_bytes_per_s),
+            ],
+        )?;
+        for NamedWorkload { name, workload, .. } in &self.workloads {
+            let Workload { record_bytes, producers, in_flight, partitions, consumers, replicas, .. } =
+                *workload;
+            let fields = [
+                ("record_bytes", record_bytes),
+                ("producers", producers),
+                ("in_flight", in_flight),
+                ("partitions", partitions),
+                ("consumers", consumers),
+                ("replicas", replicas),
+            ];
+            check(&format!("workload \"{name}\""), &fields)?;
         }
-        for point in &self.features {
-            check_positive("record_bytes of a feature point", point.record_bytes)?;
-            check_positive("batch_bytes of a feature point", point.batch_bytes)?;
-        }
-        for point in &self.points {
-            let name = |field: &str| format!("{field} of point \"{}\"", point.name);
-            check_positive(&name("seconds"), point.seconds)?;
-            check_positive(&name("broker.cpu_s"), point.broker.cpu_s)?;
-            check_positive(&name("record_bytes"), point.record_bytes)?;
-            check_positive(&name("partitions"), point.partitions)?;
-            check_positive(
-                &name("the sum of bytes written and read"),
-                point.written.bytes + point.read.bytes,
-            )?;
-            for traffic in [&point.written, &point.read] {
-                let counts = [traffic.records, traffic.batches, traffic.requests];
-                let is_valid = if traffic.bytes > 0.0 {
-                    counts.iter().all(|count| *count > 0.0)
-                } else {
-                    traffic.bytes == 0.0 && counts.iter().all(|count| *count >= 0.0)
-                };
-                if !is_valid {
-                    return Err(format!(
-                        "point \"{}\" has bytes without records, or a negative count",
-                        point.name
-                    ));
-                }
-            }
-            if let Some(latency) = point.latency_ms {
-                check_positive(&name("latency_ms.p99"), latency.p99)?;
-                if latency.p999 < latency.p99 {
-                    return Err(format!("point \"{}\" has p99.9 below p99", point.name));
-                }
-            }
-        }
-        Ok(())
-    }
-
-    pub(crate) fn features(&self, feature: Feature) -> impl Iterator<Item = &FeaturePoint> {
-        self.features.iter().filter(move |point| point.feature == feature)
-    }
-
-    /// Returns the points with the given role.
-    pub(crate) fn points(&self, role: Role) -> Vec<&Point> {
-        self.points.iter().filter(|point| point.role == role).collect()
-    }
-}
-
-impl Point {
-    /// Returns the work done in this run by a broker with `cores` cores.
-    pub(crate) fn work(&self, cores: f64) -> Work {
-        let Self { written, read, seconds, partitions, .. } = *self;
-        Work { written, read, seconds, partitions, cores, extra_cpu_s: 0.0 }
-    }
-
-    /// Returns the case name, which repeated measurements of the same workload share.
-    pub(crate) fn case(&self) -> &str {
-        self.case.as_deref().unwrap_or(&self.name)
-    }
-
-    /// Returns the average size of the written batches, or of the read batches if nothing was written.
-    pub(crate) fn batch_bytes(&self) -> f64 {
-        let traffic = if self.written.bytes > 0.0 { self.written } else { self.read };
-        traffic.bytes / traffic.batches
-    }
-
-    /// Returns the bytes read per byte written, or `None` if nothing was written.
-    pub(crate) fn fan_out(&self) -> Option<f64> {
-        (self.written.bytes > 0.0).then(|| self.read.bytes / self.written.bytes)
-    }
-}
-
-fn check_positive(name: &str, value: f64) -> Result<(), String> {
-    if value.is_finite() && value > 0.0 {
-        Ok(())
-    } else {
-        Err(format!("{name} must be positive, but is {value}"))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::{Value, json};
-
-    use super::*;
-    use crate::plan::samples::truth;
-
-    fn read(value: &Value) -> Result<Profile, String> {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("profile.json");
-        std::fs::write(&path, value.to_string()).unwrap();
-        Profile::read(&path).map_err(|error| error.to_string())
-    }
-
-    #[test]
-    fn reads_a_valid_profile() {
-        let profile = read(&truth().json()).unwrap();
-        assert!(profile.points.len() > 10);
-        assert_eq!(profile.limits.network, Network::Loopback);
-    }
-
-    #[test]
-    fn invalid_points_are_reported_by_name() {
-        for (field, value) in [("seconds", json!(0)), ("record_bytes", json!(-1)), ("partitions", json!(0))] {
-            let mut bad = truth().json();
-            bad["points"][3][field] = value;
-            let name = bad["points"][3]["name"].as_str().unwrap().to_owned();
-            let message = read(&bad).unwrap_err();
-            assert!(message.contains(field) && message.contains(&name), "{message}");
-        }
-        let mut bad = truth().json();
-        bad["points"][0]["written"]["requests"] = json!(0);
-        assert!(read(&bad).unwrap_err().contains("bytes without records"));
-    }
-
-    #[test]
-    fn run_file_is_rejected_as_profile() {
-        let message = read(&json!({"format": 1, "parts": []})).unwrap_err();
-        assert!(message.contains("no `kind` of \"profile\""), "{message}");
+        self.runs.iter().try_for_each(|run| {
+            check(
+                &format!("a run of \"{}\"", run.workload),
+                &[("seconds", run.seconds), ("cpu_s", run.cpu_s)],
+            )
+        })
     }
 }

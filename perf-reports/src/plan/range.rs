@@ -1,7 +1,5 @@
 //! Uncertain values.
 
-use crate::number::median;
-
 /// An expected value with its lower and upper estimate.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Range {
@@ -26,13 +24,6 @@ impl Range {
     /// Returns the range from `value / factor` to `value * factor`.
     pub(crate) fn around(value: f64, factor: f64) -> Self {
         Self { low: value / factor, expected: value, high: value * factor }
-    }
-
-    /// Returns the minimum, median and maximum, or `None` if there are no values.
-    pub(crate) fn of(values: &[f64]) -> Option<Self> {
-        let (low, high) =
-            (values.iter().copied().reduce(f64::min)?, values.iter().copied().reduce(f64::max)?);
-        Some(Self { low, expected: median(values)?, high })
     }
 
     /// Evaluates a cost in each scenario.

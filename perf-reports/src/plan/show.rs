@@ -2,19 +2,20 @@
 
 use serde_json::{Value, json};
 
-use super::model::{Model, TERM_NAMES};
+use super::model::Model;
 use super::planner::{Plan, Source};
 use super::sizing::DISK_FILL_MAX;
-use super::validate::{ValidatedMetric, Validation};
-use crate::chart::{BarChart, LineChart, Scale, Series};
+use super::validate::{Metric, Validation};
+use super::workload::Protocol;
+use crate::chart::BarChart;
 use crate::document::{self, Block, Chart, Document, Table};
 use crate::number::{compact, format_ratio, significant};
 use crate::units::format_size;
 
 /// The values shown in the plan's table, with their labels. The summary sentence covers the others.
 const TABLE_ROWS: [(&str, &str); 9] = [
-    ("p99_ms", "produce p99"),
-    ("utilisation", "load relative to CPU capacity"),
+    ("cpu_cores_busy", "busy cores"),
+    ("utilization", "load relative to saturation"),
     ("memory_gb_per_node", "memory, excluding page cache"),
     ("disk_space_gb", "stored on disk"),
     ("disk_written_mb_per_s", "written to disk"),
@@ -25,7 +26,7 @@ const TABLE_ROWS: [(&str, &str); 9] = [
 ];
 
 impl Plan {
-    /// Builds the full report, including the latency curve and the validation table.
+    /// Builds the full report, including the chart and the validation table.
     pub(crate) fn document(&self) -> Document {
         let mut blocks = self.blocks();
         blocks.push(Block::Heading("Predicted and measured".to_owned()));
@@ -43,7 +44,6 @@ impl Plan {
             overview
                 .push("This plan is extrapolated, not measured. The reasons are listed below.".to_owned());
         }
-        overview.extend(self.latency_warning.clone());
         overview.push(format!("Requirements: {}.", self.requirements));
         if !self.assumptions.is_empty() {
             overview.push(format!("Assumed: {}.", self.assumptions.join(", ")));
@@ -56,11 +56,11 @@ impl Plan {
             self.load_max * 100.0
         ));
         let mut blocks = vec![Block::Lead(self.summary.clone()), Block::List(overview)];
-        blocks.extend(self.charts().map(|chart| Block::Figure(Box::new(chart), None)));
         blocks.extend([
+            Block::Figure(Box::new(self.chart()), None),
             Block::Table(self.table()),
-            Block::Heading("Measured overheads".to_owned()),
-            Block::List(self.overheads.clone()),
+            Block::Heading("Under this load".to_owned()),
+            Block::List(self.behavior.clone()),
             Block::Heading("Before you buy".to_owned()),
             Block::List(self.conditions.clone()),
             Block::Heading("Model accuracy".to_owned()),
@@ -73,8 +73,8 @@ impl Plan {
         blocks
     }
 
-    fn charts(&self) -> [Chart; 2] {
-        let utilization = BarChart {
+    fn chart(&self) -> Chart {
+        Chart::Bars(BarChart {
             title: "Utilization of the busiest machine".to_owned(),
             description:
                 "In percent of capacity. Monitoring will show higher CPU use, because at low load fewer \
@@ -83,16 +83,7 @@ impl Plan {
             unit: "%".to_owned(),
             end_min: 100.0,
             values: self.resource_usage.clone(),
-        };
-        let latency = LineChart::new(
-            "Load and latency",
-            "From the profile's latency curves, within the measured range. Lower loads are assigned \
-             the p99 of the lowest measured load.",
-            ("load, % of CPU capacity", Scale::Linear),
-            ("p99, ms", Scale::Log),
-            vec![Series { name: "produce p99".to_owned(), points: self.curve.clone() }],
-        );
-        [Chart::Bars(utilization), Chart::Lines(latency.with_markers(Some(self.target_p99_ms), self.planned))]
+        })
     }
 
     fn table(&self) -> Table {
@@ -104,7 +95,7 @@ impl Plan {
             let format = |value: f64| match estimate.unit {
                 "GB" => format_size(value * 1e9),
                 "MB/s" => format_size(value * 1e6) + "/s",
-                "" => compact(value.round()),
+                "" => compact(value),
                 unit => format!("{} {unit}", compact(value)),
             };
             let value = format(estimate.value.expected);
@@ -128,10 +119,10 @@ impl Plan {
             })
             .collect();
         json!({
-            "kind": "plan", "format": 1,
-            "answer": self.summary, "assumed": self.assumptions, "conditions": self.conditions,
-            "asked": self.requirements, "profile": self.profile,
-            "latency_warning": self.latency_warning, "overheads": self.overheads,
+            "kind": "plan", "format": 2,
+            "summary": self.summary, "assumed": self.assumptions, "conditions": self.conditions,
+            "requirements": self.requirements, "profile": self.profile,
+            "behavior": self.behavior,
             "figures": estimates,
             "bottleneck": self.bottleneck.label(), "headroom": self.headroom, "load_max": self.load_max,
             "extrapolated_because": self.reasons,
@@ -141,86 +132,79 @@ impl Plan {
 }
 
 impl Validation {
+    /// Returns the median error and the noise of each metric.
     pub(crate) fn json(&self) -> Value {
-        let medians: serde_json::Map<String, Value> = ValidatedMetric::ALL
-            .into_iter()
-            .map(|metric| {
-                let error = self.median_error(metric);
-                (
-                    metric.key().to_owned(),
-                    json!({"median": error.map(|error| error.0), "points": error.map_or(0, |error| error.1),
-                        "noise": self.noise_of(metric)}),
-                )
-            })
-            .collect();
-        json!({"held_out": self.held_out, "figures": medians})
+        let figures = Metric::ALL.map(|metric| {
+            let errors = self.errors(metric, None);
+            let figure = json!({"median": errors.median, "workloads": errors.count, "noise": errors.noise});
+            (metric.key().to_owned(), figure)
+        });
+        Value::Object(figures.into_iter().collect())
     }
 
-    /// Renders the fitted costs and a table of predicted and measured values.
+    /// Renders the fitted parameters, the predicted and measured values, and the errors.
     pub(crate) fn text(&self, model: &Model) -> String {
-        let mut costs = Table::new(["cost", "value"]);
-        for (name, cost) in TERM_NAMES.into_iter().zip(model.costs) {
-            costs.row([name.to_owned(), significant(cost)]);
+        let mut parameters = Table::new(["parameter", "value"]);
+        for (name, value) in model.parameters() {
+            parameters.row([name, significant(value)]);
         }
-        costs.row(["group commit duration, ms".to_owned(), significant(model.commit_s * 1e3)]);
-        costs.row(["usable fraction of a core at saturation".to_owned(), significant(model.usable)]);
-        format!("{}\n{}\n{}\n", costs.text(), self.table().text(), self.summary())
+        let mut errors = Table::new(["held out", "workloads", "median error", "largest error", "noise"]);
+        for metric in Metric::ALL {
+            for protocol in [None].into_iter().chain(Protocol::ALL.map(Some)) {
+                let found = self.errors(metric, protocol);
+                let label = format!("{}, {}", metric.name(), protocol.map_or("all", Protocol::name));
+                let [median, max, noise] = [found.median, found.max, found.noise].map(percent);
+                errors.row([label, found.count.to_string(), median, max, noise]);
+            }
+        }
+        format!("{}\n{}\n{}", parameters.text(), self.table().text(), errors.text())
     }
 
-    /// Returns the fitted costs and all predictions as JSON.
+    /// Returns the fitted parameters and all predictions as JSON.
     pub(crate) fn full_json(&self, model: &Model) -> Value {
-        let costs: serde_json::Map<String, Value> = TERM_NAMES
-            .into_iter()
-            .zip(model.costs)
-            .map(|(name, cost)| (name.to_owned(), json!(cost)))
-            .collect();
+        let parameters: serde_json::Map<String, Value> =
+            model.parameters().into_iter().map(|(name, value)| (name, json!(value))).collect();
         let cases: Vec<Value> = self
             .predictions
             .iter()
             .map(|prediction| {
-                json!({"case": prediction.case, "figure": prediction.metric.key(), "predicted": prediction.predicted,
+                json!({"workload": prediction.name, "figure": prediction.metric.key(), "predicted": prediction.predicted,
                     "measured": prediction.measured, "error": prediction.error()})
             })
             .collect();
-        json!({"kind": "validation", "format": 1, "costs": costs, "commit_ms": model.commit_s * 1e3, "usable": model.usable, "cases": cases,
-            "errors": self.json()})
+        json!({"kind": "validation", "format": 2, "parameters": parameters, "cases": cases, "errors": self.json()})
+    }
+
+    fn table(&self) -> Table {
+        let mut table = Table::new(["workload", "metric", "predicted", "measured", "error"]);
+        for prediction in &self.predictions {
+            let limit = prediction.limit.map_or(String::new(), |limit| format!(" ({})", limit.label()));
+            table.row([
+                prediction.name.clone(),
+                format!("{}{limit}", prediction.metric.unit()),
+                significant(prediction.predicted),
+                significant(prediction.measured),
+                format!("{:+.0} %", prediction.error() * 100.0),
+            ]);
+        }
+        table
+    }
+
+    fn summary(&self) -> String {
+        let parts = Metric::ALL.map(|metric| {
+            let errors = self.errors(metric, None);
+            format!(
+                "{} {} ({} workloads, noise {})",
+                metric.name(),
+                percent(errors.median),
+                errors.count,
+                percent(errors.noise)
+            )
+        });
+        format!("Median error on workloads that were not fitted: {}.", parts.join(", "))
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use crate::plan::samples::{sample_requirements, truth};
-    use crate::plan::{compute_plan, fit_and_validate};
-
-    #[test]
-    fn plan_shows_model_errors_and_value_sources() {
-        let plan = compute_plan(&truth().profile(), &sample_requirements()).unwrap();
-        let text = plan.text();
-        assert!(text.replace('\n', " ").contains("held out of the fit: CPU s/GB 0 %"), "{text}");
-        assert_eq!(plan.table().rows.len(), super::TABLE_ROWS.len());
-        let line = |prefix: &str| text.lines().find(|line| line.starts_with(prefix)).unwrap();
-        assert!(
-            line("written to disk").ends_with("≈ 200 MB/s") && line("stored").ends_with("  8.64 TB"),
-            "{text}"
-        );
-        let page = plan.document().html();
-        assert!(
-            page.contains("<polyline") && page.contains("Median error") && page.contains("clients shared")
-        );
-        let json = plan.json();
-        assert_eq!(json["figures"]["nodes"]["value"], 1.0);
-        assert_eq!(json["figures"]["nodes"]["source"], "extrapolated");
-        assert!(json["errors"]["figures"]["p99_ms"]["points"].as_u64().unwrap() >= 2);
-    }
-
-    #[test]
-    fn validation_shows_predicted_and_measured_values() {
-        let (model, validation) = fit_and_validate(&truth().profile()).unwrap();
-        let text = validation.text(&model);
-        assert!(
-            text.contains("s per GB written") && text.contains("predicted") && text.contains("Median error")
-        );
-        let json = validation.full_json(&model);
-        assert_eq!(json["cases"].as_array().unwrap().len(), validation.predictions.len());
-    }
+fn percent(fraction: Option<f64>) -> String {
+    fraction.map_or("unknown".to_owned(), |fraction| format!("{:.0} %", fraction * 100.0))
 }

@@ -37,33 +37,3 @@ impl Tiering {
         format!("If the bucket is unreachable, the disks are full after about {}.", format_duration(seconds))
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::plan::compute_plan;
-    use crate::plan::requirements::Requirements;
-    use crate::plan::samples::{sample_requirements, truth};
-
-    #[test]
-    fn tiering_trades_disk_space_for_network_and_cpu() {
-        let figures = |tiering| {
-            let requirements = Requirements { tiering, ..sample_requirements() };
-            let plan = compute_plan(&truth().profile(), &requirements).unwrap().json();
-            move |name: &str| plan["figures"][name]["value"].as_f64().unwrap()
-        };
-        let (local, tiered) =
-            (figures(None), figures(Some(Tiering { local_retention_s: 3600.0, read_share: 0.25 })));
-        let segments_gb = sample_requirements().partitions() * SEGMENT_BYTES / 1e9;
-        for (name, expected) in [
-            ("disk_space_gb", 360.0 + segments_gb),
-            ("bucket_gb", local("disk_space_gb")),
-            ("network_out_mb_per_s", local("network_out_mb_per_s") + 100.0),
-            ("network_in_mb_per_s", 125.0),
-            ("disk_read_mb_per_s", 100.0),
-        ] {
-            assert!((tiered(name) - expected).abs() < 1e-6, "{name} is {}, not {expected}", tiered(name));
-        }
-        assert!(tiered("cpu_cores_busy") > local("cpu_cores_busy"));
-    }
-}

@@ -301,11 +301,16 @@ def kafka_distribution():
     return packages.kafka_jars("kafka_2.13", "kafka-tools", "kafka-streams", *connect)
 
 
-def metric_samples(admin_address, prefix):
-    """Returns the values of a node's samples whose lines start with `prefix`."""
+def metrics_page(admin_address):
+    """Returns a node's metrics in Prometheus's text format."""
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     with opener.open(f"http://{admin_address}/metrics", timeout=TIMEOUT) as page:
-        return [float(line.split()[-1]) for line in page.read().decode().splitlines() if line.startswith(prefix)]
+        return page.read().decode()
+
+
+def metric_samples(admin_address, prefix):
+    """Returns the values of a node's samples whose lines start with `prefix`."""
+    return [float(line.split()[-1]) for line in metrics_page(admin_address).splitlines() if line.startswith(prefix)]
 
 
 def parse_settings(lines):

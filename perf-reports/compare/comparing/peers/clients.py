@@ -84,9 +84,13 @@ def c_program(work, name, *options):
     source = COMPARE_DIR / f"{name}.c"
 
     def populate(directory):
-        run(["cc", "-O2", "-pthread", "-o", directory / name, source, *options])
+        run(["cc", "-O2", "-pthread", "-o", directory / source.stem, source, *options])
 
-    return create_once(work / f"{name}-{digest(source, *options)}", populate) / name
+    return create_once(work / f"{source.stem}-{digest(source, *options)}", populate) / source.stem
+
+
+def mqtt_load(work):
+    return c_program(work, "clients/mqtt_load", "-lm")
 
 
 def rkperf(work):

@@ -1,0 +1,69 @@
+//! A load as its user can describe it. Plans and the validation predict from this description alone.
+
+use clap::ValueEnum;
+use serde_derive::Deserialize;
+
+/// The broker creates a partition for MQTT sessions on each shard, but within these bounds.
+pub(super) const MQTT_PARTITIONS_MIN: f64 = 4.0;
+pub(super) const MQTT_PARTITIONS_MAX: f64 = 64.0;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Protocol {
+    Kafka,
+    /// Persistent messages with publisher confirms, and consumers that acknowledge each message.
+    Amqp,
+    /// QoS 1, to subscribers with persistent sessions.
+    Mqtt,
+}
+
+impl Protocol {
+    pub(super) const ALL: [Self; 3] = [Self::Kafka, Self::Amqp, Self::Mqtt];
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Kafka => "Kafka",
+            Self::Amqp => "AMQP",
+            Self::Mqtt => "MQTT",
+        }
+    }
+}
+
+/// The program that sends and receives a workload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Client {
+    /// The Java client of Kafka or of RabbitMQ.
+    Java,
+    Loadgen,
+    MqttLoad,
+}
+
+impl Client {
+    pub(super) const ALL: [Self; 3] = [Self::Java, Self::Loadgen, Self::MqttLoad];
+}
+
+/// The clients of one topic, of a set of AMQP queues or of MQTT sessions. The rate is separate.
+#[derive(Clone, Copy, Debug, Deserialize)]
+pub(super) struct Workload {
+    pub(super) protocol: Protocol,
+    pub(super) client: Client,
+    /// The size of the payload.
+    pub(super) record_bytes: f64,
+    pub(super) producers: f64,
+    /// The unacknowledged Produce requests or messages of each connection.
+    pub(super) in_flight: f64,
+    pub(super) batch_bytes: f64,
+    pub(super) linger_ms: f64,
+    pub(super) keyed: bool,
+    /// The number of partitions or AMQP queues.
+    pub(super) partitions: f64,
+    /// The number of consumer groups or MQTT subscribers that receive each record.
+    pub(super) fan_out: f64,
+    /// The number of share groups that consume each record.
+    pub(super) queue_groups: f64,
+    /// The number of consumers in each group.
+    pub(super) consumers: f64,
+    pub(super) replicas: f64,
+    pub(super) tls: bool,
+}
