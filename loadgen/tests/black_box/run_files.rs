@@ -250,7 +250,10 @@ fn rate_limited_consumer_reports_lag() {
     assert!((90..=300).contains(&records), "{records}");
     assert_eq!(records + lag, 2000);
     let intervals = run["parts"][0]["intervals"].as_array().unwrap();
-    assert!(intervals.iter().skip(1).all(|interval| interval["lag"].as_u64() > Some(1600)), "{intervals:?}");
+    // There is no lag until the first fetch has returned.
+    let lags: Vec<_> =
+        intervals.iter().map(|interval| interval["lag"].as_u64()).skip_while(|lag| *lag <= Some(0)).collect();
+    assert!(!lags.is_empty() && lags.iter().all(|lag| *lag > Some(1600)), "{intervals:?}");
 }
 
 #[test]

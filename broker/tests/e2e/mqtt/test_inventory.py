@@ -221,10 +221,12 @@ class Outage(MqttTest):
 
     def test_lists_are_shown_while_a_broker_hangs(self):
         self.broker.cli("topic", "create", "t", "--partitions", 3)
+        for node in self.broker.nodes:
+            self.raw(node=node)
         self.broker.nodes[0].pause()
         with ThreadPoolExecutor() as pool:
             connections, topics = pool.map(lambda noun: self.broker.json(noun, "list"), ["connection", "topic"])
-        self.assertEqual({row["node"] for row in connections}, {2, 3})
+        self.assertEqual({row["node"] for row in connections if row["protocol"] == "mqtt"}, {2, 3})
         self.assertEqual([row["topic"] for row in topics], ["t"])
 
 
