@@ -188,6 +188,7 @@ class Acls(BrokerTestCase):
             pat.exchange(fetch())
         pat.exchange(request(15, 0, array([string(f"{number}\nforged" + "x" * 999) for number in range(500)])))
         authenticated(node, "paul").exchange(fetch())
+        # Each is denied twice, because the command first looks the topic up.
         for _ in range(2):
             cli_as_pat(node, "topic delete t")
         acl(node, "allow pat read --topic t")
@@ -195,7 +196,7 @@ class Acls(BrokerTestCase):
         output = node.log_text()
         times = [int(item) for item in re.findall(r'audit: .* user="pat".* times=(\d+)', output)]
         self.assertTrue(
-            sum(times) == 802 and len(times) < 50 and "\nforged" not in output and "x" * 300 not in output, times
+            sum(times) == 804 and len(times) < 50 and "\nforged" not in output and "x" * 300 not in output, times
         )
         self.assertIn('refused user="paul" client=127.0.0.1 operation=Read resource=Topic name="t" times=1', output)
         for change in ("set a password of user ann", "created ACL: Allow User:pat to Read Topic t from *"):

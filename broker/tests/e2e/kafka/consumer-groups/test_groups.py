@@ -177,6 +177,7 @@ class OneNode(GroupTestCase):
             "read",
             "--topic",
             "orders-of-others",
+            "--force",
             "-s",
             self.client["bootstrap.servers"],
         ]
