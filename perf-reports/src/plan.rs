@@ -14,6 +14,7 @@
 
 mod extrapolation;
 mod fit;
+mod limits;
 mod machines;
 mod model;
 mod planner;

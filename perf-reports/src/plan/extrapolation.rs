@@ -1,6 +1,6 @@
 //! Finds the ways in which a plan goes beyond what its profile measured.
 
-use super::machines::GAIN_PER_DOUBLING;
+use super::model::GAIN_PER_DOUBLING;
 use super::profile::Profile;
 use super::sizing::{Demand, Node, NodeLoad};
 use super::workload::{Protocol, Workload};

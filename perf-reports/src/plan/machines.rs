@@ -2,10 +2,11 @@
 
 use std::ops::RangeInclusive;
 
+use super::limits;
 use super::profile::Profile;
 use super::range::Range;
 use super::requirements::Requirements;
-use super::sizing::{NODES_MAX, Node, NodeLoad, Resource};
+use super::sizing::{NODES_MAX, Node, NodeLoad};
 use super::validate::{Metric, Validation};
 use crate::number::{compact, significant};
 use crate::units::{GBIT, format_size};
@@ -17,10 +18,6 @@ const SECONDS_PER_DAY: f64 = 86_400.0;
 const NUMBER_WORDS: [&str; 10] =
     ["No", "One", "Two", "Three", "Four", "Five", "Six", "Seven", "Eight", "Nine"];
 
-/// The pessimistic gain in throughput for each doubling of the cores beyond the profiled count. It is an
-/// assumption, because a profile cannot measure it.
-pub(super) const GAIN_PER_DOUBLING: f64 = 1.6;
-
 /// Returns the machine types that the requirements allow, smallest first. Never empty.
 pub(super) fn candidates(
     profile: &Profile,
@@ -31,13 +28,13 @@ pub(super) fn candidates(
     let cpu_error = validation.error_factor(&[Metric::Cpu, Metric::Saturation]);
     let mut candidates = Vec::new();
     for cores in requirements.node_cores.map_or(CORE_COUNTS.to_vec(), |given| vec![given]) {
-        let scaling_loss = (2.0 / GAIN_PER_DOUBLING).powf((cores / profile.shards).log2().max(0.0));
         for network_bytes_per_s in
             requirements.nic_bytes_per_s.map_or(NETWORK_BYTES_PER_S.to_vec(), |given| vec![given])
         {
             candidates.push(Node {
                 cores,
-                cpu_error: Range { high: cpu_error * scaling_loss, ..Range::around(1.0, cpu_error) },
+                cpu_error: Range::around(1.0, cpu_error),
+                profiled_cores: profile.shards,
                 disk_error: Range::around(1.0, validation.error_factor(&[Metric::Disk])),
                 network_bytes_per_s,
                 disk_bytes,
@@ -73,7 +70,7 @@ pub(super) fn with_network_headroom<'a>(
 }
 
 /// Summarizes the plan in one sentence.
-pub(super) fn summary(nodes: Range, node: &Node, disks: f64, limit: Resource) -> String {
+pub(super) fn summary(nodes: Range, node: &Node, disks: f64, limit: &str) -> String {
     let word =
         |count: f64| NUMBER_WORDS.get(count as usize).map_or(count.to_string(), |word| (*word).to_owned());
     let expected = word(nodes.expected).to_lowercase();
@@ -89,8 +86,7 @@ pub(super) fn summary(nodes: Range, node: &Node, disks: f64, limit: Resource) ->
     let times = if disks > 1.0 { format!("{disks} × ") } else { String::new() };
     let (disk, gbit) = (format_size(node.disk_bytes), compact(node.network_bytes_per_s / GBIT));
     format!(
-        "{number} {machines} with {cores}, {times}{disk} and {gbit} Gbit/s{each}; {} is the bottleneck.",
-        limit.label()
+        "{number} {machines} with {cores}, {times}{disk} and {gbit} Gbit/s{each}; {limit} is the bottleneck."
     )
 }
 
@@ -114,13 +110,13 @@ pub(super) fn conditions(
     node: &Node,
     node_load: &NodeLoad,
 ) -> Vec<String> {
-    let mut conditions = Vec::new();
+    let mut conditions = limits::settings(&node_load.workload);
     if requirements.disk_bytes_per_s.is_none() {
-        let speed = format_size(
-            (node_load.disk_written + node_load.disk_read) / node_load.disks / requirements.load_max,
-        );
         conditions.push(format!(
-            "Each disk must sustain {speed}/s. If yours cannot, pass its throughput with --disk-speed."
+            "The plan assumes that each disk writes {}/s and reads {}/s. The profiled disk did so in a short test, \
+             which a write cache or burst credits can inflate. Pass your disk's sustained throughput with --disk-speed.",
+            format_size(profile.disk.write_bytes_per_s),
+            format_size(profile.disk.read_bytes_per_s)
         ));
     }
     let drive_writes = node_load.disk_written * SECONDS_PER_DAY / (node_load.disks * node.disk_bytes);

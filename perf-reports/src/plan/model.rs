@@ -19,6 +19,10 @@ const ROUND_S_STEPS: i32 = 50;
 /// A request and its response keep at most a sending and a receiving thread busy.
 const CORES_PER_REQUEST: f64 = 2.0;
 
+/// The pessimistic gain in throughput for each doubling of the cores beyond the profiled count. It is an
+/// assumption, because a profile cannot measure it.
+pub(super) const GAIN_PER_DOUBLING: f64 = 1.6;
+
 const CPU_TERMS: [&str; 9] = [
     "cores per node",
     "s per GB stored",
@@ -48,19 +52,27 @@ pub(super) enum Limit {
     InFlight,
     Shard,
     Disk,
-    /// All cores of the broker, and those of the clients.
+    /// All cores of the broker.
     Cores,
+    /// The cores of the clients.
+    Clients,
 }
 
 impl Limit {
-    const ALL: [Self; 4] = [Self::InFlight, Self::Shard, Self::Disk, Self::Cores];
+    const ALL: [Self; 5] = [Self::InFlight, Self::Shard, Self::Disk, Self::Cores, Self::Clients];
+
+    /// Returns whether more producers are the remedy for this limit.
+    pub(super) fn is_of_producers(self) -> bool {
+        matches!(self, Self::InFlight | Self::Clients)
+    }
 
     pub(super) fn label(self) -> &'static str {
         match self {
             Self::InFlight => "requests in flight",
             Self::Shard => "shard CPU",
             Self::Disk => "disk",
-            Self::Cores => "total CPU",
+            Self::Cores => "broker CPU",
+            Self::Clients => "client CPU",
         }
     }
 }
@@ -75,6 +87,15 @@ pub(super) struct Hardware {
     /// The write throughput of all disks.
     pub(super) disk_bytes_per_s: f64,
     pub(super) round_trip_s: f64,
+    /// The cores of a node up to which its throughput grows linearly.
+    pub(super) linear_cores: f64,
+}
+
+impl Hardware {
+    /// Returns the factor by which CPU time grows when this many cores of one node work in parallel.
+    pub(super) fn scaling_loss(&self, cores: f64) -> f64 {
+        (2.0 / GAIN_PER_DOUBLING).powf((cores / self.linear_cores).log2().max(0.0))
+    }
 }
 
 /// The resources that all nodes use at a steady rate.
@@ -95,6 +116,8 @@ pub(super) struct Usage {
 pub(super) struct Saturation {
     pub(super) records_per_s: f64,
     pub(super) limit: Limit,
+    /// The fraction of a record's time that is due to the limits of the producers.
+    pub(super) producer_share: f64,
 }
 
 /// The fitted parameters of a profile.
@@ -179,25 +202,33 @@ impl Model {
         cluster: Cluster,
         hardware: &Hardware,
     ) -> Saturation {
-        let weights = self.costs(workload).limits.0;
-        let sync_ms = self.disk.sync_p50_ms;
+        let [round_trip_ms, shard_weight, disk_weight, cores_weight] = self.costs(workload).limits.0;
+        let network_ms = hardware.round_trip_s * 1e3;
         let predict = |is_spread| {
-            let demands = self.demands(
-                workload,
-                &Traffic::new(workload, cluster, Pace::Saturated, is_spread),
-                hardware,
-            );
-            let mut seconds: [f64; 4] = std::array::from_fn(|index| weights[index] * demands[index]);
-            seconds[0] += hardware.round_trip_s * 1e3 * demands[0];
-            // The weights allow for overlap, but no resource can work for more than all of the time.
-            let alone =
-                [demands[0] * (sync_ms + hardware.round_trip_s * 1e3), demands[1], demands[2], demands[3]];
-            let sum: f64 = seconds.iter().sum();
-            let (limit, total_s) = match largest(alone) {
-                (limit, alone_s) if alone_s > sum => (limit, alone_s),
-                _ => (largest(seconds).0, sum),
-            };
-            (Saturation { records_per_s: 1.0 / total_s, limit }, demands[1] / total_s)
+            let traffic = Traffic::new(workload, cluster, Pace::Saturated, is_spread);
+            let demands = self.demands(workload, &traffic, cluster, hardware);
+            // The fitted weights allow for overlap, but no resource can work for more than all of the time.
+            let weightings = [
+                [round_trip_ms + network_ms, shard_weight, disk_weight, cores_weight, cores_weight],
+                [self.disk.sync_p50_ms + network_ms, 0.0, 0.0, 0.0, 0.0],
+                [0.0, 1.0, 0.0, 0.0, 0.0],
+                [0.0, 0.0, 1.0, 0.0, 0.0],
+                [0.0, 0.0, 0.0, 1.0, 1.0],
+            ];
+            let total = |seconds: &[f64; 5]| seconds.iter().sum::<f64>();
+            let mut seconds = (weightings.into_iter())
+                .map(|weights| std::array::from_fn(|index| weights[index] * demands[index]))
+                .max_by(|a, b| total(a).total_cmp(&total(b)))
+                .unwrap_or_default();
+            // If the requests in flight leave cores idle, more cores are no remedy.
+            if CORES_PER_REQUEST * traffic.window < hardware.broker_cores {
+                seconds[Limit::InFlight as usize] += std::mem::take(&mut seconds[Limit::Cores as usize]);
+            }
+            let total_s = total(&seconds);
+            let parts = Limit::ALL.into_iter().zip(seconds);
+            let producers_s: f64 = parts.filter(|part| part.0.is_of_producers()).map(|part| part.1).sum();
+            let (limit, producer_share) = (largest(seconds), producers_s / total_s);
+            (Saturation { records_per_s: 1.0 / total_s, limit, producer_share }, demands[1] / total_s)
         };
         match predict(false) {
             (_, shard_cores) if shard_cores >= SPREAD_SHARD_CORES => predict(true).0,
@@ -206,15 +237,27 @@ impl Model {
     }
 
     /// Returns what one record needs of each [`Limit`] at saturation: thousands of round trips, and then seconds.
-    fn demands(&self, workload: &Workload, traffic: &Traffic, hardware: &Hardware) -> [f64; 4] {
+    fn demands(
+        &self,
+        workload: &Workload,
+        traffic: &Traffic,
+        cluster: Cluster,
+        hardware: &Hardware,
+    ) -> [f64; 5] {
         let cost = self.cost(workload, traffic, 0.0);
         let client = self.costs(workload).clients.iter().find(|(client, _)| *client == workload.client);
         let client_s = client.map_or(0.0, |(_, weights)| weights.apply(cpu_terms(traffic, 0.0)));
         // A replicated write takes a second round trip, to the followers.
         let round_trips = traffic.requests / traffic.window * workload.replicas.min(2.0);
-        let cores_s = cost.cpu_s / hardware.broker_cores.min(CORES_PER_REQUEST * traffic.window)
-            + client_s / hardware.client_cores.min(CORES_PER_REQUEST * workload.producers);
-        [round_trips / 1e3, cost.shard_s, cost.disk_bytes / hardware.disk_bytes_per_s, cores_s]
+        let parallel_s = |cpu_s: f64, cores: f64| cpu_s * hardware.scaling_loss(cores / cluster.nodes);
+        let cores = hardware.broker_cores.min(CORES_PER_REQUEST * traffic.window);
+        [
+            round_trips / 1e3,
+            parallel_s(cost.shard_s, traffic.shards),
+            cost.disk_bytes / hardware.disk_bytes_per_s,
+            parallel_s(cost.cpu_s / cores, cores),
+            client_s / hardware.client_cores.min(CORES_PER_REQUEST * workload.producers),
+        ]
     }
 
     /// Returns the cost of `traffic`, and of running `nodes` for a second.
@@ -248,7 +291,13 @@ impl Model {
         let cases: Vec<Case<'_>> = profile.cases().filter(|case| !case.is_held_out).collect();
         let cores = profile.host.cores;
         let disk_bytes_per_s = profile.disk.write_bytes_per_s;
-        let host = Hardware { broker_cores: cores, client_cores: cores, disk_bytes_per_s, round_trip_s: 0.0 };
+        let host = Hardware {
+            broker_cores: cores,
+            client_cores: cores,
+            disk_bytes_per_s,
+            round_trip_s: 0.0,
+            linear_cores: f64::INFINITY,
+        };
         let mut model =
             Self { protocols: Vec::new(), features: Default::default(), disk: profile.disk, host };
         for protocol in Protocol::ALL {
@@ -263,8 +312,10 @@ impl Model {
             }
             model.protocols.push(ProtocolCosts::fit(&plain));
             let rows = saturated.iter().map(|case| {
-                let traffic = Traffic::new(&case.workload, case.cluster, Pace::Saturated, false);
-                (model.demands(&case.workload, &traffic, &host), 1.0 / case.records_per_s())
+                let traffic = Traffic::new(&case.workload, case.cluster, Pace::Saturated, case.is_spread);
+                let [round_trips, shard_s, disk_s, broker_s, client_s] =
+                    model.demands(&case.workload, &traffic, case.cluster, &host);
+                ([round_trips, shard_s, disk_s, broker_s + client_s], 1.0 / case.records_per_s())
             });
             model.protocols[protocol as usize].limits = Weights::fit(rows);
         }
@@ -404,7 +455,7 @@ impl<'a> Sample<'a> {
             Some(_) => (Pace::Steady { records_per_s, round_s }, records_per_s),
             None => (Pace::Saturated, 1.0),
         };
-        let traffic = Traffic::new(&case.workload, case.cluster, pace, false);
+        let traffic = Traffic::new(&case.workload, case.cluster, pace, case.is_spread);
         Self { case, traffic, records, nodes: case.cluster.nodes * records / records_per_s }
     }
 
@@ -442,9 +493,10 @@ fn disk_terms(traffic: &Traffic, nodes: f64) -> [f64; 5] {
     [nodes * 1e6, traffic.stored_bytes, traffic.stored_records, traffic.deliveries, traffic.padding_bytes]
 }
 
-fn largest(seconds: [f64; 4]) -> (Limit, f64) {
+fn largest(seconds: [f64; 5]) -> Limit {
     Limit::ALL
         .into_iter()
         .zip(seconds)
         .fold((Limit::InFlight, 0.0), |best, next| if next.1 > best.1 { next } else { best })
+        .0
 }

@@ -1,7 +1,6 @@
 //! Computes a capacity plan. Each value records whether it was measured, extrapolated, given or calculated.
 
 use super::extrapolation::extrapolation_reasons;
-use super::machines;
 use super::model::{Limit, Saturation};
 use super::profile::Profile;
 use super::range::{Range, Scenario};
@@ -9,6 +8,7 @@ use super::requirements::Requirements;
 use super::sizing::{Demand, NODES_MAX, Node, NodeLoad, Resource, Sizing};
 use super::validate::{self, Validation};
 use super::workload::{Protocol, Workload};
+use super::{limits, machines};
 use crate::number::{compact, significant};
 use crate::units::{GBIT, format_size};
 
@@ -66,7 +66,7 @@ pub(crate) struct Plan {
     pub(crate) estimates: Vec<Estimate>,
     /// The reasons why values are extrapolated.
     pub(crate) reasons: Vec<String>,
-    pub(crate) bottleneck: Resource,
+    pub(crate) bottleneck: &'static str,
     /// The factor by which the ingress can grow before the bottleneck is reached.
     pub(crate) headroom: f64,
     /// The maximum planned utilization, as a fraction of saturation.
@@ -88,6 +88,7 @@ pub(crate) enum PlanError {
 /// Computes the plan that meets `requirements` according to `profile`.
 pub(crate) fn compute_plan(profile: &Profile, requirements: &Requirements) -> Result<Plan, PlanError> {
     requirements.check().map_err(PlanError::Input)?;
+    limits::check_record(&requirements.workload()).map_err(PlanError::Infeasible)?;
     let disk_bytes = requirements.disk_bytes().map_err(PlanError::Input)?;
     let (model, validation) = validate::fit_and_validate(profile).map_err(PlanError::Profile)?;
     let demand = Demand {
@@ -119,6 +120,7 @@ pub(crate) fn compute_plan(profile: &Profile, requirements: &Requirements) -> Re
         ));
     };
     let nodes = survivors + requirements.spare_nodes();
+    limits::check_partitions(&demand.workload, nodes).map_err(PlanError::Infeasible)?;
     let survivors = f64::from(survivors);
     let node_load = sizing_for(node).load(&demand, survivors);
     if lacks_producers(&node_load) {
@@ -130,6 +132,7 @@ pub(crate) fn compute_plan(profile: &Profile, requirements: &Requirements) -> Re
     let node = machines::with_network_headroom(&machine_types, node, &node_load);
     let sizing = sizing_for(node);
     let (headroom, bottleneck) = sizing.headroom(&demand, survivors, node_load.disks);
+    let bottleneck = bottleneck.label(requirements.protocol);
     let reasons = extrapolation_reasons(profile, &demand, node, nodes, &node_load);
     let source = if reasons.is_empty() { Source::Measured } else { Source::Extrapolated };
     let node_range = node_range(&sizing, &demand, requirements, node_load.disks);
@@ -139,10 +142,7 @@ pub(crate) fn compute_plan(profile: &Profile, requirements: &Requirements) -> Re
         describe_shards(&node_load),
         describe_latency(profile, &node_load.workload),
     ];
-    behavior.extend(sessions_per_node(requirements, &node_load, survivors).map(|sessions| {
-        let gib = compact((sessions / SESSIONS_PER_GIB).max(node.cores * 1.5).ceil());
-        format!("The broker admits sessions by its memory, so each machine needs at least {gib} GiB.")
-    }));
+    behavior.extend(describe_memory(profile, requirements, node, nodes, &node_load));
     Ok(Plan {
         profile: format!(
             "{} on {} cores of {}, recorded {}",
@@ -176,7 +176,7 @@ fn node_range(sizing: &Sizing<'_>, demand: &Demand, requirements: &Requirements,
 
 /// Describes what limits a producer, and how many the load needs.
 fn describe_producers(node_load: &NodeLoad) -> String {
-    let Saturation { records_per_s, limit } = node_load.saturation;
+    let Saturation { records_per_s, limit, .. } = node_load.saturation;
     let workload = &node_load.workload;
     let remedy = match (limit, workload.protocol) {
         (Limit::InFlight, Protocol::Kafka) => {
@@ -238,6 +238,33 @@ fn describe_latency(profile: &Profile, workload: &Workload) -> String {
     format!("Latency is not predicted.{measured} Measure your load with {test}.")
 }
 
+/// Describes the memory that a node needs to admit its sessions or partitions, unless its buffers take more.
+fn describe_memory(
+    profile: &Profile,
+    requirements: &Requirements,
+    node: &Node,
+    nodes: u32,
+    node_load: &NodeLoad,
+) -> Option<String> {
+    let survivors = f64::from(nodes - requirements.spare_nodes());
+    let (subject, gib) = if let Some(sessions) = sessions_per_node(requirements, node_load, survivors) {
+        ("sessions", (sessions / SESSIONS_PER_GIB).max(node.cores * 1.5))
+    } else {
+        let bytes = limits::admission_bytes(&node_load.workload, f64::from(nodes));
+        if bytes <= buffer_bytes(profile, node) {
+            return None;
+        }
+        (requirements.protocol.partitions_name(), bytes / limits::MIB / 1024.0)
+    };
+    let gib = compact(gib.ceil());
+    Some(format!("The broker admits {subject} by its memory, so each machine needs at least {gib} GiB."))
+}
+
+/// Returns the memory of a node under load. Each shard has its own buffers.
+fn buffer_bytes(profile: &Profile, node: &Node) -> f64 {
+    profile.resident_bytes_max() / profile.shards * node.cores
+}
+
 /// Returns the MQTT sessions on each of the surviving nodes, or `None` for other protocols.
 fn sessions_per_node(requirements: &Requirements, node_load: &NodeLoad, survivors: f64) -> Option<f64> {
     let sessions = requirements.sessions.unwrap_or(node_load.workload.producers);
@@ -251,11 +278,11 @@ fn explain_infeasible(sizing: &Sizing<'_>, demand: &Demand, requirements: &Requi
     let partitions = demand.workload.partitions;
     let spread = with_partitions(demand, partitions.max(f64::from(*allowed.end()) * sizing.node.cores));
     let limit = sizing.min_nodes(&spread, allowed).err().unwrap_or(Resource::Partitions);
-    let unit = if requirements.protocol == Protocol::Amqp { "queues" } else { "partitions" };
+    let unit = requirements.protocol.partitions_name();
     let message = match limit {
         Resource::Partitions => match partitions_needed(sizing, demand, requirements) {
             Some(needed) => format!(
-                "the requirements cannot be met with {} {unit}: too few to spread the load over \
+                "the requirements cannot be met with --{unit} {}: too few to spread the load over \
                  enough cores, disks and nodes; about {} are needed",
                 compact(partitions),
                 compact(needed)
@@ -265,7 +292,7 @@ fn explain_infeasible(sizing: &Sizing<'_>, demand: &Demand, requirements: &Requi
         _ => format!(
             "the requirements cannot be met: even with the maximum of {NODES_MAX} machines, {} is the \
              bottleneck",
-            limit.label()
+            limit.label(requirements.protocol)
         ),
     };
     PlanError::Infeasible(message)
@@ -342,9 +369,13 @@ fn estimates(
     let saturation = node_load.saturation.records_per_s * node_load.workload.record_bytes;
     put("saturation_mb_per_s", saturation / 1e6, "MB/s", source);
     put("shards_in_use", node_load.usage.shards, "", source);
-    // Each shard has its own buffers.
-    let buffers = profile.resident_bytes_max() / profile.shards * sizing.node.cores;
     let sessions = sessions_per_node(requirements, &node_load, survivors).unwrap_or(0.0);
-    put("memory_gb_per_node", (buffers + sessions * profile.mqtt_session_bytes) / 1e9, "GB", source);
+    let used = buffer_bytes(profile, sizing.node) + sessions * profile.mqtt_session_bytes;
+    put(
+        "memory_gb_per_node",
+        used.max(limits::admission_bytes(&node_load.workload, nodes.expected)) / 1e9,
+        "GB",
+        source,
+    );
     estimates
 }

@@ -55,6 +55,9 @@ pub(super) struct Run {
     pub(super) workload: String,
     /// The nominal records per second, or `None` if the producers sent as fast as they could.
     pub(super) rate: Option<f64>,
+    /// Whether the topic was spread over all shards.
+    #[serde(default)]
+    pub(super) spread: bool,
     pub(super) seconds: f64,
     pub(super) records: f64,
     pub(super) cpu_s: f64,
@@ -76,6 +79,8 @@ pub(super) struct Case<'a> {
     /// The nodes on which the runs took place.
     pub(super) cluster: Cluster,
     pub(super) rate: Option<f64>,
+    /// Whether the topic was spread in these runs.
+    pub(super) is_spread: bool,
     pub(super) runs: Vec<&'a Run>,
 }
 
@@ -105,7 +110,8 @@ impl Profile {
         Ok(profile)
     }
 
-    /// Groups the runs by workload and rate. It leaves out a run that a stall has left without traffic.
+    /// Groups the runs by workload and rate. It leaves out a run that a stall has left without traffic, and
+    /// one whose topic had another layout than in most runs of its case.
     pub(super) fn cases(&self) -> impl Iterator<Item = Case<'_>> {
         self.workloads.iter().flat_map(|named| {
             let is_usable =
@@ -114,13 +120,17 @@ impl Profile {
             runs.sort_by(|a, b| a.rate.unwrap_or(f64::INFINITY).total_cmp(&b.rate.unwrap_or(f64::INFINITY)));
             let nodes = named.workload.replicas;
             let cluster = Cluster { nodes, shards: if nodes > 1.0 { 1.0 } else { self.shards }, disks: 1.0 };
-            let cases = runs.chunk_by(|a, b| a.rate == b.rate).map(|runs| Case {
-                name: &named.name,
-                workload: named.workload,
-                is_held_out: named.held_out,
-                cluster,
-                rate: runs[0].rate,
-                runs: runs.to_vec(),
+            let cases = runs.chunk_by(|a, b| a.rate == b.rate).map(|runs| {
+                let is_spread = 2 * runs.iter().filter(|run| run.spread).count() > runs.len();
+                Case {
+                    name: &named.name,
+                    workload: named.workload,
+                    is_held_out: named.held_out,
+                    cluster,
+                    rate: runs[0].rate,
+                    is_spread,
+                    runs: runs.iter().copied().filter(|run| run.spread == is_spread).collect(),
+                }
             });
             cases.collect::<Vec<_>>()
         })

@@ -124,7 +124,7 @@ impl Plan {
             "requirements": self.requirements, "profile": self.profile,
             "behavior": self.behavior,
             "figures": estimates,
-            "bottleneck": self.bottleneck.label(), "headroom": self.headroom, "load_max": self.load_max,
+            "bottleneck": self.bottleneck, "headroom": self.headroom, "load_max": self.load_max,
             "extrapolated_because": self.reasons,
             "errors": self.validation.json(),
         })

@@ -6,7 +6,7 @@ use super::model::{Hardware, Limit, Model, Saturation, Usage};
 use super::range::{Range, Scenario};
 use super::tiering::Tiering;
 use super::traffic::Cluster;
-use super::workload::Workload;
+use super::workload::{Protocol, Workload};
 
 /// The maximum number of nodes in a Corelane cluster.
 pub(crate) const NODES_MAX: u32 = 64;
@@ -17,6 +17,9 @@ pub(crate) const DISK_FILL_MAX: f64 = 0.85;
 
 /// The most producers that a plan suggests.
 const PRODUCERS_MAX: f64 = 100_000.0;
+
+/// The share of a record's time that the producers may account for, if the planner chooses their number.
+const PRODUCER_SHARE_MAX: f64 = 0.1;
 
 /// The load on the whole cluster. Rates are per second.
 #[derive(Clone, Debug)]
@@ -82,6 +85,8 @@ pub(crate) struct Node {
     pub(crate) cores: f64,
     /// The factor by which the real CPU use may differ from the model's.
     pub(crate) cpu_error: Range,
+    /// The shards of the profiled broker. The pessimistic scenario scales less than linearly beyond them.
+    pub(crate) profiled_cores: f64,
     /// The factor by which the real disk writes may differ from the model's.
     pub(crate) disk_error: Range,
     pub(crate) network_bytes_per_s: f64,
@@ -97,7 +102,7 @@ pub(crate) struct Node {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Resource {
     Cpu,
-    /// There are too few partitions to use all the cores that the load needs.
+    /// There are too few partitions or queues to use all the cores that the load needs.
     Partitions,
     /// The producers cannot send more.
     Producers,
@@ -107,9 +112,10 @@ pub(crate) enum Resource {
 }
 
 impl Resource {
-    pub(crate) fn label(self) -> &'static str {
+    pub(crate) fn label(self, protocol: Protocol) -> &'static str {
         match self {
             Self::Cpu => "CPU",
+            Self::Partitions if protocol == Protocol::Amqp => "the number of queues",
             Self::Partitions => "the number of partitions",
             Self::Producers => "the number of producers",
             Self::Network => "the network",
@@ -175,15 +181,9 @@ impl Sizing<'_> {
     /// Computes the load on the busiest of `nodes`, each of which has `disks`.
     pub(crate) fn load_with(&self, requested: &Demand, nodes: f64, disks: f64) -> NodeLoad {
         let (model, node, demand) = (self.model, self.node, &requested.capped_to(nodes));
-        let write_bytes_per_s = node.disk_bytes_per_s.unwrap_or(model.disk.write_bytes_per_s);
         // Every disk has the same number of shards.
         let cluster = Cluster { nodes, shards: node.cores - node.cores % disks, disks };
-        let hardware = Hardware {
-            broker_cores: nodes * node.cores,
-            client_cores: f64::INFINITY,
-            disk_bytes_per_s: (nodes * disks).min(demand.replicas()) * write_bytes_per_s,
-            round_trip_s: demand.round_trip_s,
-        };
+        let hardware = self.hardware(demand, cluster);
         let ingress = demand.ingress * demand.busiest_share(nodes);
         // The model spreads a load evenly, so it gets the rate at which its nodes are as busy as the busiest.
         let used_nodes = nodes.min(demand.replicas());
@@ -194,13 +194,12 @@ impl Sizing<'_> {
         let mut workload = Workload { fan_out, ..demand.workload };
         let saturation_with =
             |producers| model.saturation(&Workload { producers, ..workload }, cluster, &hardware);
-        let (producers_needed, best) =
-            search_producers(workload.producers, rate / node.load_max, saturation_with);
+        let (producers_needed, best) = search_producers(demand, rate / node.load_max, saturation_with);
         let producers = if demand.has_fixed_producers { workload.producers } else { producers_needed };
         let saturation = saturation_with(producers);
         workload.producers = producers;
         let usage = model.usage(&workload, cluster, rate);
-        let cpu_cores = usage.cpu_cores / used_nodes * cpu_error;
+        let cpu_cores = usage.cpu_cores / used_nodes * cpu_error * hardware.scaling_loss(node.cores);
         let (cpu_share, saturation_share) = (cpu_cores / node.cores, rate / best.records_per_s * cpu_error);
 
         let disk_written = usage.disk_bytes_per_s / used_nodes * node.disk_error.at(demand.scenario);
@@ -210,7 +209,7 @@ impl Sizing<'_> {
         let disk_space = demand.tiering.map_or(appended * demand.retention_s, |tiering| {
             tiering.local_bytes(appended, replicas, demand.retention_s)
         });
-        let disks_for_bandwidth = (disk_written / write_bytes_per_s
+        let disks_for_bandwidth = (disk_written / self.write_bytes_per_s()
             + disk_read / node.disk_bytes_per_s.unwrap_or(model.disk.read_bytes_per_s))
             / node.load_max;
         let disks_for_space = disk_space / (node.disk_bytes * DISK_FILL_MAX);
@@ -224,8 +223,9 @@ impl Sizing<'_> {
             limit: match best.limit {
                 _ if cpu_share > saturation_share => Resource::Cpu,
                 Limit::Disk => Resource::DiskBandwidth,
-                _ if replicas < cluster.shards => Resource::Partitions,
-                _ => Resource::Cpu,
+                Limit::InFlight | Limit::Clients => Resource::Producers,
+                Limit::Shard if replicas < cluster.shards => Resource::Partitions,
+                Limit::Shard | Limit::Cores => Resource::Cpu,
             },
             cpu_cores,
             utilization: saturation_share.max(cpu_share),
@@ -242,6 +242,22 @@ impl Sizing<'_> {
             } else {
                 Resource::DiskBandwidth
             },
+        }
+    }
+
+    fn write_bytes_per_s(&self) -> f64 {
+        self.node.disk_bytes_per_s.unwrap_or(self.model.disk.write_bytes_per_s)
+    }
+
+    fn hardware(&self, demand: &Demand, cluster: Cluster) -> Hardware {
+        let is_pessimistic = demand.scenario == Scenario::Pessimistic;
+        Hardware {
+            broker_cores: cluster.nodes * self.node.cores,
+            client_cores: f64::INFINITY,
+            disk_bytes_per_s: (cluster.nodes * cluster.disks).min(demand.replicas())
+                * self.write_bytes_per_s(),
+            round_trip_s: demand.round_trip_s,
+            linear_cores: if is_pessimistic { self.node.profiled_cores } else { f64::INFINITY },
         }
     }
 
@@ -297,17 +313,28 @@ impl Sizing<'_> {
     }
 }
 
-/// Returns the fewest producers, from `first` on, that reach `records_per_s`, and the best saturation of any number.
+/// Returns the fewest producers that reach `records_per_s`, and the best saturation that adding producers gives.
 /// If none reaches it, the first result is the number with that saturation.
+///
+/// A given number is raised only while the producers are the limit. Otherwise the broker needs more resources.
 fn search_producers(
-    first: f64,
+    demand: &Demand,
     records_per_s: f64,
     saturation: impl Fn(f64) -> Saturation,
 ) -> (f64, Saturation) {
-    let (mut producers, mut needed, mut best) = (first, first, saturation(first));
-    while producers < PRODUCERS_MAX {
+    let wants_more = |last: Saturation| {
+        if demand.has_fixed_producers {
+            last.limit.is_of_producers()
+        } else {
+            last.producer_share > PRODUCER_SHARE_MAX
+        }
+    };
+    let mut producers = demand.workload.producers;
+    let mut next = saturation(producers);
+    let (mut needed, mut best) = (producers, next);
+    while producers < PRODUCERS_MAX && wants_more(next) {
         producers = (producers * 1.25).ceil();
-        let next = saturation(producers);
+        next = saturation(producers);
         if next.records_per_s > best.records_per_s {
             if best.records_per_s < records_per_s {
                 needed = producers;

@@ -16,8 +16,13 @@ static PROFILE: LazyLock<Profile> =
     LazyLock::new(|| serde_json::from_str(include_str!("../../reports/profile/profile.json")).unwrap());
 
 const NODE: Cluster = Cluster { nodes: 1.0, shards: 16.0, disks: 1.0 };
-const HARDWARE: Hardware =
-    Hardware { broker_cores: 16.0, client_cores: f64::INFINITY, disk_bytes_per_s: 1e10, round_trip_s: 0.0 };
+const HARDWARE: Hardware = Hardware {
+    broker_cores: 16.0,
+    client_cores: f64::INFINITY,
+    disk_bytes_per_s: 1e10,
+    round_trip_s: 0.0,
+    linear_cores: f64::INFINITY,
+};
 
 /// Parses the options of `plan`. Those that it requires have defaults here.
 fn requirements(options: &str) -> Requirements {
@@ -224,7 +229,7 @@ fn headroom_ends_at_the_bottleneck() {
 #[test]
 fn infeasible_plan_names_the_cause_and_a_remedy() {
     let message = infeasible_reason("--ingress 5GB/s --partitions 2");
-    assert!(message.contains("2 partitions: too few to spread the load"), "{message}");
+    assert!(message.contains("--partitions 2: too few to spread the load"), "{message}");
     let enough = message.split("about ").nth(1).unwrap().split(' ').next().unwrap().replace(',', "");
     assert!(figure(&plan(&format!("--ingress 5GB/s --partitions {enough}")), "nodes") > 1.0);
     let message = infeasible_reason("--ingress 100TB/s --partitions 1000000");
@@ -265,4 +270,106 @@ fn tiering_trades_disk_space_for_network_and_cpu() {
         assert_near(figure(&tiered, name), expected);
     }
     assert!(figure(&tiered, "cpu_cores_busy") > figure(&local, "cpu_cores_busy"));
+}
+
+#[test]
+fn more_cores_never_raise_the_upper_end_of_the_machines() {
+    for options in ["--ingress 500 --replicas 3", "--ingress 100 --protocol amqp"] {
+        let high = |cores| plan(&format!("{options} --cores {cores}"))["figures"]["nodes"]["high"].as_f64();
+        let ends = [8, 16, 64].map(|cores| high(cores).unwrap_or(f64::INFINITY));
+        assert!(ends.is_sorted_by(|fewer, more| fewer >= more), "{options}: {ends:?}");
+    }
+}
+
+#[test]
+fn scaling_loss_slows_parallel_cpu_work_but_not_the_disk() {
+    let (model, topic) =
+        (model(), workload("--record 100 --batch 100 --keyed --partitions 16 --producers 500"));
+    let slowdown = |hardware: Hardware| {
+        let rate = |linear_cores| model.saturation(&topic, NODE, &Hardware { linear_cores, ..hardware });
+        rate(16.0).records_per_s / rate(2.0).records_per_s
+    };
+    assert!(slowdown(HARDWARE) > 1.3);
+    assert_near(slowdown(Hardware { disk_bytes_per_s: 1e5, ..HARDWARE }), 1.0);
+}
+
+#[test]
+fn producers_are_blamed_only_if_they_are_the_limit() {
+    let plan = plan("--ingress 10 --producers 20 --disk-speed 100MB/s");
+    assert_eq!(plan["bottleneck"], "disk bandwidth");
+    assert!(plan["behavior"][0].as_str().unwrap().ends_with("limited mostly by disk."));
+    for producers in ["", "--producers 50"] {
+        let options = "--protocol amqp --queues 1 --ingress 300 --disk-speed 100GB/s";
+        let message = infeasible_reason(&format!("{options} {producers}"));
+        assert!(message.contains("queue") && !message.contains("producers"), "{message}");
+    }
+}
+
+#[test]
+fn partitions_and_queues_take_the_memory_that_admits_them() {
+    for (options, unit) in [("--partitions", "partitions"), ("--protocol amqp --queues", "queues")] {
+        let with = |count| plan(&format!("--ingress 100kB/s --replicas 3 --cores 2 {options} {count}"));
+        assert_near(figure(&with(524_288), "memory_gb_per_node"), 8.59);
+        let sentence = format!("admits {unit} by its memory, so each machine needs at least 8 GiB");
+        assert!(with(524_288)["behavior"].to_string().contains(&sentence));
+        assert!(!with(6)["behavior"].to_string().contains("admits"));
+    }
+}
+
+#[test]
+fn plan_respects_the_limits_of_the_broker() {
+    for (options, condition) in [
+        ("--partitions 250000", "at least 3 topics"),
+        ("--record 10MB", "Raise message.max.bytes"),
+        ("--batch 2MB", "Raise message.max.bytes"),
+        ("--protocol amqp --record 20MB", "Raise amqp.max.message.bytes"),
+    ] {
+        assert!(plan(options)["conditions"].to_string().contains(condition), "{options}");
+    }
+    assert!(!plan("--record 1MB")["conditions"].to_string().contains("Raise"));
+    for (options, reason) in [
+        ("--ingress 1 --partitions 1000001 --replicas 3", "at most 1,000,000 partitions"),
+        ("--ingress 1 --protocol amqp --queues 4000001", "at most 4,000,000 queues"),
+        ("--protocol mqtt --record 20MB", "limited to 16 MiB"),
+    ] {
+        let message = infeasible_reason(options);
+        assert!(message.contains(reason), "{message}");
+    }
+}
+
+#[test]
+fn stated_disk_speed_keeps_the_plan() {
+    let options = "--ingress 200 --retention 3d --replicas 3 --disk 15TB --disks-max 4";
+    let assumed = plan(options);
+    let condition = assumed["conditions"][0].as_str().unwrap();
+    let speed = condition.split(" writes ").nth(1).unwrap().split(" and ").next().unwrap().replace(' ', "");
+    let given = plan(&format!("{options} --disk-speed {speed}"));
+    assert_near(figure(&given, "saturation_mb_per_s"), figure(&assumed, "saturation_mb_per_s"));
+    assert_near(figure(&given, "nodes"), figure(&assumed, "nodes"));
+}
+
+#[test]
+fn spread_runs_are_fitted_with_all_their_shards() {
+    // Each run is spread evenly over 16 shards, which together use half of the broker's CPU time.
+    let mut profile = Profile { shards: 16.0, ..PROFILE.clone() };
+    for run in &mut profile.runs {
+        let named = PROFILE.workloads.iter().find(|named| named.name == run.workload).unwrap();
+        let shards = named.workload.partitions.min(16.0);
+        (run.spread, run.shard_cpu_s) = (true, vec![run.cpu_s / 2.0 / shards]);
+    }
+    let model = Model::fit(&profile).unwrap();
+    let topic = workload("--record 100 --batch 100 --keyed --partitions 16 --producers 50");
+    let rates = std::iter::successors(Some(100.0), |rate| Some(rate * 1.02)).take(1000);
+    let packed = rates.map(|rate| model.usage(&topic, NODE, rate)).take_while(|usage| !usage.is_spread);
+    // A packed topic then keeps its shard 80% busy when the broker uses 1.6 cores.
+    assert_near(packed.last().unwrap().cpu_cores * 1.01, 1.6);
+}
+
+#[test]
+fn case_keeps_the_runs_with_its_usual_layout() {
+    let mut profile = PROFILE.clone();
+    for (index, run) in profile.runs.iter_mut().enumerate() {
+        run.spread = index > 0;
+    }
+    assert!(profile.cases().all(|case| case.is_spread && case.runs.iter().all(|run| run.spread)));
 }

@@ -5,8 +5,8 @@
 
 use super::workload::{MQTT_PARTITIONS_MAX, MQTT_PARTITIONS_MIN, Protocol, Workload};
 
-const BATCH_HEADER_BYTES: f64 = 61.0;
-const RECORD_HEADER_BYTES: f64 = 9.0;
+pub(super) const BATCH_HEADER_BYTES: f64 = 61.0;
+pub(super) const RECORD_HEADER_BYTES: f64 = 9.0;
 /// The default `max.request.size` of Kafka's producer, which is also the size of the largest commit.
 const REQUEST_BYTES_MAX: f64 = 1_048_576.0;
 /// The size to which commits are padded.

@@ -118,7 +118,8 @@ pub(crate) fn fit_and_validate(profile: &Profile) -> Result<(Model, Validation),
             let disk = |run: &Run| run.disk_bytes / run.records * rate / 1e6;
             predictions.push(Prediction::new(&case, Metric::Disk, usage.disk_bytes_per_s / 1e6, disk));
         } else {
-            let Saturation { records_per_s: rate, limit } = model.saturation(workload, cluster, &model.host);
+            let Saturation { records_per_s: rate, limit, .. } =
+                model.saturation(workload, cluster, &model.host);
             let mb = workload.record_bytes / 1e6;
             let prediction =
                 Prediction::new(&case, Metric::Saturation, rate * mb, |run| run.records / run.seconds * mb);

@@ -27,6 +27,11 @@ impl Protocol {
             Self::Mqtt => "MQTT",
         }
     }
+
+    /// Returns the protocol's term for [`Workload::partitions`].
+    pub(super) fn partitions_name(self) -> &'static str {
+        if self == Self::Amqp { "queues" } else { "partitions" }
+    }
 }
 
 /// The program that sends and receives a workload.
