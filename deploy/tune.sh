@@ -8,7 +8,7 @@
 #   deploy/tune.sh --check    change nothing, and exit with code 1 if any setting differs
 #
 # --user NAME      user whose resource limits are raised [default: corelane]
-# --irq-cpus LIST  CPUs that handle network and NVMe interrupts, such as 0-1 [default: the CPUs without a shard]
+# --irq-cpus LIST  CPUs that handle network and NVMe interrupts, such as 0-1 [default: the cores without a shard]
 # --config FILE    the broker's configuration [default: /etc/corelane/server.properties, if it exists]
 # --corelane FILE  the broker's binary [default: corelane on PATH]
 #
@@ -139,7 +139,20 @@ other_cpus() {
     echo "${list#,}"
 }
 
-# Sets IRQ_CPUS to the CPUs without a shard, or reports why there are none.
+# Prints the CPUs of the physical cores without a shard, or else the other CPUs. Usage: spare_cpus SHARD_CPUS
+spare_cpus() {
+    local range cpu file busy=$1 spare
+    for range in ${1//,/ }; do
+        for ((cpu = ${range%-*}; cpu <= ${range#*-}; cpu++)); do
+            file=$SYS/devices/system/cpu/cpu$cpu/topology/thread_siblings_list
+            [ ! -e "$file" ] || busy+=,$(<"$file")
+        done
+    done
+    spare=$(other_cpus "$busy")
+    echo "${spare:-$(other_cpus "$1")}"
+}
+
+# Sets IRQ_CPUS to the spare CPUs, or reports why there are none.
 find_spare_cpus() {
     local shards='' configured
     [ -n "$CONFIG" ] || shards=$(running_shard_cpus)
@@ -148,12 +161,12 @@ find_spare_cpus() {
     '') report skip "IRQ affinity: no broker is running, and \`$CORELANE serve --check\` failed (see --corelane and --config)"; return ;;
     unpinned) report skip "the shards are not pinned, so IRQ affinity is left to irqbalance (override with --irq-cpus)"; return ;;
     esac
-    IRQ_CPUS=$(other_cpus "$shards")
+    IRQ_CPUS=$(spare_cpus "$shards")
     [ -n "$IRQ_CPUS" ] || { report skip "every CPU has a shard, so IRQ affinity is left to irqbalance (override with --irq-cpus)"; return; }
     [ $PERSIST = yes ] || return 0
     # The service runs before the broker, so it cannot see CPUs that were chosen by a command line or a container.
     configured=$(configured_shard_cpus)
-    [[ $configured =~ ^[0-9] ]] && [ "$(other_cpus "$configured")" = "$IRQ_CPUS" ] || OPTIONS+=" --irq-cpus $IRQ_CPUS"
+    [[ $configured =~ ^[0-9] ]] && [ "$(spare_cpus "$configured")" = "$IRQ_CPUS" ] || OPTIONS+=" --irq-cpus $IRQ_CPUS"
 }
 
 # Prints the affinity files of the MSI interrupts in some msi_irqs directories. Usage: affinity_files DIRECTORY...
