@@ -43,6 +43,7 @@ pub(crate) struct Report {
     clients: Vec<String>,
     /// The rows of the first screen.
     headline: Vec<headline::Headline>,
+    headline_text: headline::HeadlineText,
     overview: Option<overview::Overview>,
     #[serde(skip)]
     runs: Vec<Run>,

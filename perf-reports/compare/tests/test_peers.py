@@ -105,7 +105,7 @@ class StubPeer(Peer):
     def consume(self):
         raise PeerError("consuming is not supported")
 
-    def end_to_end(self):
+    def fixed_rate(self, topic, rate, records):
         return Load(["sh", "-c", "echo broken; exit 3"], self.parser(1024), 1024)
 
     def parser(self, size):
@@ -177,6 +177,21 @@ class PeerRuns(unittest.TestCase):
         while any(alive(state) for state in states) and time.monotonic() < deadline:
             time.sleep(0.01)
         self.assertFalse(any(alive(state) for state in states))
+
+    def test_latency_is_measured_after_a_warm_up_of_the_same_kind(self):
+        self.probe.stop.return_value = {}
+        self.peer.fixed_rate = mock.Mock(return_value=self.peer.produce("", 1))
+        run = self.run_peer([workload for workload in WORKLOADS if workload.name == "end-to-end"])
+        topics = [call.args[0] for call in self.peer.fixed_rate.call_args_list]
+        self.assertEqual((topics, len(run.samples)), (["warm-up-small", "end-to-end"], 1))
+
+    def test_kafka_has_its_default_heap_where_memory_is_compared(self):
+        self.peer, heaps = rounds.Kafka(self.peer.config), []
+        self.peer.start = mock.Mock(side_effect=PeerError)
+        for name in "produce-1k", "end-to-end", "memory", "consume":
+            self.run_peer([workload for workload in WORKLOADS if workload.name == name])
+            heaps.append(self.peer.broker.command()[1])
+        self.assertEqual(heaps, ["-Xmx1g", "-Xmx4g", "-Xmx1g", "-Xmx1g"])
 
     def test_broker_that_warmed_up_a_client_is_not_measured(self):
         started = []
@@ -342,6 +357,15 @@ class Report(unittest.TestCase):
             report.add_sample(row, "nats", 1, {})
         report.discard_samples("end-to-end")
         self.assertEqual([path.name for path in self.directory.glob("runs/*")], ["end-to-end-1000.nats.1.json"])
+
+    def test_successful_retry_removes_only_its_own_failure(self):
+        run = rounds.PeerRun(StubPeer(PeerConfig(self.directory, 26390)), lambda _: None)
+        run.failures = {"consume": "broken"}
+        for round_number in 1, 2, 2:
+            layout.add_run(self.open_report(), run, round_number, "abc")
+        run.samples, run.failures = [{"row": "consume"}], {}
+        layout.add_run(self.open_report(), run, 1, "abc")
+        self.assertEqual(self.open_report().entry("rows", "consume")["remarks"], ["stub, round 2: broken"])
 
     def test_local_paths_are_replaced_with_placeholders(self):
         peer = StubPeer(PeerConfig(self.directory, 26390))

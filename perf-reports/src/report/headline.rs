@@ -35,14 +35,23 @@ pub(super) struct Headline {
     durable: String,
 }
 
+/// The paragraphs around the table.
+#[derive(Debug, Default, Deserialize)]
+pub(super) struct HeadlineText {
+    /// Describes the deployments and each durable mode.
+    modes: String,
+    /// Describes the clients and the volumes.
+    loads: String,
+}
+
 impl Report {
     /// Returns the first screen, which is empty if none of its rows was measured.
     pub(super) fn first_screen(&self) -> Vec<Block> {
-        let table = self.headline_table();
-        if table.rows.is_empty() {
+        if self.rounds_min().is_none() {
             return Vec::new();
         }
-        vec![Block::Table(table), Block::Text(format!("Latency is at 1,000 records/s. {}", rule()))]
+        let modes = self.headline_text.modes.clone();
+        vec![Block::Text(modes), Block::Table(self.headline_table()), Block::Text(self.legend())]
     }
 
     /// Returns `readme` with its generated part replaced. `link` is the path from it to the report's directory.
@@ -54,30 +63,47 @@ impl Report {
         if self.setup["scale"].as_f64().is_some_and(|scale| scale < 1.0) {
             return Err("the report is from a trial run".to_owned());
         }
-        let pairs = self.headline.iter().flat_map(|line| {
-            [&line.default, &line.durable].map(|peer| self.spread(line, peer).map(|spread| spread.pairs))
-        });
-        let rounds = pairs.flatten().min().unwrap_or(0);
+        let rounds = self.rounds_min().unwrap_or(0);
         if rounds < ROUNDS_MIN {
             return Err(format!("every comparison needs {ROUNDS_MIN} rounds, but one has {rounds}"));
         }
         Ok(format!(
-            "{before}{BEGIN}\n\n{}\nLatency is at 1,000 records/s. {} The [full report]({link}/README.md) has \
+            "{before}{BEGIN}\n\n{}\n\n{}\n{} The [full report]({link}/README.md) has \
              [more losses]({link}/README.md#where-corelane-loses).\n\n{END}{after}",
+            self.headline_text.modes,
             self.headline_table().markdown(),
-            rule()
+            self.legend()
         ))
     }
 
+    /// Returns the fewest paired rounds of any comparison that was measured.
+    fn rounds_min(&self) -> Option<usize> {
+        let spreads = self
+            .headline
+            .iter()
+            .flat_map(|line| [&line.default, &line.durable].map(|peer| self.spread(line, peer)));
+        spreads.flatten().map(|spread| spread.pairs).min()
+    }
+
+    fn legend(&self) -> String {
+        format!(
+            "{} Figures are medians, with ranges where rounds differ twofold. Corelane wins if consistently \
+             better and {WIN_RATIO_MIN} times better overall. It loses if consistently worse, or {LOSS_RATIO_MIN} \
+             times worse overall.",
+            self.headline_text.loads
+        )
+    }
+
+    /// Returns a table with every row, so that a row cannot disappear by not being measured.
     fn headline_table(&self) -> Table {
         let mut table = Table::new(["Compared with", "Corelane", "Its default mode", "Its durable mode"]);
         for line in &self.headline {
             let [default, durable] = [&line.default, &line.durable].map(|peer| self.peer_cell(line, peer));
-            if default.is_some() || durable.is_some() {
-                let cells = [self.median_and_range(line, &line.ours), default, durable];
-                let cells = cells.map(|cell| cell.unwrap_or_else(|| "not measured".to_owned()));
-                table.row([line.label.clone()].into_iter().chain(cells));
-            }
+            // A single configuration gets a single verdict.
+            let durable = if line.durable == line.default { Some("same".to_owned()) } else { durable };
+            let cells = [self.median_and_range(line, &line.ours), default, durable];
+            let cells = cells.map(|cell| cell.unwrap_or_else(|| "not measured".to_owned()));
+            table.row([line.label.clone()].into_iter().chain(cells));
         }
         table
     }
@@ -88,12 +114,12 @@ impl Report {
         let worse_by = if is_higher_better(&line.figure) { spread.median.recip() } else { spread.median };
         let outcome = match (spread.verdict(better, WIN_RATIO_MIN), spread.verdict(better, NOISE)) {
             (Verdict::TooFewPairs, _) => "too few rounds",
-            (Verdict::Better, _) => "won",
-            (_, Verdict::Worse) => "lost",
-            _ if worse_by >= LOSS_RATIO_MIN => "lost",
-            _ => "within the noise",
+            (Verdict::Better, _) => "Corelane wins",
+            (_, Verdict::Worse) => "Corelane loses",
+            _ if worse_by >= LOSS_RATIO_MIN => "Corelane loses",
+            _ => "no winner",
         };
-        Some(format!("{}, {outcome}", self.median_and_range(line, peer)?))
+        Some(format!("{} ({outcome})", self.median_and_range(line, peer)?))
     }
 
     fn spread(&self, line: &Headline, peer: &str) -> Option<Spread> {
@@ -112,13 +138,6 @@ impl Report {
             format!("{median} [{}–{}]", significant(min), significant(max))
         })
     }
-}
-
-fn rule() -> String {
-    format!(
-        "Figures are medians, with ranges where rounds differ twofold. Corelane won or lost if the paired rounds \
-         agree; winning also takes a factor of {WIN_RATIO_MIN}, and a factor of {LOSS_RATIO_MIN} always loses."
-    )
 }
 
 #[cfg(test)]
@@ -147,24 +166,35 @@ mod tests {
     #[test]
     fn wins_must_be_consistent_and_large_and_losses_either() {
         for (figure, theirs, cell) in [
-            ("mb_per_s", &[50, 60, 70][..], "60.0, won"),
-            ("ms", &[50, 60, 70], "60.0, lost"),
-            ("ms", &[150, 160, 170], "160, won"),
-            ("mb_per_s", &[89, 90, 91], "90.0, within the noise"),
-            ("mb_per_s", &[109, 110, 111], "110, lost"),
-            ("mb_per_s", &[10, 20, 101], "20.0 [10.0–101], within the noise"),
-            ("ms", &[10, 20, 101], "20.0 [10.0–101], lost"),
-            ("mb_per_s", &[50, 50], "50.0, too few rounds"),
+            ("mb_per_s", &[50, 60, 70][..], "60.0 (Corelane wins)"),
+            ("ms", &[50, 60, 70], "60.0 (Corelane loses)"),
+            ("ms", &[150, 160, 170], "160 (Corelane wins)"),
+            ("mb_per_s", &[89, 90, 91], "90.0 (no winner)"),
+            ("mb_per_s", &[109, 110, 111], "110 (Corelane loses)"),
+            ("mb_per_s", &[10, 20, 101], "20.0 [10.0–101] (no winner)"),
+            ("ms", &[10, 20, 101], "20.0 [10.0–101] (Corelane loses)"),
+            ("mb_per_s", &[50, 50], "50.0 (too few rounds)"),
         ] {
-            assert_eq!(report(figure, theirs).headline_table().rows, [["r", "100", cell, "not measured"]]);
+            assert_eq!(report(figure, theirs).headline_table().rows[0], ["r", "100", cell, "not measured"]);
         }
+    }
+
+    #[test]
+    fn unmeasured_rows_stay_visible_and_a_single_mode_has_one_verdict() {
+        let mut report = report("ms", &[50; 5]);
+        report.headline[0].durable = "peer".to_owned();
+        let missing = "not measured";
+        assert_eq!(
+            report.headline_table().rows,
+            [["r", "100", "50.0 (Corelane loses)", "same"], ["unrun", missing, missing, missing]]
+        );
     }
 
     #[test]
     fn readme_is_updated_between_its_markers_and_only_from_a_complete_report() {
         let (readme, complete) = (format!("above\n{BEGIN}\nstale\n{END}\nbelow\n"), report("ms", &[50; 5]));
         let updated = complete.update_readme(&readme, "dir").unwrap();
-        for part in ["above\n", "| r | 100 | 50.0, lost |", "(dir/README.md)", "below\n"] {
+        for part in ["above\n", "| r | 100 | 50.0 (Corelane loses) |", "(dir/README.md)", "below\n"] {
             assert!(updated.contains(part) && !updated.contains("stale"), "{part} in {updated}");
         }
         assert_eq!(complete.update_readme(&updated, "dir").unwrap(), updated);

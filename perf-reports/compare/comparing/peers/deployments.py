@@ -104,12 +104,12 @@ class CorelaneCluster(TlsCluster, Corelane):
 
 class KafkaCluster(TlsCluster, Kafka):
     records = {"warm-up": (250_000, 0)}
+    heap = "2g"
 
     def prepare(self):
         voters = ",".join(f"{number}@{node.host}:{node.port + 1}" for number, node in enumerate(self.nodes, 1))
         for number, node in enumerate(self.nodes, 1):
             node.settings |= {"node.id": number, "controller.quorum.voters": voters}
-            node.heap = "2g"
         super().prepare()
 
 

@@ -22,6 +22,8 @@ QUICK_GROUPS = {"group.initial.rebalance.delay.ms": 200}
 IDEMPOTENT = ["acks=all", "linger.ms=5", "batch.size=16384", "enable.idempotence=true"]
 WARM_UP_REPEATS_MAX = 6
 ADMIN_PORT_OFFSET = 1
+# A JVM fills the heap that it is given, so the rows that compare memory use the one of kafka-server-start.sh.
+DEFAULT_HEAP, MEMORY_ROWS = "1g", {"memory", "produce-1k"}
 
 
 def until_steady(load):
@@ -162,12 +164,6 @@ class KafkaProtocolPeer(Peer):
         arrivals = ["--rate", rate, "--arrivals", "constant", "--records", records, "--size", KIB]
         return self.load(topic, command, "--partitions", PARTITIONS, "--acks", "all", *arrivals, size=KIB)
 
-    def end_to_end(self):
-        if self.warms_up:
-            execute(self.fixed_rate("warm-up-small", 3 * END_TO_END_RATE, self.scaled(5 * END_TO_END_RATE)))
-            self.wait_until_idle()
-        return self.fixed_rate("end-to-end", END_TO_END_RATE, self.end_to_end_records())
-
 
 class Corelane(KafkaProtocolPeer):
     name = "corelane"
@@ -200,19 +196,27 @@ class Corelane(KafkaProtocolPeer):
 
 class Kafka(KafkaProtocolPeer):
     name = "kafka"
-    recommended_settings = "default settings, 4 GB heap: acknowledges from the page cache"
+    recommended_settings = (
+        "default settings, with the default 1 GB heap for the brokers of the memory and produce-1k rows, and 4 GB "
+        "otherwise: acknowledges from the page cache"
+    )
     durable_settings = "log.flush.interval.messages=1 (not recommended by Kafka): fsync before each acknowledgement"
     records = {
         "warm-up": (2_000_000, 2_000_000),
         "produce-burst": (1_000_000, 0),
         "warm-up-100b": (3_000_000, 1_000_000),
-        "produce-1k": (2_000_000, 500_000),
+        "produce-1k": (2_000_000, 2_000_000),
         "produce-100b": (6_000_000, 2_000_000),
     }
+    heap = "4g"
 
     def create_node(self, port):
         settings = QUICK_GROUPS | (FSYNC_EVERY_APPEND if self.durable else {})
         return servers.Kafka(self.config.work, port, self.release, settings)
+
+    def configure(self, workload_names):
+        for node in self.nodes:
+            node.heap = DEFAULT_HEAP if workload_names & MEMORY_ROWS else self.heap
 
     def version(self):
         return f"Apache Kafka {self.release}"

@@ -9,6 +9,7 @@ from .workloads import WORKLOADS
 
 # (metric, heading, decimal places)
 COLUMNS = [
+    ("records", "records", 0),
     ("s", "seconds", 3),
     ("start_mb", "RSS MB", 0),
     ("rec_s", "records/s", 0),
@@ -111,7 +112,9 @@ INTRODUCTION = [
     "Every sample has a new broker, except that consumers read from the broker of their producer's row. The JVMs are "
     "warmed up with the kinds of load that are measured, and Kafka and Pulsar also with 2 GB, counting replicas. The "
     "JIT column shows how much of their CPU time still went into compilation during the measurement. That time is not "
-    "counted in their CPU per GB or per record.",
+    "counted in their CPU per GB or per record. Corelane is warmed up with 0.5 GB, both AMQP brokers with 100,000 "
+    "messages, and NATS with 50,000, or 2,000 if durable. Directly before end-to-end, each also gets 5,000 records "
+    "at 3,000 records/s.",
 ]
 # How each peer is loaded. The report includes the entries for the peers that it contains.
 CLIENT_NOTES = {
@@ -123,7 +126,8 @@ CLIENT_NOTES = {
     f"The librdkafka rows use version {LIBRDKAFKA_RELEASE}.",
     "pulsar": "Pulsar: clients/PulsarClients.java, with the same records and partitions as the other Java rows. Its "
     "producer blocks when its buffer is full, and its consumer acknowledges every message. By default, Pulsar's "
-    "producer waits 1 ms for a batch and Kafka's 5 ms, which java-latency includes.",
+    "producer waits 1 ms for a batch and Kafka's 5 ms, which java-latency includes. Pulsar's RSS is "
+    "omitted, because its collector maps the heap three times.",
     "redis-streams": "Redis: redis-benchmark with 10 connections and pipelines of 100 commands, one entry per command, "
     "to six streams. The consume and end-to-end workloads use clients/redis.",
     "nats": "NATS: clients/nats, which uses the official Go library, with 1,000 publishes in flight.",
@@ -146,6 +150,7 @@ def open_report(directory, date, setup, go_version):
     report.manifest["text"] += INTRODUCTION
     report.manifest.setdefault("clients", [])
     report.manifest["headline"] = headline.manifest_entries()
+    report.manifest["headline_text"] = headline.TEXT
     report.manifest["overview"] = {
         "title": f"Single broker, {setup['host']['cores']} cores shared with the client; medians, log scale",
         "panels": [
@@ -187,10 +192,15 @@ def add_run(report, run, round_id, commit):
     if peer.deployment == STANDALONE or "about" not in report.entry("sides", peer.variant):
         is_durable = peer.durable or peer.is_durable_by_default
         add_variant(report, peer.variant, f"{peer.version()}; {peer.settings}", commands, peer.baseline, is_durable)
+    remark_prefix = f"{peer.variant}, round {round_id}: "
+    # A retry replaces the remark about the earlier failure.
+    for workload_name in [*(sample["row"] for sample in run.samples), *run.failures]:
+        remarks = report.entry("rows", workload_name).get("remarks", [])
+        remarks[:] = [remark for remark in remarks if not remark.startswith(remark_prefix)]
     for sample in run.samples:
         command = hide_paths(sample.get("command", ""))
         report.add_sample(sample["row"], peer.variant, round_id, {**sample, "command": command, "commit": commit})
     for workload_name, message in run.failures.items():
         remarks = report.entry("rows", workload_name).setdefault("remarks", [])
-        remarks.append(f"{peer.variant}, round {round_id}: {hide_paths(message)}")
+        remarks.append(remark_prefix + hide_paths(message))
     report.write_manifest()

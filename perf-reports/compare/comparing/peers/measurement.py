@@ -158,11 +158,11 @@ def measure(peer, load, settle_seconds=0, probed=False):
         other_cpu_s=busy - cpu - client_cpu,
         host_cpu_s_per_gb=busy / payload_gb,
         read_mb=after.read_mb - before.read_mb,
-        peak_mb=memory_mb(pids, "VmHWM"),
-        rss_mb=memory_mb(pids),
         page_cache_mb=host.page_cache_mb(peer.data),
         written_mb=after.written_mb - before.written_mb,
     )
+    if peer.has_meaningful_rss:
+        metrics.update(peak_mb=memory_mb(pids, "VmHWM"), rss_mb=memory_mb(pids))
     if after.page_reports is not None:
         metrics["page_reports"] = after.page_reports - before.page_reports
     if after.jit and cpu:

@@ -4,7 +4,7 @@ from testkit import packages
 
 from .. import host
 from . import clients, parse, probes
-from .peer import END_TO_END_RATE, KIB, Load, Peer
+from .peer import KIB, Load, Peer
 
 SERVER, SERVER_VERSION = "github.com/nats-io/nats-server/v2", "v2.15.2"
 LIBRARY = "github.com/nats-io/nats.go@v1.55.0"
@@ -21,7 +21,7 @@ class Nats(Peer):
     durable_settings = "JetStream file storage, sync_interval always: fsync before each acknowledgement"
     records = {
         "warm-up": (50_000, 2_000),
-        "produce-1k": (150_000, 10_000),
+        "produce-1k": (2_000_000, 50_000),
         "produce-100b": (150_000, 10_000),
     }
 
@@ -58,5 +58,5 @@ class Nats(Peer):
     def consume(self):
         return self.load("consume", "produce-1k", self.record_count("produce-1k"), KIB, FETCH_BATCH)
 
-    def end_to_end(self):
-        return self.load("latency", "end-to-end", self.end_to_end_records(), KIB, END_TO_END_RATE)
+    def fixed_rate(self, topic, rate, records):
+        return self.load("latency", topic, records, KIB, rate)

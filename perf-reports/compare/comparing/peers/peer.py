@@ -94,6 +94,8 @@ class Peer:
     java_only = False
     # Whether the broker gets any load before the measured one.
     warms_up = True
+    # Whether the resident set size shows the memory that the broker uses. Samples omit it otherwise.
+    has_meaningful_rss = True
 
     def __init__(self, config, durable=False):
         self.config, self.durable = config, durable
@@ -126,6 +128,9 @@ class Peer:
 
     def version(self):
         raise NotImplementedError
+
+    def configure(self, workload_names):
+        """Chooses the settings that depend on the workloads, before the broker starts."""
 
     def prepare(self):
         """Writes configuration and formats storage. This does not count toward startup time."""
@@ -162,9 +167,14 @@ class Peer:
         """Returns a load that consumes the records of the produce-1k workload."""
         raise NotImplementedError
 
-    def end_to_end(self):
-        """Returns a load that measures end-to-end latency at END_TO_END_RATE records per second."""
+    def fixed_rate(self, topic, rate, records):
+        """Returns a load that measures end-to-end latency at `rate` records per second."""
         raise NotImplementedError
+
+    def latency_warm_ups(self):
+        """Yields the loads to run directly before the end-to-end workload."""
+        self.prepare_workload("warm-up-small")
+        yield self.fixed_rate("warm-up-small", 3 * END_TO_END_RATE, self.scaled(5 * END_TO_END_RATE))
 
     # --- Process management
 

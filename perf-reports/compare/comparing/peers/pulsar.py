@@ -12,8 +12,9 @@ from .peer import KIB, PARTITIONS, Load, Peer
 RELEASE = "4.2.4"
 NAMESPACE, SUBSCRIPTION = "public/default", "compare"
 HTTP_PORT_OFFSET = 1
-# The sizes are those of Pulsar's launcher. Its collector, ZGC, is replaced, because it inflates RSS on Java 17.
-JVM_OPTIONS = ["-Xms2g", "-Xmx2g", "-XX:MaxDirectMemorySize=4g", "-XX:+UseG1GC"]
+# The sizes and the collector of Pulsar's launcher.
+JVM_OPTIONS = ["-Xms2g", "-Xmx2g", "-XX:MaxDirectMemorySize=4g"]
+JVM_OPTIONS += ["-XX:+UseZGC", "-XX:+AlwaysPreTouch", "-XX:+PerfDisableSharedMem"]
 # Without these, Netty and BookKeeper fall back to slower code.
 OPENED_PACKAGES = "java.io java.lang java.nio java.util.zip jdk.internal.misc jdk.internal.platform sun.net".split()
 LIBRARY_OPTIONS = [
@@ -53,10 +54,13 @@ BOOKIE = {
 class Pulsar(Peer):
     name = "pulsar"
     recommended_settings = (
-        "standalone with a cluster's journal settings, 2 GB heap: group commit, fsync before each acknowledgement"
+        "standalone with a cluster's journal settings (the standalone default does not sync), 2 GB heap, ZGC: "
+        "group commit, fsync before each acknowledgement"
     )
     is_durable_by_default = True
     java_only = True
+    # On Java 17, ZGC maps the heap three times, and RSS counts each mapping.
+    has_meaningful_rss = False
 
     def __init__(self, config):
         super().__init__(config)

@@ -4,7 +4,7 @@ from testkit import rabbitmq, servers
 
 from . import clients, parse, probes
 from .kafka import Corelane
-from .peer import END_TO_END_RATE, KIB, Load, Peer, process_tree
+from .peer import KIB, Load, Peer, process_tree
 
 LIBRARY = "github.com/rabbitmq/amqp091-go@v1.10.0"
 MAX_UNCONFIRMED, ACK_BATCH = 1000, 100
@@ -14,9 +14,9 @@ class AmqpPeer(Peer):
     """A broker with one durable queue per workload."""
 
     records = {
-        "warm-up": (20_000, 20_000),
+        "warm-up": (100_000, 100_000),
         "produce-1k": (100_000, 100_000),
-        "produce-100b": (40_000, 40_000),
+        "produce-100b": (100_000, 100_000),
     }
     client = None
 
@@ -61,8 +61,8 @@ class AmqpPeer(Peer):
     def consume(self, workload="produce-1k"):
         return self.load("consume", "produce-1k", self.record_count(workload), KIB, ACK_BATCH)
 
-    def end_to_end(self):
-        return self.load("latency", "end-to-end", self.end_to_end_records(), KIB, END_TO_END_RATE)
+    def fixed_rate(self, topic, rate, records):
+        return self.load("latency", topic, records, KIB, rate)
 
 
 class CorelaneAmqp(AmqpPeer):
@@ -70,8 +70,6 @@ class CorelaneAmqp(AmqpPeer):
     baseline = None
     recommended_settings = "AMQP listener, persistent messages, confirms: fsync before confirming"
     queue_type = "quorum"
-    # The warm-up grows the commit log, which happens once in the life of a data directory.
-    records = {"warm-up": (250_000, 0), "produce-1k": (100_000, 0), "produce-100b": (100_000, 0)}
 
     def __init__(self, config):
         super().__init__(config)

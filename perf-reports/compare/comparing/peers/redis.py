@@ -4,7 +4,7 @@ from testkit import packages
 
 from .. import host
 from . import clients, parse, probes
-from .peer import END_TO_END_RATE, KIB, Load, Peer
+from .peer import KIB, Load, Peer
 
 # redis-benchmark expands __rand_int__ to 12 digits. This is the stream key without the last digit.
 STREAM_PREFIX = "{workload}:" + "0" * 11
@@ -74,5 +74,5 @@ class Redis(Peer):
             "consume", STREAM_PREFIX.format(workload="produce-1k"), self.record_count("produce-1k"), 1000
         )
 
-    def end_to_end(self):
-        return self.run_client("latency", "end-to-end", self.end_to_end_records(), END_TO_END_RATE)
+    def fixed_rate(self, topic, rate, records):
+        return self.run_client("latency", topic, records, rate)

@@ -11,7 +11,7 @@ import time
 from testkit import packages
 
 from . import clients, parse, probes
-from .peer import END_TO_END_RATE, KIB, PARTITIONS, Load, Peer, PeerError
+from .peer import KIB, PARTITIONS, Load, Peer, PeerError
 
 RELEASE = "5.5.0"
 CLIENT = clients.CLIENTS_DIR / "rocketmq" / "RocketLoad.java"
@@ -131,8 +131,12 @@ class RocketMq(Peer):
     def consume(self):
         return self.load("consume", "consume", self.record_count("consume"), KIB, CONSUME_BATCH)
 
-    def end_to_end(self):
-        return self.load("latency", "end-to-end", self.end_to_end_records(), KIB, END_TO_END_RATE)
+    def fixed_rate(self, topic, rate, records):
+        return self.load("latency", topic, records, KIB, rate)
+
+    def latency_warm_ups(self):
+        """Returns no loads, because each load of this client begins with its own warm-up."""
+        return []
 
     def wipe(self):
         self.client.stop()

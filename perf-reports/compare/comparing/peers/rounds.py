@@ -98,6 +98,7 @@ class PeerRun:
         return self
 
     def start(self, requested, with_load):
+        self.peer.configure(requested | {workload.name for workload in with_load})
         steal_timer = host.StealTimer()
         seconds = self.peer.start()
         if "start" in requested:

@@ -67,6 +67,14 @@ def java_consumers(topic, title, count, records, variants=BOTH):
     return Workload(f"{topic}-consume", title, create_load, (topic,), variants, "java")
 
 
+def end_to_end(peer):
+    if peer.warms_up:
+        for load in peer.latency_warm_ups():
+            execute(load)
+            peer.wait_until_idle()
+    return peer.fixed_rate("end-to-end", END_TO_END_RATE, peer.end_to_end_records())
+
+
 def java_latency(peer):
     if peer.warms_up:
         # The second run recompiles what closing the first one's connections has invalidated.
@@ -105,12 +113,7 @@ def many_partitions(peer):
 WORKLOADS = [
     Workload("start", "Time from first start to the first acknowledged message"),
     Workload("memory", f"Resident memory {SETTLE_SECONDS} s after the first message"),
-    Workload(
-        "end-to-end",
-        f"End-to-end latency at {END_TO_END_RATE:,} records/s, 1 KiB",
-        lambda peer: peer.end_to_end(),
-        probed=True,
-    ),
+    Workload("end-to-end", f"End-to-end latency at {END_TO_END_RATE:,} records/s, 1 KiB", end_to_end, probed=True),
     Workload(
         "end-to-end-5000",
         f"End-to-end latency at {HIGH_RATE:,} records/s, 1 KiB",
