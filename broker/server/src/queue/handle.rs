@@ -31,8 +31,6 @@ use crate::forwards::ReportedPause;
 
 /// The memory below which a queue may grow even if all queues together are at their limit.
 const SMALL_QUEUE_BYTES: usize = 16 << 10;
-/// `queues.bytes` divided by this number is reserved for new and small queues.
-const RESERVE_DIVISOR: usize = 8;
 /// The number of revivable records whose offsets [`QueueStats`] lists.
 const REVIVABLE_OFFSETS_MAX: usize = 20;
 
@@ -150,7 +148,7 @@ impl Queue {
             warnings: Warnings::default(),
             charged_bytes: Cell::new(0),
             shard_bytes: Rc::clone(&context.queues.used_bytes),
-            shard_bytes_max: context.config.queue.bytes_max as usize,
+            shard_bytes_max: super::unreserved_bytes(context),
         };
         queue.update(|_| ());
         Rc::new(queue)
@@ -294,7 +292,7 @@ impl Queue {
     /// take only as much memory as it leaves to others.
     pub(super) fn has_memory(&self) -> bool {
         let group_bytes = self.pop_group_bytes.as_ref().map_or(0, |bytes| bytes.get());
-        self.shard_bytes.get() + group_bytes < self.shard_bytes_max - self.shard_bytes_max / RESERVE_DIVISOR
+        self.shard_bytes.get() + group_bytes < self.shard_bytes_max
     }
 
     /// Returns a reader of the records that the group may receive.

@@ -58,6 +58,12 @@ use crate::limits::QUEUE_RELEASE_TIMEOUT;
 use handle::Driver;
 use owner::Owner;
 
+/// Returns the part of `queues.bytes` that large queues may fill. The last eighth is reserved for new and small ones.
+pub fn unreserved_bytes(context: &Context) -> usize {
+    let bytes_max = context.config.queue.bytes_max as usize;
+    bytes_max - bytes_max / 8
+}
+
 /// The queues of the partitions that one shard leads.
 #[derive(Default)]
 pub struct Queues {

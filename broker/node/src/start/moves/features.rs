@@ -14,6 +14,7 @@ use broker_ledger::Budget;
 use broker_messaging::Messaging;
 use broker_messaging::host::moves::{self as hosts, HeldForwards, ReleasedFences};
 use broker_server::context::Context;
+use broker_server::queue;
 use broker_server::record_features::dedup::{self, ReleasedWindow};
 use broker_server::record_features::key_index::{self, ReleasedIndex};
 use broker_server::record_features::timers::{self, ReleasedTimers};
@@ -117,9 +118,7 @@ pub(super) fn check_target(
     if needs.message_id_bytes > context.shard.ledger.pool(Budget::MessageIds).free() {
         return Err("the target has no memory for its deduplication window");
     }
-    if needs.queue_bytes
-        > (context.config.queue.bytes_max as usize).saturating_sub(context.queues.used_bytes())
-    {
+    if needs.queue_bytes > queue::unreserved_bytes(context).saturating_sub(context.queues.used_bytes()) {
         return Err("the target has no memory for its queues");
     }
     Ok(())

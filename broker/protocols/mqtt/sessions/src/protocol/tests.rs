@@ -245,6 +245,11 @@ fn relays_keep_their_format() {
 }
 
 #[test]
+fn client_hash_keeps_its_format() {
+    golden::assert_bytes!("client-hash", [owner().client_hash(&key()).to_be_bytes()]);
+}
+
+#[test]
 fn session_partitions_keep_their_format() {
     let sessions = [("/", "a"), ("/", "b"), ("acme", "a")];
     golden::assert_bytes!(
