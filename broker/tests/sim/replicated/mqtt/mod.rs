@@ -50,6 +50,9 @@ use crate::workload::pause;
 const ABSENCES_MAX_S: [u64; SUBSCRIBERS] = [0, 6, 25];
 /// The shared subscription to the messages of the first publisher.
 const SHARED_FILTER: &str = "$share/workers/0";
+/// The setting with which no session misses a message, for runs that fill disks. That fault shrinks a disk to a few
+/// megabytes, and by default a session on a full disk misses messages once its backlog is a sixteenth of the disk.
+const UNLIMITED_BACKLOGS: &[(&str, &str)] = &[("mqtt.session.queued.bytes.max", "-1")];
 /// The coverage marks in the life of a backlog. Crashes are aimed at them.
 const PAGING_EVENTS: [&str; 7] = [
     "MQTT bodies spilled",
@@ -134,8 +137,9 @@ impl RunPlan for Plan {
 /// Runs one seed with random faults, and returns its event counters.
 pub(crate) fn run(seed: u64, injected: Option<InjectedBug>) -> Counts {
     let (nodes, has_low_memory) = (harness::node_count(seed), !seed.is_multiple_of(5));
+    let (settings, moves) = (UNLIMITED_BACKLOGS, Moves::random(seed));
     run_plan(
-        Plan { seed, nodes, has_low_memory, is_scripted: false, settings: &[], moves: Moves::random(seed) },
+        Plan { seed, nodes, has_low_memory, is_scripted: false, settings, moves },
         injected,
         async move |workload, faults| {
             // The topics of sessions are internal, so only the topic of a rule can move.

@@ -3,6 +3,8 @@
 //! `MQTT_SCENARIO_SEEDS=50 cargo test --profile sim -p broker --test sim mqtt_scenarios` runs each with that many
 //! seeds. `SCENARIO` selects one by its index.
 
+use std::collections::BTreeSet;
+use std::pin::pin;
 use std::rc::Rc;
 
 use broker_metadata::topic_name::{MQTT_RETAINED_TOPIC, MQTT_SESSIONS_TOPIC};
@@ -20,13 +22,13 @@ use super::clients::Device;
 use super::history::Message;
 use super::probes::Prober;
 use super::{
-    PAGING_EVENTS, Plan, Workload, cleaned_logs, coordinator_of, crash_after, run_plan, subscribed,
-    times_reached,
+    PAGING_EVENTS, Plan, UNLIMITED_BACKLOGS, Workload, cleaned_logs, coordinator_of, crash_after, run_plan,
+    subscribed, times_reached,
 };
 use crate::history::Counts;
 
 /// Each scenario, with the injected bugs that it must detect.
-pub(crate) const SCENARIOS: [(Scenario, &[InjectedBug]); 7] = [
+pub(crate) const SCENARIOS: [(Scenario, &[InjectedBug]); 8] = [
     (backlog_survives_cleaning, &[InjectedBug::MqttReclaimsPagedBodies]),
     (power_fails_after_releases, &[]),
     (isolated_leader_ends_a_session, &[InjectedBug::MqttReclaimsBeforeCommit]),
@@ -34,6 +36,7 @@ pub(crate) const SCENARIOS: [(Scenario, &[InjectedBug]); 7] = [
     (gateway_misses_a_subscription, &[InjectedBug::MqttRoutesWithoutLease]),
     (replaced_connection_returns, &[InjectedBug::MqttAdmitsReplacedConnection]),
     (coordinator_has_no_leader, &[InjectedBug::MqttPublishesToAll]),
+    (unlimited_backlog_grows_on_a_small_disk, &[]),
 ];
 
 /// The setting with which the MQTT topics have one replica.
@@ -224,6 +227,34 @@ fn coordinator_has_no_leader(seed: u64, injected: Option<InjectedBug>) -> Counts
         faults.heal().await;
         workload.within("the waiting publish", waiting).await;
         assert_eq!(workload.within("its delivery", stranded.next_message()).await.payload(), "kept");
+    })
+}
+
+/// With the setting of the random runs, a backlog that passes the default limit of a nearly full disk loses no message.
+fn unlimited_backlog_grows_on_a_small_disk(seed: u64, injected: Option<InjectedBug>) -> Counts {
+    let plan = Plan { has_low_memory: false, settings: UNLIMITED_BACKLOGS, ..Plan::scripted(seed, 1) };
+    run_plan(plan, injected, async |workload, faults| {
+        let mut sleeper = subscribed(workload, "sleeper", "large").await;
+        let mut publisher = Device::new(workload, "publisher".to_owned());
+        let (numbers, padding) = (0..200, "x".repeat(16 << 10));
+        for number in numbers.clone() {
+            faults.fill_disk(0, 2 << 20).await;
+            let packet = Packet::publish(QOS_1, 1, "large", &format!("{number} {padding}"));
+            let mut call = pin!(publisher.call(&packet, PUBACK));
+            // The publisher waits if the space that is promised to snapshots leaves none for it.
+            if reactor::timeout(SECOND, &mut call).await.is_err() {
+                faults.heal().await;
+                workload.within("a PUBACK", call).await;
+            }
+        }
+        faults.heal().await;
+        let mut missing: BTreeSet<_> = numbers.map(|number| format!("{number} {padding}")).collect();
+        let delivery = async {
+            while !missing.is_empty() {
+                missing.remove(sleeper.next_message().await.payload());
+            }
+        };
+        workload.within("the backlog to arrive", delivery).await;
     })
 }
 
