@@ -141,7 +141,7 @@ impl Requirements {
         }
     }
 
-    /// Describes the settings of the clients in `workload` whose options were given, or else those that were not.
+    /// Describes the client settings of `workload`: the given ones if `are_given`, and otherwise the defaults.
     pub(super) fn client_settings(&self, workload: &Workload, are_given: bool) -> Vec<String> {
         let (kafka, amqp) = (self.protocol == Protocol::Kafka, self.protocol == Protocol::Amqp);
         let settings = [

@@ -24,7 +24,7 @@ const HARDWARE: Hardware = Hardware {
     linear_cores: f64::INFINITY,
 };
 
-/// Parses the options of `plan`. Those that it requires have defaults here.
+/// Parses the options of `plan`. The required ones have defaults here.
 fn requirements(options: &str) -> Requirements {
     let defaults = [("--ingress", "50"), ("--retention", "1h"), ("--disk", "20TB")];
     let missing = defaults.into_iter().filter(|(name, _)| !options.split(' ').any(|word| word == *name));

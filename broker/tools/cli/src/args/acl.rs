@@ -21,7 +21,7 @@ pub enum AclCommand {
     Allow(CreateArgs),
     /// Deny operations to a user; deny rules take precedence over allow rules
     Deny(CreateArgs),
-    /// List all ACLs, or those that apply to a user or to resources
+    /// List all ACLs, or only the ACLs of a user or of resources
     #[command(visible_alias = "ls")]
     List {
         /// User name

@@ -24,7 +24,7 @@ Run the second form on the broker's host, as the broker's user or root.")]
         /// Back up all nodes to remote.log.storage.url
         #[arg(long)]
         cluster: bool,
-        /// Upload all records, even those that the previous backup has
+        /// Upload all records, even if the previous backup has them
         #[arg(long)]
         full: bool,
         /// Return once the backup has started
