@@ -41,7 +41,7 @@ pub(super) enum Driver {
     Share,
     /// The messaging layer. See [`amqp`](super::amqp).
     Amqp,
-    /// RocketMQ's POP consumers. See [`pop`](super::pop).
+    /// RocketMQ's POP consumers. See [`super::pop`].
     Pop,
 }
 
