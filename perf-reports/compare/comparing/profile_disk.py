@@ -13,7 +13,7 @@ PASSES = 3
 
 
 def measure(work, file_bytes, seconds):
-    """Returns the `disk` object of a profile. The throughput is that of the best pass over one file."""
+    """Returns the `disk` object of a profile. The throughput is the best of several runs on one file."""
     with HostProbe(work, work, seconds, pause_us=1000) as probe:
         result = {"sync_p50_ms": probe.wait()["sync_p50_ms"]}
     path, blocks = work / "profile-disk", max(1, int(file_bytes) // BLOCK_BYTES)
