@@ -128,7 +128,8 @@ class Secured(ApiTest):
         self.assertRegex(self.node.log_text(), f'audit: closed user="admin".*{row["address"]} of carol')
 
         kafka = AdminClient(self.broker.kafka_config() | {"sasl.username": "carol", "sasl.password": "x"})
-        kafka.list_topics(timeout=TIMEOUT)
+        # librdkafka closes its bootstrap connection after the first metadata. This request opens one that stays.
+        kafka.describe_cluster().result(TIMEOUT)
         before = set(self.column("GET connections?protocol=kafka&contains=carol", "id"))
         self.assertGreater(self.call("DELETE users/carol/connections")["closed"], 0)
         self.eventually(lambda: before.isdisjoint(self.column("GET connections", "id")))

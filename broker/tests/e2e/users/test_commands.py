@@ -176,7 +176,9 @@ class Commands(UserTest):
         status = lambda: self.request("GET", "whoami", auth=(user, self.broker.password), node=node).status_code
         eventually(lambda: status() == 200)
         producer = Producer(self.kafka_config(user))
-        producer.list_topics(topic, TIMEOUT)
+        # librdkafka closes its bootstrap connection, and keeps only those that it needs.
+        producer.produce(topic, "x")
+        self.assertEqual(producer.flush(TIMEOUT), 0)
         amqp = self.connect(node, user=user)
         mqtt = paho.Client(paho.CallbackAPIVersion.VERSION2)
         mqtt.tls_set(authority())
