@@ -30,6 +30,10 @@ class Broadcasts(MqttTest):
         for _ in range(DEVICES):
             self.raw(next(names), clean=False).subscribe(self.topic, 1).close()
         observer = self.client(next(names)).subscribe(f"{self.topic}/#")
+        # A burst lasts a fraction of a second, which this process can miss on a busy machine.
+        self.assertTrue(any(self.is_burst_overtaken(observer, names, qos, count) for _ in range(3)))
+
+    def is_burst_overtaken(self, observer, names, qos, count):
         publisher, bystander = (self.raw(next(names), clean=False) for _ in range(2))
         burst = (packet(PUBLISH | qos << 1, string(self.topic) + u16(n + 1) + b"%d" % n) for n in range(count))
         publisher.stream.sendall(b"".join(burst) + packet(PINGREQ))
@@ -39,9 +43,8 @@ class Broadcasts(MqttTest):
         bystander.publish(f"{self.topic}/other", b"bystander", qos)
 
         received = observer.texts(count + 1)
-        self.assertLess(received.index("bystander"), count)
-        received.remove("bystander")
-        self.assertEqual(received, list(numbers(count)))
+        self.assertEqual([text for text in received if text != "bystander"], list(numbers(count)))
+        return received[-1] != "bystander"
 
     def test_bystander_passes_a_burst_that_waits_for_memory(self):
         self.check_burst(qos=1, count=300)

@@ -238,8 +238,9 @@ class Shovel(BrokerTest):
         policy = {"pattern": ".*", "apply-to": "quorum_queues", "definition": {"delivery-limit": -1}}
         self.source.api("PUT", f"operator-policies/{self.source.vhost}/shovel", policy)
         self.target.limit("jobs", 5)
-        for _ in range(23):
-            self.shovel("jobs", "--timeout", "100ms").finish(1, "no progress")
+        # A cluster that has just started confirms late, and a run that gives up meanwhile leaves a duplicate.
+        for timeout in "5s", *["100ms"] * 22:
+            self.shovel("jobs", "--timeout", timeout).finish(1, "no progress")
         self.target.limit("jobs", 100)
         self.shovel("jobs").finish()
         moved = [(int(body), properties["headers"] or None) for *_, properties, body in self.target.take("jobs")]
