@@ -12,7 +12,7 @@ from testkit.protocol import ProtocolError
 from .. import host
 from ..workloads import BATCHED
 from . import broker_metrics, clients, parse
-from .measurement import execute
+from .measurement import execute, until_compiled
 from .peer import END_TO_END_RATE, KIB, PARTITIONS, Load, Peer, PeerError
 
 # Gives a single Kafka node the same durability as Corelane. Kafka's documentation recommends replication instead.
@@ -20,22 +20,9 @@ FSYNC_EVERY_APPEND = {"log.flush.interval.messages": 1}
 # Shortens the wait for a new group, which is not measured.
 QUICK_GROUPS = {"group.initial.rebalance.delay.ms": 200}
 IDEMPOTENT = ["acks=all", "linger.ms=5", "batch.size=16384", "enable.idempotence=true"]
-WARM_UP_REPEATS_MAX = 6
 ADMIN_PORT_OFFSET = 1
 # A JVM fills the heap that it is given, so the rows that compare memory use the one of kafka-server-start.sh.
 DEFAULT_HEAP, MEMORY_ROWS = "1g", {"memory", "produce-1k"}
-
-
-def until_steady(load):
-    """Yields `load` until two successive runs take the same time within 5%, at most WARM_UP_REPEATS_MAX times."""
-    previous = 0
-    for _ in range(WARM_UP_REPEATS_MAX):
-        started = time.monotonic()
-        yield load
-        seconds = time.monotonic() - started
-        if abs(seconds - previous) < 0.05 * seconds:
-            return
-        previous = seconds
 
 
 class KafkaProtocolPeer(Peer):
@@ -205,6 +192,7 @@ class Kafka(KafkaProtocolPeer):
         "warm-up": (2_000_000, 2_000_000),
         "produce-burst": (1_000_000, 0),
         "warm-up-100b": (3_000_000, 1_000_000),
+        "rehearsal": (400_000, 100_000),
         "produce-1k": (2_000_000, 2_000_000),
         "produce-100b": (6_000_000, 2_000_000),
     }
@@ -224,7 +212,7 @@ class Kafka(KafkaProtocolPeer):
     def warm_ups(self, workloads):
         """Runs 2 GB and then each kind of load in `workloads`, so that the JVM compiles its code beforehand."""
         yield from super().warm_ups(workloads)
-        used, names = {workload.client for workload in workloads}, {workload.name for workload in workloads}
+        names = {workload.name for workload in workloads}
         if "consume" in names:
             yield self.load("warm-up", "consume", size=KIB)
         if "produce-100b" in names:
@@ -235,11 +223,18 @@ class Kafka(KafkaProtocolPeer):
             for _ in range(2):
                 yield self.fixed_rate("warm-up-small", rate, self.end_to_end_records(rate))
         self.discard_messages()
-        if any(workload.client == "java" and not workload.probed for workload in workloads):
-            yield from until_steady(self.java("produce", "warm-up-java", 1, 200_000))
-            yield self.java("consume", "warm-up-java", 6, 400_000)
-        if "librdkafka" in used:
-            yield from until_steady(self.idempotent("warm-up-idempotent", 200_000))
+        if used := {workload.client for workload in workloads if not workload.probed}:
+            yield from until_compiled(self.pids(), lambda: self.rehearsal(used))
+
+    def rehearsal(self, used_clients):
+        records = self.records["rehearsal"][self.durable]
+        if "loadgen" in used_clients:
+            yield self.produce("rehearsal", KIB)
+        if "java" in used_clients:
+            yield self.java("produce", "rehearsal", 1, records)
+            yield self.java("consume", "rehearsal", 1, records)
+        if "librdkafka" in used_clients:
+            yield self.idempotent("rehearsal", records)
         self.discard_messages()
 
     def discard_messages(self):

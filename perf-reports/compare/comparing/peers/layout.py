@@ -110,8 +110,9 @@ INTRODUCTION = [
     "In replicated-tls, three nodes with one shard or a 2 GB heap share the machine, clients and "
     "replication use TLS, min.insync.replicas is 2, and CPU and memory are sums. Kafka does not fsync in these rows.",
     "Every sample has a new broker, except that consumers read from the broker of their producer's row. The JVMs are "
-    "warmed up with the kinds of load that are measured, and Kafka and Pulsar also with 2 GB, counting replicas. The "
-    "JIT column shows how much of their CPU time still went into compilation during the measurement. That time is not "
+    "warmed up with the kinds of load that are measured, and Kafka and Pulsar also with 2 GB, counting replicas. "
+    "Before a throughput row, they repeat its load on new topics until compiling takes less than a tenth of their CPU "
+    "time, at most six times. The JIT column shows its share during the measurement. That time is not "
     "counted in their CPU per GB or per record. Corelane is warmed up with 0.5 GB, both AMQP brokers with 100,000 "
     "messages, and NATS with 50,000, or 2,000 if durable. Directly before end-to-end, each also gets 5,000 records "
     "at 3,000 records/s.",

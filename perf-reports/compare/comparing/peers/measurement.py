@@ -16,6 +16,8 @@ from .parse import ParseError
 from .peer import LOAD_TIMEOUT_SECONDS, PeerError
 
 JIT_THREADS = ("C1 CompilerThre", "C2 CompilerThre")
+# A JVM is warm once compiling takes less than this share of its CPU time.
+WARM_JIT_SHARE, REHEARSALS_MAX = 0.1, 6
 PAGE_REPORTING_TIMEOUT_SECONDS = 40
 
 
@@ -26,6 +28,22 @@ def cpu_seconds(pids):
         fields = host.read(f"/proc/{pid}/stat").rsplit(")", 1)[1].split()
         total += host.cpu_seconds(pid) + sum(map(int, fields[13:15])) / host.TICKS_PER_SECOND
     return total
+
+
+def jit_seconds(pids):
+    return sum(host.threads_cpu_seconds(pid, name) for pid in pids for name in JIT_THREADS)
+
+
+def until_compiled(pids, rehearsal):
+    """Yields the loads of `rehearsal()` until the JVMs `pids` are warm, at most REHEARSALS_MAX times.
+
+    A rehearsal must create and delete its topic. Both invalidate compiled code, which a sample would otherwise pay for.
+    """
+    for _ in range(REHEARSALS_MAX):
+        cpu, jit = cpu_seconds(pids), jit_seconds(pids)
+        yield from rehearsal()
+        if jit_seconds(pids) - jit < WARM_JIT_SHARE * (cpu_seconds(pids) - cpu):
+            return
 
 
 def written_mb(pids):
@@ -102,7 +120,7 @@ class Counters:
         self.client = children.ru_utime + children.ru_stime
         if resident_client:
             self.client += host.cpu_seconds(resident_client.process.pid)
-        self.jit = sum(host.threads_cpu_seconds(pid, name) for pid in pids for name in JIT_THREADS)
+        self.jit = jit_seconds(pids)
 
 
 def measure(peer, load, settle_seconds=0, probed=False):

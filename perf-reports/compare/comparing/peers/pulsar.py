@@ -6,7 +6,7 @@ import urllib.request
 from testkit import packages, servers
 
 from . import clients, parse
-from .kafka import until_steady
+from .measurement import until_compiled
 from .peer import KIB, PARTITIONS, Load, Peer
 
 RELEASE = "4.2.4"
@@ -112,9 +112,18 @@ class Pulsar(Peer):
         for _ in range(4):
             yield self.java("produce", "warm-up", 1, 500_000)
             yield self.java("consume", "warm-up", 1, 500_000)
+        self.delete_topic("warm-up")
         if not any(workload.probed for workload in workloads):
-            yield from until_steady(self.java("produce", "warm-up", 1, 200_000))
-        self.admin("DELETE", f"persistent/{NAMESPACE}/warm-up/partitions?force=true")
+            yield from until_compiled(self.pids(), self.rehearsal)
+
+    def rehearsal(self):
+        yield self.java("produce", "rehearsal", 1, 400_000)
+        yield self.java("consume", "rehearsal", 1, 400_000)
+        self.delete_topic("rehearsal")
+
+    def delete_topic(self, topic):
+        self.admin("DELETE", f"persistent/{NAMESPACE}/{topic}/partitions?force=true")
+        self.topics.remove(topic)
 
     def java(self, mode, topic, count, records):
         assert count == 1, "PulsarClients runs one producer or consumer"

@@ -13,6 +13,8 @@ LAG_SECONDS = 5
 WARM_UP_SECONDS = 4
 HIGH_RATE, HIGH_RATE_SECONDS = 5000, 3
 CATCH_UP_BYTES_PER_SECOND, CATCH_UP_SECONDS = 200_000_000, 5
+# These take several seconds on a fast machine. Kafka's durable mode is much slower with small batches, and gets fewer.
+JAVA_RECORDS, IDEMPOTENT_RECORDS, DURABLE_KAFKA_RECORDS = 2_000_000, 1_000_000, 200_000
 BOTH = ("corelane", "kafka")
 ALL_KAFKA = (*BOTH, "kafka-durable")
 ALL_JAVA = (*ALL_KAFKA, "pulsar")
@@ -53,16 +55,20 @@ def bulk(name, title, size, variants=None):
     return Workload(name, title, lambda peer: peer.produce(name, size), variants=variants, writes=True)
 
 
+def limited(peer, records):
+    return min(records, DURABLE_KAFKA_RECORDS) if peer.durable else records
+
+
 def java_producers(name, title, count, records, variants=BOTH, deployment=STANDALONE, **topic_options):
     def create_load(peer):
-        return peer.java("produce", name, count, records, **topic_options)
+        return peer.java("produce", name, count, limited(peer, records), **topic_options)
 
     return Workload(name, title, create_load, (), variants, "java", deployment, writes=True)
 
 
 def java_consumers(topic, title, count, records, variants=BOTH):
     def create_load(peer):
-        return peer.java("consume", topic, count, records)
+        return peer.java("consume", topic, count, limited(peer, records))
 
     return Workload(f"{topic}-consume", title, create_load, (topic,), variants, "java")
 
@@ -85,8 +91,11 @@ def java_latency(peer):
 
 
 def idempotent(name, condition, durability=None, deployment=STANDALONE, variants=BOTH):
+    # The emulated devices keep their data in memory.
+    records = IDEMPOTENT_RECORDS if deployment == STANDALONE else 150_000
+
     def create_load(peer):
-        return peer.idempotent(name, 150_000, durability)
+        return peer.idempotent(name, limited(peer, records), durability)
 
     title = f"Idempotent librdkafka producer, 16 KiB batches{condition}"
     return Workload(name, title, create_load, (), variants, "librdkafka", deployment, writes=True)
@@ -139,8 +148,8 @@ WORKLOADS = [
         "java",
     ),
     bulk("produce-100b", "Produce throughput, 100 B records", 100),
-    java_producers("java-1", "One Java producer with default settings", 1, 300_000, ALL_JAVA),
-    java_consumers("java-1", "One Java consumer with default settings", 1, 300_000, ALL_JAVA),
+    java_producers("java-1", "One Java producer with default settings", 1, JAVA_RECORDS, ALL_JAVA),
+    java_consumers("java-1", "One Java consumer with default settings", 1, JAVA_RECORDS, ALL_JAVA),
     java_producers(
         "java-1-memory",
         "One Java producer and a memory topic, which shows the limit without a disk",
