@@ -272,7 +272,7 @@ def describe(directory):
         "kernel": platform.release(),
         "device": device.name,
         "rotational": device.name is not None and os.path.exists(rotational) and read(rotational).strip() == "1",
-        "filesystem": output("stat", "-f", "-c", "%T", str(directory)),
+        "filesystem": output("findmnt", "--noheadings", "--first-only", "--output", "FSTYPE", "--target", directory),
         "java": (output("java", "-version") or "none").splitlines()[0],
         "librdkafka": (output("pkg-config", "--modversion", "rdkafka") or "unknown").splitlines()[0],
     }

@@ -193,6 +193,23 @@ class PeerRuns(unittest.TestCase):
             heaps.append(self.peer.broker.command()[1])
         self.assertEqual(heaps, ["-Xmx1g", "-Xmx4g", "-Xmx1g", "-Xmx1g"])
 
+    def test_rehearsals_repeat_until_the_jvm_stops_compiling(self):
+        def count_rehearsals(jit_increases):
+            totals = itertools.accumulate(seconds for increase in jit_increases for seconds in (0, increase))
+            self.patch(measurement, "cpu_seconds", side_effect=itertools.count())
+            self.patch(measurement, "jit_seconds", side_effect=totals)
+            return len(list(measurement.until_compiled([], lambda: ["load"])))
+
+        self.assertEqual(count_rehearsals([0.5, 0.2, 0.05, 0.5]), 3)
+        self.assertEqual(count_rehearsals([-1, 0.05]), 2)
+        self.assertEqual(count_rehearsals([0.5] * 10), measurement.REHEARSALS_MAX)
+
+    def test_every_kafka_deployment_can_rehearse(self):
+        for deployment in rounds.Kafka, *rounds.KAFKA_DEPLOYMENTS:
+            peer = deployment(self.peer.config)
+            peer.java = lambda mode, topic, count, records: records
+            self.assertGreater(min(peer.rehearsal({"java"})), 0, deployment.__name__)
+
     def test_broker_that_warmed_up_a_client_is_not_measured(self):
         started = []
         self.peer.send_first_message = lambda: started.extend(self.peer.pids())

@@ -103,7 +103,7 @@ class CorelaneCluster(TlsCluster, Corelane):
 
 
 class KafkaCluster(TlsCluster, Kafka):
-    records = {"warm-up": (250_000, 0)}
+    records = {"warm-up": (250_000, 0), "rehearsal": (100_000, 0)}
     heap = "2g"
 
     def prepare(self):

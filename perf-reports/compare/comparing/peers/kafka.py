@@ -19,6 +19,8 @@ from .peer import END_TO_END_RATE, KIB, PARTITIONS, Load, Peer, PeerError
 FSYNC_EVERY_APPEND = {"log.flush.interval.messages": 1}
 # Shortens the wait for a new group, which is not measured.
 QUICK_GROUPS = {"group.initial.rebalance.delay.ms": 200}
+# By default, Kafka deletes no files in its first 30 seconds, so it would delete the warm-up's during a sample.
+PROMPT_DELETION = {"log.initial.task.delay.ms": 0}
 IDEMPOTENT = ["acks=all", "linger.ms=5", "batch.size=16384", "enable.idempotence=true"]
 ADMIN_PORT_OFFSET = 1
 # A JVM fills the heap that it is given, so the rows that compare memory use the one of kafka-server-start.sh.
@@ -199,7 +201,7 @@ class Kafka(KafkaProtocolPeer):
     heap = "4g"
 
     def create_node(self, port):
-        settings = QUICK_GROUPS | (FSYNC_EVERY_APPEND if self.durable else {})
+        settings = QUICK_GROUPS | PROMPT_DELETION | (FSYNC_EVERY_APPEND if self.durable else {})
         return servers.Kafka(self.config.work, port, self.release, settings)
 
     def configure(self, workload_names):
@@ -243,8 +245,9 @@ class Kafka(KafkaProtocolPeer):
         with self.broker.client() as client:
             client.delete_topics(sorted(self.topics))
         self.topics.clear()
-        # The files are deleted after log.segment.delete.delay.ms.
-        time.sleep(1.5)
+        # Kafka renames each partition's directory, and deletes it after log.segment.delete.delay.ms.
+        time.sleep(1)
+        eventually(lambda: not any(self.data.glob("*/*-delete")), "the deletion of the warm-up topics")
 
     def set_up(self):
         super().set_up()

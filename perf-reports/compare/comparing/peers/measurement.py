@@ -42,7 +42,8 @@ def until_compiled(pids, rehearsal):
     for _ in range(REHEARSALS_MAX):
         cpu, jit = cpu_seconds(pids), jit_seconds(pids)
         yield from rehearsal()
-        if jit_seconds(pids) - jit < WARM_JIT_SHARE * (cpu_seconds(pids) - cpu):
+        # The difference is negative if the JVM has ended an idle compiler thread.
+        if 0 <= jit_seconds(pids) - jit < WARM_JIT_SHARE * (cpu_seconds(pids) - cpu):
             return
 
 
