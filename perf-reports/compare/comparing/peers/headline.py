@@ -29,8 +29,9 @@ TEXT = {
     "modes": "All brokers are single nodes. Corelane and the durable modes fsync before acknowledging: Kafka with "
     "log.flush.interval.messages=1 (it recommends replication instead), Pulsar with its cluster defaults, RabbitMQ "
     "with a quorum queue, and NATS with sync_interval=always.",
-    "loads": "Latency is at 1,000 records/s. Against NATS, Corelane uses its own loadgen. Against Pulsar, it uses "
-    "Kafka's client, which lingers 4 ms longer. Memory is the peak while writing 2 GB (durable NATS: 0.05 GB).",
+    "loads": "Latency is at 1,000 records/s. Our loadgen drives Kafka's last three rows, and Corelane against NATS. "
+    "Against Pulsar, Corelane uses Kafka's client, which lingers 4 ms longer. Memory is the peak while writing 2 GB "
+    "(durable NATS: 0.05 GB).",
 }
 WORKLOAD_NAMES = {workload for _, _, workload, _ in ROWS}
 

@@ -56,6 +56,7 @@ CHARTED = {
     "start": ["s"],
     "memory": ["start_mb"],
     "produce-1k": ["rec_s", "cpu_s_per_million", "peak_mb", "write_amplification"],
+    **dict.fromkeys(["java-1", "idempotent", "slow-sync"], ["rec_s", "cpu_s_per_million", "write_amplification"]),
     **dict.fromkeys(LATENCY_ROWS, ["cpu_s_per_million", "p50_ms", "p99_ms"]),
     # Its CPU time is mostly the reader's.
     "beside-cold": ["p50_ms", "p99_ms"],
@@ -104,14 +105,13 @@ INTRODUCTION = [
     "free pages to its host, so these rows start once that has ended. Each of Corelane's run files holds its commit "
     "and reactor metrics.",
     "Wake-ups are the voluntary context switches of the broker's threads. The figures for the whole machine include "
-    "the client, kernel workers and steal time. Only Corelane counts its allocations.",
+    "the client, kernel workers and steal time. The kernel samples the whole machine's CPU time, which is therefore "
+    "approximate. Only Corelane counts its allocations. Targets are judged by medians, even within the noise.",
     "The slow-sync rows use ext4 on an emulated device, which keeps its data in memory, delays each flush by 1 ms, and "
-    "shares the cores too. In slow-sync-parallel, it instead delays each write by 1 ms, and serves them in parallel. "
-    "In replicated-tls, three nodes with one shard or a 2 GB heap share the machine, clients and "
-    "replication use TLS, min.insync.replicas is 2, and CPU and memory are sums. Kafka does not fsync in these rows.",
+    "shares the cores too. Kafka does not fsync in these rows.",
     "Every sample has a new broker, except that consumers read from the broker of their producer's row. The JVMs are "
-    "warmed up with the kinds of load that are measured, and Kafka and Pulsar also with 2 GB, counting replicas. "
-    "Before a throughput row, they repeat its load on new topics until compiling takes less than a tenth of their CPU "
+    "warmed up with the kinds of load that are measured, and Kafka and Pulsar also with 2 GB. Before a throughput row, "
+    "its client then writes 1 KiB records to new topics until compiling takes less than a tenth of the broker's CPU "
     "time, at most six times. The JIT column shows its share during the measurement. That time is not "
     "counted in their CPU per GB or per record. Corelane is warmed up with 0.5 GB, both AMQP brokers with 100,000 "
     "messages, and NATS with 50,000, or 2,000 if durable. Directly before end-to-end, each also gets 5,000 records "

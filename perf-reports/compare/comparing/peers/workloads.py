@@ -197,10 +197,10 @@ WORKLOADS = [
     java_producers(
         "slow-sync-java", "One Java producer with default settings, 1 ms syncs", 1, 300_000, deployment=SLOW_DISK
     ),
-    idempotent("slow-sync-parallel", ", 1 ms syncs in parallel", deployment=PARALLEL_DISK),
+    idempotent("slow-sync-parallel", ", 1 ms writes that the device serves in parallel", deployment=PARALLEL_DISK),
     java_producers(
         "replicated-tls",
-        "One Java producer with default settings, three replicas, TLS",
+        "One Java producer with default settings, three replicas on one machine, TLS; CPU and memory are sums",
         1,
         100_000,
         deployment=TLS_CLUSTER,
