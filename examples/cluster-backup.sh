@@ -10,11 +10,12 @@ cd "$work"
 mkdir bucket
 
 start_broker() {
+    rm -f broker.log
     corelane --cores 1 --data data --listen "$CORELANE_BOOTSTRAP" --set admin.listener=none \
         --set commit.log.bytes=8388608 --set "remote.log.storage.url=file://$work/bucket" >broker.log 2>&1 &
     broker=$!
     # Do not continue with some other broker that has the port.
-    until grep -q 'ready' broker.log; do
+    until grep -qs 'is ready' broker.log; do
         kill -0 "$broker" || { cat broker.log; exit 1; }
         sleep 0.2
     done
