@@ -110,8 +110,14 @@ pub(crate) const LAG_SCAN_TIME: Duration = Duration::from_millis(500);
 /// The number of partitions of groups whose progress a shard remembers, at about 150 bytes each. The lag of further
 /// groups is measured, but they are never reported as stuck.
 pub(crate) const WATCHED_PARTITIONS_MAX: usize = 200_000;
-/// The number of partitions whose fetch offsets a connection remembers, at about 80 bytes each.
+/// The number of partitions whose fetch offsets a connection remembers.
 pub(crate) const FETCH_POSITIONS_MAX: usize = 1_024;
+/// How many of them fit in the per-connection allowance.
+pub(crate) const FETCH_POSITIONS_UNCHARGED: usize = 10;
+/// The memory for each of them.
+pub(crate) const FETCH_POSITION_BYTES: usize = 104;
+/// The memory for the fetch offsets of all connections of a shard that exceed that allowance.
+pub(crate) const SHARD_FETCH_POSITIONS_BYTES: usize = 8 << 20;
 /// The interval at which a connection also records the offsets of fetches that return nothing.
 pub(crate) const FETCH_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// A consumer that sends no fetch for this long has stopped fetching.

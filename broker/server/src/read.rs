@@ -230,7 +230,8 @@ fn record_positions(caller: &Caller<'_>, items: &[ReadItem], outcomes: &[ReadOut
         .zip(outcomes)
         .filter(|(_, it)| it.bytes > 0 || (is_sample && it.error == ErrorCode::None));
     let specs = read.filter_map(|(item, _)| item.target.as_ref().ok());
-    positions.record(caller.client_id, specs.map(|(_, spec)| (spec.id, spec.fetch_offset)), timeout);
+    let fetches = specs.map(|(_, spec)| (spec.id, spec.fetch_offset));
+    positions.record(caller.key, caller.client_id, fetches, timeout);
 }
 
 /// Charges the records to the namespaces of their topics, and returns the throttle time.

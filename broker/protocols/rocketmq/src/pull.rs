@@ -91,6 +91,7 @@ impl Pulls {
         };
         let position = (pull.offset >= 0).then(|| (queue.id(), pull.offset));
         client.peer().fetch_positions.record(
+            client.key(),
             &stored_group,
             position.into_iter(),
             deadline.since(reactor::now()),

@@ -18,7 +18,7 @@ use reactor::{Instant, Shutdown, TcpStream, YieldBudget};
 
 use crate::limits;
 use crate::peer::{ClientLiveness, Peer, UsedTopics};
-use crate::read::positions::FetchPositions;
+use crate::read::positions::{FetchPositions, PositionMemory};
 use crate::read::subscriptions::KeptSubscriptions;
 
 /// The resource that a new connection is short of.
@@ -189,6 +189,7 @@ struct MemoryTrim {
 #[derive(Default)]
 pub struct Connections {
     open: RefCell<BTreeMap<u64, Rc<Activity>>>,
+    position_memory: PositionMemory,
     /// The IDs of the connections that have not completed their handshake and authentication.
     unauthenticated: RefCell<BTreeSet<u64>>,
     /// The same connections as `unauthenticated`, as pairs of [`network`] and connection ID.
@@ -254,7 +255,7 @@ impl Connections {
                 client_id: OnceCell::new(),
                 vhost: OnceCell::new(),
                 read_topics: UsedTopics::default(),
-                fetch_positions: FetchPositions::default(),
+                fetch_positions: FetchPositions::new(self.position_memory.clone()),
                 written_topics: UsedTopics::default(),
                 liveness: ClientLiveness::default(),
                 session: RefCell::new(Session::new(listener, address)),

@@ -3,20 +3,36 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::time::Duration;
 
 use broker_shard::PartitionId;
 use reactor::Instant;
+use reactor::resource::{ClientKey, MemoryPool, Reservation, SizeClass};
 
 use crate::limits::{
-    FETCH_PAUSE_MAX, FETCH_POSITIONS_MAX, FETCH_SAMPLE_INTERVAL, LISTED_CLIENT_ID_CHARS_MAX,
+    FETCH_PAUSE_MAX, FETCH_POSITION_BYTES, FETCH_POSITIONS_MAX, FETCH_POSITIONS_UNCHARGED,
+    FETCH_SAMPLE_INTERVAL, LISTED_CLIENT_ID_CHARS_MAX, SHARD_FETCH_POSITIONS_BYTES,
 };
 
+/// The memory for the fetch positions of all connections of a shard.
+#[derive(Clone)]
+pub(crate) struct PositionMemory(Rc<MemoryPool>);
+
+impl Default for PositionMemory {
+    fn default() -> PositionMemory {
+        PositionMemory(MemoryPool::new(SHARD_FETCH_POSITIONS_BYTES))
+    }
+}
+
 /// The fetch positions of one connection, by reader. A reader is a Kafka client ID or a RocketMQ group.
-#[derive(Default)]
 pub struct FetchPositions {
     readers: RefCell<BTreeMap<Box<str>, BTreeMap<PartitionId, FetchPosition>>>,
     count: Cell<usize>,
+    memory: PositionMemory,
+    charge: RefCell<Option<Reservation>>,
+    /// Whether the connection has reached its limit, or was refused memory. It then records no further partitions.
+    is_full: Cell<bool>,
     next_sample: Cell<Instant>,
 }
 
@@ -32,14 +48,31 @@ pub(crate) struct FetchPosition {
 }
 
 impl FetchPositions {
-    /// Records fetches, each of which may wait for `timeout`.
-    pub fn record(&self, reader: &str, fetches: impl Iterator<Item = (PartitionId, i64)>, timeout: Duration) {
+    pub(crate) fn new(memory: PositionMemory) -> FetchPositions {
+        FetchPositions {
+            readers: RefCell::default(),
+            count: Cell::new(0),
+            memory,
+            charge: RefCell::new(None),
+            is_full: Cell::new(false),
+            next_sample: Cell::default(),
+        }
+    }
+
+    /// Records fetches, each of which may wait for `timeout`. New partitions are charged to `client`.
+    pub fn record(
+        &self,
+        client: ClientKey,
+        reader: &str,
+        fetches: impl Iterator<Item = (PartitionId, i64)>,
+        timeout: Duration,
+    ) {
         let mut fetches = fetches.take(FETCH_POSITIONS_MAX).peekable();
         if fetches.peek().is_none() {
             return;
         }
         let (mut readers, reader) = (self.readers.borrow_mut(), reader_name(reader));
-        if !readers.contains_key(reader) && !self.is_full() {
+        if !readers.contains_key(reader) && !self.is_full.get() {
             readers.insert(reader.into(), BTreeMap::new());
         }
         let Some(positions) = readers.get_mut(reader) else { return };
@@ -48,8 +81,7 @@ impl FetchPositions {
             if let Some(known) = positions.get_mut(&id) {
                 let previous = if offset == known.latest { known.previous } else { known.latest };
                 *known = FetchPosition { first: known.first, previous, latest: offset, active_until };
-            } else if !self.is_full() {
-                self.count.update(|count| count + 1);
+            } else if self.try_add(client) {
                 positions.insert(
                     id,
                     FetchPosition { first: offset, previous: offset, latest: offset, active_until },
@@ -75,15 +107,34 @@ impl FetchPositions {
     /// be at the end.
     pub(crate) fn get(&self, reader: &str, id: PartitionId) -> Option<FetchPosition> {
         let (end, active_until) = (i64::MAX, Instant::default());
-        let at_end =
-            self.is_full().then_some(FetchPosition { first: end, previous: end, latest: end, active_until });
+        let at_end = self.is_full.get().then_some(FetchPosition {
+            first: end,
+            previous: end,
+            latest: end,
+            active_until,
+        });
         let known = self.readers.borrow().get(reader)?.get(&id).copied();
         // A fetch of more partitions than the limit does not refresh all of them.
         known.filter(|it| at_end.is_none() || it.is_active()).or(at_end)
     }
 
-    fn is_full(&self) -> bool {
-        self.count.get() >= FETCH_POSITIONS_MAX
+    /// Counts and charges one more position, and returns whether there was room for it.
+    fn try_add(&self, client: ClientKey) -> bool {
+        if self.is_full.get() {
+            return false;
+        }
+        let count = self.count.get() + 1;
+        let has_room = count <= FETCH_POSITIONS_UNCHARGED
+            || self
+                .charge
+                .borrow_mut()
+                .get_or_insert_with(|| self.memory.0.empty_reservation(client, SizeClass::Small))
+                .try_resize(count * FETCH_POSITION_BYTES);
+        if has_room {
+            self.count.set(count);
+        }
+        self.is_full.set(!has_room || count >= FETCH_POSITIONS_MAX);
+        has_room
     }
 }
 
@@ -114,6 +165,8 @@ mod tests {
 
     use super::*;
 
+    const CLIENT: ClientKey = ClientKey::UNKNOWN;
+
     fn id(index: i32) -> PartitionId {
         PartitionId { topic: Uuid([1; 16]), index }
     }
@@ -121,8 +174,9 @@ mod tests {
     #[test]
     fn reader_that_stops_fetching_has_not_processed_its_last_records() {
         let run = || async {
-            let positions = FetchPositions::default();
+            let positions = FetchPositions::new(PositionMemory::default());
             positions.record(
+                CLIENT,
                 "app",
                 [5, 10, 20, 20].map(|offset| (id(0), offset)).into_iter(),
                 Duration::ZERO,
@@ -138,10 +192,28 @@ mod tests {
     #[test]
     fn partitions_beyond_the_limit_have_no_lag() {
         let run = || async {
-            let positions = FetchPositions::default();
-            positions.record("app", (0..5_000).map(|index| (id(index), 7)), Duration::ZERO);
+            let positions = FetchPositions::new(PositionMemory::default());
+            positions.record(CLIENT, "app", (0..5_000).map(|index| (id(index), 7)), Duration::ZERO);
             let first = |index| positions.get("app", id(index)).unwrap().first;
             assert_eq!((positions.count.get(), first(0), first(4_999)), (FETCH_POSITIONS_MAX, 7, i64::MAX));
+        };
+        reactor::Builder::new("test").run(run).unwrap();
+    }
+
+    #[test]
+    fn connections_of_a_shard_share_the_memory_for_positions() {
+        let run = || async {
+            let memory = PositionMemory(MemoryPool::new(100 * FETCH_POSITION_BYTES));
+            let connect = || {
+                let positions = FetchPositions::new(memory.clone());
+                positions.record(CLIENT, "app", (0..100).map(|index| (id(index), 7)), Duration::ZERO);
+                positions
+            };
+            let (first, second) = (connect(), connect());
+            assert_eq!((first.count.get(), second.count.get()), (100, FETCH_POSITIONS_UNCHARGED));
+            assert_eq!(second.get("app", id(99)).unwrap().first, i64::MAX);
+            drop(first);
+            assert_eq!(connect().count.get(), 100);
         };
         reactor::Builder::new("test").run(run).unwrap();
     }
