@@ -44,6 +44,7 @@ use std::sync::Arc;
 use broker_metrics::queues::QueueSeries;
 use broker_shard::PartitionId;
 use broker_shard::queues::{QueueRequest, QueueResponse};
+use futures_util::future::join;
 use reactor::sync::Notify;
 use wire::kafka::{ErrorCode, Str};
 
@@ -103,17 +104,17 @@ impl Queues {
     /// Waits until all changes so far to a partition's queues are committed, or their owner is gone. This takes as long
     /// as the share coordinator is unavailable. The call is cancel-safe.
     pub async fn commit(&self, partition: PartitionId) {
-        let commit = self.owners.borrow().get(&partition).map(|owner| owner.journal.commit_changes());
-        if let Some(commit) = commit {
-            let _ = commit.wait().await;
-        }
+        let Some(owner) = self.owners.borrow().get(&partition).cloned() else { return };
+        owner.wait_until_opened().await;
+        let _ = owner.journal.commit_changes().wait().await;
     }
 
     /// Drops the queues of a partition that is leaving this shard, once the acknowledgements so far are committed or
     /// [`QUEUE_RELEASE_TIMEOUT`] has passed. Its next owner loads their committed state.
     pub async fn release(&self, partition: PartitionId) {
         let Some(owner) = self.owners.borrow_mut().remove(&partition) else { return };
-        let _ = reactor::timeout(QUEUE_RELEASE_TIMEOUT, owner.journal.requested_commit().wait()).await;
+        let settled = join(owner.wait_until_opened(), owner.journal.requested_commit().wait());
+        let _ = reactor::timeout(QUEUE_RELEASE_TIMEOUT, settled).await;
         owner.close();
     }
 

@@ -47,6 +47,8 @@ pub(super) struct Owner {
     queues: RefCell<BTreeMap<Str, Rc<Queue>>>,
     /// The recently deleted queues, each with a flag that is set once its tombstone has been written.
     tombstones: RefCell<BTreeMap<Str, (Tombstone, bool)>>,
+    /// Whether the share coordinator has opened the state for this owner.
+    has_opened: Cell<bool>,
     is_loaded: Cell<bool>,
     /// Notified when the load ends or the owner closes.
     status_changed: Notify,
@@ -74,6 +76,7 @@ impl Owner {
             journal: Rc::default(),
             queues: RefCell::default(),
             tombstones: RefCell::default(),
+            has_opened: Cell::new(false),
             is_loaded: Cell::new(false),
             status_changed: Notify::new(),
             next_deletion_ms: Cell::new(0),
@@ -91,6 +94,13 @@ impl Owner {
             owner.status_changed.notified().await;
         }
         owner.journal.check_open().map(|()| owner)
+    }
+
+    /// Waits until no request to open the state is in flight. If it arrived late, it would fence the next owner.
+    pub(super) async fn wait_until_opened(&self) {
+        while !self.has_opened.get() && self.journal.check_open().is_ok() {
+            self.status_changed.notified().await;
+        }
     }
 
     pub(super) fn is_loaded(&self) -> bool {
@@ -149,6 +159,8 @@ impl Owner {
     async fn store(&self, context: &Rc<Context>) -> Option<()> {
         let (mut writer, writes) =
             StateWriter::open(context, self.partition.id, self.leadership.epoch).await.ok()?;
+        self.has_opened.set(true);
+        self.status_changed.notify_all();
         // At first, the high watermark can be below records that the previous owner has delivered.
         self.partition.settle_early_acks().await.ok()?;
         while self.partition.check_end_known().is_err() {
