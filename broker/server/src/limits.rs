@@ -116,8 +116,6 @@ pub(crate) const FETCH_POSITIONS_MAX: usize = 1_024;
 pub(crate) const FETCH_POSITIONS_UNCHARGED: usize = 10;
 /// The memory for each of them.
 pub(crate) const FETCH_POSITION_BYTES: usize = 104;
-/// The memory for the fetch offsets of all connections of a shard that exceed that allowance.
-pub(crate) const SHARD_FETCH_POSITIONS_BYTES: usize = 8 << 20;
 /// The interval at which a connection also records the offsets of fetches that return nothing.
 pub(crate) const FETCH_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// A consumer that sends no fetch for this long has stopped fetching.

@@ -18,6 +18,7 @@ use crate::net::protocol::Protocol;
 use crate::net::unread::UnreadResponses;
 use crate::net::{handshake, send};
 use crate::peer::Peer;
+use crate::read::positions::FetchPositions;
 
 /// A connection as its protocol sees it. A protocol that reads and writes on separate tasks gives each a
 /// clone.
@@ -114,7 +115,8 @@ pub(super) async fn serve<P: Protocol>(
         return;
     }
     let _open = context.shard.request_budget.track_connection();
-    let registered = connections.register(socket.clone(), peer, listener);
+    let positions = FetchPositions::new(context.shard.memory.sessions.clone());
+    let registered = connections.register(socket.clone(), peer, listener, positions);
     connections.mark_unauthenticated(registered.activity.peer());
     // The handshake is boxed, like authentication, to keep the future of every connection small.
     let handshake = Box::pin(handshake::open_transport(context, registered.activity.peer(), socket));

@@ -18,7 +18,7 @@ use reactor::{Instant, Shutdown, TcpStream, YieldBudget};
 
 use crate::limits;
 use crate::peer::{ClientLiveness, Peer, UsedTopics};
-use crate::read::positions::{FetchPositions, PositionMemory};
+use crate::read::positions::FetchPositions;
 use crate::read::subscriptions::KeptSubscriptions;
 
 /// The resource that a new connection is short of.
@@ -189,7 +189,6 @@ struct MemoryTrim {
 #[derive(Default)]
 pub struct Connections {
     open: RefCell<BTreeMap<u64, Rc<Activity>>>,
-    position_memory: PositionMemory,
     /// The IDs of the connections that have not completed their handshake and authentication.
     unauthenticated: RefCell<BTreeSet<u64>>,
     /// The same connections as `unauthenticated`, as pairs of [`network`] and connection ID.
@@ -241,6 +240,7 @@ impl Connections {
         stream: Rc<TcpStream>,
         address: SocketAddr,
         listener: ListenerId,
+        fetch_positions: FetchPositions,
     ) -> Registration {
         let id = self.next_id.get();
         self.next_id.set(id + 1);
@@ -255,7 +255,7 @@ impl Connections {
                 client_id: OnceCell::new(),
                 vhost: OnceCell::new(),
                 read_topics: UsedTopics::default(),
-                fetch_positions: FetchPositions::new(self.position_memory.clone()),
+                fetch_positions,
                 written_topics: UsedTopics::default(),
                 liveness: ClientLiveness::default(),
                 session: RefCell::new(Session::new(listener, address)),
@@ -651,7 +651,10 @@ mod tests {
         let connections = Rc::new(Connections::default());
         let from = |address| SocketAddr::from((address, 9));
         let open = addresses
-            .map(|address| connections.register(stream.clone(), from(address), ListenerId(0)))
+            .map(|address| {
+                let positions = FetchPositions::new(reactor::resource::MemoryPool::new(1 << 20));
+                connections.register(stream.clone(), from(address), ListenerId(0), positions)
+            })
             .collect();
         (connections, open)
     }

@@ -12,24 +12,14 @@ use reactor::resource::{ClientKey, MemoryPool, Reservation, SizeClass};
 
 use crate::limits::{
     FETCH_PAUSE_MAX, FETCH_POSITION_BYTES, FETCH_POSITIONS_MAX, FETCH_POSITIONS_UNCHARGED,
-    FETCH_SAMPLE_INTERVAL, LISTED_CLIENT_ID_CHARS_MAX, SHARD_FETCH_POSITIONS_BYTES,
+    FETCH_SAMPLE_INTERVAL, LISTED_CLIENT_ID_CHARS_MAX,
 };
-
-/// The memory for the fetch positions of all connections of a shard.
-#[derive(Clone)]
-pub(crate) struct PositionMemory(Rc<MemoryPool>);
-
-impl Default for PositionMemory {
-    fn default() -> PositionMemory {
-        PositionMemory(MemoryPool::new(SHARD_FETCH_POSITIONS_BYTES))
-    }
-}
 
 /// The fetch positions of one connection, by reader. A reader is a Kafka client ID or a RocketMQ group.
 pub struct FetchPositions {
     readers: RefCell<BTreeMap<Box<str>, BTreeMap<PartitionId, FetchPosition>>>,
     count: Cell<usize>,
-    memory: PositionMemory,
+    memory: Rc<MemoryPool>,
     charge: RefCell<Option<Reservation>>,
     /// Whether the connection has reached its limit, or was refused memory. It then records no further partitions.
     is_full: Cell<bool>,
@@ -48,7 +38,8 @@ pub(crate) struct FetchPosition {
 }
 
 impl FetchPositions {
-    pub(crate) fn new(memory: PositionMemory) -> FetchPositions {
+    /// Creates an empty set. Beyond [`FETCH_POSITIONS_UNCHARGED`], its positions are charged to `memory`.
+    pub(crate) fn new(memory: Rc<MemoryPool>) -> FetchPositions {
         FetchPositions {
             readers: RefCell::default(),
             count: Cell::new(0),
@@ -128,7 +119,7 @@ impl FetchPositions {
             || self
                 .charge
                 .borrow_mut()
-                .get_or_insert_with(|| self.memory.0.empty_reservation(client, SizeClass::Small))
+                .get_or_insert_with(|| self.memory.empty_reservation(client, SizeClass::Small))
                 .try_resize(count * FETCH_POSITION_BYTES);
         if has_room {
             self.count.set(count);
@@ -174,7 +165,7 @@ mod tests {
     #[test]
     fn reader_that_stops_fetching_has_not_processed_its_last_records() {
         let run = || async {
-            let positions = FetchPositions::new(PositionMemory::default());
+            let positions = FetchPositions::new(MemoryPool::new(8 << 20));
             positions.record(
                 CLIENT,
                 "app",
@@ -192,7 +183,7 @@ mod tests {
     #[test]
     fn partitions_beyond_the_limit_have_no_lag() {
         let run = || async {
-            let positions = FetchPositions::new(PositionMemory::default());
+            let positions = FetchPositions::new(MemoryPool::new(8 << 20));
             positions.record(CLIENT, "app", (0..5_000).map(|index| (id(index), 7)), Duration::ZERO);
             let first = |index| positions.get("app", id(index)).unwrap().first;
             assert_eq!((positions.count.get(), first(0), first(4_999)), (FETCH_POSITIONS_MAX, 7, i64::MAX));
@@ -203,7 +194,7 @@ mod tests {
     #[test]
     fn connections_of_a_shard_share_the_memory_for_positions() {
         let run = || async {
-            let memory = PositionMemory(MemoryPool::new(100 * FETCH_POSITION_BYTES));
+            let memory = MemoryPool::new(100 * FETCH_POSITION_BYTES);
             let connect = || {
                 let positions = FetchPositions::new(memory.clone());
                 positions.record(CLIENT, "app", (0..100).map(|index| (id(index), 7)), Duration::ZERO);
