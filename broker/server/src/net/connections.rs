@@ -650,11 +650,9 @@ mod tests {
         let stream = Rc::new(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap());
         let connections = Rc::new(Connections::default());
         let from = |address| SocketAddr::from((address, 9));
+        let positions = || FetchPositions::new(reactor::resource::MemoryPool::new(1 << 20));
         let open = addresses
-            .map(|address| {
-                let positions = FetchPositions::new(reactor::resource::MemoryPool::new(1 << 20));
-                connections.register(stream.clone(), from(address), ListenerId(0), positions)
-            })
+            .map(|address| connections.register(stream.clone(), from(address), ListenerId(0), positions()))
             .collect();
         (connections, open)
     }
