@@ -111,6 +111,9 @@ budgets! {
     Sessions "sessions" = pool(Scaled(down_to(8, SESSION_BYTES_MAX))),
         holds: "Fetch and share sessions",
         full: "Consumers send full fetches, or get `SHARE_SESSION_LIMIT_REACHED`";
+    FetchOffsets "fetch_offsets" = pool(scaled(1, 4, 4)).counts(AboveDefault),
+        holds: "Fetch offsets of connections that read more than ten partitions",
+        full: "Consumers that have not committed show no lag in further partitions";
     Responses "responses" = pool(Scaled(down_to(8, Knob::new("RESPONSE_BYTES_MAX", 8 * MIB, 0..2 * KIB)))),
         holds: "Responses being sent, with copied records",
         full: "Fetches return fewer batches";

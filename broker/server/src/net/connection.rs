@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use broker_config::listener::ListenerId;
-use broker_ledger::Owner;
+use broker_ledger::{Budget, Owner};
 use broker_security::transport::Transport;
 use bytes::Bytes;
 use reactor::{Shutdown, TcpStream};
@@ -115,7 +115,7 @@ pub(super) async fn serve<P: Protocol>(
         return;
     }
     let _open = context.shard.request_budget.track_connection();
-    let positions = FetchPositions::new(context.shard.memory.sessions.clone());
+    let positions = FetchPositions::new(context.shard.ledger.pool(Budget::FetchOffsets).memory());
     let registered = connections.register(socket.clone(), peer, listener, positions);
     connections.mark_unauthenticated(registered.activity.peer());
     // The handshake is boxed, like authentication, to keep the future of every connection small.
