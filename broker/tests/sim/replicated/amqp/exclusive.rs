@@ -11,14 +11,16 @@ use wire::amqp::Table;
 use wire::amqp::method::{BasicConsume, BasicPublish, ConfirmSelect, Method, QueueBind, QueueDeclare};
 
 use super::super::test_cluster::{POLL_INTERVAL, SECOND};
-use super::Workload;
 use super::connection::Connection;
 use super::topology::REPLY_EXCHANGE;
+use super::{NACK_DELAY, Workload};
 use crate::client::Disconnected;
 use crate::workload::pause;
 
 /// The time within which a node closes its connections, after the faults are healed, if it was out of contact.
 const CLOSE_DELAY_MAX: Duration = Duration::from_secs(20);
+/// Healing does not shorten a disk operation that has begun, such as the read of a message that has overflowed.
+const DELIVERY_DELAY_MAX: Duration = CLOSE_DELAY_MAX.saturating_add(NACK_DELAY);
 
 /// Repeats the exchange with new queues, until one has succeeded after the faults are healed.
 pub(super) async fn run(workload: Rc<Workload>) {
@@ -68,7 +70,7 @@ async fn send_to_new_queue(workload: &Workload, random: &Random, name: &str) -> 
             [Method::BasicNack(_)] => return Ok(false),
             [Method::BasicAck(_)] if deliveries == 1 => break,
             _ if !workload.is_draining() || results.is_empty() => faults_seen = reactor::now(),
-            _ if faults_seen.elapsed() > CLOSE_DELAY_MAX => workload.fail(&format!(
+            _ if faults_seen.elapsed() > DELIVERY_DELAY_MAX => workload.fail(&format!(
                 "the message from node {} has not reached {name} on node {}: {results:?}",
                 sender.node + 1,
                 owner.node + 1
