@@ -241,8 +241,9 @@ class Failover(TransactionTest):
     def test_gateway_that_dies_before_storing_the_output_consumes_nothing(self):
         relay = Relay(self.open_relay.session, self.hosted(self.gateway), self.hosted(self.host))
         self.host.pause()
-        relay.start_commit()
+        number = relay.start_commit()
         relay.session.connection.poll(0.5)
+        self.assertNotIn(number, relay.session.outcomes, "the commit has ended although its output is unavailable")
         self.gateway.kill()
         self.host.resume()
         for each in (relay, self.open_relay):

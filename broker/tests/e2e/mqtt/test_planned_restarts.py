@@ -56,7 +56,7 @@ class PlannedRestarts(MqttTest):
             channel.basic_publish("", retries[number % len(retries)], str(number))
             publisher.publish(self.topic, b"%d" % number)
 
-        expected = numbers(self.restart_others(publish))
+        expected, self.maxDiff = numbers(self.restart_others(publish)), None
         publisher.publish(self.topic, b"end")
         for subscriber in subscribers:
             received = iter(lambda subscriber=subscriber: subscriber.receive().payload.decode(), "end")

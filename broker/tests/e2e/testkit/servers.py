@@ -1,5 +1,6 @@
 """Starts, pauses and kills servers: Corelane, and the reference brokers Apache Kafka and mosquitto."""
 
+import os
 import pathlib
 import shutil
 import signal
@@ -110,7 +111,10 @@ class Server:
         shutil.rmtree(self.data, ignore_errors=True)
 
     def pause(self):
+        """Stops the process, and waits for all of its threads, which can run for milliseconds after the signal."""
         self.process.send_signal(signal.SIGSTOP)
+        if self.process.returncode is None:
+            os.waitid(os.P_PID, self.process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
         self.is_paused = True
 
     def resume(self):

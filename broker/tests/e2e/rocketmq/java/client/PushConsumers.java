@@ -15,6 +15,8 @@ class PushConsumers extends ClientSuite {
         var staying = consumer();
         var leaving = consumer(group, topic, otherInbox);
         staying.start();
+        // The client adds its queues one by one, so it also has two on the way to four.
+        awaitAssignment(staying, 4);
         leaving.start();
         awaitAssignment(staying, 2);
         awaitAssignment(leaving, 2);
