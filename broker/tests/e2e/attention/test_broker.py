@@ -197,6 +197,9 @@ class Disk(MqttCase):
         self.cluster.cli("topic", "create", "limited", "-p", 1, *limits)
         self.cluster.cli("topic", "create", "unlimited", "-p", 1)
         self.repeat(lambda: self.cluster.cli("produce", topics[-1], stdin=f"{os.urandom(250_000).hex()}\n"), 0.3)
+        # The commit log grows by 16 MiB on first use. At 1 MB/s, that is half of the first trend of 21 s, which the
+        # forecast then attributes to other files for one round.
+        time.sleep(10 * AFTER_SECONDS)
         deadline = time.monotonic() + 10 * AFTER_SECONDS
         while time.monotonic() < deadline:
             self.assertEqual(self.entries(name), [])
