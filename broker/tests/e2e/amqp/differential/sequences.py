@@ -23,6 +23,8 @@ class Generator:
         self.kinds = {queue: self.choose("classic", "classic", "quorum", "quorum", "exclusive") for queue in QUEUES}
         # Messages either expire or overtake each other (4). They expire at once or never, so timing has no effect.
         self.has_expiry = self.random.random() < 0.3
+        # The name and value of every argument and policy setting that each queue may have had.
+        self.past_settings = {queue: set() for queue in QUEUES}
         self.arguments = {queue: self.new_arguments(queue) for queue in QUEUES}
 
     def operations(self, count):
@@ -46,7 +48,11 @@ class Generator:
             settings["dead-letter-exchange"] = DEAD
         if "dead-letter-exchange" in settings:
             settings |= self.some_of({"dead-letter-routing-key": KEYS})
+        self.past_settings[queue].update(settings.items())
         return settings
+
+    def may_have_length_limit(self, queue):
+        return any(name.startswith("max-length") for name, _ in self.past_settings[queue])
 
     def new_arguments(self, queue):
         settings = self.settings(queue)
@@ -74,7 +80,8 @@ class Generator:
     def fail(self, queue):
         """Requeues the next message repeatedly. Only with a dead-letter exchange does it reach the limit (1)."""
         has_default_limit = self.kinds[queue] == "quorum" and "x-dead-letter-exchange" in self.arguments[queue]
-        attempts = self.choose(2, 21 if has_default_limit else 2)
+        may_be_unlimited = ("delivery-limit", -1) in self.past_settings[queue]
+        attempts = self.choose(2, 21 if has_default_limit and not may_be_unlimited else 2)
         return [("get", queue, False), ("settle", "requeue", -1, False)] * attempts
 
     def policy(self, queue):

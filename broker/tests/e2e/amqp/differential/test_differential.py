@@ -6,6 +6,7 @@ host, so that all of them can share the restarts. SEED is the seed of the first 
 These differences are intended. The code that avoids or ignores one refers to its number.
 
 1. A quorum queue without a delivery limit or a dead-letter exchange moves a poison message back. RabbitMQ drops it.
+   With a negative limit, it also does so when a channel closes. RabbitMQ then returns it to the front.
 2. `reject-publish` is exact on a quorum queue. RabbitMQ exceeds the limit, and then rejects until 80% of it.
 3. A restart returns the requeued messages of a quorum queue to their original positions, and starts a new round of
    its priorities.
@@ -17,6 +18,7 @@ These differences are intended. The code that avoids or ignores one refers to it
 8. Settling a delivery of a deleted queue has no effect. RabbitMQ applies it to a new queue with the same name.
 9. A closed channel requeues its `basic.get` deliveries in order. RabbitMQ's quorum queues sort their tags as text, so
    that 10 precedes 9.
+10. If a shutdown requeues more than a quorum queue's length limit, the excess is dead-lettered. RabbitMQ can lose it.
 """
 
 import os
@@ -34,8 +36,8 @@ SEED = int(os.environ.get("SEED") or random.randrange(1 << 32))
 SEQUENCES = int(os.environ.get("SEQUENCES", "20"))
 RESTARTS = 1
 OPERATIONS_BETWEEN_RESTARTS = 70
-# The operations that may take effect after they have returned.
-ASYNCHRONOUS = ("settle", "close_channel", "set_policy", "delete_policy")
+# The operations that may take effect after they have returned. After a `get`, the next message may expire.
+ASYNCHRONOUS = ("get", "settle", "close_channel", "set_policy", "delete_policy")
 
 
 class Sequence:
@@ -54,6 +56,8 @@ class Sequence:
             if self.generator.arguments[queue].get("x-overflow", "drop-head") != "drop-head":  # (6)
                 self.step("close_channel")
                 self.step("drain", queue)
+            elif self.generator.kinds[queue] == "quorum" and self.generator.may_have_length_limit(queue):  # (10)
+                self.step("close_channel")
 
     def resume(self):
         self.trace.append("restart")
