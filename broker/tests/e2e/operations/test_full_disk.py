@@ -130,9 +130,10 @@ class ThreeNodes(OneNode):
             producer.produce("jobs", PADDING, headers=headers, on_delivery=lambda error, _: errors.append(error))
             producer.flush(TIMEOUT)
         self.assertGreater(len(errors), 20)
-        # The commit logs have grown too, so the records take less than half of the usable space.
+        # The commit logs have grown too, so the records take less than half of the usable space. The leader learns
+        # of its followers' space with a delay, and may accept a few records too many.
         for disk in self.disks[: leader - 1] + self.disks[leader:]:
-            self.assertGreater(shutil.disk_usage(disk).free - RESERVE_BYTES, 0.9 * len(errors) * len(PADDING))
+            self.assertGreater(shutil.disk_usage(disk).free - RESERVE_BYTES, 0.8 * len(errors) * len(PADDING))
 
     def test_publisher_stays_blocked_until_the_followers_have_space(self):
         self.channel().queue_declare("work", durable=True)
