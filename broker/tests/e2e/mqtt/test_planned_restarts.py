@@ -15,6 +15,7 @@ PROMPT_SECONDS = 1.5
 
 class PlannedRestarts(MqttTest):
     nodes = 3
+    maxDiff = None
 
     def setUp(self):
         super().setUp()
@@ -56,7 +57,7 @@ class PlannedRestarts(MqttTest):
             channel.basic_publish("", retries[number % len(retries)], str(number))
             publisher.publish(self.topic, b"%d" % number)
 
-        expected, self.maxDiff = numbers(self.restart_others(publish)), None
+        expected = numbers(self.restart_others(publish))
         publisher.publish(self.topic, b"end")
         for subscriber in subscribers:
             received = iter(lambda subscriber=subscriber: subscriber.receive().payload.decode(), "end")

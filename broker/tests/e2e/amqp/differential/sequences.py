@@ -21,7 +21,7 @@ class Generator:
         self.random, self.numbers = random.Random(seed), itertools.count()
         self.choose = lambda *values: self.random.choice(values)
         self.kinds = {queue: self.choose("classic", "classic", "quorum", "quorum", "exclusive") for queue in QUEUES}
-        # Messages either expire or overtake each other (4). They expire at once or never, so timing has no effect.
+        # Messages either expire or overtake each other (4). They expire at once or never.
         self.has_expiry = self.random.random() < 0.3
         # The name and value of every argument and policy setting that each queue may have had.
         self.past_settings = {queue: set() for queue in QUEUES}
