@@ -100,8 +100,12 @@ settings! {
         /// How often the JWKS is refreshed. A token signed with an unknown key also triggers a refresh, at
         /// most once every ten seconds.
         "sasl.oauthbearer.jwks.endpoint.refresh.ms" => keys_refresh_ms: u64 = Some("3600000"), check: Check::AtLeast(0);
-        /// The required value of a token's iss claim.
+        /// The required value of a token's iss claim. If not set, it is the issuer in the discovery document. Any
+        /// other https or http URL of keys requires this setting.
         "sasl.oauthbearer.expected.issuer" => issuer: Option<String> = None;
+        /// Whether tokens of any issuer are accepted if sasl.oauthbearer.expected.issuer is not set. A provider can
+        /// sign the tokens of all its tenants with the same keys.
+        "sasl.oauthbearer.allow.unverified.issuer" => allows_any_issuer: bool = Some("false");
         /// A token's aud claim must contain one of these values. If not set, tokens must not have an aud
         /// claim.
         "sasl.oauthbearer.expected.audience" => audiences: Vec<String> = None;
@@ -142,9 +146,12 @@ settings! {
         "amqp.jwt.required" => requires_token: bool = Some("false");
         /// The start of the scopes that are meant for this broker. Other scopes are skipped. It may be empty.
         "amqp.jwt.scope.prefix" => scope_prefix: String = Some("rabbitmq.");
-        /// The claims that hold scopes in addition to the claim scope. A dot selects a nested claim, as in
-        /// realm_access.roles.
+        /// The claims that hold scopes in addition to scope and authorization.permissions.scopes. A dot selects a
+        /// nested claim, as in realm_access.roles.
         "amqp.jwt.scope.claims" => scope_claims: Vec<String> = None;
+        /// The type of the entries in the claim authorization_details (Rich Authorization Requests) that give
+        /// permissions. If not set, that claim is ignored.
+        "amqp.jwt.resource.type" => resource_type: Option<String> = None;
         /// Entries of the form ALIAS=SCOPE SCOPE, each of which gives the holder of a role or scope further scopes.
         "amqp.jwt.scope.aliases" => scope_aliases: Vec<String> = None;
         /// The claims that name the user, in order of preference. If a token has none of them, the broker uses
@@ -230,6 +237,14 @@ const HARMLESS: &[&str] = &[
     "ssl.protocol",
     "ssl.secure.random.implementation",
 ];
+
+/// Returns whether a URL has the well-known path of a discovery document (OpenID Connect Discovery, RFC 8414), which
+/// names the issuer of tokens as well as the URL of their keys.
+pub fn is_discovery_url(url: &str) -> bool {
+    let path = url.split_once('?').map_or(url, |(path, _)| path).trim_end_matches('/');
+    let name = path.rsplit_once("/.well-known/").map(|(_, name)| name);
+    matches!(name, Some("openid-configuration" | "oauth-authorization-server"))
+}
 
 /// Returns whether `key` is an `ssl.*` or `sasl.*` setting, with or without a prefix, that is neither
 /// implemented nor known to be harmless. It may be a misspelled restriction, so it must not be ignored.

@@ -183,6 +183,11 @@ impl Pattern {
     }
 }
 
+/// Returns whether `text` matches a pattern that has the syntax of scopes, but no claims as variables.
+pub fn matches_pattern(pattern: &str, text: &str) -> bool {
+    Pattern::parse(pattern, &BTreeMap::new()).matches("{vhost}", text)
+}
+
 fn expand<'a>(segment: &'a [String], vhost: &str) -> Cow<'a, str> {
     if let [only] = segment { only.into() } else { segment.join(vhost).into() }
 }

@@ -24,5 +24,10 @@ pub const JWKS_FETCH_INTERVAL_MIN: Duration = Duration::from_secs(10);
 pub const JWKS_FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of keys that are tried for a token without a key ID.
 pub const KEYS_TRIED_MAX: usize = 8;
+/// The size up to which a token can log in with every protocol. MQTT limits a password to 65,535 bytes.
+pub const TOKEN_BYTES_MAX: usize = 64_000;
+/// The maximum size of a frame or an HTTP request head that can carry a token. It leaves room for the Base64 of
+/// Basic authentication, and for other fields.
+pub const TOKEN_FRAME_BYTES_MAX: usize = 96 << 10;
 /// The bytes of a signed request that are hashed between two chances to yield.
 pub const SIGNED_BYTES_PER_STEP: usize = 32 << 10;

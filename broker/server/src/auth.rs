@@ -11,11 +11,12 @@ use std::time::Duration;
 use broker_metadata::session::Principal;
 use broker_security::auth::listener_security::{EnabledMechanism, Mechanism};
 use broker_security::auth::oauth::ValidToken;
+use broker_security::limits::TOKEN_FRAME_BYTES_MAX;
 use bytes::Bytes;
 use reactor::Instant;
 
 use crate::context::Context;
-use crate::limits::{AUTH_FRAME_BYTES_MAX, AUTH_TIMEOUT, SESSION_EXPIRY_GRACE_PERIOD, TOKEN_FRAME_BYTES_MAX};
+use crate::limits::{AUTH_FRAME_BYTES_MAX, AUTH_TIMEOUT, SESSION_EXPIRY_GRACE_PERIOD};
 use crate::net::revocation;
 use crate::peer::{Login, Peer};
 pub use exchange::Failure;
@@ -125,8 +126,8 @@ impl<'a> Authenticator<'a> {
 
     /// Returns why the client's token was rejected, if it has been notified. Such a client may disconnect
     /// without acknowledging the error.
-    pub fn token_error(&self) -> Option<&'static str> {
-        if let Some((_, Exchange::ErrorAck(reason))) = self.chosen { Some(reason) } else { None }
+    pub fn token_error(&self) -> Option<&str> {
+        if let Some((_, Exchange::ErrorAck(reason))) = &self.chosen { Some(reason) } else { None }
     }
 
     /// Returns the size limit for the next frame, in bytes.

@@ -227,10 +227,8 @@ pub const UNAUTHENTICATED_GRACE_PERIOD: Duration = Duration::from_secs(1);
 pub const FAILED_ADDRESSES_MAX: usize = 4096;
 /// An address with more unauthenticated connections than this on one shard is evicted before others.
 pub const UNAUTHENTICATED_PER_ADDRESS_MAX: usize = 16;
-/// The maximum size of an authentication frame.
+/// The maximum size of an authentication frame, unless it carries an OAuth token.
 pub const AUTH_FRAME_BYTES_MAX: usize = 4 << 10;
-/// The maximum size of an authentication frame that carries an OAuth token.
-pub const TOKEN_FRAME_BYTES_MAX: usize = 16 << 10;
 /// How long after its SASL session expires a request may still be arriving or long-polling.
 pub const SESSION_EXPIRY_GRACE_PERIOD: Duration = Duration::from_secs(10);
 const _: () = assert!(IDLE_SWEEP_MIN.as_nanos() <= IDLE_SWEEP_MAX.as_nanos());

@@ -7,10 +7,12 @@ use super::deployment::Deployment;
 use super::listeners::own_listeners;
 use crate::amqp::GUEST;
 use crate::listener::Service;
+use crate::security::is_discovery_url;
 use crate::{ConfigError, Entry, Settings};
 
 const OAUTH: &str = "auth_oauth2.";
 const DISCOVERY_PATH: &str = ".well-known/openid-configuration";
+const EXPECTED_ISSUER: &str = "sasl.oauthbearer.expected.issuer";
 
 /// Security settings with their values.
 type Overrides = Vec<(&'static str, Entry)>;
@@ -50,8 +52,11 @@ pub(super) fn translate(
         let login = anonymous.filter(|[user, _]| user.value != "none" && !has_own_user).into_iter().flatten();
         let login = ["anonymous.login.user", "anonymous.login.password"].into_iter().zip(login);
         for (name, entry) in tokens.iter().map(|(name, entry)| (*name, entry)).chain(login) {
-            let is_own = name.starts_with("amqp.") && settings.explicit(name).is_some();
-            if !is_own && !settings.for_listener(&listener.name, None).has_override(name) {
+            let is_own =
+                (name.starts_with("amqp.") || name == EXPECTED_ISSUER) && settings.explicit(name).is_some();
+            let scoped = settings.for_listener(&listener.name, Some("OAUTHBEARER"));
+            let is_waived = name == EXPECTED_ISSUER && scoped.read()?.allows_any_issuer;
+            if !is_own && !is_waived && !settings.for_listener(&listener.name, None).has_override(name) {
                 settings.set_entry(&format!("listener.name.{}.{name}", listener.name), entry)?;
             }
         }
@@ -106,7 +111,8 @@ fn take_validation(
     let prefix =
         take("scope_prefix").unwrap_or_else(|| Entry { value: format!("{}.", id.value), ..id.clone() });
     let path = take("discovery_endpoint_path").map_or(DISCOVERY_PATH.to_owned(), |entry| entry.value);
-    let discovery = take("issuer").map(|issuer| {
+    let issuer = take("issuer");
+    let discovery = issuer.clone().map(|issuer| {
         let mut url = format!("{}/{}", issuer.value.trim_end_matches('/'), path.trim_start_matches('/'));
         for (index, entry) in parameters.iter().enumerate() {
             url.extend([if index == 0 { "?" } else { "&" }, last_part(entry), "=", &entry.value]);
@@ -116,11 +122,14 @@ fn take_validation(
     let keys = take("jwks_uri").or(take("jwks_url")).or(discovery).ok_or_else(|| {
         backend.error("set auth_oauth2.issuer or auth_oauth2.jwks_uri; signing_keys are not supported")
     })?;
+    // The URL of a provider can differ from the issuer in its tokens, so a discovery document takes precedence.
+    overrides.extend(issuer.filter(|_| !is_discovery_url(&keys.value)).map(|entry| (EXPECTED_ISSUER, entry)));
     overrides.extend([
         ("sasl.oauthbearer.expected.audience", id),
         ("sasl.oauthbearer.jwks.endpoint.url", keys),
         ("amqp.jwt.scope.prefix", prefix),
     ]);
+    overrides.extend(take("resource_server_type").map(|entry| ("amqp.jwt.resource.type", entry)));
     overrides.extend(take("verify_aud").map(|entry| ("amqp.jwt.verify.audience", entry)));
     overrides.extend(take("https.cacertfile").map(|entry| {
         let value = format!("OAuthBearerLoginModule required ssl.truststore.location=\"{}\";", entry.value);

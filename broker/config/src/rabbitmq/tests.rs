@@ -208,6 +208,11 @@ fn oauth_keys_configure_all_listeners_but_those_of_kafka() {
         amqp.accepts_scoped_tokens && amqp.requires_token && !security("", "PLAINTEXT").accepts_scoped_tokens
     );
     assert_eq!(amqp.keys_url.unwrap(), "https://a/b/.well-known/openid-configuration");
+    assert_eq!(amqp.issuer, None);
+    for more in ["auth_oauth2.jwks_uri = https://a/keys", "auth_oauth2.discovery_endpoint_path = about"] {
+        assert_eq!(security(more, "AMQP").issuer.unwrap(), "https://a/b/");
+    }
+    assert_eq!(security("auth_oauth2.resource_server_type = mq", "AMQP").resource_type.unwrap(), "mq");
     assert_eq!((amqp.audiences, amqp.scope_prefix), (vec!["shop".to_owned()], "shop.".to_owned()));
     let more = "auth_backends.2 = internal\nauth_oauth2.scope_prefix = ''\nauth_oauth2.additional_scopes_key = a b.c\n\
                 auth_oauth2.preferred_username_claims.10 = y\nauth_oauth2.preferred_username_claims.2 = x\n\
@@ -217,7 +222,12 @@ fn oauth_keys_configure_all_listeners_but_those_of_kafka() {
     assert!(!management.requires_token && management.scope_prefix.is_empty());
     assert_eq!([management.scope_claims, management.preferred_user_claims], [["a", "b.c"], ["x", "y"]]);
     assert_eq!(management.scope_aliases, ["api://ops=tag:monitoring", "dev=read:*/* write:*/*"]);
-    for key in ["auth_oauth2.signing_keys.a", "auth_oauth2.scope_pattern_syntax", "auth_backends.2.authz"] {
+    for key in [
+        "auth_oauth2.signing_keys.a",
+        "auth_oauth2.resource_servers.1.additional_scopes_key",
+        "auth_oauth2.scope_pattern_syntax",
+        "auth_backends.2.authz",
+    ] {
         assert!(conf(&format!("{base}{key} = oauth2")).unwrap_err().0.contains(key));
     }
 }

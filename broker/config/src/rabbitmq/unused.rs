@@ -46,6 +46,7 @@ const EXPLAINED: &[(&str, &str)] = &[
     ("default_limits.", "virtual hosts have no limits"),
     ("default_policies.", "operator policies are not supported; define ordinary policies"),
     ("disk_free_limit", "set disk_free_limit.absolute instead"),
+    ("initial_frame_max", "a listener that accepts tokens needs no setting for those of up to 64,000 bytes"),
     ("management.path_prefix", "the API stays at /api/"),
     ("prometheus.", "metrics are served at admin.listener, under other names"),
     ("vm_memory_high_watermark.", "set memory.bytes to limit the memory"),

@@ -5,6 +5,7 @@ use broker_metadata::scopes::Scopes;
 use broker_server::auth::verify_token;
 use broker_server::peer::Peer;
 use reactor::Instant;
+use tracing::warn;
 
 use crate::Messaging;
 
@@ -42,6 +43,13 @@ impl Token {
         }
         let scopes =
             token.scopes.map(|it| Scopes::parse(it.scopes.iter().map(String::as_str), &it.variables));
+        if scopes == Some(Scopes::default()) && context.shard.log_limiter.allows() {
+            warn!(
+                peer = %peer.address(),
+                user = ?token.user,
+                "token has no scope for this broker; check amqp.jwt.scope.prefix and amqp.jwt.scope.claims"
+            );
+        }
         Ok(Self { user: token.user, expires_at: started + token.lifetime, scopes })
     }
 }

@@ -202,8 +202,9 @@ impl<P: Protocol> Handshake<'_, P> {
 
     /// Returns the next method. Heartbeats are skipped, and `connection.close` ends the handshake.
     async fn receive(&mut self) -> Result<Method, Rejection> {
-        let (bytes_max, malformed) =
-            (limits::HANDSHAKE_FRAME_BYTES_MAX, |error| Failure::malformed((0, 0), error));
+        let logins = &self.connection.context.security_for(self.connection.peer()).logins;
+        let bytes_max = logins.frame_bytes_max(limits::HANDSHAKE_FRAME_BYTES_MAX);
+        let malformed = |error| Failure::malformed((0, 0), error);
         loop {
             let Some(frame) = Frame::take(self.run, bytes_max).map_err(malformed)? else {
                 reactor::yield_if_needed().await;

@@ -7,7 +7,7 @@ pub(crate) use broker_gateway::limits::{
 
 /// The largest `frame_max` that a client may negotiate.
 pub(crate) const FRAME_BYTES_MAX: usize = 128 << 10;
-/// The size of the largest frame before the connection is open.
+/// The size of the largest frame before the connection is open, on a listener that accepts no tokens.
 pub(crate) const HANDSHAKE_FRAME_BYTES_MAX: usize = 8 << 10;
 /// A client is disconnected after sending nothing for this many heartbeat intervals.
 pub(crate) const MISSED_HEARTBEATS_MAX: u32 = 2;

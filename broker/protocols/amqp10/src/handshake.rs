@@ -229,8 +229,11 @@ impl Handshake<'_> {
 
     /// Returns the body of the next frame that has one.
     async fn receive(&mut self) -> Result<Performative> {
+        let connection = self.stream.connection();
+        let logins = &connection.context.security_for(connection.peer()).logins;
+        let bytes_max = logins.frame_bytes_max(limits::HANDSHAKE_FRAME_BYTES_MAX);
         loop {
-            let taken = framing::take_frame(&mut self.input.buffer, limits::HANDSHAKE_FRAME_BYTES_MAX);
+            let taken = framing::take_frame(&mut self.input.buffer, bytes_max);
             match taken.map_err(Rejection::Refused)?.map(|(frame, _)| frame.body) {
                 Some(Some(body)) => return Ok(body),
                 Some(None) => reactor::yield_if_needed().await,

@@ -11,7 +11,7 @@ pub(crate) const FRAME_BYTES_MAX: usize = 128 << 10;
 pub(crate) const TOLERATED_FRAME_BYTES_MAX: usize = 1 << 20;
 /// The smallest `max-frame-size` that a client may set (section 2.7.1).
 pub(crate) const FRAME_BYTES_MIN: usize = 512;
-/// The size of the largest frame before the connection is open.
+/// The size of the largest frame before the connection is open, on a listener that accepts no tokens.
 pub(crate) const HANDSHAKE_FRAME_BYTES_MAX: usize = 8 << 10;
 /// The part of an outgoing frame that is reserved for its header and the `transfer`.
 pub(crate) const TRANSFER_OVERHEAD_BYTES: usize = 64;

@@ -20,7 +20,7 @@ pub(crate) const TURN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The bytes that are scanned, encoded or sent between two chances to yield. Base64 needs a multiple of 12.
 pub(crate) const CHUNK_BYTES: usize = 48 << 10;
 
-/// The size of the largest request head, and of a connection's read buffer.
+/// The size of the largest request head, and of a connection's read buffer, on a listener that accepts no tokens.
 pub(crate) const HEAD_BYTES_MAX: usize = 32 << 10;
 /// How long a new connection may take to send the head of its first request.
 pub(crate) const FIRST_HEAD_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,5 +1,7 @@
 //! The public keys that verify OAuth tokens, as a JSON Web Key Set (RFC 7517) from a file or an HTTP
 //! endpoint. The last keys that were loaded stay in use if a refresh fails.
+//!
+//! A provider can sign for all its tenants with the same keys, so keys from a discovery document keep its issuer.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -7,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use broker_config::security::SecuritySettings;
+use broker_config::security::{SecuritySettings, is_discovery_url};
 use reactor::BlockingThread;
 use ring::signature::{self, RsaPublicKeyComponents, UnparsedPublicKey};
 use serde_json::Value;
@@ -22,9 +24,15 @@ use crate::limits::{CRYPTO_QUEUE_MAX, JWKS_FETCH_INTERVAL_MIN, JWKS_FETCH_TIMEOU
 /// A dedicated thread, so that a slow JWKS endpoint delays nothing else.
 static THREAD: BlockingThread = BlockingThread::new("jwks", CRYPTO_QUEUE_MAX);
 
+const ISSUER_UNKNOWN: &str = "these keys may also sign the tokens of other tenants; set \
+    sasl.oauthbearer.expected.issuer (auth_oauth2.issuer in rabbitmq.conf) to the iss claim of your tokens, or accept \
+    any issuer with sasl.oauthbearer.allow.unverified.issuer=true";
+
 /// A JWKS location and its cached keys.
 pub struct KeySource {
     url: String,
+    /// Whether the keys are only valid for the issuer in the discovery document at `url`.
+    discovers_issuer: bool,
     /// The TLS settings for the endpoint. Its truststore is read again for each fetch.
     tls: SecuritySettings,
     refresh_interval: Duration,
@@ -35,18 +43,30 @@ pub struct KeySource {
 
 /// The keys of a JWKS that may be used to verify signatures.
 #[derive(Default)]
-pub struct KeySet(Vec<Value>);
+pub struct KeySet {
+    keys: Vec<Value>,
+    /// The issuer that a token must name, if the discovery document determines it.
+    pub(super) issuer: Option<String>,
+}
 
 impl KeySource {
     /// Opens a key source. A file must exist. An HTTP endpoint is not contacted yet, so the broker can start
-    /// while it is down.
-    pub(super) fn open(url: &str, tls: SecuritySettings, refresh_interval: Duration) -> Result<Self, String> {
+    /// while it is down. With `needs_issuer`, it must serve a discovery document.
+    pub(super) fn open(
+        url: &str,
+        needs_issuer: bool,
+        tls: SecuritySettings,
+        refresh_interval: Duration,
+    ) -> Result<Self, String> {
         let keys = match url.split_once(':') {
-            Some(("file", _)) => fetch(url, &tls)?,
+            Some(("file", _)) => fetch(url, false, &tls)?,
             Some((_, rest)) if rest.contains('@') => {
                 return Err(
                     "the URL must not contain credentials, because clients can read this setting".to_owned()
                 );
+            }
+            Some(("https" | "http", _)) if needs_issuer && !is_discovery_url(url) => {
+                return Err(ISSUER_UNKNOWN.to_owned());
             }
             Some(("https" | "http", _)) => KeySet::default(),
             _ => {
@@ -57,6 +77,7 @@ impl KeySource {
         };
         Ok(Self {
             url: url.to_owned(),
+            discovers_issuer: needs_issuer,
             tls,
             refresh_interval,
             keys: Mutex::new(keys.into()),
@@ -95,7 +116,7 @@ impl KeySource {
         }) {
             return;
         }
-        let fetched = fetch(&self.url, &self.tls);
+        let fetched = fetch(&self.url, self.discovers_issuer, &self.tls);
         *last_attempt = Some((Instant::now(), fetched.is_ok()));
         match fetched {
             Ok(keys) => *lock(&self.keys) = keys.into(),
@@ -108,16 +129,20 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn fetch(url: &str, tls: &SecuritySettings) -> Result<KeySet, String> {
+fn fetch(url: &str, discovers_issuer: bool, tls: &SecuritySettings) -> Result<KeySet, String> {
     if let Some(path) = url.strip_prefix("file:") {
         return KeySet::parse(&keystore::read(Path::new(path))?);
     }
     let body = download(url, tls, url.starts_with("https:"))?;
     // An OpenID Connect discovery document names the URL of the keys.
-    match serde_json::from_slice::<Value>(&body).unwrap_or_default()["jwks_uri"].as_str() {
-        Some(keys_url) => KeySet::parse(&download(keys_url, tls, url.starts_with("https:"))?),
-        None => KeySet::parse(&body),
-    }
+    let document: Value = serde_json::from_slice(&body).unwrap_or_default();
+    let keys = match document["jwks_uri"].as_str() {
+        Some(keys_url) => KeySet::parse(&download(keys_url, tls, url.starts_with("https:"))?)?,
+        None => KeySet::parse(&body)?,
+    };
+    let missing = "the discovery document names no issuer; set sasl.oauthbearer.expected.issuer";
+    let issuer = discovers_issuer.then(|| document["issuer"].as_str().ok_or(missing)).transpose()?;
+    Ok(KeySet { issuer: issuer.map(str::to_owned), ..keys })
 }
 
 fn download(url: &str, tls: &SecuritySettings, requires_https: bool) -> Result<Vec<u8>, String> {
@@ -133,13 +158,14 @@ impl KeySet {
     pub(super) fn parse(json: &[u8]) -> Result<Self, String> {
         let set: Value = serde_json::from_slice(json).unwrap_or_default();
         let keys = set["keys"].as_array().ok_or("expected a JSON object with a keys array")?;
-        Ok(Self(keys.iter().filter(|key| key["use"].is_null() || key["use"] == "sig").cloned().collect()))
+        let signing = keys.iter().filter(|key| key["use"].is_null() || key["use"] == "sig");
+        Ok(Self { keys: signing.cloned().collect(), issuer: None })
     }
 
     /// Returns whether one of the keys verifies `signature` over `message`, for a token with this header.
     pub(super) fn verifies(&self, header: &Value, message: &[u8], signature: &[u8]) -> bool {
         let matches_key_id = |key: &&Value| header["kid"].is_null() || key["kid"] == header["kid"];
-        let mut candidates = self.0.iter().filter(matches_key_id).take(KEYS_TRIED_MAX);
+        let mut candidates = self.keys.iter().filter(matches_key_id).take(KEYS_TRIED_MAX);
         let algorithm = header["alg"].as_str().unwrap_or_default();
         candidates.any(|key| {
             (key["alg"].is_null() || key["alg"] == algorithm)

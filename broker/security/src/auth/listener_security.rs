@@ -22,7 +22,7 @@ use super::oauth::TokenValidator;
 use super::plain::StaticUsers;
 use super::scope_claims::ScopeRules;
 use super::tls_settings;
-use crate::limits::CERTIFICATE_RELOAD_INTERVAL;
+use crate::limits::{CERTIFICATE_RELOAD_INTERVAL, TOKEN_FRAME_BYTES_MAX};
 
 /// The TLS and SASL configuration of one listener.
 pub struct ListenerSecurity {
@@ -234,6 +234,11 @@ impl ListenerSecurity {
 }
 
 impl VhostLogins {
+    /// Returns the size limit for a frame of a login, given the protocol's limit on a listener that accepts no tokens.
+    pub fn frame_bytes_max(&self, without_tokens: usize) -> usize {
+        if self.tokens.is_some() { TOKEN_FRAME_BYTES_MAX } else { without_tokens }
+    }
+
     fn for_listener(
         config: &BrokerConfig,
         id: ListenerId,
@@ -344,7 +349,9 @@ impl EnabledMechanism {
                     );
                 }
                 let tls = jwks_tls_settings(jaas).map_err(|reason| ("sasl.jaas.config", reason))?;
-                let keys = KeySource::open(&url, tls, Duration::from_millis(settings.keys_refresh_ms));
+                let needs_issuer = settings.issuer.is_none() && !settings.allows_any_issuer;
+                let keys =
+                    KeySource::open(&url, needs_issuer, tls, Duration::from_millis(settings.keys_refresh_ms));
                 let mut validator = TokenValidator {
                     issuer: settings.issuer,
                     audiences: Some(settings.audiences),

@@ -1,6 +1,7 @@
 //! SASL/OAUTHBEARER (RFC 7628, KIP-768) with signed JSON Web Tokens (RFC 7519). The signature is verified
 //! before any claim is read.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -13,8 +14,12 @@ use super::scope_claims::{ScopeClaims, ScopeRules};
 /// The error for a token that no cached key verifies. Refreshing the keys may resolve it.
 pub const UNKNOWN_KEY: &str = "token signature does not match any known key";
 
+/// The reason for which a token is rejected. It is meant for the log, not for the client.
+pub type Rejection = Cow<'static, str>;
+
 /// Validates tokens against the expected issuer, audience and validity period.
 pub struct TokenValidator {
+    /// The configured issuer. Without it, that of the [`KeySet`] applies, if it has one.
     pub(super) issuer: Option<String>,
     /// The accepted audiences, of which a token must name one. If this is empty, a token must name none,
     /// because it would be meant for another service. `None` accepts any audience.
@@ -41,11 +46,18 @@ pub struct ValidToken {
 
 impl TokenValidator {
     /// Validates a client's OAUTHBEARER message. The error is the reason for rejecting it.
-    pub fn validate(&self, message: &[u8], keys: &KeySet, now_ms: i64) -> Result<ValidToken, &'static str> {
+    pub fn validate(&self, message: &[u8], keys: &KeySet, now_ms: i64) -> Result<ValidToken, Rejection> {
         let (authzid, token) = parse(message).ok_or("invalid OAUTHBEARER message")?;
         let claims = verified_claims(token, keys, &self.algorithms)?;
-        if self.issuer.as_ref().is_some_and(|issuer| claims["iss"] != *issuer) {
-            return Err("token issuer (iss) does not match sasl.oauthbearer.expected.issuer");
+        let issuer = claims["iss"].as_str().unwrap_or_default();
+        // RabbitMQ's `auth_oauth2.issuer` means the same with and without a final slash.
+        if let Some(expected) = self.issuer.as_ref().or(keys.issuer.as_ref())
+            && issuer.trim_end_matches('/') != expected.trim_end_matches('/')
+        {
+            return Err(format!(
+                "token issuer (iss) '{issuer:.100}' is not '{expected:.100}'; see sasl.oauthbearer.expected.issuer"
+            )
+            .into());
         }
         let token_audiences =
             claims["aud"].as_array().map_or(std::slice::from_ref(&claims["aud"]), Vec::as_slice);
@@ -54,26 +66,26 @@ impl TokenValidator {
                 || accepted.is_empty() && claims["aud"].is_null()
         };
         if !self.audiences.as_ref().is_none_or(has_audience) {
-            return Err("token audience (aud) does not match sasl.oauthbearer.expected.audience");
+            return Err("token audience (aud) does not match sasl.oauthbearer.expected.audience".into());
         }
         let (now, skew) = (now_ms as f64 / 1000.0, f64::from(self.skew_seconds));
         if !claims["nbf"].is_null() && claims["nbf"].as_f64().is_none_or(|not_before| not_before > now + skew)
         {
-            return Err("token is not yet valid (nbf); check for clock skew");
+            return Err("token is not yet valid (nbf); check for clock skew".into());
         }
         let lifetime = claims["exp"].as_f64().ok_or("token has no expiration time (exp)")? - now;
         if lifetime + skew <= 0.0 {
-            return Err("token has expired");
+            return Err("token has expired".into());
         }
         let user = (self.user_claims.iter())
             .find_map(|name| claims[name].as_str())
             .ok_or("token lacks the claim named by sasl.oauthbearer.sub.claim.name")?;
         // The name can become an MQTT client ID, in which NUL marks a retired session.
         if user.contains('\0') {
-            return Err("token's user name contains a NUL character");
+            return Err("token's user name contains a NUL character".into());
         }
         if authzid.is_some_and(|other| other != user) {
-            return Err("authorization ID does not match the token's user");
+            return Err("authorization ID does not match the token's user".into());
         }
         let lifetime = if lifetime >= 1.0 { lifetime } else { lifetime + skew };
         Ok(ValidToken {
@@ -119,7 +131,7 @@ mod tests {
 
     /// Validates a good token with one field overridden in both its header and its claims. `seed` selects the
     /// signing key; the trusted key has seed 1.
-    fn validate_with(name: &str, value: Value, seed: u8) -> Result<(String, Duration), &'static str> {
+    fn validate_with(name: &str, value: Value, seed: u8) -> Result<(String, Duration), Rejection> {
         let pair = |seed| Ed25519KeyPair::from_seed_unchecked(&[seed; 32]).unwrap();
         let key = json!({"kty": "OKP", "crv": "Ed25519", "kid": "k", "x": URL_SAFE_NO_PAD.encode(pair(1).public_key())});
         let keys = KeySet::parse(json!({"keys": [7, key]}).to_string().as_bytes()).unwrap();
@@ -152,6 +164,7 @@ mod tests {
     fn token_is_valid_until_it_expires() {
         let cases = [
             ("aud", json!(["b", "a"]), 60),
+            ("iss", json!("i/"), 60),
             ("kid", Value::Null, 60),
             ("nbf", json!(1029), 60),
             ("exp", json!(990), 20),
@@ -169,7 +182,7 @@ mod tests {
     #[test]
     fn token_with_invalid_field_or_unknown_key_is_rejected() {
         let wrong = json!({
-            "alg": ["none", "HS256", "ES256", null], "kid": ["other"], "crit": [["b64"]], "iss": ["j", null, ["i"]],
+            "alg": ["none", "HS256", "ES256", null], "kid": ["other"], "crit": [["b64"]], "iss": ["j", "i/j", null, ["i"]],
             "aud": ["b", null, []], "exp": [970, null, "9999"], "nbf": [1031, "0"], "sub": [null, 7, "bob"],
         });
         for (name, values) in wrong.as_object().unwrap() {

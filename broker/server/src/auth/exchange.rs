@@ -23,7 +23,7 @@ pub(super) enum Exchange<'a> {
     Initial(&'a Mechanism),
     Proof(Box<Challenge>),
     /// The client's acknowledgement that its token was rejected (RFC 7628, section 3.2.3). Holds the reason.
-    ErrorAck(&'static str),
+    ErrorAck(oauth::Rejection),
 }
 
 /// The outcome of processing one message.
@@ -93,7 +93,7 @@ impl<'a> Exchange<'a> {
                 })
             }
             Self::ErrorAck(reason) => {
-                Err(Failure { client_message: INVALID_TOKEN.to_owned(), reason: reason.to_owned() })
+                Err(Failure { client_message: INVALID_TOKEN.to_owned(), reason: reason.into_owned() })
             }
         }
     }
@@ -125,14 +125,14 @@ pub(super) async fn check_token(
     validator: &Arc<TokenValidator>,
     source: &Arc<KeySource>,
     message: Bytes,
-) -> std::io::Result<Result<oauth::ValidToken, &'static str>> {
+) -> std::io::Result<Result<oauth::ValidToken, oauth::Rejection>> {
     let check = || {
         let (validator, keys, message, now_ms) =
             (validator.clone(), source.keys(), message.clone(), reactor::wall_clock_ms());
         context.crypto_pool.run(move || validator.validate(&message, &keys, now_ms))
     };
     let verdict = check().await?;
-    if verdict != Err(oauth::UNKNOWN_KEY) {
+    if verdict != Err(oauth::UNKNOWN_KEY.into()) {
         return Ok(verdict);
     }
     source.clone().refresh_on_miss().await;

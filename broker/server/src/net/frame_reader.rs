@@ -12,6 +12,7 @@
 use std::marker::PhantomData;
 use std::rc::Rc;
 
+use broker_security::limits::TOKEN_FRAME_BYTES_MAX;
 use broker_security::transport::Transport;
 use broker_shard::budgets::permit::RequestPermit;
 use broker_shard::budgets::requests::{ConnectionBudget, RequestClass};
@@ -150,13 +151,15 @@ impl<P: Protocol> FrameReader<P> {
         Ok(head)
     }
 
-    /// Reads a small frame of up to `bytes_max` bytes without charging it. Used during authentication.
+    /// Reads a frame of up to `bytes_max` bytes without charging it. Used during authentication, which has a timeout, so
+    /// that a client without credentials cannot take the request memory of others.
     pub async fn read_uncharged(&mut self, bytes_max: usize) -> Result<Bytes, FrameError> {
-        assert!(bytes_max <= limits::FRAME_SMALL_BYTES);
+        assert!(bytes_max <= TOKEN_FRAME_BYTES_MAX);
         if let Some(block) = self.block.take() {
             self.pending.extend_from_slice(&block);
         }
         let before = self.stream.socket().transferred_bytes();
+        let raw_bytes_max = 2 * bytes_max.max(limits::FRAME_SMALL_BYTES) as u64;
         loop {
             if let Some(frame) =
                 P::frame_head(&self.pending, bytes_max)?.and_then(|head| self.take_buffered(&head))
@@ -164,7 +167,7 @@ impl<P: Protocol> FrameReader<P> {
                 return Ok(frame);
             }
             // Bound the raw bytes too: a TLS peer could interleave endless records that carry no data.
-            if self.stream.socket().transferred_bytes() - before > 2 * limits::FRAME_SMALL_BYTES as u64 {
+            if self.stream.socket().transferred_bytes() - before > raw_bytes_max {
                 return Err(FrameError::Io(std::io::ErrorKind::InvalidData.into()));
             }
             self.receive_some().await?;

@@ -13,8 +13,8 @@ KEYS = WORK / "keys.json"
 TYPES = {"string": str, "integer": int, "number": float, "boolean": bool, "array": list, "object": dict}
 
 
-def bearer(user, seconds=3600):
-    return "Bearer " + signed_token("k", {"sub": user, "exp": int(time.time() + seconds)})
+def bearer(user, seconds=3600, **claims):
+    return "Bearer " + signed_token("k", {"sub": user, "exp": int(time.time() + seconds), **claims})
 
 
 class ApiTest(BrokerTest):

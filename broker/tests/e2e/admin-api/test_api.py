@@ -209,7 +209,7 @@ class Secured(ApiTest):
         for authorization in None, "Basic !", "Basic YWRtaW46eA==", bearer("admin", -600):
             create(401, authorization)
         create(403, bearer("unprivileged"))
-        create(201, bearer("admin"))
+        create(201, bearer("admin", groups="g" * 47_000))
         # These exceed the limit on the other audit events of a user.
         for number in range(21):
             self.call(f"PUT queues/amqp/audited-{number}")

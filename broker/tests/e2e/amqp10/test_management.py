@@ -134,7 +134,8 @@ class Tokens(Amqp10Test):
 
     def test_new_token_replaces_the_scopes_and_an_invalid_one_is_refused(self):
         def token(scope):
-            return signed_token("key", {"sub": "ann", "exp": time.time() + 600, "scope": f"rabbitmq.{scope}"})
+            claims = {"sub": "ann", "exp": time.time() + 600, "scope": f"rabbitmq.{scope}"}
+            return signed_token("key", claims | {"groups": "g" * 47_000})  # Near the size limit of tokens.
 
         client, queue = self.client(user="ignored", password=token("read:*/*")), f"/queues/{self.name}"
         self.refused("unauthorized-access", Management(client.session()).call, "PUT", queue, {})

@@ -21,8 +21,8 @@ PAGE_PORT = free_port()
 ORIGIN = f"http://localhost:{PAGE_PORT}"
 
 
-def bearer(user, seconds):
-    token = signed_token("k", {"sub": user, "exp": int(time.time() + seconds)})
+def bearer(user, seconds, **claims):
+    token = signed_token("k", {"sub": user, "exp": int(time.time() + seconds), **claims})
     return {"auth": None, "headers": {"Authorization": f"Bearer {token}"}}
 
 
@@ -82,9 +82,10 @@ class Logins(ProxyTest):
     def test_bearer_token(self):
         topic = self.topic()
         self.post(topic, "x", **bearer("admin", 600))
+        self.post(topic, "x", **bearer("admin", 600, groups="g" * 47_000))
         self.post(topic, "x", 403, **bearer("stranger", 600))
         self.post(topic, "x", 401, **bearer("admin", -600))
-        self.post(topic, "x", 401, auth=None, headers={"Authorization": "Bearer " + "x" * 16000})
+        self.post(topic, "x", 401, auth=None, headers={"Authorization": "Bearer " + "x" * 64_000})
 
     @slow
     def test_quota_slows_the_caller(self):

@@ -103,6 +103,13 @@ class KafkaParity(BrokerTestCase):
         conn = RawClient(self.node)
         self.assertTrue(conn.bearer(token(seconds=100)) == AUTH_OK and 90_000 < conn.lifetime_ms <= 100_000)
 
+    def test_large_token_logs_in_and_an_oversized_one_is_refused(self):
+        for listener in "SASL_SSL", "SASL_PLAINTEXT":
+            self.assertEqual(RawClient(self.node, listener).bearer(token(groups="g" * 47_000)), AUTH_OK)
+        conn = RawClient(self.node, "SASL_PLAINTEXT")
+        conn.socket.sendall(request(17, 1, b"\0\x0bOAUTHBEARER") + (100_000).to_bytes(4, "big"))
+        eventually(lambda: "100000 bytes exceeds the limit of 98304" in self.node.log_text())
+
     def test_invalid_scram_changes_return_kafkas_error_codes(self):
         client, kind = (
             admin.AdminClient({"bootstrap.servers": self.node.address("PLAINTEXT")}),
@@ -164,7 +171,7 @@ class Sasl(BrokerTestCase):
                 self.assertIsNone(conn.exchange(sent), sent)
         self.assertEqual(node.metric("corelane_logins_total"), 0)
 
-    def test_unauthenticated_connection_is_limited_to_10_s_and_64_kib(self):
+    def test_unauthenticated_connection_is_limited_to_10_s_and_192_kib(self):
         node, count = self.start_node({}), 300
 
         def rss_bytes():
@@ -173,7 +180,7 @@ class Sasl(BrokerTestCase):
         def stall():
             conn = RawClient(node)
             conn.sasl_handshake("OAUTHBEARER")
-            conn.socket.sendall(sized(bytes(16384))[:-1])
+            conn.socket.sendall(sized(bytes(96 << 10))[:-1])
             return conn
 
         # The first set of connections fills the shared buffers, which must not count toward the measurement.
@@ -181,7 +188,7 @@ class Sasl(BrokerTestCase):
         self.assertEqual(authenticated.scram(), AUTH_OK)
         before = rss_bytes()
         conns += [stall() for _ in range(count)]
-        self.assertLess((rss_bytes() - before) / count, 64 << 10)
+        self.assertLess((rss_bytes() - before) / count, 192 << 10)
         started_at, silent = time.monotonic(), socket.create_connection(("127.0.0.1", node.ports["SSL"]), 30)
         self.assertEqual({conn.exchange() for conn in conns} | {silent.recv(1)}, {None, b""})
         self.assertTrue(9.9 < time.monotonic() - started_at < 15 and authenticated.is_served())

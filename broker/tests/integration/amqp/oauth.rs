@@ -1,9 +1,11 @@
 //! Tokens as passwords, and their scopes in every protocol that accepts them.
 
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpListener;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde_json::json;
 use tempfile::NamedTempFile;
@@ -20,20 +22,47 @@ fn key_pair() -> Ed25519KeyPair {
     Ed25519KeyPair::from_seed_unchecked(&[1; 32]).unwrap()
 }
 
+fn key_set() -> serde_json::Value {
+    json!({"keys": [{"kty": "OKP", "crv": "Ed25519", "x": URL_SAFE_NO_PAD.encode(key_pair().public_key())}]})
+}
+
+/// Starts a provider with the keys at `/keys`, and returns its URL. Its other paths serve a discovery document, which
+/// names the issuer `shop` if the path starts with that.
+fn start_provider() -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let keys_url = format!("{url}/keys");
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+            let head = lines.take_while(|line| !line.is_empty()).collect::<String>();
+            let issuer = head.starts_with("GET /shop/").then_some("shop");
+            let discovery = json!({"issuer": issuer, "jwks_uri": keys_url});
+            let body = if head.starts_with("GET /keys ") { key_set() } else { discovery }.to_string();
+            let _ = write!(stream, "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+        }
+    });
+    url
+}
+
 /// Starts a node that trusts [`key_pair`], and returns it with the file of that key.
 fn start(settings: &[&str]) -> (Node, NamedTempFile) {
     let file = NamedTempFile::new().unwrap();
-    let key = json!({"kty": "OKP", "crv": "Ed25519", "x": URL_SAFE_NO_PAD.encode(key_pair().public_key())});
-    std::fs::write(file.path(), json!({"keys": [key]}).to_string()).unwrap();
+    std::fs::write(file.path(), key_set().to_string()).unwrap();
     let url = format!("sasl.oauthbearer.jwks.endpoint.url=file:{}", file.path().display());
     let defaults = [url.as_str(), "amqp.jwt.enable=true", "sasl.oauthbearer.expected.audience=rabbitmq"];
     (Node::start(&[&defaults, settings].concat()), file)
 }
 
 fn token(user: &str, scopes: &str, lifetime_s: i64) -> String {
-    let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() as i64;
     let scopes: Vec<_> = scopes.split(' ').map(|scope| format!("rabbitmq.{scope}")).collect();
-    let claims = json!({"sub": user, "aud": "rabbitmq", "exp": now_s + lifetime_s, "scope": scopes});
+    sign(json!({"sub": user, "scope": scopes}), lifetime_s)
+}
+
+fn sign(mut claims: serde_json::Value, lifetime_s: i64) -> String {
+    let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() as i64;
+    claims["aud"] = json!("rabbitmq");
+    claims["exp"] = json!(now_s + lifetime_s);
     let signed =
         [json!({"alg": "EdDSA"}), claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
     format!("{signed}.{}", URL_SAFE_NO_PAD.encode(key_pair().sign(signed.as_bytes())))
@@ -63,6 +92,86 @@ fn invalid_token_is_refused_and_audited() {
     }
     node.broker.await_log("a valid token (token signature does not match");
     assert_eq!(node.log_in("", &token("ann", "read:other/*", 600)).err(), Some(530));
+}
+
+#[test]
+fn token_of_another_tenant_is_refused() {
+    let provider = start_provider();
+    let discovery = "shop/.well-known/openid-configuration?appid=1";
+    for (path, setting, accepted, log) in [
+        (discovery, None, [true, false, false], Some("token issuer (iss) 'bank' is not 'shop'")),
+        (discovery, Some("expected.issuer=bank"), [false, true, false], None),
+        ("keys", Some("expected.issuer=shop"), [true, false, false], None),
+        ("keys", Some("allow.unverified.issuer=true"), [true; 3], None),
+        (
+            ".well-known/openid-configuration",
+            None,
+            [false; 3],
+            Some("the discovery document names no issuer"),
+        ),
+    ] {
+        let url = format!("sasl.oauthbearer.jwks.endpoint.url={provider}/{path}");
+        let setting = setting.map(|setting| format!("sasl.oauthbearer.{setting}"));
+        let (node, _keys) = start(&Vec::from_iter([url.as_str()].into_iter().chain(setting.as_deref())));
+        let is_accepted = |issuer| {
+            let claims = json!({"iss": issuer, "sub": "ann", "scope": "rabbitmq.read:*/*"});
+            node.log_in("", &sign(claims, 600)).is_ok()
+        };
+        assert_eq!([Some("shop"), Some("bank"), None].map(is_accepted), accepted, "{path} {setting:?}");
+        if let Some(log) = log {
+            node.broker.await_log(log);
+        }
+    }
+}
+
+#[test]
+fn remote_keys_without_an_issuer_fail_the_check_of_the_configuration() {
+    let directory = tempfile::tempdir().unwrap();
+    for (listener, setting) in [
+        ("SASL_PLAINTEXT", "sasl.enabled.mechanisms=OAUTHBEARER"),
+        ("AMQP", "amqp.jwt.enable=true"),
+        ("MQTT", "mqtt.jwt.enable=true"),
+    ] {
+        for path in ["keys", ".well-known/jwks.json", ".well-known/openid-configuration/jwks"] {
+            let listeners = format!("listeners=PLAINTEXT://127.0.0.1:1,{listener}://127.0.0.1:2");
+            let url = format!("sasl.oauthbearer.jwks.endpoint.url=https://127.0.0.1:3/{path}");
+            let output = std::process::Command::new(env!("CARGO_BIN_EXE_corelane"))
+                .current_dir(&directory)
+                .args(["serve", "--check", "--set", &listeners, "--set", setting, "--set", &url])
+                .output()
+                .unwrap();
+            let error = String::from_utf8_lossy(&output.stderr);
+            assert!(
+                !output.status.success() && error.contains("set sasl.oauthbearer.expected.issuer"),
+                "{error}"
+            );
+        }
+    }
+}
+
+#[test]
+fn token_without_scopes_is_logged() {
+    let (node, _keys) = start(&[]);
+    let claims = json!({"sub": "ann", "scope": "openid", "roles": "rabbitmq.read:*/*"});
+    assert_eq!(node.log_in("", &sign(claims, 600)).err(), Some(530));
+    node.broker.await_log("token has no scope for this broker");
+}
+
+#[test]
+fn large_token_logs_in_and_is_refreshed() {
+    let (node, _keys) = start(&[]);
+    let scopes = "rabbitmq.read:*/* rabbitmq.tag:monitoring";
+    let padded = |bytes| sign(json!({"sub": "ann", "scope": scopes, "groups": "g".repeat(bytes)}), 600);
+    let token = padded(47_780);
+    assert!((63_900..=64_000).contains(&token.len()), "{}", token.len());
+    refresh(&mut node.log_in("", &token).unwrap(), token.clone()).unwrap();
+    assert!(node.device(Some(("any", &token))).is_some());
+    assert!(node.stomp(&format!("CONNECT\npasscode:{token}\n\n\0"), 1)[0].starts_with("CONNECTED"));
+    for authorization in
+        [format!("Bearer {token}"), format!("Basic {}", STANDARD.encode(format!(":{token}")))]
+    {
+        assert_eq!(node.request(&authorization, "overview", None).0, 200);
+    }
 }
 
 #[test]

@@ -8,13 +8,13 @@ pub(crate) const CONNECTIONS_MAX: u32 = 4096;
 pub(crate) const BUFFERED_BYTES_MAX: usize = 256 << 20;
 /// The size up to which a buffer is granted even if that memory is used up, so that small requests keep working.
 pub(crate) const SMALL_BUFFER_BYTES: usize = 16 << 10;
-/// The maximum size of a request line with its headers.
-pub(crate) const HEAD_BYTES_MAX: usize = 64 << 10;
+/// The maximum size of a request line with its headers, which can hold a cursor and a token.
+pub(crate) const HEAD_BYTES_MAX: usize = 128 << 10;
 /// The maximum size of Basic credentials in Base64. A broker closes the connection on an oversized SASL message, which
 /// would look like an outage.
 pub(crate) const LOGIN_BYTES_MAX: usize = 800;
 /// The maximum size of a Bearer token, for the same reason.
-pub(crate) const TOKEN_BYTES_MAX: usize = 16_000;
+pub(crate) const TOKEN_BYTES_MAX: usize = broker_security::limits::TOKEN_BYTES_MAX;
 /// The maximum size of a request body.
 pub(crate) const BODY_BYTES_MAX: usize = 8 << 20;
 /// The maximum size of the body of an offset commit.

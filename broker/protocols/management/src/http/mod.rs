@@ -82,12 +82,13 @@ impl Protocol for Management {
         };
         let service =
             service_fn(move |request| async move { Ok::<_, Infallible>(http.respond(request).await) });
+        let logins = &connection.context.security_for(connection.peer()).logins;
         // With `half_close`, a client that disconnects does not cancel a change in the middle. The `Date` header
         // would read the system clock, which the simulator does not control.
         let serving = http1::Builder::new()
             .half_close(true)
             .auto_date_header(false)
-            .max_buf_size(limits::HEAD_BYTES_MAX)
+            .max_buf_size(logins.frame_bytes_max(limits::HEAD_BYTES_MAX))
             .serve_connection(io::Io::new(http), service);
         let is_healthy =
             matches!(select(Box::pin(serving), pin!(http.expired())).await, Either::Left((Ok(()), _)));
