@@ -58,7 +58,7 @@ const enable = (user) => action("Enable", `Enable user ${user}`, { args: () => c
 
 const remove = (user, redirect) =>
   removal("Delete", user, {
-    warning: "Its password, grants, tags and permissions are deleted, and its connections close. Its ACLs remain.",
+    warning: "Its password, rights, quotas and MQTT sessions are deleted, and its connections close. Its DENY ACLs remain.",
     redirect,
   });
 

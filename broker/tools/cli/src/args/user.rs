@@ -68,7 +68,7 @@ pub enum UserCommand {
         /// User name
         name: String,
     },
-    /// Delete a user with its grants, tags and permissions, and close its connections
+    /// Delete a user with its grants, ALLOW ACLs, quotas and MQTT sessions, and close its connections
     #[command(visible_alias = "rm")]
     Delete(RemovalArgs),
 }
