@@ -10,6 +10,7 @@ use crate::args::{CheckArgs, Command, CompareArgs, PlanArgs, RenderArgs, ReportA
 use crate::check::{self, Tolerances};
 use crate::compare::{self, Settings};
 use crate::error::ReportError;
+use crate::limits::FILE_BYTES_MAX;
 use crate::paths::expand;
 use crate::plan::{self, PlanError, Profile, Requirements};
 use crate::render;
@@ -71,7 +72,7 @@ fn updated_readme(report: &Report, dir: &Path, readme: &Path) -> Result<String, 
     let (dir, readme) = (dir.canonicalize()?, readme.canonicalize()?);
     let link = readme.parent().and_then(|parent| dir.strip_prefix(parent).ok());
     let link = link.ok_or("the report must be in a directory below it")?;
-    Ok(report.update_readme(&fs::read_to_string(&readme)?, &link.to_string_lossy())?)
+    Ok(report.update_readme(&wire_text::read_to_string(&readme, FILE_BYTES_MAX)?, &link.to_string_lossy())?)
 }
 
 fn compare(args: &CompareArgs) -> Result<Outcome, ReportError> {

@@ -1,6 +1,5 @@
 //! Reads versioned JSON files. A file with an unknown `format` version is rejected rather than interpreted.
 
-use std::fs;
 use std::path::Path;
 
 use serde::de::DeserializeOwned;
@@ -23,14 +22,8 @@ pub(crate) struct FileKind {
 impl FileKind {
     /// Reads and parses the file at `path`.
     pub(crate) fn read<T: DeserializeOwned>(self, path: &Path) -> Result<T, ReportError> {
-        let length = fs::metadata(path).map_err(|cause| ReportError::reading(path, cause))?.len();
-        if length > FILE_BYTES_MAX {
-            return Err(ReportError::invalid_input(format!(
-                "{} is {length} bytes, which exceeds the limit of {FILE_BYTES_MAX}",
-                path.display()
-            )));
-        }
-        let text = fs::read_to_string(path).map_err(|cause| ReportError::reading(path, cause))?;
+        let text = wire_text::read_to_string(path, FILE_BYTES_MAX)
+            .map_err(|cause| ReportError::reading(path, cause))?;
         self.parse(path, &text)
     }
 

@@ -4,10 +4,10 @@
 use std::borrow::Cow;
 use std::path::Path;
 
+use crate::Settings;
 use crate::authorizer::{Authorizer, AuthorizerSettings, USER_PREFIX};
 use crate::limits::USER_BYTES_MAX;
 use crate::security::{Password, SettingError};
-use crate::{Settings, properties};
 
 const NAME: &str = "bootstrap.user.name";
 const PASSWORD: &str = "bootstrap.user.password";
@@ -33,7 +33,8 @@ impl BootstrapUser {
                 (None, ..) => return Err((NAME, "required when a bootstrap password is set".to_owned())),
                 (Some(name), Some(password), None) => (name, password),
                 (Some(name), None, Some(file)) => {
-                    (name, read_password(&file).map_err(|reason| (PASSWORD_FILE, reason))?)
+                    let password = wire_text::read_password(Path::new(&file));
+                    (name, Password(password.map_err(|error| (PASSWORD_FILE, error.to_string()))?))
                 }
                 (Some(_), ..) => {
                     return Err((NAME, format!("set exactly one of {PASSWORD_FILE} and {PASSWORD}")));
@@ -55,11 +56,4 @@ impl BootstrapUser {
         }
         Ok(Some(Self { name, password }))
     }
-}
-
-/// Reads the first line of a file, as the CLI's `--sasl-password-file` does.
-fn read_password(file: &str) -> Result<Password, String> {
-    let text = properties::read_secret(Path::new(file))?;
-    let line = text.lines().next().filter(|line| !line.is_empty());
-    Ok(Password(line.ok_or("the first line must contain the password")?.to_owned()))
 }

@@ -8,6 +8,7 @@ use crate::cluster_timeouts::ClusterTimeouts;
 use crate::limits::AUTO_UPGRADE_DELAY;
 use crate::listener::{Listener, ListenerId, Protocol};
 use crate::node_roles::NodeRoles;
+use crate::protection::Protection;
 use crate::security_transition::SecurityTransition;
 use crate::server::{ListenMode, ReplicaHosting, ServerSettings};
 
@@ -26,6 +27,8 @@ pub struct ClusterConfig {
     pub secret: Option<Secret>,
     /// The additional secret and listener that the node accepts during a rolling change of either.
     pub transition: SecurityTransition,
+    /// How the node treats anonymous clients, which decides with which peers it can work.
+    pub protection: Protection,
     /// If set, the node joins only the cluster with this ID.
     pub id: Option<String>,
     /// Whether a node that starts with an empty data directory declares its previous disk lost and replaces
@@ -116,6 +119,7 @@ impl ClusterConfig {
             listener,
             secret: secret.map_err(|reason| ("cluster.secret.file", reason))?,
             transition: SecurityTransition::from_settings(server, listeners, listener)?,
+            protection: Protection::Unspecified,
             id: server.cluster_id.clone(),
             replace_lost_disk: server.replaces_lost_disk,
             voters: server.cluster_voters as usize,
@@ -146,6 +150,8 @@ pub fn normalize_address(entry: &str, port: u16) -> Option<String> {
     (is_name && port > 0).then(|| format!("{}:{port}", host.to_ascii_lowercase()))
 }
 
+/// Reads a cluster secret. It is a binary key and is not decoded: random bytes can start like a byte order mark, and
+/// nodes of all releases must derive the same key from the same file.
 pub(crate) fn read_secret(path: &str) -> Result<Secret, String> {
     use std::io::Read as _;
 
@@ -165,6 +171,16 @@ pub(crate) fn read_secret(path: &str) -> Result<Secret, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn secret_keeps_every_byte_but_trailing_blanks() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for start in [&b"\xef\xbb\xbf"[..], b"\xff\xfe", b"\0\xfc\n"] {
+            let secret = [start, b"0123456789abcdef"].concat();
+            std::fs::write(&file, [&secret[..], b" \r\n"].concat()).unwrap();
+            assert_eq!(read_secret(file.path().to_str().unwrap()).unwrap().0, secret);
+        }
+    }
 
     #[test]
     fn equivalent_addresses_normalize_identically() {

@@ -3,9 +3,11 @@
 //! Only `PlainLoginModule` entries define users. The other login modules hold the credentials with which a
 //! Kafka broker authenticates to its peers, which Corelane nodes do not use.
 
+use std::error::Error;
 use std::path::Path;
 
 use regex::{Captures, Regex};
+use wire_text::Text;
 
 use crate::{ConfigError, Entry, properties};
 
@@ -22,7 +24,7 @@ const QUOTED: &str = r#""(?:\\.|[^"\\])*""#;
 pub(crate) fn entries(jvm_options: &Entry) -> Result<Vec<Entry>, ConfigError> {
     let mut options = jvm_options.value.split_whitespace().map(|option| option.trim_matches(['"', '\'']));
     let Some(path) = options.find_map(|option| option.strip_prefix(OPTION)) else { return Ok(Vec::new()) };
-    let settings = properties::read_secret(Path::new(path))
+    let settings = properties::read_text(Path::new(path))
         .and_then(|text| plain_settings(&text).map_err(|error| error.to_string()))
         .map_err(|reason| jvm_options.error(&format!("cannot read {path}: {reason}")))?;
     if settings.iter().any(|(_, value)| value.contains("${")) {
@@ -36,8 +38,7 @@ pub(crate) fn entries(jvm_options: &Entry) -> Result<Vec<Entry>, ConfigError> {
 }
 
 /// Converts the sections `KafkaServer` and `LISTENER.KafkaServer` into settings.
-fn plain_settings(text: &str) -> Result<Vec<(String, String)>, regex::Error> {
-    let string_or_comment = Regex::new(&format!(r"({QUOTED})|//.*|(?s:/\*.*?\*/)"))?;
+fn plain_settings(text: &Text<'_>) -> Result<Vec<(String, String)>, Box<dyn Error>> {
     let section = Regex::new(&format!(r#"(?:([\w.-]+)\.)?\bKafkaServer\s*\{{((?:{QUOTED}|[^"}}])*)\}}"#))?;
     let module = Regex::new(&format!(r#"[\w.]*PlainLoginModule(?:{QUOTED}|[^";])*;"#))?;
     let to_setting = |section: Captures<'_>| {
@@ -45,8 +46,8 @@ fn plain_settings(text: &str) -> Result<Vec<(String, String)>, regex::Error> {
         let value = module.find(&section[2])?.as_str().to_owned();
         Some((prefix.unwrap_or_default() + "sasl.jaas.config", value))
     };
-    let text = string_or_comment.replace_all(text, "$1");
-    Ok(section.captures_iter(&text).filter_map(to_setting).collect())
+    let code = properties::without_comments(text, QUOTED, r"//.*|(?s:/\*.*?\*/)")?;
+    Ok(section.captures_iter(&code).filter_map(to_setting).collect())
 }
 
 #[cfg(test)]
@@ -64,7 +65,7 @@ mod tests {
             };
             KafkaClient { a.PlainLoginModule required user_client="x"; };
             outside.KafkaServer { PlainLoginModule required user_bob="d"; };"#;
-        let settings = plain_settings(text).unwrap();
+        let settings = plain_settings(&Text::decode(text.as_bytes())).unwrap();
         let words = |(key, value): &(String, String)| {
             format!("{key}={}", value.split_whitespace().collect::<Vec<_>>().join(" "))
         };

@@ -17,7 +17,7 @@ use crate::operation::OperationSettings;
 use crate::providers::{self, Providers};
 use crate::topology::{self, Topology};
 use crate::{
-    BrokerConfig, ConfigError, Entry, Settings, Source, environment, find, nearest, properties, rabbitmq,
+    BrokerConfig, ConfigError, Entry, Settings, Source, environment, find, nearest, properties, protection, rabbitmq,
     security,
 };
 
@@ -31,6 +31,16 @@ const ALIASES: [(&str, &str); 3] = [
 /// The listeners to open if none are configured or derived. The container image sets this instead of
 /// `listeners`, which would override the user's configuration.
 const DEFAULT_LISTENERS: &str = "default.listeners";
+
+/// The protocol, and the name, of a listener for which the operator has written none, unless a password secures it.
+const DEFAULT_PROTOCOL: &str = "PLAINTEXT";
+
+/// The defaults that a bootstrap password without a user name brings with it.
+const ADMINISTRATOR_DEFAULTS: [(&str, &str); 3] = [
+    ("bootstrap.user.name", "admin"),
+    ("authorizer.class.name", "StandardAuthorizer"),
+    ("super.users", "User:admin"),
+];
 
 /// Keys, other than [`ALIASES`], that are not settings but from which settings are derived.
 const INPUTS: [&str; 9] = [
@@ -80,7 +90,9 @@ impl Sources {
             return Err(error);
         }
         collector.apply_aliases()?;
+        let administrator = collector.derive_administrator()?;
         collector.derive_listeners()?;
+        let is_protocol_implied = collector.complete_listeners(administrator.as_ref())?;
         collector.derive_cluster()?;
         let SettingsCollector { mut settings, mut warnings, ignored, .. } = collector;
         warnings.extend(rabbitmq::apply(self.file.as_deref(), &self.environment, &mut settings)?);
@@ -91,7 +103,15 @@ impl Sources {
         warnings.extend(super::authorizer::warning(&settings).map(str::to_owned));
         let config = BrokerConfig::new(settings)?;
         config.amqp.check().map_err(|(name, reason)| config.reject(name, &reason))?;
-        warnings.extend(super::amqp::warning(&config.settings, &config.listeners));
+        if let Some(password) = administrator
+            && !config.kafka_listeners().iter().any(|it| it.protocol.has_sasl() && !it.is_peer_only)
+        {
+            return Err(password.error(
+                "the user admin could not log in, because no Kafka listener uses SASL; write SASL_PLAINTEXT or \
+                 SASL_SSL in listeners and advertised.listeners",
+            ));
+        }
+        warnings.extend(protection::check(&config, is_protocol_implied.then_some(DEFAULT_PROTOCOL))?);
         let transitional = config.cluster.iter().flat_map(|cluster| cluster.transition.active_settings());
         warnings.extend(transitional.map(|name| super::security_transition::reminder(name, "this node")));
         Ok(LoadedConfig { config, warnings })
@@ -182,6 +202,8 @@ struct SettingsCollector {
     /// The keys of Kafka settings that have no effect.
     ignored: Vec<String>,
     warnings: Vec<String>,
+    /// Whether `listeners` comes from [`DEFAULT_LISTENERS`].
+    has_default_listeners: bool,
     /// The first error encountered.
     error: Option<ConfigError>,
 }
@@ -282,6 +304,45 @@ impl SettingsCollector {
         Ok(())
     }
 
+    /// Applies [`ADMINISTRATOR_DEFAULTS`] if a bootstrap password is set without a name. Returns an entry that stands
+    /// for that password, without its value.
+    fn derive_administrator(&mut self) -> Result<Option<Entry>, ConfigError> {
+        let given = |key: &str| {
+            Some(Entry { key: key.to_owned(), value: String::new(), source: self.settings.source(key)?.clone() })
+        };
+        let password = given("bootstrap.user.password.file").or_else(|| given("bootstrap.user.password"));
+        let Some(password) = password.filter(|_| given("bootstrap.user.name").is_none()) else {
+            return Ok(None);
+        };
+        for (name, value) in ADMINISTRATOR_DEFAULTS {
+            self.settings.set_if_absent(name, &Entry { value: value.to_owned(), ..password.clone() })?;
+        }
+        Ok(Some(password))
+    }
+
+    /// Chooses the protocol of the default listener, and of a `--listen` address without one. Returns whether that is
+    /// [`DEFAULT_PROTOCOL`], although the operator has written it nowhere.
+    fn complete_listeners(&mut self, administrator: Option<&Entry>) -> Result<bool, ConfigError> {
+        let (default_prefix, text) = (format!("{DEFAULT_PROTOCOL}://"), self.settings.text("listeners"));
+        let source = self.settings.source("listeners").or(administrator.map(|password| &password.source));
+        let is_default = self.has_default_listeners || self.settings.explicit("listeners").is_none();
+        let is_flag = matches!(source, Some(Source::Flag(_)));
+        let protocol = if administrator.is_some() { "SASL_PLAINTEXT" } else { DEFAULT_PROTOCOL };
+        let mut is_implied = false;
+        let complete = |entry: &str| {
+            let bare = (is_flag && !entry.contains("://")).then_some(entry);
+            let address = entry.strip_prefix(&default_prefix).filter(|_| is_default).or(bare);
+            is_implied |= address.is_some();
+            address.map_or(entry.to_owned(), |address| format!("{protocol}://{address}"))
+        };
+        let value = elements(text.unwrap_or_default()).map(complete).collect::<Vec<_>>().join(",");
+        if let Some(source) = source.cloned().filter(|_| is_implied) {
+            self.settings.set_entry("listeners", &Entry { key: "listeners".to_owned(), value, source })?;
+        }
+        let mut advertised = elements(self.settings.text("advertised.listeners").unwrap_or_default());
+        Ok(is_implied && !advertised.any(|entry| entry.to_ascii_uppercase().starts_with(&default_prefix)))
+    }
+
     /// Derives `listeners` from the advertised addresses if it is not set, as Kafka's container images do.
     fn derive_listeners(&mut self) -> Result<(), ConfigError> {
         if self.settings.explicit("advertised.listeners").is_none() {
@@ -316,6 +377,7 @@ impl SettingsCollector {
         let is_remote = endpoints.iter().any(|(_, (host, _))| !is_loopback(host));
         if let Some(entry) = self.take(DEFAULT_LISTENERS) {
             self.settings.set_entry("listeners", &entry)?;
+            self.has_default_listeners = true;
         } else if is_remote {
             self.warnings.push(
                 "listeners is not set, so only local clients can connect; set listeners=PLAINTEXT://:9092 to \
@@ -379,6 +441,10 @@ fn has_data(dir: &str) -> bool {
 #[cfg(test)]
 mod kafka_setups;
 #[cfg(test)]
+mod protected_setups;
+#[cfg(test)]
 mod security_transitions;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod text_files;

@@ -1,25 +1,40 @@
-//! Reads properties files, and files that hold a secret.
-//!
-//! A file is read as UTF-8, or as ISO 8859-1, which Kafka always uses, if it is not valid UTF-8.
+//! Reads the files of a node's configuration. An error is the reason, without the path.
 
-use std::fs::File;
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
+use regex::{Captures, Regex};
 use wire_properties::{Property, parse};
+use wire_text::{Text, trim_value};
 
-/// The maximum size of a properties file, or of a file that holds a secret.
+/// The maximum size of a configuration file, or of a file that holds a secret.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
-/// Reads and parses a properties file. The error is the reason, without the path.
+/// Reads and parses a properties file.
 pub(crate) fn read(path: &Path) -> Result<Vec<Property>, String> {
     parse(&read_text(path)?).map_err(|error| error.to_string())
 }
 
-/// Reads a file that holds one value, without the line break that editors append. The error is the reason,
-/// without the path.
+/// Reads a file whose format has comments, for its parser to check.
+pub(crate) fn read_text(path: &Path) -> Result<Text<'static>, String> {
+    Text::read(path, FILE_BYTES_MAX).map_err(|error| error.to_string())
+}
+
+/// Reads a file that holds one value, without trailing blanks and line breaks.
 pub(crate) fn read_secret(path: &Path) -> Result<String, String> {
-    Ok(read_text(path)?.trim_end_matches(['\r', '\n']).to_owned())
+    let text = wire_text::read_to_string(path, FILE_BYTES_MAX).map_err(|error| error.to_string())?;
+    Ok(trim_value(&text).to_owned())
+}
+
+/// Removes the comments outside of strings, which are both given as regular expressions, and checks what remains. Lines
+/// keep their numbers.
+pub(crate) fn without_comments(text: &Text<'_>, string: &str, comment: &str) -> Result<String, String> {
+    let either = Regex::new(&format!("({string})|{comment}")).map_err(|error| error.to_string())?;
+    let code = either.replace_all(text.unchecked(), |found: &Captures<'_>| match found.get(1) {
+        Some(string) => string.as_str().to_owned(),
+        None => found[0].matches('\n').collect(),
+    });
+    text.check(1, &code).map_err(|error| error.to_string())?;
+    Ok(code.into_owned())
 }
 
 /// Returns `path` itself, or the files in it in name order if it is a directory. Subdirectories and hidden files,
@@ -40,14 +55,4 @@ pub fn files_at(path: &Path) -> std::io::Result<Vec<PathBuf>> {
     }
     files.sort();
     Ok(files)
-}
-
-fn read_text(path: &Path) -> Result<String, String> {
-    let mut bytes = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
-    if read.map_err(|error| error.to_string())? as u64 > FILE_BYTES_MAX {
-        return Err(format!("the file is larger than {FILE_BYTES_MAX} bytes"));
-    }
-    Ok(String::from_utf8(bytes)
-        .unwrap_or_else(|error| error.as_bytes().iter().copied().map(char::from).collect()))
 }

@@ -8,6 +8,7 @@ mod queues;
 mod record_state;
 mod redrive;
 mod search;
+mod text_files;
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};

@@ -66,8 +66,7 @@ impl TokenSource {
     pub fn credentials(&self) -> Result<Credentials, String> {
         let (user, token) = match &self.origin {
             Origin::File(path) => {
-                let token =
-                    keystore::read(path).and_then(|bytes| parse_token(&String::from_utf8_lossy(&bytes)));
+                let token = keystore::read_text(path).and_then(|text| parse_token(&text));
                 ("the token's user", token)
             }
             Origin::Endpoint(endpoint) => {

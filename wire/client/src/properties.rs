@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use wire_properties::jaas::JaasEntry;
+use wire_text::Text;
 
 use crate::oauth::{ENDPOINT_URL, TokenSource};
 use crate::sasl::{Credentials, Mechanism};
@@ -36,8 +37,7 @@ pub enum Login {
 impl Properties {
     /// Parses the content of a file.
     pub fn parse(content: &[u8]) -> Result<Self, String> {
-        let text = str::from_utf8(content).map_err(|_| "the file is not valid UTF-8")?;
-        let entries = wire_properties::parse(text).map_err(|error| error.to_string())?;
+        let entries = wire_properties::parse(&Text::decode(content)).map_err(|error| error.to_string())?;
         Ok(Self {
             values: entries.into_iter().map(|entry| (entry.key, entry.value.trim().to_owned())).collect(),
         })

@@ -10,6 +10,8 @@
 
 pub mod jaas;
 
+pub use wire_text::{Text, TextError};
+
 /// One key-value entry. If a key appears more than once, the last entry wins.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Property {
@@ -21,34 +23,38 @@ pub struct Property {
     pub line: usize,
 }
 
-/// A malformed `\uXXXX` escape.
+/// An entry that cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("line {line}: \\u must be followed by four hexadecimal digits that form a valid character")]
-pub struct BadEscape {
-    /// One-based number of the line on which the entry starts.
-    pub line: usize,
+pub enum ParseError {
+    /// A malformed `\uXXXX` escape.
+    #[error("line {line}: \\u must be followed by four hexadecimal digits that form a valid character")]
+    BadEscape {
+        /// One-based number of the line on which the entry starts.
+        line: usize,
+    },
+    /// A key or a value that is not valid text.
+    #[error(transparent)]
+    Text(#[from] TextError),
 }
 
 /// Parses a properties file and returns its entries in file order.
-///
-/// # Errors
-/// Fails if a `\u` escape is malformed.
-pub fn parse(text: &str) -> Result<Vec<Property>, BadEscape> {
-    logical_lines(text).into_iter().map(|(line, entry)| split(&entry, line)).collect()
+pub fn parse(text: &Text<'_>) -> Result<Vec<Property>, ParseError> {
+    logical_lines(text)?.into_iter().map(|(line, entry)| split(&entry, line)).collect()
 }
 
 /// Joins continuation lines and drops comments and blank lines. Returns each entry with its line number.
-fn logical_lines(text: &str) -> Vec<(usize, String)> {
-    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+fn logical_lines(text: &Text<'_>) -> Result<Vec<(usize, String)>, TextError> {
+    let lines = text.unchecked().replace("\r\n", "\n").replace('\r', "\n");
     let mut entries: Vec<(usize, String)> = Vec::new();
     let mut continued: Option<(usize, String)> = None;
-    for (index, line) in text.split('\n').enumerate() {
+    for (index, line) in lines.split('\n').enumerate() {
         let line = line.trim_start_matches([' ', '\t', '\x0c']);
         let (number, mut entry) = match continued.take() {
             Some(joined) => joined,
             None if line.is_empty() || line.starts_with(['#', '!']) => continue,
             None => (index + 1, String::new()),
         };
+        text.check(index + 1, line)?;
         entry.push_str(line);
         let slashes = line.len() - line.trim_end_matches('\\').len();
         if slashes % 2 == 1 {
@@ -59,10 +65,10 @@ fn logical_lines(text: &str) -> Vec<(usize, String)> {
         }
     }
     entries.extend(continued.filter(|(_, entry)| !entry.is_empty()));
-    entries
+    Ok(entries)
 }
 
-fn split(entry: &str, line: usize) -> Result<Property, BadEscape> {
+fn split(entry: &str, line: usize) -> Result<Property, ParseError> {
     let blank = |c: char| matches!(c, ' ' | '\t' | '\x0c');
     let mut escaped = false;
     let end = entry.char_indices().find(|&(_, c)| {
@@ -76,7 +82,7 @@ fn split(entry: &str, line: usize) -> Result<Property, BadEscape> {
     Ok(Property { key: unescape(&entry[..end], line)?, value: unescape(rest, line)?, line })
 }
 
-fn unescape(text: &str, line: usize) -> Result<String, BadEscape> {
+fn unescape(text: &str, line: usize) -> Result<String, ParseError> {
     let mut unescaped = String::with_capacity(text.len());
     let mut characters = text.chars();
     while let Some(c) = characters.next() {
@@ -93,7 +99,7 @@ fn unescape(text: &str, line: usize) -> Result<String, BadEscape> {
                 let digits: String = characters.by_ref().take(4).collect();
                 let hexadecimal = digits.len() == 4 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
                 let code = u32::from_str_radix(&digits, 16).ok().filter(|_| hexadecimal);
-                unescaped.push(code.and_then(char::from_u32).ok_or(BadEscape { line })?);
+                unescaped.push(code.and_then(char::from_u32).ok_or(ParseError::BadEscape { line })?);
             }
             Some(other) => unescaped.push(other),
             None => {}
@@ -105,6 +111,10 @@ fn unescape(text: &str, line: usize) -> Result<String, BadEscape> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn parse(text: &str) -> Result<Vec<Property>, ParseError> {
+        super::parse(&Text::decode(text.as_bytes()))
+    }
 
     fn pairs(text: &str) -> Vec<(String, String)> {
         parse(text).unwrap().into_iter().map(|property| (property.key, property.value)).collect()
@@ -132,9 +142,17 @@ mod tests {
     }
 
     #[test]
+    fn undecodable_byte_is_harmless_only_in_a_comment() {
+        let parse = |bytes| super::parse(&Text::decode(bytes)).map_err(|error| error.to_string());
+        assert_eq!(parse(b"# Z\xfcrich\na=\\u0000").unwrap()[0].value, "\0");
+        assert!(parse(b"# \xfc\ra=1,\\\r Z\xfcrich").unwrap_err().starts_with("line 3 is not valid UTF-8"));
+        assert!(parse(b"#\0\n\0a\0=\0").unwrap_err().contains("NUL"));
+    }
+
+    #[test]
     fn bad_escape_reports_its_line() {
-        assert_eq!(parse("a=1\nb=\\u12"), Err(BadEscape { line: 2 }));
-        assert_eq!(parse("b=\\ud800"), Err(BadEscape { line: 1 }));
-        assert_eq!(parse("b=\\u+123"), Err(BadEscape { line: 1 }));
+        assert_eq!(parse("a=1\nb=\\u12"), Err(ParseError::BadEscape { line: 2 }));
+        assert_eq!(parse("b=\\ud800"), Err(ParseError::BadEscape { line: 1 }));
+        assert_eq!(parse("b=\\u+123"), Err(ParseError::BadEscape { line: 1 }));
     }
 }

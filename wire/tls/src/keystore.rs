@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use wire_text::Text;
 
 use crate::certificate::Certificate;
 use crate::explain::REISSUE;
@@ -56,6 +57,11 @@ pub fn read(path: &Path) -> Result<Vec<u8>, String> {
         return Err(format!("file is larger than {KEYS_BYTES_MAX} bytes"));
     }
     Ok(bytes)
+}
+
+/// Like [`read`], for a text file without comments, such as a token or a JWKS document.
+pub fn read_text(path: &Path) -> Result<String, String> {
+    Text::decode(&read(path)?).checked().map(String::from).map_err(|error| error.to_string())
 }
 
 /// Combines a certificate chain with its private key, for use by a TLS client or server. Unlike

@@ -6,3 +6,6 @@ pub(crate) const FREE_BUFFERS_MAX: usize = 8;
 pub(crate) const RETRIES_MAX: usize = 3;
 /// The length to which an error message is truncated.
 pub(crate) const ERROR_CHARS_MAX: usize = 600;
+
+/// The maximum size of a file with trusted certificates.
+pub(crate) const CA_FILE_BYTES_MAX: u64 = 16 << 20;

@@ -19,10 +19,11 @@ use object_store::{
     Certificate, ClientOptions, Error, GetOptions, GetResultPayload, ObjectStore, ObjectStoreExt, PutMode,
     RetryConfig,
 };
+use wire_text::Text;
 
 use crate::buffers::BlockBuffers;
 use crate::directory::{Directory, MARKER};
-use crate::limits::{ERROR_CHARS_MAX, RETRIES_MAX};
+use crate::limits::{CA_FILE_BYTES_MAX, ERROR_CHARS_MAX, RETRIES_MAX};
 
 /// The property that names a PEM file with additional trusted certificates.
 const CA_LOCATION: &str = "ssl_ca_location";
@@ -255,10 +256,14 @@ fn cloud_store(scheme: &str, bucket: &str, options: &BucketOptions) -> Result<Bo
             properties.push((name, value));
             continue;
         }
-        let pem = std::fs::read(value).map_err(|error| format!("rsm.config.{name}: {value}: {error}"))?;
-        let certificates = Certificate::from_pem_bundle(&pem).ok().filter(|all| !all.is_empty());
+        let pem = Text::read(value.as_ref(), CA_FILE_BYTES_MAX)
+            .map_err(|error| format!("rsm.config.{name}: {value}: {error}"))?;
         let certificates =
-            certificates.ok_or(format!("rsm.config.{name}: {value} has no PEM certificate"))?;
+            Certificate::from_pem_bundle(pem.unchecked().as_bytes()).ok().filter(|all| !all.is_empty());
+        let certificates = certificates.ok_or_else(|| {
+            let cause = pem.checked().err().map(|error| format!(": {error}")).unwrap_or_default();
+            format!("rsm.config.{name}: {value} has no PEM certificate{cause}")
+        })?;
         client = certificates.into_iter().fold(client, ClientOptions::with_root_certificate);
     }
     let retry =

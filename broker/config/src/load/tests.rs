@@ -199,13 +199,6 @@ fn log_dirs_wins_over_log_dir_unless_that_would_abandon_data() {
 }
 
 #[test]
-fn file_that_is_not_utf_8_is_read_as_latin_1() {
-    let setup = Setup::file("");
-    std::fs::write(setup.sources.file.as_ref().unwrap(), b"broker.rack=Z\xfcrich").unwrap();
-    assert_eq!(setup.load().config.server.rack.unwrap(), "Z\u{fc}rich");
-}
-
-#[test]
 fn security_or_durability_setting_that_cannot_take_effect_stops_the_start() {
     for line in [
         "create.topic.policy.class.name=example.Policy",

@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use wire_text::Text;
+
 use super::{syntax, terms};
 use crate::definition::elements;
 use crate::environment::{RABBITMQ_DIR, is_kubernetes_service_variable};
@@ -44,7 +46,7 @@ pub(crate) fn is_rabbitmq_file(path: &Path) -> bool {
     let is_typical = |line: &str| TYPICAL_KEYS.iter().any(|key| line.trim_start().starts_with(key));
     path.extension().is_some_and(|extension| extension == "conf" || extension == "config")
         && (path.file_stem().is_some_and(|stem| stem.to_string_lossy().contains("rabbit"))
-            || path.is_file() && read(path).is_ok_and(|text| text.lines().any(is_typical)))
+            || path.is_file() && read(path).is_ok_and(|text| text.unchecked().lines().any(is_typical)))
 }
 
 impl Deployment {
@@ -156,7 +158,7 @@ impl Deployment {
         }
         existing("rabbitmq.config").iter().chain(&advanced).try_for_each(|path| self.read_terms(path))?;
         if let Some(path) = self.take_path("ENABLED_PLUGINS_FILE").or(existing("enabled_plugins")) {
-            let terms = syntax::compact_terms(&read(&path)?);
+            let terms: String = read_erlang(&path)?.split_whitespace().collect();
             let list = terms.strip_prefix('[').and_then(|rest| rest.strip_suffix("]."));
             let invalid = || unreadable(&path, &"expected a list such as [rabbitmq_management].");
             self.set_plugins(list.or(terms.is_empty().then_some("")).ok_or_else(invalid)?);
@@ -165,7 +167,7 @@ impl Deployment {
     }
 
     fn read_terms(&mut self, path: &Path) -> Result<(), ConfigError> {
-        for parameter in terms::parse(&read(path)?).map_err(|reason| unreadable(path, &reason))? {
+        for parameter in terms::parse(&read_erlang(path)?).map_err(|reason| unreadable(path, &reason))? {
             self.take(&parameter.name);
             self.take_all(&format!("{}.", parameter.name));
             let source = Source::File { path: path.to_owned(), line: parameter.line };
@@ -184,7 +186,9 @@ impl Deployment {
         for name in KEY_VARIABLES {
             let mut variable = self.variables.remove(name);
             if let Some(entry) = self.variables.remove(&format!("{name}_FILE")) {
-                variable = Some(Entry { value: read(Path::new(&entry.value))?, ..entry });
+                let path = Path::new(&entry.value);
+                let value = properties::read_secret(path).map_err(|reason| unreadable(path, &reason))?;
+                variable = Some(Entry { value, ..entry });
             }
             if let Some(entry) = variable {
                 self.insert(Entry { key: name.to_ascii_lowercase(), ..entry })?;
@@ -231,8 +235,12 @@ fn flag(entry: &Entry) -> Result<bool, ConfigError> {
     entry.value.parse().map_err(|_| entry.error("expected true or false"))
 }
 
-fn read(path: &Path) -> Result<String, ConfigError> {
-    properties::read_secret(path).map_err(|reason| unreadable(path, &reason))
+fn read(path: &Path) -> Result<Text<'static>, ConfigError> {
+    properties::read_text(path).map_err(|reason| unreadable(path, &reason))
+}
+
+fn read_erlang(path: &Path) -> Result<String, ConfigError> {
+    syntax::erlang_terms(&read(path)?).map_err(|reason| unreadable(path, &reason))
 }
 
 fn unreadable(path: &Path, reason: &dyn std::fmt::Display) -> ConfigError {

@@ -2,18 +2,25 @@
 
 use std::path::Path;
 
-use crate::{ConfigError, Entry, Source};
+use wire_text::Text;
+
+use crate::{ConfigError, Entry, Source, properties};
 
 /// Parses `key = value` lines. As in RabbitMQ, `#` starts a comment anywhere outside of single quotes, and double
 /// quotes are part of the value.
-pub(super) fn parse(path: &Path, text: &str) -> Result<Vec<Entry>, ConfigError> {
-    let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim));
+pub(super) fn parse(path: &Path, file: &Text<'_>) -> Result<Vec<Entry>, ConfigError> {
+    let lines = (1..).zip(file.unchecked().lines().map(str::trim));
     let entry = |(line, text): (usize, &str)| {
         let source = Source::File { path: path.to_owned(), line };
+        let check = |part| {
+            file.check(line, part).map_err(|error| ConfigError(format!("{}: {error}", path.display())))
+        };
+        check(before(text, '='))?;
         let (key, value) =
             text.split_once('=').ok_or_else(|| ConfigError(format!("{source}: expected key = value")))?;
         let quoted = value.trim().strip_prefix('\'').and_then(|rest| Some(rest.split_once('\'')?.0));
         let value = quoted.unwrap_or_else(|| before(value, '#').trim());
+        check(value)?;
         Ok(Entry { key: key.trim().replace("\\.", "."), value: value.to_owned(), source })
     };
     lines.filter(|(_, text)| !text.is_empty() && !text.starts_with('#')).map(entry).collect()
@@ -40,9 +47,9 @@ pub(super) fn size(text: &str) -> String {
     if text.ends_with('B') { text } else { text + "B" }
 }
 
-/// Returns Erlang terms without comments and whitespace.
-pub(super) fn compact_terms(text: &str) -> String {
-    text.lines().flat_map(|line| before(line, '%').split_whitespace()).collect()
+/// Returns Erlang terms without their comments.
+pub(super) fn erlang_terms(file: &Text<'_>) -> Result<String, String> {
+    properties::without_comments(file, r#""(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])*'"#, "%.*")
 }
 
 /// Converts Erlang arguments such as `-rabbit heartbeat 30` to keys. Arguments for the runtime itself are skipped.

@@ -34,12 +34,12 @@ enum Term {
 /// The input that has not been parsed yet.
 struct Parser<'a>(&'a str);
 
-/// Parses a file of the form `[{Application, [{Parameter, Value}]}].`
+/// Parses a file of the form `[{Application, [{Parameter, Value}]}].`, whose comments have been removed.
 ///
 /// # Errors
 /// Returns the reason, which contains no value because the file can hold passwords.
 pub(super) fn parse(text: &str) -> Result<Vec<Parameter>, String> {
-    let mut parser = Parser(text.trim_start_matches('\u{feff}'));
+    let mut parser = Parser(text);
     if parser.is_at_end() {
         return Ok(Vec::new());
     }
@@ -51,8 +51,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Parameter>, String> {
     let mut parameters = Vec::new();
     for (application, values) in root.pairs().ok_or_else(malformed)? {
         for (name, value) in values.pairs().ok_or_else(malformed)? {
-            let mentions = |line: &str| line.split('%').next().is_some_and(|code| code.contains(name));
-            let line = text.lines().position(mentions).unwrap_or(0) + 1;
+            let line = text.lines().position(|line| line.contains(name)).unwrap_or(0) + 1;
             parameters.push(Parameter::new(application, name, line, value));
         }
     }
@@ -185,21 +184,14 @@ impl Parser<'_> {
 
     /// Consumes `token` if it comes next.
     fn take(&mut self, token: &str) -> bool {
-        self.skip_blanks();
+        self.0 = self.0.trim_start();
         let rest = self.0.strip_prefix(token);
         self.0 = rest.unwrap_or(self.0);
         rest.is_some()
     }
 
     fn is_at_end(&mut self) -> bool {
-        self.skip_blanks();
-        self.0.is_empty()
-    }
-
-    fn skip_blanks(&mut self) {
         self.0 = self.0.trim_start();
-        while self.0.starts_with('%') {
-            self.0 = self.0.split_once('\n').map_or("", |(_, rest)| rest).trim_start();
-        }
+        self.0.is_empty()
     }
 }

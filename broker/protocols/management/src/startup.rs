@@ -169,7 +169,7 @@ fn read_json(path: &Path) -> std::io::Result<Bytes> {
             "the file is larger than 16 MiB; split it into a directory of files",
         ));
     }
-    let text = std::fs::read_to_string(path)?.trim_start_matches('\u{feff}').to_owned();
+    let text = wire_text::read_to_string(path, limits::BODY_BYTES_MAX as u64)?;
     serde_json::from_str::<Value>(&text)?;
     Ok(text.into())
 }

@@ -11,6 +11,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use broker_config::security;
 use rustls::ClientConfig;
 use ureq::http::Uri;
+use wire_properties::Text;
 use wire_tls::keystore;
 
 use super::tls_settings;
@@ -86,8 +87,9 @@ fn parse_url(text: &str) -> Result<String, String> {
 }
 
 fn read_properties(file: &Path) -> Result<BTreeMap<String, String>, String> {
-    let text = String::from_utf8(keystore::read(file)?).map_err(|_| "the file is not valid UTF-8")?;
-    let entries = wire_properties::parse(&text).map_err(|error| error.to_string())?.into_iter();
+    let bytes = keystore::read(file)?;
+    let entries =
+        wire_properties::parse(&Text::decode(&bytes)).map_err(|error| error.to_string())?.into_iter();
     Ok(entries
         .map(|entry| {
             (entry.key.trim_start_matches("schema.registry.").to_owned(), entry.value.trim().to_owned())

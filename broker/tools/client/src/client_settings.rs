@@ -101,12 +101,7 @@ pub fn login() -> Option<&'static Login> {
 
 /// Reads a password from the first line of a file.
 pub fn read_password(file: &Path) -> Result<String, CliError> {
-    let first = std::fs::File::open(file)
-        .and_then(|file| io::BufReader::new(file.take(1 << 16)).lines().next().transpose());
-    let first = first.map_err(|error| cannot_use(file, &error.to_string()))?;
-    first
-        .filter(|line| !line.is_empty())
-        .ok_or_else(|| cannot_use(file, "the first line must contain the password"))
+    wire_text::read_password(file).map_err(|error| cannot_use(file, &error.to_string()))
 }
 
 /// Explains a TLS error, and names the option that helps if the server's certificate is not trusted.

@@ -10,6 +10,9 @@ use serde_json::Value;
 use crate::args::{SecurityArgs, ServerArgs};
 use crate::error::CliError;
 
+/// The maximum size of the contexts file.
+const FILE_BYTES_MAX: u64 = 16 << 20;
+
 /// Resolves the bootstrap server and security options of a command. Explicit TLS and SASL options override
 /// those of the context.
 pub fn resolve(args: &ServerArgs) -> Result<(Option<String>, SecurityArgs), CliError> {
@@ -66,12 +69,12 @@ pub fn contexts_path() -> Option<PathBuf> {
 /// Reads the saved contexts. A missing file counts as empty.
 pub fn read() -> Result<Vec<Value>, CliError> {
     let Some(file) = contexts_path() else { return Ok(Vec::new()) };
-    let text = match std::fs::read(&file) {
+    let text = match wire_text::read_to_string(&file, FILE_BYTES_MAX) {
         // Service accounts may have a home directory that they cannot access.
         Err(error) if error.kind() == ErrorKind::NotFound || !file.exists() => return Ok(Vec::new()),
         text => text.map_err(CliError::for_file(&file))?,
     };
-    let contexts = serde_json::from_slice::<Vec<Value>>(&text)
+    let contexts = serde_json::from_str::<Vec<Value>>(&text)
         .ok()
         .filter(|contexts| contexts.iter().all(|context| context["server"].is_string()));
     contexts.ok_or_else(|| {

@@ -17,6 +17,7 @@ pub mod contexts;
 pub mod dead_letter;
 pub mod error;
 pub mod fetch;
+pub mod input;
 pub mod interrupt;
 pub mod json_record;
 pub mod membership;

@@ -156,11 +156,13 @@ impl Producer<'_> {
         } else if !self.args.whole {
             note("enter one record per line; press Ctrl-D to finish");
         }
+        let may_be_text = !self.args.whole;
         if files.is_empty() {
-            return self.send_lines(Lines::spawn(std::io::stdin()));
+            return self.send_lines(Lines::spawn(std::io::stdin(), "standard input".to_owned(), may_be_text));
         }
         files.iter().try_for_each(|file| {
-            self.send_lines(Lines::spawn(std::fs::File::open(file).map_err(CliError::for_file(file))?))
+            let source = std::fs::File::open(file).map_err(CliError::for_file(file))?;
+            self.send_lines(Lines::spawn(source, file.display().to_string(), may_be_text))
         })
     }
 

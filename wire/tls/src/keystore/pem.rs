@@ -3,12 +3,14 @@
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use wire_text::Text;
 
 use super::{Keystore, StoredKey};
 
 /// Reads all certificates in order, and the first private key.
 pub(super) fn open(bytes: &[u8]) -> Result<Keystore, String> {
-    let text = normalize(&String::from_utf8_lossy(bytes));
+    let file = Text::decode(bytes);
+    let text = normalize(file.unchecked());
     if text.contains("4,ENCRYPTED") {
         return Err(
             "as in Kafka, an encrypted key must be in PKCS#8 format; convert it with `openssl pkcs8 \
@@ -25,6 +27,10 @@ pub(super) fn open(bytes: &[u8]) -> Result<Keystore, String> {
         }
         None => PrivateKeyDer::from_pem_slice(text.as_bytes()).ok().map(StoredKey::Plain),
     };
+    // Text outside of the boundaries is a comment, but it can explain why no boundary was found.
+    if certificates.is_empty() && key.is_none() {
+        file.checked().map_err(|error| format!("not a PKCS12 or JKS file, and not PEM: {error}"))?;
+    }
     Ok(Keystore { trusted: certificates.clone(), chain: certificates, key })
 }
 

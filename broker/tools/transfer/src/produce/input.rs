@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use broker_client::error::CliError;
 use broker_client::interrupt;
+use wire_text::StreamDecoder;
 
 /// Maximum length of a line.
 const LINE_BYTES_MAX: usize = 64 << 20;
@@ -23,9 +24,11 @@ const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) struct Lines<R: Read>(BufReader<R>);
 
 impl Lines<ReadAhead> {
-    /// Starts reading `source` on a background thread.
-    pub(crate) fn spawn(source: impl Read + Send + 'static) -> Self {
-        Self(BufReader::with_capacity(CHUNK_BYTES, ReadAhead::spawn(source)))
+    /// Starts reading `source` on a background thread. Errors call it `name`. If `may_be_text`, a byte order mark
+    /// at its start selects an encoding. In every other case, the input keeps every byte.
+    pub(crate) fn spawn(source: impl Read + Send + 'static, name: String, may_be_text: bool) -> Self {
+        let decoder = may_be_text.then(StreamDecoder::default);
+        Self(BufReader::with_capacity(CHUNK_BYTES, ReadAhead::spawn(source, name, decoder)))
     }
 }
 
@@ -74,16 +77,26 @@ pub(crate) struct ReadAhead {
 }
 
 impl ReadAhead {
-    fn spawn(mut source: impl Read + Send + 'static) -> Self {
+    fn spawn(
+        mut source: impl Read + Send + 'static,
+        name: String,
+        mut decoder: Option<StreamDecoder>,
+    ) -> Self {
         let (sender, chunks) = sync_channel(READ_AHEAD_CHUNKS);
         thread::spawn(move || {
             loop {
                 let mut chunk = vec![0; CHUNK_BYTES];
-                let read = source.read(&mut chunk).map(|length| {
+                let read = source.read(&mut chunk);
+                let is_last = matches!(read, Ok(0));
+                let read = read.and_then(|length| {
                     chunk.truncate(length);
-                    chunk
+                    match &mut decoder {
+                        Some(decoder) => Ok(decoder.decode(chunk)?),
+                        None => Ok(chunk),
+                    }
                 });
-                let is_last = !matches!(&read, Ok(chunk) if !chunk.is_empty());
+                let is_last = is_last || read.is_err();
+                let read = read.map_err(|error| io::Error::new(error.kind(), format!("{name}: {error}")));
                 if sender.send(read).is_err() || is_last {
                     return;
                 }
@@ -101,11 +114,8 @@ impl Read for ReadAhead {
             }
             match self.chunks.recv_timeout(INTERRUPT_POLL_INTERVAL) {
                 Ok(chunk) => (self.chunk, self.consumed) = (chunk?, 0),
-                Err(RecvTimeoutError::Timeout) => continue,
+                Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return Ok(0),
-            }
-            if self.chunk.is_empty() {
-                return Ok(0);
             }
         }
         let length = buffer.len().min(self.chunk.len() - self.consumed);

@@ -6,8 +6,10 @@
 use broker_messaging::auth::Client;
 use broker_messaging::{admin, declare};
 use futures_util::{StreamExt as _, stream};
+use memchr::memmem;
 use serde_json::json;
 use wire::amqp::Exception;
+use wire_text::Text;
 
 use super::plan::{self, Change, Plan, Step};
 use crate::api::{Call, users};
@@ -20,15 +22,16 @@ use crate::response::{Failure, Response, Result};
 /// any warnings.
 pub(in crate::api) async fn import(call: &Call<'_>, only: Option<&str>) -> Result {
     call.vhosts(only)?;
-    let text = call.request.text()?;
-    let document =
+    let body = &call.request.body[..];
+    let file =
         match call.request.content_type.as_deref().filter(|kind| kind.starts_with("multipart/form-data")) {
             Some(kind) => {
-                form_file(kind, text).ok_or_else(|| Failure::bad_request("the form has no field 'file'"))?
+                form_file(kind, body).ok_or_else(|| Failure::bad_request("the form has no field 'file'"))?
             }
-            None => text,
+            None => body,
         };
-    let Plan { stages, skipped, warnings } = plan::read(call, document, only).await?;
+    let document = Text::decode(file).checked().map_err(|error| Failure::bad_request(error.to_string()))?;
+    let Plan { stages, skipped, warnings } = plan::read(call, &document, only).await?;
     for stage in stages {
         let mut results =
             stream::iter(stage).map(|step| run(call, step)).buffer_unordered(limits::IMPORT_CONCURRENCY);
@@ -81,13 +84,17 @@ async fn apply(call: &Call<'_>, vhost: &str, change: Change) -> std::result::Res
 }
 
 /// Returns the field `file` of a `multipart/form-data` body (RFC 7578).
-fn form_file<'a>(content_type: &str, body: &'a str) -> Option<&'a str> {
+fn form_file<'a>(content_type: &str, body: &'a [u8]) -> Option<&'a [u8]> {
     let boundary =
         content_type.split(';').find_map(|parameter| parameter.trim().strip_prefix("boundary="))?;
     let delimiter = format!("\r\n--{}", boundary.trim_matches('"'));
     let is_file = |headers: &str| {
         headers.split([';', '\r']).any(|it| ["name=\"file\"", "name=file"].contains(&it.trim()))
     };
-    let mut parts = body.split(&delimiter).filter_map(|part| part.split_once("\r\n\r\n"));
-    parts.find(|(headers, _)| is_file(headers)).map(|(_, content)| content)
+    let mut start = 0;
+    memmem::find_iter(body, &delimiter).chain([body.len()]).find_map(|end| {
+        let part = &body[std::mem::replace(&mut start, end)..end];
+        let (headers, rest) = part.split_at(memmem::find(part, b"\r\n\r\n")?);
+        is_file(&String::from_utf8_lossy(headers)).then(|| &rest[4..])
+    })
 }

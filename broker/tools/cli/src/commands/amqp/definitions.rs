@@ -1,11 +1,12 @@
 //! Exports and imports definitions.
 
 use std::fs::File;
-use std::io::{IsTerminal as _, Read as _, Write as _, stdin};
+use std::io::{IsTerminal as _, Write as _, stdin};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use broker_client::error::CliError;
+use broker_client::input;
 use broker_client::output::{self, note};
 use serde_json::Value;
 
@@ -27,7 +28,7 @@ pub(super) fn run(api: &mut Api<'_>, command: &DefinitionsCommand) -> Result {
         }
         DefinitionsCommand::Import { file } => {
             let text = read(path(file.as_deref()))?;
-            let document: Value = serde_json::from_slice(&text)
+            let document: Value = serde_json::from_str(&text)
                 .map_err(|error| CliError::Failed(format!("the definitions are not valid JSON: {error}")))?;
             let response = api.send("POST", "import", &target.with_flag("report", true), text.into())?;
             let report = parse(&response.body)?;
@@ -57,18 +58,13 @@ fn export(document: &Value, file: Option<&Path>) -> Result {
     ))
 }
 
-fn read(file: Option<&Path>) -> Result<Vec<u8>> {
-    match file {
-        Some(file) => std::fs::read(file).map_err(CliError::for_file(file)),
-        None if stdin().is_terminal() => {
-            Err(CliError::Usage("name the file with the definitions, or pipe it to this command".to_owned()))
-        }
-        None => {
-            let mut text = Vec::new();
-            stdin().read_to_end(&mut text)?;
-            Ok(text)
-        }
+fn read(file: Option<&Path>) -> Result<String> {
+    if file.is_none() && stdin().is_terminal() {
+        return Err(CliError::Usage(
+            "name the file with the definitions, or pipe it to this command".to_owned(),
+        ));
     }
+    input::read_text(file)
 }
 
 fn warn_of_missing_passwords(document: &Value) {

@@ -6,6 +6,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use broker_client::error::CliError;
 use broker_client::output::{self, note, pluralize};
 use serde_json::{Value, json};
+use wire_text::Text;
 
 use super::api::{Api, exchange_name};
 use super::kinds::{EXCHANGE, QUEUE};
@@ -63,11 +64,12 @@ fn read_body(args: &PublishArgs) -> Result<Vec<u8>> {
         if stdin().is_terminal() {
             note("type the message body, and end it with Ctrl-D");
         }
-        stdin().take(2 * BODY_BYTES_MAX as u64).read_to_end(&mut body)?;
+        // Base64 in UTF-16 takes almost three bytes for each byte of the body.
+        stdin().take(4 * BODY_BYTES_MAX as u64).read_to_end(&mut body)?;
     }
     if args.base64 {
-        body.retain(|byte| !byte.is_ascii_whitespace());
-        let decoded = BASE64_STANDARD.decode(&body);
+        let text = Text::decode(&body).checked().map_err(|error| CliError::Usage(error.to_string()))?;
+        let decoded = BASE64_STANDARD.decode(text.split_ascii_whitespace().collect::<String>());
         body = decoded.map_err(|_| CliError::Usage("the body is not valid Base64".to_owned()))?;
     }
     if body.len() > BODY_BYTES_MAX {

@@ -8,6 +8,7 @@ use std::path::Path;
 use broker_client::client_settings;
 use broker_client::connection::Connection;
 use broker_client::error::CliError;
+use broker_client::input;
 use broker_client::output::{self, pluralize};
 use broker_operations::backup::{Export, Import, Imported};
 use broker_operations::to_json;
@@ -33,12 +34,8 @@ pub(crate) fn export(path: Option<&Path>) -> Result<(), CliError> {
 }
 
 pub(crate) fn import(path: &Path) -> Result<(), CliError> {
-    let text = if path == Path::new("-") {
-        std::io::read_to_string(std::io::stdin())
-    } else {
-        std::fs::read_to_string(path)
-    };
-    let file: Value = serde_json::from_str(&text.map_err(CliError::for_file(path))?)
+    let text = input::read_text(Some(path).filter(|path| *path != Path::new("-")))?;
+    let file: Value = serde_json::from_str(&text)
         .map_err(|error| CliError::Usage(format!("{} is not JSON: {error}", path.display())))?;
     let definitions = file["definitions"].as_array().filter(|_| file[FORMAT_KEY] == FORMAT).ok_or_else(|| {
         CliError::Usage(format!(
