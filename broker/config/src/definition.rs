@@ -179,7 +179,7 @@ impl Definition {
                 name: self.name,
                 // Kafka reports the parsed number rather than the original string.
                 value: match text.parse::<f64>() {
-                    Ok(number) if self.kind == Kind::Double && number.is_finite() => format!("{number:?}"),
+                    Ok(number) if self.kind == Kind::Double && number.is_finite() => java_double(number),
                     _ => text.to_owned(),
                 },
                 reason,
@@ -187,16 +187,14 @@ impl Definition {
             })
     }
 
-    /// Returns the canonical form in which a value is stored: the shortest equivalent string. A value that
-    /// does not parse is only trimmed.
+    /// Returns the canonical form in which a value is stored: the string with which Kafka describes it. A value
+    /// that does not parse is only trimmed.
     pub fn canonical(&self, text: &str) -> String {
         let text = text.trim();
         let normalized = match self.kind {
             Kind::Boolean => parse_bool(text).ok().map(|value| value.to_string()),
             Kind::Int | Kind::Short | Kind::Long => text.parse::<i64>().ok().map(|number| number.to_string()),
-            Kind::Double => {
-                text.parse::<f64>().ok().filter(|number| number.is_finite()).map(|number| number.to_string())
-            }
+            Kind::Double => text.parse::<f64>().ok().filter(|number| number.is_finite()).map(java_double),
             Kind::List => {
                 let mut seen = HashSet::new();
                 Some(elements(text).filter(|element| seen.insert(*element)).collect::<Vec<_>>().join(","))
@@ -303,6 +301,15 @@ fn parse_bool(text: &str) -> Result<bool, String> {
     } else {
         Err("Expected value to be either true or false".to_owned())
     }
+}
+
+/// Formats a finite number as Java's `Double.toString` does, such as `1.0` or `1.0E-4`.
+fn java_double(number: f64) -> String {
+    if number == 0.0 || (1e-3..1e7).contains(&number.abs()) {
+        return format!("{number:?}");
+    }
+    let text = format!("{number:E}");
+    if text.contains('.') { text } else { text.replace('E', ".0E") }
 }
 
 /// An invalid setting value. It is displayed in the format of Kafka's `ConfigException`.
@@ -500,6 +507,10 @@ mod tests {
         assert_eq!(canonical(Kind::Long, &format!(" +{}7 ", "0".repeat(32_000))), "7");
         assert_eq!(canonical(Kind::Int, "-1"), "-1");
         assert_eq!(canonical(Kind::Double, "0.5000"), "0.5");
+        assert_eq!(canonical(Kind::Double, "10000000"), "1.0E7");
+        for java in ["0.0", "1.0", "0.001", "1.0E-4", "-2.5E-7", "9999999.0", "1.7976931348623157E308"] {
+            assert_eq!(canonical(Kind::Double, java), java);
+        }
         assert_eq!(canonical(Kind::Boolean, "TRUE"), "true");
         assert_eq!(canonical(Kind::List, "b, a,,b,a"), "b,a");
         assert_eq!(canonical(Kind::String, " x "), "x");

@@ -1,6 +1,6 @@
 //! Builds `DescribeConfigs` entries: value, source, synonyms, type and documentation (KIP-226, KIP-569).
 
-use broker_config::definition::{Definition, Scope, Synonym};
+use broker_config::definition::{Definition, Kind, Scope, Synonym};
 use broker_config::group_config::GROUP_CONFIG;
 use broker_config::ids::NodeId;
 use broker_config::kafka_settings::TUNING;
@@ -235,9 +235,11 @@ fn config_entry(
     source: ConfigSource,
     synonyms: Vec<DescribedSynonym>,
 ) -> DescribedConfig {
+    // A static setting has the operator's spelling, which Kafka keeps only in the synonyms.
+    let is_double = definition.kind == Kind::Double;
     DescribedConfig {
         name: definition.name,
-        value,
+        value: value.map(|text| if is_double { definition.canonical(&text) } else { text }),
         source,
         read_only: definition.scope == Scope::ReadOnly,
         sensitive: false,
@@ -294,6 +296,24 @@ mod tests {
         assert_eq!(find_config(&all, "retention.ms").source, ConfigSource::Static);
         assert_eq!(find_config(&all, "segment.bytes").source, ConfigSource::Broker);
         assert!(!find_config(&all, "segment.bytes").read_only);
+    }
+
+    #[test]
+    fn doubles_have_the_spelling_of_java() {
+        let mut settings = Settings::default();
+        settings.set("log.cleaner.min.cleanable.ratio", "1", None).unwrap();
+        let empty =
+            MetadataImage::empty(LocalContext { node: NodeId(1), settings: Arc::new(settings) }).unwrap();
+        let (name, value) = ("log.cleaner.io.max.bytes.per.second".to_owned(), Some("20000000".to_owned()));
+        let image = empty.apply(&[Record::BrokerConfig { node: None, name, value }]).unwrap().image;
+        let all = [broker(&image, Some(NodeId(1))), topic(&image, &Overrides::new(), None)].concat();
+        for (name, expected) in [
+            ("log.cleaner.io.max.bytes.per.second", "2.0E7"),
+            ("log.cleaner.min.cleanable.ratio", "1.0"),
+            ("min.cleanable.dirty.ratio", "1.0"),
+        ] {
+            assert_eq!(find_config(&all, name).value.as_deref(), Some(expected));
+        }
     }
 
     #[test]

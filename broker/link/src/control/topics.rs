@@ -174,7 +174,7 @@ fn changed_settings(
                 image.with_layers(current, |layers| layers.candidates(definition)).into_iter().next()?;
             OTHER_SETTINGS.contains(&definition.name)
                 && definition.check(&value).is_ok()
-                && effective.scaled().as_deref() != Some(value.as_str())
+                && effective.scaled().is_none_or(|text| definition.canonical(&text) != value)
         };
         is_needed.then(|| (Str::from(definition.name), Some(Str::from(value))))
     });
