@@ -6,6 +6,7 @@
 use broker_metadata::access::AccessRecord;
 use broker_metadata::image::MetadataImage;
 use broker_metadata::records::Record;
+use broker_metadata::records::access::DELETED_HOST;
 use broker_metadata::records::loss::LossRecord;
 use broker_metadata::records::messaging::MessagingRecord;
 use wire::kafka::Uuid;
@@ -117,6 +118,9 @@ fn describe_access(record: &AccessRecord) -> String {
         AccessRecord::Disabled { user, is_disabled: false } => format!("enabled user {user}"),
         AccessRecord::Owner { forward, owner } if owner.is_unowned => {
             format!("let forward {forward} of user {} run without an owner", owner.user)
+        }
+        AccessRecord::Owner { forward, owner } if owner.host == DELETED_HOST => {
+            format!("marked the owner {} of forward {forward} as deleted", owner.user)
         }
         AccessRecord::Owner { forward, owner } => {
             format!("made user {} the owner of forward {forward}", owner.user)

@@ -45,4 +45,5 @@ mod shutdown;
 mod streams_groups;
 mod tiering;
 mod timers;
+mod user_deletion;
 mod views;

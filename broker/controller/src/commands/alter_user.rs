@@ -62,9 +62,10 @@ impl Command for AlterUser {
                 "Attempt to delete a user credential that does not exist",
             ));
         }
-        // Deleting the last credential deletes the user.
+        // Deleting the last credential deletes the user. As in Kafka, its ACLs and quotas remain: tools manage them
+        // separately, and may delete a credential only to replace it.
         if credential.is_none() && users.credentials(&self.name).all(|existing| existing.hash == hash) {
-            let mut records = user_removal::records(context.image, &self.name);
+            let mut records = user_removal::account_records(context.image, &self.name);
             let after = applied(context.image, &records)?;
             check_administrator_remains(context, &after, &self.name)?;
             records.extend(user_removal::outliving_forwards(context, &after, &self.name));

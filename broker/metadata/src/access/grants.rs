@@ -2,7 +2,7 @@
 
 use crate::image::MetadataImage;
 use crate::messaging::jms;
-use crate::records::access::{AccessRecord, Authority, ForwardId, Object, Rights};
+use crate::records::access::{AccessRecord, Authority, DELETED_HOST, ForwardId, Object, Rights};
 use crate::records::messaging::{MessagingRecord, QueueRecord};
 use crate::records::rule::Rule;
 
@@ -23,9 +23,14 @@ impl MetadataImage {
             || self.messaging.user(user).is_some_and(|user| user.password_hash.is_some())
     }
 
-    /// Returns whether the owner of a forward has lost the password that it had.
+    /// Returns whether a user has a password or tags. The holder of a certificate or token needs neither.
+    pub fn has_account(&self, user: &str) -> bool {
+        self.has_password(user) || self.messaging.user(user).is_some()
+    }
+
+    /// Returns whether the owner of a forward was deleted, or has lost the password that it had.
     pub fn is_deleted(&self, owner: &Authority) -> bool {
-        owner.has_password && !self.has_password(&owner.user)
+        owner.has_password && (owner.host == DELETED_HOST || !self.has_password(&owner.user))
     }
 
     /// Returns the grants of `user`, or of all users in name order, each with its user.

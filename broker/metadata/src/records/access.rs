@@ -10,6 +10,8 @@ use super::messaging::BindingRecord;
 /// client create and consume its own, and a grant of `write` lets it send to any whose name it knows. It is not a
 /// [prefix](Object::prefix), which would also open the queues of other clients.
 pub const SERVER_NAMED_QUEUES: &str = "amq.gen-*";
+/// The [host](Authority::host) of an owner that was deleted. No client has it.
+pub const DELETED_HOST: &str = "deleted";
 /// The bytes that a record is charged in addition to its strings.
 const OVERHEAD_BYTES: usize = 256;
 
@@ -69,7 +71,7 @@ pub enum ForwardId {
 pub struct Authority {
     /// The user name, which is empty for the broker itself.
     pub user: String,
-    /// The IP address against which the hosts of ACLs are checked.
+    /// The IP address against which the hosts of ACLs are checked, or [`DELETED_HOST`].
     pub host: String,
     /// Whether `Alter` on the cluster replaces permissions in the virtual host, as it does for the CLI's commands.
     pub acts_as_operator: bool,

@@ -144,11 +144,16 @@ class Leftovers(FleetTest):
         self.assertEqual(self.client(clean=False).connack.SessionExpiryInterval, 1)
         online.publish("online", "kept").expect("kept")
 
-    def test_recreated_user_finds_its_backlog(self):
+    def test_session_ends_with_its_user_and_outlives_a_suspension(self):
+        suspended = self.create_user("suspended")
+        self.session(login=suspended).subscribe(self.topic).disconnect()
         self.abandon_session(login=self.create_user("gone"))
+        self.broker.cli("user", "disable", "suspended")
         self.api("DELETE", "users/gone")
-        self.raw().expect_silence(1)
-        self.session(login=self.create_user("gone")).expect("unread")
+        self.assertFalse(self.session(login=self.create_user("gone")).session_present)
+        self.eventually(lambda: [row for row in self.broker.json("discards") if row["reason"] == "deleted"])
+        self.broker.cli("user", "enable", "suspended")
+        self.session(login=suspended).expect("unread")
 
     def test_retained_share_leaves_room_for_others_also_after_a_restart(self):
         fleet, other, payload = self.create_user("fleet"), self.create_user("other"), bytes(64 << 10)

@@ -169,6 +169,33 @@ class Commands(UserTest):
         self.assertEqual([row["effect"] for row in self.json(f"user describe {user}")["rights"]], ["deny"])
         self.assert_refused(f"user describe {unique()}", "does not exist")
 
+    def user_with_every_kind_of_rule(self):
+        """Returns a user, and a function that lists its grants and ACLs and tells whether it has a quota."""
+        user = self.create_user()
+        self.cli(f"user grant {user} read --topic {unique()}")
+        self.cli(f"acl allow {user} read --topic {unique()}")
+        self.cli(f"acl deny {user} write --topic {unique()}")
+        self.cli(f"quota set --user {user} --produce 1MB/s")
+        rules = lambda: sorted((row["effect"], row["source"]) for row in self.json(f"user describe {user}")["rights"])
+        return user, lambda: (rules(), user in self.cli("quota list"))
+
+    def test_management_api_deletes_all_but_denials(self):
+        for delete in (
+            lambda user: self.api("DELETE", f"users/{user}"),
+            lambda user: self.api("POST", "users/bulk-delete", {"users": [user]}),
+        ):
+            user, remains = self.user_with_every_kind_of_rule()
+            delete(user)
+            self.assertEqual(remains(), ([("deny", "ACL")], False))
+
+    def test_deleting_the_last_scram_credential_keeps_acls_and_quotas_as_in_kafka(self):
+        (user, remains), client = self.user_with_every_kind_of_rule(), AdminClient(self.kafka_config("admin"))
+        for kind in ScramMechanism.SCRAM_SHA_256, ScramMechanism.SCRAM_SHA_512:
+            client.alter_user_scram_credentials([UserScramCredentialDeletion(user, kind)])[user].result(TIMEOUT)
+        eventually(lambda: remains() == ([("allow", "ACL"), ("deny", "ACL")], True))
+        self.cli(f"user delete {user}")
+        self.assertEqual(remains(), ([("deny", "ACL")], False))
+
     def test_disabling_closes_the_connections_of_every_protocol(self):
         user, node = self.create_user(), self.broker.nodes[-1]
         self.cli(f"user grant {user} write --topic {(topic := self.create_topic())} --mqtt-topic a")

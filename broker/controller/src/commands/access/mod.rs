@@ -56,8 +56,8 @@ pub enum AccessChange {
     Disable(String),
     /// Reverts [`Self::Disable`].
     Enable(String),
-    /// Deletes the user's passwords, tags, permissions and grants. The name keeps its ACLs, and stays disabled if it is.
-    /// Without a transfer, its running forwards within virtual hosts become unowned.
+    /// Deletes the user's passwords, tags, permissions, grants, ALLOW ACLs and quotas. The name keeps its DENY ACLs, and
+    /// stays disabled if it is. Without a transfer, its running forwards within virtual hosts become unowned.
     Delete(String),
 }
 
@@ -95,9 +95,9 @@ impl Command for ChangeAccess {
         }
         let mut impact = Impact { has_changes: !records.is_empty(), ..Impact::default() };
         if let (AccessChange::Delete(user), None) = (&self.change, &self.transfer_to) {
-            let outliving = user_removal::outliving_forwards(context, &after, user);
-            after = applied(&after, &outliving)?;
-            records.extend(outliving);
+            let released = user_removal::released_forwards(context, &after, user)?;
+            after = applied(&after, &released)?;
+            records.extend(released);
             impact.unowned = count_unowned(context, &after, user);
         }
         let affected = self.affected_forwards(context, &after);
@@ -153,7 +153,7 @@ impl ChangeAccess {
             AccessChange::Disable(user) => self.set_disabled(context, user, true),
             AccessChange::Enable(user) => self.set_disabled(context, user, false),
             AccessChange::Delete(user) => {
-                let records = user_removal::records(context.image, user);
+                let records = user_removal::records(context.image, user)?;
                 if records.is_empty() {
                     let message = format!("User '{user:.255}' does not exist. See `corelane user list`.");
                     return Err(CommandError::new(ErrorCode::ResourceNotFound, message));

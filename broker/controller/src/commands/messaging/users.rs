@@ -94,9 +94,10 @@ pub(super) fn put(
     check_attributes(&attributes)?;
     records.push(attributes.into());
     if matches!(password, PasswordChange::Remove) {
-        complete_removal(context, name, &mut records)?;
+        let after = checked_removal(context, name, &records)?;
+        records.extend(user_removal::outliving_forwards(context, &after, name));
     }
-    Ok((records, if exists(image, name) { Effect::Done } else { Effect::Created }))
+    Ok((records, if image.has_account(name) { Effect::Done } else { Effect::Created }))
 }
 
 /// Plans one commit, so that neither a crash nor another starting node can leave the user without its permissions.
@@ -116,11 +117,13 @@ pub(super) fn create_default(context: &mut CommandContext<'_>, user: &DefaultUse
 }
 
 pub(super) fn delete(context: &mut CommandContext<'_>, name: &str) -> Planned {
-    if !exists(context.image, name) {
+    if !context.image.has_account(name) {
         return Err(not_found(name).into());
     }
-    let mut records = user_removal::records(context.image, name);
-    complete_removal(context, name, &mut records)?;
+    let mut records =
+        user_removal::records(context.image, name).map_err(|error| precondition_failed(error.message))?;
+    let after = checked_removal(context, name, &records)?;
+    records.extend(user_removal::released_forwards(context, &after, name)?);
     Ok((records, Effect::Done))
 }
 
@@ -130,7 +133,7 @@ pub(super) fn put_permissions(
     user: &str,
     patterns: &[String; 3],
 ) -> Planned {
-    if !exists(image, user) {
+    if !image.has_account(user) {
         return Err(not_found(user).into());
     }
     let wanted = Permissions::new(patterns).map_err(precondition_failed)?.to_record(&vhost.name, user);
@@ -162,29 +165,24 @@ pub(super) fn set_topic_permissions(
         let (vhost, user) = (vhost.name.to_string(), user.to_owned());
         return Ok((vec![MessagingRecord::RemoveTopicPermissions { vhost, user }.into()], Effect::Done));
     };
-    if user != OTHER_USERS && !exists(image, user) && !vhost.permissions.contains_key(user) {
+    if user != OTHER_USERS && !image.has_account(user) && !vhost.permissions.contains_key(user) {
         return Err(not_found(user).into());
     }
     wanted.validate().map_err(precondition_failed)?;
     Ok(super::put(current.as_ref(), wanted.to_record(&vhost.name, user)))
 }
 
-fn exists(image: &MetadataImage, name: &str) -> bool {
-    image.messaging().user(name).is_some() || image.users().credentials(name).next().is_some()
-}
-
 fn not_found(name: &str) -> Exception {
     ReplyCode::NotFound.because(format!("user '{name}' not found"))
 }
 
-/// Checks that `records` may delete a user or its password, and adds the records for the forwards that outlive it.
-fn complete_removal(
-    context: &mut CommandContext<'_>,
+/// Checks that `records` may delete a user or its password, and returns the image after them.
+fn checked_removal(
+    context: &CommandContext<'_>,
     name: &str,
-    records: &mut Vec<Record>,
-) -> Result<(), Rejection> {
+    records: &[Record],
+) -> Result<MetadataImage, Rejection> {
     let after = applied(context.image, records)?;
     check_administrator_remains(context, &after, name).map_err(|error| precondition_failed(error.message))?;
-    records.extend(user_removal::outliving_forwards(context, &after, name));
-    Ok(())
+    Ok(after)
 }

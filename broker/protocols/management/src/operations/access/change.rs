@@ -6,6 +6,7 @@ use broker_controller::commands::access::{AccessChange, ChangeAccess};
 use broker_metadata::access::{AccessRecord, Authority, Object, Rights};
 use broker_metadata::image::MetadataImage;
 use broker_metadata::namespaces::role::Role;
+use broker_metadata::records::acl::Permission;
 use broker_metadata::view::Access;
 use broker_operations::access::{Change, ChangeKind, Outcome};
 use broker_server::operations::{Reply, invalid};
@@ -66,7 +67,7 @@ pub(super) async fn apply(call: &Call, request: Change) -> Reply<Outcome> {
                 reactor::yield_if_needed().await;
             }
         }
-        AccessChange::Delete(_) => notes = deletion_notes(&user, impact.unowned),
+        AccessChange::Delete(_) => notes = deletion_notes(call, &user, impact.unowned),
         _ => {}
     }
     notes.extend(leaves_key.then(|| access_key_note(name)));
@@ -247,16 +248,21 @@ fn access_key_note(name: &str) -> String {
     )
 }
 
-fn deletion_notes(user: &Examined<'_>, unowned_forwards: usize) -> Vec<String> {
+fn deletion_notes(call: &Call, user: &Examined<'_>, unowned_forwards: usize) -> Vec<String> {
     let (image, name, mut notes) = (&user.topology.image, user.name, Vec::new());
     if unowned_forwards > 0 {
         notes.push(format!(
             "forwards of {name} that continue without an owner: {unowned_forwards}; see `corelane forward list --owner {name}`"
         ));
     }
-    if image.acls().list(Some(&format!("User:{name}"))).next().is_some() {
+    if image.acls().list(Some(&format!("User:{name}"))).any(|acl| acl.permission == Permission::Deny) {
         notes.push(format!(
-            "the ACLs of {name} remain, and apply to the next user with that name; see `corelane acl list`"
+            "the DENY ACLs of {name} remain, and apply to the next user with that name; see `corelane acl list`"
+        ));
+    }
+    if call.caller.context.config.administrators.names.contains(name) {
+        notes.push(format!(
+            "the name {name} stays a superuser until you remove it from the settings of every node"
         ));
     }
     if image.is_disabled(name) {

@@ -1,8 +1,11 @@
 //! Runs the timers of a coordinator, follows the metadata, and sends its relays.
 
+use std::collections::BTreeSet;
 use std::pin::pin;
 
 use broker_config::ids::NodeId;
+use broker_metadata::image::MetadataImage;
+use broker_server::yielding;
 use futures_util::future::{Either, select};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tracing::warn;
@@ -26,19 +29,27 @@ impl SessionCoordinator {
         }
     }
 
-    /// Ends the sessions of each virtual host as soon as it is deleted, so that a new one with its name starts empty.
-    pub(super) async fn follow_vhosts(&self) -> Option<()> {
+    /// Ends the sessions of each virtual host and user as soon as it is deleted, so that a new one with its name starts
+    /// empty.
+    pub(super) async fn follow_deletions(&self) -> Option<()> {
         let shard = &self.log.shard;
+        let mut previous = shard.image();
         loop {
             let image = shard.image();
+            let users = deleted_users(&previous, &image).await;
             // A session that is retired by its deletion needs a second one.
             for _ in 0..2 {
-                let orphans = self.state.borrow().orphans(|vhost| image.messaging().vhost(vhost).is_some());
+                let mut orphans =
+                    self.state.borrow().orphans(|vhost| image.messaging().vhost(vhost).is_some());
+                if !users.is_empty() {
+                    orphans.extend(self.state.borrow().sessions_of(&users));
+                }
                 for key in orphans {
                     self.step(|state| state.delete(&key)).await?;
                 }
             }
-            shard.wait_for_image(image.version() + 1).await;
+            previous = image;
+            shard.wait_for_image(previous.version() + 1).await;
         }
     }
 
@@ -114,4 +125,18 @@ impl SessionCoordinator {
             warn!(?vhost, ?client_id, "dropped messages of an MQTT session whose backlog is too large");
         }
     }
+}
+
+/// Returns the users that have an account `before`, and none `after`. One image does not show a deletion, because the
+/// holder of a certificate or token has no account either.
+async fn deleted_users(before: &MetadataImage, after: &MetadataImage) -> BTreeSet<String> {
+    let mut deleted = BTreeSet::new();
+    if before.acls().generation() != after.acls().generation() {
+        let names = before.users().names().chain(before.messaging().users().map(|(name, _)| name));
+        yielding::for_each(names, |name| {
+            deleted.extend((!after.has_account(name)).then(|| name.to_string()))
+        })
+        .await;
+    }
+    deleted
 }

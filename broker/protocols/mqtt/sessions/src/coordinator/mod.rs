@@ -285,7 +285,7 @@ impl Coordinator for SessionCoordinator {
             join(self.run_ticks(), self.run_reclaimer()),
             self.run_relays(),
             join(self.run_wills(), self.run_will_lanes()),
-            join(self.follow_vhosts(), self.run_advertising()),
+            join(self.follow_deletions(), self.run_advertising()),
         );
         select(pin!(stopped), Box::pin(tasks)).await;
         self.changed.notify_all();

@@ -1,5 +1,6 @@
 //! Starts, resumes and ends sessions, and decides when their wills are due (MQTT 5, sections 3.1.2 to 3.1.4).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use broker_metrics::discards::Reason;
@@ -79,6 +80,11 @@ impl State {
             }
         }
         orphans
+    }
+
+    /// Returns the sessions of some users. This visits all sessions.
+    pub(crate) fn sessions_of(&self, users: &BTreeSet<String>) -> Vec<SessionName> {
+        self.by_key.keys().filter(|name| users.contains(&name.user)).cloned().collect()
     }
 
     /// Checks whether the next few sessions are abandoned or have expired messages.
