@@ -5,6 +5,7 @@ mod anonymous;
 mod consumers;
 mod message_size;
 mod oauth;
+mod temporary_topics;
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
@@ -50,7 +51,7 @@ impl Node {
             "listeners=PLAINTEXT://127.0.0.1:{port},AMQP://127.0.0.1:{amqp_port},MQTT://127.0.0.1:{mqtt_port},\
              STOMP://127.0.0.1:{stomp_port},MANAGEMENT://127.0.0.1:{management_port}"
         );
-        let defaults = [listeners.as_str(), "commit.log.bytes=8388608"];
+        let defaults = [listeners.as_str(), "commit.log.bytes=8388608", "unrestricted.access=loopback"];
         let broker = Broker::launch(port, None, &[], &[&defaults, settings].concat());
         broker.wait_ready();
         Self { broker, amqp_port, mqtt_port, stomp_port, management_port }

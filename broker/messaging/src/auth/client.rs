@@ -10,6 +10,7 @@ use broker_metadata::access::{
     Action, Actor, MqttRights, QueueOperation, Role, VhostAction, filter_of_key, topic_of_key,
 };
 use broker_metadata::messaging::arguments::Subject;
+pub use broker_metadata::messaging::jms::SERVER_NAMED;
 use broker_metadata::messaging::queue::{QueueDefinition, QueueStorage};
 use broker_metadata::messaging::topic_permissions::{Identity, MQTT_EXCHANGE};
 use broker_metadata::messaging::vhost::Permission;
@@ -25,8 +26,6 @@ use crate::limits::ALLOWED_NAMES_MAX;
 
 /// The name by which permissions refer to the default exchange.
 const DEFAULT_EXCHANGE: &str = "amq.default";
-/// The prefix of the queue names that the broker chooses. No client can declare such a name.
-pub const SERVER_NAMED: &str = "amq.gen-";
 
 /// A user in a virtual host: one AMQP connection, or one request to the management API.
 #[derive(Debug)]

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use broker_metadata::messaging::bindings::{Bindings, Destination, HashInput};
 use broker_metadata::messaging::exchange::{Exchange, ExchangeKind};
+use broker_metadata::messaging::jms;
 use broker_metadata::messaging::queue::QueueDefinition;
 use broker_metadata::messaging::vhost::Vhost;
 use smallvec::{SmallVec, smallvec};
@@ -148,7 +149,9 @@ impl<'a, 'm> Router<'a, 'm> {
         }
         found.depends_on_headers |= matches!(exchange.kind, ExchangeKind::Headers | ExchangeKind::JmsTopic);
         let is_mqtt = exchange.name == mqtt::EXCHANGE;
-        found.reaches_mqtt |= is_mqtt;
+        // Subscriptions, rules and an alternate exchange would pass a private message on to other clients.
+        let is_private = jms::is_temporary_topic(&exchange.name, self.keys[0]);
+        found.reaches_mqtt |= is_mqtt && !is_private;
         let uses_keys = matches!(exchange.kind, ExchangeKind::Direct | ExchangeKind::Topic);
         let hash_input = (exchange.kind == ExchangeKind::ConsistentHash)
             .then(|| HashInput::parse(&exchange.arguments).unwrap_or(HashInput::RoutingKey));
@@ -179,7 +182,7 @@ impl<'a, 'm> Router<'a, 'm> {
             }
         }
         found.depends_on_headers |= is_selective;
-        if let Some(alternate) = exchange.alternate.as_ref().filter(|_| !has_match)
+        if let Some(alternate) = exchange.alternate.as_ref().filter(|_| !has_match && !is_private)
             && self.passes(self.topology.check_alternate(self.vhost, exchange), found)
         {
             forward(alternate, self.topology.check_alternate_to_mqtt(self.vhost, exchange));

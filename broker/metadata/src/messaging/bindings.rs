@@ -23,6 +23,7 @@ use self::selection::Selection;
 use self::topic::PatternTrie;
 use super::arguments::{NO_LOCAL, PLAIN, SELECTOR, precondition_failed};
 use super::exchange::{ExchangeKind, SYSTEM_DELAYS};
+use super::jms;
 
 /// The length of the longest routing key of a binding. It also bounds the depth of the trie of patterns.
 const ROUTING_KEY_BYTES_MAX: usize = 255;
@@ -262,7 +263,11 @@ impl Bindings {
         if let Some(set) = source.by_key.get(routing_key) {
             visit(set);
         }
-        source.by_pattern.find(routing_key, &mut visit);
+        if jms::is_temporary_topic(exchange, routing_key) {
+            source.by_pattern.find_literal(routing_key).into_iter().for_each(&mut visit);
+        } else {
+            source.by_pattern.find(routing_key, &mut visit);
+        }
         visit(&source.scanned);
         is_selective
     }

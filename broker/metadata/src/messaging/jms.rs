@@ -22,10 +22,18 @@ pub const JMS_NAME_BYTES_MAX: usize = DEFINITION_NAME_BYTES_MAX - DEAD_LETTER_PR
 pub const EXPIRED_LEVEL: u8 = 0;
 /// The exchange of JMS topics.
 pub const TOPIC_EXCHANGE: &str = "amq.topic";
+/// The prefix of the queue names that the broker chooses. No client can declare such a name.
+pub const SERVER_NAMED: &str = "amq.gen-";
 /// The start of the name of a virtual topic.
 pub const VIRTUAL_TOPIC: &str = "VirtualTopic.";
 /// The words that are wildcards in the name of a destination.
 pub const WILDCARDS: [&str; 3] = ["*", "#", ">"];
+
+/// Returns whether a routing key on an exchange is that of a temporary topic. The key is the name of a queue that is
+/// exclusive to the topic's creator. Only that client may bind the key, and no wildcard matches it.
+pub fn is_temporary_topic(exchange: &str, key: &str) -> bool {
+    key.starts_with(SERVER_NAMED) && exchange == TOPIC_EXCHANGE
+}
 
 /// Returns the name of the default dead-letter queue of a queue.
 pub fn dead_letter_queue_of(source: &str) -> Str {

@@ -55,6 +55,11 @@ impl PatternTrie {
         }
     }
 
+    /// Returns the bindings whose pattern is exactly `key`.
+    pub(super) fn find_literal(&self, key: &str) -> Option<&Set> {
+        words(key).try_fold(self, |node, word| node.children.get(word)).map(|node| &node.bindings)
+    }
+
     fn edit_below(&mut self, words: &mut dyn Iterator<Item = &str>, edit: &dyn Fn(&mut Set)) {
         match words.next() {
             Some(word) => {

@@ -59,6 +59,12 @@ pub(crate) fn to_message(publication: &Publication) -> Message {
     }
 }
 
+/// Returns whether an MQTT topic is a [temporary JMS topic](broker_metadata::messaging::jms::is_temporary_topic). Its
+/// messages go to no MQTT subscriber, and are never retained.
+pub(crate) fn is_temporary(topic: &str) -> bool {
+    topic.starts_with("amq/gen-")
+}
+
 /// Shortens the routing key to the length that an AMQP frame can carry.
 pub(crate) fn fit_routing_key(message: &mut Message) {
     if message.routing_key.len() > ROUTING_KEY_BYTES_MAX {

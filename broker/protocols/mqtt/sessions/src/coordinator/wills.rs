@@ -98,8 +98,8 @@ impl SessionCoordinator {
         };
         let retained =
             || Destination::Retained { vhost: publication.origin.vhost.clone(), user: owner.name.clone() };
-        let destinations =
-            targets.into_iter().map(Destination::Queue).chain(publication.retain.then(retained));
+        let is_retained = publication.retain && !mapping::is_temporary(&publication.topic);
+        let destinations = targets.into_iter().map(Destination::Queue).chain(is_retained.then(retained));
         let copies = destinations.map(|destination| WillCopy {
             owner: owner.clone(),
             publication: Arc::clone(&publication),

@@ -76,6 +76,7 @@ impl Session {
             connection.update_pipeline(|pipeline| pipeline.repeat(packet_id));
             return Ok(());
         }
+        publication.retain &= !mapping::is_temporary(&publication.topic);
         let mut message = mapping::to_message(&publication);
         let routes = if publication.qos == Qos::AtMostOnce {
             self.route_unacknowledged(&mut publication, &mut message)?

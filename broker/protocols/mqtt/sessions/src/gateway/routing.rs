@@ -15,13 +15,13 @@ use reactor::injected_bugs::{InjectedBug, is_injected};
 use reactor::sync::Semaphore;
 use tracing::warn;
 
-use crate::Mqtt;
 use crate::limits::{REQUEST_TIMEOUT, RETRY_DELAY};
 use crate::partition_set::PartitionSet;
 use crate::routes::{
     CopiedPage, Cursor, Pattern, REGISTRY_SHARD, Receipt, Registry, Request, Response, RouteKey, RouteTable,
     Targets, Term, Update,
 };
+use crate::{Mqtt, mapping};
 
 /// The routing state of one shard. It allocates nothing until the sessions topic exists.
 #[derive(Default)]
@@ -52,7 +52,8 @@ impl Mqtt {
     /// Returns the partitions that may have subscribers of a topic. This does not allocate.
     pub(crate) fn targets(&self, vhost: &str, topic: &str) -> Targets {
         let image = self.messaging.context.shard.image();
-        let Some(sessions) = image.topic(MQTT_SESSIONS_TOPIC) else { return Targets::default() };
+        let sessions = image.topic(MQTT_SESSIONS_TOPIC).filter(|_| !mapping::is_temporary(topic));
+        let Some(sessions) = sessions else { return Targets::default() };
         let all = PartitionSet::all(sessions.partitions.len() as i32);
         let term = local_term(&image, sessions);
         let summarized = |partitions| match_summaries(&image, sessions, partitions, vhost, topic);
