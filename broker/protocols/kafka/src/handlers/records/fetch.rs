@@ -51,7 +51,9 @@ pub async fn handle(
     let version = request.header.api_version;
     let connection = request.peer.connection;
     request.peer.is_producer.set(false);
-    let plan = FetchSessions::plan(&request.protocol.fetch_sessions, &body, version, connection).await;
+    let principal = &request.session.principal;
+    let plan =
+        FetchSessions::plan(&request.protocol.fetch_sessions, &body, version, connection, principal).await;
     let parameters = ReadRequest {
         reach: context.reach(),
         isolation: Isolation::from_wire(body.isolation_level),
@@ -193,7 +195,9 @@ async fn build_response(
         SessionMode::Sessionless => 0,
         SessionMode::New => {
             let (connection, client) = (request.peer.connection, request.client_key(context));
-            FetchSessions::create(sessions, &plan, &partition_responses, version, connection, client).await
+            let user = &request.session.principal;
+            FetchSessions::create(sessions, &plan, &partition_responses, version, connection, client, user)
+                .await
         }
         SessionMode::Incremental(id) => id,
     };

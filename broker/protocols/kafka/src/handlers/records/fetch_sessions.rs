@@ -5,7 +5,7 @@
 //! is charged for its cached state. As with Kafka, a consumer whose session is not found after a reconnect or
 //! an eviction starts a new one. If there is no capacity for a session, the consumer sends full requests.
 //! When all slots are taken, a session is evicted from whichever address has more than the requester's, or
-//! else from a client at the same address that has more.
+//! else from a client at the same address that has more. Only the user that created a session finds it.
 //!
 //! A request checks out its session until the response is built. A request of a few bytes expands to all
 //! partitions of the session, and this ensures that it does so only once at a time. A concurrent request for
@@ -13,8 +13,10 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::rc::Rc;
 
+use broker_metadata::session::Principal;
 use broker_metadata::topic_name::TOPIC_NAME_BYTES_MAX;
 use indexmap::IndexMap;
 use reactor::resource::ClientKey;
@@ -63,6 +65,8 @@ struct SessionSlot {
     epoch: i32,
     /// The client that created the session.
     client_key: ClientKey,
+    /// That client's user.
+    principal: Principal,
     /// The connection that last used the session.
     connection: u64,
     /// When the session was last used.
@@ -144,10 +148,15 @@ impl FetchSessions {
         request: &FetchRequest,
         version: i16,
         connection: u64,
+        principal: &Principal,
     ) -> Result<FetchPlan, ErrorCode> {
         let requested = unique_partitions(request).await;
         if request.session_epoch == INITIAL_EPOCH || request.session_epoch == FINAL_EPOCH {
-            cache.borrow_mut().sessions.remove(&request.session_id);
+            if let Entry::Occupied(slot) = cache.borrow_mut().sessions.entry(request.session_id)
+                && slot.get().principal == *principal
+            {
+                slot.remove();
+            }
             let mode = if request.session_epoch == FINAL_EPOCH {
                 SessionMode::Sessionless
             } else {
@@ -156,7 +165,7 @@ impl FetchSessions {
             return Ok(FetchPlan { mode, session: None, partitions: requested });
         }
         let id = request.session_id;
-        let mut session = cache.borrow_mut().check_out(request, version, connection)?;
+        let mut session = cache.borrow_mut().check_out(request, version, connection, principal)?;
         if !session.update(request, requested).await {
             cache.borrow_mut().sessions.remove(&id);
             return Err(ErrorCode::FetchSessionIdNotFound);
@@ -177,8 +186,10 @@ impl FetchSessions {
         request: &FetchRequest,
         version: i16,
         connection: u64,
+        principal: &Principal,
     ) -> Result<FetchSession, ErrorCode> {
-        let slot = self.sessions.get_mut(&request.session_id).filter(|slot| slot.session.is_some());
+        let slot = self.sessions.get_mut(&request.session_id);
+        let slot = slot.filter(|slot| slot.session.is_some() && slot.principal == *principal);
         let slot = slot.ok_or(ErrorCode::FetchSessionIdNotFound)?;
         if slot.epoch != request.session_epoch {
             return Err(ErrorCode::InvalidFetchSessionEpoch);
@@ -208,6 +219,7 @@ impl FetchSessions {
         version: i16,
         connection: u64,
         client_key: ClientKey,
+        principal: &Principal,
     ) -> i32 {
         let has_valid_name = |key: &FetchKey| key.name.len() <= TOPIC_NAME_BYTES_MAX;
         if plan.partitions.is_empty()
@@ -242,6 +254,7 @@ impl FetchSessions {
         cache.borrow_mut().insert(SessionSlot {
             epoch: 1,
             client_key,
+            principal: principal.clone(),
             connection,
             last_used,
             uses_ids,
@@ -493,6 +506,7 @@ mod tests {
         let slot = || SessionSlot {
             epoch: 1,
             client_key,
+            principal: Principal::Anonymous,
             connection: 0,
             last_used: reactor::now(),
             uses_ids: true,
@@ -558,6 +572,35 @@ mod tests {
                 "another client at the first address gets half of that address's slots"
             );
             assert_eq!(cache.sessions.len(), 100);
+        };
+        reactor::Builder::new("test").run(test).unwrap();
+    }
+
+    #[test]
+    fn another_user_can_neither_use_nor_end_a_session() {
+        let test = || async {
+            let cache = RefCell::new(FetchSessions::new(1, MemoryPool::new(8 << 20)));
+            let [ann, bob] = ["ann", "bob"].map(|name| Principal::User(name.into()));
+            let partitions = vec![FetchPartition::default()];
+            let topics = vec![FetchTopic { topic: "payroll".into(), partitions, ..Default::default() }];
+            let full = FetchRequest { topics, session_epoch: INITIAL_EPOCH, ..Default::default() };
+            let plan = FetchSessions::plan(&cache, &full, 12, 1, &ann).await.unwrap();
+            let responses = [PartitionData::default()];
+            let session_id =
+                FetchSessions::create(&cache, &plan, &responses, 12, 1, ClientKey::UNKNOWN, &ann).await;
+            let fetch = async |user, session_epoch| {
+                let request = FetchRequest { session_id, session_epoch, ..Default::default() };
+                FetchSessions::plan(&cache, &request, 12, 2, user).await.map(|plan| plan.partitions.len())
+            };
+            for epoch in [1, 2] {
+                assert_eq!(fetch(&bob, epoch).await, Err(ErrorCode::FetchSessionIdNotFound));
+            }
+            for epoch in [INITIAL_EPOCH, FINAL_EPOCH] {
+                assert_eq!(fetch(&bob, epoch).await, Ok(0));
+            }
+            assert_eq!(fetch(&ann, 1).await, Ok(1));
+            assert_eq!(fetch(&ann, FINAL_EPOCH).await, Ok(0));
+            assert!(cache.borrow().sessions.is_empty());
         };
         reactor::Builder::new("test").run(test).unwrap();
     }
