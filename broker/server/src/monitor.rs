@@ -37,6 +37,7 @@ use crate::limits::{
 use crate::rpc;
 pub use attention::Attention;
 pub(crate) use groups::serve_lag;
+pub use groups::wholly_visible_groups;
 use local::LocalReporter;
 
 /// The shard that publishes the reports.

@@ -18,10 +18,11 @@ use std::sync::Arc;
 
 use broker_config::ids::ShardAddress;
 use broker_coordinator::partition_for;
+use broker_metadata::session::Session;
 use broker_metadata::view::{Access, Operation};
 use broker_metrics::ConsumerLags;
 use broker_metrics::attention::Report;
-use broker_operations::groups::{DescribeLag, GroupLag};
+use broker_operations::groups::{DescribeLag, GroupLag, Lag};
 use reactor::{Instant, Priority};
 use serde_derive::{Deserialize, Serialize};
 use wire::kafka::Str;
@@ -55,6 +56,9 @@ pub(super) struct GroupMonitor {
 struct DescribeOnShard {
     groups: Vec<String>,
     by_partition: bool,
+    /// Whether to list the topics without measuring them, also for share groups.
+    #[serde(default)]
+    topics_only: bool,
 }
 
 /// One pass over the groups of a shard.
@@ -155,22 +159,14 @@ impl<'a> Pass<'a> {
 }
 
 async fn describe(Caller { context, session, .. }: Caller, request: DescribeLag) -> Reply<Vec<GroupLag>> {
-    let (image, mut by_coordinator) =
-        (context.shard.image(), BTreeMap::<ShardAddress, BTreeSet<String>>::new());
+    let (image, mut found) = (context.shard.image(), Vec::new());
     let view = image.view_for(&session).unaudited();
-    yielding::for_each(request.groups, |id| {
-        if view.authorize_group(&id, Access::Describe).is_ok()
-            && let Some(topic) = image.offsets_topic()
-            && let Some(partition) = topic.partition(partition_for(&id, topic.partitions.len() as u32) as i32)
-            && let Some(coordinator) = context.shard.leader_address(&image, partition)
-        {
-            by_coordinator.entry(coordinator).or_default().insert(id);
-        }
-    })
-    .await;
-    let mut found = Vec::new();
-    for (coordinator, groups) in by_coordinator {
-        let request = DescribeOnShard { groups: Vec::from_iter(groups), by_partition: request.by_partition };
+    for (coordinator, groups) in by_coordinator(&context, &session, request.groups).await {
+        let request = DescribeOnShard {
+            groups: Vec::from_iter(groups),
+            by_partition: request.by_partition,
+            topics_only: false,
+        };
         for GroupLag { group, parts } in operations::call(&context, coordinator, &request).await? {
             let mut visible = Vec::new();
             yielding::for_each(parts, |part| {
@@ -184,16 +180,73 @@ async fn describe(Caller { context, session, .. }: Caller, request: DescribeLag)
     Ok(found)
 }
 
+/// Returns those of `groups` that a client may describe together with each of their topics. A group whose coordinator does
+/// not respond is left out.
+pub async fn wholly_visible_groups(
+    context: &Rc<Context>,
+    session: &Session,
+    groups: Vec<String>,
+) -> BTreeSet<String> {
+    let (image, mut visible) = (context.shard.image(), BTreeSet::new());
+    let view = image.view_for(session).unaudited();
+    for (coordinator, groups) in by_coordinator(context, session, groups).await {
+        let request =
+            DescribeOnShard { groups: Vec::from_iter(groups), by_partition: false, topics_only: true };
+        for GroupLag { group, parts } in
+            operations::call(context, coordinator, &request).await.unwrap_or_default()
+        {
+            let mut is_visible = true;
+            yielding::for_each(parts, |part| {
+                is_visible &= view.authorize_topic(&part.topic, Operation::Describe).is_ok();
+            })
+            .await;
+            visible.extend(is_visible.then_some(group));
+        }
+    }
+    visible
+}
+
+/// Sorts the groups that a client may describe by their coordinators.
+async fn by_coordinator(
+    context: &Context,
+    session: &Session,
+    groups: Vec<String>,
+) -> BTreeMap<ShardAddress, BTreeSet<String>> {
+    let (image, mut sorted) = (context.shard.image(), BTreeMap::<ShardAddress, BTreeSet<String>>::new());
+    let view = image.view_for(session).unaudited();
+    yielding::for_each(groups, |id| {
+        if view.authorize_group(&id, Access::Describe).is_ok()
+            && let Some(topic) = image.offsets_topic()
+            && let Some(partition) = topic.partition(partition_for(&id, topic.partitions.len() as u32) as i32)
+            && let Some(coordinator) = context.shard.leader_address(&image, partition)
+        {
+            sorted.entry(coordinator).or_default().insert(id);
+        }
+    })
+    .await;
+    sorted
+}
+
 async fn describe_on_shard(Caller { context, .. }: Caller, request: DescribeOnShard) -> Reply<Vec<GroupLag>> {
     let count = context.shard.image().offsets_topic().map_or(0, |topic| topic.partitions.len() as u32);
     let (mut groups, mut found) = (Vec::new(), Vec::new());
     for id in request.groups {
         if let Some(runtime) = context.groups.get(partition_for(&id, count) as i32) {
-            groups.extend(Group::load(&context, &runtime, id.into()).await);
+            if request.topics_only
+                && let Ok(Ok(queues)) = runtime.with_coordinator(|groups, _| groups.group_queues(&id))
+            {
+                let topics =
+                    queues.by_topic().map(|(name, ..)| Lag { topic: name.to_string(), ..Lag::default() });
+                found.push(GroupLag { group: id, parts: yielding::collect(topics).await });
+            } else {
+                groups.extend(Group::load(&context, &runtime, id.into()).await);
+            }
         }
         reactor::yield_if_needed().await;
     }
-    Measurer::new(&context).measure(&mut groups).await;
+    if !request.topics_only {
+        Measurer::new(&context).measure(&mut groups).await;
+    }
     for group in groups {
         found.push(GroupLag { group: group.id.to_string(), parts: group.lags(request.by_partition).await });
     }

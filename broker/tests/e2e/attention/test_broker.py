@@ -17,6 +17,7 @@ from testkit.certificates import authority
 from testkit.disks import mounted_disk
 from testkit.environment import TIMEOUT, unique
 from testkit.offline_subscribers import JmsSubscription, MqttSession, StompSubscription
+from testkit.polling import eventually
 from testkit.raw_mqtt import PUBACK
 
 from cases import AFTER_SECONDS, AttentionCase
@@ -157,6 +158,20 @@ class Access(AttentionCase):
         status = user.json("status", "--history")
         self.assertEqual([item["name"] for item in status["attention"] + status["backlogs"]], [own, own])
         self.assertIsNone(status["history"])
+
+    def test_user_sees_the_backlog_of_a_group_only_with_all_of_its_topics(self):
+        own, other, group, share_group = unique("own"), unique("other"), unique("group"), unique("share")
+        for topic in (own, other):
+            self.cluster.cli("topic", "create", topic, "--partitions", 1)
+            self.cluster.cli("produce", topic, stdin="a\nb\n")
+            self.cluster.cli("consume", topic, "--group", group, "--from", "beginning", "-n", 1)
+        self.cluster.cli("queue", "create", share_group, "--topic", other, "--from", "beginning")
+        user = self.user_with("read", "--topic", own, "--group", group, "--group", share_group)
+        visible = lambda viewer: {item["name"] for item in viewer.json("status")["backlogs"]} & {group, share_group}
+        eventually(lambda: len(visible(self.cluster)) == 2, "both backlogs", 60, 0.5)
+        self.assertEqual(visible(user), set())
+        self.cluster.cli("user", "grant", user.user, "read", "--topic", other)
+        eventually(lambda: len(visible(user)) == 2, "both backlogs", 60, 0.5)
 
     def test_forwards_whose_owner_is_disabled_are_listed(self):
         self.cluster.cli("topic", "create", topic := unique())

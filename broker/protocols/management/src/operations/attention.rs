@@ -1,6 +1,7 @@
 //! The operations `attention/list` and `attention/history` (decision 0139).
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use broker_controller::command::CommandError;
@@ -11,7 +12,7 @@ use broker_metrics::attention::{Finding, Subject, SubjectKind, Symptom};
 use broker_operations::Reference;
 use broker_operations::attention::{Attention, Backlog, Entry, History, List, Point};
 use broker_server::context::Context;
-use broker_server::monitor::MONITOR_SHARD;
+use broker_server::monitor::{MONITOR_SHARD, wholly_visible_groups};
 use broker_server::operations::{Reply, invalid};
 use broker_server::yielding;
 use wire::kafka::ErrorCode;
@@ -36,16 +37,22 @@ async fn list(graph: &Graph<'_>, _: List) -> Reply<Attention> {
     })
     .await;
     largest.sort_by_key(|backlog| Reverse(backlog.messages));
-    let backlogs = largest.into_iter().take(BACKLOGS_MAX).map(|backlog| Backlog {
+    largest.truncate(BACKLOGS_MAX);
+    let findings = report.findings.iter().filter(|finding| is_visible(graph, &finding.subject, is_operator));
+    let mut findings = yielding::collect(findings).await;
+    let subjects = largest.iter().map(|it| &it.subject).chain(findings.iter().map(|it| &it.subject));
+    let withheld = withheld_groups(graph, subjects.collect()).await;
+    largest.retain(|backlog| !withheld.contains(&backlog.subject));
+    findings.retain(|finding| !withheld.contains(&finding.subject));
+    let backlogs = largest.into_iter().map(|backlog| Backlog {
         subject: reference(&backlog.subject),
         protocol: backlog.protocol.clone(),
         messages: backlog.messages,
         lag_seconds: backlog.age_ms.map(|age_ms| age_ms / 1000),
         consumers: backlog.consumers,
     });
-    let findings = report.findings.iter().filter(|finding| is_visible(graph, &finding.subject, is_operator));
     Ok(Attention {
-        attention: yielding::collect(findings.map(entry)).await,
+        attention: yielding::collect(findings.into_iter().map(entry)).await,
         omitted: report.omitted.findings,
         backlogs: backlogs.collect(),
         missing_nodes: summary.missing_nodes.clone(),
@@ -56,6 +63,9 @@ async fn history(graph: &Graph<'_>, request: History) -> Reply<Vec<Point>> {
     let subject = request.of.as_ref().map(subject).transpose()?;
     if !subject.as_ref().is_some_and(|subject| is_visible(graph, subject, false)) {
         graph.call.require(Access::Describe)?;
+    }
+    if !withheld_groups(graph, subject.iter().collect()).await.is_empty() {
+        return Ok(Vec::new());
     }
     let points = on_monitor_shard(graph, move |context| context.monitor.attention.history(subject.as_ref()));
     let points = points.await?.into_iter();
@@ -82,6 +92,20 @@ fn is_visible(graph: &Graph<'_>, subject: &Subject, is_operator: bool) -> bool {
         SubjectKind::Queue => graph.find(&reference(subject)).is_some(),
         SubjectKind::MqttSession | SubjectKind::MqttRule | SubjectKind::Forward | SubjectKind::Disk => false,
     }
+}
+
+/// Returns the groups among `subjects` that have a topic which the caller may not describe. Their figures are sums over all
+/// topics, and their findings name some. A caller who may describe the cluster sees every group.
+async fn withheld_groups<'a>(
+    graph: &Graph<'_>,
+    mut subjects: BTreeSet<&'a Subject>,
+) -> BTreeSet<&'a Subject> {
+    let (caller, is_operator) = (&graph.call.caller, graph.call.has(Access::Describe));
+    subjects.retain(|it| !is_operator && matches!(it.kind, SubjectKind::Group | SubjectKind::ShareGroup));
+    let names = subjects.iter().map(|subject| subject.name.clone()).collect();
+    let visible = wholly_visible_groups(&caller.context, &caller.session, names).await;
+    subjects.retain(|subject| !visible.contains(&subject.name));
+    subjects
 }
 
 fn reference(subject: &Subject) -> Reference {
