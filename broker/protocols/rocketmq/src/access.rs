@@ -9,9 +9,12 @@ use broker_config::group_config::rocketmq::{CONSUME_ENABLE, GroupSettings};
 use broker_controller::limits::TOPIC_PARTITIONS_MAX;
 use broker_metadata::access::audit;
 use broker_metadata::image::{MetadataImage, Topic};
+use broker_metadata::session::{ClientSoftware, Session};
 use broker_metadata::view::{Access, AccessError, Operation, Resource, TopicRef, View};
+use bytes::Bytes;
 use wire::kafka::{ErrorCode, Uuid};
-use wire_rocketmq::{Locator, names, response_code};
+use wire_rocketmq::property::RETRY_TOPIC;
+use wire_rocketmq::{Locator, Message, decode_stored, names, response_code};
 
 use crate::calls::Queue;
 use crate::client::Client;
@@ -122,6 +125,57 @@ pub(crate) fn confirm_origin(client: &Client, queue: Queue, named: Option<&str>)
     }
     audit::refused(&client.session(), Resource::Topic.into(), &topic.name, "a request that names this topic");
     Err(Failure::new(response_code::NO_PERMISSION, "the receipt handle belongs to another topic"))
+}
+
+/// Returns whether the client may read the topic with this wire name, which need not exist. Nothing is audited.
+pub(crate) fn may_read(client: &Client, name: &str) -> bool {
+    names::stored_topic(name).is_ok_and(|stored| {
+        with_view(client, |_, view| view.unaudited().authorize_topic(&stored, Operation::Fetch).is_ok())
+    })
+}
+
+/// Checks a message that enters or leaves a retry or dead-letter topic. If only its group gives the client `operation` on
+/// that topic, the client must also be allowed to read the topic from which the message came.
+pub(crate) fn copied_message(
+    client: &Client,
+    topic: &Topic,
+    operation: Operation,
+    message: &Message,
+) -> Outcome<()> {
+    let Some(group) = &topic.config.rocketmq_group else { return Ok(()) };
+    let Some(origin) = message.properties.get(RETRY_TOPIC) else { return Ok(()) };
+    let (image, session) = (client.context().shard.image(), client.session());
+    // An orderly consumer names the topic without its namespace.
+    let may_read_in_namespace = || {
+        names::wire_group(group)
+            .split_once('%')
+            .is_some_and(|(namespace, _)| may_read(client, &format!("{namespace}%{origin}")))
+    };
+    // Only a RocketMQ client inherits permissions from the group.
+    let without_group = Session { software: ClientSoftware::Other, ..session.clone() };
+    if may_read(client, origin)
+        || image.view_for(&without_group).unaudited().authorize_topic(&topic.name, operation).is_ok()
+        || may_read_in_namespace()
+    {
+        return Ok(());
+    }
+    let missing = format!("Read on topic '{}', from which a message came", origin.escape_debug());
+    audit::refused(&session, Resource::Topic.into(), &topic.name, &format!("{missing:.300}"));
+    let remark = format!("a message of topic {} came from a topic to which access is denied", topic.name);
+    Err(Failure::new(response_code::NO_PERMISSION, remark))
+}
+
+/// Applies [`copied_message`] to the encoded messages of a queue, before the client receives them.
+pub(crate) fn copied_messages(client: &Client, queue: Queue, encoded: &Bytes) -> Outcome<()> {
+    let topic = recheck(client, queue, Operation::Fetch)?;
+    let mut start = 0;
+    while topic.config.rocketmq_group.is_some()
+        && let Some(size) = encoded.get(start..).and_then(<[u8]>::first_chunk)
+    {
+        copied_message(client, &topic, Operation::Fetch, &decode_stored(encoded.slice(start..))?)?;
+        start += u32::from_be_bytes(*size) as usize;
+    }
+    Ok(())
 }
 
 fn with_view<T>(client: &Client, read: impl FnOnce(&MetadataImage, View<'_>) -> T) -> T {

@@ -79,6 +79,7 @@ pub(crate) async fn by_locator(
     if candidates.last().is_some_and(|(score, ..)| *score == best) {
         return Err(not_found("more than one message"));
     }
+    access::copied_messages(client, queue, &found.encoded)?;
     Ok((queue, found))
 }
 

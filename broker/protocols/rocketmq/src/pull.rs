@@ -121,6 +121,9 @@ impl Pulls {
             access::group(client, group, Access::Read)?;
             access::recheck(client, queue, Operation::Fetch)?;
         }
+        if count > 0 {
+            access::copied_messages(client, queue, &body)?;
+        }
         let traffic = client.context().shard.metrics.traffic(ClientProtocol::RocketMq);
         traffic.messages_out.add(count.into());
         traffic.bytes_out.add(body.len() as u64);

@@ -38,7 +38,12 @@ pub(crate) async fn send_back(calls: &Calls, outboxes: &Outboxes, request: &Requ
     let mut message = decode_stored(found.encoded)?;
     let memory = draft::reserve(client, 2 * message.record_bytes_max()).await?;
     drop(lookup);
-    if message.properties.get(RETRY_TOPIC).is_none() {
+    // A message that came from elsewhere, such as another group's dead letter, can name a topic that this client may not
+    // read. It could then not pull the copy.
+    let is_retry = |topic: &Topic| topic.config.rocketmq_group.as_deref() == Some(stored_group.as_str());
+    let source_topic = access::recheck(client, source, Operation::Fetch)?;
+    let origin = message.properties.get(RETRY_TOPIC);
+    if origin.is_none_or(|origin| !is_retry(&source_topic) && !access::may_read(client, origin)) {
         let source = access::recheck(client, source, Operation::Read)?;
         message.properties.set(RETRY_TOPIC, names::wire_topic(&source.name));
     }

@@ -3,12 +3,13 @@
 use std::fmt::{self, Display};
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use broker_ledger::Charge;
 use broker_metadata::client_quotas::Quota;
 use broker_metadata::image::Topic;
-use broker_metadata::view::TopicRef;
+use broker_metadata::view::{Operation, TopicRef};
 use broker_server::append::NAMESPACE_FULL;
 use broker_server::context::Context;
 use broker_server::namespaces::{self, Subject};
@@ -28,7 +29,7 @@ use crate::limits::{SEND_OVERHEAD_BYTES, STEPS_PER_YIELD, USUAL_BODY_BYTES_MAX};
 use crate::outbox::Outboxes;
 use crate::request::{Failure, Outcome, Request, Response};
 use crate::transactions::recall::RecallHandle;
-use crate::{retry, topics};
+use crate::{access, retry, topics};
 
 /// The send path of one gateway.
 pub(crate) struct Sends {
@@ -125,6 +126,7 @@ impl Sends {
 
         // A client that has no route for a retry topic yet assumes the default number of queues.
         let index = if retry_group.is_some() { 0 } else { header.queue };
+        let of_group = topic.config.rocketmq_group.is_some().then(|| Arc::clone(&topic));
         let mut draft =
             Draft::new(topic, index, body.len() + body.len() / 16 + SEND_OVERHEAD_BYTES / 2, memory)?;
         // The consumer commits past a retried message, so its copy must be durable.
@@ -134,6 +136,9 @@ impl Sends {
         let reply_to = header.requester().and_then(|id| self.groups.requesters.address_request(&client, id));
         for message in header.messages(body, born_host(&client)) {
             let mut message = message.map_err(illegal)?;
+            if let Some(topic) = &of_group {
+                access::copied_message(&client, topic, Operation::Write, &message)?;
+            }
             if is_dead_letter {
                 message.clear_schedule();
             } else if retry_group.is_some() {

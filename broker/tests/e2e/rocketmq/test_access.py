@@ -118,6 +118,39 @@ class AccessKeys(SecureTest):
         self.broker.cli("user", "revoke", self.user, "read", "--group", self.group)
         self.assert_code(client.call(VIEW, offset=dead.locator), NO_PERMISSION)
 
+    def test_retries_and_dead_letters_need_read_on_their_original_topic(self):
+        (admin := self.client()).send(self.topic, b"salary", {"KEYS": "k"}).ok()
+        (message,) = admin.receive(self.group, self.topic)
+        admin.send_back(self.group, message, level=-1).ok()
+        admin.send(self.retry_topic, b"salary", {"RETRY_TOPIC": self.topic}).ok()
+        (dead,) = admin.receive(self.group, self.dead_letter_topic)
+        self.grant("read", "--group", self.group)
+        client = self.client(user=self.user)
+        requests = [
+            lambda: client.pull(self.group, self.retry_topic),
+            lambda: client.pull(self.group, self.dead_letter_topic),
+            lambda: client.pop(self.group, self.dead_letter_topic, pollTime=20_000),
+            lambda: client.query(self.dead_letter_topic, "k"),
+            lambda: client.call(VIEW, offset=dead.locator),
+            lambda: client.send_back(self.group, dead, level=-1),
+            lambda: client.send(self.retry_topic, b"forged", {"RETRY_TOPIC": self.topic}),
+        ]
+        for request in requests:
+            self.assert_code(request(), NO_PERMISSION, "came from a topic")
+        self.assert_logged(f"Read on topic '{self.topic}'")
+        self.grant("read", "--topic", self.topic)
+        for request in requests:
+            request().ok()
+
+    def test_reader_of_dead_letters_can_retry_them_without_their_original_topic(self):
+        (admin := self.client()).send(self.topic).ok()
+        admin.send_back(self.group, *admin.receive(self.group, self.topic), level=-1).ok()
+        self.grant("read", "--topic", f"{self.group}.DLQ", "--group", repair := self.unique())
+        client = self.client(user=self.user)
+        client.send_back(repair, *client.receive(repair, self.dead_letter_topic), level=-1).ok()
+        (copy,) = client.receive(repair, f"%DLQ%{repair}")
+        self.assertEqual(copy.properties["RETRY_TOPIC"], self.dead_letter_topic)
+
     def test_receipt_handle_needs_read_on_its_group_and_topic(self):
         (admin := self.client()).send(self.create_topic()).ok()
         (message,) = admin.pop(self.group, self.topic, pollTime=20_000).ok().popped

@@ -40,6 +40,7 @@ pub(super) async fn by_key(calls: &Calls, request: &Request) -> Outcome<Response
     for (queue, Match { offset, .. }) in matches {
         let find = Find { queue, by: By::Offset(offset), rendering: client.rendering(name) };
         let Some(found) = calls.leader(queue, client.key(), find, deadline).await?.pop() else { continue };
+        access::copied_messages(client, queue, &found.encoded)?;
         bytes += found.encoded.len();
         if bytes > BODY_BYTES_MAX && !messages.is_empty() {
             break;

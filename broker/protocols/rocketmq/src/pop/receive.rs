@@ -188,7 +188,10 @@ impl<'a> Pop<'a> {
         }
         // An oversized message would otherwise go unnoticed while other queues have messages.
         let failure = failure.filter(|it| found.is_empty() || it.code == response_code::MESSAGE_ILLEGAL);
-        if let Some(failure) = failure.or_else(|| self.check_connection().err()) {
+        let denial = found.iter().find_map(|(portion, acquired)| {
+            access::copied_messages(client, self.queue(portion.index), &acquired.body).err()
+        });
+        if let Some(failure) = failure.or(denial).or_else(|| self.check_connection().err()) {
             let cancel = |(portion, _): &(Portion, Acquired)| {
                 let locks = self.locks(portion.index, receipt);
                 self.pops.calls.leader(locks.queue, client.key(), Cancel(locks), calls::deadline())

@@ -15,7 +15,7 @@ use broker_config::listener::ListenerId;
 use broker_metadata::access::Object;
 use broker_metadata::image::MetadataImage;
 use broker_metadata::records::acl::Pattern;
-use broker_metadata::session::{ClientSoftware, Principal, Session};
+use broker_metadata::session::{Principal, Session};
 use broker_metadata::view::{Access, Operation, Resource, View};
 use reactor::YieldBudget;
 use serde_json::json;
@@ -54,10 +54,10 @@ struct Writer<'a> {
 
 /// Returns RocketMQ's `AclInfo` for a user, or `None` if it would exceed [`POLICY_ENTRIES_MAX`].
 pub(super) async fn describe(image: &MetadataImage, user: &str) -> Option<String> {
-    // A client can make the proxy believe any address, so the policies must hold for all of them.
+    // A client can make the proxy believe any address, so the policies must hold for all of them. The proxy cannot
+    // check where a dead letter came from, so unlike for a direct RocketMQ client, a group does not open its topics.
     let session = Session {
         principal: Principal::User(user.into()),
-        software: ClientSoftware::RocketMq,
         ..Session::new(ListenerId::FIRST, SocketAddr::new(Session::UNKNOWN_HOST, 0))
     };
     let (view, mut policies) = (image.view_for(&session).unaudited(), Policies::default());

@@ -116,12 +116,11 @@ fn proxy_allows(acl: &Value, resource: &str, actions: &[&str]) -> bool {
     decide("Custom").or_else(|| decide("Default")).unwrap_or(false)
 }
 
-/// Returns whether `check` passes for a direct connection from every address.
+/// Returns whether `check` passes for a Kafka client from every address.
 fn broker_allows(image: &MetadataImage, check: impl Fn(View<'_>) -> bool) -> bool {
     ADDRESSES.into_iter().all(|address| {
         let session = Session {
             principal: Principal::User("ann".into()),
-            software: ClientSoftware::RocketMq,
             ..Session::new(ListenerId::FIRST, SocketAddr::new(IpAddr::from(address), 1))
         };
         check(image.view_for(&session).unaudited())
