@@ -101,6 +101,11 @@ impl<'a> Certificate<'a> {
         Some(not_before.to_unix_duration().as_secs()..not_after.to_unix_duration().as_secs())
     }
 
+    /// Returns the end of the validity period in seconds since the Unix epoch, or 0 if it is malformed.
+    pub fn expires_at(&self) -> u64 {
+        self.validity().map_or(0, |period| period.end)
+    }
+
     /// Returns whether this certificate may issue others: it has `CA:TRUE`, and its key usage, if it has one,
     /// includes signing certificates.
     pub fn may_issue(&self) -> bool {

@@ -20,6 +20,11 @@ pub(crate) enum Rejection {
     )]
     IssuerIsNotCa,
     #[error(
+        "peer certificate is not signed by a trusted CA: its CA certificate in the truststore has expired. Renew \
+         that with `openssl x509 -in ca.crt -signkey ca.key -days 3650 -out new-ca.crt`"
+    )]
+    IssuerExpired,
+    #[error(
         "peer certificate is not signed by a trusted CA: a version 1 or CA:TRUE certificate must be issued \
          directly by a CA in the truststore that has no name constraints. Add its issuer to the truststore, \
          or {REISSUE}"

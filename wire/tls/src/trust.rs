@@ -3,7 +3,8 @@
 //! A peer is trusted in one of two ways:
 //!
 //! * Its own certificate is in the truststore. This trusts that one certificate.
-//! * Its certificate chains to a CA certificate in the truststore. No other certificate may issue.
+//! * Its certificate chains to a CA certificate in the truststore. No other certificate may issue, and as in OpenSSL,
+//!   neither may one that has expired.
 //!
 //! webpki builds and validates chains. It rejects two kinds of end-entity certificates that Java and OpenSSL
 //! accept: version 1, and those with `CA:TRUE`. These are accepted if a CA in the truststore issued them
@@ -16,7 +17,8 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{self, WebPkiSupportedAlgorithms};
 use rustls::pki_types::{
-    CertificateDer, ServerName, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, UnixTime,
+    CertificateDer, ServerName, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, TrustAnchor,
+    UnixTime,
 };
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
@@ -42,8 +44,8 @@ pub enum HostnameVerification {
 #[derive(Debug)]
 pub struct TrustStore {
     trusted: Vec<CertificateDer<'static>>,
-    /// The trusted certificates that may issue others.
-    authorities: Arc<RootCertStore>,
+    /// The trusted certificates that may issue others, each with the time at which it expires, in Unix seconds.
+    authorities: Vec<(TrustAnchor<'static>, u64)>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -56,8 +58,6 @@ struct ServerVerifier {
 #[derive(Debug)]
 struct ClientVerifier {
     store: TrustStore,
-    /// Validates chains, or `None` if the truststore has no CA certificate.
-    chains: Option<Arc<dyn ClientCertVerifier>>,
     /// The acceptable issuers, by which a Java client selects its certificate.
     issuers: Vec<DistinguishedName>,
     is_required: bool,
@@ -92,10 +92,13 @@ pub fn client_config(trusted: Vec<CertificateDer<'static>>) -> std::io::Result<A
 impl TrustStore {
     /// Creates a truststore with the given certificates. Malformed ones are skipped.
     pub fn new(trusted: Vec<CertificateDer<'static>>) -> Self {
-        let mut authorities = RootCertStore::empty();
-        authorities.add_parsable_certificates(issuers_among(&trusted));
+        let authority = |der: CertificateDer<'_>| {
+            let anchor = webpki::anchor_from_trusted_cert(&der).ok()?.to_owned();
+            Some((anchor, Certificate::parse(&der)?.expires_at()))
+        };
+        let authorities = issuers_among(&trusted).filter_map(authority).collect();
         let algorithms = provider().signature_verification_algorithms;
-        Self { trusted, authorities: authorities.into(), algorithms }
+        Self { trusted, authorities, algorithms }
     }
 
     /// Returns a verifier for the certificates of servers.
@@ -106,12 +109,17 @@ impl TrustStore {
     /// Returns a verifier for the certificates of clients. Unless `is_required` is set, it also admits
     /// clients that present none.
     pub fn client_verifier(self, is_required: bool) -> Arc<dyn ClientCertVerifier> {
-        let chains = WebPkiClientVerifier::builder_with_provider(self.authorities.clone(), provider().into());
         let issuers: BTreeSet<&[u8]> = parse_all(&self.trusted)
             .map(|trusted| if trusted.may_issue() { trusted.subject } else { trusted.issuer })
             .collect();
         let issuers = issuers.into_iter().map(|name| name.to_vec().into()).collect();
-        Arc::new(ClientVerifier { store: self, chains: chains.build().ok(), issuers, is_required })
+        Arc::new(ClientVerifier { store: self, issuers, is_required })
+    }
+
+    /// Returns the CAs that have not expired. webpki does not check the validity of trust anchors.
+    fn authorities_at(&self, now: UnixTime) -> RootCertStore {
+        let current = self.authorities.iter().filter(|(_, expires_at)| now.as_secs() <= *expires_at);
+        current.map(|(anchor, _)| anchor.clone()).collect()
     }
 
     /// Verifies that the peer's certificate is trusted and currently valid. `validate_chain` runs webpki with
@@ -138,6 +146,13 @@ impl TrustStore {
             || certificate.issuer == certificate.subject
         {
             return verified;
+        }
+        let issuers: Vec<&[u8]> =
+            parse_all(intermediates).map(|other| other.issuer).chain([certificate.issuer]).collect();
+        let mut named =
+            parse_all(&self.trusted).filter(|trusted| issuers.contains(&trusted.subject)).peekable();
+        if named.peek().is_some() && named.all(|trusted| trusted.expires_at() < now.as_secs()) {
+            return Err(Rejection::IssuerExpired.into());
         }
         let is_issuer = |other: &Certificate<'_>| other.subject == certificate.issuer;
         let is_intermediate_issuer = |other| is_issuer(&other) && other.issuer != other.subject;
@@ -167,7 +182,7 @@ impl TrustStore {
             ParsedCertificate::try_from(end_entity)?;
         }
         let issuers: Vec<_> = parse_all(&self.trusted)
-            .filter(|trusted| trusted.subject == certificate.issuer)
+            .filter(|trusted| trusted.subject == certificate.issuer && now.as_secs() <= trusted.expires_at())
             .filter(|issuer| issuer.may_issue() && !has_name_constraints(issuer))
             .collect();
         let algorithms: Vec<_> = (self.algorithms.all.iter().copied())
@@ -255,15 +270,14 @@ impl ServerCertVerifier for ServerVerifier {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let TrustStore { authorities, algorithms, .. } = &self.store;
         self.store.verify(end_entity, intermediates, Purpose::Server, now, |intermediates| {
             let parsed = ParsedCertificate::try_from(end_entity)?;
             verify_server_cert_signed_by_trust_anchor(
                 &parsed,
-                authorities,
+                &self.store.authorities_at(now),
                 intermediates,
                 now,
-                algorithms.all,
+                self.store.algorithms.all,
             )
         })?;
         if self.hostname_verification == HostnameVerification::Enabled {
@@ -303,7 +317,10 @@ impl ClientCertVerifier for ClientVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         self.store.verify(end_entity, intermediates, Purpose::Client, now, |intermediates| {
-            let chains = self.chains.as_ref().ok_or(CertificateError::UnknownIssuer)?;
+            let authorities = self.store.authorities_at(now).into();
+            // This fails if there is no authority.
+            let chains = WebPkiClientVerifier::builder_with_provider(authorities, provider().into()).build();
+            let chains = chains.map_err(|_| CertificateError::UnknownIssuer)?;
             chains.verify_client_cert(end_entity, intermediates, now).map(drop)
         })?;
         Ok(ClientCertVerified::assertion())

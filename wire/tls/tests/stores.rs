@@ -131,6 +131,16 @@ fn validity_period_applies_to_every_kind_of_certificate() {
 }
 
 #[test]
+fn expired_ca_issues_nothing_until_it_is_renewed() {
+    for name in ["v1-by-short-lived", "v3-by-short-lived"] {
+        assert_outcome("short-lived", name, Err("in the truststore has expired"));
+        assert_outcome("ca short-lived", &format!("{name} short-lived"), Err("expired"));
+        assert_outcome("short-lived renewed", name, Ok(()));
+    }
+    assert_outcome("short-lived ca", "v3-by-ca", Ok(()));
+}
+
+#[test]
 fn common_name_counts_only_without_alternative_names_and_name_constraints() {
     for (trusted, chain, host, is_accepted) in [
         ("ca", "v1-by-ca", "BROKER.example.com", true),

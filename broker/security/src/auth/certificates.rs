@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, Once, PoisonError};
 
 use broker_config::security::{ClientAuth, SecuritySettings, SettingError};
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::NoServerSessionStorage;
 use rustls::{ClientConfig, ClientConnection, Connection, ServerConfig, ServerConnection};
 use tracing::warn;
@@ -40,6 +40,8 @@ struct TlsConfigs {
     trusted: Option<Vec<CertificateDer<'static>>>,
     /// The period in which every certificate of the chain is valid, in Unix seconds.
     validity: Range<u64>,
+    /// When the CAs expire by which the listener verifies its peers, in Unix seconds.
+    authority_expiries: Vec<u64>,
 }
 
 impl Certificates {
@@ -70,8 +72,8 @@ impl Certificates {
         Ok(true)
     }
 
-    /// Returns the seconds until the first certificate of the chain expires, or 0 if any of them is not
-    /// currently valid.
+    /// Returns the seconds until the next certificate of the chain or trusted CA expires, or 0 if any certificate of the
+    /// chain is not currently valid.
     pub fn seconds_until_expiry(&self) -> u64 {
         self.current().seconds_until_expiry()
     }
@@ -155,8 +157,14 @@ impl TlsConfigs {
             let period = Certificate::parse(certificate)?.validity()?;
             Some(common.start.max(period.start)..common.end.min(period.end))
         });
+        let verifies_peers = is_inter_node || settings.client_auth != ClientAuth::None;
+        let authority_expiries = match &stores.trusted {
+            Some(trusted) if verifies_peers => check_authorities(trusted)?,
+            _ => Vec::new(),
+        };
         Ok(Self {
             sources,
+            authority_expiries,
             server: Arc::new(server),
             client,
             chain_setting: identity.setting,
@@ -167,7 +175,28 @@ impl TlsConfigs {
     }
 
     fn seconds_until_expiry(&self) -> u64 {
-        let now = rustls::pki_types::UnixTime::now().as_secs();
-        if self.validity.contains(&now) { self.validity.end - now } else { 0 }
+        let now = UnixTime::now().as_secs();
+        let later = self.authority_expiries.iter().copied().filter(|expires_at| *expires_at > now);
+        if self.validity.contains(&now) { later.fold(self.validity.end, u64::min) - now } else { 0 }
     }
+}
+
+/// Returns when the CAs of a truststore expire, and warns of the ones that have.
+///
+/// # Errors
+/// Fails if all certificates have expired, so that no peer could connect.
+fn check_authorities(trusted: &[CertificateDer<'_>]) -> Result<Vec<u64>, SettingError> {
+    let now = UnixTime::now().as_secs();
+    let certificates: Vec<_> = trusted.iter().filter_map(|der| Certificate::parse(der)).collect();
+    if certificates.iter().map(Certificate::expires_at).max().is_some_and(|last| last < now) {
+        let reason = "every certificate has expired, so no peer would be trusted. Renew a CA with `openssl x509 -in \
+                      ca.crt -signkey ca.key -days 3650 -out new-ca.crt`";
+        return Err(("ssl.truststore.location", reason.to_owned()));
+    }
+    let authorities = certificates.iter().filter(|certificate| certificate.may_issue());
+    for expired in authorities.clone().filter(|authority| authority.expires_at() < now) {
+        let subject = expired.subject().unwrap_or_default().to_string();
+        warn!(subject, "ignoring an expired CA certificate in the truststore");
+    }
+    Ok(authorities.map(Certificate::expires_at).collect())
 }

@@ -73,6 +73,15 @@ class Tls(BrokerTestCase):
         eventually(lambda: "renewed" in str(RawClient(node, "SSL").socket.getpeercert()["subject"]))
         self.assertTrue(old.is_served() and node.metric("corelane_certificate_expiry_seconds") // 86400 == 29)
 
+    def test_expired_ca_admits_no_client_and_its_expiry_is_announced(self):
+        old_ca = certificate("old-ca", extension="keyUsage=keyCertSign")
+        expired, expiring = (openssl("x509", "-in", ca, "-signkey", ca, "-days", days) for ca, days in [(old_ca, -1), (CA, 3)])
+        node = self.start_node({**MUTUAL, "ssl.truststore.location": write_file("aging.crt", (expired + expiring).decode())})
+        clients = [RawClient(node, "SSL", certificate("ann", ca)).is_served() for ca in (old_ca, CA)]
+        self.assertEqual(clients, [False, True])
+        self.assertIn("ignoring an expired CA certificate", node.log_text())
+        eventually(lambda: node.metric("corelane_certificate_expiry_seconds") // 86400 == 2)
+
     def test_corrupt_handshake_closes_only_its_own_connection(self):
         node, rng, out = self.start_node({}), random.Random(1), ssl.MemoryBIO()
         with self.assertRaises(ssl.SSLWantReadError):
@@ -105,8 +114,10 @@ class Tls(BrokerTestCase):
     def test_insecure_or_unsupported_settings_fail_at_startup(self):
         openssl("pkcs12", "-export", "-in", BROKER_PEM, "-out", "own.p12", "-passout", "pass:x")
         openssl("pkey", "-in", BROKER_PEM, "-out", "locked.key", "-aes128", "-passout", "pass:x")
+        openssl("x509", "-in", CA, "-signkey", CA, "-days", -1, "-out", "expired.crt")
         bearer = "listener.name.sasl_ssl.oauthbearer.sasl.jaas.config"
         for settings, expected in (
+            ({**MUTUAL, "ssl.truststore.location": WORK / "expired.crt"}, "every certificate has expired"),
             ({"ssl.keystore.location": None}, "TLS requires a PEM file"),
             ({"ssl.keystore.location": WORK / "own.p12", "ssl.keystore.password": SECRET}, "password is wrong"),
             ({"ssl.keystore.type": "PKCS11"}, "allowed: PEM, PKCS12, JKS"),
