@@ -12,7 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use reactor::Instant;
+use wire_text::Text;
 
+use crate::limits::FILE_BYTES_MAX;
 use crate::random::Rng;
 use crate::rate_curve::{CurveCursor, RateCurve};
 
@@ -131,8 +133,8 @@ impl ArrivalPattern {
 }
 
 fn read_curve(file: &Path) -> Result<RateCurve, String> {
-    let csv =
-        std::fs::read_to_string(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
+    let csv = Text::read(file, FILE_BYTES_MAX)
+        .map_err(|error| format!("cannot read {}: {error}", file.display()))?;
     RateCurve::replay(&csv).map_err(|error| format!("{}: {error}", file.display()))
 }
 

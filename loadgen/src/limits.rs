@@ -99,6 +99,9 @@ pub(crate) const METRICS_SAMPLES_MAX: usize = 5000;
 /// Timeout for each phase of a metrics scrape: connecting, receiving the headers and receiving the body.
 pub(crate) const METRICS_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Maximum size of a scenario file or a rate curve.
+pub(crate) const FILE_BYTES_MAX: u64 = 256 << 20;
+
 /// Maximum segments in a rate curve.
 pub(crate) const CURVE_SEGMENTS_MAX: usize = 1_000_000;
 

@@ -1,6 +1,10 @@
 //! The target rate over time, made of segments in which the rate is constant or changes linearly.
 
+mod csv_rows;
+
 use std::fmt::Write as _;
+
+use wire_text::Text;
 
 use crate::distributions::parse_number;
 use crate::limits::CURVE_SEGMENTS_MAX;
@@ -96,20 +100,14 @@ impl RateCurve {
         Ok(Self { repeats: true, ..curve })
     }
 
-    /// Parses a CSV of `seconds,rate`. Each rate applies until the time on the next line. The last line marks
-    /// the end, and its rate is ignored. An optional header, empty lines and lines that start with `#` are
-    /// skipped.
-    pub(crate) fn replay(csv: &str) -> Result<Self, String> {
+    /// Parses a [CSV](csv_rows) of `seconds,rate`. Each rate applies until the time in the next row. The last row
+    /// marks the end, and its rate is ignored.
+    pub(crate) fn replay(csv: &Text<'_>) -> Result<Self, String> {
         let mut points: Vec<(f64, f64)> = Vec::new();
-        for (index, line) in csv.lines().enumerate() {
-            let line = line.trim();
-            if line.is_empty() || line.starts_with('#') || (points.is_empty() && line == "seconds,rate") {
-                continue;
-            }
-            let line_error = |reason: String| format!("line {}: {reason}", index + 1);
-            let pair = line.split_once(',').ok_or_else(|| line_error("expected seconds,rate".to_owned()))?;
-            let seconds = parse_number(pair.0.trim(), 0.0, SECONDS_MAX).map_err(line_error)?;
-            let rate = rate(pair.1.trim()).map_err(line_error)?;
+        for row in csv_rows::parse(csv)? {
+            let line_error = |reason: String| format!("line {}: {reason}", row.line);
+            let seconds = parse_number(&row.seconds, 0.0, SECONDS_MAX).map_err(line_error)?;
+            let rate = rate(&row.rate).map_err(line_error)?;
             match points.last() {
                 None if seconds != 0.0 => {
                     return Err(line_error("the first line must start at second 0".to_owned()));
@@ -233,9 +231,42 @@ mod tests {
         }
     }
 
+    fn replay(csv: impl AsRef<[u8]>) -> Result<RateCurve, String> {
+        RateCurve::replay(&Text::decode(csv.as_ref()))
+    }
+
+    #[test]
+    fn curve_is_read_as_spreadsheets_write_it() {
+        let clean = replay("0,1500\n0.5,0\n").unwrap();
+        for csv in [
+            &b"\xef\xbb\xbfSeconds,RATE\r\n0,1500\r\n0.5,0\r\n,\r\n"[..],
+            b"\xff\xfe0\0\t\x001\x005\x000\x000\0\n\0.\x005\0\t\x000\0",
+            b"\"seconds\", \"rate\"\r\"0\", \"1500\"\r\"0.5\",\"0\"",
+            b"sep=;\nseconds;rate;\n0,0;1500;\n;;\n0,5;0;\n",
+            b"  # gro\xdf; \"late\n0,\t1500\n0.5,\t0",
+            b"Monday,,\n,,\nnote,rate,seconds\n\"a, b\nc\",1500,0\n,0,0.5",
+        ] {
+            assert_eq!(replay(csv), Ok(clean.clone()), "{}", csv.escape_ascii());
+        }
+    }
+
+    #[test]
+    fn ambiguous_or_undecodable_cell_is_an_error_with_its_line() {
+        for (csv, reason) in [
+            (&b"# a\n\n0;1.500\n5;0"[..], "line 3: \"1.500\" is ambiguous"),
+            (b"0,\"1,500\"\n5,0", "line 1: \"1,500\" is ambiguous"),
+            (b"seconds,rate\n0,1,500\n5,0", "line 2: expected"),
+            (b"minutes,rate\n0,1\n5,0", "line 1: expected"),
+            (b"0,1\r\n\r\n5,1\xa0000", "line 3 is not valid UTF-8"),
+        ] {
+            let error = replay(csv).unwrap_err();
+            assert!(error.starts_with(reason), "{error}");
+        }
+    }
+
     #[test]
     fn replays_csv_curve() {
-        let curve = RateCurve::replay("seconds,rate\n# at night\n0,10\n\n10, 100\n20,0\n").unwrap();
+        let curve = replay("seconds,rate\n# at night\n0,10\n\n10, 100\n20,0\n").unwrap();
         let times = times(&curve);
         assert_eq!((between(&times, 0.0, 10.0), between(&times, 10.0, 20.0), times.len()), (100, 1000, 1100));
         for (bad, reason) in [
@@ -246,7 +277,7 @@ mod tests {
             ("0,1\n3,1\n3,2", "line 3"),
             ("0,0\n5,0", "all rates are 0"),
         ] {
-            let error = RateCurve::replay(bad).unwrap_err();
+            let error = replay(bad).unwrap_err();
             assert!(error.contains(reason), "{bad:?}: {error}");
         }
     }

@@ -10,12 +10,14 @@ use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 
+use toml::Spanned;
 use toml::de::{DeTable, DeValue};
+use wire_text::Text;
 
 use crate::args::{Invocation, ScenarioArgs, commands_and_options};
 use crate::client::ClientError;
 use crate::distributions::parse_number;
-use crate::limits::PARTS_MAX;
+use crate::limits::{FILE_BYTES_MAX, PARTS_MAX};
 use crate::part::Part;
 use crate::run_file::ScenarioRecord;
 
@@ -51,7 +53,7 @@ struct PartSpec {
 impl Scenario {
     /// Reads the scenario file and applies the defaults and overrides from the command line.
     pub(crate) fn read(args: &ScenarioArgs) -> Result<Self, ClientError> {
-        let text = std::fs::read_to_string(&args.file)
+        let text = Text::read(&args.file, FILE_BYTES_MAX)
             .map_err(|reason| ClientError::Usage(format!("cannot read {}: {reason}", args.file.display())))?;
         ScenarioParser { path: &args.file, text: &text, args, commands: commands_and_options() }.parse()
     }
@@ -59,7 +61,7 @@ impl Scenario {
 
 struct ScenarioParser<'a> {
     path: &'a Path,
-    text: &'a str,
+    text: &'a Text<'a>,
     args: &'a ScenarioArgs,
     /// Each command's options, as the option name and whether it takes a value.
     commands: Vec<(String, Vec<(String, bool)>)>,
@@ -67,9 +69,16 @@ struct ScenarioParser<'a> {
 
 impl ScenarioParser<'_> {
     fn parse(&self) -> Result<Scenario, ClientError> {
-        let table = DeTable::parse(self.text)
-            .map_err(|error| self.error_at(&error.span().unwrap_or_default(), error.message()))?;
-        let table = table.into_inner();
+        let table = match DeTable::parse(self.text.unchecked()) {
+            Ok(table) => table.into_inner(),
+            Err(error) => {
+                let span = error.span().unwrap_or_default();
+                let line = self.line_of(&span);
+                self.check_text(&span, self.text.unchecked().lines().nth(line - 1).unwrap_or_default())?;
+                return Err(self.error_at(&span, error.message()));
+            }
+        };
+        self.check_table(&table)?;
         let (mut name, mut defaults, mut parts) = (None, Vec::new(), None);
         for (key, value) in &table {
             match (key.get_ref().as_ref(), value.get_ref()) {
@@ -101,7 +110,7 @@ impl ScenarioParser<'_> {
         let record = ScenarioRecord {
             name: name.unwrap_or_else(stem),
             file: self.path.display().to_string(),
-            text: self.text.to_owned(),
+            text: self.text.unchecked().to_owned(),
         };
         Ok(Scenario { parts: self.expand_parts(&specs)?, record })
     }
@@ -315,10 +324,34 @@ impl ScenarioParser<'_> {
     }
 
     /// Returns an error that names the file and the line of `span`.
+    /// Checks the text of all keys and values, which leaves out the comments.
+    fn check_table(&self, table: &DeTable<'_>) -> Result<(), ClientError> {
+        table.iter().try_for_each(|(key, value)| {
+            self.check_text(&key.span(), key.get_ref())?;
+            self.check_value(value)
+        })
+    }
+
+    fn check_value(&self, value: &Spanned<DeValue<'_>>) -> Result<(), ClientError> {
+        match value.get_ref() {
+            DeValue::Table(table) => self.check_table(table),
+            DeValue::Array(array) => array.iter().try_for_each(|element| self.check_value(element)),
+            _ => self.check_text(&value.span(), &self.text.unchecked()[value.span()]),
+        }
+    }
+
+    fn check_text(&self, span: &Range<usize>, part: &str) -> Result<(), ClientError> {
+        self.text
+            .check(self.line_of(span), part)
+            .map_err(|error| ClientError::Usage(format!("{}: {error}", self.path.display())))
+    }
+
+    fn line_of(&self, span: &Range<usize>) -> usize {
+        self.text.unchecked().bytes().take(span.start).filter(|byte| *byte == b'\n').count() + 1
+    }
+
     fn error_at(&self, span: &Range<usize>, message: impl Display) -> ClientError {
-        let before = self.text.as_bytes().iter().take(span.start);
-        let line = before.filter(|byte| **byte == b'\n').count() + 1;
-        ClientError::Usage(format!("{}:{line}: {message}", self.path.display()))
+        ClientError::Usage(format!("{}:{}: {message}", self.path.display(), self.line_of(span)))
     }
 }
 

@@ -1,6 +1,5 @@
 //! TLS and SASL options.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -96,14 +95,6 @@ fn read_login(file: &Path, uses_tls: bool) -> Result<Login, ClientError> {
 }
 
 fn read_password(file: &Path) -> Result<String, ClientError> {
-    let text = fs::read_to_string(file);
-    let text = text
-        .map_err(|cause| ClientError::Local { context: format!("cannot read {}", file.display()), cause })?;
-    match text.lines().next() {
-        Some(line) if !line.is_empty() => Ok(line.to_owned()),
-        _ => Err(ClientError::Usage(format!(
-            "the first line of {} is empty; expected a password",
-            file.display()
-        ))),
-    }
+    wire_text::read_password(file)
+        .map_err(|error| ClientError::Usage(format!("cannot read {}: {error}", file.display())))
 }
