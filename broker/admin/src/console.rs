@@ -30,7 +30,6 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Router};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use broker_config::authorizer::Authorizer;
 use broker_config::listener::Addresses;
 use broker_config::operation::ConsoleAccess;
 use broker_config::security::{ADMIN_PORT, ClientAuth};
@@ -172,7 +171,7 @@ impl Console {
             address_map: (0..).zip([shared].into_iter().chain(of_shards)).map(mapping).collect(),
             mechanisms: security[index].mechanisms.iter().map(|enabled| enabled.name.clone()).collect(),
             security: Arc::clone(&security[index]),
-            has_authorizer: matches!(Authorizer::from_settings(&config.settings), Ok(Some(_))),
+            has_authorizer: config.authorizer.is_some(),
             registry: registry_settings(config)?,
             sessions: Mutex::default(),
             recent_ids: Mutex::default(),

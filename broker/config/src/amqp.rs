@@ -7,7 +7,7 @@ use crate::Settings;
 use crate::authorizer::{AuthorizerSettings, USER_PREFIX};
 use crate::definition::{Check, InvalidValue, settings};
 use crate::limits::MESSAGE_BYTES_MAX;
-use crate::listener::{Listener, Service};
+use crate::listener::Listener;
 use crate::security::{ClientAuth, Password, SettingError};
 
 /// The name and the password of the development user, and of RabbitMQ's default user.
@@ -149,23 +149,6 @@ impl Administrators {
     }
 }
 
-/// Returns a warning if Kafka or RocketMQ clients on other machines can bypass the permissions of AMQP users.
-pub(crate) fn warning(settings: &Settings, listeners: &[Listener]) -> Option<String> {
-    let uses_topics = |listener: &Listener| !listener.protocol.service().has_vhosts();
-    if listeners.iter().all(uses_topics) || settings.text("authorizer.class.name").is_some() {
-        return None;
-    }
-    let exposed = listeners.iter().find(|listener| {
-        uses_topics(listener) && !listener.is_peer_only && !listener.address.ip().is_loopback()
-    })?;
-    let protocol = if exposed.protocol.service() == Service::Kafka { "Kafka" } else { "RocketMQ" };
-    Some(format!(
-        "{protocol} clients of listener {} can read and write the topic of every AMQP queue, regardless of virtual \
-         host permissions; set authorizer.class.name to restrict them",
-        exposed.name
-    ))
-}
-
 #[cfg(test)]
 mod tests {
     use crate::{BrokerConfig, Settings, Source};
@@ -201,17 +184,5 @@ mod tests {
     fn super_users_and_the_bootstrap_user_are_administrators_without_an_authorizer() {
         let config = config("super.users=User:a;User:CN=b bootstrap.user.name=c bootstrap.user.password=x");
         assert_eq!(Vec::from_iter(config.administrators.names), ["CN=b", "a", "c"]);
-    }
-
-    #[test]
-    fn warns_if_remote_kafka_clients_bypass_permissions() {
-        let warns = |text: &str| {
-            let config = config(text);
-            super::warning(&config.settings, &config.listeners).is_some()
-        };
-        assert!(warns("listeners=SASL_SSL://:1 enable=amqp"));
-        assert!(!warns("listeners=SASL_SSL://:1 enable=amqp authorizer.class.name=StandardAuthorizer"));
-        assert!(!warns("listeners=SASL_SSL://:1"));
-        assert!(!warns("listeners=PLAINTEXT://127.0.0.1:1,AMQP://:2"));
     }
 }

@@ -32,7 +32,7 @@ const MOST_USED: [(&str, &str); 20] = [
     ("ssl.keystore.location", "The certificate and key for TLS"),
     ("authorizer.class.name", "Enables authorization"),
     ("super.users", "The users that may do everything"),
-    ("bootstrap.user.name", "The first user, which is created at startup"),
+    ("bootstrap.user.password.file", "The first administrator's password, which turns logins on"),
     ("num.partitions", "The number of partitions of a new topic"),
     ("default.replication.factor", "The number of replicas of a new topic"),
     ("auto.create.topics.enable", "Whether the first use of a topic creates it"),

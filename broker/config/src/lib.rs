@@ -36,6 +36,7 @@ pub mod network;
 pub mod node_roles;
 pub mod operation;
 mod properties;
+pub mod protection;
 mod providers;
 pub mod queue;
 mod rabbitmq;
@@ -335,6 +336,10 @@ pub struct BrokerConfig {
     pub listeners: Vec<Listener>,
     /// The users who may administer the broker over AMQP and the management API without any permissions.
     pub administrators: Administrators,
+    /// The authorization rules, or `None` if ACLs are not enforced.
+    pub authorizer: Option<authorizer::Authorizer>,
+    /// The opt-out from the checks of [`protection`].
+    pub unrestricted_access: authorizer::UnrestrictedAccess,
     /// Cluster membership settings, or `None` for a standalone node.
     pub cluster: Option<cluster::ClusterConfig>,
     /// The SCRAM user to create at startup if the cluster has none.
@@ -405,7 +410,11 @@ impl BrokerConfig {
             .map_err(setting_error)?;
         let bootstrap_user = BootstrapUser::from_settings(&settings).map_err(setting_error)?;
         let cluster = cluster::ClusterConfig::from_settings(&server, &listeners).map_err(setting_error)?;
-        Ok(Self {
+        let mut config = Self {
+            authorizer,
+            unrestricted_access: authorizer::AuthorizerSettings::read(lookup)
+                .map_err(to_error)?
+                .unrestricted_access,
             cluster,
             bootstrap_user,
             amqp: amqp::AmqpSettings::read(lookup).map_err(to_error)?,
@@ -431,7 +440,10 @@ impl BrokerConfig {
             connections_max_by_address,
             listeners,
             settings: Arc::new(settings),
-        })
+        };
+        let protection = protection::Protection::of(&config);
+        config.cluster.iter_mut().for_each(|cluster| cluster.protection = protection);
+        Ok(config)
     }
 
     /// Returns the default configuration.

@@ -17,8 +17,8 @@ use crate::operation::OperationSettings;
 use crate::providers::{self, Providers};
 use crate::topology::{self, Topology};
 use crate::{
-    BrokerConfig, ConfigError, Entry, Settings, Source, environment, find, nearest, properties, protection, rabbitmq,
-    security,
+    BrokerConfig, ConfigError, Entry, Settings, Source, environment, find, nearest, properties, protection,
+    rabbitmq, security,
 };
 
 /// Kafka's other names for settings. As in Kafka, the setting's own name wins regardless of order.
@@ -308,7 +308,11 @@ impl SettingsCollector {
     /// for that password, without its value.
     fn derive_administrator(&mut self) -> Result<Option<Entry>, ConfigError> {
         let given = |key: &str| {
-            Some(Entry { key: key.to_owned(), value: String::new(), source: self.settings.source(key)?.clone() })
+            Some(Entry {
+                key: key.to_owned(),
+                value: String::new(),
+                source: self.settings.source(key)?.clone(),
+            })
         };
         let password = given("bootstrap.user.password.file").or_else(|| given("bootstrap.user.password"));
         let Some(password) = password.filter(|_| given("bootstrap.user.name").is_none()) else {

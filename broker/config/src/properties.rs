@@ -25,11 +25,17 @@ pub(crate) fn read_secret(path: &Path) -> Result<String, String> {
     Ok(trim_value(&text).to_owned())
 }
 
+/// Returns the unchecked text, in which every line ends in LF. Otherwise a comment that ends in CR would hide the rest.
+pub(crate) fn with_line_feeds(text: &Text<'_>) -> String {
+    text.unchecked().replace("\r\n", "\n").replace('\r', "\n")
+}
+
 /// Removes the comments outside of strings, which are both given as regular expressions, and checks what remains. Lines
 /// keep their numbers.
 pub(crate) fn without_comments(text: &Text<'_>, string: &str, comment: &str) -> Result<String, String> {
     let either = Regex::new(&format!("({string})|{comment}")).map_err(|error| error.to_string())?;
-    let code = either.replace_all(text.unchecked(), |found: &Captures<'_>| match found.get(1) {
+    let lines = with_line_feeds(text);
+    let code = either.replace_all(&lines, |found: &Captures<'_>| match found.get(1) {
         Some(string) => string.as_str().to_owned(),
         None => found[0].matches('\n').collect(),
     });

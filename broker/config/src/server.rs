@@ -48,8 +48,8 @@ settings! {
         /// controller.quorum.voters, or else the node runs standalone. See docs/operate/cluster.md.
         "cluster" => cluster: Vec<String> = None;
         /// A file with the shared secret that cluster nodes use to authenticate each other. It must be at
-        /// least 16 bytes long and identical on all nodes. If not set, any connection from an address in the
-        /// node list is trusted as a peer.
+        /// least 16 bytes long and identical on all nodes. A node with logins needs it. If not set, any
+        /// connection from an address in the node list is trusted as a peer.
         "cluster.secret.file" => cluster_secret_file: Option<String> = None;
         /// A file with a second secret that this node accepts from other nodes while the secret is being
         /// changed. The cluster is degraded until this is removed. See

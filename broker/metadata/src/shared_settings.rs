@@ -16,7 +16,7 @@ use crate::image::MetadataImage;
 use crate::min_isr::REPLICAS_MIN;
 
 /// Broker settings that are compared as they were configured.
-const STATIC: [&str; 10] = [
+const STATIC: [&str; 11] = [
     "amqp.loopback.users",
     "auto.create.topics.enable",
     "delete.topic.enable",
@@ -27,6 +27,7 @@ const STATIC: [&str; 10] = [
     "storage.retention",
     "transaction.state.log.min.isr",
     "transaction.state.log.replication.factor",
+    "unrestricted.access",
 ];
 /// Topic settings whose effective defaults are compared.
 const TOPIC_DEFAULTS: [&str; 6] = [
@@ -43,8 +44,8 @@ const TOPIC_DEFAULTS: [&str; 6] = [
 pub fn shared_settings(config: &BrokerConfig, image: &MetadataImage) -> Vec<(String, String)> {
     let mut settings = Vec::new();
     let mut add = |name: &str, value: String| settings.push((name.to_owned(), value));
-    let authorizer = Authorizer::from_settings(&config.settings).ok().flatten();
-    add("authorizer.class.name", authorizer.as_ref().map_or("", |_| "StandardAuthorizer").to_owned());
+    let authorizer = config.authorizer.as_ref();
+    add("authorizer.class.name", authorizer.map_or("", |_| "StandardAuthorizer").to_owned());
     if let Some(Authorizer { super_users, allow_if_no_acl_found, .. }) = authorizer {
         let principals: Vec<String> = super_users.iter().map(|user| format!("{USER_PREFIX}{user}")).collect();
         add("super.users", principals.join(";"));

@@ -48,7 +48,7 @@ fn single_node_kraft_file_runs_standalone() {
         .load();
         assert!(loaded.config.cluster.is_none());
         assert_eq!(listeners(&loaded.config), ["PLAINTEXT [::]:9092 localhost:9092"]);
-        let [_ignored] = loaded.warnings.as_slice() else { panic!("{:?}", loaded.warnings) };
+        let [_ignored, _open] = loaded.warnings.as_slice() else { panic!("{:?}", loaded.warnings) };
         assert!(loaded.config.group.has_protocol("streams"));
     }
 }
@@ -68,7 +68,7 @@ fn combined_kraft_nodes_form_a_cluster_on_their_controller_listeners() {
             (vec![("INSIDE", false), ("CONTROLLER", true)], ListenerId(1))
         );
         assert!(config.accepts_peers_on(ListenerId(1)) && !config.accepts_peers_on(ListenerId(0)));
-        assert_eq!(loaded.warnings, [""; 0]);
+        let [_open] = loaded.warnings.as_slice() else { panic!("{:?}", loaded.warnings) };
     }
 }
 
@@ -137,7 +137,9 @@ fn confluent_environment_with_only_advertised_listeners_binds_all_interfaces() {
             listeners(&loaded.config),
             ["PLAINTEXT [::]:29092 broker:29092", "PLAINTEXT_HOST [::]:9092 localhost:9092"]
         );
-        let [_ignored] = loaded.warnings.as_slice() else { panic!("{:?}", loaded.warnings) };
+        let [_ignored, _open, _also_open] = loaded.warnings.as_slice() else {
+            panic!("{:?}", loaded.warnings)
+        };
     }
 }
 
@@ -174,7 +176,7 @@ fn bitnami_environment_is_read_and_corelane_variables_override_it() {
         .load();
     let BrokerConfig { server, log, cluster, .. } = loaded.config;
     assert_eq!((server.node_id, server.cluster_id, log.num_partitions, cluster), (0, None, 5, None));
-    assert_eq!(loaded.warnings.len(), 1, "{:?}", loaded.warnings);
+    let [_ignored, _open] = loaded.warnings.as_slice() else { panic!("{:?}", loaded.warnings) };
 }
 
 #[test]
@@ -205,6 +207,7 @@ fn sasl_environment_supplies_jaas_options_and_keystore_path() {
              KAFKA_LISTENER_NAME_SASL__SSL_SCRAM___SHA___512_SASL_JAAS_CONFIG=ScramLoginModule required;
              KAFKA_LISTENER_NAME_SSL___INTERNAL_SSL_KEYSTORE_LOCATION=/internal.pem
              KAFKA_SSL_KEYSTORE_FILENAME=broker.pem
+             KAFKA_AUTHORIZER_CLASS_NAME=StandardAuthorizer
              KAFKA_OPTS=-Xmx1g -Djava.security.auth.login.config={jaas}"
         ))
         .load();

@@ -9,6 +9,7 @@ fn node(properties: &str) -> Setup {
     let secret = setup.write("secret", "sixteen-bytes-or-more");
     setup.with_file(&format!(
         "cluster=a,b,c
+         authorizer.class.name=StandardAuthorizer
          listeners=PLAINTEXT://localhost:9092,SSL://localhost:9093,SASL_SSL://localhost:0,AMQP://localhost:5672
          {}",
         properties.replace(' ', "\n").replace("SECRET", &secret)

@@ -314,10 +314,11 @@ fn bootstrap_user_needs_one_password_and_must_be_a_super_user() {
     let setup = Setup::default();
     let user =
         format!("bootstrap.user.name=admin\nbootstrap.user.password.file={}", setup.write("p", "a b\nc"));
-    assert_eq!(Setup::file(&user).load().config.bootstrap_user.unwrap().password.0, "a b");
+    let local = Setup::file(&user).env("CORELANE_UNRESTRICTED_ACCESS=loopback");
+    assert_eq!(local.load().config.bootstrap_user.unwrap().password.0, "a b");
     for (text, reason) in [
         ("bootstrap.user.name=admin", "set exactly one of"),
-        ("bootstrap.user.password=hunter2", "required when"),
+        ("bootstrap.user.password=hunter2\nsuper.users=User:root", "add User:admin to super.users"),
         (&format!("{user}\nbootstrap.user.password=hunter2"), "set exactly one of"),
         (&format!("{user}\nbootstrap.user.password.file=/dev/null"), "first line"),
         (&format!("{user}\nauthorizer.class.name=StandardAuthorizer"), "add User:admin to super.users"),

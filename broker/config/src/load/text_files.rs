@@ -76,7 +76,9 @@ impl Case {
         let pairs = variables.lines().filter_map(|line| line.split_once('='));
         let environment = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         let file = variables.is_empty().then_some(path);
-        let loaded = Sources { file, environment, ..Sources::default() }.load().map_err(|error| error.0)?;
+        let set = vec!["unrestricted.access=loopback".to_owned()];
+        let loaded =
+            Sources { file, environment, set, ..Sources::default() }.load().map_err(|error| error.0)?;
         Ok(loaded.config.settings.text(self.setting).unwrap_or_default().to_owned())
     }
 }
@@ -120,8 +122,7 @@ fn undecodable_value_or_nul_is_an_error_with_line_and_encoding() {
 #[test]
 fn credentials_are_the_visible_text() {
     let file = tempfile::NamedTempFile::new().unwrap();
-    let set =
-        ["bootstrap.user.name=a".into(), format!("bootstrap.user.password.file={}", file.path().display())];
+    let set = [format!("bootstrap.user.password.file={}", file.path().display())];
     for content in marked_forms("shop=sésame \r\n") {
         std::fs::write(&file, content).unwrap();
         assert_eq!(rocketmq::read_credentials(file.path()).unwrap()["shop"], "sésame");

@@ -44,7 +44,7 @@ pub(super) fn translate(deployment: &mut Deployment, settings: &mut Settings) ->
         && !is_enabled
     {
         return Err(deployment.implied("").error(
-            "this image serves Kafka clients without authentication, and keeps its data outside of \
+            "this image serves Kafka clients, and keeps its data outside of \
              /var/lib/rabbitmq; use the image that is built with --target rabbitmq, or set CORELANE_LISTENERS",
         ));
     }

@@ -9,7 +9,8 @@ use crate::{ConfigError, Entry, Source, properties};
 /// Parses `key = value` lines. As in RabbitMQ, `#` starts a comment anywhere outside of single quotes, and double
 /// quotes are part of the value.
 pub(super) fn parse(path: &Path, file: &Text<'_>) -> Result<Vec<Entry>, ConfigError> {
-    let lines = (1..).zip(file.unchecked().lines().map(str::trim));
+    let content = properties::with_line_feeds(file);
+    let lines = (1..).zip(content.lines().map(str::trim));
     let entry = |(line, text): (usize, &str)| {
         let source = Source::File { path: path.to_owned(), line };
         let check = |part| {

@@ -13,7 +13,8 @@ fn load(files: &[(&str, &str)], variables: &str) -> Result<LoadedConfig, ConfigE
     let pairs = variables.split(';').filter_map(|pair| pair.split_once('='));
     let environment = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
     let file = files.first().map(|(name, _)| dir.path().join(name));
-    Sources { file, environment, ..Sources::default() }.load()
+    let set = vec!["unrestricted.access=loopback".to_owned()];
+    Sources { file, environment, set, ..Sources::default() }.load()
 }
 
 fn conf(text: &str) -> Result<LoadedConfig, ConfigError> {

@@ -285,7 +285,7 @@ mod tests {
 
     fn empty_node(disk: u64) -> Identity {
         let list = ["a:1", "b:1", "c:1"].map(str::to_owned).to_vec();
-        let capabilities = Capabilities { version: NEWEST, is_vote_only: false };
+        let capabilities = Capabilities { version: NEWEST, ..Capabilities::default() };
         Identity {
             disk: DiskInfo { id: disk, shards: 1 },
             incarnation: disk + 100,

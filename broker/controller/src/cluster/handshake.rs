@@ -13,6 +13,8 @@
 //! The initiator always uses its own secret. While the secret is being changed, the acceptor also accepts an
 //! alternate one or none, and responds with whichever the initiator used (decision 0084).
 //!
+//! A node with logins and a node that is open to anonymous clients refuse each other; see [`Protection`].
+//!
 //! On a TLS listener the handshake runs inside TLS, and the proofs are bound to that session. Otherwise
 //! nothing is encrypted, and an attacker who can listen at a node's address can relay the handshake to
 //! another node and take over the connection.
@@ -28,6 +30,7 @@ use std::time::Duration;
 use broker_config::cluster::{ClusterConfig, Secret};
 use broker_config::ids::NodeId;
 use broker_config::listener::ListenerId;
+use broker_config::protection::Protection;
 use broker_consensus::quorum::{Index, Member};
 use broker_metadata::records::local::{ClusterBootstrap, DiskInfo};
 use broker_metadata::records::registration::{DiskProgress, NodeRegistration, Registrations};
@@ -78,18 +81,21 @@ pub(super) struct Capabilities {
     /// The highest cluster version that the node supports.
     pub(super) version: u8,
     pub(super) is_vote_only: bool,
+    /// 0.1.0 does not send this.
+    pub(super) protection: Protection,
 }
 
 impl Capabilities {
     fn encode(self) -> Vec<Bytes> {
-        vec![vec![self.version, self.is_vote_only.into()].into()]
+        vec![vec![self.version, self.is_vote_only.into(), self.protection as u8].into()]
     }
 
     fn decode(body: &[u8]) -> io::Result<Self> {
         let [version, is_vote_only, ..] = *body else {
             return Err(frame::malformed("the peer's capabilities are incomplete"));
         };
-        Ok(Self { version, is_vote_only: is_vote_only == 1 })
+        let protection = body.get(2).copied().map(Protection::from_code).unwrap_or_default();
+        Ok(Self { version, is_vote_only: is_vote_only == 1, protection })
     }
 
     /// Checks that the node can serve in a cluster at version `cluster`, which is 0 before the cluster exists.
@@ -388,7 +394,7 @@ impl LocalNode {
         let (welcome, body) = frame::receive::<Welcome>(stream, HANDSHAKE_BYTES_MAX).await?;
         let ((other, proof), capabilities) = (welcome.map_err(denied)?, Capabilities::decode(&body)?);
         verify_proof(secret, b"welcome", &challenges, &proof)
-            .and_then(|()| capabilities.check_version(self.version.get()))
+            .and_then(|()| self.check_capabilities(capabilities))
             .map_err(denied)?;
         Ok(Identity { capabilities, ..other })
     }
@@ -407,7 +413,7 @@ impl LocalNode {
         let from = stream.socket().peer_addr()?.ip().to_canonical();
         let challenges = [&challenge[..], &stream.channel_binding()?[..], &hello.challenge[..]].concat();
         let verdict = self.authenticate(from, &challenges, &hello.proof).and_then(|secret| {
-            hello.identity.capabilities.check_version(self.version.get())?;
+            self.check_capabilities(hello.identity.capabilities)?;
             Ok((secret, authorize(&hello.identity, hello.purpose)?))
         });
         let welcome: Welcome = match &verdict {
@@ -417,6 +423,11 @@ impl LocalNode {
         let body = self.identity.borrow().capabilities.encode();
         frame::send(stream, &welcome, body).await?;
         verdict.map(|(_, granted)| granted).map_err(denied)
+    }
+
+    fn check_capabilities(&self, peer: Capabilities) -> Result<(), String> {
+        peer.check_version(self.version.get())?;
+        self.config.protection.check_peer(peer.protection)
     }
 
     /// Checks an initiator's proof. Returns the secret that it used, or `None` if its address vouches for it.

@@ -139,8 +139,11 @@ impl ClusterSetup {
             (0..shards).map(|_| async_channel::bounded(limits::HANDSHAKES_MAX)).unzip();
         let ((bootstrapped, bootstrap_receiver), client) =
             (oneshot::channel(), ClusterClient(client, Arc::default()));
-        let capabilities =
-            Capabilities { version: config.version, is_vote_only: config.traits.is_voter_only };
+        let capabilities = Capabilities {
+            version: config.version,
+            is_vote_only: config.traits.is_voter_only,
+            protection: config.protection,
+        };
         let identity =
             Identity { disk, incarnation, node, seeds: config.nodes.clone(), origin, capabilities };
         let handles = ClusterHandles {

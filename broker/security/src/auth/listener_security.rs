@@ -175,18 +175,6 @@ impl ListenerSecurity {
             && access_keys.is_none()
             && !protocol.has_sasl()
             && !(protocol.has_tls() && settings.client_auth == ClientAuth::Required);
-        if is_open {
-            let has_acls = config.settings.text("authorizer.class.name").is_some();
-            let exposure = if has_acls {
-                "act with the permissions of User:ANONYMOUS"
-            } else {
-                "read, write and delete everything"
-            };
-            warnings.push(format!(
-                "anyone who can reach {address} can {exposure}; see docs/operate/security.md to enable \
-                 authentication"
-            ));
-        }
         if is_exposed
             && !protocol.has_tls()
             && mechanisms.iter().any(|enabled| !matches!(enabled.mechanism, Mechanism::Scram(_)))

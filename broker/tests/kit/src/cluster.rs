@@ -161,5 +161,6 @@ fn set_up_security(dir: &Path) -> Vec<String> {
         format!("bootstrap.user.password={PASSWORD}"),
         "authorizer.class.name=StandardAuthorizer".to_owned(),
         "super.users=User:admin;User:ANONYMOUS".to_owned(),
+        "unrestricted.access=loopback".to_owned(),
     ]
 }

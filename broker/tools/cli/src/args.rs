@@ -281,8 +281,8 @@ pub struct ServeArgs {
     /// Data directory, or a comma-separated list with one per disk [default: ./data]
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
-    /// Address to listen on; prefix it with SSL:// for TLS, or SASL_SSL:// for TLS and SASL [default:
-    /// 127.0.0.1:9092]
+    /// Address to listen on; prefix it with SASL_SSL:// for TLS and logins, or with PLAINTEXT:// to admit the
+    /// network without either [default: 127.0.0.1:9092]
     #[arg(long, value_name = "HOST:PORT")]
     #[allow(clippy::doc_markdown, reason = "the doc comment is help text")]
     pub listen: Option<String>,
@@ -325,14 +325,7 @@ impl ServeArgs {
             flags.push(("--replace-lost-disk", "cluster.replace.lost.disk", "true".to_owned()));
         }
         if let Some(listen) = &self.listen {
-            let with_name = |entry: &str| {
-                if entry.contains("://") { entry.to_owned() } else { format!("PLAINTEXT://{entry}") }
-            };
-            flags.push((
-                "--listen",
-                "listeners",
-                listen.split(',').map(with_name).collect::<Vec<_>>().join(","),
-            ));
+            flags.push(("--listen", "listeners", listen.clone()));
         }
         if !self.enable.is_empty() {
             flags.push(("--enable", "enable", self.enable.join(",")));
@@ -650,7 +643,7 @@ mod tests {
         let flags = args.serve.sources().flags;
         assert_eq!(flags[0], ("--cores", "cores", "2".to_owned()));
         assert_eq!(flags[1], ("--data", "log.dirs", "/d".to_owned()));
-        assert_eq!(flags[2], ("--listen", "listeners", "PLAINTEXT://1.2.3.4:5".to_owned()));
+        assert_eq!(flags[2], ("--listen", "listeners", "1.2.3.4:5".to_owned()));
         let args = Args::try_parse_from(["corelane", "--enable", "a,b", "--enable", "c"]).unwrap();
         assert_eq!(args.serve.sources().flags, [("--enable", "enable", "a,b,c".to_owned())]);
         let args = Args::try_parse_from(["corelane", "serve", "--set", "a=b", "--set", "c=d"]).unwrap();

@@ -1,0 +1,206 @@
+//! Refuses a configuration that lets clients avoid its logins, or that is open to the network by accident.
+//!
+//! Each way to more rights than were granted is a [`Gap`]. A node starts only if [`UnrestrictedAccess`] covers all of
+//! its gaps. A node without logins has that opt-out implicitly: for loopback, and for the network if its operator has
+//! written a plaintext listener there, as in Kafka.
+//!
+//! Closing a gap silently would lock out the clients that use it, so the operator has to choose. The rules read
+//! nothing but the configuration, which makes `serve --check` exact and needs no stored state.
+
+use crate::amqp::Administrators;
+use crate::authorizer::{Authorizer, UnrestrictedAccess};
+use crate::listener::{Listener, ListenerId, Protocol, Service};
+use crate::operation::ConsoleAccess;
+use crate::security::ClientAuth;
+use crate::{BrokerConfig, ConfigError, Settings};
+
+const GUIDE: &str = "docs/operate/security.md";
+
+/// What a node tells its peers about its clients, so that no node is a way around the logins of the others.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[repr(u8)]
+pub enum Protection {
+    /// The node works with any peer: it has opted out, confines anonymous clients without having logins, or runs 0.1.0.
+    #[default]
+    Unspecified = 0,
+    /// The node has logins, and no client on the network can avoid them.
+    Logins = 1,
+    /// Anonymous clients have full access, although the node has not opted out.
+    Open = 2,
+}
+
+/// A way in which a client gets more rights than it was granted.
+struct Gap {
+    /// The weakest opt-out that accepts the gap.
+    accepted_by: UnrestrictedAccess,
+    problem: String,
+    remedy: &'static str,
+}
+
+impl Protection {
+    /// Returns the value with this discriminant. One of a later release is [`Self::Unspecified`].
+    pub fn from_code(code: u8) -> Self {
+        [Self::Logins, Self::Open].into_iter().find(|known| *known as u8 == code).unwrap_or_default()
+    }
+
+    pub(crate) fn of(config: &BrokerConfig) -> Self {
+        let opt_out = config.unrestricted_access;
+        if login_reason(config).is_some() {
+            if opt_out == UnrestrictedAccess::All { Self::Unspecified } else { Self::Logins }
+        } else if listener_gaps(config, false).any(|gap| gap.accepted_by > opt_out) {
+            Self::Open
+        } else {
+            Self::Unspecified
+        }
+    }
+
+    /// Checks that two nodes may be in one cluster. The error is the same for both of them.
+    pub fn check_peer(self, peer: Self) -> Result<(), String> {
+        if !matches!((self, peer), (Self::Logins, Self::Open) | (Self::Open, Self::Logins)) {
+            return Ok(());
+        }
+        Err(format!(
+            "one of the two nodes requires logins, but the other gives full access to anonymous clients; give both \
+             the same listeners and authorizer, or set unrestricted.access=all until all nodes are secured; see {GUIDE}"
+        ))
+    }
+}
+
+/// Returns a warning for each accepted gap that the network can reach. `implied` names the listener
+/// whose protocol the operator has not written, if any.
+///
+/// # Errors
+/// Fails if a gap is not accepted. The message has the remedy of each such gap, and the opt-out.
+pub(crate) fn check(config: &BrokerConfig, implied: Option<&str>) -> Result<Vec<String>, ConfigError> {
+    let login = login_reason(config);
+    let is_open_on_purpose = |listener: &Listener| {
+        listener.protocol == Protocol::Plaintext
+            && is_on_network(listener)
+            && implied != Some(listener.name.as_str())
+    };
+    let opt_out = config.unrestricted_access.max(match login {
+        Some(_) => UnrestrictedAccess::None,
+        None if client_listeners(config).any(is_open_on_purpose) => UnrestrictedAccess::All,
+        None => UnrestrictedAccess::Loopback,
+    });
+    let gaps = listener_gaps(config, login.is_some()).chain(peer_gap(config, login.is_some()));
+    let (accepted, refused): (Vec<_>, Vec<_>) = gaps.partition(|gap| gap.accepted_by <= opt_out);
+    let Some(needed) = refused.iter().map(|gap| gap.accepted_by).max() else {
+        let on_network = accepted.into_iter().filter(|gap| gap.accepted_by == UnrestrictedAccess::All);
+        return Ok(on_network.map(|gap| format!("{}; see {GUIDE}", gap.problem)).collect());
+    };
+    let cause = login.as_deref().unwrap_or("nothing requires a login");
+    let problems: Vec<_> = refused.iter().map(|gap| gap.problem.as_str()).collect();
+    let mut remedies: Vec<_> = refused.iter().map(|gap| gap.remedy).collect();
+    remedies.dedup();
+    Err(ConfigError(format!(
+        "{cause}, and {}. To secure the node, {}. To accept this instead, set unrestricted.access={} \
+         (CORELANE_UNRESTRICTED_ACCESS). See {GUIDE}",
+        problems.join(", and "),
+        remedies.join("; and "),
+        needed.word()
+    )))
+}
+
+/// Returns why the node counts as having logins, or `None` if it has none.
+fn login_reason(config: &BrokerConfig) -> Option<String> {
+    let has_logins = |listener: &&Listener| has_logins(&config.settings, &config.administrators, listener);
+    let listener = config.listeners.iter().filter(|listener| !listener.is_peer_only).find(has_logins);
+    let bootstrap = || config.bootstrap_user.as_ref().map(|_| "a bootstrap user is configured".to_owned());
+    listener.map(|listener| format!("listener {} has logins", listener.name)).or_else(bootstrap)
+}
+
+fn has_logins(settings: &Settings, administrators: &Administrators, listener: &Listener) -> bool {
+    if listener.protocol.service().has_vhosts() {
+        return administrators.guest_disabled_reason.is_some();
+    }
+    let security = settings.for_listener(&listener.name, None).read();
+    let requests_certificates =
+        listener.protocol.has_tls() && security.is_ok_and(|tls| tls.client_auth != ClientAuth::None);
+    requests_certificates || requires_login(settings, listener)
+}
+
+/// Returns whether a Kafka or RocketMQ listener turns anonymous clients away.
+fn requires_login(settings: &Settings, listener: &Listener) -> bool {
+    settings.authenticates(listener)
+        || (listener.protocol.service() == Service::RocketMq
+            && settings.text(crate::rocketmq::CREDENTIALS_FILE).is_some())
+}
+
+/// Returns the listeners whose clients only the authorizer restricts. The others always check permissions.
+fn client_listeners(config: &BrokerConfig) -> impl Iterator<Item = &Listener> {
+    config.listeners.iter().filter(|it| !it.is_peer_only && !it.protocol.service().has_vhosts())
+}
+
+fn is_on_network(listener: &Listener) -> bool {
+    !listener.address.ip().to_canonical().is_loopback()
+}
+
+fn opt_out_for(is_on_network: bool) -> UnrestrictedAccess {
+    if is_on_network { UnrestrictedAccess::All } else { UnrestrictedAccess::Loopback }
+}
+
+fn listener_gaps(config: &BrokerConfig, has_logins: bool) -> impl Iterator<Item = Gap> {
+    // The console is a client of a Kafka listener, which it thereby opens to its own visitors. Without logins, that is
+    // what `console=open` asks for.
+    let has_open_console = has_logins
+        && config.operation.console == ConsoleAccess::Open
+        && config.admin_address.is_some_and(|address| !address.ip().to_canonical().is_loopback());
+    client_listeners(config).filter_map(move |listener| {
+        let is_behind_console =
+            has_open_console && listener.protocol.service() == Service::Kafka && !is_on_network(listener);
+        let place = format!(
+            "listener {} ({}{})",
+            listener.name,
+            listener.address,
+            if is_behind_console { ", which console=open exposes to the network" } else { "" }
+        );
+        let requires_login = requires_login(&config.settings, listener);
+        let problem = if requires_login {
+            format!("every user of {place} can read, change and delete everything")
+        } else {
+            format!("anyone who can reach {place} can read, change and delete everything")
+        };
+        let remedy = match &config.authorizer {
+            Some(_) if requires_login => return None,
+            Some(authorizer) => anonymous_remedy(authorizer)?,
+            None if requires_login => "set authorizer.class.name=StandardAuthorizer, list the administrators in \
+                                       super.users, and grant the other users their rights",
+            None if config.bootstrap_user.is_none() => {
+                "set bootstrap.user.password.file (CORELANE_BOOTSTRAP_USER_PASSWORD_FILE) for the user admin, and use \
+                 the default listener or SASL_PLAINTEXT or SASL_SSL for Kafka clients"
+            }
+            None => "use SASL_PLAINTEXT or SASL_SSL for Kafka clients, set authorizer.class.name=StandardAuthorizer, \
+                     and list the bootstrap user in super.users",
+        };
+        let accepted_by = opt_out_for(is_on_network(listener) || is_behind_console);
+        Some(Gap { accepted_by, problem, remedy })
+    })
+}
+
+/// Returns what keeps an authorizer from confining anonymous clients to their ACLs, if anything.
+fn anonymous_remedy(authorizer: &Authorizer) -> Option<&'static str> {
+    if authorizer.super_users.contains("ANONYMOUS") {
+        Some("remove User:ANONYMOUS from super.users, which nodes do not need between each other")
+    } else {
+        authorizer.allow_if_no_acl_found.then_some("remove allow.everyone.if.no.acl.found")
+    }
+}
+
+/// An alternate secret alone is the first step of introducing one, during which the cluster reports itself as degraded.
+fn peer_gap(config: &BrokerConfig, has_logins: bool) -> Option<Gap> {
+    let cluster = config.cluster.as_ref()?;
+    let has_secret = cluster.secret.is_some() || cluster.transition.alternate_secret.is_some();
+    if has_secret || !(has_logins || config.authorizer.is_some()) {
+        return None;
+    }
+    let mut listeners = config.kafka_listeners().iter().enumerate();
+    let is_reachable = listeners
+        .any(|(index, listener)| config.accepts_peers_on(ListenerId(index)) && is_on_network(listener));
+    Some(Gap {
+        accepted_by: opt_out_for(is_reachable),
+        problem: "any process on a node's machine can join the cluster".to_owned(),
+        remedy: "set cluster.secret.file (a running cluster needs the steps of \
+                 docs/operate/changing-cluster-security.md)",
+    })
+}
