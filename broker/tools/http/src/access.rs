@@ -4,6 +4,7 @@
 //! Made-up credentials do not help, because a listener without SASL rejects every login.
 
 use std::hash::{BuildHasher as _, RandomState};
+use std::net::SocketAddr;
 use std::rc::Rc;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -30,14 +31,19 @@ pub(crate) struct Policy {
     origins: Vec<String>,
     /// Whether only a loopback address protects the endpoints that need no credentials.
     trusts_loopback: bool,
+    /// Whether requests without credentials are passed on to the brokers.
+    pub(crate) admits_anonymous: bool,
     /// The SASL mechanism for Basic credentials.
     password_mechanism: Mechanism,
     hasher: RandomState,
 }
 
 impl Policy {
-    pub(crate) fn new(args: &HttpArgs, mechanism: Mechanism) -> Self {
+    /// Creates the rules for a proxy that is bound to `address`.
+    pub(crate) fn new(args: &HttpArgs, address: SocketAddr, mechanism: Mechanism) -> Self {
         Self {
+            // A broker without logins may rely on being reachable only from its own machine.
+            admits_anonymous: address.ip().is_loopback() || !args.allow_host.is_empty(),
             hosts: args.allow_host.clone(),
             origins: args.allow_origin.clone(),
             trusts_loopback: args.https_cert.is_none()
@@ -81,6 +87,10 @@ impl Policy {
                     credentials: Some(credentials.into()),
                 })
             }
+            None if !self.admits_anonymous => Err(HttpError::new(
+                StatusCode::UNAUTHORIZED,
+                "this proxy listens on the network, so it needs credentials unless it is started with --allow-host",
+            )),
             None if self.allows_host(headers) => Ok(Caller { fingerprint: 0, credentials: None }),
             // This is a challenge because some clients send their credentials only in response to one.
             None => Err(HttpError::new(

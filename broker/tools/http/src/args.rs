@@ -30,7 +30,7 @@ pub struct HttpArgs {
     #[arg(long, conflicts_with = "https_cert")]
     pub allow_plaintext: bool,
     /// Accept requests without credentials for this host name, or for all with '*', in addition to localhost and IP
-    /// addresses (repeatable)
+    /// addresses; without it, only a proxy on loopback accepts such requests (repeatable)
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = parse_host)]
     pub allow_host: Vec<String>,
     /// Accept requests from the web pages of this origin (repeatable)

@@ -73,6 +73,15 @@ impl Brokers {
         select_ok(addresses.iter().map(|address| Box::pin(self.open(address)))).await.map(drop)
     }
 
+    /// Returns whether a broker responds on a listener without SASL.
+    pub(crate) async fn admit_anonymous(&self) -> bool {
+        let requires_sasl = async |address: &String| {
+            within(BROKER_TIMEOUT, address, self.open(address).await?.requires_sasl()).await
+        };
+        let first = select_ok(self.bootstrap.iter().map(|address| Box::pin(requires_sasl(address)))).await;
+        first.is_ok_and(|(requires_sasl, _)| !requires_sasl)
+    }
+
     async fn open(&self, address: &str) -> Result<Connection, HttpError> {
         within(BROKER_TIMEOUT, address, Connection::open(address, self.tls.as_ref())).await
     }

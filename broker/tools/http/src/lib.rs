@@ -93,14 +93,21 @@ pub fn run(args: &HttpArgs) -> Result<(), CliError> {
     if tls.as_ref().is_some_and(|tls| tls.client_auth_cert_resolver.has_certs()) {
         note("unless the listener requires SASL, every caller has the permissions of the client certificate");
     }
-    let policy = access::Policy::new(args, properties.mechanism(&security)?);
     let certificates = args.https_cert.is_some().then(|| load_certificates(args)).transpose()?;
     let listener = bind(args)?;
+    let address = listener.local_addr()?;
+    let policy = access::Policy::new(args, address, properties.mechanism(&security)?);
     reactor::process::raise_descriptor_limit()?;
     let proxy = Proxy::new(policy, client::Brokers::new(&server, tls), watch_signals()?);
     let runtime = new_runtime()?;
+    if !proxy.policy.admits_anonymous && runtime.block_on(proxy.brokers.admit_anonymous()) {
+        return Err(CliError::Usage(format!(
+            "{server} does not ask the proxy's clients to log in, and other machines can reach {address}; use a \
+             listener with SASL, or pass --allow-host with the proxy's host name to serve anyone"
+        )));
+    }
     let scheme = if certificates.is_some() { "https" } else { "http" };
-    note(&format!("the HTTP proxy for {server} is ready on {scheme}://{}", listener.local_addr()?));
+    note(&format!("the HTTP proxy for {server} is ready on {scheme}://{address}"));
     let outcome =
         tokio::task::LocalSet::new().block_on(&runtime, server::serve(proxy, listener, certificates));
     runtime.shutdown_background();
@@ -115,7 +122,7 @@ pub fn spawn(broker: SocketAddr) -> io::Result<SocketAddr> {
     let (address, runtime) = (listener.local_addr()?, new_runtime()?);
     std::thread::Builder::new().name("http".to_owned()).spawn(move || {
         let args = HttpArgs { listen: address.to_string(), ..HttpArgs::default() };
-        let policy = access::Policy::new(&args, Mechanism::DEFAULT);
+        let policy = access::Policy::new(&args, address, Mechanism::DEFAULT);
         // Dropping the sender would stop the proxy.
         let (_sender, stopping) = watch::channel(false);
         let proxy = Proxy::new(policy, client::Brokers::new(&broker.to_string(), None), stopping);
