@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use broker_command_line::CommandLine;
 use broker_config::topic_config::MIRROR_SOURCE;
 use broker_controller::command::{Command, CommandContext, CommandError, Decision, DecisionResult, Mode};
 use broker_metadata::image::{MetadataImage, Topic};
@@ -140,9 +141,10 @@ impl Change {
             if let Some((.., topic)) = read_only(context.image, link).find(|entry| selector.matches(entry.0))
             {
                 return Err(invalid(format!(
-                    "The topic '{}' is still a mirror. Run `corelane link promote {name}` or `corelane link \
-                     failover {name}` first.",
-                    topic.name
+                    "The topic '{}' is still a mirror. Run `{}` or `{}` first.",
+                    topic.name,
+                    CommandLine::new("corelane link promote").name(name),
+                    CommandLine::new("corelane link failover").name(name)
                 )));
             }
             if selector.is_whole_link() {

@@ -14,6 +14,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
+use broker_command_line::CommandLine;
 use rkyv::{Archive, Deserialize, Serialize};
 
 pub use self::disks::{DiskForecast, DiskSample, Filling};
@@ -208,18 +209,20 @@ impl Subject {
 
     /// Returns the arguments of the `corelane` command that shows the subject.
     pub fn describe_command(&self) -> Vec<String> {
-        let name = self.name.as_str();
-        let mut words = match self.kind {
-            SubjectKind::Group => vec!["group", "describe", name],
-            SubjectKind::ShareGroup | SubjectKind::Queue => vec!["queue", "describe", name],
-            SubjectKind::MqttSession => vec!["mqtt", "session", "describe", name],
-            SubjectKind::MqttRule => vec!["mqtt", "rule", "list"],
-            SubjectKind::Topic => vec!["topic", "describe", name],
-            SubjectKind::Forward => vec!["forward", "list", "--state", "paused"],
-            SubjectKind::Disk => vec!["topic", "list", "--long"],
+        let named = |start| CommandLine::new(start).name(&self.name);
+        let command = match self.kind {
+            SubjectKind::Group => named("corelane group describe"),
+            SubjectKind::ShareGroup | SubjectKind::Queue => named("corelane queue describe"),
+            SubjectKind::MqttSession => named("corelane mqtt session describe"),
+            SubjectKind::MqttRule => CommandLine::new("corelane mqtt rule list"),
+            SubjectKind::Topic => named("corelane topic describe"),
+            SubjectKind::Forward => CommandLine::new("corelane forward list --state paused"),
+            SubjectKind::Disk => CommandLine::new("corelane topic list --long"),
         };
-        words.extend(self.vhost.iter().filter(|vhost| *vhost != "/").flat_map(|vhost| ["--vhost", vhost]));
-        words.into_iter().map(str::to_owned).collect()
+        match self.vhost.as_deref() {
+            None | Some("/") => command.arguments(),
+            Some(vhost) => command.option("--vhost", vhost).arguments(),
+        }
     }
 }
 

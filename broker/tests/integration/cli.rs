@@ -8,6 +8,7 @@ mod queues;
 mod record_state;
 mod redrive;
 mod search;
+mod suggestions;
 mod text_files;
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};

@@ -108,9 +108,25 @@ export const command = (verb, names = [], ...options) =>
     ? [...verb.split(" "), ...options.flat(), "--", ...names]
     : [...verb.split(" "), ...names, ...options.flat()];
 
+/**
+ * Quotes one word for a POSIX shell. The shell produces the control characters, because a terminal would act on them
+ * when they are pasted. A newline stays as it is.
+ * @param {string | number} word
+ * @returns {string}
+ */
+function shellQuote(word) {
+  const text = String(word);
+  if (/^(?!=)[\w@%+=:,./-]+$/.test(text)) return text;
+  /** @type {(character: string) => string} */
+  const octal = (character) => [...new TextEncoder().encode(character)].map((byte) => `\\${byte.toString(8)}`).join("");
+  const escaped = text.replaceAll("'", "'\\''").replace(/[^\P{Cc}\n]/gu, (it) => `'"$(printf '${octal(it)}')"'`);
+  return `'${escaped}'`;
+}
+
 /** Formats a command so that it can be pasted into a shell. */
 export function commandLine(args, input) {
-  const shellQuote = (arg) => (/^[\w@%+=:,./-]+$/.test(arg) ? arg : `'${String(arg).replaceAll("'", "'\\''")}'`);
+  // A shell would drop a NUL, and so name another object.
+  if ([...args, input].join().includes("\0")) return "# no command can take this, because it contains a NUL character";
   const end = args.includes("--") ? args.indexOf("--") : args.length;
   const line = ["corelane", ...args.toSpliced(end, 0, "-s", session.about.server)].map(shellQuote).join(" ");
   return input === undefined ? line : `printf %s ${shellQuote(input)} | ${line}`;

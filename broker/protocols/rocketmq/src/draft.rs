@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use broker_command_line::CommandLine;
 use broker_ledger::{Budget, Charge};
 use broker_metadata::image::Topic;
 use broker_server::record_features::timers::check_header;
@@ -140,7 +141,8 @@ impl Draft {
             Schedule::Now => return Ok(()),
             _ if !config.delay_enable => {
                 return Err(illegal(format!(
-                    "the topic accepts no delayed or transactional messages; run `corelane topic alter {name} --config delay.enable=true`"
+                    "the topic accepts no delayed or transactional messages; run `{}`",
+                    CommandLine::new("corelane topic alter").name(name).flags("--config delay.enable=true")
                 )));
             }
             Schedule::Half => return Ok(()),

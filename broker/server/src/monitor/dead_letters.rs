@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use broker_command_line::CommandLine;
 use broker_metadata::image::{MetadataImage, Topic};
 use broker_metrics::activity::PartitionScan;
 use broker_metrics::attention::{Finding, Growth, Report, Subject, SubjectKind, Symptom};
@@ -52,7 +53,7 @@ pub(super) fn is_watched(image: &MetadataImage, topic: &Topic) -> bool {
 pub(super) fn finding(topic: &str, protocol: &str, (since_ms, count): (i64, u64)) -> Finding {
     let subject = Subject::new(SubjectKind::Topic, None, topic);
     Finding {
-        command: ["consume", topic, "--from", "-10", "--exit"].map(str::to_owned).into(),
+        command: CommandLine::new("corelane consume").name(topic).flags("--from -10 --exit").arguments(),
         ..Finding::new(Symptom::DeadLetters, subject, protocol, since_ms, count)
     }
 }

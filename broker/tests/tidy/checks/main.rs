@@ -124,6 +124,27 @@ fn unsafe_code_lives_in_the_reactor() {
 }
 
 #[test]
+fn suggested_commands_get_their_names_from_command_line() {
+    // These placeholders are numbers, or the CLI's own subcommands.
+    let harmless = [
+        "cluster replace {",
+        "`corelane {parent}{noun} list`",
+        "Runs `corelane {}`",
+        "`corelane {alternative} ",
+    ];
+    for (path, text) in crate_sources().into_iter().filter(|(path, _)| is_source(path)) {
+        let code = code_lines(&text).collect::<Vec<_>>().join("\n").replace("\\\n", "");
+        for line in code.lines().filter(|line| !harmless.iter().any(|part| line.contains(part))) {
+            let mut commands = line.split("`corelane ").skip(1).filter_map(|rest| rest.split('`').next());
+            assert!(
+                !commands.any(|it| it.contains('{')),
+                "{path} must build this command with CommandLine: {line}"
+            );
+        }
+    }
+}
+
+#[test]
 fn tokio_stays_off_the_shards() {
     let may_use_tokio =
         path_matcher(&["broker/controller/", "broker/admin/", "broker/bucket/", "broker/tools/http/"]);

@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use broker_command_line::CommandLine;
 use broker_metrics::health::Verdict;
 use wire::kafka::{DecodeError, ErrorCode};
 
@@ -122,16 +123,15 @@ impl CliError {
         matches!(self, Self::Rejected { code, .. } if codes.iter().any(|known| known.code() == *code))
     }
 
-    /// If this is the authorization error `denial`, adds the arguments of `corelane user grant` that remove it.
+    /// If this is the authorization error `denial`, adds the commands `corelane user grant` that remove it.
     #[must_use]
-    pub fn with_grant(self, denial: ErrorCode, grant: &str) -> Self {
+    pub fn with_grant(self, denial: ErrorCode, grants: &[CommandLine]) -> Self {
         match self {
             Self::Rejected { context, code, message } if code == denial.code() => {
                 let reason = explain_rejection(code, message.as_deref());
-                let message = format!(
-                    "{}; this needs `corelane user grant USER {grant}`",
-                    reason.trim_end_matches('.')
-                );
+                let grants: Vec<_> = grants.iter().map(|grant| format!("`{grant}`")).collect();
+                let message =
+                    format!("{}; this needs {}", reason.trim_end_matches('.'), grants.join(" and "));
                 Self::Rejected { context, code, message: Some(message) }
             }
             other => other,

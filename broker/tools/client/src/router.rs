@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use broker_command_line::CommandLine;
 use wire::kafka::ErrorCode;
 use wire::kafka::metadata::MetadataResponseTopic;
 
@@ -85,7 +86,7 @@ impl Router {
     /// Returns the metadata of a topic that must exist.
     pub fn topic(&mut self, name: &str) -> Result<Rc<MetadataResponseTopic>, CliError> {
         self.find_topic(name)?.ok_or_else(|| {
-            let advice = format!("create it with `corelane topic create {name}`");
+            let advice = format!("create it with `{}`", CommandLine::new("corelane topic create").name(name));
             let advice =
                 suggestion::or_advice(suggestion::for_topic(self.cluster.bootstrap(), name), &advice);
             CliError::NotFound(format!("topic {name} does not exist{advice}"))

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use broker_command_line::CommandLine;
 use serde_json::{Value, json};
 use wire::kafka::alter_share_group_offsets::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
@@ -55,7 +56,8 @@ impl ShareGroup {
             return Err(consumer_group::not_found(cluster, id, "see `corelane queue list`"));
         }
         Err(CliError::NotFound(format!(
-            "share group {id} does not exist; {id} is a consumer group, see `corelane group describe {id}`"
+            "share group {id} does not exist; {id} is a consumer group, see `{}`",
+            CommandLine::new("corelane group describe").name(id)
         )))
     }
 
@@ -198,7 +200,8 @@ impl ShareGroup {
 pub fn check_name_is_free(cluster: &mut Cluster, id: &str) -> Result<(), CliError> {
     if consumer_group::committed_offsets(cluster, id)?.is_some() {
         return Err(CliError::Failed(format!(
-            "{id} is a consumer group; choose another name, or delete it with `corelane group delete {id}`"
+            "{id} is a consumer group; choose another name, or delete it with `{}`",
+            CommandLine::new("corelane group delete").name(id)
         )));
     }
     Ok(())

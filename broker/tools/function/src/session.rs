@@ -14,6 +14,7 @@ use broker_client::output::note;
 use broker_client::position::Position;
 use broker_client::router::Router;
 use broker_client::transaction::{self, Producer, TopicPartition};
+use broker_command_line::CommandLine;
 use wire::kafka::ErrorCode;
 use wire::kafka::batch_builder::BatchBuilder;
 use wire::kafka::fetch::PartitionData;
@@ -179,8 +180,8 @@ impl<'a> Session<'a> {
         }
         Err(CliError::Failed(format!(
             "the position {position} is beyond the end of partition {partition} of {topic}; choose a new one with \
-             `corelane group reset {}`",
-            self.membership.group
+             `{}`",
+            CommandLine::new("corelane group reset").name(&self.membership.group)
         )))
     }
 

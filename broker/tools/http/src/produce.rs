@@ -12,6 +12,7 @@ use broker_client::cluster::IfMissing;
 use broker_client::error::CliError;
 use broker_client::position::now_ms;
 use broker_client::producing::{Idempotence, reject_commands_by_offset};
+use broker_command_line::CommandLine;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use hyper::body::Incoming;
@@ -114,7 +115,10 @@ async fn create_topic(client: &Client, name: &str) -> Result<Topic, HttpError> {
             } else {
                 error.status
             };
-            let advice = format!("the broker has not created it; run `corelane topic create {name}`");
+            let advice = format!(
+                "the broker has not created it; run `{}`",
+                CommandLine::new("corelane topic create").name(name)
+            );
             Err(HttpError::new(status, format!("{}, and {advice}", error.message)))
         }
         outcome => outcome,

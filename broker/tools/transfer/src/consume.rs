@@ -21,6 +21,7 @@ use broker_client::position::{Position, partitions};
 use broker_client::record_filter::NameCheck;
 use broker_client::retry::{RETRY_TIMEOUT, RetryState};
 use broker_client::{interrupt, json_record, record_filter, schemas};
+use broker_command_line::CommandLine;
 use broker_filter::Filter;
 use wire::kafka::ErrorCode;
 use wire::kafka::fetch::PartitionData;
@@ -128,7 +129,10 @@ fn parse_filter(args: &ConsumeArgs) -> Result<Option<Filter>, CliError> {
         (None, None) => return record_filter::parse(text).map(Some),
         (Some(_), _) => "--group, which would skip the other records; let the group read a view".to_owned(),
         (_, Some(group)) => {
-            format!("--share-group; filter the whole group with `corelane queue create {group} --filter`")
+            format!(
+                "--share-group; filter the whole group with `{}`",
+                CommandLine::new("corelane queue create").name(group).flags("--filter EXPRESSION")
+            )
         }
     };
     Err(CliError::Usage(format!("--filter cannot be used with {conflict}")))

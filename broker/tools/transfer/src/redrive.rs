@@ -44,6 +44,7 @@ use broker_client::retry::RETRY_TIMEOUT;
 use broker_client::router::Router;
 use broker_client::transaction::{self, Producer};
 use broker_client::{interrupt, progress, record_filter, suggestion};
+use broker_command_line::CommandLine;
 use broker_filter::Filter;
 use serde_json::{Value, json};
 use wire::kafka::ErrorCode;
@@ -72,9 +73,14 @@ pub fn run(args: &RedriveArgs) -> Result<(), CliError> {
         return revive::run(args.group.as_deref().unwrap_or_default(), args.dry_run);
     };
     let group = checkpoint::group_for(source);
-    let on_position = format!("read,write --group {group} --transactional-id {group}");
+    let on_position = [CommandLine::new("corelane user grant USER read,write")
+        .option("--group", &group)
+        .option("--transactional-id", &group)];
     let target = args.to.as_deref().unwrap_or("TARGET");
-    let on_topics = format!("read --topic {source}` and `corelane user grant USER write --topic {target}");
+    let on_topics = [
+        CommandLine::new("corelane user grant USER read").option("--topic", source),
+        CommandLine::new("corelane user grant USER write").option("--topic", target),
+    ];
     run_from(args, source).map_err(|error| {
         error
             .with_grant(ErrorCode::TransactionalIdAuthorizationFailed, &on_position)
@@ -109,7 +115,8 @@ fn run_from(args: &RedriveArgs, source: &str) -> Result<(), CliError> {
     // The earlier run may have had another target, in which case the user may expect all records in this one.
     if plan.is_resumed && args.to.is_some() && args.cursor.is_none() && args.record.is_none() {
         note(&format!(
-            "continuing an earlier redrive from {source}; to start over, run `corelane group delete {group}`"
+            "continuing an earlier redrive from {source}; to start over, run `{}`",
+            CommandLine::new("corelane group delete").name(&group)
         ));
     }
     let mut redrive = Redrive {

@@ -25,6 +25,7 @@ use broker_client::record_filter::NameCheck;
 use broker_client::record_id::RecordId;
 use broker_client::retry::RetryState;
 use broker_client::{offsets, output, progress, schemas};
+use broker_command_line::CommandLine;
 use wire::kafka::ErrorCode;
 use wire::kafka::fetch::PartitionData;
 use wire::kafka::metadata::MetadataResponseTopic;
@@ -311,8 +312,12 @@ impl Search<'_> {
         let is_unreadable = data.error_code == ErrorCode::KafkaStorageError.code();
         let hint = scan.fetch_offset().filter(|_| is_unreadable).map(|offset| {
             format!(
-                "offset {offset} cannot be read; for details, run `corelane consume {name} --partition \
-                 {partition} --from {offset} --exit`"
+                "offset {offset} cannot be read; for details, run `{}`",
+                CommandLine::new("corelane consume")
+                    .name(name)
+                    .option("--partition", partition)
+                    .option("--from", offset)
+                    .flags("--exit")
             )
         });
         let context = || format!("cannot search partition {partition} of {name}");

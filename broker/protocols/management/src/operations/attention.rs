@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use broker_command_line::CommandLine;
 use broker_controller::command::CommandError;
 use broker_messaging::Messaging;
 use broker_metadata::messaging::vhost::DEFAULT_VHOST;
@@ -132,7 +133,7 @@ fn entry(finding: &Finding) -> Entry {
         count: *count,
         summary: summarize(*symptom, *count),
         detail: optional(detail),
-        command: words.iter().fold("corelane".to_owned(), |line, word| line + " " + &quote(word)),
+        command: CommandLine::from_arguments(&words).to_string(),
     }
 }
 
@@ -155,23 +156,14 @@ fn summarize(symptom: Symptom, count: u64) -> String {
     }
 }
 
-/// Quotes a word for a POSIX shell. Clients choose the names in a command, and operators paste it.
-fn quote(word: &str) -> String {
-    let is_plain = |it: char| it.is_ascii_alphanumeric() || "-_./:@%+=,".contains(it);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace(char::is_control, "?").replace('\'', r"'\''"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn command_quotes_the_names_that_clients_choose() {
-        let subject = Subject::new(SubjectKind::Queue, Some("my shop"), "a';\nrm $HOME");
+        let subject = Subject::new(SubjectKind::Queue, Some("my shop"), "-a;b $HOME");
         let command = entry(&Finding::new(Symptom::Stuck, subject, "amqp", 0, 1)).command;
-        assert_eq!(command, r"corelane queue describe 'a'\'';?rm $HOME' --vhost 'my shop'");
+        assert_eq!(command, "corelane queue describe --vhost 'my shop' -- '-a;b $HOME'");
     }
 }

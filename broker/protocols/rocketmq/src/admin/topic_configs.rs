@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use broker_command_line::CommandLine;
 use broker_config::topic_config::MESSAGE_TYPE;
 use broker_controller::commands::alter_configs::{
     AlterConfigs, ConfigChange, ConfigOperation, RESOURCE_TOPIC,
@@ -110,8 +111,10 @@ impl Update<'_> {
             self.attributes.iter().any(|(_, value)| matches!(*value, "DELAY" | "TRANSACTION" | "MIXED"));
         if needs_timers && !topic.config.delay_enable {
             let reason = format!(
-                "this message type needs `corelane topic alter {} --config delay.enable=true`",
-                topic.name
+                "this message type needs `{}`",
+                CommandLine::new("corelane topic alter")
+                    .name(&topic.name)
+                    .flags("--config delay.enable=true")
             );
             return Err(self.unsupported(&reason));
         }

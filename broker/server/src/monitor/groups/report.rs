@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use broker_command_line::CommandLine;
 use broker_config::group::FUNCTION_GROUP_SUFFIX;
 use broker_coordinator::{ClientName, DepartureReason};
 use broker_metrics::attention::{
@@ -211,8 +212,9 @@ fn function_dead_letters(
 fn finding(group: &Group, symptom: Symptom, since_ms: i64, count: u64) -> Finding {
     let function = group.id.strip_suffix(FUNCTION_GROUP_SUFFIX);
     Finding {
-        command: function
-            .map_or_else(Vec::new, |name| ["function", "describe", name].map(str::to_owned).into()),
+        command: function.map_or_else(Vec::new, |name| {
+            CommandLine::new("corelane function describe").name(name).arguments()
+        }),
         ..Finding::new(symptom, subject(group), protocol(group), since_ms, count)
     }
 }

@@ -5,6 +5,7 @@ use std::path::{PathBuf, absolute};
 use broker_client::contexts::{contexts_path, index_of, read};
 use broker_client::error::CliError;
 use broker_client::{client_settings, output};
+use broker_command_line::CommandLine;
 use serde_json::{Value, json};
 
 use crate::args::host::ContextCommand;
@@ -34,7 +35,11 @@ pub(crate) fn run(command: &ContextCommand) -> Result<(), CliError> {
                 "sasl_password_file": absolute_path(&security.sasl_password_file),
                 "sasl_mechanism": security.sasl_mechanism,
             }));
-            format!("saved context {name}; select it with --context {name} or `corelane context use {name}`")
+            format!(
+                "saved context {name}; select it with {} or `{}`",
+                CommandLine::new("").option("--context", name),
+                CommandLine::new("corelane context use").name(name)
+            )
         }
         ContextCommand::Use { name } => {
             let chosen = name.as_deref().map(|name| index_of(&contexts, name)).transpose()?;

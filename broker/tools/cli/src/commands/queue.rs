@@ -43,6 +43,7 @@ use broker_client::output::{self, note, pluralize};
 use broker_client::router::Router;
 use broker_client::share_group::{self, GROUP_TYPE, ShareGroup};
 use broker_client::{operation, queue_settings};
+use broker_command_line::CommandLine;
 use broker_operations::inventory::{ListFeatures, ListQueues};
 use broker_operations::to_json;
 use serde_json::{Value, json};
@@ -393,9 +394,8 @@ fn expired_locks(group: &ShareGroup) -> Option<String> {
 fn revivable_records(group: &ShareGroup) -> Option<String> {
     let example = group.revivable_origins().into_iter().next()?;
     Some(format!(
-        "{} died without a dead-letter topic, including {example}; to retry, run `corelane redrive --group {} \
-         --dead`",
+        "{} died without a dead-letter topic, including {example}; to retry, run `{}`",
         pluralize(group.total(|queue| queue.revivable), "record"),
-        group.id
+        CommandLine::new("corelane redrive").option("--group", &group.id).flags("--dead")
     ))
 }

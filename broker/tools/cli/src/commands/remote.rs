@@ -8,6 +8,7 @@ use broker_client::client_settings;
 use broker_client::connection::Connection;
 use broker_client::error::CliError;
 use broker_client::output::{self, note};
+use broker_command_line::CommandLine;
 use broker_operations::remote::{Adopt, Check, Keep, ListUnknownPrefixes, Partition, Status, Tier};
 use broker_operations::to_json;
 use serde_json::{Value, json};
@@ -155,8 +156,11 @@ fn adopt(connection: &mut Connection, keep: Option<Keep>) -> Result<(), CliError
 
 fn missing_partitions(status: &Tier) -> impl Iterator<Item = String> {
     status.missing_partitions.iter().map(|(topic, count)| {
-        let topic = output::sanitize(topic);
-        format!("the bucket has more partitions of {topic}; recover them with `corelane topic add-partitions {topic} {count}`\n")
+        let command = CommandLine::new("corelane topic add-partitions").name(topic).name(count);
+        format!(
+            "the bucket has more partitions of {}; recover them with `{command}`\n",
+            output::sanitize(topic)
+        )
     })
 }
 

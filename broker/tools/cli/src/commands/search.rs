@@ -6,6 +6,7 @@ use broker_client::error::CliError;
 use broker_client::output;
 use broker_client::record_id::RecordId;
 use broker_client::router::Router;
+use broker_command_line::CommandLine;
 use broker_transfer::args::SearchArgs;
 use broker_transfer::search::found::FoundRecord;
 use broker_transfer::search::pager::RETRY_TIMEOUT;
@@ -26,7 +27,7 @@ pub(crate) fn run(args: &SearchArgs) -> Result<(), CliError> {
         (None, None) => args.topic.clone(),
     };
     // A grant on a queue does not suffice, because its topic also has the messages that have left the queue.
-    let grant = format!("read --topic {topic}");
+    let grant = [CommandLine::new("corelane user grant USER read").option("--topic", &topic)];
     search_topic(&SearchArgs { topic, ..args.clone() })
         .map_err(|error| error.with_grant(ErrorCode::TopicAuthorizationFailed, &grant))
 }

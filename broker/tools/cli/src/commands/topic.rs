@@ -14,6 +14,7 @@ use broker_client::offsets::TOPICS_PER_REQUEST;
 use broker_client::output::{self, note, pluralize};
 use broker_client::position::{self, Position, Target};
 use broker_client::retry::{RETRY_TIMEOUT, RetryState};
+use broker_command_line::CommandLine;
 use broker_metadata::view_topic::{VIEW_FILTER, VIEW_SOURCE};
 use broker_operations::inventory::{ListQueues, Queue, TopicRange};
 use serde_json::{Value, json};
@@ -470,7 +471,9 @@ fn trim(
     if is_enabled(&settings, "delay.enable") {
         note(&format!(
             "pending delayed records and half messages in this range are deleted and never delivered; see \
-             `corelane timers {name}` and `corelane half list {name}`"
+             `{}` and `{}`",
+            CommandLine::new("corelane timers").name(name),
+            CommandLine::new("corelane half list").name(name)
         ));
     }
     if !output::should_apply(confirm, &format!("Delete {records} from {name}?"))? {

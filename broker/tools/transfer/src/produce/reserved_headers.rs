@@ -6,6 +6,7 @@ use broker_client::output::note;
 use broker_client::position::{now_ms, parse_absolute_time};
 use broker_client::suggestion;
 use broker_client::{configs, units};
+use broker_command_line::CommandLine;
 use wire::kafka::ErrorCode;
 use wire::kafka::reserved_headers::{DELAY, DELAY_LEVEL, DELIVER_AT, HALF, MESSAGE_ID, TAG};
 
@@ -31,7 +32,10 @@ pub(super) fn check_delay_enabled(cluster: &mut Cluster, args: &ProduceArgs) -> 
     let fail = |reason: String| Err(CliError::Failed(format!("no records were sent: {reason}")));
     let settings = match configs::describe(cluster, &configs::config_target(name)) {
         Err(CliError::Rejected { code, .. }) if code == ErrorCode::UnknownTopicOrPartition.code() => {
-            let advice = format!("run `corelane topic create {name} --config delay.enable=true`");
+            let advice = format!(
+                "run `{}`",
+                CommandLine::new("corelane topic create").name(name).flags("--config delay.enable=true")
+            );
             let advice = suggestion::or_advice(suggestion::for_topic(cluster.bootstrap(), name), &advice);
             return fail(format!("topic {name} does not exist{advice}"));
         }
@@ -52,8 +56,8 @@ pub(super) fn check_delay_enabled(cluster: &mut Cluster, args: &ProduceArgs) -> 
             Ok(())
         }
         Some(_) => fail(format!(
-            "topic {name} does not accept delayed records or half messages; run `corelane topic alter {name} \
-             --config delay.enable=true`"
+            "topic {name} does not accept delayed records or half messages; run `{}`",
+            CommandLine::new("corelane topic alter").name(name).flags("--config delay.enable=true")
         )),
         None => fail("the broker does not support delayed records or half messages".to_owned()),
     }

@@ -8,6 +8,7 @@ use broker_client::output::{self, note, pluralize};
 use broker_client::queue_settings;
 use broker_client::retry::with_retries;
 use broker_client::share_group::{self, ShareGroup};
+use broker_command_line::CommandLine;
 use serde_json::json;
 
 pub(super) fn run(id: &str, dry_run: bool) -> Result<(), CliError> {
@@ -38,7 +39,8 @@ pub(super) fn run(id: &str, dry_run: bool) -> Result<(), CliError> {
         && let Some(topic) = queue_settings::dead_letter_topic(&settings)
     {
         note(&format!(
-            "group {id} has a dead-letter topic; to retry its records, run `corelane redrive --from {topic}`"
+            "group {id} has a dead-letter topic; to retry its records, run `{}`",
+            CommandLine::new("corelane redrive").option("--from", topic)
         ));
     }
     let report = json!({ "group": id, "dry_run": dry_run, "revived": total, "partitions": partitions });

@@ -4,6 +4,7 @@ use broker_client::error::CliError;
 use broker_client::json_record::{self, shown_field, with_bytes};
 use broker_client::position::format_time;
 use broker_client::record_id::RecordId;
+use broker_command_line::CommandLine;
 use serde_json::{Value, json};
 use wire::kafka::query_records::{QueriedHeader, QueriedRecord, RecordState};
 use wire::kafka::record::{ControlRecord, Header, Record};
@@ -155,7 +156,10 @@ impl FoundRecord {
                 )
             }
             RecordState::Parked => {
-                format!("{id} is a half message that was parked; see `corelane half parked {}`.", id.topic)
+                format!(
+                    "{id} is a half message that was parked; see `{}`.",
+                    CommandLine::new("corelane half parked").name(&id.topic)
+                )
             }
             RecordState::ParkCommand => format!("{id} is a command with which the broker parks {related}."),
             RecordState::Delivered => format!("{id} is {kind} that was delivered."),

@@ -4,7 +4,8 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use broker_client::error::CliError;
-use broker_client::output::{pluralize, sanitize};
+use broker_client::output::pluralize;
+use broker_command_line::CommandLine;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use wire_tls::https;
@@ -36,10 +37,14 @@ pub(super) fn list(source: &Endpoint, args: &ShovelArgs) -> Result<Vec<Queue>, C
              {queue}. Each interruption of the shovel counts as a delivery, and the source drops or dead-letters the \
              messages that exceed the limit. Pass --allow-delivery-limit to accept that. If the source is RabbitMQ \
              and the limit is its default, you can lift it instead:\n  \
-             rabbitmqctl set_operator_policy -p '{}' --apply-to quorum_queues shovel '.*' \
-             '{{\"delivery-limit\": -1}}'",
+             {}",
             pluralize(limited.len(), "queue"),
-            sanitize(&queue.vhost),
+            CommandLine::new("rabbitmqctl set_operator_policy")
+                .name("shovel")
+                .name(".*")
+                .name(r#"{"delivery-limit": -1}"#)
+                .option("--vhost", &queue.vhost)
+                .flags("--apply-to quorum_queues"),
         ))),
         _ => Ok(queues),
     }

@@ -1,5 +1,6 @@
 //! `access/change`: commits a [`ChangeAccess`], and reports where its effect differs from the likely intent.
 
+use broker_command_line::CommandLine;
 use broker_config::did_you_mean;
 use broker_controller::command::CommandError;
 use broker_controller::commands::access::{AccessChange, ChangeAccess};
@@ -52,7 +53,8 @@ pub(super) async fn apply(call: &Call, request: Change) -> Reply<Outcome> {
     };
     if request.change == ChangeKind::Revoke && !impact.has_changes {
         return Err(not_found(format!(
-            "User '{name}' has no such grant. See `corelane user describe {name}`."
+            "User '{name}' has no such grant. See `{}`.",
+            CommandLine::new("corelane user describe").name(name)
         )));
     }
     let (mut notes, mut still_allowed_by) = (Vec::new(), Vec::new());
@@ -244,7 +246,8 @@ fn remaining_rules(user: &Examined<'_>, object: &Object, rights: Rights) -> Vec<
 fn access_key_note(name: &str) -> String {
     format!(
         "the RocketMQ access key {name} remains until you remove it from rocketmq.credentials.file on every node; \
-         `corelane user disable {name}` blocks it"
+         `{}` blocks it",
+        CommandLine::new("corelane user disable").name(name)
     )
 }
 
@@ -252,7 +255,8 @@ fn deletion_notes(call: &Call, user: &Examined<'_>, unowned_forwards: usize) -> 
     let (image, name, mut notes) = (&user.topology.image, user.name, Vec::new());
     if unowned_forwards > 0 {
         notes.push(format!(
-            "forwards of {name} that continue without an owner: {unowned_forwards}; see `corelane forward list --owner {name}`"
+            "forwards of {name} that continue without an owner: {unowned_forwards}; see `{}`",
+            CommandLine::new("corelane forward list").option("--owner", name)
         ));
     }
     if image.acls().list(Some(&format!("User:{name}"))).any(|acl| acl.permission == Permission::Deny) {
@@ -267,7 +271,8 @@ fn deletion_notes(call: &Call, user: &Examined<'_>, unowned_forwards: usize) -> 
     }
     if image.is_disabled(name) {
         notes.push(format!(
-            "the name stays disabled, also for certificates and tokens, until `corelane user enable {name}`"
+            "the name stays disabled, also for certificates and tokens, until `{}`",
+            CommandLine::new("corelane user enable").name(name)
         ));
     }
     notes

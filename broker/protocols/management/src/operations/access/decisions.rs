@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::rc::Rc;
 
+use broker_command_line::CommandLine;
 use broker_config::ids::ShardId;
 use broker_config::listener::Service;
 use broker_controller::command::CommandError;
@@ -214,8 +215,12 @@ impl<'a> Examined<'a> {
                     "a Kafka consumer with a group.id gets GROUP_AUTHORIZATION_FAILED"
                 };
                 Some(format!(
-                    "{0} may use no consumer group, so {effect}; run `corelane user grant {0} read --group GROUP_ID`",
-                    self.name
+                    "{} may use no consumer group, so {effect}; run `{}`",
+                    self.name,
+                    CommandLine::new("corelane user grant")
+                        .name(self.name)
+                        .name("read")
+                        .flags("--group GROUP_ID")
                 ))
             }
             Object::MqttTopic { vhost, filter } if !filter.contains('{') => {

@@ -7,6 +7,7 @@ use broker_client::connection::Connection;
 use broker_client::error::CliError;
 use broker_client::output::sanitize;
 use broker_client::suggestion;
+use broker_command_line::CommandLine;
 use broker_operations::Reference;
 use bytes::Bytes;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -247,17 +248,18 @@ pub(super) fn missing_grant(action: &str, reason: &str) -> Option<String> {
     let (noun, name) = object.split_once(" '")?;
     let right = match (noun, permission.rsplit(' ').next()?) {
         ("exchange", _) if name == DEFAULT_EXCHANGE => return None,
+        // A grant would take this name for a prefix, and so cover other objects.
+        _ if name.ends_with('*') => return None,
         ("queue" | "exchange", "configure") => "manage",
         ("queue", "read") if action == "purge" => "manage",
         ("queue", "write") if !["publish to", "redrive"].contains(&action) => "manage",
         ("queue" | "exchange", right @ ("read" | "write")) => right,
         _ => return None,
     };
-    let scope = if vhost == "/" { String::new() } else { format!(" --vhost {vhost}") };
-    Some(format!(
-        "access to {noun} '{name}' refused for user '{user}'; this needs `corelane user grant {user} {right} \
-         --{noun} {name}{scope}`"
-    ))
+    let grant =
+        CommandLine::new("corelane user grant").name(user).name(right).option(&format!("--{noun}"), name);
+    let grant = if vhost == "/" { grant } else { grant.option("--vhost", vhost) };
+    Some(format!("access to {noun} '{name}' refused for user '{user}'; this needs `{grant}`"))
 }
 
 /// Returns the noun and the name in a reason such as `no queue 'jobs' in vhost '/'`.

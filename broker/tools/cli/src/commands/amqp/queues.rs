@@ -4,6 +4,7 @@ use broker_client::args::ConfirmArgs;
 use broker_client::error::CliError;
 use broker_client::operation;
 use broker_client::output::{self, note, pluralize, sanitize};
+use broker_command_line::CommandLine;
 use broker_metadata::messaging::arguments::suggest_queue_argument;
 use broker_operations::Reference;
 use broker_operations::inventory::{ListDeadLetterQueues, ListQueues};
@@ -168,7 +169,8 @@ fn warn_of_unrelated_topic(api: &mut Api<'_>, name: &str) {
     if let Some(topic) = queues.into_iter().find(|it| it.queue == name).and_then(|it| it.unrelated_topic) {
         output::note(&format!(
             "warning: the queue does not receive the records of the existing topic {topic}; to consume them, delete the \
-             queue and create it with --source {topic} (x-source)"
+             queue and create it with {} (x-source)",
+            CommandLine::new("").option("--source", &topic)
         ));
     }
 }

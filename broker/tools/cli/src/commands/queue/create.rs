@@ -15,6 +15,7 @@ use broker_client::queue_settings::{self, DEAD_LETTER_TOPIC};
 use broker_client::router::Router;
 use broker_client::share_group::{self, ShareGroup};
 use broker_client::{configs, record_filter, units};
+use broker_command_line::CommandLine;
 use wire::kafka::Str;
 
 use super::resolve::{Queue, api, find, selected_vhost};
@@ -154,8 +155,10 @@ fn has_dead_letter_topic(router: &mut Router, name: &str) -> Result<bool, CliErr
         return Ok(true);
     }
     Err(CliError::Failed(format!(
-        "topic {name} does not accept dead letters; allow them with `corelane topic alter {name} --config \
-         {ACCEPTS_DEAD_LETTERS}=true`"
+        "topic {name} does not accept dead letters; allow them with `{}`",
+        CommandLine::new("corelane topic alter")
+            .name(name)
+            .flags(&format!("--config {ACCEPTS_DEAD_LETTERS}=true"))
     )))
 }
 

@@ -28,6 +28,7 @@ use broker_client::position::now_ms;
 use broker_client::router::Router;
 use broker_client::share_group::ShareGroup;
 use broker_client::{json_record, queue_settings};
+use broker_command_line::CommandLine;
 use broker_metadata::topic_name::parking_topic;
 use broker_transfer::args::SearchArgs;
 use broker_transfer::redrive::checkpoint;
@@ -176,7 +177,8 @@ fn show_revivable(args: &DeadLettersArgs, router: &mut Router, group: &ShareGrou
     if !output::is_json() {
         let revivable = pluralize(group.total(|queue| queue.revivable), "dead record");
         note(&format!(
-            "group {id} has no dead-letter topic; `corelane redrive --group {id} --dead` would revive {revivable}"
+            "group {id} has no dead-letter topic; `{}` would revive {revivable}",
+            CommandLine::new("corelane redrive").option("--group", id).flags("--dead")
         ));
     }
     Ok(())

@@ -9,6 +9,7 @@ use broker_client::error::CliError;
 use broker_client::output::sanitize;
 use broker_client::share_group::{GROUP_TYPE, ShareGroup};
 use broker_client::{operation, suggestion};
+use broker_command_line::CommandLine;
 use broker_metadata::messaging::vhost::DEFAULT_VHOST;
 use broker_operations::Reference;
 use broker_operations::inventory::{LocateQueue, QueueLocation};
@@ -38,13 +39,16 @@ pub(super) fn resolve(cluster: &mut Cluster, name: &str, scope: &QueueScope) -> 
     let advice = match find(cluster, name, scope)? {
         Ok(queue) => return Ok(queue),
         Err(Missing::ConsumerGroup) => {
-            format!("; {name} is a consumer group, see `corelane group describe {name}`")
+            format!(
+                "; {name} is a consumer group, see `{}`",
+                CommandLine::new("corelane group describe").name(name)
+            )
         }
         Err(Missing::Elsewhere(vhosts)) if !vhosts.is_empty() => {
             format!("; add --vhost to select the AMQP queue in vhost '{}'", vhosts.join("' or '"))
         }
         Err(Missing::Elsewhere(_)) if cluster.topic(name, IfMissing::Fail).is_ok() => {
-            format!("; {name} is a topic, see `corelane topic describe {name}`")
+            format!("; {name} is a topic, see `{}`", CommandLine::new("corelane topic describe").name(name))
         }
         Err(Missing::Elsewhere(_)) => {
             let nearest = suggest(cluster, name, scope);

@@ -3,6 +3,7 @@
 use broker_client::connection::Connection;
 use broker_client::error::CliError;
 use broker_client::output::{self, pluralize, sanitize};
+use broker_command_line::CommandLine;
 use broker_operations::access::{Can, Change, ChangeKind, Decision, Describe, Outcome, Right};
 use broker_operations::forwards::Forward;
 use broker_operations::{Reference, to_json};
@@ -249,7 +250,10 @@ fn print_change(outcome: &Outcome, request: &Change, message: &str) -> Result {
             (true, _) => String::new(),
             (false, true) => "to keep them running, add --transfer-to USER\n".to_owned(),
             (false, false) => {
-                format!("to resume them, run `corelane forward transfer --from {user} --to USER`\n")
+                format!(
+                    "to resume them, run `{}`\n",
+                    CommandLine::new("corelane forward transfer").option("--from", user).flags("--to USER")
+                )
             }
         };
         [
