@@ -8,8 +8,7 @@ trap 'kill $(jobs -p) 2>/dev/null; wait; rm -rf "$work"' EXIT
 cd "$work"
 
 echo admin-secret >admin.password
-corelane --cores 1 --data data --set "listeners=SASL_PLAINTEXT://127.0.0.1:${1:-9092}" --set "admin.listener=$admin" \
-    --set authorizer.class.name=StandardAuthorizer --set super.users=User:admin --set bootstrap.user.name=admin \
+corelane --cores 1 --data data --listen "127.0.0.1:${1:-9092}" --set "admin.listener=$admin" \
     --set bootstrap.user.password.file=admin.password --set commit.log.bytes=8388608 >broker.log 2>&1 &
 until grep -qs 'is ready' broker.log; do
     kill -0 $! || { cat broker.log; exit 1; }

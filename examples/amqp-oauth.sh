@@ -14,9 +14,10 @@ openssl genpkey -algorithm ed25519 -out issuer.key
 public_key=$(openssl pkey -in issuer.key -pubout -outform DER | tail -c 32 | basenc --base64url | tr -d =)
 printf '{"keys": [{"kty": "OKP", "crv": "Ed25519", "x": "%s"}]}' "$public_key" >keys.json
 
-corelane --cores 1 --data data --set "listeners=PLAINTEXT://$CORELANE_BOOTSTRAP,AMQP://127.0.0.1:$port" \
+openssl rand -hex 16 >admin.password
+corelane --cores 1 --data data --set "listeners=SASL_PLAINTEXT://$CORELANE_BOOTSTRAP,AMQP://127.0.0.1:$port" \
     --set amqp.jwt.enable=true --set "sasl.oauthbearer.jwks.endpoint.url=file://$PWD/keys.json" \
-    --set sasl.oauthbearer.expected.audience=rabbitmq \
+    --set sasl.oauthbearer.expected.audience=rabbitmq --set bootstrap.user.password.file=admin.password \
     --set admin.listener=none --set commit.log.bytes=8388608 >broker.log 2>&1 &
 until grep -qs 'is ready' broker.log; do
     kill -0 $! || { cat broker.log; exit 1; }

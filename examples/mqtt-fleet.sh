@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Shows that devices log in with certificates, without a user each, and are confined to their own topics.
-# See docs/develop/mqtt/fleets.md, which also secures the Kafka listener.
+# See docs/develop/mqtt/fleets.md.
 # Usage: examples/mqtt-fleet.sh [KAFKA_PORT [MQTT_PORT]], with corelane, openssl and mosquitto_pub on the PATH.
 set -euo pipefail
 export CORELANE_BOOTSTRAP=127.0.0.1:${1:-9092}
@@ -27,8 +27,9 @@ publish() {
 
 new_certificate broker -addext subjectAltName=IP:127.0.0.1
 new_certificate fleet-ca
-corelane --cores 1 --data data --set "listeners=PLAINTEXT://$CORELANE_BOOTSTRAP,MQTTS://127.0.0.1:$port" \
-    --set ssl.keystore.location=broker.crt --set ssl.key.location=broker.key \
+openssl rand -hex 16 >admin.password
+corelane --cores 1 --data data --set "listeners=SASL_PLAINTEXT://$CORELANE_BOOTSTRAP,MQTTS://127.0.0.1:$port" \
+    --set ssl.keystore.location=broker.crt --set ssl.key.location=broker.key --set bootstrap.user.password.file=admin.password \
     --set ssl.client.auth=required --set ssl.truststore.location=fleet-ca.crt \
     --set "ssl.principal.mapping.rules=RULE:^CN=(.*)/\$1/" --set mqtt.device.user=devices \
     --set admin.listener=none --set commit.log.bytes=8388608 >broker.log 2>&1 &
@@ -37,6 +38,7 @@ until grep -qs 'is ready' broker.log; do
     sleep 0.2
 done
 
+export CORELANE_SASL_USER=admin CORELANE_SASL_PASSWORD_FILE=admin.password
 corelane user create devices >/dev/null
 run corelane user grant devices write --mqtt-topic 'sensors/{client_id}/#'
 

@@ -18,7 +18,9 @@ END
 echo '{"queues": [{"vhost": "shop", "name": "orders"}]}' >definitions.json
 
 export RABBITMQ_DEFAULT_USER=ann RABBITMQ_DEFAULT_PASS=change-me RABBITMQ_DEFAULT_VHOST=shop
-export CORELANE_ADMIN_LISTENER=$host:9644
+# The Kafka listener reaches the same queues, so it needs a login too.
+head -c 18 /dev/urandom | base64 >admin.password
+export CORELANE_BOOTSTRAP_USER_PASSWORD_FILE=admin.password CORELANE_ADMIN_LISTENER=$host:9644
 corelane --config rabbitmq.conf --listen "$host:9092" --cores 1 --set commit.log.bytes=8MiB >broker.log 2>&1 &
 until corelane health --started 2>/dev/null; do
     kill -0 $! || { cat broker.log; exit 1; }

@@ -9,9 +9,8 @@ trap 'kill $(jobs -p) 2>/dev/null; wait; rm -rf "$work"' EXIT
 cd "$work"
 
 head -c 18 /dev/urandom | base64 >admin.password
-corelane --cores 1 --data data --listen "SASL_PLAINTEXT://$CORELANE_BOOTSTRAP" --set admin.listener=none \
-    --set commit.log.bytes=8388608 --set authorizer.class.name=StandardAuthorizer --set super.users=User:admin \
-    --set bootstrap.user.name=admin --set bootstrap.user.password.file=admin.password >broker.log 2>&1 &
+corelane --cores 1 --data data --listen "$CORELANE_BOOTSTRAP" --set admin.listener=none \
+    --set commit.log.bytes=8388608 --set bootstrap.user.password.file=admin.password >broker.log 2>&1 &
 until grep -qs 'is ready' broker.log; do
     kill -0 $! || { cat broker.log; exit 1; }
     sleep 0.2

@@ -77,6 +77,7 @@ class PermissionTable(BrokerTest):
     settings = {
         "authorizer.class.name": "StandardAuthorizer",
         "super.users": "User:ANONYMOUS;User:admin",
+        "unrestricted.access": "loopback",
         "sasl.enabled.mechanisms": "PLAIN,SCRAM-SHA-256",
         "bootstrap.user.name": "admin",
         "bootstrap.user.password": PASSWORD,

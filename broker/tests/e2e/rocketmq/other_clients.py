@@ -52,6 +52,7 @@ class Signed(Anonymous):
     settings, secure = {"rocketmq.credentials.file": WORK / "access-keys"}, False
     # The Go pull consumer needs public routes, and therefore an authorizer. The CLI is anonymous too.
     settings |= {"authorizer.class.name": "StandardAuthorizer", "super.users": "User:application;User:ANONYMOUS"}
+    settings |= {"unrestricted.access": "loopback"}
 
     @classmethod
     def configure(cls, nodes):

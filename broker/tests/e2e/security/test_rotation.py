@@ -43,6 +43,7 @@ class Rotation(BrokerTestCase):
                 "controller.listener.names": "NODES",
                 "transaction.state.log.num.partitions": 1,
                 "cores": 1,
+                "unrestricted.access": None,
                 **dict.fromkeys(name for name in SETTINGS if "sasl" in name),
             }
             self.addCleanup((node := Node(common, port)).destroy)
@@ -177,7 +178,7 @@ class Rotation(BrokerTestCase):
     def test_certificate_authority_is_replaced(self):
         authority = certificate("new-authority")
         new_root = authority.with_suffix(".crt")
-        old = {OWN_SECRET: NEW, LISTENER: "SSL", "ssl.client.auth": "required"}
+        old = {OWN_SECRET: NEW, LISTENER: "SSL", "ssl.client.auth": "required", "unrestricted.access": "loopback"}
         both = old | {"ssl.truststore.location": write_file("both.crt", CA_CERT.read_text() + new_root.read_text())}
         reissued = both | {"ssl.keystore.location": certificate("reissued", authority)}
         new = reissued | {"ssl.truststore.location": new_root}

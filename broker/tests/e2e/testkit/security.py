@@ -68,6 +68,8 @@ LISTENER_SETTINGS = {
     "oauthbearer.sasl.server.callback.handler.class": f"{SECURITY_PACKAGE}.oauthbearer.OAuthBearerValidatorCallbackHandler",
 }
 SETTINGS = {
+    # The tests administer a node through its plaintext listener, and most need no authorizer.
+    "unrestricted.access": "loopback",
     "ssl.keystore.type": "PEM",
     "ssl.keystore.location": BROKER_PEM,
     "ssl.truststore.type": "PEM",

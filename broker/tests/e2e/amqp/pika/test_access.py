@@ -310,12 +310,12 @@ class Startup(BrokerTest):
         self.assert_guest_is_rejected(node, "invalid password for user guest")
 
     def test_exposed_broker_has_no_guest_and_super_users_administer_it(self):
-        node = self.create({"super.users": "User:root"})
+        node = self.create({"super.users": "User:root", "unrestricted.access": "all"})
         node.settings["listeners"] = node.settings["listeners"].replace("127.0.0.1", "")
         node.settings["advertised.listeners"] = f"PLAINTEXT://{node.address}"
         node.start()
         self.assert_guest_is_rejected(node, "guest is disabled because a listener is not bound to loopback")
-        self.assertEqual(node.log_since_start().count("can read and write the topic of every AMQP queue"), 1)
+        self.assertEqual(node.log_since_start().count("can read, change and delete everything"), 1)
         for name in "root", "other":
             self.broker.cli("user", "create", name, "--password-file", "/dev/stdin", stdin=PASSWORD)
         self.assertEqual(self.request("GET", "users", auth=("other", PASSWORD)).status_code, 401)
@@ -326,6 +326,7 @@ class Startup(BrokerTest):
         node = self.create().start()
         self.api("PUT", "users/guest", {"tags": "administrator", **rabbitmq_hash("guest")})
         node.settings["listeners"] = node.settings["listeners"].replace("MANAGEMENT://127.0.0.1", "MANAGEMENT://")
+        node.settings["unrestricted.access"] = "loopback"
         node.restart()
         self.api("GET", "whoami")
         with socket.socket(type=socket.SOCK_DGRAM) as probe:

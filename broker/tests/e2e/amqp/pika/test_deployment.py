@@ -39,6 +39,7 @@ class Startup(unittest.TestCase):
         self.conf.write_text(f"{conf}\nload_definitions = {self.definitions if documents else 'none'}\n")
         for node in broker.nodes:
             node.options += ["--config", self.conf]
+            node.settings["unrestricted.access"] = None if broker.secure else "loopback"
         return broker
 
     def diagnose(self, node, *words):

@@ -12,7 +12,11 @@ from testkit.polling import eventually
 FETCH, QUERY_RECORDS = 1, 10000
 # How long the source must be idle before a promotion.
 QUIET_SECONDS = 5
-AUTHORIZER = {"authorizer.class.name": "StandardAuthorizer", "allow.everyone.if.no.acl.found": "true"}
+AUTHORIZER = {
+    "authorizer.class.name": "StandardAuthorizer",
+    "allow.everyone.if.no.acl.found": "true",
+    "unrestricted.access": "loopback",
+}
 
 
 @slow

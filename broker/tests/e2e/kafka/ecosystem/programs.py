@@ -96,6 +96,8 @@ def enforce_acls(broker):
         "sasl.enabled.mechanisms": "PLAIN",
         "listener.name.sasl_plaintext.plain.sasl.jaas.config": login,
     }
+    if isinstance(broker, Corelane):
+        broker.settings["unrestricted.access"] = "loopback"
     return port
 
 

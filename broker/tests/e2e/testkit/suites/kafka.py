@@ -75,6 +75,7 @@ def create_nodes():
                 "cluster": ",".join(map(secure_address, nodes)) if NODES > 1 else None,
                 "cluster.secret.file": pem.with_suffix(".key"),
                 "inter.broker.listener.name": "SASL_SSL",
+                "unrestricted.access": "loopback",
             }
     return nodes
 
