@@ -26,26 +26,34 @@ envFrom: []
 # Names of Secrets to mount at /etc/corelane/NAME/, for example TLS certificates.
 mountSecrets: []
 # Name of a Secret whose "secret" key holds the shared secret that authenticates nodes to each other.
-# If empty, the chart generates one and keeps it across `helm upgrade`. Set this when you use `helm template`
-# or Argo CD, which would generate a new secret on every run.
+# If empty, the chart generates RELEASE-cluster, and keeps it across upgrades and uninstalls. `helm template` and
+# Argo CD cannot keep a generated Secret, so they require this value.
 clusterSecret: ""
 # Name of a second such Secret, which the nodes also accept. Set it only while you rotate the secret.
 alternateClusterSecret: ""
 # Name of an existing ServiceAccount for the brokers, for example one that has access to a bucket.
 serviceAccountName: ""
 
-# The first administrator, and the name of a Secret whose "password" key holds its password. The user is created only
-# if the cluster has no users. AMQP, MQTT and STOMP clients always need a user.
+# Who may connect. See docs/operate/kubernetes-access.md.
+#   secured    every client logs in, and has only its grants; Kafka clients use SCRAM
+#   migrating  the step between the other two: port 9092 is open, and port 9292 requires a password
+#   open       Kafka and HTTP clients need no login and have full control, as do RocketMQ clients without rocketmq.secret
+# Empty means secured, but is an error if that might lock out existing clients, or if Helm cannot check that.
+access: ""
+
 admin:
+  # The first administrator, which is created only if the cluster has no users.
   user: admin
+  # Name of a Secret whose "password" key holds its password. If empty, the chart generates RELEASE-admin, on the same
+  # terms as for clusterSecret. The Secret must stay current, because terminating pods log in with it.
   secret: ""
-  # Set to false to enable those protocols without admin.secret, if you create their users in another way.
+  # With access=open, the chart creates the administrator only for AMQP, MQTT and STOMP, whose clients always need a
+  # user. Set this to false if you create their users in another way.
   required: true
 
 tls:
   # Name of a Secret with the keys tls.crt, tls.key and ca.crt, as cert-manager creates it. If set, every protocol and
-  # the traffic between nodes use TLS, all clients need a password, and ACLs apply. This requires admin.secret, which
-  # must stay current, because terminating pods log in with it. The certificate must cover
+  # the traffic between nodes use TLS, and access must be secured. The certificate must cover
   # *.RELEASE-nodes.NAMESPACE.svc and the names that clients use. To add or remove it later, reinstall the release.
   secret: ""
 
@@ -58,8 +66,8 @@ nodeTls:
   #   require  nodes use only port 9192
   mode: require
 
-# Further protocols for the pods and the client service. Without tls.secret or an authorizer in `settings`, Kafka,
-# RocketMQ and HTTP clients can read and write every queue. Set a port only to match listeners in `settings`.
+# Further protocols for the pods and the client service. Without tls.secret, the passwords of AMQP, MQTT, STOMP and HTTP
+# clients cross the network unencrypted. Set a port only to match listeners in `settings`.
 amqp:
   # AMQP 0-9-1 and 1.0 on port 5672 and RabbitMQ's management API on 15672, or on 5671 and 15671 with TLS.
   enabled: false
@@ -78,7 +86,7 @@ rocketmq:
   enabled: false
   port: null
   # Name of a Secret whose "credentials" key has one line ACCESS_KEY=SECRET_KEY for each user. If set, clients must
-  # sign their requests. tls.secret requires it.
+  # sign their requests. It is required unless access is open.
   secret: ""
   # The host to which routes send all clients. The default is the service RELEASE.
   advertisedHost: ""

@@ -1,17 +1,15 @@
 # Starts a single-node Kubernetes cluster in the sandbox, with the "corelane" image and eight volumes.
 # dnsmasq resolves headless services. There is no kube-proxy, so ClusterIP services are unreachable.
 # shellcheck shell=bash
-need etcd kube-apiserver kube-controller-manager kube-scheduler kubelet kubectl containerd dnsmasq jq openssl
+need etcd kube-apiserver kubectl jq openssl
 export KUBECONFIG=$PWD/kubeconfig
 NODE_IP=10.19.0.1
 
 start_kubernetes() {
-    hostname machine
-    ip link add cni0 type bridge
-    ip address add $NODE_IP/24 dev cni0
-    ip link set cni0 up
-    ip route add default dev cni0
-    start_control_plane
+    need kube-controller-manager kube-scheduler kubelet containerd dnsmasq
+    start_api_server
+    daemon kube-controller-manager --kubeconfig "$KUBECONFIG" --leader-elect=false --secure-port 0
+    daemon kube-scheduler --kubeconfig "$KUBECONFIG" --leader-elect=false --secure-port 0
     start_runtime
     start_kubelet
     touch /run/names
@@ -36,7 +34,13 @@ END
     done
 }
 
-start_control_plane() {
+# Also creates the bridge for the pods.
+start_api_server() {
+    hostname machine
+    ip link add cni0 type bridge
+    ip address add $NODE_IP/24 dev cni0
+    ip link set cni0 up
+    ip route add default dev cni0
     openssl genrsa -out accounts.key 2048
     echo test,test,test,system:masters >tokens
     kubectl config set-cluster test --server https://127.0.0.1:6443 --insecure-skip-tls-verify
@@ -49,8 +53,6 @@ start_control_plane() {
         --service-cluster-ip-range 10.20.0.0/24 --kubelet-preferred-address-types InternalIP \
         --feature-gates PodTopologyLabelsAdmission=true
     retry kubectl get --raw /readyz
-    daemon kube-controller-manager --kubeconfig "$KUBECONFIG" --leader-elect=false --secure-port 0
-    daemon kube-scheduler --kubeconfig "$KUBECONFIG" --leader-elect=false --secure-port 0
 }
 
 start_runtime() {

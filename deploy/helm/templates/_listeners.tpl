@@ -1,10 +1,16 @@
 {{- /* The broker settings that define the Kafka listeners and all advertised addresses, as a YAML map. */}}
 {{- define "corelane.listenerSettings" -}}
 {{- $host := printf "$(POD).%s-nodes.%s.svc" .Release.Name .Release.Namespace }}
-{{- $client := empty .Values.tls.secret | ternary "PLAINTEXT" "SASL_SSL" }}
+{{- $client := eq (include "corelane.access" .) "secured" | ternary "SASL_PLAINTEXT" "PLAINTEXT" }}
+{{- if .Values.tls.secret }}{{ $client = "SASL_SSL" }}{{ end }}
 {{- $listeners := list (print $client "://:9092") }}
 {{- $advertised := list (printf "%s://%s:9092" $client $host) }}
 {{- $protocols := list }}
+{{- with include "corelane.loginPort" . }}
+  {{- $listeners = append $listeners (print "LOGIN://:" .) }}
+  {{- $advertised = append $advertised (printf "LOGIN://%s:%s" $host .) }}
+  {{- $protocols = append $protocols "LOGIN:SASL_PLAINTEXT" }}
+{{- end }}
 {{- with .Values.service.kafkaDomain }}
   {{- $listeners = append $listeners "EXTERNAL://:9094" }}
   {{- $advertised = append $advertised (printf "EXTERNAL://$(POD).%s:9094" .) }}

@@ -2,6 +2,9 @@
 {{- define "corelane.ports" -}}
 {{- $isPlain := empty .Values.tls.secret -}}
 kafka: 9092
+{{- with include "corelane.loginPort" . }}
+kafka-login: {{ . }}
+{{- end }}
 {{- if .Values.amqp.enabled }}
 amqp: {{ .Values.amqp.port | default (ternary 5672 5671 $isPlain) }}
 management: {{ .Values.amqp.managementPort | default (ternary 15672 15671 $isPlain) }}

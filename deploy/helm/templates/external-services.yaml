@@ -15,7 +15,7 @@
 {{- end }}
 {{- $targets := list }}
 {{- if $service.kafkaDomain }}
-  {{- if not .Values.tls.secret }}{{ fail "service.kafkaDomain requires tls.secret, or anyone could read and write every topic" }}{{ end }}
+  {{- if not .Values.tls.secret }}{{ fail "service.kafkaDomain requires tls.secret, or records would leave Kubernetes unencrypted" }}{{ end }}
   {{- $kafka := dict "name" "kafka" "port" 9094 }}
   {{- $ports = append $ports $kafka }}
   {{- range until (int .Values.nodes) }}

@@ -1,4 +1,7 @@
+{{- include "corelane.checkAccess" . }}
 {{- $name := .Release.Name }}
+{{- $access := include "corelane.access" . }}
+{{- $loginPort := include "corelane.loginPort" . }}
 {{- $nodes := int .Values.nodes }}
 {{- if eq $nodes 2 }}{{ fail "nodes: a two-node cluster cannot fail over; use 1 node, or at least 3" }}{{ end }}
 {{- $image := required "image is required: build one as described in docs/operate/kubernetes.md" .Values.image }}
@@ -23,36 +26,29 @@
 {{- range list "amqp" "mqtt" "stomp" }}
   {{- if (index $.Values .).enabled }}{{ $protocols = append $protocols . }}{{ end }}
 {{- end }}
-{{- $adminSecret := .Values.admin.secret }}
-{{- if and $protocols .Values.admin.required (not $adminSecret) }}
-  {{- fail (printf "%s clients need a user: set admin.secret, or admin.required=false if you create users yourself" (first $protocols)) }}
-{{- end }}
+{{- $adminSecret := include "corelane.adminSecret" . }}
 {{- $rocketmqSecret := "" }}
 {{- if (.Values.rocketmq).enabled }}
   {{- $protocols = append $protocols "rocketmq" }}
   {{- $rocketmqSecret = .Values.rocketmq.secret }}
   {{- if $rocketmqSecret }}
     {{- $_ := set $settings "rocketmq.credentials.file" "/etc/corelane-rocketmq/credentials" }}
-  {{- else if .Values.tls.secret }}
-    {{- fail "tls.secret requires rocketmq.secret, because RocketMQ clients must then sign their requests" }}
+  {{- else if ne $access "open" }}
+    {{- fail "RocketMQ clients must sign their requests unless access=open: give them keys, and name a Secret with those in rocketmq.secret" }}
   {{- end }}
 {{- end }}
 {{- if $protocols }}{{ $_ := set $settings "enable" (join "," $protocols) }}{{ end }}
 {{- if .Values.tls.secret }}
-  {{- if not $adminSecret }}{{ fail "tls.secret requires admin.secret, because every client must then log in" }}{{ end }}
   {{- $_ := set $settings "ssl.keystore.location" "/etc/corelane-tls/tls.crt" }}
   {{- $_ := set $settings "ssl.key.location" "/etc/corelane-tls/tls.key" }}
   {{- $_ := set $settings "ssl.truststore.location" "/etc/corelane-tls/ca.crt" }}
+{{- end }}
+{{- if ne $access "open" }}
   {{- $_ := set $settings "authorizer.class.name" "StandardAuthorizer" }}
   {{- $_ := set $settings "super.users" (print "User:" .Values.admin.user) }}
 {{- end }}
-{{- /* The preStop hook asks the other pods on the client port, so it would stall a restart that changes its protocol. */}}
-{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
-  {{- $wasPlain := true }}
-  {{- range .spec.template.spec.volumes }}{{ if eq .name "tls" }}{{ $wasPlain = false }}{{ end }}{{ end }}
-  {{- if and (gt $nodes 1) (ne $wasPlain (empty $.Values.tls.secret)) }}
-    {{- fail "to add or remove tls.secret, uninstall the release and install it again, which keeps the data; nodeTls needs no downtime" }}
-  {{- end }}
+{{- if and (eq $access "migrating") (not (hasKey .Values.settings "authorizer.class.name")) }}
+  {{- $_ := set $settings "allow.everyone.if.no.acl.found" true }}
 {{- end }}
 {{- if $adminSecret }}
   {{- $_ := set $settings "bootstrap.user.name" .Values.admin.user }}
@@ -76,6 +72,7 @@ kind: StatefulSet
 metadata:
   name: {{ $name }}
   labels: {{ include "corelane.labels" . }}
+  annotations: {corelane/access: {{ $access }}}
 spec:
   serviceName: {{ $name }}-nodes
   replicas: {{ $nodes }}
@@ -140,10 +137,15 @@ spec:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
             - {name: CORELANE_NODE_ID, valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}}
-            {{- if .Values.tls.secret }}
+            {{- if ne $access "secured" }}
+            - {name: CORELANE_UNRESTRICTED_ACCESS, value: all}
+            {{- end }}
+            {{- if ne $access "open" }}
             # These are for the `corelane` command inside the pod, which the preStop hook uses.
-            - {name: CORELANE_BOOTSTRAP, value: "$(POD).{{ $domain }}:9092"}
+            - {name: CORELANE_BOOTSTRAP, value: "$(POD).{{ $domain }}:{{ $loginPort | default 9092 }}"}
+            {{- if .Values.tls.secret }}
             - {name: CORELANE_TLS_CA, value: /etc/corelane-tls/ca.crt}
+            {{- end }}
             - {name: CORELANE_SASL_USER, value: {{ quote .Values.admin.user }}}
             - {name: CORELANE_SASL_PASSWORD_FILE, value: /etc/corelane-admin/password}
             {{- end }}
@@ -194,7 +196,11 @@ spec:
                   - -c
                   - |
                     dns_failures=0
-                    while corelane cluster may-stop "$CORELANE_NODE_ID"; [ $? = 1 ] && [ $dns_failures -lt 5 ]; do
+                    while corelane cluster may-stop "$CORELANE_NODE_ID"
+                    {{- /* Pods with access=open have no login port. */}}
+                    {{- if eq $access "migrating" }} ||
+                      env -u CORELANE_SASL_USER -u CORELANE_SASL_PASSWORD_FILE corelane cluster may-stop "$CORELANE_NODE_ID" -s localhost:9092
+                    {{- end }}; [ $? = 1 ] && [ $dns_failures -lt 5 ]; do
                       if getent hosts {{ $domain }}; then dns_failures=0; else dns_failures=`expr $dns_failures + 1`; fi
                       sleep 2
                     done
