@@ -57,12 +57,19 @@ jobs:
           username: ${{ github.actor }}
           password: ${{ github.token }}
         env:
+          CORELANE_UNRESTRICTED_ACCESS: all
           CORELANE_ENABLE: amqp,mqtt,stomp,rocketmq
           CORELANE_ADVERTISED_LISTENERS: PLAINTEXT://localhost:9092
           CORELANE_BOOTSTRAP_USER_NAME: guest
           CORELANE_BOOTSTRAP_USER_PASSWORD: guest
           CORELANE_GROUP_INITIAL_REBALANCE_DELAY_MS: "0"
-        ports: ["9092:9092", "5672:5672", "15672:15672", "1883:1883", "61613:61613", "9876:9876"]
+        ports:
+          - 127.0.0.1:9092:9092
+          - 127.0.0.1:5672:5672
+          - 127.0.0.1:15672:15672
+          - 127.0.0.1:1883:1883
+          - 127.0.0.1:61613:61613
+          - 127.0.0.1:9876:9876
         options: --health-cmd "corelane health --ready" --health-interval 1s
     steps:
       - name: Install the clients

@@ -1,6 +1,9 @@
 # Builds the Corelane image: docker build -f deploy/container/Dockerfile -t corelane .
 # With --target rabbitmq, it builds a replacement for RabbitMQ's image. See docs/migrate/rabbitmq-deployments.md.
 #
+# The broker starts only with CORELANE_BOOTSTRAP_USER_PASSWORD or CORELANE_BOOTSTRAP_USER_PASSWORD_FILE, which makes every
+# client log in, with CORELANE_UNRESTRICTED_ACCESS=all, or with listeners that the operator has configured.
+#
 # The container needs no security options: the broker uses epoll where io_uring is blocked. See docs/operate/docker.md.
 
 # Selects the stage that provides the binary. "compiled" builds it from source. "prebuilt" takes the file
@@ -38,7 +41,8 @@ RUN ln -s rabbitmq-diagnostics /usr/local/bin/rabbitmqctl
 STOPSIGNAL SIGTERM
 
 # This image has the user ID, the paths and the defaults of rabbitmq:management, so that existing volumes and
-# mounted files work. Its Kafka listener and its admin port stay on loopback.
+# mounted files work. Its Kafka listener and its admin port stay on loopback, where they need no login. The broker
+# refuses to start if that listener is moved to the network without one.
 FROM base AS rabbitmq
 COPY deploy/container/rabbitmq/ /usr/local/bin/
 RUN groupadd --non-unique --gid 999 rabbitmq \
@@ -47,7 +51,8 @@ RUN groupadd --non-unique --gid 999 rabbitmq \
     && echo 'loopback_users.guest = false' >/etc/rabbitmq/conf.d/10-defaults.conf \
     && ln -s /usr/bin/env /usr/local/bin/docker-entrypoint.sh
 VOLUME /var/lib/rabbitmq
-ENV CORELANE_RABBITMQ_DIR=/etc/rabbitmq
+ENV CORELANE_RABBITMQ_DIR=/etc/rabbitmq \
+    CORELANE_UNRESTRICTED_ACCESS=loopback
 EXPOSE 5671 5672 15671 15672
 HEALTHCHECK --interval=10s --timeout=5s --start-period=60s CMD ["corelane", "health", "--started"]
 CMD ["rabbitmq-server"]
@@ -59,7 +64,7 @@ WORKDIR /var/lib/corelane
 RUN mkdir --mode 700 data
 VOLUME /var/lib/corelane/data
 # Variables override a configuration file and KAFKA_* variables, so set neither listeners nor log.dirs here. The
-# default data directory, ./data, is the volume.
+# default data directory, ./data, is the volume. With an administrator's password, the default listener requires SCRAM.
 ENV CORELANE_DEFAULT_LISTENERS=PLAINTEXT://:9092 \
     CORELANE_ADMIN_LISTENER=0.0.0.0:9644 \
     CORELANE_LOG_FORMAT=json

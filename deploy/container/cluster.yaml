@@ -15,6 +15,8 @@ x-node: &node
   healthcheck: {test: [CMD, corelane, health, --ready], interval: 2s, start_period: 5m}
 
 x-settings: &settings
+  # Clients and the console need no login, so all ports are published on loopback.
+  CORELANE_UNRESTRICTED_ACCESS: all
   CORELANE_CLUSTER: node-1,node-2,node-3
   CORELANE_CONSOLE: open
   CORELANE_CORES: "1"

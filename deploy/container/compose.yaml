@@ -17,6 +17,9 @@ services:
     tmpfs: [/tmp]
     healthcheck: {test: [CMD, corelane, health, --ready], interval: 2s, start_period: 5m}
     environment:
+      # Kafka, RocketMQ and HTTP clients and the console need no login, so all ports are published on loopback.
+      # Use tls.yaml before you publish them on any other address.
+      CORELANE_UNRESTRICTED_ACCESS: all
       CORELANE_CONSOLE: open
       CORELANE_CORES: "1"
       CORELANE_ENABLE: amqp,mqtt,stomp
@@ -26,7 +29,6 @@ services:
         HOST://localhost:9092,INSIDE://corelane:19092,RMQ_HOST://localhost:9876,RMQ_INSIDE://corelane:19876
       CORELANE_LISTENER_SECURITY_PROTOCOL_MAP: HOST:PLAINTEXT,INSIDE:PLAINTEXT,RMQ_HOST:ROCKETMQ,RMQ_INSIDE:ROCKETMQ
       # The built-in guest exists only on loopback listeners, so this creates a real user at the first start.
-      # Use tls.yaml before you publish the ports on any other address.
       CORELANE_BOOTSTRAP_USER_NAME: guest
       CORELANE_BOOTSTRAP_USER_PASSWORD: guest
     ports:

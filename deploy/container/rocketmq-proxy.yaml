@@ -12,7 +12,7 @@ services:
     # The JVM extracts native libraries to /tmp.
     tmpfs: ["/tmp:exec"]
     entrypoint: [/opt/rocketmq-proxy/start]
-    command: [--name-servers, "corelane:19876", --listen, "0.0.0.0:8081"]
+    command: [--name-servers, "corelane:19876", --listen, "0.0.0.0:8081", --unrestricted-access, all]
     healthcheck: {test: [CMD, bash, -c, ": </dev/tcp/127.0.0.1/8081"], interval: 2s, start_period: 10m}
     ports: ["127.0.0.1:8081:8081"]
     # The home directory keeps the jars that the first start downloads.

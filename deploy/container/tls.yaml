@@ -4,6 +4,7 @@
 services:
   corelane:
     environment:
+      CORELANE_UNRESTRICTED_ACCESS: none
       CORELANE_LISTENERS: HOST://:9092,INSIDE://:19092,RMQ_HOST://:9877,RMQ_INSIDE://:19877
       CORELANE_ADVERTISED_LISTENERS:
         HOST://localhost:9092,INSIDE://corelane:19092,RMQ_HOST://localhost:9877,RMQ_INSIDE://corelane:19877

@@ -19,7 +19,8 @@ post_install() {
     [ -d /var/lib/corelane ] || install -d -o corelane -g corelane -m 750 /var/lib/corelane
     reload_units
     if systemd_is_running && systemctl --quiet is-active corelane; then
-        echo "The previous version is still running. Take a backup (in a cluster, run corelane cluster may-stop), then run: systemctl restart corelane"
+        echo "The previous version is still running. Take a backup (in a cluster, run corelane cluster may-stop), then run:"
+        echo "  sudo -u corelane corelane serve --check --config /etc/corelane/server.properties && systemctl restart corelane"
     else
         echo "The configuration is in /etc/corelane/server.properties. To start the broker, run: systemctl enable --now corelane"
     fi

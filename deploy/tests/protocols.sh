@@ -24,18 +24,24 @@ rocketmq_send() {
 }
 
 # Publishes one message with each protocol, and reads them all with a Kafka client. With a CA file, it uses TLS.
+# With that or LOGIN=1, it also checks that anonymous clients are refused. HTTP_PORT replaces the proxy's port.
 # Usage: serves_every_protocol BROKER_HOST HTTP_HOST USER PASSWORD [CA_FILE]
 serves_every_protocol() {
-    local host=$1 user=$3 password=$4 ca=${5-} api=http://$1:15672/api records=http${5:+s}://$2:8082/topics/everything
+    local host=$1 user=$3 password=$4 ca=${5-} api=http://$1:15672/api records=http${5:+s}://$2:${HTTP_PORT:-8082}/topics/everything
     local curl=(curl --noproxy '*' --silent --show-error --fail-with-body --max-time 60)
     local kcat=(kcat -b "$host:9092" -t everything) mqtt=(-p 1883)
     local stomp=("${curl[@]}" "telnet://$host:61613") rocketmq=("${curl[@]}" "telnet://$host:9876")
+    local login=${ca:-${LOGIN-}} kafka_protocol=SASL_PLAINTEXT
     if [ -n "$ca" ]; then
         api=https://$host:15671/api mqtt=(-p 8883 --cafile "$ca")
         stomp=(timeout 60 openssl s_client -quiet -verify_return_error -CAfile "$ca" "$host:61614")
         rocketmq=(timeout 60 openssl s_client -quiet -verify_return_error -CAfile "$ca" "$host:9877")
         curl+=(--cacert "$ca")
-        kcat+=(-X security.protocol=SASL_SSL -X "ssl.ca.location=$ca" -X sasl.mechanism=SCRAM-SHA-256)
+        kcat+=(-X "ssl.ca.location=$ca") kafka_protocol=SASL_SSL
+    fi
+    if [ -n "$login" ]; then
+        must_fail "${kcat[@]}" -X "security.protocol=${kafka_protocol#SASL_}" -L -m 2
+        kcat+=(-X "security.protocol=$kafka_protocol" -X sasl.mechanism=SCRAM-SHA-256)
         kcat+=(-X "sasl.username=$user" -X "sasl.password=$password")
         must_fail "${curl[@]}" -d anonymous "$records"
         must_fail mosquitto_pub -h "$host" "${mqtt[@]}" -q 1 -t test -m anonymous
@@ -45,7 +51,7 @@ serves_every_protocol() {
     "${manage[@]}" -d '{"routing_key":"#"}' "$api/bindings/%2F/e/amq.topic/q/everything"
 
     amqp-publish --url "amqp${ca:+s}://$user:$password@$host" ${ca:+--cacert "$ca"} -r everything -b amqp
-    "${curl[@]}" ${ca:+--user "$user:$password"} -d http "$records"
+    "${curl[@]}" ${login:+--user "$user:$password"} -d http "$records"
     echo kafka | timeout 60 "${kcat[@]}" -P
     timeout 60 mosquitto_pub -h "$host" "${mqtt[@]}" -u "$user" -P "$password" -q 1 -t test -m mqtt
     printf 'CONNECT\nlogin:%s\npasscode:%s\n\n\0SEND\ndestination:/topic/test\n\nstomp\0DISCONNECT\nreceipt:1\n\n\0' \

@@ -1,6 +1,9 @@
 package orders;
 
 import com.github.dockerjava.api.command.InspectContainerResponse;
+import com.github.dockerjava.api.model.PortBinding;
+import com.github.dockerjava.api.model.Ports;
+import java.util.Arrays;
 import org.testcontainers.containers.GenericContainer;
 import org.testcontainers.containers.wait.strategy.Wait;
 import org.testcontainers.images.builder.Transferable;
@@ -16,6 +19,12 @@ public class CorelaneContainer extends GenericContainer<CorelaneContainer> {
     public CorelaneContainer(String image) {
         super(image);
         withExposedPorts(KAFKA, AMQP, MANAGEMENT, MQTT, STOMP, ROCKETMQ);
+        // Kafka and RocketMQ clients need no login, so the ports are published on loopback.
+        withEnv("CORELANE_UNRESTRICTED_ACCESS", "all");
+        withCreateContainerCmdModifier(command -> command.getHostConfig().withPortBindings(
+            Arrays.stream(command.getExposedPorts())
+                .map(port -> new PortBinding(Ports.Binding.bindIp("127.0.0.1"), port))
+                .toArray(PortBinding[]::new)));
         withEnv("CORELANE_LISTENERS", "PLAINTEXT://:" + KAFKA);
         withEnv("CORELANE_ENABLE", "amqp,mqtt,stomp,rocketmq");
         withEnv("CORELANE_BOOTSTRAP_USER_NAME", "guest");
