@@ -102,8 +102,20 @@ bootstrap.user.password=${dir:/run/secrets:admin-password}
 - The package of a class and the `param` lines are optional. Without a parameter, a provider can read anything.
 - Placeholders are resolved once, at startup. One that cannot be resolved stops the broker, and dynamic configs cannot
   contain any. If a value must contain `${` and `}` literally, supply it through a provider.
-- The directory provider removes line breaks at the end of the file.
+- The directory provider removes blanks and line breaks at the end of the file.
 - Error messages hide resolved values. DescribeConfigs hides passwords, and resolved text in TLS and SASL settings.
+
+## Text files
+
+The broker, the command line, `loadgen` and `perf-reports` read all text files alike: settings, passwords, PEM files,
+definitions and so on.
+
+- A file is UTF-8, or UTF-16 if it starts with that byte order mark, as Windows PowerShell writes it. The mark is not part
+  of the text.
+- A byte that cannot be decoded is ignored in a comment. Anywhere else it is an error that names the line, and so is a NUL.
+- A password is the first line of its file, without trailing blanks.
+- The cluster secret is not text. All of its bytes count, except for trailing blanks and line breaks, so copy one file to
+  every node.
 
 ## Kafka's environment variables
 

@@ -98,11 +98,12 @@ fn with_latin_1(text: &str, character: char) -> Vec<u8> {
 }
 
 #[test]
-fn marked_file_or_undecodable_comment_gives_the_same_setting() {
+fn mark_line_endings_and_undecodable_comments_change_no_setting() {
     for case in CASES {
         let clean = case.load(case.text.as_bytes()).unwrap();
         assert!(clean.contains("Zürich"), "{}: {clean}", case.name);
-        for content in marked_forms(case.text).into_iter().chain([with_latin_1(case.text, 'ß')]) {
+        let unmarked = [with_latin_1(case.text, 'ß'), case.text.replace('\n', "\r").into_bytes()];
+        for content in marked_forms(case.text).into_iter().chain(unmarked) {
             assert_eq!(case.load(&content), Ok(clean.clone()), "{}", case.name);
         }
     }
