@@ -77,6 +77,12 @@ impl MqttConnection {
         if let Some(reason) = self.info.close_reason.borrow().as_ref() {
             return Some(ReasonCode::AdministrativeAction.because(reason));
         }
+        // A session is deleted with its user, which the client should learn instead.
+        if self.session.close_reason() == Some(SessionError::Deleted)
+            && let Err(exception) = self.client().check_still_allowed(&self.mqtt.messaging)
+        {
+            self.force_close(ForcedClose::AccessRevoked(exception));
+        }
         self.forced_close.get().cloned().or_else(|| self.session.close_reason().map(session_failure))
     }
 
