@@ -256,6 +256,7 @@ mod tests {
             (&b"# a\n\n0;1.500\n5;0"[..], "line 3: \"1.500\" is ambiguous"),
             (b"0,\"1,500\"\n5,0", "line 1: \"1,500\" is ambiguous"),
             (b"seconds,rate\n0,1,500\n5,0", "line 2: expected"),
+            (b"0,1\n#N/A,2\n5,0", "line 2: \"#N/A\" is not a number"),
             (b"minutes,rate\n0,1\n5,0", "line 1: expected"),
             (b"0,1\r\n\r\n5,1\xa0000", "line 3 is not valid UTF-8"),
         ] {

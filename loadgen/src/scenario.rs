@@ -396,7 +396,7 @@ mod tests {
     use crate::args::Command;
     use crate::report::Value;
 
-    fn read(text: &str, line: &str) -> Result<Scenario, String> {
+    fn read(text: impl AsRef<[u8]>, line: &str) -> Result<Scenario, String> {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("some.toml");
         std::fs::write(&file, text).unwrap();
@@ -409,6 +409,17 @@ mod tests {
         let invocation = Invocation::parse(&args.collect::<Vec<_>>()).unwrap();
         let Command::Scenario(args) = invocation.command else { panic!("expected the scenario command") };
         Scenario::read(&args).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn file_is_read_as_it_was_saved() {
+        let utf16: Vec<u8> = format!("\u{feff}{GOOD}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+        assert_eq!(read(&utf16, "").unwrap().record.text, GOOD);
+        assert_eq!(read([b"# gro\xdf", GOOD.as_bytes()].concat(), "").unwrap().record.name, "good");
+        for content in [&b"# \xdf\n[[part]]\ntopic = 'gro\xdf'"[..], b"\n\ngro\xdf = 1", b"\n\nn\0a\0"] {
+            let error = read(content, "").err().unwrap();
+            assert!(error.starts_with("some.toml: line 3 is not valid UTF-8"), "{error}");
+        }
     }
 
     const GOOD: &str = r#"

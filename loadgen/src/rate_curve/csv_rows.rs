@@ -11,6 +11,8 @@ use wire_text::Text;
 const DELIMITERS: [u8; 3] = *b"\t;,";
 /// The number of rows that decide the delimiter.
 const SAMPLED_ROWS: usize = 100;
+/// What spreadsheets write for a formula that has failed. Such a row must not be skipped as a comment.
+const ERROR_VALUES: [&str; 7] = ["#DIV/0!", "#N/A", "#NAME?", "#NULL!", "#NUM!", "#REF!", "#VALUE!"];
 const EXPECTED: &str = "expected two numbers, or a header with the columns seconds and rate";
 
 /// One point of a curve. Its numbers have a decimal point, if any.
@@ -34,7 +36,7 @@ pub(super) fn parse(text: &Text<'_>) -> Result<Vec<Row>, String> {
     // The library neither skips indented comments nor counts the lines that it skips.
     let (mut csv, mut line_numbers) = (String::new(), Vec::new());
     for (number, line) in (1..).zip(text.unchecked().lines().flat_map(|line| line.split('\r'))) {
-        if !line.trim().is_empty() && !line.trim_start().starts_with('#') {
+        if !line.trim().is_empty() && !is_comment(line.trim_start()) {
             text.check(number, line).map_err(|error| error.to_string())?;
             csv.extend([line, "\n"]);
             line_numbers.push(number);
@@ -75,6 +77,10 @@ impl Columns {
         let unnamed = header.iter().rev().take_while(|cell| cell.is_empty()).count();
         Some(Self { seconds, rate, count: header.len() - unnamed })
     }
+}
+
+fn is_comment(line: &str) -> bool {
+    line.starts_with('#') && !ERROR_VALUES.iter().any(|value| line.starts_with(value))
 }
 
 fn records(csv: &str, delimiter: u8) -> impl Iterator<Item = csv::Result<StringRecord>> {
