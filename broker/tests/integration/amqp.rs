@@ -3,6 +3,7 @@
 
 mod anonymous;
 mod consumers;
+mod definitions;
 mod message_size;
 mod oauth;
 mod temporary_topics;

@@ -277,3 +277,18 @@ fn huge_lengths_in_an_unverified_jks_file_are_rejected() {
         assert!(Keystore::open(&bytes, None).err().unwrap().contains("truncated or corrupt"), "{at}");
     }
 }
+
+#[test]
+fn pem_is_read_as_it_was_saved() {
+    let text = String::from_utf8([file("certificates.pem"), file("leaf.key")].concat()).unwrap();
+    let contents = |bytes: &[u8]| {
+        let store = Keystore::open(bytes, None)?;
+        Ok::<_, String>((store.chain()?, store.private_key(None)?))
+    };
+    let clean = contents(text.as_bytes()).unwrap();
+    let utf16: Vec<u8> = text.replace('\n', "\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for (start, rest) in [(&b"\xff\xfe"[..], &utf16[..]), (b"\xef\xbb\xbfZ\xfcrich\n", text.as_bytes())] {
+        assert_eq!(contents(&[start, rest].concat()).unwrap(), clean);
+    }
+    assert!(contents(&utf16).unwrap_err().contains("UTF-16 without a byte order mark"));
+}

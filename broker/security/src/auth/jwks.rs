@@ -131,7 +131,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 fn fetch(url: &str, discovers_issuer: bool, tls: &SecuritySettings) -> Result<KeySet, String> {
     if let Some(path) = url.strip_prefix("file:") {
-        return KeySet::parse(&keystore::read(Path::new(path))?);
+        return KeySet::parse(keystore::read_text(Path::new(path))?.as_bytes());
     }
     let body = download(url, tls, url.starts_with("https:"))?;
     // An OpenID Connect discovery document names the URL of the keys.
