@@ -18,8 +18,8 @@ CERTIFICATES = {"ssl.client.auth": "requested", "ssl.principal.mapping.rules": "
 EXPIRY = "mqtt.session.expiry.max.seconds"
 
 
-def token_login(name, seconds=600, audience="fleet"):
-    return "jwt", signed_token("key", {"sub": name, "aud": audience, "exp": time.time() + seconds})
+def token_login(name, seconds=600, audience="fleet", **claims):
+    return "jwt", signed_token("key", {"sub": name, "aud": audience, "exp": time.time() + seconds, **claims})
 
 
 class FleetTest(MqttTest):
@@ -70,6 +70,11 @@ class Devices(FleetTest):
         backend.expect("gone")
         backend.publish("down/other", "hidden").publish(self.down, "queued")
         self.session(login=token_login(self.client_id)).expect("queued")
+
+    def test_large_token_logs_in_over_websocket(self):
+        device = self.client(login=token_login(self.client_id, groups="g" * 47_000), websocket=True).subscribe(self.down)
+        self.client().publish(self.down, "news")
+        device.expect("news")
 
     def test_invalid_tokens_and_the_names_of_users_are_refused(self):
         forged = token_login("a")[1].rpartition(".")[0] + "." + token_login("b")[1].rpartition(".")[2]

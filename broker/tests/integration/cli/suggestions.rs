@@ -2,23 +2,13 @@
 
 use std::process::Command;
 
-use testkit::client::Client as KafkaClient;
 use testkit::{Broker, eventually, program};
-use wire::kafka::offset_commit::{
-    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-};
 
 use super::Client as _;
 
 /// Creates a consumer group that has committed the start of the topic `orders`.
 fn create_group(broker: &Broker, group: &str) {
-    let partitions = vec![OffsetCommitRequestPartition::default()];
-    let topics = vec![OffsetCommitRequestTopic { name: "orders".into(), partitions, ..Default::default() }];
-    let request = OffsetCommitRequest { group_id: group.into(), topics, ..Default::default() };
-    let mut client = KafkaClient::connect(broker.bootstrap());
-    eventually("the offset is committed", || {
-        client.call(8, &request).topics[0].partitions[0].error_code == 0
-    });
+    broker.ok(&["group", "reset", "--force", "--topic", "orders", "--to-earliest", "--yes", "--", group], "");
 }
 
 /// Runs a line with `sh`, and returns its standard output. It must succeed.
