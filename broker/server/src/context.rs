@@ -18,6 +18,7 @@ use broker_metadata::quota_buckets::QuotaBuckets;
 use broker_replication::ReplicaManager;
 use broker_security::auth::access_keys::AccessKeys;
 use broker_security::auth::crypto_pool::CryptoPool;
+use broker_security::auth::fingerprints;
 use broker_security::auth::listener_security::ListenerSecurity;
 use broker_shard::budgets::connection_counts::ConnectionCounts;
 use broker_shard::mesh::{Mesh, ShardGone};
@@ -185,6 +186,14 @@ impl Context {
     /// Returns the access keys of each RocketMQ listener that requires signatures.
     pub fn access_keys(&self) -> impl Iterator<Item = &AccessKeys> {
         self.listener_security.iter().filter_map(|security| security.access_keys.as_ref())
+    }
+
+    /// Returns the [`fingerprints`] of all client listeners, which nodes compare like their shared settings.
+    pub fn login_fingerprints(&self) -> impl Iterator<Item = (String, String)> {
+        let listeners = self.config.listeners.iter().zip(&self.listener_security);
+        listeners.filter(|(listener, _)| !listener.is_peer_only).flat_map(|(listener, security)| {
+            fingerprints::of_listener(&self.config, &listener.name, security)
+        })
     }
 
     /// Returns whether other nodes may have newer metadata that this node is not receiving.

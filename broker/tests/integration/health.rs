@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use testkit::admin::Admin;
 use testkit::metrics::{get, samples, sum};
 use testkit::records::{Record, assert_topic_contains, send_all};
-use testkit::{Broker, eventually, program, run_to_exit};
+use testkit::{Broker, Cluster, eventually, program, run_to_exit};
 
 /// The name of each verdict and its exit code, indexed by the value of the metric.
 const VERDICTS: [(&str, i32); 3] = [("healthy", 0), ("degraded", 1), ("unavailable", 4)];
@@ -111,6 +111,29 @@ fn drift_is_reported_by_every_node_but_does_not_block_a_rolling_restart() {
     }
     nodes[2].restart();
     await_verdict(&nodes[0], "healthy", &[]);
+}
+
+#[test]
+fn node_that_admits_other_users_or_certificates_is_drift() {
+    let mut cluster = Cluster::secure(3, &[]);
+    let authority = cluster.ca_file();
+    let both = authority.with_file_name("both.crt");
+    let certificates =
+        [&authority, &authority.with_file_name("broker.crt")].map(|path| std::fs::read(path).unwrap());
+    std::fs::write(&both, certificates.concat()).unwrap();
+    await_verdict(&cluster.nodes[0], "healthy", &[]);
+
+    cluster.kill_all();
+    for (node, truststore) in cluster.nodes.iter_mut().zip([&authority, &authority, &both]) {
+        node.set("listener.name.sasl_ssl.ssl.client.auth=requested");
+        node.set(&format!("ssl.truststore.location={}", truststore.display()));
+    }
+    cluster.nodes[1].set("sasl.jaas.config=PlainLoginModule required user_admin=\"outdated\";");
+    cluster.restart_all();
+    let [users, certificates] = ["sasl.jaas.config", "ssl.truststore.certificates"]
+        .map(|name| format!("configuration drift: listener.name.sasl_ssl.{name} is fingerprint"));
+    let status = await_verdict(&cluster.nodes[0], "degraded", &[&users, &certificates]);
+    assert!(!status.to_string().contains("outdated"));
 }
 
 #[test]

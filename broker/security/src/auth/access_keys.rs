@@ -15,6 +15,8 @@ use subtle::ConstantTimeEq as _;
 
 use crate::limits::SIGNED_BYTES_PER_STEP;
 
+use super::fingerprints::Digest;
+
 /// The reloadable contents of `rocketmq.credentials.file`.
 pub struct AccessKeys {
     path: PathBuf,
@@ -26,6 +28,7 @@ pub struct AccessKeys {
 struct Secrets {
     generation: u64,
     by_user: BTreeMap<String, String>,
+    digest: Digest,
 }
 
 /// The key that verifies the signatures of one user.
@@ -38,7 +41,7 @@ impl AccessKeys {
     /// Reads the file. The error is the reason, without the path.
     pub(super) fn open(path: &str) -> Result<Self, String> {
         let path = PathBuf::from(path);
-        let secrets = Secrets { generation: 0, by_user: read_credentials(&path)? };
+        let secrets = Secrets::new(0, read_credentials(&path)?);
         Ok(Self { path, current: Mutex::new(Arc::new(secrets)) })
     }
 
@@ -47,7 +50,7 @@ impl AccessKeys {
         let (by_user, old) = (read_credentials(&self.path)?, self.current());
         let has_changed = by_user != old.by_user;
         if has_changed {
-            let new = Arc::new(Secrets { generation: old.generation + 1, by_user });
+            let new = Arc::new(Secrets::new(old.generation + 1, by_user));
             *self.current.lock().unwrap_or_else(PoisonError::into_inner) = new;
         }
         Ok(has_changed)
@@ -78,8 +81,20 @@ impl AccessKeys {
         self.current().by_user.get(user).cloned()
     }
 
+    pub(super) fn digest(&self) -> Digest {
+        self.current().digest
+    }
+
     fn current(&self) -> Arc<Secrets> {
         self.current.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+impl Secrets {
+    fn new(generation: u64, by_user: BTreeMap<String, String>) -> Self {
+        let digest =
+            Digest::of(by_user.iter().flat_map(|(user, secret)| [user.as_bytes(), secret.as_bytes()]));
+        Self { generation, by_user, digest }
     }
 }
 

@@ -3,6 +3,7 @@
 //! The files are reloaded periodically. Changes apply to new connections, and invalid files leave the
 //! previous configuration in place.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, Once, PoisonError};
@@ -17,6 +18,7 @@ use wire_tls::trust::{self, TrustStore};
 
 use super::crypto_pool::CryptoPool;
 use super::distinguished_name;
+use super::fingerprints::Digest;
 use super::mapping_rules::MappingRules;
 use super::tls_settings::{self, Sources};
 
@@ -38,6 +40,8 @@ struct TlsConfigs {
     chain_setting: &'static str,
     chain: Vec<CertificateDer<'static>>,
     trusted: Option<Vec<CertificateDer<'static>>>,
+    /// Covers `trusted`, in any order, if the listener requests client certificates.
+    client_truststore_digest: Option<Digest>,
     /// The period in which every certificate of the chain is valid, in Unix seconds.
     validity: Range<u64>,
     /// When the CAs expire by which the listener verifies its peers, in Unix seconds.
@@ -76,6 +80,10 @@ impl Certificates {
     /// chain is not currently valid.
     pub fn seconds_until_expiry(&self) -> u64 {
         self.current().seconds_until_expiry()
+    }
+
+    pub(super) fn client_truststore_digest(&self) -> Option<Digest> {
+        self.current().client_truststore_digest
     }
 
     /// Returns the configuration for accepting a new connection.
@@ -162,8 +170,12 @@ impl TlsConfigs {
             Some(trusted) if verifies_peers => check_authorities(trusted)?,
             _ => Vec::new(),
         };
+        let for_clients = stores.trusted.as_ref().filter(|_| settings.client_auth != ClientAuth::None);
+        let client_truststore_digest = for_clients
+            .map(|trusted| Digest::of(trusted.iter().map(AsRef::as_ref).collect::<BTreeSet<&[u8]>>()));
         Ok(Self {
             sources,
+            client_truststore_digest,
             authority_expiries,
             server: Arc::new(server),
             client,

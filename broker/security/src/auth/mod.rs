@@ -7,6 +7,7 @@ pub mod access_keys;
 pub mod certificates;
 pub mod crypto_pool;
 mod distinguished_name;
+pub mod fingerprints;
 mod java_regex;
 pub mod jwks;
 pub mod listener_security;

@@ -6,9 +6,15 @@ use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
 use wire_properties::jaas::{JaasEntry, LoginModule};
 
+use super::fingerprints;
+
 /// The statically configured users. Passwords are stored as hashes, so that comparing them reveals nothing
 /// about their length.
-pub struct StaticUsers(BTreeMap<String, [u8; 32]>);
+pub struct StaticUsers {
+    hashes: BTreeMap<String, [u8; 32]>,
+    /// Covers all names and passwords.
+    pub(super) digest: fingerprints::Digest,
+}
 
 impl StaticUsers {
     /// Takes the users from the `user_NAME="PASSWORD"` options of a `PlainLoginModule`.
@@ -17,16 +23,19 @@ impl StaticUsers {
         let user = |(name, password): (String, String)| {
             Some((name.strip_prefix("user_")?.to_owned(), Sha256::digest(password).into()))
         };
-        Self(entry.into_iter().flat_map(|entry| entry.options).filter_map(user).collect())
+        let hashes: BTreeMap<String, [u8; 32]> =
+            entry.into_iter().flat_map(|entry| entry.options).filter_map(user).collect();
+        let digest = fingerprints::Digest::of(hashes.iter().flat_map(|(name, hash)| [name.as_bytes(), hash]));
+        Self { hashes, digest }
     }
 
     pub(super) fn names(&self) -> impl Iterator<Item = &str> {
-        self.0.keys().map(String::as_str)
+        self.hashes.keys().map(String::as_str)
     }
 
     /// Returns whether `password` is correct for `user`, or `None` if the user is not configured.
     pub fn check(&self, user: &str, password: &str) -> Option<bool> {
-        self.0.get(user).map(|hash| hash.ct_eq(&Sha256::digest(password)).into())
+        self.hashes.get(user).map(|hash| hash.ct_eq(&Sha256::digest(password)).into())
     }
 }
 

@@ -60,7 +60,7 @@ impl LocalReporter {
             storage,
             has_bucket_fault: crate::tiering::has_bucket_fault(context),
             has_stalled_link: context.monitor.stalled_links.get() > 0,
-            settings: settings.clone(),
+            settings: settings.iter().cloned().chain(context.login_fingerprints()).collect(),
             activity: self.activity.clone(),
         })
     }

@@ -45,7 +45,8 @@ pub(super) async fn describe(context: &Rc<Context>, request: &IncomingRequest) -
     if may(Access::DescribeConfigs) {
         let setting =
             |(name, value): (String, String)| SharedSetting { name: name.into(), value: value.into() };
-        status.settings = shared_settings(&context.config, &image).into_iter().map(setting).collect();
+        let settings = shared_settings(&context.config, &image).into_iter();
+        status.settings = settings.chain(context.login_fingerprints()).map(setting).collect();
     }
     status
 }
