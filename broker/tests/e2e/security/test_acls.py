@@ -16,6 +16,7 @@ from testkit.security import CA_CERT, PASSWORD_FILE, BrokerTestCase, Node, event
 
 ENFORCED = {"authorizer.class.name": "StandardAuthorizer", "super.users": "User:ANONYMOUS"}
 TOPIC_AUTHORIZATION_FAILED, GROUP_AUTHORIZATION_FAILED, INVALID_REQUEST, POLICY_VIOLATION = 29, 30, 42, 44
+FETCH_SESSION_ID_NOT_FOUND = 70
 
 
 def cli_as_pat(node, line, stdin=""):
@@ -86,9 +87,10 @@ class Acls(BrokerTestCase):
         self.assertEqual(parse_fetch(conn.exchange(fetch(session, 2))), (TOPIC_AUTHORIZATION_FAILED, False))
         acl(node, "allow pat read --topic t --host 127.0.0.1")
         self.assertEqual(parse_fetch(conn.exchange(fetch(session, 3))), (0, True))
-        hijackers = authenticated(node, "paul"), authenticated(node, source="127.0.0.2")
-        for epoch, hijacker in enumerate(hijackers, 4):
-            self.assertEqual(parse_fetch(hijacker.exchange(fetch(session, epoch))), (TOPIC_AUTHORIZATION_FAILED, False))
+        response = authenticated(node, "paul").exchange(fetch(session, 4))
+        self.assertEqual(struct.unpack_from(">h", response, 8)[0], FETCH_SESSION_ID_NOT_FOUND)
+        response = authenticated(node, source="127.0.0.2").exchange(fetch(session, 4))
+        self.assertEqual(parse_fetch(response), (TOPIC_AUTHORIZATION_FAILED, False))
 
     def test_subnet_deny_applies_only_to_its_addresses(self):
         node = self.start_node(ENFORCED)
