@@ -8,7 +8,6 @@ use crate::cluster_timeouts::ClusterTimeouts;
 use crate::limits::AUTO_UPGRADE_DELAY;
 use crate::listener::{Listener, ListenerId, Protocol};
 use crate::node_roles::NodeRoles;
-use crate::protection::Protection;
 use crate::security_transition::SecurityTransition;
 use crate::server::{ListenMode, ReplicaHosting, ServerSettings};
 
@@ -46,6 +45,37 @@ pub struct ClusterConfig {
     pub upgrade_delay: Duration,
     /// The node roles that come from this node's own configuration.
     pub traits: NodeRoles,
+}
+
+/// What a node tells its peers about its clients, so that no node is a way around the logins of the others.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[repr(u8)]
+pub enum Protection {
+    /// The node works with any peer: it has opted out, confines anonymous clients without having logins, or runs 0.1.0.
+    #[default]
+    Unspecified = 0,
+    /// The node has logins, and no client on the network can avoid them.
+    Logins = 1,
+    /// Anonymous clients have full access, although the node has not opted out.
+    Open = 2,
+}
+
+impl Protection {
+    /// Returns the value with this discriminant. One of a later release is [`Self::Unspecified`].
+    pub fn from_code(code: u8) -> Self {
+        [Self::Logins, Self::Open].into_iter().find(|known| *known as u8 == code).unwrap_or_default()
+    }
+
+    /// Checks that two nodes may be in one cluster. The error is the same for both of them.
+    pub fn check_peer(self, peer: Self) -> Result<(), String> {
+        if !matches!((self, peer), (Self::Logins, Self::Open) | (Self::Open, Self::Logins)) {
+            return Ok(());
+        }
+        Err(String::from(
+            "one of the two nodes requires logins, but the other gives full access to anonymous clients; give both \
+             the same listeners and authorizer, or set unrestricted.access=all until all nodes are secured; see docs/operate/secure-running.md",
+        ))
+    }
 }
 
 /// Secret bytes that are redacted in `Debug` output.

@@ -36,7 +36,7 @@ pub mod network;
 pub mod node_roles;
 pub mod operation;
 mod properties;
-pub mod protection;
+mod protection;
 mod providers;
 pub mod queue;
 mod rabbitmq;
@@ -338,7 +338,7 @@ pub struct BrokerConfig {
     pub administrators: Administrators,
     /// The authorization rules, or `None` if ACLs are not enforced.
     pub authorizer: Option<authorizer::Authorizer>,
-    /// The opt-out from the checks of [`protection`].
+    /// Where the node may start although clients can avoid its logins.
     pub unrestricted_access: authorizer::UnrestrictedAccess,
     /// Cluster membership settings, or `None` for a standalone node.
     pub cluster: Option<cluster::ClusterConfig>,
@@ -410,7 +410,7 @@ impl BrokerConfig {
             .map_err(setting_error)?;
         let bootstrap_user = BootstrapUser::from_settings(&settings).map_err(setting_error)?;
         let cluster = cluster::ClusterConfig::from_settings(&server, &listeners).map_err(setting_error)?;
-        let mut config = Self {
+        Ok(Self {
             authorizer,
             unrestricted_access: authorizer::AuthorizerSettings::read(lookup)
                 .map_err(to_error)?
@@ -440,10 +440,7 @@ impl BrokerConfig {
             connections_max_by_address,
             listeners,
             settings: Arc::new(settings),
-        };
-        let protection = protection::Protection::of(&config);
-        config.cluster.iter_mut().for_each(|cluster| cluster.protection = protection);
-        Ok(config)
+        })
     }
 
     /// Returns the default configuration.

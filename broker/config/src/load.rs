@@ -101,7 +101,7 @@ impl Sources {
             warnings.push(format!("these Kafka settings do not apply to Corelane and are ignored: {keys}"));
         }
         warnings.extend(super::authorizer::warning(&settings).map(str::to_owned));
-        let config = BrokerConfig::new(settings)?;
+        let mut config = BrokerConfig::new(settings)?;
         config.amqp.check().map_err(|(name, reason)| config.reject(name, &reason))?;
         if let Some(password) = administrator
             && !config.kafka_listeners().iter().any(|it| it.protocol.has_sasl() && !it.is_peer_only)
@@ -112,6 +112,10 @@ impl Sources {
             ));
         }
         warnings.extend(protection::check(&config, is_protocol_implied.then_some(DEFAULT_PROTOCOL))?);
+        let protection = protection::for_peers(&config);
+        if let Some(cluster) = &mut config.cluster {
+            cluster.protection = protection;
+        }
         let transitional = config.cluster.iter().flat_map(|cluster| cluster.transition.active_settings());
         warnings.extend(transitional.map(|name| super::security_transition::reminder(name, "this node")));
         Ok(LoadedConfig { config, warnings })

@@ -9,6 +9,7 @@
 
 use crate::amqp::Administrators;
 use crate::authorizer::{Authorizer, UnrestrictedAccess};
+use crate::cluster::Protection;
 use crate::listener::{Listener, ListenerId, Protocol, Service};
 use crate::operation::ConsoleAccess;
 use crate::security::ClientAuth;
@@ -16,54 +17,12 @@ use crate::{BrokerConfig, ConfigError, Settings};
 
 const GUIDE: &str = "docs/operate/security.md";
 
-/// What a node tells its peers about its clients, so that no node is a way around the logins of the others.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[repr(u8)]
-pub enum Protection {
-    /// The node works with any peer: it has opted out, confines anonymous clients without having logins, or runs 0.1.0.
-    #[default]
-    Unspecified = 0,
-    /// The node has logins, and no client on the network can avoid them.
-    Logins = 1,
-    /// Anonymous clients have full access, although the node has not opted out.
-    Open = 2,
-}
-
 /// A way in which a client gets more rights than it was granted.
 struct Gap {
     /// The weakest opt-out that accepts the gap.
     accepted_by: UnrestrictedAccess,
     problem: String,
     remedy: &'static str,
-}
-
-impl Protection {
-    /// Returns the value with this discriminant. One of a later release is [`Self::Unspecified`].
-    pub fn from_code(code: u8) -> Self {
-        [Self::Logins, Self::Open].into_iter().find(|known| *known as u8 == code).unwrap_or_default()
-    }
-
-    pub(crate) fn of(config: &BrokerConfig) -> Self {
-        let opt_out = config.unrestricted_access;
-        if login_reason(config).is_some() {
-            if opt_out == UnrestrictedAccess::All { Self::Unspecified } else { Self::Logins }
-        } else if listener_gaps(config, false).any(|gap| gap.accepted_by > opt_out) {
-            Self::Open
-        } else {
-            Self::Unspecified
-        }
-    }
-
-    /// Checks that two nodes may be in one cluster. The error is the same for both of them.
-    pub fn check_peer(self, peer: Self) -> Result<(), String> {
-        if !matches!((self, peer), (Self::Logins, Self::Open) | (Self::Open, Self::Logins)) {
-            return Ok(());
-        }
-        Err(format!(
-            "one of the two nodes requires logins, but the other gives full access to anonymous clients; give both \
-             the same listeners and authorizer, or set unrestricted.access=all until all nodes are secured; see {GUIDE}"
-        ))
-    }
 }
 
 /// Returns a warning for each accepted gap that the network can reach. `implied` names the listener
@@ -100,6 +59,18 @@ pub(crate) fn check(config: &BrokerConfig, implied: Option<&str>) -> Result<Vec<
         remedies.join("; and "),
         needed.word()
     )))
+}
+
+/// Returns what the node tells its peers.
+pub(crate) fn for_peers(config: &BrokerConfig) -> Protection {
+    let opt_out = config.unrestricted_access;
+    if login_reason(config).is_some() {
+        if opt_out == UnrestrictedAccess::All { Protection::Unspecified } else { Protection::Logins }
+    } else if listener_gaps(config, false).any(|gap| gap.accepted_by > opt_out) {
+        Protection::Open
+    } else {
+        Protection::Unspecified
+    }
 }
 
 /// Returns why the node counts as having logins, or `None` if it has none.

@@ -2,8 +2,8 @@
 
 use super::Sources;
 use super::tests::Setup;
+use crate::cluster::Protection;
 use crate::listener::Protocol;
-use crate::protection::Protection;
 
 const IMAGE: &str = "CORELANE_DEFAULT_LISTENERS=PLAINTEXT://:9092\nCORELANE_ADMIN_LISTENER=0.0.0.0:9644";
 const ACLS: &str = "authorizer.class.name=StandardAuthorizer super.users=User:admin";

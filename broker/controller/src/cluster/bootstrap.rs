@@ -311,6 +311,7 @@ mod tests {
             listener,
             secret: None,
             transition: SecurityTransition::default(),
+            protection: broker_config::cluster::Protection::Unspecified,
             id,
             replace_lost_disk: false,
             voters: 3,

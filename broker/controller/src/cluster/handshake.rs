@@ -27,10 +27,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker_config::cluster::{ClusterConfig, Secret};
+use broker_config::cluster::{ClusterConfig, Protection, Secret};
 use broker_config::ids::NodeId;
 use broker_config::listener::ListenerId;
-use broker_config::protection::Protection;
 use broker_consensus::quorum::{Index, Member};
 use broker_metadata::records::local::{ClusterBootstrap, DiskInfo};
 use broker_metadata::records::registration::{DiskProgress, NodeRegistration, Registrations};
@@ -81,13 +80,14 @@ pub(super) struct Capabilities {
     /// The highest cluster version that the node supports.
     pub(super) version: u8,
     pub(super) is_vote_only: bool,
-    /// 0.1.0 does not send this.
+    /// It is left out if it is unspecified, as it always is in 0.1.0.
     pub(super) protection: Protection,
 }
 
 impl Capabilities {
     fn encode(self) -> Vec<Bytes> {
-        vec![vec![self.version, self.is_vote_only.into(), self.protection as u8].into()]
+        let protection = (self.protection != Protection::Unspecified).then_some(self.protection as u8);
+        vec![[self.version, self.is_vote_only.into()].into_iter().chain(protection).collect()]
     }
 
     fn decode(body: &[u8]) -> io::Result<Self> {
@@ -517,13 +517,19 @@ mod tests {
             node: Some(NodeId(4)),
             seeds: vec!["a:1".to_owned()],
             origin: DataDirOrigin::Empty,
-            capabilities: Capabilities { version: 27, is_vote_only: true },
+            capabilities: Capabilities { version: 27, is_vote_only: true, ..Capabilities::default() },
         };
         let capabilities = identity.capabilities.encode().concat();
         let [welcome, rejection]: [Welcome; 2] = [Ok((identity.clone(), vec![7])), Err("reason".to_owned())];
         // The integration test `data_format::handshake` sends this hello to a node.
         let hello = Hello { identity, purpose: Purpose::Probe, challenge: [5; 16], proof: vec![6; 32] };
         assert_bytes!("handshake", [archive(&hello), archive(&welcome), archive(&rejection), capabilities]);
+        let protections = [Protection::Logins, Protection::Open].map(|protection| {
+            let encoded = Capabilities { protection, ..Capabilities::default() }.encode().concat();
+            assert_eq!(Capabilities::decode(&encoded).unwrap().protection, protection);
+            encoded
+        });
+        assert_bytes!("protection", protections);
         let purposes = [
             Purpose::Probe,
             Purpose::Join { position: 5, replaces_disk: true },
