@@ -178,23 +178,22 @@ impl Definition {
             .map_err(|reason| InvalidValue {
                 name: self.name,
                 // Kafka reports the parsed number rather than the original string.
-                value: match text.parse::<f64>() {
-                    Ok(number) if self.kind == Kind::Double && number.is_finite() => java_double(number),
-                    _ => text.to_owned(),
-                },
+                value: self.described(text.to_owned()),
                 reason,
                 allowed: self.allowed(),
             })
     }
 
-    /// Returns the canonical form in which a value is stored: the string with which Kafka describes it. A value
-    /// that does not parse is only trimmed.
+    /// Returns the canonical form in which a value is stored: the shortest equivalent string. A value that
+    /// does not parse is only trimmed.
     pub fn canonical(&self, text: &str) -> String {
         let text = text.trim();
         let normalized = match self.kind {
             Kind::Boolean => parse_bool(text).ok().map(|value| value.to_string()),
             Kind::Int | Kind::Short | Kind::Long => text.parse::<i64>().ok().map(|number| number.to_string()),
-            Kind::Double => text.parse::<f64>().ok().filter(|number| number.is_finite()).map(java_double),
+            Kind::Double => {
+                text.parse::<f64>().ok().filter(|number| number.is_finite()).map(|number| number.to_string())
+            }
             Kind::List => {
                 let mut seen = HashSet::new();
                 Some(elements(text).filter(|element| seen.insert(*element)).collect::<Vec<_>>().join(","))
@@ -202,6 +201,12 @@ impl Definition {
             Kind::String | Kind::Password => None,
         };
         normalized.unwrap_or_else(|| text.to_owned())
+    }
+
+    /// Returns a value as Kafka describes it, which for a double is Java's spelling.
+    pub fn described(&self, text: String) -> String {
+        let number = (self.kind == Kind::Double).then(|| text.trim().parse::<f64>().ok()).flatten();
+        number.filter(|number| number.is_finite()).map_or(text, java_double)
     }
 
     fn check_kind(&self, text: &str) -> Result<(), String> {
@@ -507,14 +512,21 @@ mod tests {
         assert_eq!(canonical(Kind::Long, &format!(" +{}7 ", "0".repeat(32_000))), "7");
         assert_eq!(canonical(Kind::Int, "-1"), "-1");
         assert_eq!(canonical(Kind::Double, "0.5000"), "0.5");
-        assert_eq!(canonical(Kind::Double, "10000000"), "1.0E7");
-        for java in ["0.0", "1.0", "0.001", "1.0E-4", "-2.5E-7", "9999999.0", "1.7976931348623157E308"] {
-            assert_eq!(canonical(Kind::Double, java), java);
-        }
         assert_eq!(canonical(Kind::Boolean, "TRUE"), "true");
         assert_eq!(canonical(Kind::List, "b, a,,b,a"), "b,a");
         assert_eq!(canonical(Kind::String, " x "), "x");
         assert_eq!(canonical(Kind::Long, "x"), "x");
+    }
+
+    #[test]
+    fn doubles_are_described_as_java_spells_them() {
+        let double = Definition { kind: Kind::Double, ..COUNT };
+        for java in
+            ["0.0", "1.0", "0.001", "1.0E-4", "-2.5E-7", "9999999.0", "1.0E7", "1.7976931348623157E308"]
+        {
+            assert_eq!(double.described(double.canonical(java)), java);
+        }
+        assert_eq!(COUNT.described("1".to_owned()), "1");
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Builds `DescribeConfigs` entries: value, source, synonyms, type and documentation (KIP-226, KIP-569).
 
-use broker_config::definition::{Definition, Kind, Scope, Synonym};
+use broker_config::definition::{Definition, Scope, Synonym};
 use broker_config::group_config::GROUP_CONFIG;
 use broker_config::ids::NodeId;
 use broker_config::kafka_settings::TUNING;
@@ -233,13 +233,14 @@ fn config_entry(
     definition: &'static Definition,
     value: Option<String>,
     source: ConfigSource,
-    synonyms: Vec<DescribedSynonym>,
+    mut synonyms: Vec<DescribedSynonym>,
 ) -> DescribedConfig {
-    // A static setting has the operator's spelling, which Kafka keeps only in the synonyms.
-    let is_double = definition.kind == Kind::Double;
+    for synonym in &mut synonyms {
+        synonym.value = synonym.value.take().map(|text| definition.described(text));
+    }
     DescribedConfig {
         name: definition.name,
-        value: value.map(|text| if is_double { definition.canonical(&text) } else { text }),
+        value: value.map(|text| definition.described(text)),
         source,
         read_only: definition.scope == Scope::ReadOnly,
         sensitive: false,
@@ -312,7 +313,9 @@ mod tests {
             ("log.cleaner.min.cleanable.ratio", "1.0"),
             ("min.cleanable.dirty.ratio", "1.0"),
         ] {
-            assert_eq!(find_config(&all, name).value.as_deref(), Some(expected));
+            let config = find_config(&all, name);
+            assert_eq!(config.value.as_deref(), Some(expected));
+            assert_eq!(config.synonyms[0].value, config.value);
         }
     }
 
