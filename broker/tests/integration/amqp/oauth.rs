@@ -135,12 +135,8 @@ fn remote_keys_without_an_issuer_fail_the_check_of_the_configuration() {
         for path in ["keys", ".well-known/jwks.json", ".well-known/openid-configuration/jwks"] {
             let listeners = format!("listeners=PLAINTEXT://127.0.0.1:1,{listener}://127.0.0.1:2");
             let url = format!("sasl.oauthbearer.jwks.endpoint.url=https://127.0.0.1:3/{path}");
-            let output = std::process::Command::new(testkit::program())
-                .current_dir(&directory)
-                .args(["serve", "--check", "--set", &listeners, "--set", setting, "--set", &url])
-                .args(["--set", "unrestricted.access=loopback"])
-                .output()
-                .unwrap();
+            let settings = [&listeners, setting, &url, "unrestricted.access=loopback"];
+            let output = testkit::serve_command(directory.path(), &settings).arg("--check").output().unwrap();
             let error = String::from_utf8_lossy(&output.stderr);
             assert!(
                 !output.status.success() && error.contains("set sasl.oauthbearer.expected.issuer"),
