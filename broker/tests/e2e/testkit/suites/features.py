@@ -110,6 +110,13 @@ def permissions(*arguments):
     run_unittest(*arguments)
 
 
+@suite("protection")
+def protection(*arguments):
+    """Combinations of listeners, logins, authorizers and secrets, each of which is refused or protects everything."""
+    use_python(*requirements.CLIENTS)
+    run_unittest(*arguments)
+
+
 @suite("operations", seconds=0)
 def operations(*arguments):
     """The CLI, the console, backups, alerts and outages. It needs root, for a loop device."""
