@@ -20,6 +20,9 @@ pub struct BootstrapUser {
     pub name: String,
     /// The password, which is never empty.
     pub password: Password,
+    /// Whether the user is also created beside other users. That holds for the default `admin` while it is the only
+    /// superuser, because nobody else could create it.
+    pub is_required: bool,
 }
 
 impl BootstrapUser {
@@ -54,6 +57,6 @@ impl BootstrapUser {
                 format!("this user could not create any ACLs; add {USER_PREFIX}{name} to super.users"),
             ));
         }
-        Ok(Some(Self { name, password }))
+        Ok(Some(Self { name, password, is_required: false }))
     }
 }

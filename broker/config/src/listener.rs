@@ -304,11 +304,9 @@ pub fn listeners(settings: &ServerSettings) -> Result<Vec<Listener>, ListenerErr
     if let Some(unmatched) =
         advertised.iter().find(|endpoint| listeners.iter().all(|known| known.name != endpoint.name))
     {
-        return Err(listener_error(
-            "advertised.listeners",
-            &unmatched.text,
-            "no listener with this name is defined in listeners",
-        ));
+        let names: Vec<_> = listeners.iter().map(|known| known.name.as_str()).collect();
+        let reason = format!("no listener with this name is defined; the listeners are {}", names.join(", "));
+        return Err(listener_error("advertised.listeners", &unmatched.text, &reason));
     }
     Ok(listeners)
 }

@@ -103,6 +103,11 @@ impl Sources {
         warnings.extend(super::authorizer::warning(&settings).map(str::to_owned));
         let mut config = BrokerConfig::new(settings)?;
         config.amqp.check().map_err(|(name, reason)| config.reject(name, &reason))?;
+        if let (Some(_), Some(user), Some(authorizer)) =
+            (&administrator, &mut config.bootstrap_user, &config.authorizer)
+        {
+            user.is_required = authorizer.super_users.len() == 1;
+        }
         if let Some(password) = administrator
             && !config.kafka_listeners().iter().any(|it| it.protocol.has_sasl() && !it.is_peer_only)
         {

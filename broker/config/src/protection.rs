@@ -15,7 +15,8 @@ use crate::operation::ConsoleAccess;
 use crate::security::ClientAuth;
 use crate::{BrokerConfig, ConfigError, Settings};
 
-const GUIDE: &str = "docs/operate/security.md";
+const GUIDES: &str =
+    "docs/operate/security.md, or docs/operate/secure-running.md if the broker already has clients";
 
 /// A way in which a client gets more rights than it was granted.
 struct Gap {
@@ -46,7 +47,11 @@ pub(crate) fn check(config: &BrokerConfig, implied: Option<&str>) -> Result<Vec<
     let (accepted, refused): (Vec<_>, Vec<_>) = gaps.partition(|gap| gap.accepted_by <= opt_out);
     let Some(needed) = refused.iter().map(|gap| gap.accepted_by).max() else {
         let on_network = accepted.into_iter().filter(|gap| gap.accepted_by == UnrestrictedAccess::All);
-        return Ok(on_network.map(|gap| format!("{}; see {GUIDE}", gap.problem)).collect());
+        let mut problems: Vec<_> = on_network.map(|gap| gap.problem).collect();
+        if login.is_none() && config.authorizer.is_none() && has_open_console(config) {
+            problems.push("with console=open, anyone who can reach the admin port can read, change and delete everything".to_owned());
+        }
+        return Ok(problems.iter().map(|problem| format!("{problem}; see {GUIDES}")).collect());
     };
     let cause = login.as_deref().unwrap_or("nothing requires a login");
     let problems: Vec<_> = refused.iter().map(|gap| gap.problem.as_str()).collect();
@@ -54,7 +59,7 @@ pub(crate) fn check(config: &BrokerConfig, implied: Option<&str>) -> Result<Vec<
     remedies.dedup();
     Err(ConfigError(format!(
         "{cause}, and {}. To secure the node, {}. To accept this instead, set unrestricted.access={} \
-         (CORELANE_UNRESTRICTED_ACCESS). See {GUIDE}",
+         (CORELANE_UNRESTRICTED_ACCESS). See {GUIDES}",
         problems.join(", and "),
         remedies.join("; and "),
         needed.word()
@@ -78,7 +83,13 @@ fn login_reason(config: &BrokerConfig) -> Option<String> {
     let has_logins = |listener: &&Listener| has_logins(&config.settings, &config.administrators, listener);
     let listener = config.listeners.iter().filter(|listener| !listener.is_peer_only).find(has_logins);
     let bootstrap = || config.bootstrap_user.as_ref().map(|_| "a bootstrap user is configured".to_owned());
-    listener.map(|listener| format!("listener {} has logins", listener.name)).or_else(bootstrap)
+    let reason = |listener: &Listener| match config.administrators.guest_disabled_reason {
+        Some(cause) if listener.protocol.service().has_vhosts() => {
+            format!("listener {} needs logins because {cause}", listener.name)
+        }
+        _ => format!("listener {} has logins", listener.name),
+    };
+    listener.map(reason).or_else(bootstrap)
 }
 
 fn has_logins(settings: &Settings, administrators: &Administrators, listener: &Listener) -> bool {
@@ -111,12 +122,15 @@ fn opt_out_for(is_on_network: bool) -> UnrestrictedAccess {
     if is_on_network { UnrestrictedAccess::All } else { UnrestrictedAccess::Loopback }
 }
 
+fn has_open_console(config: &BrokerConfig) -> bool {
+    config.operation.console == ConsoleAccess::Open
+        && config.admin_address.is_some_and(|address| !address.ip().to_canonical().is_loopback())
+}
+
 fn listener_gaps(config: &BrokerConfig, has_logins: bool) -> impl Iterator<Item = Gap> {
     // The console is a client of a Kafka listener, which it thereby opens to its own visitors. Without logins, that is
     // what `console=open` asks for.
-    let has_open_console = has_logins
-        && config.operation.console == ConsoleAccess::Open
-        && config.admin_address.is_some_and(|address| !address.ip().to_canonical().is_loopback());
+    let has_open_console = has_logins && has_open_console(config);
     client_listeners(config).filter_map(move |listener| {
         let is_behind_console =
             has_open_console && listener.protocol.service() == Service::Kafka && !is_on_network(listener);
@@ -128,7 +142,7 @@ fn listener_gaps(config: &BrokerConfig, has_logins: bool) -> impl Iterator<Item 
         );
         let requires_login = requires_login(&config.settings, listener);
         let problem = if requires_login {
-            format!("every user of {place} can read, change and delete everything")
+            format!("without an authorizer, every user of {place} can read, change and delete everything")
         } else {
             format!("anyone who can reach {place} can read, change and delete everything")
         };
@@ -138,8 +152,8 @@ fn listener_gaps(config: &BrokerConfig, has_logins: bool) -> impl Iterator<Item 
             None if requires_login => "set authorizer.class.name=StandardAuthorizer, list the administrators in \
                                        super.users, and grant the other users their rights",
             None if config.bootstrap_user.is_none() => {
-                "set bootstrap.user.password.file (CORELANE_BOOTSTRAP_USER_PASSWORD_FILE) for the user admin, and use \
-                 the default listener or SASL_PLAINTEXT or SASL_SSL for Kafka clients"
+                "set bootstrap.user.password.file (CORELANE_BOOTSTRAP_USER_PASSWORD_FILE) for the user admin, and, \
+                 where you have written the protocol of a Kafka listener, make it SASL_PLAINTEXT or SASL_SSL"
             }
             None => "use SASL_PLAINTEXT or SASL_SSL for Kafka clients, set authorizer.class.name=StandardAuthorizer, \
                      and list the bootstrap user in super.users",
@@ -171,7 +185,7 @@ fn peer_gap(config: &BrokerConfig, has_logins: bool) -> Option<Gap> {
     Some(Gap {
         accepted_by: opt_out_for(is_reachable),
         problem: "any process on a node's machine can join the cluster".to_owned(),
-        remedy: "set cluster.secret.file (a running cluster needs the steps of \
-                 docs/operate/changing-cluster-security.md)",
+        remedy: "give all nodes the same cluster.secret.file, such as the output of `openssl rand -hex 32` (a running \
+                 cluster needs the steps of docs/operate/changing-cluster-security.md)",
     })
 }

@@ -109,7 +109,7 @@ impl RocketMqSettings {
         };
         let reason = format!(
             "{cause}, so listener {} must not accept anonymous clients; name a file with one line \
-             ACCESS_KEY=SECRET_KEY for each user",
+             ACCESS_KEY=SECRET_KEY for each user (docs/operate/secure-rocketmq.md), or do not enable rocketmq",
             open.name
         );
         Err((CREDENTIALS_FILE, reason))

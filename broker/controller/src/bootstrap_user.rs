@@ -3,24 +3,26 @@
 use std::io;
 
 use broker_config::BrokerConfig;
+use broker_config::bootstrap_user::BootstrapUser;
 use broker_metadata::image::MetadataImage;
 use broker_metadata::records::Record;
-use broker_metadata::users::Users;
 use reactor::blocking::random_bytes;
 use tracing::warn;
 use wire::scram::{Credential, Hash, ITERATIONS_MIN, SALT_BYTES, to_alphanumeric};
 
 /// Returns whether the bootstrap user may be created. Once any user exists, the configuration must neither
-/// restore an old password nor a user that was deleted.
-pub(super) fn is_needed(image: &MetadataImage) -> bool {
+/// restore an old password nor a user that was deleted, unless the broker has no administrator without it.
+pub(super) fn is_needed(config: &BrokerConfig, image: &MetadataImage) -> bool {
+    let is_missing = |user: &BootstrapUser| image.users().credentials(&user.name).next().is_none();
     image.users().count() == 0
+        || config.bootstrap_user.as_ref().is_some_and(|user| user.is_required && is_missing(user))
 }
 
 /// Returns the records that create the bootstrap user for both SCRAM mechanisms. They are empty if none is
 /// configured or [needed](is_needed).
 pub(super) fn records(config: &BrokerConfig, image: &MetadataImage) -> io::Result<Vec<Record>> {
     let Some(user) = &config.bootstrap_user else { return Ok(Vec::new()) };
-    if !is_needed(image) {
+    if !is_needed(config, image) {
         if image.users().credentials(&user.name).next().is_none() {
             warn!(
                 user = %user.name,
@@ -34,7 +36,7 @@ pub(super) fn records(config: &BrokerConfig, image: &MetadataImage) -> io::Resul
         let salt = to_alphanumeric(&random_bytes::<SALT_BYTES>()?).into_bytes();
         let salted = hash.salt_password(&user.password.0, &salt, ITERATIONS_MIN);
         let credential = Credential::new(hash, &salt, ITERATIONS_MIN, &salted);
-        Ok(Users::default().record(&user.name, hash, Some(credential), secret))
+        Ok(image.users().record(&user.name, hash, Some(credential), secret))
     };
     Hash::ALL.into_iter().map(record).collect()
 }

@@ -48,9 +48,10 @@ const FIRST_TIMESTAMP_MS: i64 = 1_704_067_200_000;
 const TABLE_RECORDS: usize = 1_500;
 const TRANSACTIONAL_ID: (&str, &str) = ("transactional.id", "shop");
 
-const SETTINGS: [&str; 13] = [
+const SETTINGS: [&str; 14] = [
     "authorizer.class.name=StandardAuthorizer",
     "super.users=User:ANONYMOUS",
+    "unrestricted.access=loopback",
     "commit.log.bytes=8388608",
     "dirty.bytes=1048576",
     "log.cleaner.backoff.ms=20",

@@ -64,6 +64,25 @@ fn kraft_configuration_forms_one_cluster_with_safe_defaults() {
 }
 
 #[test]
+fn password_as_the_only_setting_creates_admin_beside_existing_users() {
+    let dir = tempfile::tempdir().unwrap();
+    let (data, password) = (dir.path().join("data"), dir.path().join("password"));
+    std::fs::write(&password, "initial-secret").unwrap();
+    let (port, password) = (free_port(), password.display());
+    let mut open = Broker::launch(port, Some(&data), &[], &["cores=1"]);
+    open.wait_ready();
+    open.cli().attempt("user create alice").unwrap();
+    open.stop();
+    let listeners = format!("listeners=SASL_PLAINTEXT://127.0.0.1:{port}");
+    let setting = format!("bootstrap.user.password.file={password}");
+    let secured = Broker::launch(port, Some(&data), &[], &["cores=1", &listeners, &setting]);
+    secured.wait_ready();
+    let users =
+        secured.cli().attempt(&format!("user list --sasl-user admin --sasl-password-file {password}"));
+    assert!(users.unwrap().contains("alice"));
+}
+
+#[test]
 fn bootstrap_user_secures_the_first_start_and_never_resets_a_password() {
     const INITIAL: &str = "initial-secret";
     let dir = tempfile::tempdir().unwrap();

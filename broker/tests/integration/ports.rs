@@ -45,7 +45,7 @@ fn node_that_waits_for_its_cluster_keeps_the_ports_of_all_protocols() {
         let error = failed_start(&[&with(entry)]);
         assert!(error.contains(&format!("for {name} in the setting listeners")), "{error}");
     }
-    failed_start(&[&with(&format!("MQTT://:{}", port + 3))]);
+    failed_start(&[&with(&format!("MQTT://:{}", port + 3)), "unrestricted.access=loopback"]);
     // A cluster node waits a minute for the port of a killed process, but not for that of a live one.
     let started = Instant::now();
     failed_start(&[&cluster, &with(&entries[1])]);

@@ -73,6 +73,13 @@ fn secured_local_and_deliberately_open_nodes_need_no_opt_out() {
 }
 
 #[test]
+fn open_console_on_the_network_is_a_warning_without_logins() {
+    let warnings = |properties| node(properties).load().warnings.concat();
+    assert!(warnings("console=open admin.listener=:3").contains("anyone who can reach the admin port"));
+    assert_eq!(warnings("console=open admin.listener=127.0.0.1:3"), "");
+}
+
+#[test]
 fn image_starts_only_with_a_password_an_opt_out_or_a_written_plaintext_listener() {
     let image = |variables: &str| Setup::default().env(IMAGE).env(variables);
     let error = image("").error();

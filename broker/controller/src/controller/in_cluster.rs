@@ -391,7 +391,7 @@ impl ClusterController {
         }
         records.push(self.state.registrar.registration_record(image, after.index));
         // Another node may have created the bootstrap user since this node prepared its records.
-        let creates_user = bootstrap_user::is_needed(image);
+        let creates_user = bootstrap_user::is_needed(&self.controller.config, image);
         let prepared = self.state.registration.0.iter();
         records.extend(prepared.filter(|record| creates_user || !matches!(record, Record::User(_))).cloned());
         let (node, current) =

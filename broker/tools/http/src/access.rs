@@ -89,7 +89,7 @@ impl Policy {
             }
             None if !self.admits_anonymous => Err(HttpError::new(
                 StatusCode::UNAUTHORIZED,
-                "this proxy listens on the network, so it needs credentials unless it is started with --allow-host",
+                "send a user and password, or a token; for a broker without logins, start the proxy with --allow-host",
             )),
             None if self.allows_host(headers) => Ok(Caller { fingerprint: 0, credentials: None }),
             // This is a challenge because some clients send their credentials only in response to one.
