@@ -4,10 +4,10 @@
 use std::borrow::Cow;
 use std::path::Path;
 
-use crate::Settings;
 use crate::authorizer::{Authorizer, AuthorizerSettings, USER_PREFIX};
 use crate::limits::USER_BYTES_MAX;
 use crate::security::{Password, SettingError};
+use crate::{Settings, properties};
 
 const NAME: &str = "bootstrap.user.name";
 const PASSWORD: &str = "bootstrap.user.password";
@@ -20,6 +20,8 @@ pub struct BootstrapUser {
     pub name: String,
     /// The password, which is never empty.
     pub password: Password,
+    /// The password that version 0.1.0 took from the same file, if it differs. It kept a byte order mark and blanks.
+    pub literal_password: Option<Password>,
     /// Whether the user is also created beside other users. That holds for the default `admin` while it is the only
     /// superuser, because nobody else could create it.
     pub is_required: bool,
@@ -30,6 +32,7 @@ impl BootstrapUser {
     pub(crate) fn from_settings(settings: &Settings) -> Result<Option<Self>, SettingError> {
         let parsed = AuthorizerSettings::read(|name| settings.text(name).map(Cow::Borrowed))
             .map_err(|invalid| (invalid.name, invalid.reason))?;
+        let mut literal_password = None;
         let (name, password) =
             match (parsed.bootstrap_user, parsed.bootstrap_password, parsed.bootstrap_password_file) {
                 (None, None, None) => return Ok(None),
@@ -37,6 +40,7 @@ impl BootstrapUser {
                 (Some(name), Some(password), None) => (name, password),
                 (Some(name), None, Some(file)) => {
                     let password = wire_text::read_password(Path::new(&file));
+                    literal_password = literal_first_line(Path::new(&file));
                     (name, Password(password.map_err(|error| (PASSWORD_FILE, error.to_string()))?))
                 }
                 (Some(_), ..) => {
@@ -57,6 +61,14 @@ impl BootstrapUser {
                 format!("this user could not create any ACLs; add {USER_PREFIX}{name} to super.users"),
             ));
         }
-        Ok(Some(Self { name, password, is_required: false }))
+        let literal_password = literal_password.filter(|literal| *literal != password);
+        Ok(Some(Self { name, password, literal_password, is_required: false }))
     }
+}
+
+/// Returns the first line of a file as version 0.1.0 read it: in UTF-8, or else in ISO 8859-1.
+fn literal_first_line(path: &Path) -> Option<Password> {
+    let text = String::from_utf8(properties::read_undecoded(path)?)
+        .unwrap_or_else(|error| error.as_bytes().iter().copied().map(char::from).collect());
+    Some(Password(text.trim_end_matches(['\r', '\n']).lines().next()?.to_owned()))
 }

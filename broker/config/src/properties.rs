@@ -1,5 +1,7 @@
 //! Reads the files of a node's configuration. An error is the reason, without the path.
 
+use std::fs::File;
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use regex::{Captures, Regex};
@@ -23,6 +25,14 @@ pub(crate) fn read_text(path: &Path) -> Result<Text<'static>, String> {
 pub(crate) fn read_secret(path: &Path) -> Result<String, String> {
     let text = wire_text::read_to_string(path, FILE_BYTES_MAX).map_err(|error| error.to_string())?;
     Ok(trim_value(&text).to_owned())
+}
+
+/// Reads a file again without decoding it, to find out what version 0.1.0 made of it. Returns `None` for a pipe, which
+/// cannot be read twice.
+pub(crate) fn read_undecoded(path: &Path) -> Option<Vec<u8>> {
+    let mut bytes = Vec::new();
+    path.is_file().then(|| File::open(path))?.ok()?.take(FILE_BYTES_MAX).read_to_end(&mut bytes).ok()?;
+    Some(bytes)
 }
 
 /// Returns the unchecked text, in which every line ends in LF. Otherwise a comment that ends in CR would hide the rest.
