@@ -141,7 +141,7 @@ fn password_from(mut source: impl Read) -> io::Result<String> {
         let length = source.read(&mut chunk)?;
         bytes.extend_from_slice(&chunk[..length]);
         let text = Text::decode(&bytes);
-        let first_line = text.content.split_once('\n').map(|(line, _)| line);
+        let first_line = text.content.split_once(['\r', '\n']).map(|(line, _)| line);
         if let Some(line) = first_line.or((length == 0).then_some(&text.content)) {
             text.check(1, line)?;
             return match trim_value(line) {
@@ -195,7 +195,9 @@ mod tests {
 
     #[test]
     fn password_is_the_visible_text_of_the_first_line() {
-        for text in ["sé \u{10a}same", "sé \u{10a}same \t\r\n", "sé \u{10a}same\nmore"] {
+        for text in
+            ["sé \u{10a}same", "sé \u{10a}same \t\r\n", "sé \u{10a}same\nmore", "sé \u{10a}same\rmore\r"]
+        {
             for bytes in marked_forms(text).into_iter().chain([text.into()]) {
                 assert_eq!(password_from(&bytes[..]).unwrap(), "sé \u{10a}same");
             }
