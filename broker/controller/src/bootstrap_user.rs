@@ -40,3 +40,23 @@ pub(super) fn records(config: &BrokerConfig, image: &MetadataImage) -> io::Resul
     };
     Hash::ALL.into_iter().map(record).collect()
 }
+
+/// Returns the records that replace the credentials which version 0.1.0 derived from the undecoded password file. Clients
+/// now decode that file, and could no longer log in with it. Any other password stays.
+pub(super) fn migration_records(config: &BrokerConfig, image: &MetadataImage) -> Vec<Record> {
+    let Some(user @ BootstrapUser { literal_password: Some(literal), .. }) = &config.bootstrap_user else {
+        return Vec::new();
+    };
+    let record = |Credential { hash, salt, iterations, .. }: &Credential| {
+        warn!(
+            user = %user.name,
+            mechanism = hash.name(),
+            "storing the bootstrap user's password without the byte order mark and blanks of its file"
+        );
+        let salted = hash.salt_password(&user.password.0, salt, *iterations);
+        let credential = Credential::new(*hash, salt, *iterations, &salted);
+        // The secret is unused, because a user exists.
+        image.users().record(&user.name, *hash, Some(credential), [0; 32])
+    };
+    image.users().credentials(&user.name).filter(|it| it.verify_password(&literal.0)).map(record).collect()
+}

@@ -520,5 +520,6 @@ fn node_records(config: &BrokerConfig, image: &MetadataImage) -> Result<Vec<Reco
         startup_records.push(Record::Node { node: node.0, rack, endpoints });
     }
     startup_records.extend(bootstrap_user::records(config, image).map_err(ControlError::Io)?);
+    startup_records.extend(bootstrap_user::migration_records(config, image));
     Ok(startup_records)
 }

@@ -129,3 +129,67 @@ fn bootstrap_user_secures_the_first_start_and_never_resets_a_password() {
         as_admin(&nodes[0], &initial, "acl list").unwrap_err();
     }
 }
+
+#[test]
+fn password_that_was_stored_with_its_byte_order_mark_is_migrated() {
+    const LITERAL: &str = "\u{feff}initial-secret";
+    for count in [1, 3] {
+        let dir = tempfile::tempdir().unwrap();
+        let [password, secret] = ["password", "secret"].map(|name| dir.path().join(name));
+        std::fs::write(&password, format!("{LITERAL}\r\n")).unwrap();
+        std::fs::write(&secret, "cluster-secret-of-the-nodes").unwrap();
+        let ports: Vec<u16> = (0..count).map(|_| free_port()).collect();
+        let addresses: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+        let start_all = |password_setting: String| {
+            let start = |port: &u16| {
+                let settings = [
+                    "cores=1",
+                    &format!("listeners=SASL_PLAINTEXT://127.0.0.1:{port}"),
+                    &format!("cluster={}", if count == 1 { String::new() } else { addresses.join(",") }),
+                    &format!("cluster.secret.file={}", secret.display()),
+                    &password_setting,
+                ];
+                Broker::launch(*port, Some(&dir.path().join(port.to_string())), &[], &settings)
+            };
+            let nodes: Vec<Broker> = ports.iter().map(start).collect();
+            nodes.iter().for_each(Broker::wait_ready);
+            nodes
+        };
+        let login = format!("user list --sasl-user admin --sasl-password-file {}", password.display());
+        let mut nodes = start_all(format!("bootstrap.user.password={LITERAL}"));
+        nodes[0].cli().attempt(&login).unwrap_err();
+        for node in &mut nodes {
+            node.kill();
+        }
+        let nodes = start_all(format!("bootstrap.user.password.file={}", password.display()));
+        for node in &nodes {
+            node.cli().attempt(&login).unwrap();
+        }
+        assert!(nodes.iter().any(|node| node.log().contains("without the byte order mark")));
+    }
+}
+
+#[test]
+fn data_is_not_abandoned_where_a_byte_order_mark_hid_log_dirs() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut node = Broker::launch(free_port(), Some(&dir.path().join("data")), &[], &["cores=1"]);
+    node.wait_ready();
+    node.stop();
+    let utf16 = "\u{feff}cores=1\nlog.dirs=other".encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let cases: [(Vec<u8>, bool); 5] = [
+        ("\u{feff}log.dirs=other".into(), true),
+        (utf16, true),
+        ("\u{feff}cores=1\nlog.dirs=other".into(), false),
+        ("\u{feff}log.dirs=data".into(), false),
+        ("log.dirs=other".into(), false),
+    ];
+    for (content, is_refused) in cases {
+        std::fs::write(dir.path().join("server.properties"), content).unwrap();
+        let mut check = std::process::Command::new(testkit::program());
+        check.current_dir(&dir).args(["serve", "--check", "--config", "server.properties"]);
+        let output = check.output().unwrap();
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.success(), !is_refused, "{error}");
+        assert_eq!(error.contains("other, which has no data, but ./data has"), is_refused, "{error}");
+    }
+}

@@ -407,6 +407,7 @@ impl ClusterController {
             }
             records.extend(placement::direct_listener_records(image, config));
             records.extend(crate::disks::startup_record(config, image));
+            records.extend(bootstrap_user::migration_records(config, image));
         }
         records.push(Record::Liveness { node, is_live: true });
         records
