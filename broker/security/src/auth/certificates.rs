@@ -46,6 +46,8 @@ struct TlsConfigs {
     validity: Range<u64>,
     /// When the CAs expire by which the listener verifies its peers, in Unix seconds.
     authority_expiries: Vec<u64>,
+    /// The subjects of those that had expired when the files were read.
+    expired_authorities: Vec<String>,
 }
 
 impl Certificates {
@@ -72,6 +74,9 @@ impl Certificates {
         if new.seconds_until_expiry() == 0 && old.seconds_until_expiry() > 0 {
             return Err((new.chain_setting, "a certificate has expired or is not yet valid".to_owned()));
         }
+        for subject in &new.expired_authorities {
+            warn!(subject, "ignoring an expired CA certificate in the truststore");
+        }
         *self.current.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(new);
         Ok(true)
     }
@@ -80,6 +85,11 @@ impl Certificates {
     /// chain is not currently valid.
     pub fn seconds_until_expiry(&self) -> u64 {
         self.current().seconds_until_expiry()
+    }
+
+    /// Returns the subjects of the CAs in the truststore that had expired when it was read.
+    pub(super) fn expired_authorities(&self) -> Vec<String> {
+        self.current().expired_authorities.clone()
     }
 
     pub(super) fn client_truststore_digest(&self) -> Option<Digest> {
@@ -166,9 +176,9 @@ impl TlsConfigs {
             Some(common.start.max(period.start)..common.end.min(period.end))
         });
         let verifies_peers = is_inter_node || settings.client_auth != ClientAuth::None;
-        let authority_expiries = match &stores.trusted {
+        let (authority_expiries, expired_authorities) = match &stores.trusted {
             Some(trusted) if verifies_peers => check_authorities(trusted)?,
-            _ => Vec::new(),
+            _ => Default::default(),
         };
         let for_clients = stores.trusted.as_ref().filter(|_| settings.client_auth != ClientAuth::None);
         let client_truststore_digest = for_clients
@@ -177,6 +187,7 @@ impl TlsConfigs {
             sources,
             client_truststore_digest,
             authority_expiries,
+            expired_authorities,
             server: Arc::new(server),
             client,
             chain_setting: identity.setting,
@@ -193,11 +204,11 @@ impl TlsConfigs {
     }
 }
 
-/// Returns when the CAs of a truststore expire, and warns of the ones that have.
+/// Returns when the CAs of a truststore expire, and the subjects of the ones that have.
 ///
 /// # Errors
 /// Fails if all certificates have expired, so that no peer could connect.
-fn check_authorities(trusted: &[CertificateDer<'_>]) -> Result<Vec<u64>, SettingError> {
+fn check_authorities(trusted: &[CertificateDer<'_>]) -> Result<(Vec<u64>, Vec<String>), SettingError> {
     let now = UnixTime::now().as_secs();
     let certificates: Vec<_> = trusted.iter().filter_map(|der| Certificate::parse(der)).collect();
     if certificates.iter().map(Certificate::expires_at).max().is_some_and(|last| last < now) {
@@ -206,9 +217,7 @@ fn check_authorities(trusted: &[CertificateDer<'_>]) -> Result<Vec<u64>, Setting
         return Err(("ssl.truststore.location", reason.to_owned()));
     }
     let authorities = certificates.iter().filter(|certificate| certificate.may_issue());
-    for expired in authorities.clone().filter(|authority| authority.expires_at() < now) {
-        let subject = expired.subject().unwrap_or_default().to_string();
-        warn!(subject, "ignoring an expired CA certificate in the truststore");
-    }
-    Ok(authorities.map(Certificate::expires_at).collect())
+    let expired = authorities.clone().filter(|authority| authority.expires_at() < now);
+    let subjects = expired.map(|authority| authority.subject().unwrap_or_default().to_string()).collect();
+    Ok((authorities.map(Certificate::expires_at).collect(), subjects))
 }

@@ -403,6 +403,9 @@ fn open_certificates(
         ));
     }
     let certificates = Certificates::open(settings, is_inter_node)?;
+    for subject in certificates.expired_authorities() {
+        warnings.push(format!("ignoring an expired CA certificate in the truststore of {owner}: {subject}"));
+    }
     if certificates.seconds_until_expiry() == 0 {
         warnings.push(format!(
             "a certificate of {owner} has expired or is not yet valid; clients will reject it"

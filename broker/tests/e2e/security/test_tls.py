@@ -80,6 +80,9 @@ class Tls(BrokerTestCase):
         clients = [RawClient(node, "SSL", certificate("ann", ca)).is_served() for ca in (old_ca, CA)]
         self.assertEqual(clients, [False, True])
         self.assertIn("ignoring an expired CA certificate", node.log_text())
+        checked = Node({**MUTUAL, "ssl.truststore.location": WORK / "aging.crt"})
+        code, output = run_cli(*checked.broker.options, "--check")
+        self.assertTrue(code == 0 and "ignoring an expired CA certificate" in output, output)
         eventually(lambda: node.metric("corelane_certificate_expiry_seconds") // 86400 == 2)
 
     def test_corrupt_handshake_closes_only_its_own_connection(self):
