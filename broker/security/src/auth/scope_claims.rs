@@ -130,17 +130,18 @@ impl ScopeRules {
     }
 
     /// Converts a location such as `cluster:shop/vhost:eu` to the patterns of a scope, such as `eu/*/*`. Returns `None`
-    /// if it is in another cluster, or names a queue and an exchange that differ.
+    /// if it is in another cluster, names a queue and an exchange that differ, or has an unknown key, which may be a
+    /// misspelled restriction.
     fn translate_location(&self, location: &str) -> Option<String> {
-        let attributes: BTreeMap<_, _> =
+        let mut attributes: BTreeMap<_, _> =
             location.split('/').filter_map(|part| part.split_once(':')).collect();
         let [cluster, vhost, queue, exchange, routing_key] =
-            ["cluster", "vhost", "queue", "exchange", "routing-key"].map(|key| attributes.get(key).copied());
+            ["cluster", "vhost", "queue", "exchange", "routing-key"].map(|key| attributes.remove(key));
         let is_own =
             cluster.is_some_and(|pattern| self.server_ids.iter().any(|id| matches_pattern(pattern, id)));
         let is_ambiguous = queue.zip(exchange).is_some_and(|(queue, exchange)| queue != exchange);
         let patterns = [vhost, queue.or(exchange), routing_key].map(|pattern| pattern.unwrap_or("*"));
-        (is_own && !is_ambiguous).then(|| patterns.join("/"))
+        (is_own && !is_ambiguous && attributes.is_empty()).then(|| patterns.join("/"))
     }
 }
 
@@ -202,7 +203,7 @@ mod tests {
             {"type": "mq", "actions": ["read", "write", "delete"], "locations": "urn/cluster:sh*/vhost:eu-*"},
             {"type": "mq", "actions": "configure", "locations": [
                 "cluster:shop/queue:a:b", "cluster:shop/exchange:x/routing-key:k", "cluster:shop/queue:q/exchange:x",
-                "cluster:shop2", "vhost:any",
+                "cluster:shop2", "vhost:any", "cluster:shop/queues:x",
             ]},
             {"type": "mq", "actions": ["monitoring"], "locations": ["cluster:bank", "cluster:shop"]},
             {"type": "mq", "actions": ["administrator"], "locations": ["cluster:bank"]},
