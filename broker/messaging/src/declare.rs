@@ -230,8 +230,8 @@ pub async fn bind(messaging: &Rc<Messaging>, client: &Client, binding: Binding) 
         // The binding attracts the messages that would enter this queue.
         client.authorize(messaging, VhostAction::Queue(QueueOperation::Consume, &binding.routing_key))?;
     }
-    if jms::is_temporary_topic(&binding.source, &binding.routing_key) {
-        find_optional_queue(messaging, client, &binding.routing_key)?;
+    if let Some(queue) = jms::temporary_topic_queue(&binding.source, &binding.routing_key) {
+        find_optional_queue(messaging, client, queue)?;
     }
     let source = messaging.topology().exchange(vhost, &binding.source).map(|source| source.kind);
     let kind = source.ok_or_else(|| Subject::exchange(vhost, &binding.source).not_found())?;

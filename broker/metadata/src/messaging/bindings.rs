@@ -263,8 +263,8 @@ impl Bindings {
         if let Some(set) = source.by_key.get(routing_key) {
             visit(set);
         }
-        if jms::is_temporary_topic(exchange, routing_key) {
-            source.by_pattern.find_literal(routing_key).into_iter().for_each(&mut visit);
+        if let Some(queue) = jms::temporary_topic_queue(exchange, routing_key) {
+            source.by_pattern.find_with_prefix(queue, routing_key, &mut visit);
         } else {
             source.by_pattern.find(routing_key, &mut visit);
         }

@@ -29,10 +29,16 @@ pub const VIRTUAL_TOPIC: &str = "VirtualTopic.";
 /// The words that are wildcards in the name of a destination.
 pub const WILDCARDS: [&str; 3] = ["*", "#", ">"];
 
-/// Returns whether a routing key on an exchange is that of a temporary topic. The key is the name of a queue that is
-/// exclusive to the topic's creator. Only that client may bind the key, and no wildcard matches it.
+/// Returns whether a routing key on an exchange is that of a temporary topic. The key starts with the name of a queue
+/// that is exclusive to the topic's creator. Only that client may bind such a key, and no wildcard matches the name.
 pub fn is_temporary_topic(exchange: &str, key: &str) -> bool {
     key.starts_with(SERVER_NAMED) && exchange == TOPIC_EXCHANGE
+}
+
+/// Returns the name of the queue with which the key or pattern of a [temporary topic](is_temporary_topic) starts.
+pub fn temporary_topic_queue<'a>(exchange: &str, key: &'a str) -> Option<&'a str> {
+    let id = key.strip_prefix(SERVER_NAMED).filter(|_| exchange == TOPIC_EXCHANGE)?.split('.').next()?;
+    Some(&key[..SERVER_NAMED.len() + id.len()])
 }
 
 /// Returns the name of the default dead-letter queue of a queue.

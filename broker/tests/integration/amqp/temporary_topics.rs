@@ -72,3 +72,19 @@ fn only_its_creator_binds_the_key_of_a_temporary_topic() {
     let response = node.stomp(&frames, 2).remove(1);
     assert!(response.starts_with("ERROR") && response.contains("locked"), "{response}");
 }
+
+#[test]
+fn pattern_that_starts_with_the_queue_name_matches_only_for_its_creator() {
+    let node = Node::start(&[]);
+    let (mut requester, mut other) = (node.guest(), node.guest());
+    let queue = create(&mut requester);
+    let pattern = format!("{queue}.#");
+    bind(&mut requester, &queue, &pattern).unwrap();
+    other.declare("monitor", Table::default()).unwrap();
+    for wildcard in ["#", "amq.*.done", &format!("#.{pattern}")] {
+        bind(&mut other, "monitor", wildcard).unwrap();
+    }
+    other.publish("amq.topic", &format!("{queue}.done"), b"reply").unwrap();
+    assert_eq!([requester.get(&queue), other.get("monitor")], [Some(b"reply".to_vec()), None]);
+    assert_eq!(bind(&mut other, "monitor", &pattern), Err(ReplyCode::ResourceLocked as u16));
+}

@@ -31,15 +31,25 @@ impl PatternTrie {
     }
 
     /// Calls `found` once with the bindings of each pattern that matches `key`.
-    ///
-    /// All candidates advance together, so there is no backtracking: each node is visited at most once per word.
     pub(super) fn find<'a>(&'a self, key: &str, found: &mut dyn FnMut(&'a Set)) {
+        self.find_below(words(key), found);
+    }
+
+    /// Like [`Self::find`], but only for the patterns that spell out `prefix`, the first words of `key`.
+    pub(super) fn find_with_prefix<'a>(&'a self, prefix: &str, key: &str, found: &mut dyn FnMut(&'a Set)) {
+        if let Some(node) = words(prefix).try_fold(self, |node, word| node.children.get(word)) {
+            node.find_below(words(key).skip(words(prefix).count()), found);
+        }
+    }
+
+    /// All candidates advance together, so there is no backtracking: each node is visited at most once per word.
+    fn find_below<'a, 'k>(&'a self, words: impl Iterator<Item = &'k str>, found: &mut dyn FnMut(&'a Set)) {
         if self.is_empty() {
             return;
         }
         let mut matches = Matches::default();
         matches.add(self);
-        for word in words(key) {
+        for word in words {
             let mut parents = std::mem::take(&mut matches.exact);
             parents.extend_from_slice(&matches.open);
             for parent in parents {
@@ -53,11 +63,6 @@ impl PatternTrie {
         for node in matches.exact.iter().chain(&matches.open) {
             found(&node.bindings);
         }
-    }
-
-    /// Returns the bindings whose pattern is exactly `key`.
-    pub(super) fn find_literal(&self, key: &str) -> Option<&Set> {
-        words(key).try_fold(self, |node, word| node.children.get(word)).map(|node| &node.bindings)
     }
 
     fn edit_below(&mut self, words: &mut dyn Iterator<Item = &str>, edit: &dyn Fn(&mut Set)) {
