@@ -190,8 +190,8 @@ impl<'a> Api<'a> {
         }
         let failure = parse(&response.body)?;
         // As in RabbitMQ, the reason for an invalid policy has several lines.
-        let reason = failure["reason"].as_str().unwrap_or("unknown reason");
-        let reason = sanitize(&reason.trim_end().replace("\n\n", ": ").replace('\n', "; "));
+        let raw_reason = failure["reason"].as_str().unwrap_or("unknown reason");
+        let reason = sanitize(&raw_reason.trim_end().replace("\n\n", ": ").replace('\n', "; "));
         if response.status == 404
             && let Some(message) = self.explain_not_found(target, &reason)?
         {
@@ -199,7 +199,7 @@ impl<'a> Api<'a> {
         }
         let advice = ADVICE.iter().find(|(text, _)| reason.contains(text));
         let advice = advice.map(|(_, advice)| format!("; {advice}")).unwrap_or_default();
-        let mut message = missing_grant(action, &reason).unwrap_or_else(|| format!("{reason}{advice}"));
+        let mut message = missing_grant(action, raw_reason).unwrap_or_else(|| format!("{reason}{advice}"));
         if let Some((noun, name)) = missing_object(&reason) {
             message += &self.suggest(noun, name);
         }
@@ -241,6 +241,7 @@ impl<'a> Api<'a> {
 }
 
 /// Restates a denial on a queue or an exchange, which has RabbitMQ's words, with the grant that the user lacks.
+/// `reason` must not be sanitized, because that changes names.
 pub(super) fn missing_grant(action: &str, reason: &str) -> Option<String> {
     let (permission, rest) = reason.split_once(" access to ")?;
     let (object, user) = rest.strip_suffix('\'')?.rsplit_once("' refused for user '")?;
@@ -259,7 +260,7 @@ pub(super) fn missing_grant(action: &str, reason: &str) -> Option<String> {
     let grant =
         CommandLine::new("corelane user grant").name(user).name(right).option(&format!("--{noun}"), name);
     let grant = if vhost == "/" { grant } else { grant.option("--vhost", vhost) };
-    Some(format!("access to {noun} '{name}' refused for user '{user}'; this needs `{grant}`"))
+    Some(sanitize(&format!("access to {noun} '{name}' refused for user '{user}'; this needs `{grant}`")))
 }
 
 /// Returns the noun and the name in a reason such as `no queue 'jobs' in vhost '/'`.
@@ -278,4 +279,17 @@ pub(super) fn parse(body: &[u8]) -> Result<Value> {
         return Ok(Value::Null);
     }
     serde_json::from_slice(body).map_err(|error| CliError::Protocol(error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn suggested_grant_keeps_a_control_character_without_printing_it() {
+        let reason = "read access to queue 'a\tb' in vhost '/' refused for user 'bob'";
+        let message = missing_grant("get from", reason).unwrap();
+        let grant = CommandLine::new("corelane user grant bob read").option("--queue", "a\tb");
+        assert!(message.ends_with(&format!("`{grant}`")) && !message.contains('\t'), "{message}");
+    }
 }
