@@ -7,7 +7,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 /// The oldest cluster version at which this release serves.
 pub const OLDEST: u8 = 27;
 /// The cluster version of this release. A release adds at most one.
-pub const NEWEST: u8 = 27;
+pub const NEWEST: u8 = 28;
 /// A version with which tests rehearse a rolling upgrade. A node supports it only if `cluster.version.max` asks for it.
 #[cfg(feature = "test-support")]
 pub const NEXT: u8 = NEWEST + 1;

@@ -116,6 +116,7 @@ fn describe_access(record: &AccessRecord) -> String {
         }
         AccessRecord::Disabled { user, is_disabled: true } => format!("disabled user {user}"),
         AccessRecord::Disabled { user, is_disabled: false } => format!("enabled user {user}"),
+        AccessRecord::Deleted { user, .. } => format!("deleted user {user}"),
         AccessRecord::Owner { forward, owner } if owner.is_unowned => {
             format!("let forward {forward} of user {} run without an owner", owner.user)
         }

@@ -40,3 +40,5 @@ pub const TOPIC_PERMISSION_FILTERS_MAX: usize = 128;
 pub const LOSS_REPORTS_MAX: usize = 100;
 /// The number of a topic's replicas that are packed onto one shard, and that share one slot.
 pub const PACKED_REPLICAS_MAX: usize = 64;
+/// The number of user names whose latest deletion the metadata keeps. A further one replaces the oldest.
+pub const DELETED_USERS_MAX: usize = 1 << 16;

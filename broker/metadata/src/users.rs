@@ -1,5 +1,6 @@
 //! SCRAM users (KIP-554). A stored credential can verify a password but cannot be used in place of one.
 
+pub(crate) mod deletions;
 pub(crate) mod grants;
 
 use std::collections::BTreeMap;

@@ -14,6 +14,7 @@ pub use broker_config::node_roles::{HIGHEST, NEWEST, NodeRoles, OLDEST};
 
 use crate::image::{MetadataImage, Node};
 use crate::records::Record;
+use crate::records::access::AccessRecord;
 
 /// The feature name of the cluster version in `ApiVersions` and `UpdateFeatures` (KIP-584).
 pub const FEATURE: &str = "corelane.version";
@@ -32,8 +33,17 @@ pub struct Gate {
     is_used_by: fn(&Record) -> bool,
 }
 
+/// The record of a user's deletion. Without one every [incarnation](crate::access::Incarnation) is the first, which MQTT
+/// sessions neither store nor send.
+pub const USER_INCARNATIONS: Gate = Gate {
+    version: 28,
+    feature: "Recording the deletion of a user",
+    is_used_by: |record| matches!(record, Record::Access(it) if matches!(**it, AccessRecord::Deleted { .. })),
+};
+
 /// The features that are newer than [`OLDEST`].
 const GATES: &[Gate] = &[
+    USER_INCARNATIONS,
     #[cfg(any(test, feature = "test-support"))]
     Gate {
         version: NEXT,

@@ -27,14 +27,21 @@ pub(super) fn records(image: &MetadataImage, name: &str) -> Result<Vec<Record>, 
     let entities = image.client_quotas().entities().filter(|(it, _)| it.user == EntityPart::Named(name));
     let quotas =
         entities.flat_map(|(entity, quotas)| quotas.keys().map(move |it| entity.to_record(*it, None)));
-    let mut records = account_records(image, name);
+    let mut records = account_removals(image, name);
     records.extend(acl_removals(image, name)?);
     records.extend(quotas);
+    if !records.is_empty() {
+        records.extend(image.deletion_record(name));
+    }
     Ok(records)
 }
 
 /// Returns the part of [`records`] that leaves out ACLs and quotas, for which Kafka has its own requests.
 pub(super) fn account_records(image: &MetadataImage, name: &str) -> Vec<Record> {
+    account_removals(image, name).into_iter().chain(image.deletion_record(name)).collect()
+}
+
+fn account_removals(image: &MetadataImage, name: &str) -> Vec<Record> {
     let grants = image.grants(Some(name)).map(|(user, object, _)| grant_removal(user, object));
     let is_mentioned = image.messaging().mentions_user(name);
     let attributes = is_mentioned.then(|| MessagingRecord::RemoveUser { name: name.to_owned() }.into());

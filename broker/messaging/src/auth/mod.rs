@@ -14,7 +14,7 @@ use std::rc::Rc;
 pub use broker_config::amqp::GUEST;
 use broker_config::listener::Service;
 pub use broker_metadata::access::Role;
-use broker_metadata::access::{Action, Actor};
+use broker_metadata::access::{Action, Actor, Incarnation};
 use broker_metadata::image::MetadataImage;
 use broker_metadata::scopes::SharedScopes;
 use broker_metadata::session::{Principal, Session};
@@ -44,6 +44,8 @@ pub struct User {
     /// Whether the user has every tag and permission without any record: the development user `guest`, a user in
     /// `super.users`, or the bootstrap user.
     pub is_superuser: bool,
+    /// The incarnation of the name at the login. It is not known for Kafka clients and absent ones.
+    pub incarnation: Incarnation,
     /// When the token with which the user has logged in expires. A refresh changes only the [`Client`].
     expires_at: Option<Instant>,
     method: Method,
@@ -163,6 +165,7 @@ impl User {
             session: Session { principal: Principal::from_user_name(name)?, ..peer.session.borrow().clone() },
             key: context.client_keys.key_for(peer.address(), name),
             is_superuser: method == Method::Guest || context.config.administrators.names.contains(name),
+            incarnation: messaging.topology().image.incarnation(name),
             expires_at: None,
             method,
         })
@@ -201,7 +204,8 @@ impl User {
     /// Returns the user of a Kafka connection, for one request.
     pub fn of_kafka_client(session: Session, key: ClientKey, is_superuser: bool) -> Self {
         let name = session.principal.user().unwrap_or_default().into();
-        Self { name, session, key, is_superuser, expires_at: None, method: Method::Kafka }
+        let incarnation = Incarnation::FIRST;
+        Self { name, session, key, is_superuser, incarnation, expires_at: None, method: Method::Kafka }
     }
 
     /// Returns whether the user is the client of a Kafka connection, such as the CLI.
@@ -268,7 +272,9 @@ impl User {
             return Some(disabled(&self.name));
         }
         let is_deleted = match &self.method {
-            Method::Password => !image.has_password(&self.name),
+            Method::Password => {
+                !image.has_password(&self.name) || self.incarnation < image.incarnation(&self.name)
+            }
             Method::Anonymous if !user_exists(image, &self.name) => {
                 return Some(format!("the anonymous.login.user '{}' does not exist", self.name));
             }

@@ -62,15 +62,16 @@ impl MetadataImage {
         self.messaging.owners.iter()
     }
 
-    /// Returns the records that rebuild the disabled users, the grants and the owners, in that order.
+    /// Returns the records that rebuild the disabled users, the grants, the owners and the deletions, in that order.
     pub fn access_records(&self) -> impl Iterator<Item = AccessRecord> {
-        self.grants.records().chain(self.messaging.owners.records())
+        self.grants.records().chain(self.messaging.owners.records()).chain(self.grants.deletions.records())
     }
 
     pub(crate) fn apply_access(&mut self, record: &AccessRecord) -> Result<(), String> {
         match record {
             AccessRecord::Grant { user, object, rights } => self.grants.set(user, object, *rights),
             AccessRecord::Disabled { user, is_disabled } => self.grants.set_disabled(user, *is_disabled),
+            AccessRecord::Deleted { user, next } => self.grants.deletions.insert(user, *next),
             AccessRecord::Owner { forward: ForwardId::Rule { vhost, name }, owner } => {
                 let rule = self.messaging.vhost(vhost).and_then(|vhost| vhost.rules.get(name.as_str()));
                 let rule = Rule::clone(rule.ok_or("owner of an unknown rule")?);

@@ -31,4 +31,6 @@ mod vhost;
 pub use self::action::{Action, Actor, QueueOperation, Role, VhostAction};
 pub use self::decision::{Denial, Explanation};
 pub use self::mqtt::{MqttRights, filter_of_key, topic_of_key};
-pub use crate::records::access::{AccessRecord, Authority, ForwardId, Object, Rights, SERVER_NAMED_QUEUES};
+pub use crate::records::access::{
+    AccessRecord, Authority, ForwardId, Incarnation, Object, Rights, SERVER_NAMED_QUEUES,
+};

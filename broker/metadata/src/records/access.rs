@@ -1,4 +1,4 @@
-//! The stored form of grants, disabled users and the owners of forwards (decision 0106).
+//! The stored form of grants, disabled and deleted users, and the owners of forwards (decision 0106).
 
 use std::fmt;
 
@@ -24,6 +24,18 @@ pub enum AccessRecord {
     Disabled { user: String, is_disabled: bool },
     /// Sets the owner of a forward. The owner is dropped with the object that defines the forward.
     Owner { forward: ForwardId, owner: Authority },
+    /// Notes that a user was deleted, and that the next one with its name is this incarnation.
+    Deleted { user: String, next: Incarnation },
+}
+
+/// Tells apart the successive users with one name. It is the number of the name's latest deletion, counted over all names.
+/// A wider number would change the alignment, and so the stored form, of every [`AccessRecord`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
+pub struct Incarnation(pub u32);
+
+impl Incarnation {
+    /// The incarnation of a name without a recorded deletion.
+    pub const FIRST: Self = Self(0);
 }
 
 /// The rights of a grant. `docs/reference/permissions.md` lists the operations of each.
@@ -89,7 +101,7 @@ impl AccessRecord {
             Self::Grant { user, object, .. } => {
                 user.len() + object.vhost().map_or(0, str::len) + object.name().len()
             }
-            Self::Disabled { user, .. } => user.len(),
+            Self::Disabled { user, .. } | Self::Deleted { user, .. } => user.len(),
             Self::Owner { forward, owner } => forward.text_bytes() + owner.user.len() + owner.host.len(),
         }
     }

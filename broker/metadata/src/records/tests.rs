@@ -200,6 +200,7 @@ fn access_records_keep_their_format() {
             forward: ForwardId::View(name()),
             owner: Authority { is_unowned: false, ..authority() },
         },
+        AccessRecord::Deleted { user: "bob".into(), next: crate::access::Incarnation(1) },
     ];
     assert_variants!("access", records);
     let objects = [

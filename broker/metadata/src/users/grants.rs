@@ -2,6 +2,7 @@
 
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 
+use super::deletions::Deletions;
 use crate::limits::DEFINITION_NAME_BYTES_MAX;
 use crate::records::access::{AccessRecord, Object, Rights};
 use crate::records::acl::Pattern;
@@ -28,13 +29,14 @@ pub(crate) struct Grant {
 pub(crate) type GrantsByName = RedBlackTreeMapSync<String, Grant>;
 type GrantsByKind = RedBlackTreeMapSync<(Kind, Pattern), GrantsByName>;
 
-/// All grants and disabled users. Clones share nearly all of their memory.
+/// All grants, and the disabled and deleted users. Clones share nearly all of their memory.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Grants {
     /// Keyed by user and then by virtual host, which is empty for Kafka's objects. No inner map is empty.
     by_user: RedBlackTreeMapSync<String, RedBlackTreeMapSync<String, GrantsByKind>>,
     pub(crate) disabled: RedBlackTreeSetSync<String>,
-    /// The sum of [`AccessRecord::bytes`].
+    pub(crate) deletions: Deletions,
+    /// The sum of [`AccessRecord::bytes`], except for the deletions, which have their own limit.
     pub(crate) bytes: usize,
 }
 

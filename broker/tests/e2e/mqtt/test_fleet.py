@@ -135,6 +135,11 @@ class Leftovers(FleetTest):
         self.session(**options).subscribe(self.topic).disconnect()
         self.client().publish(self.topic, "unread")
 
+    def crash_and_restart(self):
+        for node in self.broker.nodes:
+            node.kill()
+        self.broker.start()
+
     def await_discard(self, reason):
         self.eventually(lambda: [row for row in self.broker.json("discards") if row["reason"] == reason])
         self.assertNotIn(self.client_id, self.broker.cli("mqtt", "session", "list"))
@@ -160,15 +165,24 @@ class Leftovers(FleetTest):
         self.broker.cli("user", "enable", "suspended")
         self.session(login=suspended).expect("unread")
 
+    def test_session_of_a_recreated_user_outlives_a_new_password_and_a_restart_but_no_deletion(self):
+        self.create_user("again")
+        self.api("DELETE", "users/again")
+        self.abandon_session(login=self.create_user("again"))
+        self.api("PUT", "users/again", {"password": "changed", "tags": ""})
+        self.crash_and_restart()
+        self.session(login=("again", "changed")).expect("unread")
+        self.api("DELETE", "users/again")
+        self.crash_and_restart()
+        self.assertFalse(self.session(login=self.create_user("again")).session_present)
+
     def test_retained_share_leaves_room_for_others_also_after_a_restart(self):
         fleet, other, payload = self.create_user("fleet"), self.create_user("other"), bytes(64 << 10)
         client = self.client(login=fleet)
         stored = next(n for n in itertools.count() if client.try_publish(f"r/{n}", payload, retain=True) >= 0x80)
         limit = self.broker.nodes[0].metric('corelane_memory_limit_bytes{shard="0",kind="mqtt_retained"')
         self.assertAlmostEqual(stored * len(payload) / limit, 0.765, delta=0.015)
-        for node in self.broker.nodes:
-            node.kill()
-        self.broker.start()
+        self.crash_and_restart()
         self.assertEqual(self.client(login=fleet).try_publish("r/more", payload, retain=True), QUOTA_EXCEEDED)
         self.client(login=other).publish("r/other", payload, retain=True)
         self.client(login=fleet).publish("r/0", payload, retain=True)

@@ -21,6 +21,7 @@ use std::sync::Arc;
 
 use broker_config::ids::ShardAddress;
 use broker_messaging::publish::fences::{Generation, Stamp};
+use broker_metadata::access::Incarnation;
 use rkyv::{Archive, Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
 
@@ -241,6 +242,8 @@ pub(crate) enum Command {
     Withdrawn,
     /// Reports the revocation of a connection's predecessor, without a publication.
     Fence(Arc<Stamp>),
+    /// Replaces `Connect` for a user that is not the first with its name.
+    ConnectAs(Box<Connect>, Incarnation),
 }
 
 #[derive(Archive, Serialize, Deserialize, Debug, Clone)]
@@ -492,6 +495,14 @@ impl CommandBatch {
 }
 
 impl Command {
+    /// Returns the command that connects a client. For a first incarnation, it is the one that every release knows.
+    pub(crate) fn connect(connect: Box<Connect>, incarnation: Incarnation) -> Self {
+        match incarnation {
+            Incarnation::FIRST => Self::Connect(connect),
+            later => Self::ConnectAs(connect, later),
+        }
+    }
+
     /// Returns the origin of a publication.
     pub(crate) fn origin(&self) -> Option<&Arc<SessionKey>> {
         self.publication().map(|publication| &publication.origin)
@@ -518,7 +529,7 @@ impl Command {
     /// Returns the estimated memory.
     pub(crate) fn bytes(&self) -> usize {
         let content_bytes = match self {
-            Self::Connect(connect) => {
+            Self::Connect(connect) | Self::ConnectAs(connect, _) => {
                 connect.key.client_id.len() + connect.will.as_ref().map_or(0, |will| will.publication.bytes())
             }
             Self::Session(_, Operation::Subscribe(subscription)) => subscription.filter.len(),

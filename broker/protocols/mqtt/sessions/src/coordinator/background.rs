@@ -1,18 +1,16 @@
 //! Runs the timers of a coordinator, follows the metadata, and sends its relays.
 
-use std::collections::BTreeSet;
 use std::pin::pin;
 
 use broker_config::ids::NodeId;
-use broker_metadata::image::MetadataImage;
-use broker_server::yielding;
+use broker_metadata::access::Incarnation;
 use futures_util::future::{Either, select};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tracing::warn;
 
 use super::SessionCoordinator;
 use crate::limits::{TICK_INTERVAL, TICKS_PER_REVIEW};
-use crate::protocol::{PartitionSet, Relay, Request, Response};
+use crate::protocol::{PartitionSet, Relay, Request, Response, SessionId};
 use crate::state::State;
 
 impl SessionCoordinator {
@@ -29,27 +27,26 @@ impl SessionCoordinator {
         }
     }
 
-    /// Ends the sessions of each virtual host and user as soon as it is deleted, so that a new one with its name starts
-    /// empty.
+    /// Ends the sessions of each virtual host as soon as it is deleted, so that a new one with its name starts empty.
+    /// Also frees the sessions of deleted users, which no client can resume.
     pub(super) async fn follow_deletions(&self) -> Option<()> {
         let shard = &self.log.shard;
-        let mut previous = shard.image();
+        let mut reviewed = Incarnation::FIRST;
         loop {
             let image = shard.image();
-            let users = deleted_users(&previous, &image).await;
             // A session that is retired by its deletion needs a second one.
             for _ in 0..2 {
-                let mut orphans =
-                    self.state.borrow().orphans(|vhost| image.messaging().vhost(vhost).is_some());
-                if !users.is_empty() {
-                    orphans.extend(self.state.borrow().sessions_of(&users));
-                }
+                let orphans = self.state.borrow().orphans(|vhost| image.messaging().vhost(vhost).is_some());
                 for key in orphans {
                     self.step(|state| state.delete(&key)).await?;
                 }
             }
-            previous = image;
-            shard.wait_for_image(previous.version() + 1).await;
+            let mut next = (reviewed != image.latest_incarnation()).then(SessionId::default);
+            while let Some(from) = next {
+                next = self.step(|state| state.end_sessions_of_deleted_users(from)).await?;
+            }
+            reviewed = image.latest_incarnation();
+            shard.wait_for_image(image.version() + 1).await;
         }
     }
 
@@ -125,18 +122,4 @@ impl SessionCoordinator {
             warn!(?vhost, ?client_id, "dropped messages of an MQTT session whose backlog is too large");
         }
     }
-}
-
-/// Returns the users that have an account `before`, and none `after`. One image does not show a deletion, because the
-/// holder of a certificate or token has no account either.
-async fn deleted_users(before: &MetadataImage, after: &MetadataImage) -> BTreeSet<String> {
-    let mut deleted = BTreeSet::new();
-    if before.acls().generation() != after.acls().generation() {
-        let names = before.users().names().chain(before.messaging().users().map(|(name, _)| name));
-        yielding::for_each(names, |name| {
-            deleted.extend((!after.has_account(name)).then(|| name.to_string()))
-        })
-        .await;
-    }
-    deleted
 }

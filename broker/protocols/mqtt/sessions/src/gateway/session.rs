@@ -108,7 +108,7 @@ impl Session {
             let connection = &session.connection;
             connection.pipeline.borrow_mut().is_resumable = expiry_s > 0;
             connection.pipeline.borrow_mut().fence = stops_at_failure.then(Rc::default);
-            match connection.channel.request(Command::Connect(connect.clone())).await? {
+            match connection.channel.request(Command::connect(connect.clone(), user.incarnation)).await? {
                 Reply::Busy => drop(session),
                 Reply::Resumed(reserved) => {
                     connection.pipeline.borrow_mut().reserved.extend(reserved);

@@ -149,10 +149,11 @@ fn commands_keep_their_format() {
         "command",
         [
             Command::Publish(publication(), Some(Arc::new(stamp())), Assigns::All),
-            Command::Connect(Box::new(connect)),
+            Command::Connect(Box::new(connect.clone())),
             Command::Session(CONNECTION, Operation::Release(1)),
             Command::Withdrawn,
             Command::Fence(Arc::new(stamp())),
+            Command::ConnectAs(Box::new(connect), Incarnation(2)),
         ]
     );
     assert_variants!(

@@ -7,7 +7,7 @@
 //! A disabled user may be enabled again, so its sessions are treated like the ones of any offline client.
 
 use broker_ledger::{Accounts, Budget, Owner};
-use broker_metadata::access::{Action, Actor, VhostAction};
+use broker_metadata::access::{Action, Actor, Incarnation, VhostAction};
 use broker_metadata::image::MetadataImage;
 use broker_metadata::session::{Principal, Session};
 use reactor::resource::ClientKey;
@@ -18,6 +18,12 @@ use super::records::SessionMetadata;
 pub(crate) trait Access {
     /// Returns whether the owner of a session may receive the messages of a topic.
     fn may_read(&self, session: &SessionMetadata, topic: &str) -> bool;
+
+    /// See [`MetadataImage::incarnation`].
+    fn incarnation(&self, user: &str) -> Incarnation;
+
+    /// See [`MetadataImage::is_forgotten`].
+    fn is_forgotten(&self, incarnation: Incarnation) -> bool;
 }
 
 /// The estimated memory of sessions, their subscriptions and due wills, in bytes.
@@ -36,6 +42,14 @@ impl Access for MetadataImage {
             Actor { session, is_superuser: owner.is_superuser, client_id: Some(&key.client_id) },
             Action::InVhost(&key.vhost, VhostAction::MqttReadAll(topic)),
         )
+    }
+
+    fn incarnation(&self, user: &str) -> Incarnation {
+        Self::incarnation(self, user)
+    }
+
+    fn is_forgotten(&self, incarnation: Incarnation) -> bool {
+        Self::is_forgotten(self, incarnation)
     }
 }
 

@@ -23,6 +23,11 @@ impl State {
     pub(crate) fn apply(&mut self, record: &Record) {
         match record {
             Record::Session(id, metadata, end) => self.set_metadata(*id, metadata, *end),
+            Record::Incarnation(id, incarnation) => {
+                if let Some(session) = self.sessions.get_mut(id) {
+                    session.incarnation = *incarnation;
+                }
+            }
             Record::Topic(topic) => self.apply_topic(*topic),
             Record::End(id) => self.remove_session(*id),
             Record::Subscribe(id, subscription) => self.add_subscription(*id, subscription),
@@ -98,6 +103,7 @@ impl State {
     }
 
     fn set_metadata(&mut self, id: SessionId, metadata: &SessionMetadata, end: Sequence) {
+        let incarnation = self.sessions.get(&id).map(|old| old.incarnation).unwrap_or_default();
         let (subscribed_bytes, subscriptions, mut queue, reserved) = match self.take_session(id) {
             Some(old) => {
                 (old.memory.bytes() - old.metadata.bytes(), old.subscriptions, old.queue, old.reserved)
@@ -123,6 +129,7 @@ impl State {
         let owner = self.ledger.owner(&metadata.key.vhost, &metadata.owner.name, ClientKey::UNKNOWN);
         let session = Session {
             metadata: metadata.clone(),
+            incarnation,
             memory: self
                 .memory
                 .owner(&metadata.key.vhost, &metadata.owner.name)

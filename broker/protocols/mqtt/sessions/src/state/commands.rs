@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use broker_metadata::access::Incarnation;
+
 use super::records::{Presence, Record};
 use super::{Session, State};
 use crate::limits::SUBSCRIPTIONS_MAX;
@@ -122,7 +124,12 @@ impl State {
                 Reply::Done
             }
             Command::Withdrawn => UNAVAILABLE,
-            Command::Connect(connect) => self.connect(gateway, ConnectionId(number), connect),
+            Command::Connect(connect) => {
+                self.connect(gateway, ConnectionId(number), connect, Incarnation::FIRST)
+            }
+            Command::ConnectAs(connect, incarnation) => {
+                self.connect(gateway, ConnectionId(number), connect, *incarnation)
+            }
             Command::Session(connection, operation) => {
                 self.session_of(gateway, *connection).map_or(UNAVAILABLE, |id| self.operate(id, operation))
             }

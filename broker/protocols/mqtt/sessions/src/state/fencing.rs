@@ -26,7 +26,7 @@ impl State {
     pub(crate) fn stamps_for(&self, batch: &CommandBatch) -> Vec<(ConnectionId, Stamp)> {
         let commands = (batch.first..).map(ConnectionId).zip(&batch.commands);
         commands
-            .filter(|(_, command)| matches!(command, Command::Connect(_)))
+            .filter(|(_, command)| matches!(command, Command::Connect(_) | Command::ConnectAs(..)))
             .filter_map(|(connection, _)| {
                 let id = self.session_of(batch.gateway, connection)?;
                 Some((connection, self.stamp(self.sessions[&id].metadata.client_hash())))

@@ -1,8 +1,8 @@
 //! Starts, resumes and ends sessions, and decides when their wills are due (MQTT 5, sections 3.1.2 to 3.1.4).
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use broker_metadata::access::Incarnation;
 use broker_metrics::discards::Reason;
 
 use super::State;
@@ -82,9 +82,19 @@ impl State {
         orphans
     }
 
-    /// Returns the sessions of some users. This visits all sessions.
-    pub(crate) fn sessions_of(&self, users: &BTreeSet<String>) -> Vec<SessionName> {
-        self.by_key.keys().filter(|name| users.contains(&name.user)).cloned().collect()
+    /// Ends the sessions of deleted users, starting at `from`. Returns where to continue if the step's work budget runs
+    /// out first.
+    pub(crate) fn end_sessions_of_deleted_users(&mut self, mut from: SessionId) -> Option<SessionId> {
+        while !self.is_step_over() {
+            let (&id, session) = self.sessions.range(from..).next()?;
+            let is_deleted = session.incarnation < self.access.incarnation(&session.metadata.owner.name);
+            if is_deleted && !session.metadata.is_retired() {
+                self.end_with_its_user(id);
+            }
+            from = SessionId(id.0 + 1);
+            self.step.work += 1;
+        }
+        Some(from)
     }
 
     /// Checks whether the next few sessions are abandoned or have expired messages.
@@ -131,8 +141,18 @@ impl State {
         gateway: ChannelId,
         connection: ConnectionId,
         connect: &Connect,
+        incarnation: Incarnation,
     ) -> Reply {
         let name = connect.owner.session_name(&connect.key);
+        if incarnation < self.access.incarnation(&name.user) {
+            return Reply::Failed(SessionError::Deleted);
+        }
+        // The gateway's incarnation decides, because this node may not have learned of the deletion yet.
+        if let Some(&id) = self.by_key.get(&name)
+            && !self.belongs_to(id, incarnation)
+        {
+            self.end_with_its_user(id);
+        }
         if !self.take_over(&name, gateway, connect) {
             return Reply::Busy;
         }
@@ -173,7 +193,11 @@ impl State {
             sent_below: Sequence::default(),
         };
         let Some(id) = resumed else {
-            self.record(Record::Session(self.next_session, Box::new(metadata), Sequence::default()));
+            let id = self.next_session;
+            self.record(Record::Session(id, Box::new(metadata), Sequence::default()));
+            if incarnation != Incarnation::FIRST {
+                self.record(Record::Incarnation(id, incarnation));
+            }
             return Reply::Done;
         };
         let previous = &self.sessions[&id].metadata;
@@ -209,6 +233,20 @@ impl State {
             self.revoke(id);
         }
         self.end(id, metadata);
+    }
+
+    fn belongs_to(&self, id: SessionId, incarnation: Incarnation) -> bool {
+        let creator = self.sessions[&id].incarnation;
+        creator == incarnation || (incarnation == Incarnation::FIRST && self.access.is_forgotten(creator))
+    }
+
+    /// Ends the session of a deleted user without its will, which would be published with the next user's permissions.
+    fn end_with_its_user(&mut self, id: SessionId) {
+        let metadata = &self.sessions[&id].metadata;
+        if metadata.will.is_some() {
+            self.update(id, SessionMetadata { will: None, ..metadata.clone() });
+        }
+        self.terminate(id, SessionError::Deleted);
     }
 
     /// Closes the previous connection of a session. Returns `false` if the new connection must wait for that.

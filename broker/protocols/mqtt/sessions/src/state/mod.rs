@@ -60,6 +60,7 @@ use std::sync::Arc;
 
 use broker_ledger::{Ledger, Tally};
 use broker_messaging::publish::fences::{Fences, Generation};
+use broker_metadata::access::Incarnation;
 
 use self::access::{Access, SessionMemory};
 use self::backlog::Backlog;
@@ -164,6 +165,8 @@ struct Step {
 
 struct Session {
     metadata: SessionMetadata,
+    /// Which of the successive users with the owner's name has created the session.
+    incarnation: Incarnation,
     subscriptions: FilterMap<SubscriptionOptions>,
     queue: Queue,
     /// The memory of `metadata` and `subscriptions`, in the account of the session's user.

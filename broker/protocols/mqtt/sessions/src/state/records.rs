@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use broker_messaging::publish::copies::CopyTarget;
 use broker_messaging::publish::fences::FenceChange;
+use broker_metadata::access::Incarnation;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::limits::{ITEM_BYTES, SESSION_OVERHEAD_BYTES};
@@ -70,6 +71,8 @@ pub(crate) enum Record {
     /// Notes that the log has the progress of all commands that were first sent in this leader epoch or later, including
     /// commands that leave no other record. `None` ends that.
     Handover(Option<i32>),
+    /// Notes the incarnation of a session's user, unless it is the first.
+    Incarnation(SessionId, Incarnation),
 }
 
 /// The part of a session that changes only when its client connects or disconnects, or when its will becomes due.

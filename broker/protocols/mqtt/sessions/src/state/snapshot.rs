@@ -5,6 +5,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
 use broker_messaging::publish::fences::FenceChange;
+use broker_metadata::access::Incarnation;
 
 use super::State;
 use super::messages::Body;
@@ -120,6 +121,9 @@ impl State {
     fn snapshot_session(&mut self, from: SessionId) -> Option<Cursor> {
         let (&id, session) = self.sessions.range(from..).next()?;
         self.journal.push(Record::Session(id, Box::new(session.metadata.clone()), session.queue.end));
+        if session.incarnation != Incarnation::FIRST {
+            self.journal.push(Record::Incarnation(id, session.incarnation));
+        }
         for packet_id in &session.reserved {
             self.journal.push(Record::Reserve(id, *packet_id));
         }

@@ -2,6 +2,7 @@
 
 use broker_messaging::publish::copies::CopyTarget;
 use broker_messaging::publish::fences::FenceChange;
+use broker_metadata::access::Incarnation;
 use golden::assert_variants;
 
 use crate::protocol::tests::{
@@ -62,6 +63,7 @@ fn records_keep_their_format() {
             will_copy(Destination::Queue(CopyTarget { queue: [26; 16], partition: 27 })),
             will_copy(Destination::Retained { vhost: "/".to_owned(), user: "alice".to_owned() }),
             Record::Handover(Some(28)),
+            Record::Incarnation(id, Incarnation(29)),
         ]
     );
 }

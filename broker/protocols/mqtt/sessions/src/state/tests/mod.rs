@@ -3,6 +3,7 @@
 mod arbitrary;
 mod backlogs;
 mod cases;
+mod deleted_users;
 mod fleets;
 mod formats;
 mod groups;
@@ -16,6 +17,7 @@ use std::sync::Arc;
 use broker_config::ids::{NodeId, ShardAddress, ShardId};
 use broker_config::memory::MemoryScale;
 use broker_ledger::Ledger;
+use broker_metadata::access::Incarnation;
 
 use super::State;
 use super::access::Access;
@@ -51,6 +53,14 @@ struct Revoked(&'static str);
 impl Access for Revoked {
     fn may_read(&self, session: &SessionMetadata, _topic: &str) -> bool {
         session.key.client_id != self.0
+    }
+
+    fn incarnation(&self, _user: &str) -> Incarnation {
+        Incarnation::FIRST
+    }
+
+    fn is_forgotten(&self, _incarnation: Incarnation) -> bool {
+        false
     }
 }
 
