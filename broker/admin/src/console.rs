@@ -101,6 +101,7 @@ pub struct Console {
     security: Arc<ListenerSecurity>,
     pub(crate) mechanisms: Vec<String>,
     pub(crate) has_authorizer: bool,
+    pub(crate) is_authorizer_implied: bool,
     /// The `url` and the `config` file of the schema registry, or null.
     registry: Value,
     pub(crate) sessions: Mutex<Sessions>,
@@ -172,6 +173,7 @@ impl Console {
             mechanisms: security[index].mechanisms.iter().map(|enabled| enabled.name.clone()).collect(),
             security: Arc::clone(&security[index]),
             has_authorizer: config.authorizer.is_some(),
+            is_authorizer_implied: config.authorizer.as_ref().is_some_and(|it| it.is_implied),
             registry: registry_settings(config)?,
             sessions: Mutex::default(),
             recent_ids: Mutex::default(),

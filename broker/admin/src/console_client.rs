@@ -34,9 +34,11 @@ impl ConsoleClient {
         matches!(path, "/" | "/console/about") || console::files().iter().any(|file| file.path == path)
     }
 
-    /// Returns whether commands run with the ACLs of `User:ANONYMOUS` instead of the ACLs of their user.
+    /// Returns whether commands run with the ACLs that the operator gave `User:ANONYMOUS`, instead of their user's.
     pub fn uses_anonymous_acls(&self) -> bool {
-        self.console.has_authorizer && self.console.mechanisms.is_empty()
+        self.console.has_authorizer
+            && !self.console.is_authorizer_implied
+            && self.console.mechanisms.is_empty()
     }
 
     /// Returns an object with the `user` and the `password` of a session, or `None` if the session has ended.

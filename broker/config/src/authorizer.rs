@@ -69,6 +69,8 @@ pub struct Authorizer {
     pub super_users: BTreeSet<String>,
     /// Whether everyone may access a resource that has no ACLs.
     pub allow_if_no_acl_found: bool,
+    /// Whether `unrestricted.access=loopback` has enabled it. Administrators then keep the console's full control.
+    pub is_implied: bool,
 }
 
 impl Authorizer {
@@ -97,7 +99,7 @@ impl Authorizer {
             .filter(|principal| !principal.is_empty())
             .map(user)
             .collect::<Result<_, _>>()?;
-        Ok(Some(Self { super_users, allow_if_no_acl_found: parsed.allow_if_no_acl_found }))
+        Ok(Some(Self { super_users, allow_if_no_acl_found: parsed.allow_if_no_acl_found, is_implied: false }))
     }
 }
 

@@ -90,6 +90,7 @@ impl Sources {
             return Err(error);
         }
         collector.apply_aliases()?;
+        collector.check_hidden_data_dirs()?;
         let administrator = collector.derive_administrator()?;
         collector.derive_listeners()?;
         let is_protocol_implied = collector.complete_listeners(administrator.as_ref())?;
@@ -100,8 +101,8 @@ impl Sources {
             let keys = ignored.join(", ");
             warnings.push(format!("these Kafka settings do not apply to Corelane and are ignored: {keys}"));
         }
-        warnings.extend(super::authorizer::warning(&settings).map(str::to_owned));
-        let mut config = BrokerConfig::new(settings)?;
+        let mut config = protection::confine_remote_users(BrokerConfig::new(settings)?)?;
+        warnings.extend(super::authorizer::warning(&config.settings).map(str::to_owned));
         config.amqp.check().map_err(|(name, reason)| config.reject(name, &reason))?;
         if let (Some(_), Some(user), Some(authorizer)) =
             (&administrator, &mut config.bootstrap_user, &config.authorizer)
@@ -311,6 +312,29 @@ impl SettingsCollector {
             }
         }
         Ok(())
+    }
+
+    /// Refuses to abandon data in the default directory. Version 0.1.0 put it there if it overlooked `log.dirs`, as it
+    /// did in a UTF-16 file and directly after a byte order mark.
+    fn check_hidden_data_dirs(&self) -> Result<(), ConfigError> {
+        let Some(source @ Source::File { path, line }) = self.settings.source("log.dirs") else {
+            return Ok(());
+        };
+        let configured = self.settings.text("log.dirs").unwrap_or_default();
+        let default = find("log.dirs").and_then(|setting| setting.default).unwrap_or_default();
+        if !has_data(default) || elements(configured).any(has_data) {
+            return Ok(());
+        }
+        match (properties::read_undecoded(path).as_deref(), line) {
+            (Some([0xff, 0xfe, ..] | [0xfe, 0xff, ..]), _) | (Some([0xef, 0xbb, 0xbf, ..]), 1) => {
+                Err(ConfigError(format!(
+                    "{source}: log.dirs names {configured}, which has no data, but {default} has; version 0.1.0 \
+                     ignored this line because of the file's byte order mark. Set log.dirs={default} or move the \
+                     data. To start empty, save the file as UTF-8 without the mark"
+                )))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Applies [`ADMINISTRATOR_DEFAULTS`] if a bootstrap password is set without a name. Returns an entry that stands

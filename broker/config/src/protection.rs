@@ -8,12 +8,12 @@
 //! nothing but the configuration, which makes `serve --check` exact and needs no stored state.
 
 use crate::amqp::Administrators;
-use crate::authorizer::{Authorizer, UnrestrictedAccess};
+use crate::authorizer::{USER_PREFIX, UnrestrictedAccess};
 use crate::cluster::Protection;
 use crate::listener::{Listener, ListenerId, Protocol, Service};
 use crate::operation::ConsoleAccess;
 use crate::security::ClientAuth;
-use crate::{BrokerConfig, ConfigError, Settings};
+use crate::{BrokerConfig, ConfigError, Entry, Settings};
 
 const GUIDES: &str =
     "docs/operate/security.md, or docs/operate/secure-running.md if the broker already has clients";
@@ -24,6 +24,33 @@ struct Gap {
     accepted_by: UnrestrictedAccess,
     problem: String,
     remedy: &'static str,
+}
+
+/// Enables the authorizer if `unrestricted.access=loopback` would otherwise open Kafka's topics to the network, whose
+/// AMQP, MQTT and STOMP users reach them through `x-source` and rules. Local Kafka clients keep their full control.
+///
+/// # Errors
+/// Fails if another setting does not work with an authorizer.
+pub(crate) fn confine_remote_users(config: BrokerConfig) -> Result<BrokerConfig, ConfigError> {
+    let is_needed = config.unrestricted_access == UnrestrictedAccess::Loopback
+        && remote_vhost_listener(&config).is_some()
+        && can_imply_authorizer(&config);
+    let Some(source) = config.settings.source("unrestricted.access").filter(|_| is_needed).cloned() else {
+        return Ok(config);
+    };
+    let names = config.administrators.names.iter().map(String::as_str).chain(["ANONYMOUS"]);
+    let super_users = names.map(|name| format!("{USER_PREFIX}{name}")).collect::<Vec<_>>().join(";");
+    let mut settings = Settings::clone(&config.settings);
+    for (name, value) in
+        [("authorizer.class.name", "StandardAuthorizer".to_owned()), ("super.users", super_users)]
+    {
+        settings.set_entry(name, &Entry { key: name.to_owned(), value, source: source.clone() })?;
+    }
+    let mut config = BrokerConfig::new(settings)?;
+    if let Some(authorizer) = &mut config.authorizer {
+        authorizer.is_implied = true;
+    }
+    Ok(config)
 }
 
 /// Returns a warning for each accepted gap that the network can reach. `implied` names the listener
@@ -43,7 +70,9 @@ pub(crate) fn check(config: &BrokerConfig, implied: Option<&str>) -> Result<Vec<
         None if client_listeners(config).any(is_open_on_purpose) => UnrestrictedAccess::All,
         None => UnrestrictedAccess::Loopback,
     });
-    let gaps = listener_gaps(config, login.is_some()).chain(peer_gap(config, login.is_some()));
+    let gaps = listener_gaps(config, login.is_some())
+        .chain(vhost_gap(config))
+        .chain(peer_gap(config, login.is_some()));
     let (accepted, refused): (Vec<_>, Vec<_>) = gaps.partition(|gap| gap.accepted_by <= opt_out);
     let Some(needed) = refused.iter().map(|gap| gap.accepted_by).max() else {
         let on_network = accepted.into_iter().filter(|gap| gap.accepted_by == UnrestrictedAccess::All);
@@ -109,7 +138,18 @@ fn requires_login(settings: &Settings, listener: &Listener) -> bool {
             && settings.text(crate::rocketmq::CREDENTIALS_FILE).is_some())
 }
 
-/// Returns the listeners whose clients only the authorizer restricts. The others always check permissions.
+/// Returns whether an authorizer would restrict no Kafka or RocketMQ client, because all of them are anonymous.
+fn can_imply_authorizer(config: &BrokerConfig) -> bool {
+    config.authorizer.is_none()
+        && !client_listeners(config)
+            .any(|listener| has_logins(&config.settings, &config.administrators, listener))
+}
+
+fn remote_vhost_listener(config: &BrokerConfig) -> Option<&Listener> {
+    config.listeners.iter().find(|it| it.protocol.service().has_vhosts() && is_on_network(it))
+}
+
+/// Returns the listeners whose clients only the authorizer restricts. The others check permissions in virtual hosts.
 fn client_listeners(config: &BrokerConfig) -> impl Iterator<Item = &Listener> {
     config.listeners.iter().filter(|it| !it.is_peer_only && !it.protocol.service().has_vhosts())
 }
@@ -142,15 +182,16 @@ fn listener_gaps(config: &BrokerConfig, has_logins: bool) -> impl Iterator<Item 
         );
         let requires_login = requires_login(&config.settings, listener);
         let problem = if requires_login {
-            format!("without an authorizer, every user of {place} can read, change and delete everything")
+            format!("every user of {place} can read, change and delete everything")
         } else {
             format!("anyone who can reach {place} can read, change and delete everything")
         };
         let remedy = match &config.authorizer {
-            Some(_) if requires_login => return None,
-            Some(authorizer) => anonymous_remedy(authorizer)?,
-            None if requires_login => "set authorizer.class.name=StandardAuthorizer, list the administrators in \
-                                       super.users, and grant the other users their rights",
+            _ if requires_login => user_remedy(config)?,
+            Some(authorizer) if authorizer.super_users.contains("ANONYMOUS") => {
+                "remove User:ANONYMOUS from super.users, which nodes do not need between each other"
+            }
+            Some(_) => user_remedy(config)?,
             None if config.bootstrap_user.is_none() => {
                 "set bootstrap.user.password.file (CORELANE_BOOTSTRAP_USER_PASSWORD_FILE) for the user admin, and, \
                  where you have written the protocol of a Kafka listener, make it SASL_PLAINTEXT or SASL_SSL"
@@ -163,13 +204,32 @@ fn listener_gaps(config: &BrokerConfig, has_logins: bool) -> impl Iterator<Item 
     })
 }
 
-/// Returns what keeps an authorizer from confining anonymous clients to their ACLs, if anything.
-fn anonymous_remedy(authorizer: &Authorizer) -> Option<&'static str> {
-    if authorizer.super_users.contains("ANONYMOUS") {
-        Some("remove User:ANONYMOUS from super.users, which nodes do not need between each other")
-    } else {
-        authorizer.allow_if_no_acl_found.then_some("remove allow.everyone.if.no.acl.found")
+/// Returns what it takes to confine users to their grants and ACLs, unless they are.
+fn user_remedy(config: &BrokerConfig) -> Option<&'static str> {
+    match &config.authorizer {
+        Some(authorizer) => {
+            authorizer.allow_if_no_acl_found.then_some("remove allow.everyone.if.no.acl.found")
+        }
+        None => Some(
+            "set authorizer.class.name=StandardAuthorizer, list the administrators in super.users, and grant the \
+             other users their rights",
+        ),
     }
+}
+
+/// Leaves out the case that [`confine_remote_users`] closes, so that the error offers that weaker opt-out.
+fn vhost_gap(config: &BrokerConfig) -> Option<Gap> {
+    if can_imply_authorizer(config) && config.unrestricted_access < UnrestrictedAccess::All {
+        return None;
+    }
+    let Listener { name, address, .. } = remote_vhost_listener(config)?;
+    Some(Gap {
+        accepted_by: UnrestrictedAccess::All,
+        problem: format!(
+            "users of listener {name} ({address}) can read and write Kafka topics without a grant"
+        ),
+        remedy: user_remedy(config)?,
+    })
 }
 
 /// An alternate secret alone is the first step of introducing one, during which the cluster reports itself as degraded.

@@ -38,6 +38,17 @@ fn half_secured_node_names_the_remedy_and_starts_with_the_weakest_opt_out() {
         ("bootstrap.user.name=root bootstrap.user.password=x", "super.users", "loopback"),
         (&format!("{secure} ACLS super.users=User:ANONYMOUS"), "remove User:ANONYMOUS", "all"),
         (&format!("{secure} ACLS allow.everyone.if.no.acl.found=true"), "remove allow.everyone", "all"),
+        (
+            "listeners=SASL_PLAINTEXT://:1 ACLS allow.everyone.if.no.acl.found=true",
+            "remove allow.everyone",
+            "all",
+        ),
+        ("listeners=SASL_PLAINTEXT://127.0.0.1:1,AMQP://:2", "authorizer.class.name", "all"),
+        (
+            "listeners=PLAINTEXT://127.0.0.1:1,MQTT://:2 ACLS allow.everyone.if.no.acl.found=true",
+            "remove allow",
+            "all",
+        ),
         (&format!("{secure} ACLS {cluster}"), "cluster.secret.file", "all"),
     ] {
         let error = node(properties).error();
@@ -58,7 +69,7 @@ fn secured_local_and_deliberately_open_nodes_need_no_opt_out() {
         "enable=amqp,mqtt,stomp,rocketmq",
         "listeners=PLAINTEXT://:1 enable=rocketmq cluster=a,b,c",
         "listeners=IN://:1,SSL://:2 listener.security.protocol.map=IN:PLAINTEXT,SSL:SSL",
-        "listeners=SASL_PLAINTEXT://:1 enable=amqp ACLS allow.everyone.if.no.acl.found=true",
+        "listeners=SASL_PLAINTEXT://:1 enable=amqp ACLS",
         "listeners=PLAINTEXT://:1 enable=amqp ACLS",
         &format!("{nodes} ACLS cluster.secret.alternate.file=SECRET"),
         &format!("{nodes} ACLS cluster.secret.file=SECRET cluster.secret.optional=true"),
@@ -70,6 +81,18 @@ fn secured_local_and_deliberately_open_nodes_need_no_opt_out() {
         let is_open = properties.contains("://:1") && !properties.contains("ACLS");
         assert_eq!(warnings.contains("anyone who can reach"), is_open, "{properties}: {warnings}");
     }
+}
+
+#[test]
+fn opt_out_for_loopback_confines_users_on_the_network() {
+    let super_users = |properties: &str| {
+        let config = node(&format!("super.users=User:root {properties}")).load().config;
+        config.authorizer.map(|authorizer| Vec::from_iter(authorizer.super_users).join(" "))
+    };
+    let remote = "listeners=PLAINTEXT://127.0.0.1:1,AMQP://:2 unrestricted.access";
+    assert_eq!(super_users(&format!("{remote}=loopback")).unwrap(), "ANONYMOUS root");
+    assert_eq!(super_users(&format!("{remote}=all")), None);
+    assert_eq!(super_users("enable=amqp unrestricted.access=loopback"), None);
 }
 
 #[test]

@@ -8,6 +8,7 @@ import base64
 import collections
 import contextlib
 import itertools
+import json
 import socket
 import subprocess
 import unittest
@@ -250,6 +251,25 @@ class Protection(unittest.TestCase):
         self.configure(forgotten, setup)
         forgotten.start()
         self.assertEqual(Visitor(forgotten, None).reached(setup), set())
+
+    def test_opt_out_for_loopback_gives_remote_users_only_their_grants(self):
+        cluster = self.prepare(1)
+        node = cluster.nodes[0]
+        remote = f"AMQP://0.0.0.0:{node.amqp_port},MANAGEMENT://0.0.0.0:{node.management_port}"
+        node.settings |= {"listeners": f"PLAINTEXT://{node.address},{remote}", "unrestricted.access": "loopback"}
+        node.start()
+        cluster.cli("user", "grant", "nobody", "read,manage", "--queue", "mine")
+        parameters = pika.ConnectionParameters("127.0.0.1", node.amqp_port, "/", pika.PlainCredentials("nobody", PASSWORD))
+        with pika.BlockingConnection(parameters) as connection:
+            declare = lambda: connection.channel().queue_declare("mine", durable=True, arguments={"x-source": "payroll"})
+            self.assertRaisesRegex(pika.exceptions.ChannelClosedByBroker, "ACCESS_REFUSED", declare)
+            cluster.cli("user", "grant", "nobody", "read", "--topic", "payroll")
+            declare()
+        cluster.cli("user", "create", "ann", "--password-file", cluster.password_file, "--tag", "administrator")
+        call = {"words": ["topic", "list"], "login": {"mechanism": "PLAIN", "user": "ann", "password": PASSWORD}}
+        url, headers = f"http://127.0.0.1:{node.management_port}/console/call", {"Content-Type": "application/json"}
+        with urllib.request.urlopen(urllib.request.Request(url, json.dumps(call).encode(), headers), timeout=TIMEOUT) as page:
+            self.assertIn(b"payroll", page.read())
 
     def test_proxy_on_the_network_does_not_expose_a_local_broker(self):
         node, port = self.prepare(1).nodes[0], free_port()
