@@ -265,8 +265,8 @@ class Protection(unittest.TestCase):
             self.assertRaisesRegex(pika.exceptions.ChannelClosedByBroker, "ACCESS_REFUSED", declare)
             cluster.cli("user", "grant", "nobody", "read", "--topic", "payroll")
             declare()
-        cluster.cli("user", "create", "ann", "--password-file", cluster.password_file, "--tag", "administrator")
-        call = {"words": ["topic", "list"], "login": {"mechanism": "PLAIN", "user": "ann", "password": PASSWORD}}
+        cluster.cli("user", "grant", "admin", "--tag", "administrator")
+        call = {"words": ["topic", "list"], "login": {"mechanism": "PLAIN", "user": "admin", "password": PASSWORD}}
         url, headers = f"http://127.0.0.1:{node.management_port}/console/call", {"Content-Type": "application/json"}
         with urllib.request.urlopen(urllib.request.Request(url, json.dumps(call).encode(), headers), timeout=TIMEOUT) as page:
             self.assertIn(b"payroll", page.read())
