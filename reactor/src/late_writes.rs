@@ -11,8 +11,6 @@
 //!
 //! The epoll backend writes with blocking calls. A killed process keeps its descriptors, and so the lock, until
 //! its last thread has returned from them.
-//!
-//! See `design/decisions/0019-in-flight-writes-after-a-crash.md`.
 
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsRawFd as _, RawFd};

@@ -117,8 +117,7 @@ pub const FIXED_BUFFER_BYTES: usize = 1 << 20;
 /// The number of registered buffers per reactor, at most 64. Their pages are locked when the first one is
 /// requested.
 pub const FIXED_BUFFERS: u32 = 4;
-/// The size of one read buffer in bytes. Reads of this size delay concurrent commits the least (decision
-/// 0007).
+/// The size of one read buffer in bytes. Reads of this size delay concurrent commits the least.
 pub const READ_BUFFER_BYTES: usize = 256 << 10;
 /// The number of read buffers per reactor, at most 64. This bounds the memory that slow readers can hold.
 pub const READ_BUFFERS: u32 = 64;

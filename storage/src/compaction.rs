@@ -1,5 +1,4 @@
-//! Log compaction: retains only the latest record of each key, and eventually removes tombstones (decision
-//! 0021).
+//! Log compaction: retains only the latest record of each key, and eventually removes tombstones.
 //!
 //! One task per shard finds the [eligible](eligibility) logs and runs a [pass] over each in turn. A
 //! pass maps each key in the dirty range to its latest offset ([`key_map`]), then rewrites the segments up to

@@ -4,7 +4,7 @@
 //! elsewhere ([`reactor::fs::DirLock`]). A disk mounted over it would hold unrelated data.
 //!
 //! ```text
-//! <data>/format               "corelane 4": the format version of everything below; written first
+//! <data>/format               "corelane 7": the format version of everything below; written first
 //!                             (on a node with several disks, followed by the `label`)
 //! <data>/probe                rewritten periodically on a node with several disks (`disks`)
 //! <data>/shards               the number of shards that the commit logs and checkpoints are laid out for

@@ -1,4 +1,4 @@
-//! The data directories of a node, one per disk (decision 0061).
+//! The data directories of a node, one per disk.
 //!
 //! Each is a complete [`DataDir`] with its own shards, so a [`Store`](crate::Store) never sees two disks. Their
 //! [labels](crate::data_dir::label) tie them together, and the first directory lists the others. A node with a

@@ -1,8 +1,8 @@
 //! The version of the data format.
 //!
-//! It is the first line of the `format` file of a data directory, and of the `owner` file of a separate commit log
-//! directory. Any change to the layout of stored data raises it. Version 7 is that of 0.1.0, which every later build
-//! must read (decision 0147).
+//! It is the first line of the `format` file of a data directory, and of the `owner` file of a separate
+//! commit log directory. Any change to the layout of stored data raises it. Version 7 is that of 0.1.0, which
+//! every later build must read.
 
 /// The version of the data format that this build reads and writes.
 pub const FORMAT_VERSION: u32 = 7;

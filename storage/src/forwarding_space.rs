@@ -1,5 +1,5 @@
-//! Disk space for the copies that the broker must write before it can delete their originals: due delayed records and
-//! dead letters. Without it, a disk that is full of such originals would stay full (decision 0096).
+//! Disk space for the copies that the broker must write before it can delete their originals: due delayed
+//! records and dead letters. Without it, a disk that is full of such originals would stay full.
 //!
 //! Space is *promised* to the copies that are certain to be written, so that producers cannot take it. Beyond that, a
 //! log may *borrow* from the part of the reserve that the coordinators do not need. It never gets all that is left, so

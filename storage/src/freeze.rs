@@ -1,4 +1,4 @@
-//! Freezes a store so that its files can be copied for a backup while it keeps serving (decision 0031).
+//! Freezes a store so that its files can be copied for a backup while it keeps serving.
 //!
 //! While a store is frozen, no checkpoint is written, no file that a checkpoint refers to is unlinked, and no
 //! ring file is reused. Its checkpoint, its segments and a [snapshot of its commit

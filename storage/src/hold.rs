@@ -1,4 +1,4 @@
-//! Keeps records in place while a cluster backup copies them (decision 0069).
+//! Keeps records in place while a cluster backup copies them.
 //!
 //! While a store is *held*, retention and compaction remove nothing. Explicit deletions still work, because a follower
 //! must obey its leader, so the caller checks [`Log::is_held`] first. A hold is not durable.

@@ -1,4 +1,4 @@
-//! Frees the space of deleted segments in steps on file systems mounted with `discard` (decision 0021).
+//! Frees the space of deleted segments in steps on file systems mounted with `discard`.
 //!
 //! A device may stall all writes while it discards, for half a second per GiB, which delays every commit. A
 //! large segment is therefore opened before it is unlinked, and one task per shard repeatedly shortens it by

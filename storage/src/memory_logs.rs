@@ -1,4 +1,4 @@
-//! Logs that keep their batches only in memory (decision 0078).
+//! Logs that keep their batches only in memory.
 //!
 //! A memory log has the same state as any other log, but all of its batches stay in the tail cache, and they count
 //! as flushed at once. Reads therefore need no special case. The log never enters the commit log or the dirty list,

@@ -23,7 +23,7 @@ pub enum DirectIo {
     Off,
 }
 
-/// How appended batches are written to segment files (decision 0119).
+/// How appended batches are written to segment files.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SegmentWrites {
     /// Through the page cache, from which recent batches are then read.

@@ -1,4 +1,4 @@
-//! The scrubber, which finds corruption in data that nobody reads (decision 0043).
+//! The scrubber, which finds corruption in data that nobody reads.
 //!
 //! A *pass* [verifies](crate::verify) all logs of a shard in the order of their ids, with one small direct read
 //! at a time. The scrubber only reports corruption. Replacing a corrupt replica is up to the broker.

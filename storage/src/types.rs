@@ -246,9 +246,8 @@ impl ProducerId {
 
     /// The producer ids reserved for the broker's own appends.
     ///
-    /// The range is directly below the ids that are assigned randomly to clients (decision 0016), and far
-    /// above any that were assigned sequentially. These producers never expire, and clients may not use their
-    /// ids.
+    /// The range is directly below the ids that are assigned randomly to clients, and far above any that were
+    /// assigned sequentially. These producers never expire, and clients may not use their ids.
     pub const INTERNAL: std::ops::Range<i64> = (1 << 62) - (1 << 40)..1 << 62;
 
     /// Returns whether this id is in [`Self::INTERNAL`].

@@ -1,4 +1,4 @@
-//! The transport of the admin API under `/v1` (decision 0109).
+//! The transport of the admin API under `/v1`.
 //!
 //! This module knows no endpoint. It passes each request to a child process, as the console does with its commands,
 //! and `broker/tools/cli/src/api/` serves it there with the caller's credentials. The child prints one line

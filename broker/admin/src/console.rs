@@ -1,4 +1,4 @@
-//! The web console: its static files and one endpoint that runs a `corelane` command (decision 0030).
+//! The web console: its static files and one endpoint that runs a `corelane` command.
 //!
 //! Each command runs in its own process as an ordinary client, so the console has no privileges and
 //! cannot crash the broker. `broker/tools/cli/src/console_call.rs` decides which commands may run. This

@@ -1,4 +1,4 @@
-//! Lets management listeners serve the console, by passing their requests to the admin thread (decision 0097).
+//! Lets management listeners serve the console, by passing their requests to the admin thread.
 //!
 //! The listener authenticates each request, because the Kafka listener that the console uses may not.
 

@@ -1,4 +1,4 @@
-//! Decides which commands of the console and the admin API run, and which wait (decision 0144).
+//! Decides which commands of the console and the admin API run, and which wait.
 //!
 //! A command takes three permits in turn, each from a first-come, first-served semaphore: that of its *lane*, that of
 //! its IP address, and that of the node. A lane holds one login's requests for one kind of resource. Each level has

@@ -1,4 +1,4 @@
-//! Cluster backup and restore, and the export and import of definitions (decision 0069).
+//! Cluster backup and restore, and the export and import of definitions.
 //!
 //! A client or the schedule requests an *operation* by writing it to the metadata (`admin`, `state`). One shard of
 //! the cluster, the *driver*, takes it over and runs it (`driver`). It leaves the copying of records to the shards that
@@ -7,6 +7,8 @@
 //!
 //! `format` describes what a backup consists of, `create` and `restore` write and read one, and `catalog` lists,
 //! checks and deletes them.
+//!
+//! See `design/remote.md` for the design and its reasons.
 #![forbid(unsafe_code)]
 
 mod admin;

@@ -4,7 +4,9 @@
 //! tokio. A slow or hung store therefore never blocks a shard, and the simulator can serve the same channel.
 //!
 //! The crate also defines what is stored: an [`Object`] holds the batches of an offset range, and a [`Manifest`]
-//! lists the objects of a partition. Both are immutable and checksummed. See design/internals/storage.md.
+//! lists the objects of a partition. Both are immutable and checksummed.
+//!
+//! See `design/remote.md` for the design and its reasons.
 #![forbid(unsafe_code)]
 
 mod bucket;

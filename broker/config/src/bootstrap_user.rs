@@ -1,5 +1,5 @@
 //! The bootstrap user: a SCRAM user that is created before any client can connect, so that a node requires
-//! authentication from its first start (decision 0039).
+//! authentication from its first start.
 
 use std::borrow::Cow;
 use std::path::Path;

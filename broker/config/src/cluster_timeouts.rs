@@ -1,4 +1,4 @@
-//! The timeouts with which cluster nodes detect failures and connect to each other (decision 0040).
+//! The timeouts with which cluster nodes detect failures and connect to each other.
 //!
 //! Replication is safe with any values. They only trade the speed of a failover against the tolerance for
 //! slow disks, networks and CPUs.

@@ -22,7 +22,7 @@ pub const STREAMS_TIMINGS: [&str; 3] =
 /// The suffix of the consumer groups in which `corelane redrive` stores its positions. Their offsets never expire,
 /// because the next run would then repeat every record that its source still has.
 pub const REDRIVE_GROUP_SUFFIX: &str = ".corelane-redrive";
-/// The start of the metadata of an offset that a POP queue has committed (decision 0132).
+/// The start of the metadata of an offset that a POP queue has committed.
 pub const POP_METADATA_PREFIX: &str = "rocketmq-pop:";
 /// The suffix of the consumer groups of `corelane function run`, whose offsets never expire either. Unlike a prefix,
 /// it keeps the group in the namespace of the function's name.

@@ -1,7 +1,7 @@
 //! Decides what happens to a key that Corelane has no setting for.
 //!
-//! A setting that affects security or durability must take effect or stop the startup (decision 0039). A
-//! Kafka setting therefore belongs in [`IGNORED`] only if ignoring it grants no access and loses no records.
+//! A setting that affects security or durability must take effect or stop the startup. A Kafka setting
+//! therefore belongs in [`IGNORED`] only if ignoring it grants no access and loses no records.
 
 use crate::definition::{Check, Definition, Kind, Scope};
 use crate::suggestion::is_within;

@@ -1,5 +1,5 @@
 //! The settings that let nodes with different secrets or inter-broker listeners work together, so that both
-//! can be changed in rolling restarts (decision 0084).
+//! can be changed in rolling restarts.
 //!
 //! Each setting widens what a node accepts. It causes a startup warning and degrades the health verdict until
 //! it is removed.

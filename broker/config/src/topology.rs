@@ -1,4 +1,4 @@
-//! Interprets the Kafka settings that say which cluster a node belongs to (decision 0039).
+//! Interprets the Kafka settings that say which cluster a node belongs to.
 //!
 //! The voters of a `KRaft` quorum whose nodes are both brokers and controllers become the `cluster` list, and
 //! the nodes connect to each other through their controller listeners, because those are the only addresses

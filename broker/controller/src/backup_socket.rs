@@ -1,4 +1,4 @@
-//! The address of the Unix socket through which `corelane backup` freezes a running broker (decision 0031).
+//! The address of the Unix socket through which `corelane backup` freezes a running broker.
 
 use std::fs::File;
 use std::io::{self, Write as _};

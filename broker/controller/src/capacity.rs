@@ -1,4 +1,4 @@
-//! The limits on the number of partitions and on the size of the metadata (decision 0064).
+//! The limits on the number of partitions and on the size of the metadata.
 //!
 //! The node that receives a request checks it against its own configuration. The limits only reject changes, so
 //! metadata that exceeds them still loads.

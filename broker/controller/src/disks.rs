@@ -1,4 +1,4 @@
-//! Records the state of this node's disks in the metadata, at startup and when one fails (decision 0061).
+//! Records the state of this node's disks in the metadata, at startup and when one fails.
 
 use std::sync::Arc;
 

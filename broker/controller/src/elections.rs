@@ -4,9 +4,9 @@
 //! Reports are kept only in memory, for as long as replicas keep repeating them. The repeats are also how a
 //! new controller gets them.
 //!
-//! A failed node can leave a hundred thousand elections pending, so no step visits all of them (decision 0041).
-//! An election is examined when one of its reports changes, and again by a sweep that covers a bounded number
-//! of reports per tick. The sweep notices expired waits and grace periods, fenced nodes and failed proposals.
+//! A failed node can leave a hundred thousand elections pending, so no step visits all of them. An election
+//! is examined when one of its reports changes, and again by a sweep that covers a bounded number of reports
+//! per tick. The sweep notices expired waits and grace periods, fenced nodes and failed proposals.
 
 mod wait;
 

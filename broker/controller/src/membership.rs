@@ -1,5 +1,4 @@
-//! A cluster node's metadata log, from when it is opened until the control thread takes it over (decision
-//! 0023).
+//! A cluster node's metadata log, from when it is opened until the control thread takes it over.
 //!
 //! It uses the same files, frames and write order as on a standalone node. Its batches contain the node's
 //! [local records](LocalRecord), mostly Raft writes, and the cluster's records are nested inside those. A

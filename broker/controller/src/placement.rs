@@ -1,12 +1,12 @@
-//! Spreads the partitions of a topic over all shards, by assigning each a slot on its nodes ([`ShardSlot::shard`]). See
-//! decision 0020. This applies to the topics that are not [packed](broker_metadata::packing).
+//! Spreads the partitions of a topic over all shards, by assigning each a slot on its nodes
+//! ([`ShardSlot::shard`]). This applies to the topics that are not [packed](broker_metadata::packing).
 //!
 //! Slots are numbered consecutively per leader node, so they spread evenly over any number of cores. Numbers
 //! are skipped where that balances the current shards: first within the topic, then by total load, which
 //! deletions change.
 //!
-//! Unreplicated internal partitions stay on a node's first disk, which the node cannot run without anyway. Another
-//! disk would take groups, transactions and queues with it whose records are on healthy disks (decision 0061).
+//! Unreplicated internal partitions stay on a node's first disk, which the node cannot run without anyway.
+//! Another disk would take groups, transactions and queues with it whose records are on healthy disks.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};

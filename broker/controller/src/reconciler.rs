@@ -1,4 +1,4 @@
-//! The controller's background reconciliation (decision 0024). Without any client request, it:
+//! The controller's background reconciliation. Without any client request, it:
 //!
 //! - advances reassignments;
 //! - moves replicas off nodes that are being decommissioned or have long been down;

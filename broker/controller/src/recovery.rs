@@ -1,4 +1,4 @@
-//! Disaster recovery after a majority of the voters is permanently lost (decision 0024).
+//! Disaster recovery after a majority of the voters is permanently lost.
 //!
 //! A stopped survivor becomes the only voter, with whatever metadata it has. That metadata may lack the
 //! latest changes, and no id may be issued twice, so all counters jump ahead. The other survivors replace

@@ -1,5 +1,4 @@
-//! Maintains node registrations: keeps this node's own up to date and admits the nodes that ask it to join
-//! (decision 0024).
+//! Maintains node registrations: keeps this node's own up to date and admits the nodes that ask it to join.
 
 use std::collections::BTreeMap;
 

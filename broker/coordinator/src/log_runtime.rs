@@ -40,7 +40,7 @@ pub trait Coordinator {
     /// The name of the coordinator's task in stall reports.
     const TASK_NAME: &'static str;
 
-    /// Whether the log keeps records from before its snapshots, among which the cleaner leaves gaps (decision 0102).
+    /// Whether the log keeps records from before its snapshots, among which the cleaner leaves gaps.
     const KEEPS_OLD_RECORDS: bool = false;
 
     /// A decoded record.

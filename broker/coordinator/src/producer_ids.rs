@@ -2,7 +2,7 @@
 //!
 //! IDs are random, so that they do not collide with IDs from another cluster or from before a data loss or
 //! restore, and cannot be guessed. A counter could issue an ID that another producer already uses, and the
-//! new owner's first batch would be dropped as a duplicate. See decision 0016.
+//! new owner's first batch would be dropped as a duplicate.
 
 use broker_shard::shard::Shard;
 use reactor::blocking::random_bytes;

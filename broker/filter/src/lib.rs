@@ -1,4 +1,4 @@
-//! Record filters: tag expressions, SQL92 selectors and regular expressions (decision 0053).
+//! Record filters: tag expressions, SQL92 selectors and regular expressions.
 //!
 //! Views, share groups, the command line and the console all select records with a [`Filter`]. The language is
 //! described in `docs/reference/filters.md`.
@@ -17,6 +17,8 @@
 //!
 //! Evaluation cannot fail, and allocates only to format a JMS message ID. It depends only on the record, so every
 //! replica selects the same records.
+//!
+//! See `design/record-features.md` for the design and its reasons.
 
 #![forbid(unsafe_code)]
 

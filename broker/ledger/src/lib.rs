@@ -1,4 +1,4 @@
-//! The memory ledger: every budget of a node, and who holds how much of it (decision 0089).
+//! The memory ledger: every budget of a node, and who holds how much of it.
 //!
 //! | module | purpose |
 //! |---|---|
@@ -9,6 +9,8 @@
 //!
 //! To add a budget, declare it in [`budgets`], get its pool with [`Ledger::pool`], and keep a [`Charge`] next to the
 //! memory. The startup sum and the metrics follow, and a test prints the new table for docs/reference/memory.md.
+//!
+//! See `design/memory.md` for the design and its reasons.
 #![forbid(unsafe_code)]
 
 pub mod budgets;

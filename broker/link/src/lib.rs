@@ -1,10 +1,12 @@
-//! Links, which mirror topics, settings, committed offsets and ACLs from another Corelane or Kafka cluster with
-//! identical offsets (decision 0068).
+//! Links, which mirror topics, settings, committed offsets and ACLs from another Corelane or Kafka cluster
+//! with identical offsets.
 //!
 //! * `source` is a Kafka client that runs on the reactor.
 //! * `copy` is the data path. Each shard fetches the mirror partitions that it leads.
 //! * `control` runs on one shard of the cluster. It synchronizes everything but records, and decides on promotions.
 //! * `admin` serves the `corelane link` commands, and `changes` builds the metadata records for all of the above.
+//!
+//! See `design/remote.md` for the design and its reasons.
 #![forbid(unsafe_code)]
 
 mod admin;

@@ -1,5 +1,5 @@
-//! The messaging model of AMQP, without its wire format: exchanges, bindings and queues that push messages to their
-//! consumers (decision 0057).
+//! The messaging model of AMQP, without its wire format: exchanges, bindings and queues that push messages to
+//! their consumers.
 //!
 //! The shard that holds a client's connection is its *gateway*. The shard that holds the messages of a queue is that
 //! queue's *host*: the leader of its partition or, for a temporary queue, the shard that declared it. A gateway can
@@ -20,6 +20,8 @@
 //! | [`mqtt`] | all | passes the messages of `amq.topic` on to MQTT subscribers |
 //! | `service` | all | passes the requests of other shards to these modules |
 //! | [`stats`] | all | connections, channels and message counts, for the management API |
+//!
+//! See `design/messaging.md` for the design and its reasons.
 #![forbid(unsafe_code)]
 
 pub mod admin;

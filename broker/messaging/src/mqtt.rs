@@ -1,4 +1,4 @@
-//! Connects this layer to the MQTT sessions, which are implemented above it (decision 0071).
+//! Connects this layer to the MQTT sessions, which are implemented above it.
 //!
 //! MQTT subscriptions are not bindings. Once a cluster has had an MQTT client, every message that passes [`EXCHANGE`]
 //! has one more copy, which the session coordinators match against their subscriptions.

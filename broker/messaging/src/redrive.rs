@@ -1,4 +1,4 @@
-//! Prepares dead letters for their return to a queue (decision 0108).
+//! Prepares dead letters for their return to a queue.
 //!
 //! A redriven message goes to one queue only, because its exchange may also have routed it to queues that processed it.
 //! It gets its exchange and routing key back, since consumers dispatch on them, and it keeps its `x-death` history.

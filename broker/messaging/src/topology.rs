@@ -157,7 +157,7 @@ impl Topology {
         [&vhost.bindings].into_iter().chain(self.temporary.bindings(&vhost.name))
     }
 
-    /// Returns whether a plain AMQP 1.0 address has subscriptions, which make it a topic (decision 0130).
+    /// Returns whether a plain AMQP 1.0 address has subscriptions, which make it a topic.
     pub fn has_plain_subscribers(&self, vhost: &str, name: &str) -> bool {
         self.vhost(vhost)
             .is_some_and(|vhost| self.bindings(vhost).any(|it| it.has_plain(MQTT_EXCHANGE, name)))

@@ -1,4 +1,4 @@
-//! The ACLs of a metadata image (decision 0028), which the [`access`](crate::access) module evaluates.
+//! The ACLs of a metadata image, which the [`access`](crate::access) module evaluates.
 //!
 //! ACLs are indexed by principal first, so other principals' ACLs do not slow down a lookup.
 

@@ -1,4 +1,4 @@
-//! The state of the disks of a node with several `log.dirs` (decision 0061).
+//! The state of the disks of a node with several `log.dirs`.
 //!
 //! A replica on an offline disk is treated like one on a fenced node: it does not lead, its election reports are
 //! ignored, and its leader removes it from the ISR. A replica's disk is its slot modulo the number of disks. That

@@ -1,5 +1,5 @@
-//! Decides which topics and queues acknowledge records before they are synced (decision 0111), and which
-//! before they are replicated (decision 0121).
+//! Decides which topics and queues acknowledge records before they are synced, and which before they are
+//! replicated.
 
 use crate::image::{MetadataImage, Topic};
 use crate::messaging::queue::QueueDefinition;

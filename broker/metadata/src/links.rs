@@ -1,4 +1,4 @@
-//! The links of a cluster and their mirrors (decision 0068).
+//! The links of a cluster and their mirrors.
 
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 

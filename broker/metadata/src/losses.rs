@@ -1,5 +1,5 @@
-//! Loss reports: truncations of records that were, or may have been, acknowledged (decision 0081), and timed
-//! elections that may have lost early acknowledgements (decision 0111).
+//! Loss reports: truncations of records that were, or may have been, acknowledged, and timed elections that
+//! may have lost early acknowledgements.
 //!
 //! They are part of the metadata so that they outlive the process, the node and the topic. They degrade the health
 //! verdict until an operator clears them.

@@ -1,4 +1,4 @@
-//! The default of `min.insync.replicas`, which depends on a topic's replication factor (decision 0039).
+//! The default of `min.insync.replicas`, which depends on a topic's replication factor.
 
 use broker_config::ids::NodeId;
 use broker_config::topic_config::Overrides;

@@ -1,4 +1,4 @@
-//! Packs the replicas that a node has of one topic onto few of its shards (decision 0124).
+//! Packs the replicas that a node has of one topic onto few of its shards.
 //!
 //! A packed topic uses one shard of each disk, and one more for every [`PACKED_REPLICAS_MAX`] replicas on that disk.
 //! The replicas on a shard share one slot, so they stay together with any number of cores. Different topics get

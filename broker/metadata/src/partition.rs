@@ -1,4 +1,4 @@
-//! The metadata of one partition: its replicas, ISR and leader (decision 0020).
+//! The metadata of one partition: its replicas, ISR and leader.
 //!
 //! A replica consists of a node, a slot on that node, and its log. It is identified by the id of that
 //! log, which is never reused, neither for another replica nor on a new disk. The shard is derived from the
@@ -31,8 +31,8 @@ pub struct Partition {
     pub epoch_bump_version: u64,
     /// A lower bound that the leader must apply to its log start offset.
     pub min_start_offset: Offset,
-    /// The leader epoch of the latest timed or unclean election, which could not prove that its winner had every
-    /// committed record. [`LeaderEpoch::NONE`] if there was none (decision 0081).
+    /// The leader epoch of the latest timed or unclean election, which could not prove that its winner had
+    /// every committed record. [`LeaderEpoch::NONE`] if there was none.
     pub unproven_epoch: LeaderEpoch,
     /// The ongoing reassignment, if any.
     pub reassignment: Option<Arc<Reassignment>>,

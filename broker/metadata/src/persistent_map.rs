@@ -1,4 +1,4 @@
-//! A persistent ordered map for the indexes that have an entry for every topic or log (decision 0064).
+//! A persistent ordered map for the indexes that have an entry for every topic or log.
 //!
 //! It is a copy-on-write B+ tree. Unlike the maps of `rpds`, which make two allocations for each entry, it stores
 //! entries inline. A change copies only those nodes on its path that are shared with another clone of the map.

@@ -1,4 +1,4 @@
-//! Changes to a partition's replica set: reassignment, replica loss and unclean election (decision 0024).
+//! Changes to a partition's replica set: reassignment, replica loss and unclean election.
 //!
 //! A reassignment replaces one replica at a time. A new replica is added and catches up, the leader adds it
 //! to the ISR and removes an old one, and the old replica is then dropped. Only leaders change the ISR, so a

@@ -82,8 +82,8 @@ pub enum Record {
         /// that must fit in the reserve on a full disk.
         state: Box<PartitionRecord>,
     },
-    /// Moves a replica to another slot. A running node then hands the replica over to the slot's shard, which must be
-    /// on the same disk (decision 0124).
+    /// Moves a replica to another slot. A running node then hands the replica over to the slot's shard, which
+    /// must be on the same disk.
     Slot {
         /// The topic id.
         topic: TopicIdBytes,

@@ -1,4 +1,4 @@
-//! The state of tiered storage in the metadata image (decision 0067).
+//! The state of tiered storage in the metadata image.
 //!
 //! Pointers are kept apart from topics, because a change to a topic copies all of its partitions.
 

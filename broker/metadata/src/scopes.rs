@@ -1,4 +1,4 @@
-//! The permissions in an OAuth token, in the syntax of RabbitMQ's scopes (decision 0126).
+//! The permissions in an OAuth token, in the syntax of RabbitMQ's scopes.
 //!
 //! A scope is `tag:TAG` or `PERMISSION:VHOST/NAME`, optionally followed by `/ROUTING_KEY`. In the three patterns, `*`
 //! matches any text, `{vhost}` and `{CLAIM}` are variables, and other text is percent-encoded. The value of a variable

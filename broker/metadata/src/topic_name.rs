@@ -42,8 +42,8 @@ pub fn colliding_internal(name: &str) -> Option<&'static str> {
     internal_topics().find(|internal| *internal != name && *internal == normalized(name))
 }
 
-/// Returns the name of the topic in which the broker parks the undecided half messages of `topic` (decision 0092).
-/// Topics whose names differ only after the first 237 characters share one.
+/// Returns the name of the topic in which the broker parks the undecided half messages of `topic`. Topics
+/// whose names differ only after the first 237 characters share one.
 pub fn parking_topic(topic: &str) -> String {
     format!("{topic:.length$}{PARKING_SUFFIX}", length = TOPIC_NAME_BYTES_MAX - PARKING_SUFFIX.len())
 }

@@ -1,10 +1,12 @@
-//! The cluster version, which determines what nodes may write and send to each other (decisions 0025 and 0118).
+//! The cluster version, which determines what nodes may write and send to each other.
 //!
 //! A node exits when it meets an unknown record type, so the version is raised only once all nodes support the next
 //! one. A cluster or a standalone node writes its first version when it is created.
 //!
-//! The version of 0.1.0 is frozen (decision 0147), and each later release adds at most one. Whatever the previous
-//! release cannot handle gets a [`Gate`]. No other code may depend on the version, which the `tidy` test checks.
+//! The version of 0.1.0 is frozen, and each later release adds at most one. Whatever the previous release
+//! cannot handle gets a [`Gate`]. No other code may depend on the version, which the `tidy` test checks.
+//!
+//! See `design/formats.md` for the design and its reasons.
 
 use broker_config::broker_ids::{DIRECT_NODE_MAX, IDS_PER_NODE};
 use broker_config::ids::NodeId;

@@ -1,5 +1,4 @@
-//! Views: read-only topics that show the records of another topic, their *source*, that match a filter
-//! (decision 0054).
+//! Views: read-only topics that show the records of another topic, their *source*, that match a filter.
 //!
 //! In the metadata, a view is a topic without partitions that has the settings `view.source` and `view.filter`.
 //! Whatever visits partitions, such as elections, health checks and limits, therefore never meets it. Code that

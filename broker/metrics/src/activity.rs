@@ -1,4 +1,4 @@
-//! Traffic, latency and load figures of partitions, nodes and the whole cluster (decision 0044).
+//! Traffic, latency and load figures of partitions, nodes and the whole cluster.
 
 // The rkyv derives generate undocumented types.
 #![allow(missing_docs)]

@@ -1,4 +1,4 @@
-//! The backlogs of all protocols, and the symptoms that need an operator's attention (decision 0139).
+//! The backlogs of all protocols, and the symptoms that need an operator's attention.
 //!
 //! The shard that owns a group, a queue or a session describes it in a [`Report`]: its [`Backlog`], and a [`Finding`] for
 //! each symptom that only the owner can see, such as a consumer that has stopped acknowledging. Every node merges the

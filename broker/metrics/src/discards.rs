@@ -1,4 +1,4 @@
-//! Counts the messages that a shard discards, by reason and resource (decision 0091).
+//! Counts the messages that a shard discards, by reason and resource.
 //!
 //! Code that drops an accepted message calls [`Discards::count`], which feeds the metrics, the log and
 //! `corelane discards`. A message that is consumed or becomes a dead letter is not discarded, and neither is one

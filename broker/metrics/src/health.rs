@@ -1,4 +1,4 @@
-//! The health verdict of a cluster (decision 0044).
+//! The health verdict of a cluster.
 //!
 //! [`Facts::assess`] is the only place that decides whether a cluster is healthy. The CLI collects the facts
 //! by asking every node, and each node collects them from its peers for its metrics.
@@ -87,7 +87,7 @@ pub struct Facts {
     pub has_bucket_fault: bool,
     /// Whether a cluster backup is being restored.
     pub is_restoring: bool,
-    /// The number of loss reports (decision 0081).
+    /// The number of loss reports.
     pub loss_reports: u64,
     /// Whether an active link has a stopped mirror, or has been unable to copy offsets for a long time.
     pub has_stalled_link: bool,

@@ -1,4 +1,4 @@
-//! The traffic of each client protocol (decision 0108).
+//! The traffic of each client protocol.
 //!
 //! A message counts once when a client publishes it, and once for each delivery to a client. The broker's own copies,
 //! such as those for several queues, dead letters and replicas, do not count.

@@ -42,9 +42,8 @@ pub const CLOCK_JUMP_MS: u64 = 1_000;
 pub const STALL_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// The shortest reactor stall that is logged. Shorter stalls of at least a millisecond are only counted.
 pub const STALL_LOG_THRESHOLD: Duration = Duration::from_millis(5);
-/// A block device whose readahead exceeds this size is logged. With one consumer reading old data at 200
-/// MB/s, the p50 latency of other clients was 5 to 8 ms with 8 MiB of readahead, and 1.1 to 1.3 ms with 512
-/// KiB (perf-reports/reports/history.md).
+/// A block device whose readahead exceeds this size is logged. Commits wait behind readahead in the device's
+/// queue, so with a large one, a consumer that reads old data raises the latency of all producers.
 pub const READ_AHEAD_WARNING_BYTES: u64 = 1 << 20;
 /// The minimum bytes between offset index entries. With fewer, the index would be as large as the records.
 pub const INDEX_INTERVAL_BYTES_MIN: u32 = 1 << 10;

@@ -1,4 +1,4 @@
-//! The rights of users in all protocols (decision 0106).
+//! The rights of users in all protocols.
 //!
 //! A user may inspect itself. Inspecting others requires `Describe` on the cluster. The controller authorizes changes.
 
@@ -243,7 +243,7 @@ pub struct CheckUser {
     pub may_force: bool,
 }
 
-/// Keeps the console and the admin API from bypassing ACLs that name a host (decision 0109).
+/// Keeps the console and the admin API from bypassing ACLs that name a host.
 ///
 /// It fails with `CLUSTER_AUTHORIZATION_FAILED` if an ACL favors the address of the connection over `host`.
 #[derive(Serialize, Deserialize)]

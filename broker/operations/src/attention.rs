@@ -1,4 +1,4 @@
-//! The list "Needs attention", and the backlogs of all protocols (decision 0139).
+//! The list "Needs attention", and the backlogs of all protocols.
 //!
 //! The responses omit the resources that the caller may not see. They are a few seconds old.
 

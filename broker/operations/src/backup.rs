@@ -1,4 +1,4 @@
-//! Cluster backups, and the export and import of definitions (decision 0069).
+//! Cluster backups, and the export and import of definitions.
 //!
 //! [`Create`], [`Check`], [`Delete`] and [`Restore`] only start their work. [`Status`] reports its progress.
 

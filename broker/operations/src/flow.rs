@@ -1,4 +1,4 @@
-//! The graph of resources from which `corelane flow` assembles its picture (decision 0108).
+//! The graph of resources from which `corelane flow` assembles its picture.
 //!
 //! A queue and the topic that it owns are one node. The responses omit the resources that the caller may not see.
 

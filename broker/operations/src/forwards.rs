@@ -1,4 +1,4 @@
-//! The definitions by which the broker moves messages on the authority of a user (decision 0107).
+//! The definitions by which the broker moves messages on the authority of a user.
 //!
 //! A client without `Describe` on the cluster sees only its own forwards and those of the namespaces that it
 //! administers.

@@ -1,4 +1,4 @@
-//! The lag of consumer groups, as their coordinators measure it (decision 0140).
+//! The lag of consumer groups, as their coordinators measure it.
 
 use serde_derive::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! One view of the resources of all protocols (decision 0108). [`flow`](crate::flow) has the paths between them.
+//! One view of the resources of all protocols. [`flow`](crate::flow) has the paths between them.
 //!
 //! The responses omit the resources that the caller may not see. Consumer groups are not in the metadata, so the CLI
 //! adds them through Kafka's APIs.

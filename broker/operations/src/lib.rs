@@ -1,4 +1,4 @@
-//! The administrative operations for which Kafka has no API, such as creating a link (decision 0070).
+//! The administrative operations for which Kafka has no API, such as creating a link.
 //!
 //! This crate declares the name, the request and the response of each [`Operation`] once, for the broker that serves it
 //! and the tools that invoke it. Both travel as JSON. Most responses are also the output of `--json` and of the admin
@@ -6,6 +6,8 @@
 //!
 //! All encoding goes through [`to_json`], [`to_json_text`] and [`from_json`], so that few serializers are compiled for
 //! each type.
+//!
+//! See `design/metadata.md` for the design and its reasons.
 #![forbid(unsafe_code)]
 
 pub mod access;

@@ -1,4 +1,4 @@
-//! The links that mirror topics from other clusters (decision 0068).
+//! The links that mirror topics from other clusters.
 
 use serde_derive::{Deserialize, Serialize};
 

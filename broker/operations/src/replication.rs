@@ -1,4 +1,4 @@
-//! Replication state that Kafka's APIs omit (decision 0081). The node that receives a request serves it.
+//! Replication state that Kafka's APIs omit. The node that receives a request serves it.
 
 use serde_derive::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! The shards that hold a topic's replicas, and moves between the shards of a node (decision 0124).
+//! The shards that hold a topic's replicas, and moves between the shards of a node.
 
 use serde_derive::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! The traffic and discards of each protocol (decision 0108).
+//! The traffic and discards of each protocol.
 
 use serde_derive::{Deserialize, Serialize};
 

@@ -1,8 +1,8 @@
 //! The unfinished records of each key, for delivery in key order.
 //!
-//! With [`DeliveryOrder::Key`](crate::DeliveryOrder), only the first record of a key is ever delivered. A message group
-//! (decision 0129) also has an *owner*: the holder of its delivered records, which may take further ones. Those are
-//! *offered* to it, because they are blocked for everyone else.
+//! With [`DeliveryOrder::Key`](crate::DeliveryOrder), only the first record of a key is ever delivered. A
+//! message group also has an *owner*: the holder of its delivered records, which may take further ones. Those
+//! are *offered* to it, because they are blocked for everyone else.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -1,5 +1,5 @@
 //! Partition replication on one shard: pushes the partitions that it leads to their followers, and appends
-//! those that it follows (decision 0023). The safety rules are in [`broker_consensus::isr`].
+//! those that it follows. The safety rules are in [`broker_consensus::isr`].
 //!
 //! Each leader shard has one connection, a *stream*, to each shard that follows it. The leader sends a
 //! commit's batches as soon as the commit is sealed, so all disks write in parallel. An idle partition costs
@@ -14,6 +14,8 @@
 //! - `truncated_records` saves records that may have been committed before a follower truncates them.
 //! - `compaction_progress` tracks how far each replica has compacted.
 //! - `moves` carries a replica's state to another shard of its node.
+//!
+//! See `design/replication.md` for the design and its reasons.
 #![forbid(unsafe_code)]
 
 mod compaction_progress;

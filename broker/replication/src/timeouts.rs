@@ -1,5 +1,5 @@
-//! A shard's deadlines for failure detection, and the measurement of its disk that extends them while the disks
-//! of most nodes are slow (decision 0083).
+//! A shard's deadlines for failure detection, and the measurement of its disk that extends them while the
+//! disks of most nodes are slow.
 
 use std::rc::Rc;
 use std::time::Duration;

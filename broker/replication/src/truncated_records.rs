@@ -1,4 +1,4 @@
-//! Saves the records that a follower is about to truncate, if they may have been committed (decision 0042).
+//! Saves the records that a follower is about to truncate, if they may have been committed.
 //!
 //! A leader lacks committed records only after an unclean election, or after more replicas have lost data than
 //! its election tolerates. Records below the follower's high watermark are known to be committed. The high
@@ -8,7 +8,7 @@
 //! truncated. The broker never reads it. Saving is best effort: the truncation proceeds even if it fails.
 //!
 //! If the records were committed, or precede a timed or unclean election, the truncation also waits until the
-//! metadata has a [loss report](broker_metadata::losses), so that a crash cannot hide it (decision 0081).
+//! metadata has a [loss report](broker_metadata::losses), so that a crash cannot hide it.
 //!
 //! ```text
 //! <data>/truncated/shard-<n>/<first offset>.<topic>-<partition>.<time in milliseconds>.log

@@ -1,4 +1,4 @@
-//! Detects that this shard cannot store records, so that its leaders step down (decision 0082).
+//! Detects that this shard cannot store records, so that its leaders step down.
 //!
 //! The shard samples its store instead of waiting for an append to fail, because an append may be rejected before
 //! it reaches the log, or may wait for admission forever.
@@ -53,8 +53,8 @@ impl ReplicaManager {
 
     /// Returns whether so many followers of a log report a write fault that fewer than `min.insync.replicas` remain.
     ///
-    /// Followers with full disks keep some space for forwarded records, but cannot skip a producer's batch to reach
-    /// them. The leader must therefore stop its producers (decision 0096).
+    /// Followers with full disks keep some space for forwarded records, but cannot skip a producer's batch to
+    /// reach them. The leader must therefore stop its producers.
     pub fn lacks_writable_followers(&self, log: LogId) -> bool {
         let has_fault = |peer| self.stream(peer).is_some_and(|stream| stream.writable_for().is_none());
         self.leader(log).is_some_and(|leader| {

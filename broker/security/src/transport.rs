@@ -1,4 +1,4 @@
-//! A byte stream to a client or another node, either plaintext or TLS (decision 0026).
+//! A byte stream to a client or another node, either plaintext or TLS.
 //!
 //! The methods mirror those of [`TcpStream`]. Without TLS, each costs one extra branch.
 

@@ -1,5 +1,5 @@
-//! Tracks the pauses of forwards that the metadata does not show, because they depend on the topic or the route of a
-//! waiting message (decision 0107).
+//! Tracks the pauses of forwards that the metadata does not show, because they depend on the topic or the
+//! route of a waiting message.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! Waits for many futures at once, with little code per caller (decision 0037).
+//! Waits for many futures at once, with little code per caller.
 
 use std::pin::Pin;
 

@@ -5,7 +5,9 @@
 //! [`read`]. [`route`] reports where a partition is led, and [`rpc`] calls a shard of any node. All of these
 //! run on a shard's [`context::Context`].
 //!
-//! Record batches and Kafka error codes are the internal format for all protocols (decision 0036).
+//! Record batches and Kafka error codes are the internal format for all protocols.
+//!
+//! See `design/runtime.md` for the design and its reasons.
 #![forbid(unsafe_code)]
 
 pub mod append;

@@ -1,4 +1,4 @@
-//! Keeps a node's view of the cluster's health and activity up to date (decision 0044).
+//! Keeps a node's view of the cluster's health and activity up to date.
 //!
 //! Every shard periodically scans its own partitions. The first shard also combines the state of all shards
 //! into a [`NodeReport`], fetches the reports of the other nodes, and publishes a [`ClusterReport`]. Metrics and

@@ -1,4 +1,4 @@
-//! Requests moves of this node's replicas between the shards of a disk, and lets calls follow them (decision 0123).
+//! Requests moves of this node's replicas between the shards of a disk, and lets calls follow them.
 //!
 //! The driver that performs the moves is a task of [`DRIVER_SHARD`]. It is in the node crate, because it calls every
 //! layer that keeps state for a partition.

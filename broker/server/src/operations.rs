@@ -1,4 +1,4 @@
-//! Serves the administrative operations for which Kafka has no API, such as creating a link (decision 0070).
+//! Serves the administrative operations for which Kafka has no API, such as creating a link.
 //!
 //! [`broker_operations`] declares the operations. A feature registers a handler for each on every shard, and clients
 //! reach it on any node through the `Management` API. A handler can in turn reach other shards and nodes with [`call`],

@@ -1,4 +1,4 @@
-//! The operations `replication/*` (decision 0081). Each is handled by the node that receives it.
+//! The operations `replication/*`. Each is handled by the node that receives it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

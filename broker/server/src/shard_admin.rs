@@ -1,4 +1,4 @@
-//! The operations `shards/*`, which show a topic's shards and order moves between them (decision 0124).
+//! The operations `shards/*`, which show a topic's shards and order moves between them.
 //!
 //! Any node accepts a request, and passes it to the nodes that hold the replicas.
 

@@ -49,9 +49,9 @@ pub struct LeaderStatus {
     /// The end of the last batch that waits for an early acknowledgement with `acks=all`. The partition raises
     /// it, and then adds its log to `changed_logs`.
     pub receipts_wanted_end: Cell<Offset>,
-    /// The offset below which enough replicas hold the records for an early acknowledgement (decision 0111).
+    /// The offset below which enough replicas hold the records for an early acknowledgement.
     pub early_end: Cell<Offset>,
-    /// The batches that are acknowledged without the followers (decision 0121).
+    /// The batches that are acknowledged without the followers.
     pub unreplicated_acks: UnreplicatedAcks,
     /// The number of leadership checks requested so far. A check confirms that no other leader has been
     /// elected.

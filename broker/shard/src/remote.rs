@@ -1,4 +1,4 @@
-//! Downloads tiered records into a shard's cache (decision 0066).
+//! Downloads tiered records into a shard's cache.
 //!
 //! A read never calls the bucket itself. If its offset is not cached, it starts a *load* and returns nothing. The
 //! load wakes the partition's parked fetches when it ends, so the other partitions of a fetch do not wait for it.

@@ -1,4 +1,4 @@
-//! The messages in which every RPC travels between nodes (decision 0087).
+//! The messages in which every RPC travels between nodes.
 //!
 //! They are rkyv archives, so the order of the variants and the size of each enum are part of the peer format. Large
 //! variants are boxed. A release can add a variant at the end if it is no larger than the others, and must send it

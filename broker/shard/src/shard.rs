@@ -160,7 +160,7 @@ impl Shard {
         }
     }
 
-    /// Extends a timeout for something that waits for disks, such as a commit, while they are slow (decision 0083).
+    /// Extends a timeout for something that waits for disks, such as a commit, while they are slow.
     pub fn disk_timeout(&self, timeout: Duration) -> Duration {
         timeout + self.disk_allowance.get()
     }

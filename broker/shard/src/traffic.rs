@@ -1,5 +1,5 @@
 //! Counts the traffic of each partition, and scans a shard's partitions for their rates, sizes and storage
-//! faults (decision 0044).
+//! faults.
 //!
 //! A produce or fetch only adds to counters in the partition that it already holds. All other work happens in
 //! the scan, which yields.

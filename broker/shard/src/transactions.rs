@@ -1,5 +1,4 @@
-//! Messages between transaction coordinators and partition leaders, across shards and across nodes (decision
-//! 0027).
+//! Messages between transaction coordinators and partition leaders, across shards and across nodes.
 //!
 //! A leader sends a [`VerifyRequest`] before it appends the first batch of a transaction. A coordinator sends
 //! a [`MarkerRequest`] when the transaction ends. Either message can be delayed or duplicated. Every message

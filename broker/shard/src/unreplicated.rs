@@ -1,4 +1,4 @@
-//! Bounds the batches that a leader acknowledges before they are committed, for `replication=async` (decision 0121).
+//! Bounds the batches that a leader acknowledges before they are committed, for `replication=async`.
 
 use std::cell::Cell;
 use std::rc::Rc;

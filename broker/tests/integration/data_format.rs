@@ -1,4 +1,4 @@
-//! Checks that this build reads what every release has stored (decision 0147).
+//! Checks that this build reads what every release has stored.
 //!
 //! A release has one fixture, `fixtures/<version>.tar.gz`, which is never recorded again. Nothing in it expires, because
 //! it only gets older.

@@ -1,4 +1,4 @@
-//! Tests the placement of topics on shards, the commands that change it, and automatic moves (decision 0124).
+//! Tests the placement of topics on shards, the commands that change it, and automatic moves.
 
 use std::time::Duration;
 

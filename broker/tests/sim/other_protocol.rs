@@ -1,4 +1,4 @@
-//! A minimal second protocol, built only on `broker_server` (decision 0036).
+//! A minimal second protocol, built only on `broker_server`.
 //!
 //! Each frame, in either direction, is an operation byte, a two-byte length and a body.
 

@@ -8,7 +8,7 @@ use super::profile::{Case, Disk, Profile, Run};
 use super::traffic::{Cluster, Pace, Traffic};
 use super::workload::{Client, Protocol, Workload};
 
-/// The use of a shard at which the broker spreads its topic (decision 0124).
+/// The use of a shard at which the broker spreads its topic.
 const SPREAD_SHARD_CORES: f64 = 0.8;
 
 /// The durations of a round that the fit tries: from 20 µs to about 20 ms, in steps of 15%.

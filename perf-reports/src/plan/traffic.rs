@@ -11,7 +11,7 @@ pub(super) const RECORD_HEADER_BYTES: f64 = 9.0;
 const REQUEST_BYTES_MAX: f64 = 1_048_576.0;
 /// The size to which commits are padded.
 const BLOCK_BYTES: f64 = 4096.0;
-/// The replicas of a topic that a node packs onto one shard (decision 0124).
+/// The replicas of a topic that a node packs onto one shard.
 const PACKED_REPLICAS_MAX: f64 = 64.0;
 
 /// How full the batches of keyed records are on average when the first of them is full.

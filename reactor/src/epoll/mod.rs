@@ -7,7 +7,7 @@
 //! Workers take the place of the kernel: they use raw pointers and descriptors, which the operation's slot keeps
 //! valid until the reactor has seen the completion.
 //!
-//! See `design/decisions/0079-epoll-backend.md`.
+//! See `design/runtime.md` for the design and its reasons.
 
 mod file;
 mod net;

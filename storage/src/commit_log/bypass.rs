@@ -1,5 +1,5 @@
 //! The commit log bypass: decides which staged batches are written straight to their segments, so that they
-//! reach the device only once (decision 0062).
+//! reach the device only once.
 //!
 //! Every batch is staged in the same way. When a commit is about to be submitted and most of the backlog
 //! consists of large batches for a few logs, the sealed commits are held back as a *group*:

@@ -1,4 +1,4 @@
-//! Decides when a small commit starts on a slow device (decision 0120).
+//! Decides when a small commit starts on a slow device.
 //!
 //! With one commit at a time, the requests of pipelining producers form two alternating groups, and each request
 //! waits for two syncs. That is left as it is on a fast device. On a slow one, there are two remedies:

@@ -1,4 +1,4 @@
-//! Decides how much memory a shard's tail cache may use (decision 0060).
+//! Decides how much memory a shard's tail cache may use.
 //!
 //! Under load, the limit is the *full size*: `tail.bytes` plus the dirty budget. A shard that commits less than
 //! [`TRICKLE_BYTES_MAX`] per [`TRICKLE_PERIOD`] has only a *trickle*. It stays far below the full size, does not use

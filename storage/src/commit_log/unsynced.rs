@@ -1,4 +1,4 @@
-//! Access to data that is staged but not yet durable, for `durability=async` (decision 0111).
+//! Access to data that is staged but not yet durable, for `durability=async`.
 //!
 //! The commit log never reports such data as durable. It only tells its callers whether the amount is small
 //! enough to acknowledge early, and lets replication copy batches before their commit is sealed.

@@ -4,7 +4,7 @@
 //! and assigns it to a node.
 //!
 //! ```text
-//! corelane 4
+//! corelane 7
 //! node 9f3c1a7e5b2d8c40
 //! disk 51e0c6a2f7b39d18
 //! generation 0

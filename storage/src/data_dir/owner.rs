@@ -6,7 +6,7 @@
 //! (`own`). If they do not match, the commit log directory is itself a copy, which no other broker uses.
 //!
 //! ```text
-//! owner: corelane 4
+//! owner: corelane 7
 //!        data /var/lib/corelane
 //!        id 0f1e2d3c4b5a69788796a5b4c3d2e1f0
 //!        its 1311 1700000000000000000

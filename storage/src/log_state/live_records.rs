@@ -1,4 +1,4 @@
-//! A bitmap of the records that must stay in one part of a log, with their sizes (decision 0102).
+//! A bitmap of the records that must stay in one part of a log, with their sizes.
 
 use std::ops::Range;
 

@@ -1,4 +1,4 @@
-//! Tracks the end of a segment that this process has recently written through the page cache (decision 0119).
+//! Tracks the end of a segment that this process has recently written through the page cache.
 //!
 //! Those pages are copies of batches that were validated when they were appended, so a read need not validate them
 //! again while they stay cached. Like all [validation](crate::shard_state::validation), this ends after

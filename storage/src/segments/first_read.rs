@@ -1,5 +1,5 @@
 //! The first read of old batches since they were last in the page cache, which reads them into buffers,
-//! validates them in place and serves them from there (decisions 0007, 0043 and 0063).
+//! validates them in place and serves them from there.
 //!
 //! Batches that are not cached and that nobody has read yet are normally read with direct I/O, which saves allocating page cache and
 //! copying out of it. Sequential readers then get [readahead](crate::shard_state::read_ahead) from the broker.

@@ -1,4 +1,4 @@
-//! Tracks which parts of a segment file may be sent without being validated again (decision 0043).
+//! Tracks which parts of a segment file may be sent without being validated again.
 //!
 //! Validation vouches for the copy in the page cache, not for the disk. It therefore ends for the pages that the kernel
 //! evicts, which become [holes](super::holes). The kernel does not report evictions, so every read checks for them

@@ -230,7 +230,7 @@ fn fail_writeback(seed: u64, injected_bug: Option<InjectedBug>) -> Verdict {
 
 /// Corrupts and evicts pages between reads, and checks that a read either fails or returns intact batches.
 ///
-/// Nothing is evicted during a read, because the store cannot detect that (decision 0043).
+/// Nothing is evicted during a read, because the store cannot detect that.
 fn corrupt_behind_cache(seed: u64, injected_bug: Option<InjectedBug>) -> Verdict {
     let (simulation, run) = Run::new(seed, injected_bug);
     for _ in 0..4 {

@@ -3,8 +3,8 @@
 //! A connection carries [`Frame`]s, each with one [`Performative`]. The payloads of a delivery's [`Transfer`]s form a
 //! message, which consists of [`Sections`]. All of them are built from typed [`Value`]s.
 //!
-//! The broker stores every message in AMQP 0-9-1 form. [`Sections::to_stored`] derives that form and adds an *envelope*
-//! with the original encoding, from which [`put_prefix`] restores the message (decision 0116).
+//! The broker stores every message in AMQP 0-9-1 form. [`Sections::to_stored`] derives that form and adds an
+//! *envelope* with the original encoding, from which [`put_prefix`] restores the message.
 //!
 //! Decoding never allocates from a declared size or count, and observes [`DEPTH_MAX`] and [`ELEMENTS_MAX`].
 #![forbid(unsafe_code)]

@@ -1,4 +1,4 @@
-//! The core of every Kafka client in this project (decision 0088).
+//! The core of every Kafka client in this project.
 //!
 //! The core performs no I/O. The CLI, the HTTP proxy, links and `loadgen` each drive it with their own sockets:
 //!
@@ -10,6 +10,8 @@
 //! Two parts block: [`Client`] drives a session over a `std::io` stream, and [`oauth`] obtains tokens.
 //!
 //! [`amqp`] is the counterpart of [`Session`] for AMQP 0-9-1, which the shovel and the simulator share.
+//!
+//! See `design/tools.md` for the design and its reasons.
 #![forbid(unsafe_code)]
 
 pub mod amqp;

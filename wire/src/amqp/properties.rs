@@ -76,7 +76,7 @@ properties! {
     4 user_id: short_string, "The publishing user, which the broker verifies.";
     3 app_id: short_string, "The publishing application.";
     2 cluster_id: short_string, "Reserved.";
-    1 envelope: long_string, "The original encoding of an AMQP 1.0 message, except for its body (decision 0116).";
+    1 envelope: long_string, "The original encoding of an AMQP 1.0 message, except for its body.";
 }
 
 impl<'a> Properties<'a> {

@@ -1,7 +1,7 @@
 //! The API keys of Kafka 4.3.1 and the first flexible version of each (KIP-482).
 //!
-//! Keys 4 to 7 were removed in Kafka 4.0. The broker does not serve every key listed here. Keys from
-//! 10000 on are Corelane's own (decision 0056).
+//! Keys 4 to 7 were removed in Kafka 4.0. The broker does not serve every key listed here. Keys from 10000 on
+//! are Corelane's own.
 
 use std::fmt;
 

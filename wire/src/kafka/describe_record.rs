@@ -1,5 +1,5 @@
 //! `DescribeRecord` (key 10001, a Corelane extension): reports what the leader of a partition knows about the
-//! record at one offset (decision 0056).
+//! record at one offset.
 
 use super::query_records::{QueriedRecord, coded_enum};
 use super::types::Str;

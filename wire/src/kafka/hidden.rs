@@ -1,4 +1,4 @@
-//! The stored form of hidden records, which have an offset but which no fetch returns (decision 0051).
+//! The stored form of hidden records, which have an offset but which no fetch returns.
 //!
 //! Two spare bits of a batch's attributes make it a *flagged* batch. The broker clears them in the batches of
 //! clients, and again before it sends a batch to a consumer.
@@ -59,8 +59,8 @@ pub enum Mark {
         /// duplicate, for a record of the same batch, whose offset is not known yet.
         original: i64,
     },
-    /// The broker has begun to move an undecided half message to another topic (decision 0092). The record's value
-    /// is the producer ID and epoch of the batch with the copy, as a big-endian `i64` and `i16`.
+    /// The broker has begun to move an undecided half message to another topic. The record's value is the
+    /// producer ID and epoch of the batch with the copy, as a big-endian `i64` and `i16`.
     Parking {
         /// The offset of the half message.
         target: i64,

@@ -1,5 +1,5 @@
-//! `Management` (key 10002, a Corelane extension): carries one request to RabbitMQ's management API over a Kafka
-//! connection (decision 0057).
+//! `Management` (key 10002, a Corelane extension): carries one request to RabbitMQ's management API over a
+//! Kafka connection.
 //!
 //! Any node serves it, with or without a management listener. A principal that may alter the cluster is a
 //! superuser. Any other has the tags and permissions of the user with its name.
@@ -8,8 +8,8 @@ use bytes::Bytes;
 
 use super::types::Str;
 
-/// The method that selects one of Corelane's administrative operations instead (decision 0070). The path is the
-/// operation's name. The response has the status 0, and reports a failure by its error code and a `reason`.
+/// The method that selects one of Corelane's administrative operations instead. The path is the operation's
+/// name. The response has the status 0, and reports a failure by its error code and a `reason`.
 pub const OPERATION_METHOD: &str = "CALL";
 
 messages! {

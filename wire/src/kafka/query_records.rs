@@ -1,4 +1,4 @@
-//! `QueryRecords` (key 10000, a Corelane extension): searches partitions for records (decision 0056).
+//! `QueryRecords` (key 10000, a Corelane extension): searches partitions for records.
 //!
 //! The request goes to the leader. A response covers a bounded amount of work, and says which offsets remain to be
 //! searched. It may omit partitions. A search by key, message ID or origin offset goes from the newest record to the

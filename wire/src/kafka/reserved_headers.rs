@@ -1,4 +1,4 @@
-//! The record headers that have a meaning for Corelane (decision 0051). All numbers are decimal text.
+//! The record headers that have a meaning for Corelane. All numbers are decimal text.
 
 /// Delays the record by this many milliseconds.
 pub const DELAY: &str = "x-delay";

@@ -1,7 +1,7 @@
 //! Certificate verification, keystores and HTTPS for the broker, the command-line client and loadgen.
 //!
 //! Every TLS connection in the project verifies its peer with a [`trust::TrustStore`], so the same rules
-//! apply everywhere (decision 0038). This crate contains no cryptographic primitives.
+//! apply everywhere. This crate contains no cryptographic primitives.
 #![forbid(unsafe_code)]
 
 pub mod certificate;

@@ -1,4 +1,4 @@
-//! Verifies the certificates of servers and clients (decision 0038).
+//! Verifies the certificates of servers and clients.
 //!
 //! A peer is trusted in one of two ways:
 //!
@@ -64,7 +64,7 @@ struct ClientVerifier {
 }
 
 /// Returns the crypto provider for all TLS connections.
-#[expect(deprecated, reason = "ring has no post-quantum key exchange: decision 0026")]
+#[expect(deprecated, reason = "ring lacks post-quantum key exchange, but aws-lc is a far larger build")]
 pub fn provider() -> crypto::CryptoProvider {
     crypto::ring::default_provider()
 }

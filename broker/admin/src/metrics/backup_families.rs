@@ -1,4 +1,4 @@
-//! The metrics of cluster backups (decision 0069). They come from the metadata, so all nodes report the same values.
+//! The metrics of cluster backups. They come from the metadata, so all nodes report the same values.
 
 use broker_metadata::records::backup::BackupState;
 use reactor::metrics::{Metric, Section};

@@ -1,4 +1,4 @@
-//! The metrics for the health of the whole cluster, and those with a `topic` label (decision 0044).
+//! The metrics for the health of the whole cluster, and those with a `topic` label.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};

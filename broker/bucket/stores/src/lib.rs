@@ -1,6 +1,6 @@
 //! Buckets on S3, Google Cloud Storage, Azure Blob Storage or a directory, through the `object_store` crate.
 //!
-//! Only the binary depends on this crate, so the code of the shards is built without that library (decision 0037).
+//! Only the binary depends on this crate, so the code of the shards is built without that library.
 #![forbid(unsafe_code)]
 
 mod buffers;

@@ -247,7 +247,7 @@ fn secrets(properties: &[(String, String)]) -> Vec<String> {
 /// Creates a client from the provider's environment variables and the properties, which take precedence.
 fn cloud_store(scheme: &str, bucket: &str, options: &BucketOptions) -> Result<Box<dyn ObjectStore>, String> {
     // This fails only if a provider is installed already.
-    #[expect(deprecated, reason = "ring has no post-quantum key exchange: decision 0026")]
+    #[expect(deprecated, reason = "ring lacks post-quantum key exchange, but aws-lc is a far larger build")]
     let _ = rustls::crypto::ring::default_provider().install_default();
     let mut client = ClientOptions::new().with_timeout(options.timeout);
     let mut properties = Vec::new();

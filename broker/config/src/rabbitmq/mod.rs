@@ -1,4 +1,4 @@
-//! Translates RabbitMQ's configuration files and environment variables into settings (decision 0097).
+//! Translates RabbitMQ's configuration files and environment variables into settings.
 //!
 //! Each step takes the keys that it understands out of a [`Deployment`]. A key that remains causes a warning, or an
 //! error if it affects security. Corelane's own settings override the translated ones, whatever their source.

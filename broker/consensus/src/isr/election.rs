@@ -6,10 +6,10 @@
 //! A replica can lose records while its process is down without being able to tell, for example because its
 //! disk was restored from a snapshot. After a restart it is therefore *unconfirmed* until it has caught up
 //! with a leader or become one. An election that has too few confirmed replicas needs one report more, so
-//! that it is safe whichever one of them has lost records (decision 0042).
+//! that it is safe whichever one of them has lost records.
 //!
 //! The controller limits the wait for that report. It then holds a *timed* election among half of the ISR,
-//! which is safe if the disks of that half are intact (decision 0081).
+//! which is safe if the disks of that half are intact.
 
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use storage::types::{LeaderEpoch, LogId, Offset};

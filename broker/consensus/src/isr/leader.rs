@@ -1,12 +1,12 @@
 //! The leader's view of one leader epoch: replica progress, the high watermark and ISR changes.
 //!
 //! With `durability=async`, a producer gets an *early acknowledgement* once a commit quorum of at least two
-//! replicas holds its records, synced or not (decision 0111). A crash makes one of them unconfirmed, so the
-//! [election](super::election) waits for another. Every later ISR of the epoch has such a quorum too, or consists
-//! of the leader, which has then synced the records.
+//! replicas holds its records, synced or not. A crash makes one of them unconfirmed, so the
+//! [election](super::election) waits for another. Every later ISR of the epoch has such a quorum too, or
+//! consists of the leader, which has then synced the records.
 //!
-//! Clients may be told only an end of the log that is committed, and that no earlier leader has exceeded. A leader
-//! that cannot commit its marker can still learn one from its predecessors (decision 0122).
+//! Clients may be told only an end of the log that is committed, and that no earlier leader has exceeded. A
+//! leader that cannot commit its marker can still learn one from its predecessors.
 
 use reactor::injected_bugs::{InjectedBug, is_injected};
 use storage::types::{LeaderEpoch, LogId, Offset};

@@ -1,4 +1,4 @@
-//! The replication rules that keep every record acknowledged with `acks=all` (decision 0022).
+//! The replication rules that keep every record acknowledged with `acks=all`.
 //!
 //! A record is committed once the leader and a [commit quorum](in_sync::Isr::commit_quorum) of the in-sync
 //! replicas (ISR) have synced both the record and the leader's *epoch start marker* that precedes it (see
@@ -18,6 +18,8 @@
 //! - Leadership ends when the leader's process ends, and so does the validity of its election reports.
 //! - A replica that is recreated on an empty disk gets a new log id. The ISR lists log ids (`LogId`) rather
 //!   than nodes, so the empty replica is not mistaken for the member whose data was lost.
+//!
+//! See `design/replication.md` for the design and its reasons.
 
 pub mod divergence;
 pub mod election;

@@ -1,4 +1,4 @@
-//! The metadata quorum: Raft (Ongaro 2014) with pre-vote and single-voter membership changes (decision 0022).
+//! The metadata quorum: Raft (Ongaro 2014) with pre-vote and single-voter membership changes.
 //!
 //! This module is pure: it uses no I/O, clock or randomness. After each call, the driver
 //! (`broker/controller/src/cluster/driver.rs`) must:

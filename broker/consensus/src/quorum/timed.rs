@@ -21,7 +21,7 @@ use crate::limits::{QUORUM_CANDIDACY_STAGGER, QUORUM_HEARTBEAT_INTERVAL, QUORUM_
 pub struct TimedRaft {
     /// The state machine. Pass incoming messages to [`Self::receive`] rather than to it directly.
     pub raft: Raft,
-    /// The extra time that an election gets because the disks are slow (decision 0083).
+    /// The extra time that an election gets because the disks are slow.
     pub disk_allowance: Duration,
     timeouts: ClusterTimeouts,
     /// When the election timer was last reset. See [`Self::election_due`].

@@ -1,4 +1,4 @@
-//! Decides which addresses a node dials to reach the other members (decision 0040).
+//! Decides which addresses a node dials to reach the other members.
 //!
 //! An address says nothing about who is there; only the handshake does. A node that lacks a link to some
 //! member therefore dials every address at which a member might be, all in parallel:
@@ -9,8 +9,8 @@
 //! - The IP address from which such a member connected, in case its name resolves to an old address or not at
 //!   all.
 //!
-//! A node's own seeds are addresses of its inter-broker listener. While it has an alternate listener, any other
-//! address may belong to either, so the node dials it with the settings of each (decision 0084).
+//! A node's own seeds are addresses of its inter-broker listener. While it has an alternate listener, any
+//! other address may belong to either, so the node dials it with the settings of each.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};

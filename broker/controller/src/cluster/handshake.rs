@@ -11,7 +11,7 @@
 //! in the seed list of a member that this node is trying to reach.
 //!
 //! The initiator always uses its own secret. While the secret is being changed, the acceptor also accepts an
-//! alternate one or none, and responds with whichever the initiator used (decision 0084).
+//! alternate one or none, and responds with whichever the initiator used.
 //!
 //! A node with logins and a node that is open to anonymous clients refuse each other; see [`Protection`].
 //!

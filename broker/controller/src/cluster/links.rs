@@ -602,8 +602,8 @@ impl PeerLinks {
 
 /// Sends the queued messages, and pads the first one and then one per [`LINK_PADDING_INTERVAL`].
 ///
-/// A network that drops large packets delivers heartbeats but no records. The padding stalls the connection on
-/// such a network, so that the fault is handled like any network partition (decision 0082).
+/// A network that drops large packets delivers heartbeats but no records. The padding stalls the connection
+/// on such a network, so that the fault is handled like any network partition.
 async fn send_all(stream: &Transport, queue: &Receiver<(PeerMessage, Bytes)>) {
     static PADDING: [u8; LINK_PADDING_BYTES] = [0; LINK_PADDING_BYTES];
     let mut pad_at = reactor::now();

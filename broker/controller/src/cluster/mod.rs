@@ -1,10 +1,11 @@
-//! The cluster reactor: an extra reactor on each cluster node that communicates with the other nodes
-//! (decision 0023).
+//! The cluster reactor: an extra reactor on each cluster node that communicates with the other nodes.
 //!
 //! It discovers the cluster ([`bootstrap`]), authenticates peers ([`handshake`]), maintains a connection to
 //! each ([`links`]) and drives the Raft quorum ([`driver`]). It never touches files or metadata images, so
 //! nothing delays its heartbeats. It sends [`ClusterEvent`]s to the control thread, which does that work on
 //! its behalf. A standalone node has no cluster reactor.
+//!
+//! See `design/replication.md` for the design and its reasons.
 
 mod bootstrap;
 mod clocks;
@@ -241,8 +242,8 @@ impl ClusterClient {
         }
     }
 
-    /// Returns the time to add to a deadline that waits for a disk. It is zero unless the disks of most nodes are
-    /// slow (decision 0083).
+    /// Returns the time to add to a deadline that waits for a disk. It is zero unless the disks of most nodes
+    /// are slow.
     pub fn disk_allowance(&self) -> Duration {
         Duration::from_millis(self.1.disk_allowance_ms.load(Ordering::Relaxed))
     }

@@ -1,4 +1,4 @@
-//! Tells slow disks from a failed one by comparing the nodes (decision 0083).
+//! Tells slow disks from a failed one by comparing the nodes.
 //!
 //! Each node measures how long its durable writes have recently been pending, and sends the result to its peers.
 //! If most nodes are slow, replacing one of them gains nothing, so the deadlines that wait for a disk are extended

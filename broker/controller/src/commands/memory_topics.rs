@@ -1,4 +1,4 @@
-//! The controller's rules for memory topics (decision 0078).
+//! The controller's rules for memory topics.
 //!
 //! A memory partition always has one replica. Its offsets derive from its leader epoch, so the epoch must be bumped
 //! before the partition is opened again, and before it runs out of offsets.

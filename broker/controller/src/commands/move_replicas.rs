@@ -1,4 +1,4 @@
-//! Commits new slots for replicas that move between the shards of one disk (decision 0124).
+//! Commits new slots for replicas that move between the shards of one disk.
 //!
 //! The leader epoch does not change. The replica's node hands the replica over when its shards apply the image.
 

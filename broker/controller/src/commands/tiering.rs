@@ -1,4 +1,4 @@
-//! The commands of tiered storage (decision 0067), and the validation of its topic settings.
+//! The commands of tiered storage, and the validation of its topic settings.
 
 use broker_config::ids::NodeId;
 use broker_config::topic_config::{Overrides, TopicConfig};

@@ -1,4 +1,4 @@
-//! Measures how long elections have waited, for `leader.election.wait.ms` (decision 0081).
+//! Measures how long elections have waited, for `leader.election.wait.ms`.
 //!
 //! Every node measures this from the images that it applies, so a new controller continues the waits of its
 //! predecessor. There is no state per election: an election is as old as the image that bumped its leader epoch.

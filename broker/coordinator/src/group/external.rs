@@ -1,9 +1,10 @@
-//! Groups whose members use another protocol, such as RocketMQ's (decision 0115).
+//! Groups whose members use another protocol, such as RocketMQ's.
 //!
 //! The protocol's front end tracks those members and accounts for their memory. The coordinator lists them, and
 //! protects the group as if it had Kafka members. They are not persisted: the front end reports them again after a load.
 //!
-//! The offsets of such a group are [`PERMANENT`] (decision 0135).
+//! The offsets of such a group are [`PERMANENT`], so that an idle group does not lose them and skip its
+//! backlog.
 
 use std::collections::BTreeSet;
 

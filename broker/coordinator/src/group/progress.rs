@@ -1,4 +1,4 @@
-//! Describes groups of every type in one form, for the monitor of consumer lag (decision 0140).
+//! Describes groups of every type in one form, for the monitor of consumer lag.
 
 use std::ops::Bound;
 

@@ -1,4 +1,4 @@
-//! Defers commit decisions while a cluster backup reads the high watermarks (decision 0069).
+//! Defers commit decisions while a cluster backup reads the high watermarks.
 //!
 //! Once the earlier commits have all their markers, every transaction is committed in all its partitions or in none.
 //! Producers can still append and abort. A deferral ends at its deadline even if the backup has vanished.

@@ -1,8 +1,8 @@
 //! The transaction coordinator (KIP-98, KIP-360, KIP-890).
 //!
 //! [`state`] is the state machine of one transactional ID, and [`runtime`] runs it for one
-//! `__transaction_state` partition. `broker/protocols/kafka/src/handlers/transactions/` routes requests to it, and
-//! `broker/server/src/transactions/markers.rs` sends its markers. See decision 0027.
+//! `__transaction_state` partition. `broker/protocols/kafka/src/handlers/transactions/` routes requests to
+//! it, and `broker/server/src/transactions/markers.rs` sends its markers. See `design/coordinators.md`.
 //!
 //! # Write order
 //!

@@ -1,4 +1,4 @@
-//! Compiles and matches every regular expression that a client supplies (decision 0085).
+//! Compiles and matches every regular expression that a client supplies.
 //!
 //! | type | searches | bound on a search |
 //! |---|---|---|

@@ -1,4 +1,4 @@
-//! Compares the timers of the source with those of its mirrors, for a promotion (decision 0092).
+//! Compares the timers of the source with those of its mirrors, for a promotion.
 //!
 //! A mirror gets the hidden records of its source, so at any offset it has the timers that the source had there. The
 //! source keeps delivering its own before and after a promotion. A mirror that lacks those deliveries makes them

@@ -1,4 +1,4 @@
-//! Validates the JWTs that clients send in place of a password (decision 0126).
+//! Validates the JWTs that clients send in place of a password.
 
 use broker_metadata::access::audit::{self, Subject};
 use broker_metadata::scopes::Scopes;

@@ -1,4 +1,4 @@
-//! The state that a gateway keeps for one part of a queue, and carries from each host to the next (decision 0094).
+//! The state that a gateway keeps for one part of a queue, and carries from each host to the next.
 //!
 //! An *attachment* consists of the shard's subscriptions to the part, and of the settlements that the host may not have
 //! committed. Its task has those committed. When the host or the session ends, it *resumes* at the current host: one

@@ -1,4 +1,4 @@
-//! Creates and deletes default dead-letter queues (decision 0128).
+//! Creates and deletes default dead-letter queues.
 
 use std::rc::Rc;
 

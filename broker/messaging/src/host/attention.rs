@@ -1,4 +1,4 @@
-//! Reports the backlog of a queue, its stuck consumers, and the dead letters that accumulate in it (decision 0139).
+//! Reports the backlog of a queue, its stuck consumers, and the dead letters that accumulate in it.
 
 use broker_metadata::messaging::jms;
 use broker_metadata::messaging::queue::{QueueDefinition, QueueType, STOMP_SUBSCRIPTION_PREFIX};

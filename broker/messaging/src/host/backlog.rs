@@ -1,4 +1,4 @@
-//! The size rule for the backlogs of subscribers (decisions 0093 and 0127).
+//! The size rule for the backlogs of subscribers.
 //!
 //! A backlog may occupy as much space as it leaves free, on its disk and in the quota of its namespace. The largest
 //! backlog thus reaches its bound first, whichever shard it is on, while smaller ones still have room (Choudhury and

@@ -1,4 +1,4 @@
-//! Takes over the consumers of the previous host, before anything is delivered, expired or dropped (decision 0094).
+//! Takes over the consumers of the previous host, before anything is delivered, expired or dropped.
 //!
 //! A planned move and a crash take the same steps, and need nothing from the previous host:
 //!

@@ -1,4 +1,4 @@
-//! The record from which the next host of a queue learns whom to wait for (decision 0094).
+//! The record from which the next host of a queue learns whom to wait for.
 //!
 //! The *roster* is stored with the queue's state. A gateway is committed to it before its first subscription is
 //! confirmed, so every message that was ever delivered is known to the stored state or to a gateway in the roster.

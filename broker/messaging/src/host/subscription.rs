@@ -1,5 +1,5 @@
-//! Applies the [size rule](backlog) to the queues of durable subscriptions (decision 0127), and to the messages that the
-//! queue of a plain address gets from its topic (decision 0130).
+//! Applies the [size rule](backlog) to the queues of durable subscriptions, and to the messages that the
+//! queue of a plain address gets from its topic.
 
 use std::rc::Rc;
 

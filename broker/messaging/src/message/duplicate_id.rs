@@ -1,4 +1,4 @@
-//! The IDs by which queues recognize a message that its publisher has sent again (decision 0131).
+//! The IDs by which queues recognize a message that its publisher has sent again.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Finds the message group of a message (decision 0129). Queues know a group by a hash of its ID.
+//! Finds the message group of a message. Queues know a group by a hash of its ID.
 
 use broker_metadata::messaging::queue::QueueDefinition;
 use siphasher::sip::SipHasher13;

@@ -1,4 +1,4 @@
-//! Prepares queues for messages with a [`DuplicateId`] (decision 0131).
+//! Prepares queues for messages with a [`DuplicateId`].
 //!
 //! The topic of a stored queue gets its deduplication window with the first such message, so other queues pay nothing.
 

@@ -1,4 +1,4 @@
-//! Fencing tokens, which keep a replaced MQTT connection from overtaking its successor (decision 0101).
+//! Fencing tokens, which keep a replaced MQTT connection from overtaking its successor.
 //!
 //! The coordinator of a session, its *home*, starts a new [`Generation`] whenever a connection loses its session while
 //! it may have publications in flight. Every publication carries a [`Stamp`]. A receiver learns of the revocation from

@@ -1,4 +1,4 @@
-//! Publishes messages that have no client: dead letters, and delayed messages that are due (decision 0096).
+//! Publishes messages that have no client: dead letters, and delayed messages that are due.
 //!
 //! A message stays in its [`Source`] until all of its targets have stored it. The forwarder keeps only its offset, in
 //! one *lane* for each target. Each lane has a task that reads and sends its messages, so a target that is full or

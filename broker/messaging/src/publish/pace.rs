@@ -1,4 +1,4 @@
-//! Makes a rule or a forwarder wait for the MQTT subscribers that are behind with its messages (decision 0127).
+//! Makes a rule or a forwarder wait for the MQTT subscribers that are behind with its messages.
 //!
 //! A coordinator stores such a message for every session that keeps acknowledging, even beyond the session's limit. In
 //! return, the sender asks after a few hundred messages whether it must wait. It then has nothing in flight, so the wait

@@ -1,4 +1,4 @@
-//! Runs the rules between MQTT topics and Kafka topics (decision 0105).
+//! Runs the rules between MQTT topics and Kafka topics.
 //!
 //! A rule to Kafka is a destination of the router, so the publisher's acknowledgement covers its record. A rule to MQTT
 //! consumes its internal queue on the leader of each partition. Both are *paused* while their owner lacks a permission:

@@ -1,4 +1,4 @@
-//! Restores the messages that `corelane amqp shovel` publishes (decision 0098).
+//! Restores the messages that `corelane amqp shovel` publishes.
 //!
 //! The shovel addresses one queue through the default exchange. It puts the message's own exchange, routing key and
 //! `CC` into a table in the first header, `x-shovel-origin`. Consumers dispatch on those values, and dead letters are

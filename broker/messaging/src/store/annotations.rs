@@ -1,4 +1,4 @@
-//! Bounds the annotations that consumers add to the messages of a queue (decision 0131).
+//! Bounds the annotations that consumers add to the messages of a queue.
 
 use rkyv::{Archive, Deserialize, Serialize};
 use wire::amqp::{Exception, ReplyCode};

@@ -1,4 +1,4 @@
-//! A temporary queue: in memory, with overflow to disk (decision 0093).
+//! A temporary queue: in memory, with overflow to disk.
 //!
 //! A publish never fails for lack of space. It waits while the shard moves its largest backlogs to disk, and a queue
 //! whose backlog fits nowhere is evicted. The store has a timer only while the message at its head can expire, or

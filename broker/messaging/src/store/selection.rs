@@ -1,4 +1,4 @@
-//! Finds the messages that match a selector, for consumers and browsers (decision 0117).
+//! Finds the messages that match a selector, for consumers and browsers.
 //!
 //! A *search* examines each ready message once: the highest priority level first, and then the lowest offset. It works
 //! in short steps without I/O, between which its store reads. Nothing here is stored. After a failover, the searches of

@@ -1,4 +1,4 @@
-//! Applies the permissions of the owners of [forwards](broker_metadata::access::forwards) to messages (decision 0107).
+//! Applies the permissions of the owners of [forwards](broker_metadata::access::forwards) to messages.
 //!
 //! Each decision is made once for a [`Topology`]. A caller that gets a [`Held`] must keep its message or reject the
 //! publish.

@@ -1,4 +1,4 @@
-//! Decides whether the broker may move messages on behalf of a user (decision 0107).
+//! Decides whether the broker may move messages on behalf of a user.
 //!
 //! A *forward* is a definition that moves or exposes messages without a request. Its *owner* needs the permissions
 //! that a client would need at both ends. The state is derived from the image and is never stored, so a forward resumes

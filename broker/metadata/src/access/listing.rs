@@ -1,4 +1,4 @@
-//! Decides which queues and exchanges Corelane's own tools show to a user (decision 0141).
+//! Decides which queues and exchanges Corelane's own tools show to a user.
 //!
 //! A user with a management tag sees a whole virtual host, as in RabbitMQ. Any other user sees the objects that it may
 //! use. The decisions are not audited.

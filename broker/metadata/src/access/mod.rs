@@ -1,4 +1,4 @@
-//! The authorization decision for every protocol, and the [audit log](audit) (decision 0106).
+//! The authorization decision for every protocol, and the [audit log](audit).
 //!
 //! An [`Actor`] asks for an [`Action`], and the first of these steps that applies decides:
 //!
@@ -13,6 +13,8 @@
 //!
 //! Enforcement and explanation share one evaluator, so they cannot disagree. `docs/reference/permissions.md` lists
 //! the result for each operation. Kafka's handlers ask through the [`view`](crate::view).
+//!
+//! See `design/security.md` for the design and its reasons.
 
 mod action;
 pub mod audit;

@@ -67,8 +67,8 @@ impl ImageBuilder<'_> {
         Ok(())
     }
 
-    /// Bumps the leader epoch of the memory partitions on `node`. If the node has restarted, they are empty, and
-    /// need a new range of offsets (decision 0078).
+    /// Bumps the leader epoch of the memory partitions on `node`. If the node has restarted, they are empty,
+    /// and need a new range of offsets.
     fn bump_memory_epochs(&mut self, node: NodeId) -> Result<(), InconsistentMetadata> {
         // The configuration of a touched topic is not resolved yet.
         let is_in_memory = |topic: &&Topic| topic_config::is_in_memory(&topic.overrides);

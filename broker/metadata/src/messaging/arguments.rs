@@ -28,8 +28,8 @@ pub const SUBSCRIPTION: &str = "x-corelane-subscription";
 /// The Boolean argument that gives a classic queue the defaults of JMS: the priority 4, a delivery limit, a redelivery
 /// delay and a dead-letter queue. A redeclaration may omit both this argument and `x-max-priority`.
 pub const JMS: &str = "x-corelane-jms";
-/// The Boolean argument of a queue that a plain AMQP 1.0 address has created. On a binding from `amq.topic`, it turns
-/// the plain address in the key into a topic (decision 0130).
+/// The Boolean argument of a queue that a plain AMQP 1.0 address has created. On a binding from `amq.topic`,
+/// it turns the plain address in the key into a topic.
 pub const PLAIN: &str = "x-corelane-plain";
 /// The Boolean argument of a consumer that gives any queue a single active consumer for as long as it is attached.
 pub const SINGLE_ACTIVE: &str = "x-corelane-single-active";

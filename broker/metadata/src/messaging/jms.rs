@@ -1,4 +1,4 @@
-//! The names and the arguments of JMS queues and of their default dead-letter queues (decision 0128).
+//! The names and the arguments of JMS queues and of their default dead-letter queues.
 //!
 //! The default dead-letter queue of `Q` is `amq.dlq.Q`. Only its name links it to its *source* `Q`, so either can exist
 //! without the other.

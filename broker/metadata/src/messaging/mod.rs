@@ -1,5 +1,5 @@
 //! The definitions of the AMQP model: virtual hosts with their exchanges, queues, bindings, policies and
-//! permissions (decision 0057).
+//! permissions.
 //!
 //! Temporary queues use the same types, but are not part of the metadata image.
 

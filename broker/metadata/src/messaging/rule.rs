@@ -1,4 +1,4 @@
-//! Rules, which connect MQTT topics to a Kafka topic in one direction (decision 0105).
+//! Rules, which connect MQTT topics to a Kafka topic in one direction.
 //!
 //! Each rule has a queue on its Kafka topic, like one with `x-source`, which no client can name.
 

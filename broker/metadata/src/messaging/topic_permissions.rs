@@ -1,4 +1,4 @@
-//! The MQTT topics that a user may publish to and receive (decision 0072).
+//! The MQTT topics that a user may publish to and receive.
 //!
 //! Permissions are MQTT topic filters, in which `{username}` and `{client_id}` stand for those of the client. A value
 //! is compared literally with a part of one level, so a client ID such as `#` or `a/b` gains no access.

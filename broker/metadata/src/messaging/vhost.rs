@@ -200,7 +200,7 @@ pub struct Vhost {
 }
 
 impl Vhost {
-    /// Returns whether an implicit queue is bound to the topic with its name, and to nothing else (decision 0130).
+    /// Returns whether an implicit queue is bound to the topic with its name, and to nothing else.
     pub fn has_only_plain_binding(&self, queue: &QueueDefinition) -> bool {
         if !queue.is_implicit() {
             return false;

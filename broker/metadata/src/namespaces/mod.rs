@@ -1,4 +1,4 @@
-//! Namespaces: name prefixes that belong to tenants, with their quotas and topic defaults (decision 0070).
+//! Namespaces: name prefixes that belong to tenants, with their quotas and topic defaults.
 //!
 //! A namespace is stored in the record of the virtual host with its name. This module indexes the virtual hosts that
 //! are namespaces by prefix, and counts what each contains. A name belongs to at most two namespaces, such as `acme`

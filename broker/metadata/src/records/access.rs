@@ -1,4 +1,4 @@
-//! The stored form of grants, disabled and deleted users, and the owners of forwards (decision 0106).
+//! The stored form of grants, disabled and deleted users, and the owners of forwards.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! The stored state of cluster backups (decision 0069). Each record replaces all of it.
+//! The stored state of cluster backups. Each record replaces all of it.
 
 use rkyv::{Archive, Deserialize, Serialize};
 

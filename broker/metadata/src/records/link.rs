@@ -1,4 +1,4 @@
-//! The stored form of links, which copy topics from another cluster (decision 0068). It holds no credential.
+//! The stored form of links, which copy topics from another cluster. It holds no credential.
 
 use rkyv::{Archive, Deserialize, Serialize};
 

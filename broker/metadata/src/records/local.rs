@@ -1,5 +1,4 @@
-//! The node-local records in a cluster member's metadata log: its identity and its Raft state (decision
-//! 0023).
+//! The node-local records in a cluster member's metadata log: its identity and its Raft state.
 
 use broker_config::ids::NodeId;
 use broker_consensus::quorum::{EntryBody, Member, RaftWrite, Voters};

@@ -1,4 +1,4 @@
-//! Cluster membership. A *registration* binds a node id to a disk and an address (decision 0024).
+//! Cluster membership. A *registration* binds a node id to a disk and an address.
 
 use broker_config::cluster::NODES_MAX;
 use broker_config::ids::NodeId;

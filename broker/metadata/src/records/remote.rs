@@ -1,4 +1,4 @@
-//! The records of tiered storage (decision 0067). [`RemoteState`](crate::remote::RemoteState) applies them.
+//! The records of tiered storage. [`RemoteState`](crate::remote::RemoteState) applies them.
 
 use rkyv::{Archive, Deserialize, Serialize};
 

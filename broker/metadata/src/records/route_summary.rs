@@ -1,4 +1,4 @@
-//! The stored form of the route summary of an MQTT session coordinator (decision 0100).
+//! The stored form of the route summary of an MQTT session coordinator.
 
 use rkyv::{Archive, Deserialize, Serialize};
 

@@ -1,5 +1,5 @@
-//! The latest deletion of each user name, from which state outside of the metadata learns that its user is gone
-//! (decision 0148).
+//! The latest deletion of each user name, from which state outside of the metadata learns that its user is
+//! gone.
 
 use rpds::RedBlackTreeMapSync;
 

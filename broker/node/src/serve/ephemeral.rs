@@ -1,4 +1,4 @@
-//! `corelane --ephemeral`: a throwaway broker for the tests of an application (decision 0145).
+//! `corelane --ephemeral`: a throwaway broker for the tests of an application.
 //!
 //! It serves every protocol on a free loopback port, and prints the addresses as one line of JSON. On SIGTERM,
 //! SIGINT or SIGHUP, or when its parent process ends, it removes its directory and exits. There is no orderly shutdown, which

@@ -1,4 +1,4 @@
-//! The marker files by which a start recognizes that acknowledged records may have been lost (decision 0111).
+//! The marker files by which a start recognizes that acknowledged records may have been lost.
 //!
 //! A shard syncs its marker before its first early acknowledgement, and removes it after it has closed its store.
 //! The markers are outside the directories of the shards, because the next start may have fewer shards.

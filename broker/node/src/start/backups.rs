@@ -1,5 +1,5 @@
-//! The broker side of `corelane backup create`. The broker only freezes its stores ([`storage::FrozenStore`]); the
-//! command does the copying (decision 0031).
+//! The broker side of `corelane backup create`. The broker only freezes its stores
+//! ([`storage::FrozenStore`]); the command does the copying.
 //!
 //! A client connects to [the data directory's socket](create_socket_address) as the broker's user or as root.
 //! It receives one line of JSON with either `rings`, the commit log files of each shard, or `refused`. After

@@ -1,4 +1,4 @@
-//! Moves partitions away from the shards that stay near a limit (decision 0124).
+//! Moves partitions away from the shards that stay near a limit.
 //!
 //! One task per node reads a few counters of every shard each second. Only if the [`Policy`] finds a shard saturated
 //! are that shard's partitions measured, so the cost of sampling does not depend on their number.

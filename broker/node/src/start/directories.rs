@@ -1,5 +1,5 @@
-//! Checks that the node's directories can store data, and adapts the configuration to their file systems (decision
-//! 0080). Nothing here disturbs a broker that is using them.
+//! Checks that the node's directories can store data, and adapts the configuration to their file systems.
+//! Nothing here disturbs a broker that is using them.
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};

@@ -1,4 +1,4 @@
-//! Takes a failed or hung disk offline, on a node that has several (decision 0061).
+//! Takes a failed or hung disk offline, on a node that has several.
 //!
 //! Every shard watches its own commit log, and the first shard of each disk also probes the disk. Once one of them
 //! finds a failure, all shards of the disk poison their stores, and the first records the disk as offline in the

@@ -1,4 +1,4 @@
-//! Selects the I/O backend of all reactors in the process (decision 0079).
+//! Selects the I/O backend of all reactors in the process.
 
 use broker_config::BrokerConfig;
 use broker_config::server::IoBackend;

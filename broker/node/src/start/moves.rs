@@ -1,8 +1,10 @@
-//! Drives the moves of this node's replicas between the shards of a disk (decision 0123).
+//! Drives the moves of this node's replicas between the shards of a disk.
 //!
 //! One task serves the requests of [`broker_server::moves`], and moves one batch of replicas at a time. It also makes
 //! the metadata agree with the shards: a replica that is not where its slot says is handed over, or else gets a slot
 //! on the shard that holds it. That covers commits that arrive late, and handovers that fail.
+//!
+//! See `design/runtime.md` for the design and its reasons.
 
 mod features;
 mod handover;

@@ -1,4 +1,4 @@
-//! Connection handling that the AMQP, MQTT and STOMP front ends share (decision 0074).
+//! Connection handling that the AMQP, MQTT and STOMP front ends share.
 //!
 //! | type | purpose |
 //! |---|---|
@@ -7,6 +7,8 @@
 //! | [`Input`] | received bytes that do not form a complete frame yet |
 //! | [`Output`] | unsent bytes, and the backpressure that they and the quotas cause |
 //! | [`Transaction`] | uncommitted messages and settlements, and the order of their commit |
+//!
+//! See `design/messaging.md` for the design and its reasons.
 #![forbid(unsafe_code)]
 
 mod gateway;

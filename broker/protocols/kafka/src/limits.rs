@@ -46,8 +46,8 @@ pub const WORK_THRESHOLD_BYTES: usize = 4 << 10;
 pub const PRODUCE_WORK_THRESHOLD_BYTES: usize = 8 << 10;
 /// The number of requests that a connection reads between yield checks.
 pub const FRAMES_PER_YIELD: u32 = 8;
-/// The request sizes after which a heavy producer's connection reads ahead (decision 0112). Smaller requests
-/// already share a receive buffer, and larger ones are received together with the start of the next.
+/// The request sizes after which a heavy producer's connection reads ahead. Smaller requests already share a
+/// receive buffer, and larger ones are received together with the start of the next.
 pub const READ_AHEAD_FRAME_BYTES: std::ops::Range<usize> = (4 << 10)..(112 << 10);
 /// The maximum number of partitions in a fetch session (KIP-227). They must fit in one request, because a
 /// client that loses its session lists all of them.

@@ -1,10 +1,12 @@
-//! RabbitMQ 4.2's management HTTP API (decision 0057).
+//! RabbitMQ 4.2's management HTTP API.
 //!
 //! [`Management::handle`] serves a request on the shard that received it, whatever its transport: HTTP on a management
 //! listener, or the Kafka API `Management`, which Corelane's CLI and console use.
 //!
 //! A shard also serves producers and consumers. Long documents are therefore parsed and built one element at a time,
 //! and only a few at once. Fields that describe the Erlang runtime are omitted, unless a known client requires them.
+//!
+//! See `design/messaging.md` for the design and its reasons.
 #![forbid(unsafe_code)]
 
 mod api;

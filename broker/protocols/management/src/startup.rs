@@ -1,4 +1,4 @@
-//! The definitions that a node creates when it starts: the default user, and `amqp.definitions.path` (decision 0097).
+//! The definitions that a node creates when it starts: the default user, and `amqp.definitions.path`.
 //!
 //! Every node imports its own files. An import can be repeated, so neither a crash nor the concurrent import of
 //! another node needs any coordination. The digest of the files is stored last, and marks a complete import.
@@ -58,7 +58,7 @@ impl Management {
     ///
     /// # Errors
     /// Fails if a definition is invalid or unsupported.
-    // Boxing the future here compiles the import in this crate and not in the caller's (decision 0037).
+    // Boxing the future here compiles the import in this crate and not in the caller's.
     #[inline(never)]
     pub fn load(
         &self,

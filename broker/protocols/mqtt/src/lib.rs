@@ -1,5 +1,5 @@
-//! The MQTT 3.1, 3.1.1 and 5 front end (decision 0072). Packets are in `wire_mqtt`. Subscriptions, queued messages
-//! and the state of QoS 1 and 2 are in `broker_mqtt_sessions`. Section numbers refer to the MQTT 5.0 specification.
+//! The MQTT 3.1, 3.1.1 and 5 front end. Packets are in `wire_mqtt`. Subscriptions, queued messages and the
+//! state of QoS 1 and 2 are in `broker_mqtt_sessions`. Section numbers refer to the MQTT 5.0 specification.
 //!
 //! After its `handshake`, a `connection` has these tasks, which its `lifecycle` starts and ends:
 //!
@@ -9,6 +9,8 @@
 //!   slow client therefore stays in its session, which limits it.
 //! - The writer of `broker_gateway` sends whatever has accumulated in that buffer.
 //! - The tasks for `subscribing` and for `statistics` run in the `background`, and only while they have work.
+//!
+//! See `design/mqtt.md` for the design and its reasons.
 #![forbid(unsafe_code)]
 
 mod access;

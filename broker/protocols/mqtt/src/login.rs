@@ -1,4 +1,4 @@
-//! Decides who a client is: its user, its virtual host and its client ID (decision 0103).
+//! Decides who a client is: its user, its virtual host and its client ID.
 //!
 //! On a listener with `mqtt.device.user`, all holders of certificates and tokens log in as that user, and the name that
 //! they have proved is their client ID. Permissions, sessions and wills therefore need no notion of a device.

@@ -1,4 +1,4 @@
-//! Passes the publishes of a connection to its session, or *parks* them if they must wait (decision 0102).
+//! Passes the publishes of a connection to its session, or *parks* them if they must wait.
 //!
 //! A reader that simply paused would also hold up the client's pings, and the acknowledgements that free the space which
 //! it waits for. Parked publishes keep their order, except that QoS 0 never waits for space.

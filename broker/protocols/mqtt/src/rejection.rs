@@ -1,4 +1,4 @@
-//! Decides what a client learns about a PUBLISH that the broker does not accept (decision 0104).
+//! Decides what a client learns about a PUBLISH that the broker does not accept.
 //!
 //! MQTT 5 has a reason code for every failure. MQTT 3 can only acknowledge or close the connection, after which a client
 //! repeats the message before any other. A message that topic permissions deny is therefore acknowledged and dropped

@@ -1,4 +1,4 @@
-//! Sends the broker's statistics to the subscribers of `$SYS`, under mosquitto's topic names (decision 0104).
+//! Sends the broker's statistics to the subscribers of `$SYS`, under mosquitto's topic names.
 //!
 //! They describe one virtual host on the client's own node, and go straight to the connection at QoS 0. They are
 //! neither stored nor routed, and cost nothing without a subscriber.

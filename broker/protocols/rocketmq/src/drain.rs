@@ -1,4 +1,4 @@
-//! Keeps a stopping cluster node open until its clients have moved to other nodes (decision 0136).
+//! Keeps a stopping cluster node open until its clients have moved to other nodes.
 //!
 //! Clients learn of another address only when they refresh their routes. A gateway needs no leaderships, so the node
 //! hands those over in the meantime. The first shard decides for all, because they must stop together.

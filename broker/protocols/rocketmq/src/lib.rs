@@ -1,10 +1,12 @@
-//! The front end for RocketMQ's remoting protocol (decision 0114).
+//! The front end for RocketMQ's remoting protocol.
 //!
 //! One port is both name server and broker. A queue is a partition, and a consumer group keeps its offsets in
 //! `__consumer_offsets`, so this crate has no store of its own.
 //!
 //! The shard that holds a connection is its *gateway*. It authenticates, authorizes and charges quotas. It then calls
 //! the leader of a partition or the coordinator of a group, on any node, and those trust it.
+//!
+//! See `design/rocketmq.md` for the design and its reasons.
 #![forbid(unsafe_code)]
 
 mod access;

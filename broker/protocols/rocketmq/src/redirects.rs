@@ -1,4 +1,4 @@
-//! Chooses the broker address for routes (decision 0136).
+//! Chooses the broker address for routes.
 //!
 //! A node names itself, unless it is stopping or being removed. It then names a *successor*: another node that has a
 //! listener of the same name at a different address. It asks for each route, so it never names a node that is leaving.

@@ -1,4 +1,4 @@
-//! Passes replies to the clients that wait for them (decision 0137).
+//! Passes replies to the clients that wait for them.
 //!
 //! A request is an ordinary message that names its sender's client ID. The reply is not stored. Its gateway offers it
 //! to all gateways, which push it to their connections with that ID. A client ignores a reply that it does not expect.

@@ -2,8 +2,8 @@
 //!
 //! Clients send their decisions one-way, so they never repeat one. A [check-back](crate::checks) repairs its loss.
 //!
-//! A producer that responds to a check-back with a rollback may only have found a transaction that is still running. That
-//! rollback therefore *abandons* the half message, which a commit can still override (decision 0134).
+//! A producer that responds to a check-back with a rollback may only have found a transaction that is still
+//! running. That rollback therefore *abandons* the half message, which a commit can still override.
 
 pub(crate) mod recall;
 

@@ -1,4 +1,4 @@
-//! The STOMP 1.0 to 1.2 front end, with RabbitMQ's destinations and headers (decision 0074).
+//! The STOMP 1.0 to 1.2 front end, with RabbitMQ's destinations and headers.
 //!
 //! A connection corresponds to one AMQP channel in confirm mode. Exchanges and queues are in `broker_messaging`, and
 //! WebSocket is in `broker_gateway`.
@@ -10,6 +10,8 @@
 //! | `handshake`, `connection` | open a connection, read its frames one at a time, and close it |
 //! | `session` | serves those frames |
 //! | `outlet` | turns deliveries and confirms into `MESSAGE` and `RECEIPT` frames |
+//!
+//! See `design/messaging.md` for the design and its reasons.
 #![forbid(unsafe_code)]
 
 mod activemq;

@@ -1,4 +1,4 @@
-//! Message groups: key order together with any [`DeliveryOrder`] other than `Key` (decision 0129).
+//! Message groups: key order together with any [`DeliveryOrder`] other than `Key`.
 //!
 //! The queue learns the key of a record only when the driver [claims](Queue::claim) it for a consumer, so a backlog
 //! holds no keys. A claim blocks the record unless it is the first of its group that waits, and no other consumer owns

@@ -1,4 +1,4 @@
-//! Takes records out of order, for a driver whose consumers select them by their content (decision 0117).
+//! Takes records out of order, for a driver whose consumers select them by their content.
 //!
 //! A search walks each priority level with [`Queue::first_ready_from`], and either acquires or [skips](Queue::skip)
 //! each record. An unfinished offset is in exactly one of three places: `records`, a skipped set, or the log from the

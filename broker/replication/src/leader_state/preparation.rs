@@ -1,4 +1,4 @@
-//! Lets the features of a partition finish their work before a planned leader change pauses its appends (decision 0127).
+//! Lets the features of a partition finish their work before a planned leader change pauses its appends.
 
 use std::any::Any;
 use std::cell::{Cell, RefCell};

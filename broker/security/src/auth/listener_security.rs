@@ -45,7 +45,7 @@ pub struct ListenerSecurity {
     pub warnings: Vec<String>,
 }
 
-/// The ways to log in besides a password or a certificate, on a listener with virtual hosts (decision 0126).
+/// The ways to log in besides a password or a certificate, on a listener with virtual hosts.
 #[derive(Default)]
 pub struct VhostLogins {
     /// The OAUTHBEARER mechanism that validates a JWT in the password field, or `None` if tokens are not accepted.
@@ -56,7 +56,7 @@ pub struct VhostLogins {
     pub anonymous: Option<(String, Option<Password>)>,
 }
 
-/// The login rules of an MQTT listener (decision 0103).
+/// The login rules of an MQTT listener.
 #[derive(Default)]
 pub struct MqttLogins {
     /// The user as which the holders of certificates and tokens log in.

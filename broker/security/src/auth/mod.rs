@@ -1,7 +1,9 @@
-//! Client authentication by certificate, password or token (decision 0026).
+//! Client authentication by certificate, password or token.
 //!
 //! Each listener's requirements are described by a [`listener_security::ListenerSecurity`]. Work that takes
 //! more than microseconds runs on the [`crypto_pool`]. Error messages in this module never contain secrets.
+//!
+//! See `design/security.md` for the design and its reasons.
 
 pub mod access_keys;
 pub mod certificates;

@@ -1,8 +1,7 @@
 //! Tracks the cross-shard calls of a produce request and the memory that it holds until it completes.
 //!
 //! All clients of a shard wait for the same disk, but not for the same followers. A slow request that is
-//! already durable on this node therefore releases its frame and working memory, and is parked (decision
-//! 0033).
+//! already durable on this node therefore releases its frame and working memory, and is parked.
 
 use std::rc::Rc;
 

@@ -1,4 +1,4 @@
-//! Maintains a node's list "Needs attention" and the history of the cluster's backlogs (decision 0139).
+//! Maintains a node's list "Needs attention" and the history of the cluster's backlogs.
 //!
 //! Sources [publish](Attention::publish) reports on their shards. In each round, the monitor shard merges those of its
 //! node, fetches the merged reports of the other nodes, and adds the symptoms that are trends.

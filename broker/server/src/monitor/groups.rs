@@ -1,4 +1,4 @@
-//! Measures the lag of consumer groups, and finds their symptoms (decision 0140).
+//! Measures the lag of consumer groups, and finds their symptoms.
 //!
 //! Each shard periodically visits the groups that it coordinates, in batches. It takes a [`snapshot`] of each, and has
 //! [`measure`] ask the partition leaders and the [`fetchers`]. [`watch`] holds the rules, and what they remember from one

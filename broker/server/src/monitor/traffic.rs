@@ -1,4 +1,4 @@
-//! Serves `traffic/status`, the traffic and discards of each protocol in the whole cluster (decision 0108).
+//! Serves `traffic/status`, the traffic and discards of each protocol in the whole cluster.
 //!
 //! The figures are gathered on demand, because the health checks that poll each node's report do not need them.
 

@@ -1,5 +1,5 @@
 //! Enforces the storage and rate quotas of [namespaces](broker_metadata::namespaces) for all protocols, and
-//! serves `corelane namespace` (decision 0070).
+//! serves `corelane namespace`.
 
 mod admin;
 mod rates;

@@ -1,5 +1,5 @@
-//! Reports the backlogs, the stuck consumers and the dead letters of share groups, and the stuck consumers of POP groups
-//! (decision 0139).
+//! Reports the backlogs, the stuck consumers and the dead letters of share groups, and the stuck consumers of
+//! POP groups.
 //!
 //! A consumer works on several partitions in turn, so one queue cannot tell whether it is stuck. The shard that collects
 //! the [metrics](super::metrics) therefore adds up the samples of all queues and share sessions on the node.

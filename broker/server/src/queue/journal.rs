@@ -11,7 +11,7 @@ use wire::kafka::ErrorCode;
 
 /// How long a change that nobody waits for, such as an acquisition, may stay unwritten.
 const LAZY_WRITE_DELAY: Duration = Duration::from_millis(100);
-/// The interval of the ticks for background work. A longer one causes bursts that delay messages (decision 0113).
+/// The interval of the ticks for background work. A longer one causes bursts that delay messages.
 const TICK_MS: i64 = 25;
 
 /// The progress of an owner's writes, which are numbered from 1. One write is in flight at a time, and it

@@ -1,4 +1,4 @@
-//! Runs queues: per-record delivery from a partition to a group of competing consumers (decision 0045).
+//! Runs queues: per-record delivery from a partition to a group of competing consumers.
 //!
 //! The leader of a partition is the *owner* of all its queues, one per group. It keeps each in a
 //! [`broker_queue::Queue`] state machine, and stores their state in `__share_group_state` through the
@@ -9,6 +9,8 @@
 //! call [`find`] on the shard that leads the partition, and then use the [`Queue`]. [`commands`] creates,
 //! resets, describes and deletes queues from any shard. The queues of AMQP clients are opened through [`amqp`], and
 //! those of RocketMQ's POP consumers through [`pop`].
+//!
+//! See `design/queues.md` for the design and its reasons.
 
 pub mod amqp;
 mod attention;

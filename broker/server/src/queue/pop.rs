@@ -1,4 +1,4 @@
-//! The queues of RocketMQ's POP consumers (decision 0132).
+//! The queues of RocketMQ's POP consumers.
 //!
 //! A POP lock belongs to a [`Receipt`] and not to a connection, and is committed before the consumer gets its message.
 //! The RocketMQ front end creates and deletes the queues, following the committed offsets of their groups.

@@ -1,4 +1,4 @@
-//! Decides from periodic samples whether a consumer of a queue is stuck (decision 0139). All protocols use this rule.
+//! Decides from periodic samples whether a consumer of a queue is stuck. All protocols use this rule.
 
 use broker_metrics::attention::{Finding, Subject, Symptom};
 

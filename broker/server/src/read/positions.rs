@@ -1,5 +1,5 @@
-//! The offsets at which a connection's consumers fetch. They tell the lag monitor how far a consumer has come in a
-//! partition for which it has committed nothing (decision 0140).
+//! The offsets at which a connection's consumers fetch. They tell the lag monitor how far a consumer has come
+//! in a partition for which it has committed nothing.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

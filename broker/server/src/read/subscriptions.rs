@@ -1,4 +1,4 @@
-//! Subscriptions, which let a tailing consumer fetch from other shards without calling them (decision 0063).
+//! Subscriptions, which let a tailing consumer fetch from other shards without calling them.
 //!
 //! A subscription is a task on an owning shard. It reads its partitions once, sends the results as a *snapshot*,
 //! and then watches the partitions. When some change, it reads them for the fetch that is waiting. If there is

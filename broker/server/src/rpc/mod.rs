@@ -1,4 +1,4 @@
-//! Calls to a shard of this node or of another (decision 0087).
+//! Calls to a shard of this node or of another.
 //!
 //! A [`Request`] names its response type and the [`Service`] that handles it. Send it to one shard with [`call`], to
 //! the leader of a partition with [`call_leader`], or to many shards with [`gather`].

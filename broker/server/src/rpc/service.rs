@@ -29,8 +29,8 @@ pub trait Service: 'static {
 
     /// Passes a request to its handler. Returns `None` if this shard cannot serve it.
     ///
-    /// Mark the implementation `#[inline(never)]`. The handlers are then compiled once, and not in every crate that
-    /// makes a call (decision 0037).
+    /// Mark the implementation `#[inline(never)]`. The handlers are then compiled once, and not in every
+    /// crate that makes a call.
     fn dispatch(context: Rc<Context>, request: Self::Request) -> Option<Serving<Self::Response>>;
 
     /// Converts a request to the form in which it travels to another node. Returns `None` if it is too large.

@@ -1,4 +1,4 @@
-//! Moves the records of tiered partitions to the bucket, and deletes them there (decision 0067).
+//! Moves the records of tiered partitions to the bucket, and deletes them there.
 //!
 //! The order of writes is: object, manifest, pointer in the metadata, claim in the bucket, local start offset. A crash
 //! in between leaves only unreferenced objects.
@@ -8,6 +8,8 @@
 //! - `reconcile` handles logs that disagree with the bucket, after an unclean election or an adoption.
 //! - `garbage` deletes unreferenced objects.
 //! - `admin` serves `corelane remote`.
+//!
+//! See `design/remote.md` for the design and its reasons.
 
 mod admin;
 mod claims;

@@ -1,5 +1,7 @@
-//! Per-shard limits on the memory and CPU time that clients can consume, so that no client starves the others
-//! (decision 0035).
+//! Per-shard limits on the memory and CPU time that clients can consume, so that no client starves the
+//! others.
+//!
+//! See `design/memory.md` for the design and its reasons.
 
 pub mod connection_counts;
 pub mod fetch_backoff;

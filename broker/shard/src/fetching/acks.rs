@@ -1,5 +1,5 @@
-//! Keeps a fetch from reporting the end of a partition before the records that were acknowledged when it arrived
-//! (decision 0122).
+//! Keeps a fetch from reporting the end of a partition before the records that were acknowledged when it
+//! arrived.
 //!
 //! Only the first read of a fetch waits for them. A fetch that reuses earlier results makes no such read, and checks
 //! an [`AckSignal`] instead.

@@ -1,4 +1,4 @@
-//! Acknowledgements that precede the commit, for `replication=async` (decision 0121).
+//! Acknowledgements that precede the commit, for `replication=async`.
 //!
 //! A batch is staged with `acks=all`, so that `min.insync.replicas` applies, and then waits only as long as it would
 //! with `acks=1`. The high watermark still waits for the followers.

@@ -1,4 +1,4 @@
-//! Acknowledgements that precede the sync, for `durability=async` (decision 0111).
+//! Acknowledgements that precede the sync, for `durability=async`.
 //!
 //! The high watermark still waits for syncs, so an acknowledged record may not be [visible](super::visibility) yet,
 //! and a crash can leave a gap in the sequence numbers of an idempotent producer.

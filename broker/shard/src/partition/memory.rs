@@ -1,4 +1,4 @@
-//! The state that a partition of a memory topic has in addition to its log (decision 0078).
+//! The state that a partition of a memory topic has in addition to its log.
 
 use std::cell::Cell;
 

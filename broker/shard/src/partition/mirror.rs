@@ -1,5 +1,4 @@
-//! Appends to a *mirror*: a read-only topic whose records keep the offsets that they have in another log
-//! (decision 0068).
+//! Appends to a *mirror*: a read-only topic whose records keep the offsets that they have in another log.
 //!
 //! A mirror has no producer state and no open transaction. Committed batches are stored without their producer,
 //! and every marker becomes a commit marker without a producer, which clients skip in both isolation levels. Offsets

@@ -1,4 +1,4 @@
-//! Hands a partition over to another shard within one leadership (decision 0123).
+//! Hands a partition over to another shard within one leadership.
 //!
 //! The source [drains](Partition::drain) and [releases](Shard::release_partition) the partition, and the target
 //! [adopts](Shard::adopt_partition) it. The log travels separately. The source's `Partition` is then removed, but still

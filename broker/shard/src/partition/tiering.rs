@@ -1,4 +1,4 @@
-//! A replica's view of its records in the bucket (decision 0067).
+//! A replica's view of its records in the bucket.
 //!
 //! The log of a tiered partition holds only the newest records. Its start offset is the *local* start, which
 //! replication uses. The log start offset that clients see comes from the partition's pointer.

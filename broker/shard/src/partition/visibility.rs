@@ -1,5 +1,5 @@
-//! Makes a request that learns the end of a log wait for the records that are acknowledged, but not yet below the high
-//! watermark (decision 0122).
+//! Makes a request that learns the end of a log wait for the records that are acknowledged, but not yet below
+//! the high watermark.
 //!
 //! Such records come from `durability=async`, from `replication=async`, and from the previous leader. Each request
 //! waits only for the records that preceded it, so continuous writes cannot starve it.

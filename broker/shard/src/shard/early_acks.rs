@@ -1,4 +1,4 @@
-//! The state of `durability=async` that the partitions of a shard share (decision 0111).
+//! The state of `durability=async` that the partitions of a shard share.
 
 use std::cell::Cell;
 

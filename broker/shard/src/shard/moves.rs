@@ -1,4 +1,4 @@
-//! Tracks which shard holds each of the node's replicas while they move (decision 0123).
+//! Tracks which shard holds each of the node's replicas while they move.
 //!
 //! An image that gives a replica another slot does not move it. Every shard notes the replica's *location*, and keeps
 //! routing there until the driver of moves announces a new one. The source therefore serves the replica until the

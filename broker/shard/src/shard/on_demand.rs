@@ -1,4 +1,4 @@
-//! Opens replicas when they are first used (decision 0064).
+//! Opens replicas when they are first used.
 //!
 //! An open replica takes more memory than all metadata of its topic. If it is empty and unreplicated, its state
 //! follows from that metadata, so the shard need not open it before a request asks for it.

@@ -1,4 +1,4 @@
-"""Transactions and selectors while queues and their share coordinator move as planned (decision 0094)."""
+"""Transactions and selectors while queues and their share coordinator move as planned."""
 
 from concurrent.futures import ThreadPoolExecutor
 from threading import Event

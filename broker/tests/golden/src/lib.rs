@@ -4,8 +4,8 @@
 //! adding a larger variant changes a format without a compiler error. [`assert_variants!`] and [`assert_bytes!`] make
 //! that a test failure.
 //!
-//! The recorded formats are frozen (decision 0147). `UPDATE_GOLDEN=1` therefore adds lines to a file, but never changes
-//! or removes one.
+//! The recorded formats are frozen. `UPDATE_GOLDEN=1` therefore adds lines to a file, but never changes or
+//! removes one.
 #![forbid(unsafe_code)]
 #![allow(clippy::unwrap_used, reason = "tests should panic on unexpected errors")]
 

@@ -356,9 +356,8 @@ impl Session {
     /// Has other clients send different records with the producer ID and sequence of the last batch.
     ///
     /// While the broker knows the ID's owner, as it does in the incarnation in which the producer started, it
-    /// must not acknowledge these as duplicates. About one client ID in a thousand collides with the owner's
-    /// (decision 0016), and seed 1798602737318 has two collisions, so more IDs are tried while all are
-    /// accepted.
+    /// must not acknowledge these as duplicates. About one client ID in a thousand collides with the owner's,
+    /// and seed 1798602737318 has two collisions, so more IDs are tried while all are accepted.
     async fn spoof_last_batch(&self, shared: &Shared, mut producer: Producer, incarnation: u32) {
         let Some(LastBatch { first, count, .. }) = self.last.get() else { return };
         producer.base_sequence = first as i32;

@@ -1,4 +1,4 @@
-//! Checks that no memory budget exists outside the ledger (decision 0089).
+//! Checks that no memory budget exists outside the ledger.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,7 @@
 //! Checks the length of the README, and that the documentation follows the layout of the code.
 
+use std::process::Command;
+
 use super::{FILES, SOURCE_DIRS, crate_dirs, crate_sources, has_extension, read, root};
 
 const README_WORDS_MAX: usize = 1_000;
@@ -65,4 +67,41 @@ fn pages_that_messages_name_exist() {
     }
     assert!(named > 50, "found suspiciously few pages");
     assert!(missing.is_empty(), "these pages do not exist: {missing:#?}");
+}
+
+/// Returns the first citation of a numbered design record in `text`, or the first path to a directory of such
+/// records. A citation may continue on the next line of a comment.
+fn record_citation(text: &str) -> Option<String> {
+    let paths = ["decisions", "internals"].map(|dir| format!("design/{dir}"));
+    if let Some(path) = paths.into_iter().find(|path| text.contains(path.as_str())) {
+        return Some(path);
+    }
+    let words = text.split(|char: char| !char.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
+    let is_noun = |word: &str| ["decision", "decisions"].iter().any(|noun| word.eq_ignore_ascii_case(noun));
+    let is_number = |word: &str| word.len() == 4 && word.starts_with('0') && word.parse::<u16>().is_ok();
+    let mut pairs = words.clone().zip(words.skip(1));
+    let (noun, number) = pairs.find(|(noun, number)| is_number(number) && is_noun(noun))?;
+    Some(format!("{noun} {number}"))
+}
+
+#[test]
+fn record_citations_are_found_across_lines() {
+    // The number is a variable, so that this file does not contain a citation.
+    let number = "0147";
+    for text in [format!("(decision\n//! {number})"), format!("Decisions {number} and 0148")] {
+        assert!(record_citation(&text).is_some(), "{text}");
+    }
+    assert_eq!(record_citation("one access decision, 1000 times"), None);
+}
+
+#[test]
+fn no_file_cites_a_numbered_decision() {
+    let output = Command::new("git").args(["ls-files", "-z"]).current_dir(root()).output().expect("git");
+    assert!(output.status.success(), "git ls-files: {}", String::from_utf8_lossy(&output.stderr));
+    let listing = String::from_utf8(output.stdout).unwrap();
+    let files: Vec<&str> = listing.split('\0').filter(|file| root().join(file).is_file()).collect();
+    assert!(files.len() > 100, "found suspiciously few tracked files");
+    let citations: Vec<String> =
+        files.iter().filter_map(|file| Some(format!("{file}: {}", record_citation(&read(file))?))).collect();
+    assert!(citations.is_empty(), "state the reason, or name a page in design/: {citations:#?}");
 }

@@ -1,4 +1,4 @@
-//! Checks that the crates which `release` does not optimize slow down neither a node nor `dist` (decision 0037).
+//! Checks that the crates which `release` does not optimize slow down neither a node nor `dist`.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,4 @@
-//! Checks that every cluster version belongs to a release, and that only gates depend on it (decisions 0118
-//! and 0147).
+//! Checks that every cluster version belongs to a release, and that only gates depend on it.
 //!
 //! The compiler checks the remaining step: a gate's version is above `OLDEST`, and at most `NEWEST`.
 

@@ -1,5 +1,4 @@
-//! Runs one web console command in a child process (decision 0030), which
-//! `broker/admin/src/console.rs` starts.
+//! Runs one web console command in a child process, which `broker/admin/src/console.rs` starts.
 //!
 //! The first line of standard input is a JSON object. Its `way` field comes from the broker and says how to
 //! connect to it, and for which address. Its `call` field comes from the browser and is untrusted until the broker

@@ -1,4 +1,4 @@
-//! Invokes the administrative operations for which Kafka has no API (decision 0070).
+//! Invokes the administrative operations for which Kafka has no API.
 
 use std::collections::BTreeSet;
 

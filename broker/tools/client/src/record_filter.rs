@@ -1,4 +1,4 @@
-//! Parses the `--filter` option, and applies it to fetched records (decision 0143).
+//! Parses the `--filter` option, and applies it to fetched records.
 //!
 //! In a tool, a name stands for a header or, if the record has no such header, for a field of its JSON value. A field
 //! is passed to the filter as text, so it compares like a header.

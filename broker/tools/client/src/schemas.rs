@@ -1,7 +1,7 @@
 //! Passes the records that a command prints through its decoder, if it has one.
 //!
-//! `broker-schema` provides the decoder, so the other tools are built without the Avro and Protobuf libraries
-//! (decision 0037).
+//! `broker-schema` provides the decoder, so the other tools are built without the Avro and Protobuf
+//! libraries.
 
 use std::borrow::Cow;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};

@@ -1,10 +1,12 @@
-//! `corelane function`: pipes the records of a topic through a local program (decision 0075).
+//! `corelane function`: pipes the records of a topic through a local program.
 //!
 //! A *runner* is an ordinary Kafka client. The broker stores nothing about a function except a consumer group,
 //! whose members are the runners and whose offsets are the function's position. The broker never runs a program.
 //!
 //! `runner` has the main loop and the argument for exactly-once output. It takes records from `source`, in
 //! batches whose size `batch_size` chooses, and passes them to `program`, which fills a `sink`.
+//!
+//! See `design/tools.md` for the design and its reasons.
 #![forbid(unsafe_code)]
 
 pub mod args;

@@ -1,4 +1,4 @@
-//! `corelane http`: a proxy through which HTTP clients produce and consume (decision 0076).
+//! `corelane http`: a proxy through which HTTP clients produce and consume.
 //!
 //! The proxy is an ordinary Kafka client that logs in with the credentials of each request, so the brokers apply
 //! their ACLs and quotas. It stores nothing: a consumer's position is a cursor that the consumer sends back, or a
@@ -7,6 +7,8 @@
 //! Unlike the other commands, it is asynchronous, on one tokio thread, because it holds thousands of long polls and
 //! each one waits for several leaders. A request passes through `server`, `access` and `routes` to `produce`,
 //! `consume` or `groups`, which call the brokers through `client`.
+//!
+//! See `design/tools.md` for the design and its reasons.
 #![forbid(unsafe_code)]
 
 mod access;

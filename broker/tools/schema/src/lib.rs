@@ -1,4 +1,4 @@
-//! Decodes Avro, Protobuf and JSON Schema records to JSON text, through a schema registry (decision 0077).
+//! Decodes Avro, Protobuf and JSON Schema records to JSON text, through a schema registry.
 //!
 //! In Confluent's wire format, a key or value starts with the magic byte 0 and a big-endian 32-bit schema ID. For
 //! Protobuf, the message indexes follow. This prefix can instead be in a record header, where the magic byte 1 and a
@@ -6,6 +6,8 @@
 //!
 //! Payloads are untrusted, and `limits.rs` bounds the memory and the recursion that one can cause. Only client commands
 //! use this crate. The broker itself never decodes a record.
+//!
+//! See `design/tools.md` for the design and its reasons.
 #![forbid(unsafe_code)]
 
 mod avro;

@@ -1,4 +1,4 @@
-//! Decodes the records that a command prints, if it has a schema registry (decision 0077).
+//! Decodes the records that a command prints, if it has a schema registry.
 //!
 //! A record that cannot be decoded is printed as it is stored, with a warning. If the registry itself fails, the
 //! command stops before that record, so a group does not commit past it. The console instead shows the stored bytes

@@ -1,5 +1,5 @@
 //! `corelane backup`: creates, verifies and restores crash-consistent, checksummed copies of a standalone
-//! broker's files (decision 0031).
+//! broker's files.
 //!
 //! While the broker is frozen (`broker/node/src/start/backups.rs`), this command copies the files that the broker
 //! overwrites in place: commit logs and checkpoints. Segments are only opened during the freeze and are

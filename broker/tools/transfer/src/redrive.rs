@@ -1,5 +1,4 @@
-//! `corelane redrive`: copies dead letters back to their origin, or any records to another topic
-//! (decision 0050).
+//! `corelane redrive`: copies dead letters back to their origin, or any records to another topic.
 //!
 //! Each step is one transaction, which writes up to [`TRANSACTION_RECORDS_MAX`] copies and commits the position
 //! in the source. The transactional ID and the consumer group are both named after the source topic. A new run

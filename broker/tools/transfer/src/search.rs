@@ -1,4 +1,4 @@
-//! `corelane search`: finds records in all partitions of a topic and prints them merged by timestamp (decision 0143).
+//! `corelane search`: finds records in all partitions of a topic and prints them merged by timestamp.
 //!
 //! The leaders search by key, message ID or record ID, and for hidden records (`lookup`). Every other search is a
 //! *scan*, which runs in the client on ordinary fetches, and so works with Kafka too. Records of one partition stay in

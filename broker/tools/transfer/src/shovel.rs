@@ -1,4 +1,4 @@
-//! `corelane amqp shovel`: moves the messages of queues from one AMQP broker to another (decision 0098).
+//! `corelane amqp shovel`: moves the messages of queues from one AMQP broker to another.
 //!
 //! A message is acknowledged at the source only after the target has confirmed it. The source queue is therefore the
 //! only state, and running the command again resumes it.

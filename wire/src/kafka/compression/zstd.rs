@@ -4,7 +4,7 @@
 //! A context's memory is freed in one call, which stalls the core for 15 ms or more at 128 MiB. A context
 //! with a large window is therefore filled only up to [`ZSTD_WINDOW_FILL_BYTES_MAX`]. A frame that produces
 //! more is restarted with a [`LargeWindowDecoder`], which uses our own output buffer as its window. That
-//! buffer is freed like any other allocation (decision 0018).
+//! buffer is freed like any other allocation.
 
 use std::cell::RefCell;
 

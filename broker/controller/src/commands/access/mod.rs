@@ -1,4 +1,4 @@
-//! Grants and revokes rights, disables and deletes users, and transfers forwards (decision 0106).
+//! Grants and revokes rights, disables and deletes users, and transfers forwards.
 //!
 //! A change and the transfer that accompanies it are one batch of records, so no forward pauses between the two.
 

@@ -15,7 +15,7 @@
 //! Other [types of groups](GroupType), [`share`] groups and [`streams`] groups, are variants of consumer groups.
 //!
 //! Each consumer group also has an empty classic group with the same ID, which represents it wherever only
-//! offsets matter. See decision 0029.
+//! offsets matter. See `design/coordinators.md`.
 
 mod assignment_builder;
 mod catalog;

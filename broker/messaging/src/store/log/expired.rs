@@ -1,4 +1,4 @@
-//! Bounds the expired messages that default dead-letter queues keep, in time and in size (decision 0128).
+//! Bounds the expired messages that default dead-letter queues keep, in time and in size.
 
 use broker_metadata::messaging::jms::EXPIRED_LEVEL;
 use broker_queue::{DeadReason, Horizon, Queue, Step};

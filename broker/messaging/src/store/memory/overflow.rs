@@ -1,4 +1,4 @@
-//! Moves the messages of a shard's temporary queues to disk when their memory is full (decision 0093).
+//! Moves the messages of a shard's temporary queues to disk when their memory is full.
 //!
 //! The queue with the most memory goes first. Its overflow may not exceed `amqp.temporary.overflow.bytes`, nor the
 //! bound of the [size rule](crate::host::backlog). A queue at its bound is evicted once its memory is needed.

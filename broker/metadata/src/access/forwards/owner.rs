@@ -29,7 +29,7 @@ impl Authority {
     pub fn of(image: &MetadataImage, config: &BrokerConfig, session: &Session, user: Option<&str>) -> Self {
         let caller = session.principal.user();
         let Some(user) = user.or(caller) else { return Self::default() };
-        // Scopes are not stored, so they can be checked only while the forward is set up (decision 0126).
+        // Scopes are not stored, so they can be checked only while the forward is set up.
         let is_unowned = session.scopes.is_some() && caller == Some(user);
         let has_password = !is_unowned && image.has_password(user);
         // Without an authorizer every user has `Alter`, but only Kafka clients can use it.

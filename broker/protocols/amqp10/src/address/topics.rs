@@ -1,4 +1,4 @@
-//! Binds queues to JMS topics, and decides whether a plain address is a queue or a topic (decision 0130).
+//! Binds queues to JMS topics, and decides whether a plain address is a queue or a topic.
 //!
 //! A *plain address* is a name that its client has marked neither as a queue nor as a topic. It is a topic for as long
 //! as a subscription has a binding with the argument [`PLAIN`], and otherwise a queue. The consumers of that queue

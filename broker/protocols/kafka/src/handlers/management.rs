@@ -1,4 +1,4 @@
-//! `Management`: Corelane's API that carries requests to RabbitMQ's management API (decision 0057).
+//! `Management`: Corelane's API that carries requests to RabbitMQ's management API.
 
 use std::rc::Rc;
 

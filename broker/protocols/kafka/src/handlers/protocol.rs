@@ -36,7 +36,7 @@ impl KafkaProtocol {
     }
 
     /// Starts a task that accepts and serves Kafka connections until `socket` is closed.
-    // Spawning the task here compiles the handlers in this crate and not in the caller's (decision 0037).
+    // Spawning the task here compiles the handlers in this crate and not in the caller's.
     #[inline(never)]
     pub fn spawn_acceptor(
         self: &Rc<Self>,

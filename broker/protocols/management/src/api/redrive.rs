@@ -1,4 +1,4 @@
-//! `POST /api/queues/VHOST/NAME/redrive`: moves dead letters back to their queues (decision 0108). RabbitMQ lacks this
+//! `POST /api/queues/VHOST/NAME/redrive`: moves dead letters back to their queues. RabbitMQ lacks this
 //! endpoint.
 //!
 //! One request is one bounded step with the caller's permissions. It takes messages, publishes them, and acknowledges

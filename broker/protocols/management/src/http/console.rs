@@ -1,4 +1,4 @@
-//! Serves the web console to administrators (decision 0097).
+//! Serves the web console to administrators.
 //!
 //! Every request for data carries a login or the token of a session, whose password and tag are checked again each
 //! time. A browser never adds that token by itself, so another site cannot make requests on a user's behalf.

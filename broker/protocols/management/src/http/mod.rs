@@ -51,7 +51,7 @@ struct HttpConnection<'a> {
 
 impl Management {
     /// Starts the task that accepts HTTP connections on a listener.
-    // Spawning the task here compiles the handlers in this crate and not in the caller's (decision 0037).
+    // Spawning the task here compiles the handlers in this crate and not in the caller's.
     #[inline(never)]
     pub fn spawn_acceptor(
         self: &Rc<Self>,

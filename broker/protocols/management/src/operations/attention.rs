@@ -1,4 +1,4 @@
-//! The operations `attention/list` and `attention/history` (decision 0139).
+//! The operations `attention/list` and `attention/history`.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! The operations `connections/*`, which list and close the client connections of all protocols (decision 0144).
+//! The operations `connections/*`, which list and close the client connections of all protocols.
 //!
 //! The ID of a connection is `NODE-SHARD-NUMBER-PORT`. A shard numbers its connections from 0 after each start, so the
 //! client's port keeps an ID from before a restart from selecting another connection.

@@ -1,4 +1,4 @@
-//! The operations `forwards/list`, `forwards/status` and `forwards/transfer` (decision 0107).
+//! The operations `forwards/list`, `forwards/status` and `forwards/transfer`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;

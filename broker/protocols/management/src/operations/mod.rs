@@ -1,4 +1,4 @@
-//! The administrative operations that span all protocols (decision 0108).
+//! The administrative operations that span all protocols.
 //!
 //! Each module serves the operations `feature/*` of one feature, which [`broker_operations`] declares.
 

@@ -1,5 +1,5 @@
-//! The part of reclaiming space that runs on every replica of the sessions topic: it passes the live
-//! records to the log's cleaner, and keeps disk space free for the coordinator's snapshots (decision 0102).
+//! The part of reclaiming space that runs on every replica of the sessions topic: it passes the live records
+//! to the log's cleaner, and keeps disk space free for the coordinator's snapshots.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! MQTT sessions, routing and retained messages, without the wire format (decision 0071).
+//! MQTT sessions, routing and retained messages, without the wire format.
 //!
 //! The shard that holds a client's connection is its *gateway*. The client's session belongs to a *session
 //! coordinator*: the leader of the partition of `__mqtt_sessions` that the client identifier hashes to. A gateway sends
@@ -18,6 +18,8 @@
 //! | `capacity` | coordinator | divides the memory of a node among its coordinators |
 //! | `admin` | any | the operations behind `corelane mqtt` |
 //! | [`mapping`] | both | converts publications to AMQP messages and back |
+//!
+//! See `design/mqtt.md` for the design and its reasons.
 #![forbid(unsafe_code)]
 
 mod admin;

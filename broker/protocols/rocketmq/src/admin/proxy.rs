@@ -1,4 +1,4 @@
-//! Serves the users and permissions with which Apache's `rocketmq-proxy` checks its clients (decision 0138).
+//! Serves the users and permissions with which Apache's `rocketmq-proxy` checks its clients.
 //!
 //! After an error, the proxy keeps what it has fetched before. A user without access therefore gets a successful
 //! response that has no body.

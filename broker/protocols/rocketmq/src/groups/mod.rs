@@ -1,4 +1,4 @@
-//! Consumer groups, their offsets and queue locks, and producer groups (decision 0115).
+//! Consumer groups, their offsets and queue locks, and producer groups.
 //!
 //! Clients assign queues themselves, so a group is only a list of client IDs. Each gateway reports its members to the
 //! group's coordinator, which returns the members of all gateways.

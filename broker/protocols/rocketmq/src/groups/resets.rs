@@ -1,4 +1,4 @@
-//! Moves the running consumers of a group to the offsets to which it was reset (decision 0133).
+//! Moves the running consumers of a group to the offsets to which it was reset.
 //!
 //! The coordinator stores a reset's ID with the new offset, and ignores every commit of the queue that does not name that
 //! ID. Gateways learn of the reset from their next report, and redirect pulls until a consumer has arrived at the offset.

@@ -1,4 +1,4 @@
-//! POP consumption, in which the broker tracks each message until it is acknowledged (decision 0132).
+//! POP consumption, in which the broker tracks each message until it is acknowledged.
 
 mod gateway;
 mod leader;

@@ -1,4 +1,4 @@
-//! Ties the POP queues that a shard owns to the committed offsets of their groups (decision 0132).
+//! Ties the POP queues that a shard owns to the committed offsets of their groups.
 //!
 //! A queue is *registered* by an ID in the metadata of its group's committed offset. It starts at that offset, and
 //! publishes its oldest unacknowledged offset there. Any other commit removes the ID, and so does the deletion of the

@@ -1,4 +1,4 @@
-//! Deduplicates records by their `x-msg-id` header within `dedup.window.ms` (decision 0052).
+//! Deduplicates records by their `x-msg-id` header within `dedup.window.ms`.
 //!
 //! The leader of a partition keeps the IDs of the window in memory. A record with a known ID is stored as a
 //! [hidden](wire::kafka::hidden) duplicate without its value. It follows its original in the same log, so its

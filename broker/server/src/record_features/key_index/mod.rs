@@ -1,4 +1,4 @@
-//! The key index, with which a topic with `index.keys=true` finds records without scanning its logs (decision 0055).
+//! The key index, with which a topic with `index.keys=true` finds records without scanning its logs.
 //!
 //! Every replica follows its committed records in the background (`indexer`), and adds an entry of 8 bytes for each
 //! of their [keys](Key). The newest entries are in a buffer in memory (`contents`), and the others in sorted files

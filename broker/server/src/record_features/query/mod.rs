@@ -1,4 +1,4 @@
-//! Finds records by key, message ID, time or state, and reports what became of them (decision 0056).
+//! Finds records by key, message ID, time or state, and reports what became of them.
 //!
 //! The functions run on the shard that leads the partition, and read only committed records. The caller must have
 //! authorized the client. A search keeps no state between calls: each call does a bounded amount of work, and returns

@@ -1,4 +1,4 @@
-//! Delayed records and half messages (decision 0051).
+//! Delayed records and half messages.
 //!
 //! Such a record is stored in its partition as a [hidden record](wire::kafka::hidden). So is a *command* that
 //! cancels, commits or rolls it back. When it is due, the leader appends a visible *copy*. The log is the only
@@ -10,6 +10,8 @@
 //! yet (`leader`), so that it never decides twice about a record. It asks the application about half messages
 //! that stay undecided (`checks`), and eventually moves them to another topic (`parking`). It appends old
 //! pending records again, so that they do not block retention (`relocation`).
+//!
+//! See `design/record-features.md` for the design and its reasons.
 
 mod bitmaps;
 mod check_batch;

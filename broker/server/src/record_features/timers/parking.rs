@@ -1,5 +1,5 @@
-//! Moves half messages that stay undecided to their topic's [parking topic](parking_topic), as dead letters and
-//! exactly once each (decision 0092).
+//! Moves half messages that stay undecided to their topic's [parking topic](parking_topic), as dead letters
+//! and exactly once each.
 //!
 //! 1. The leader appends a [`Mark::Parking`] for each, which names a producer ID and epoch. It competes with commits
 //!    and rollbacks like any decision, so no half message is both delivered and parked.

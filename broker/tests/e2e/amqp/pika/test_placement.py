@@ -1,4 +1,4 @@
-"""The shards on which stored queues are placed (decision 0113)."""
+"""The shards on which stored queues are placed."""
 
 from testkit.cases import BrokerTest, slow
 

@@ -1,4 +1,4 @@
-//! Checks the early acknowledgements of `durability=async` (decision 0111).
+//! Checks the early acknowledgements of `durability=async`.
 //!
 //! Followers send a receipt at once and sync in a separate step, and a crash drops whatever is not synced. An
 //! acknowledged record may be lost only if two replicas have dropped it, or if one has and an election is timed.

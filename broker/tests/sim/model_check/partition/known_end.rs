@@ -1,4 +1,4 @@
-//! Checks the end of the log that a leader reports before its marker is committed (decision 0122).
+//! Checks the end of the log that a leader reports before its marker is committed.
 //!
 //! A leader reports its known end at all times. That end must be committed, and no leader of an earlier epoch may ever
 //! report a higher one, even if it is a zombie that is still committing.

@@ -1,4 +1,4 @@
-//! Checks timed elections (decision 0081). The model has no clock, so a wait can end at any moment.
+//! Checks timed elections. The model has no clock, so a wait can end at any moment.
 
 use broker_consensus::isr::election::{Election, ElectionReport, may_be_lost};
 use storage::types::{LeaderEpoch, Offset};

@@ -1,4 +1,4 @@
-//! Tests each step of the safety argument for `durability=async` (decision 0111), while disks are stalled.
+//! Tests each step of the safety argument for `durability=async`, while disks are stalled.
 
 use std::time::Duration;
 

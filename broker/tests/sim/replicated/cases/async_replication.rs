@@ -1,4 +1,4 @@
-//! Tests `replication=async` (decision 0121) with each protocol that has no `acks`.
+//! Tests `replication=async` with each protocol that has no `acks`.
 
 use std::cell::Cell;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Tests that readers find every acknowledged record, and that a fault which stops writers does not stop them
-//! (decision 0122).
+//! Tests that readers find every acknowledged record, and that a fault which stops writers does not stop
+//! them.
 
 use std::cell::Cell;
 use std::time::Duration;

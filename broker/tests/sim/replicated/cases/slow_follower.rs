@@ -1,5 +1,4 @@
-//! Tests that requests waiting for a slow follower do not block clients whose topics have no replica on it
-//! (decision 0033).
+//! Tests that requests waiting for a slow follower do not block clients whose topics have no replica on it.
 
 use std::time::Duration;
 

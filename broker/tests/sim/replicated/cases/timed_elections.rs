@@ -1,4 +1,4 @@
-//! Tests that a majority of the replicas recovers by itself, and that a resulting loss is reported (decision 0081).
+//! Tests that a majority of the replicas recovers by itself, and that a resulting loss is reported.
 
 use std::time::Duration;
 

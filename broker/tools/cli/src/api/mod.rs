@@ -1,4 +1,4 @@
-//! The admin API under `/v1` (decision 0109). Each endpoint is a CLI command, so both behave alike.
+//! The admin API under `/v1`. Each endpoint is a CLI command, so both behave alike.
 //!
 //! `broker/admin/src/api.rs` receives a request and passes it to a child process, where this module
 //! translates it into a command line. The command connects with the caller's credentials, so the broker authorizes

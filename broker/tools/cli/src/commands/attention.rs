@@ -1,4 +1,4 @@
-//! The list "Needs attention" of `corelane status`, and the history of backlogs (decision 0139).
+//! The list "Needs attention" of `corelane status`, and the history of backlogs.
 
 use std::io::Write;
 

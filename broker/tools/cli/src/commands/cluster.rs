@@ -25,7 +25,7 @@ use crate::args::ClusterCommand;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long `cluster wait` lets a healthy cluster settle. A node that restarted quickly never left the ISRs,
-/// but its replicas count in elections only once their leaders have reconnected (decision 0042).
+/// but its replicas count in elections only once their leaders have reconnected.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
 /// How often a waiting command prints what it is waiting for.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);

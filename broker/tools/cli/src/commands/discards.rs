@@ -1,4 +1,4 @@
-//! `corelane discards`: shows how many messages were discarded, where and why (decision 0091).
+//! `corelane discards`: shows how many messages were discarded, where and why.
 
 use broker_client::error::CliError;
 use broker_client::output::{self, note};

@@ -1,6 +1,6 @@
 //! Fetches the lag of consumer groups.
 //!
-//! Corelane's coordinators measure it (decision 0140). For Apache Kafka, and if a coordinator does not respond, it is the
+//! Corelane's coordinators measure it. For Apache Kafka, and if a coordinator does not respond, it is the
 //! distance from the committed offset, or else from the start of the log, to the high watermark.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,4 @@
-//! One view of the resources of all protocols (decision 0108).
+//! One view of the resources of all protocols.
 //!
 //! The broker's operations `inventory/*` report what the metadata contains, and [`groups`] adds Kafka's groups.
 

@@ -1,4 +1,4 @@
-//! `corelane link`: manages the links that mirror topics from other clusters (decision 0068).
+//! `corelane link`: manages the links that mirror topics from other clusters.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! `corelane namespace`: manages the namespaces of tenants (decision 0070).
+//! `corelane namespace`: manages the namespaces of tenants.
 
 use broker_client::error::CliError;
 use broker_client::{output, units};

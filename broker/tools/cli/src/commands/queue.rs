@@ -1,4 +1,4 @@
-//! `corelane queue`: the commands for AMQP queues, share groups (KIP-932) and RocketMQ's POP groups (decision 0142).
+//! `corelane queue`: the commands for AMQP queues, share groups (KIP-932) and RocketMQ's POP groups.
 //! [`resolve`](mod@resolve) decides which of them a name means.
 //!
 //! # JSON output

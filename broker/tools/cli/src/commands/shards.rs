@@ -1,4 +1,4 @@
-//! `corelane topic shards`, `move`, `pack`, `spread`, `pin`, `unpin` and `moves` (decision 0124).
+//! `corelane topic shards`, `move`, `pack`, `spread`, `pin`, `unpin` and `moves`.
 
 use broker_client::cluster::Cluster;
 use broker_client::configs::config_target;

@@ -1,5 +1,5 @@
-//! The searches that the leaders perform (decision 0056). They use the key index, see hidden records, and transfer only
-//! the records with the key or message ID. This process checks the other conditions.
+//! The searches that the leaders perform. They use the key index, see hidden records, and transfer only the
+//! records with the key or message ID. This process checks the other conditions.
 
 use std::time::Instant;
 

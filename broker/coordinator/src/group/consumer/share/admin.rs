@@ -48,7 +48,7 @@ impl<T> GroupCoordinator<T> {
         ))
     }
 
-    /// Returns the POP queues that have registered with a consumer group (decision 0132).
+    /// Returns the POP queues that have registered with a consumer group.
     pub fn pop_queues(&self, id: &str) -> GroupQueues {
         let mut queues = BTreeMap::new();
         for (topic, partitions) in self.visible_offsets(id).into_iter().flat_map(GroupOffsets::topics) {

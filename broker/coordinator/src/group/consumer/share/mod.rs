@@ -8,7 +8,7 @@
 //!   the creation and deletion of those queues.
 //! - It has no committed offsets. [`admin`] resets and deletes queues instead.
 //!
-//! See decision 0048.
+//! See `design/coordinators.md`.
 
 mod admin;
 pub(super) mod assignor;

@@ -9,7 +9,7 @@
 //! - [`reconcile`] keeps two copies of a task out of one process, and changes a task's role in place.
 //! - [`heartbeat`] translates requests and responses, and adds the statuses and the [`endpoints`].
 //!
-//! See decision 0049.
+//! See `design/coordinators.md`.
 
 pub(crate) mod assignor;
 mod describe;

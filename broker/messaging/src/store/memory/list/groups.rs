@@ -1,4 +1,4 @@
-//! The message groups of a temporary queue, with the rules of stored queues (decision 0129).
+//! The message groups of a temporary queue, with the rules of stored queues.
 //!
 //! Nothing is stored, so a group continues as soon as its message is finished.
 

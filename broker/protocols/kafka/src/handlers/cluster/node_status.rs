@@ -1,5 +1,5 @@
 //! The Corelane extension of `DescribeCluster` that reports a node's health verdict, activity and shared
-//! settings (decision 0044).
+//! settings.
 
 use std::rc::Rc;
 

@@ -1,4 +1,4 @@
-//! `QueryRecords` and `DescribeRecord`: Corelane's APIs for finding records and their state (decision 0056).
+//! `QueryRecords` and `DescribeRecord`: Corelane's APIs for finding records and their state.
 //!
 //! A query of visible records needs `Read` on its topic, like a fetch. Everything that reveals more than a fetch also
 //! needs `Describe` on the cluster, and is not possible through a view.

@@ -1,5 +1,5 @@
-//! The Corelane extensions of `Metadata` that list all topics in pages, or summarize them (decision 0064). Unlike a
-//! complete list, these responses do not grow with the number of topics.
+//! The Corelane extensions of `Metadata` that list all topics in pages, or summarize them. Unlike a complete
+//! list, these responses do not grow with the number of topics.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! `access/check-caller`: keeps the console and the admin API from bypassing ACLs that name a host (decision 0109).
+//! `access/check-caller`: keeps the console and the admin API from bypassing ACLs that name a host.
 //!
 //! The operation grants nothing, so any client may invoke it with any address.
 

@@ -1,4 +1,4 @@
-//! Tells the names of users from misspellings (decision 0141).
+//! Tells the names of users from misspellings.
 //!
 //! A name is known if it has credentials, a rule or a forward names it, or a client is connected under it. The holder
 //! of a certificate or token can have none of these, so most commands accept any name with `--force`.

@@ -1,4 +1,4 @@
-//! The operations `access/*`, which change and explain the rights of users in all protocols (decision 0106).
+//! The operations `access/*`, which change and explain the rights of users in all protocols.
 
 mod caller;
 mod change;

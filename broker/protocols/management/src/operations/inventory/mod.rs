@@ -1,4 +1,4 @@
-//! The operations `inventory/*`: one view of the resources of all protocols (decision 0108).
+//! The operations `inventory/*`: one view of the resources of all protocols.
 
 mod clients;
 mod flow;

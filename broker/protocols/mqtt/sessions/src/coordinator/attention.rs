@@ -1,4 +1,4 @@
-//! Reports the sessions and rules of a shard for the list "Needs attention" (decision 0139).
+//! Reports the sessions and rules of a shard for the list "Needs attention".
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -1,4 +1,4 @@
-//! Prepares a coordinator for a planned leader change, so that connected clients lose and repeat nothing (decision 0127).
+//! Prepares a coordinator for a planned leader change, so that connected clients lose and repeat nothing.
 //!
 //! Deliveries at QoS 0 exist only in memory, and a will in flight would be published again. The coordinator therefore
 //! stops applying commands and relays, lets both finish, and logs how far it has come. Gateways keep their commands, and

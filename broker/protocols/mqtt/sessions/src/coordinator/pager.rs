@@ -1,4 +1,4 @@
-//! Performs the writes and reads that move backlogs between memory and the log (decision 0099).
+//! Performs the writes and reads that move backlogs between memory and the log.
 //!
 //! The state decides what moves. An item is the rkyv archive of a body with its message ID, or of the entries of a page
 //! with their session ID. A read must begin in the same poll as the step that has planned it, because nothing else keeps

@@ -1,4 +1,4 @@
-//! Serves parts of the payloads that a gateway had no memory to keep (decision 0099).
+//! Serves parts of the payloads that a gateway had no memory to keep.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Frees the disk space of superseded journal records and unreachable [items](super::items) (decision 0102).
+//! Frees the disk space of superseded journal records and unreachable [items](super::items).
 //!
 //! A *round* marks the reachable items in a window of offsets, advances the log start offset if it can, and sends the
 //! marks to the [cleaner of each replica](crate::cleaning). A round follows each snapshot, for the offsets that it has

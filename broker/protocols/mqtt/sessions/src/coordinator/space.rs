@@ -1,4 +1,4 @@
-//! Decides when snapshots are due, and keeps a coordinator able to deliver its backlogs on a full disk (decision 0102).
+//! Decides when snapshots are due, and keeps a coordinator able to deliver its backlogs on a full disk.
 //!
 //! Delivery writes before it frees: acknowledgements go to the journal, and only a snapshot releases the journal. Each
 //! replica therefore keeps space for that away from producers. Once the disk is full, publishers wait at their gateways,

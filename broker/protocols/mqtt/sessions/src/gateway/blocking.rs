@@ -1,4 +1,4 @@
-//! Tells publishers to wait while a coordinator has no room for backlogs (decision 0102).
+//! Tells publishers to wait while a coordinator has no room for backlogs.
 //!
 //! A coordinator cannot hold a publication itself, because the acknowledgements that free its space arrive through the
 //! same channel. It stores the publication and replies that it is full. The gateway then *blocks* the publishes of that

@@ -1,4 +1,4 @@
-//! Keeps the messages of other protocols in order when their assigner changes (decision 0101).
+//! Keeps the messages of other protocols in order when their assigner changes.
 //!
 //! Such a message is in flight until the coordinators of the chosen members have committed it ([`Reply::Assigned`]).
 //! All messages of a topic that a shard has in flight use one assigner. Messages for another one wait until they finish.

@@ -1,4 +1,4 @@
-//! Retained messages (MQTT 5, section 3.3.1.3; decision 0073).
+//! Retained messages (MQTT 5, section 3.3.1.3).
 //!
 //! The leader of the only partition of `__mqtt_retained` holds the last retained message of every topic in memory,
 //! and responds to a request only when the state that it reports is committed. Each gateway shard sends it one batch

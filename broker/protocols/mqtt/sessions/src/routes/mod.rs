@@ -1,4 +1,4 @@
-//! Routes, which tell a gateway the coordinators that may have subscribers of a topic (decision 0100).
+//! Routes, which tell a gateway the coordinators that may have subscribers of a topic.
 //!
 //! **A gateway skips a coordinator only if none of its acknowledged subscriptions matches.** Routes are not durable.
 //! Each coordinator advertises the keys of its filters to all live nodes, and a SUBACK waits until they have them. A

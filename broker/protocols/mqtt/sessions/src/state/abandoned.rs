@@ -1,4 +1,4 @@
-//! Ends the sessions that have been offline for longer than the operator allows (decision 0103).
+//! Ends the sessions that have been offline for longer than the operator allows.
 
 use super::State;
 use super::records::{Presence, SessionMetadata};

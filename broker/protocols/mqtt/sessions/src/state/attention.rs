@@ -1,4 +1,4 @@
-//! Describes the backlogs and symptoms of sessions for the list "Needs attention" (decision 0139).
+//! Describes the backlogs and symptoms of sessions for the list "Needs attention".
 //!
 //! Messages carry no time. Their age is therefore estimated from samples of the next message ID and of the end of the
 //! log. It is a lower bound, because the samples start when the coordinator does.

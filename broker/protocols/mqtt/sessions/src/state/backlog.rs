@@ -1,4 +1,4 @@
-//! The limits and totals of backlogs, and the items in the log that they still need (decision 0099).
+//! The limits and totals of backlogs, and the items in the log that they still need.
 //!
 //! Memory is only a cache: `spill` moves queued messages to the log, and `fetch` reads them back. An entry leaves its
 //! queue only by its acknowledgement, its expiry, its return to a shared subscription, the end of its session, or the

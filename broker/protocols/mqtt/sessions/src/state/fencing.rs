@@ -1,4 +1,4 @@
-//! Keeps a replaced connection from overtaking its successor (decision 0101).
+//! Keeps a replaced connection from overtaking its successor.
 //!
 //! As the home of a session, a coordinator issues stamps and revokes connections. As a receiver of publications, it
 //! logs the revocations that their stamps report, in the same write as their effects.

@@ -1,4 +1,4 @@
-//! Tells every coordinator the members of all shared subscriptions (decision 0101).
+//! Tells every coordinator the members of all shared subscriptions.
 //!
 //! A session's coordinator relays its status to all others. A SUBACK does not wait for a stalled lane. Instead, a route
 //! key marks each lane that holds a [`Relay::Join`], so **a coordinator either knows an acknowledged member, or finds

@@ -1,4 +1,4 @@
-//! `corelane redrive --queue`: moves the messages of an AMQP queue, in steps that the broker runs (decision 0108).
+//! `corelane redrive --queue`: moves the messages of an AMQP queue, in steps that the broker runs.
 //!
 //! The JSON output is that of a redrive from a topic, except that it has `vhost`, `expired` and no `position_group`, that `targets`
 //! have `queue` and `messages`, and that `failures` have `message_id` and `reason`. Skipped messages stay in the queue,

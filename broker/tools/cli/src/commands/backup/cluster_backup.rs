@@ -1,4 +1,4 @@
-//! The subcommands of `corelane backup` that a cluster performs (decision 0069).
+//! The subcommands of `corelane backup` that a cluster performs.
 //!
 //! They start an operation and poll its status. The operation continues if the command is interrupted.
 

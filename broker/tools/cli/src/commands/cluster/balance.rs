@@ -1,5 +1,5 @@
-//! `corelane cluster balance`: plans a small set of reassignments that evens out stored bytes, traffic, replicas and
-//! leaders across nodes (decision 0125).
+//! `corelane cluster balance`: plans a small set of reassignments that evens out stored bytes, traffic,
+//! replicas and leaders across nodes.
 //!
 //! The plan is computed on the client and executed with Kafka's reassignment API, so the cluster never moves
 //! data without being asked.

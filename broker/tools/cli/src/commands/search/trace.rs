@@ -1,4 +1,4 @@
-//! `corelane search --trace`: shows a record, its state, and what became of it in every group and queue (decision 0056).
+//! `corelane search --trace`: shows a record, its state, and what became of it in every group and queue.
 //!
 //! Groups never receive a hidden record. The command therefore follows a duplicate to its original, and a delivered
 //! record to its copy, and reports the groups for the visible record at the end of that chain.

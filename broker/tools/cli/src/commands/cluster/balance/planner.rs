@@ -1,5 +1,5 @@
-//! Chooses the replicas and the preferred leader of each partition, so that the nodes are evenly loaded (decision
-//! 0125). The planner performs no I/O, and the same input always yields the same plan.
+//! Chooses the replicas and the preferred leader of each partition, so that the nodes are evenly loaded. The
+//! planner performs no I/O, and the same input always yields the same plan.
 //!
 //! A node's load has six measures: its stored bytes, its traffic, and its numbers of replicas and of leaders, both
 //! overall and within each topic. The *imbalance* is the sum of the squares of all loads, each relative to its
