@@ -1,7 +1,5 @@
 //! Checks the length of the README, and that the documentation follows the layout of the code.
 
-use std::process::Command;
-
 use super::{FILES, SOURCE_DIRS, crate_dirs, crate_sources, has_extension, read, root};
 
 const README_WORDS_MAX: usize = 1_000;
@@ -96,12 +94,10 @@ fn record_citations_are_found_across_lines() {
 
 #[test]
 fn no_file_cites_a_numbered_decision() {
-    let output = Command::new("git").args(["ls-files", "-z"]).current_dir(root()).output().expect("git");
-    assert!(output.status.success(), "git ls-files: {}", String::from_utf8_lossy(&output.stderr));
-    let listing = String::from_utf8(output.stdout).unwrap();
-    let files: Vec<&str> = listing.split('\0').filter(|file| root().join(file).is_file()).collect();
-    assert!(files.len() > 100, "found suspiciously few tracked files");
+    let pages =
+        ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md", "Cargo.toml"];
+    let files = FILES.iter().map(String::as_str).filter(|file| !has_extension(file, "pyc")).chain(pages);
     let citations: Vec<String> =
-        files.iter().filter_map(|file| Some(format!("{file}: {}", record_citation(&read(file))?))).collect();
+        files.filter_map(|file| Some(format!("{file}: {}", record_citation(&read(file))?))).collect();
     assert!(citations.is_empty(), "state the reason, or name a page in design/: {citations:#?}");
 }

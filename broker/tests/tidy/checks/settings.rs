@@ -79,7 +79,7 @@ fn dynamic_settings_are_not_read_from_startup_config() {
             let mut words = after.split(|char: char| !char.is_alphanumeric() && char != '_');
             let (table, field) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
             let is_stale = after.starts_with(&format!("{table}.{field}")) && fields.contains(&field);
-            assert!(!is_stale, "{path} reads config.{table}.{field}: use `shard.running()`");
+            assert!(!is_stale, "{path} reads config.{table}.{field}: use `shard.dynamic_settings()`");
         }
     }
 }
