@@ -231,7 +231,8 @@ pub async fn bind(messaging: &Rc<Messaging>, client: &Client, binding: Binding) 
         client.authorize(messaging, VhostAction::Queue(QueueOperation::Consume, &binding.routing_key))?;
     }
     if let Some(queue) = jms::temporary_topic_queue(&binding.source, &binding.routing_key) {
-        find_optional_queue(messaging, client, queue)?;
+        // The queue must exist too, or late replies would reach whoever binds its name afterwards.
+        client.find_queue(messaging, queue)?;
     }
     let source = messaging.topology().exchange(vhost, &binding.source).map(|source| source.kind);
     let kind = source.ok_or_else(|| Subject::exchange(vhost, &binding.source).not_found())?;

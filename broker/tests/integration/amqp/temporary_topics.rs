@@ -56,6 +56,7 @@ fn late_reply_does_not_reach_an_alternate_exchange() {
     channel.publish("amq.topic", "amq.gen-gone", b"private").unwrap();
     channel.publish("amq.topic", "news", b"public").unwrap();
     assert_eq!(channel.get("unroutable").unwrap(), b"public");
+    assert_eq!(bind(&mut channel, "unroutable", "amq.gen-gone"), Err(ReplyCode::NotFound as u16));
 }
 
 #[test]
