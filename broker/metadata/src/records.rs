@@ -356,8 +356,8 @@ pub enum RecordCodecError {
     /// The batch has a format version that this program does not support.
     #[error("unsupported metadata record format version {0}; this program supports {FORMAT_VERSION}")]
     Version(u8),
-    /// The bytes are not valid for their format version.
-    #[error("malformed metadata records: {0}")]
+    /// The bytes are not valid for their format version, or contain a record type of a newer release.
+    #[error("malformed metadata records ({0}); if a newer release wrote them, upgrade the node")]
     Malformed(String),
 }
 
