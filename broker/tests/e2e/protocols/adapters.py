@@ -7,12 +7,15 @@ them, and raises an exception otherwise.
 False. A later adapter with the same address continues from there. Silence for TIMEOUT raises an exception.
 """
 
+import base64
+import json
 import socket
 import ssl
 import time
 
 import confluent_kafka
 import pika
+import requests
 from paho.mqtt.packettypes import PacketTypes
 
 from testkit import amqp10, raw_mqtt, raw_stomp, remoting
@@ -278,6 +281,43 @@ class RocketMq:
             for message in self.client.receive(self.group, self.topic, offset=offset, commit=offset):
                 more, offset = handle(message.body, message.properties), message.offset + 1
         self.client.commit(self.group, self.topic, offset).ok()
+
+
+class Http:
+    """Uses the proxy at the node's `http_address`."""
+
+    name = "HTTP"
+
+    def __init__(self, _broker, node, topic):
+        self.session, self.url, self.topic = requests.Session(), f"http://{node.http_address}", topic
+        self.group, self.close = f"{topic}-http", self.session.close
+
+    def request(self, method, path, body=None, **parameters):
+        response = self.session.request(method, self.url + path, params=parameters, data=body, timeout=2 * TIMEOUT)
+        assert response.ok, response.text
+        return response
+
+    def send(self, messages):
+        records = (
+            {
+                "value_base64": base64.b64encode(body).decode(),
+                "headers": [{"key": name, "value": value} for name, value in as_texts(headers)],
+            }
+            for body, headers in messages
+        )
+        self.request("POST", f"/topics/{self.topic}", "\n".join(map(json.dumps, records)), format="json")
+
+    def consume(self, handle):
+        more = True
+        while more:
+            page = self.request("GET", f"/topics/{self.topic}/records", group=self.group, timeout=f"{TIMEOUT}s")
+            if not page.content:
+                raise TimeoutError
+            for record in map(json.loads, page.content.splitlines()):
+                body = record["value"].encode() if "value" in record else base64.b64decode(record["value_base64"])
+                more = handle(body, {header["key"]: header["value"] for header in record["headers"]})
+            cursor = page.headers["Corelane-Cursor"]
+            self.request("PUT", f"/groups/{self.group}/offsets", topic=self.topic, cursor=cursor)
 
 
 def declare_queue(broker, name, arguments):

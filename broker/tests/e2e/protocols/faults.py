@@ -2,7 +2,7 @@
 
 In a run of 60 minutes (other durations scale):
 
-  0-10   Kafka, AMQP 0-9-1, MQTT and STOMP, while the nodes restart one at a time, and upgrade with --upgrade-from
+  0-10   Kafka, AMQP 0-9-1, MQTT and STOMP, while the nodes restart one at a time
   10     RocketMQ, a transacted AMQP 1.0 relay with selectors, and a topic that all six protocols share
   10-60  a kill, pause, partition or planned restart every 90 seconds
   20-60  node 1 is no longer restarted, because restarts hide leaks
@@ -20,7 +20,7 @@ import random
 import subprocess
 import time
 
-from testkit.environment import BINARY, ROOT, log
+from testkit.environment import log
 from testkit.network import Network
 from testkit.ports import free_port
 from testkit.relay import in_background
@@ -31,7 +31,7 @@ from scenario import Scenario, table
 FAULTS = ("kill", "pause", "isolate", "restart", "cut a link of")
 SURVIVOR = 1
 MOVE_SECONDS = 1
-# The share of the planned moves that must complete. Faults, elections and a pending upgrade prevent the others.
+# The share of the planned moves that must complete. Faults and elections prevent the others.
 MOVES_COMPLETED_MIN = 0.2
 
 
@@ -45,7 +45,6 @@ class Faults(Scenario):
             self.network.add_proxy(node, proxies[number])
             node.settings["advertised.listeners"] = f"PLAINTEXT://127.0.0.1:{proxies[number]}"
             node.settings["cluster"] = ",".join(f"127.0.0.1:{port}" for port in proxies.values())
-            node.binary = ROOT / (options.upgrade_from or BINARY)
 
     def run(self):
         minutes = self.options.minutes
@@ -56,13 +55,11 @@ class Faults(Scenario):
         in_background(self.move_replicas)
         for number, node in self.nodes.items():
             self.wait_until(minutes * number / 24)
-            self.note(f"{'upgrade' if self.options.upgrade_from else 'restart'} node {number}")
+            self.note(f"restart node {number}")
             self.stop(node)
-            node.binary = BINARY
             node.add_listener("ROCKETMQ", node.rocketmq_port)
             self.heal()
         self.wait_until(minutes / 6)
-        self.note(self.retry("cluster", "upgrade").strip())
         self.start_later_flows()
         self.heal()
         for fault in itertools.cycle(self.random.sample(FAULTS, len(FAULTS))):

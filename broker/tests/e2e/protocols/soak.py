@@ -15,8 +15,9 @@ from testkit.environment import CACHE, ROOT, log
 from faults import Faults
 from full_disk import FullDisk
 from planned_restarts import PlannedRestarts
+from upgrade import Upgrade
 
-MODES = {"faults": Faults, "planned-restarts": PlannedRestarts, "full-disk": FullDisk}
+MODES = {"faults": Faults, "planned-restarts": PlannedRestarts, "full-disk": FullDisk, "upgrade": Upgrade}
 
 
 def parse_options():
@@ -29,8 +30,8 @@ def parse_options():
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32), help="repeats the choice of faults")
     parser.add_argument("--out", type=ROOT.joinpath, help="for the report, plots and logs")
     options = parser.parse_args()
-    if options.upgrade_from and options.mode != "faults":
-        parser.error("--upgrade-from needs --mode faults")
+    if bool(options.upgrade_from) != (options.mode == "upgrade"):
+        parser.error("--mode upgrade and --upgrade-from need each other")
     options.out = options.out or CACHE / "soak" / options.mode
     return options
 

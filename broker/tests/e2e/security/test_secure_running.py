@@ -1,6 +1,8 @@
 """The procedure of docs/operate/secure-running.md, on three nodes under acks=all traffic."""
 
+import os
 import re
+import subprocess
 import tempfile
 import threading
 import unittest
@@ -12,7 +14,7 @@ from testkit.cluster import MACHINE_SETTINGS
 from testkit.environment import BINARY, ROOT, WORK
 from testkit.ports import free_port
 from testkit.security import PASSWORD_FILE, SECRET, eventually, run_cli
-from testkit.servers import Corelane, form_cluster, parse_settings, start_all
+from testkit.servers import Corelane, form_cluster, parse_settings, setting_options, start_all
 
 PAGE = (ROOT / "docs/operate/secure-running.md").read_text()
 FIRST_RESTART, SECOND_RESTART = (
@@ -21,6 +23,7 @@ FIRST_RESTART, SECOND_RESTART = (
 SECOND_RESTART["cluster.secret.alternate.file"] = None
 LAST_RESTART = dict.fromkeys(("unrestricted.access", "allow.everyone.if.no.acl.found", "cluster.secret.optional"))
 PARTITIONS = range(3)
+OLD_BINARY = os.environ.get("OLD_BIN")
 
 
 class SecureRunningCluster(unittest.TestCase):
@@ -139,10 +142,37 @@ class SecureRunningCluster(unittest.TestCase):
                 "unrestricted.access": "all",
             }
 
+    def check_configuration(self, node, settings):
+        """Returns the result of `serve --check` with the new binary, and with changed settings."""
+        options = setting_options({"log.dirs": node.data} | node.settings | settings)
+        return subprocess.run([BINARY, "serve", "--check", *options], capture_output=True, text=True, cwd=node.work)
+
+    def secure_half_secured_nodes(self):
+        self.cli("shop", f"user create admin --password-file {PASSWORD_FILE}")
+        settings = FIRST_RESTART | dict.fromkeys(("bootstrap.user.name", "bootstrap.user.password.file"))
+        for node in self.nodes:
+            result = self.check_configuration(node, settings)
+            self.assertEqual(result.returncode, 0, result.stderr)
+        self.roll(settings, "admin")
+        self.grant()
+        self.finish()
+
     def test_sasl_cluster_gets_an_authorizer_and_a_secret_without_failing_a_write(self):
         self.create_half_secured_nodes()
         self.start_traffic("shop")
-        self.cli("shop", f"user create admin --password-file {PASSWORD_FILE}")
-        self.roll(FIRST_RESTART | dict.fromkeys(("bootstrap.user.name", "bootstrap.user.password.file")), "admin")
-        self.grant()
-        self.finish()
+        self.secure_half_secured_nodes()
+
+    @unittest.skipUnless(OLD_BINARY, "needs OLD_BIN, the binary of 0.1.0")
+    def test_sasl_cluster_of_the_previous_release_is_secured_by_its_upgrade(self):
+        self.create_half_secured_nodes()
+        for node in self.nodes:
+            node.binary = ROOT / OLD_BINARY
+            del node.settings["unrestricted.access"]
+        self.start_traffic("shop")
+        for node in self.nodes:
+            result = self.check_configuration(node, {})
+            self.assertEqual(result.returncode, 78, result.stderr)
+            for advice in "authorizer.class.name", "cluster.secret.file", "docs/operate/secure-running.md":
+                self.assertIn(advice, result.stderr)
+        self.secure_half_secured_nodes()
+        self.assertIn("upgraded the cluster", self.cli("admin", "cluster upgrade"))

@@ -38,7 +38,7 @@ def matrix(*arguments):
 
 @suite("protocols/soak", "protocols", seconds=0)
 def soak(*arguments):
-    """An hour of all protocols on three nodes, under faults, planned restarts or full disks."""
+    """An hour of all protocols on three nodes, under faults, planned restarts, full disks or an upgrade."""
     use_python(*requirements.CLIENTS)
     run("python3", "soak.py", *arguments)
 
