@@ -306,6 +306,27 @@ mod tests {
     }
 
     #[test]
+    fn options_page_is_up_to_date() {
+        let row = |name: &str, command: &clap::Command| {
+            let options = command.get_arguments().flat_map(|argument| {
+                let short = argument.get_short().map(|short| format!("`-{short}`"));
+                short.into_iter().chain(argument.get_long().map(|long| format!("`--{long}`")))
+            });
+            format!("| `{name}` | {} |\n", options.collect::<Vec<_>>().join(", "))
+        };
+        let root = Arguments::command();
+        let mut page = "# Options of loadgen\n\nThis index is generated from the argument definitions. Every command \
+                        accepts the options of the first row, and `loadgen COMMAND --help` explains them all.\n\n\
+                        | Command | Options |\n|---|---|\n"
+            .to_owned();
+        page += &row("loadgen", &root);
+        for command in root.get_subcommands() {
+            page += &row(&format!("loadgen {}", command.get_name()), command);
+        }
+        golden::assert_page("loadgen/OPTIONS.md", &page);
+    }
+
+    #[test]
     fn parses_produce_options() {
         let line = "loadgen produce --bootstrap b:1 --topic t --partitions 6 --acks 1 --codec lz4 --linger-ms 2.5 \
                     --topic-config durability=fsync --replication-factor -1 --size uniform:10-20 --keys zipf:9,1";

@@ -21,7 +21,8 @@ use rkyv::ser::allocator::ArenaHandle;
 use rkyv::util::AlignedVec;
 use rkyv::{Archive, Serialize};
 
-const UPDATE_PAGES: &str = "UPDATE_DOCS=1 cargo test --workspace --lib --test tidy page_is_up_to_date";
+const UPDATE_PAGES: &str =
+    "UPDATE_DOCS=1 cargo test --workspace --lib --bin loadgen --test tidy page_is_up_to_date";
 
 /// Checks the archives of an enum against the file `golden/NAME.txt` of the calling crate.
 ///

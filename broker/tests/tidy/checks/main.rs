@@ -7,6 +7,7 @@ mod budgets;
 mod cycles;
 mod documentation;
 mod imports;
+mod names;
 mod profiles;
 mod settings;
 mod test_kits;
