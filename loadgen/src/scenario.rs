@@ -181,7 +181,7 @@ impl ScenarioParser<'_> {
     fn settings(&self, table: &DeTable<'_>, excluded: &[&str]) -> Result<Vec<Setting>, ClientError> {
         let mut settings = Vec::new();
         for (key, value) in table {
-            let name = canonical_key(key.get_ref().as_ref());
+            let name = key.get_ref().as_ref();
             if excluded.contains(&name) {
                 continue;
             }
@@ -368,13 +368,7 @@ fn is_key_of(key: &str, option: &str) -> bool {
 
 /// Splits the `[PART.]KEY` of an override into the optional part name and the key.
 fn split_target(target: &str) -> (Option<&str>, &str) {
-    let (part, key) = target.split_once('.').map_or((None, target), |(part, key)| (Some(part), key));
-    (part, canonical_key(key))
-}
-
-/// Maps the legacy key `bootstrap` to `server`.
-fn canonical_key(key: &str) -> &str {
-    if key == "bootstrap" { "server" } else { key }
+    target.split_once('.').map_or((None, target), |(part, key)| (Some(part), key))
 }
 
 /// Converts a TOML scalar to its command-line form. Returns `None` for unsupported types.
@@ -520,12 +514,5 @@ check_crcs = false
             "tiny-records",
         ];
         assert_eq!(found, expected);
-    }
-
-    #[test]
-    fn legacy_bootstrap_key_is_accepted() {
-        let text = "[[part]]\ncommand = \"produce\"\nbootstrap = \"b:1\"\n";
-        assert_eq!(read(text, "").unwrap().parts[0].command.bootstrap(), "b:1");
-        assert_eq!(read(text, "--set bootstrap=c:2").unwrap().parts[0].command.bootstrap(), "c:2");
     }
 }
