@@ -1,6 +1,6 @@
 //! The Prometheus metrics of one runner, and the endpoint of `--metrics-listen`.
 
-use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
+use std::io::{self, Read, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -12,7 +12,8 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-const REQUEST_BYTES_MAX: u64 = 16 << 10;
+const REQUEST_BYTES_MAX: usize = 16 << 10;
+const HEADERS_MAX: usize = 100;
 const SOCKET_TIMEOUT: Duration = Duration::from_secs(2);
 const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
@@ -58,23 +59,7 @@ impl Metrics {
 fn respond(mut stream: &TcpStream, registry: &Registry, is_loopback: bool) -> io::Result<()> {
     stream.set_read_timeout(Some(SOCKET_TIMEOUT))?;
     stream.set_write_timeout(Some(SOCKET_TIMEOUT))?;
-    let lines = BufReader::new(stream.take(REQUEST_BYTES_MAX)).lines();
-    let mut headers = Vec::new();
-    let mut is_complete = false;
-    for line in lines {
-        let line = line?.to_ascii_lowercase();
-        is_complete = line.is_empty();
-        if is_complete {
-            break;
-        }
-        headers.push(line);
-    }
-    let web = WebHeaders::new(|name| {
-        headers.iter().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).map(str::trim)
-    });
-    // A long URL must not push the headers beyond the limit.
-    let rejection = if is_complete { web.rejection(is_loopback) } else { Some("The request is incomplete.") };
-    let (status, content_type, body) = if let Some(reason) = rejection {
+    let (status, content_type, body) = if let Some(reason) = read_request(stream, is_loopback)? {
         ("403 Forbidden", "text/plain", format!("{reason}\n"))
     } else {
         let mut body = String::new();
@@ -86,4 +71,50 @@ fn respond(mut stream: &TcpStream, registry: &Registry, is_loopback: bool) -> io
         "HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}"
     );
     stream.write_all(response.as_bytes())
+}
+
+/// Reads a request up to the end of its headers, and returns why it must be rejected, if so.
+fn read_request(mut stream: impl Read, is_loopback: bool) -> io::Result<Option<&'static str>> {
+    let mut buffer = vec![0; REQUEST_BYTES_MAX];
+    let mut received_bytes = 0;
+    loop {
+        let read_bytes = stream.read(&mut buffer[received_bytes..])?;
+        received_bytes += read_bytes;
+        let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
+        let mut request = httparse::Request::new(&mut headers);
+        match request.parse(&buffer[..received_bytes]) {
+            Ok(httparse::Status::Complete(_)) => {
+                let web = WebHeaders::new(|name| {
+                    let header = request.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name));
+                    header.map(|header| header.value)
+                });
+                return Ok(web.rejection(is_loopback));
+            }
+            Ok(httparse::Status::Partial) if read_bytes > 0 && received_bytes < REQUEST_BYTES_MAX => {}
+            // A long URL must not push the headers beyond the limit.
+            Ok(httparse::Status::Partial) => return Ok(Some("The request is incomplete.")),
+            Err(_) => return Ok(Some("The request is malformed.")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn is_rejected(request: &str) -> bool {
+        let (first, second) = request.as_bytes().split_at(request.len() / 2);
+        read_request(first.chain(second), true).unwrap().is_some()
+    }
+
+    #[test]
+    fn only_complete_local_requests_are_served() {
+        assert!(!is_rejected("GET /metrics HTTP/1.1\r\nHost: LocalHost:9000\r\n\r\n"));
+        assert!(is_rejected("GET /metrics HTTP/1.1\r\nHOST: a.example\r\n\r\n"));
+        assert!(is_rejected("GET /metrics HTTP/1.1\r\nHost: localhost\r\nOrigin: http://a.example\r\n\r\n"));
+        assert!(is_rejected("GET /metrics HTTP/1.1\r\nHost: localhost\r\n"));
+        assert!(is_rejected("metrics\r\n\r\n"));
+        let long_path = "a".repeat(REQUEST_BYTES_MAX);
+        assert!(is_rejected(&format!("GET /{long_path} HTTP/1.1\r\nHost: localhost\r\n\r\n")));
+    }
 }
