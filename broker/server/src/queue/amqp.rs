@@ -16,7 +16,7 @@ use reactor::sync::Notify;
 use wire::kafka::{ErrorCode, Str};
 
 use super::commands::check_memory;
-use super::handle::{Driver, Queue};
+use super::handle::Queue;
 use super::journal::{Commit, now_ms};
 use super::owner::Owner;
 use crate::context::Context;
@@ -123,7 +123,7 @@ impl Owner {
     /// Removes the share-partitions of deleted AMQP queues.
     pub(super) fn remove_deleted_amqp_queues(&self, context: &Context) {
         let mut queues = self.queues();
-        queues.retain(|queue| queue.driver == Driver::Amqp);
+        queues.retain(|queue| queue.driver.rules().follows_definition);
         // In outdated metadata, a new queue would look deleted.
         let is_outdated =
             context.replica_manager.as_ref().is_some_and(|manager| !manager.is_metadata_current());

@@ -15,7 +15,7 @@ use broker_metrics::protocols::ClientProtocol;
 use broker_shard::PartitionId;
 use wire::kafka::Str;
 
-use super::handle::{Driver, Queue};
+use super::handle::Queue;
 use super::metrics::for_each_queue;
 use super::sessions::SessionSample;
 use super::stall::{Activity, Stall};
@@ -111,10 +111,11 @@ impl Queue {
     }
 
     fn sample(&self, now_ms: i64, after_ms: i64) -> QueueSample {
-        let (machine, is_pop) = (self.machine.borrow(), self.driver == Driver::Pop);
+        let machine = self.machine.borrow();
+        let rules = self.driver.rules();
         let (depth, delivered) = (machine.depth(self.horizon().visible_end), machine.counters().delivered);
         let mut consumers = self.watch.settled.take();
-        if is_pop {
+        if rules.locks_by_receipt {
             self.watch.receipts.borrow_mut().retain(|holder, client| {
                 let held = machine.held_count(holder);
                 consumers.entry(Arc::clone(client)).or_default().held += held;
@@ -132,7 +133,7 @@ impl Queue {
         let dead_letters = growth.observe(depth.dead, now_ms, after_ms);
         self.watch.dead.set(growth);
         QueueSample {
-            kind: if is_pop { SubjectKind::Group } else { SubjectKind::ShareGroup },
+            kind: rules.subject_kind,
             group: self.group.clone(),
             partition: self.partition.id,
             messages: depth.ready + depth.in_flight + depth.blocked,

@@ -19,6 +19,7 @@ use wire::kafka::{ErrorCode, Str, Uuid};
 
 use super::attention::Watch;
 use super::discards::{DiscardCounter, reason_for};
+use super::driver::Driver;
 use super::inspection::CleanInspection;
 use super::journal::{Commit, Journal, now_ms};
 use super::metrics::Meter;
@@ -34,17 +35,6 @@ const SMALL_QUEUE_BYTES: usize = 16 << 10;
 /// The number of revivable records whose offsets [`QueueStats`] lists.
 const REVIVABLE_OFFSETS_MAX: usize = 20;
 
-/// The kind of consumer that a queue serves. It follows from the queue's name.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Driver {
-    /// The members of a share group. The group's settings apply only to this kind.
-    Share,
-    /// The messaging layer. See [`amqp`](super::amqp).
-    Amqp,
-    /// RocketMQ's POP consumers. See [`super::pop`].
-    Pop,
-}
-
 /// The queue of one group on one partition. A consumer is identified by a name that is unique in its group.
 ///
 /// Once the queue is deleted or reset, or its owner is gone, every call fails with `NOT_LEADER_OR_FOLLOWER`.
@@ -54,7 +44,6 @@ pub struct Queue {
     /// The group by which users know the queue.
     pub(super) group: Str,
     pub(super) driver: Driver,
-    pub(super) pop: pop::Activity,
     pub(super) partition: Rc<Partition>,
     pub(super) machine: RefCell<broker_queue::Queue>,
     pub(super) journal: Rc<Journal>,
@@ -91,8 +80,6 @@ pub struct Queue {
     pub(super) discards: DiscardCounter,
     pub(super) warnings: Warnings,
     pub(super) charged_bytes: Cell<usize>,
-    /// The memory of all queues that a POP group has on this shard.
-    pop_group_bytes: Option<Rc<Cell<usize>>>,
     shard_bytes: Rc<Cell<usize>>,
     shard_bytes_max: usize,
 }
@@ -109,7 +96,8 @@ impl Queue {
         let (driver, group) = if let Some(group) = name.strip_prefix(POP_QUEUE_PREFIX) {
             machine.set_policy(pop::policy_for(&machine));
             context.queues.pop_queue_added.notify_all();
-            (Driver::Pop, group.to_owned().into())
+            let group: Str = group.to_owned().into();
+            (Driver::Pop(pop::State::new(&context.queues.pop_groups, &group)), group)
         } else if name.starts_with(GROUP_PREFIX) {
             (Driver::Amqp, name.clone())
         } else {
@@ -118,12 +106,10 @@ impl Queue {
         };
         let queue = Self {
             discards: DiscardCounter::new(&context.shard, &group, partition.id.topic),
-            pop_group_bytes: (driver == Driver::Pop).then(|| context.queues.pop_groups.bytes_of(&group)),
             watch: Watch::new(machine.depth(0).dead),
             name,
             group,
             driver,
-            pop: pop::Activity::default(),
             partition,
             machine: RefCell::new(machine),
             journal,
@@ -249,15 +235,15 @@ impl Queue {
 
     /// Returns when the owner must next run the queue's timers or transfer its dead letters.
     pub(super) fn maintenance_due_ms(&self, machine: &broker_queue::Queue) -> i64 {
-        let transfer_ms =
-            (machine.has_dead_letters() && self.driver == Driver::Share).then(|| self.next_transfer_ms.get());
+        let transfer_ms = (machine.has_dead_letters() && self.driver.rules().sends_dead_letters)
+            .then(|| self.next_transfer_ms.get());
         machine.next_deadline_ms().into_iter().chain(transfer_ms).min().unwrap_or(i64::MAX)
     }
 
     /// Applies the group's current settings.
     pub(super) fn refresh_config(&self, context: &Context) {
         let version = context.shard.image_version();
-        if self.config_version.replace(version) != version && self.driver == Driver::Share {
+        if self.config_version.replace(version) != version && self.driver.rules().follows_group_config {
             let config = config_on_topic(context, &self.group, self.partition.id.topic);
             self.update(|machine| machine.set_policy(policy_for(&config)));
             if config.filter != self.config.borrow().filter {
@@ -291,7 +277,7 @@ impl Queue {
     /// Returns whether the queue may grow. Each failed POP message has a lock of its own for hours, so a POP group may
     /// take only as much memory as it leaves to others.
     pub(super) fn has_memory(&self) -> bool {
-        let group_bytes = self.pop_group_bytes.as_ref().map_or(0, |bytes| bytes.get());
+        let group_bytes = self.driver.pop().map_or(0, |pop| pop.group_bytes.get());
         self.shard_bytes.get() + group_bytes < self.shard_bytes_max
     }
 
@@ -303,7 +289,8 @@ impl Queue {
     }
 
     fn isolation(&self) -> Isolation {
-        let reads_committed = self.driver != Driver::Share || self.config.borrow().reads_committed;
+        let reads_committed =
+            !self.driver.rules().follows_group_config || self.config.borrow().reads_committed;
         if reads_committed { Isolation::Committed } else { Isolation::Uncommitted }
     }
 
@@ -322,7 +309,8 @@ impl Queue {
 
     fn charge(&self, bytes: usize) {
         let previous = self.charged_bytes.replace(bytes);
-        for total in self.pop_group_bytes.iter().chain([&self.shard_bytes]) {
+        let group_bytes = self.driver.pop().map(|pop| &pop.group_bytes);
+        for total in group_bytes.into_iter().chain([&self.shard_bytes]) {
             total.set(total.get() + bytes - previous);
         }
     }

@@ -4,7 +4,6 @@ use std::rc::Rc;
 
 use broker_shard::PartitionId;
 
-use super::handle::Driver;
 use super::{Queue, Queues};
 use crate::limits::{QUEUE_DRAIN_TIMEOUT, QUEUE_RELEASE_TIMEOUT};
 
@@ -19,8 +18,9 @@ impl Queues {
         partition: PartitionId,
     ) -> Option<impl Future<Output = PausedQueues> + use<>> {
         let owner = Rc::clone(self.owners.borrow().get(&partition)?);
-        let paused =
-            PausedQueues(owner.queues().into_iter().filter(|queue| queue.driver == Driver::Share).collect());
+        let paused = PausedQueues(
+            owner.queues().into_iter().filter(|queue| queue.driver.rules().pauses_for_handover).collect(),
+        );
         for queue in &paused.0 {
             queue.pauses.update(|pauses| pauses + 1);
         }

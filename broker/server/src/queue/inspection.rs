@@ -13,7 +13,8 @@ use siphasher::sip::SipHasher13;
 use wire::kafka::record::Record;
 use wire::kafka::record_view::RecordView;
 
-use super::handle::{Driver, Queue};
+use super::driver::DriverRules;
+use super::handle::Queue;
 use super::reader::ReadBatch;
 
 /// The header with a record's priority, as a decimal number. Higher numbers are delivered first.
@@ -61,7 +62,7 @@ impl Queue {
                     rest = BatchContent::Opaque;
                     break;
                 };
-                step.extend((record.offset >= from).then(|| describe(&record, self.driver)));
+                step.extend((record.offset >= from).then(|| describe(&record, self.driver.rules())));
                 if step.len() == RECORDS_PER_STEP {
                     let (offsets, content) = (start..record.offset + 1, BatchContent::Records(&step));
                     if !self.update(|machine| machine.scan(from, offsets, content)) {
@@ -140,15 +141,14 @@ fn expiry_ms(record: &Record, topic_ttl_ms: i64) -> i64 {
         .saturating_add(own_ttl_ms.map_or(topic_ttl_ms, |own_ttl_ms| own_ttl_ms.min(topic_ttl_ms)))
 }
 
-fn describe(record: &Record, driver: Driver) -> RecordInfo {
+fn describe(record: &Record, rules: &DriverRules) -> RecordInfo {
     let hash = |key: &Bytes| {
         let mut hasher = SipHasher13::new();
         hasher.write(key);
         hasher.finish()
     };
     let level = clamp_priority(number_header(record, PRIORITY_HEADER.as_bytes()));
-    // RocketMQ orders a whole queue, so its producers may rely on that without setting a message group.
-    let key = record.key.as_ref().map(hash).or((driver == Driver::Pop).then_some(0));
+    let key = record.key.as_ref().map(hash).or(rules.orders_keyless_records.then_some(0));
     RecordInfo { offset: record.offset, key, level }
 }
 

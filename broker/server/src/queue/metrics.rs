@@ -17,7 +17,7 @@ use wire::kafka::{Str, Uuid};
 
 use super::Queues;
 use super::attention::Watcher;
-use super::handle::{Driver, Queue};
+use super::handle::Queue;
 use crate::context::Context;
 use crate::monitor::MONITOR_SHARD;
 
@@ -80,7 +80,9 @@ impl Queue {
     /// Keeps the unreported events of a queue that is closing for the next pass.
     pub(super) fn save_last_events(&self) {
         let (events, mut closed) = (self.take_new_events(), self.meter.closed_events.borrow_mut());
-        if events != QueueEvents::default() && self.driver != Driver::Amqp && closed.len() < CLOSED_QUEUES_MAX
+        if events != QueueEvents::default()
+            && self.driver.rules().reports_metrics
+            && closed.len() < CLOSED_QUEUES_MAX
         {
             closed.push((self.group.clone(), self.partition.id.topic, events));
         }
@@ -158,7 +160,7 @@ pub(super) async fn for_each_queue(context: &Context, mut visit: impl AsyncFnMut
     let owners: Vec<_> = context.queues.owners.borrow().values().cloned().collect();
     for queue in owners.iter().flat_map(|owner| owner.queues()) {
         if queue.check_open().is_ok()
-            && queue.driver != Driver::Amqp
+            && queue.driver.rules().reports_metrics
             && !queue.is_standby(&queue.machine.borrow())
         {
             visit(&queue).await;

@@ -19,6 +19,7 @@ pub mod consumer;
 pub(crate) mod dead_letters;
 mod delivery;
 mod discards;
+mod driver;
 pub mod fetch;
 mod handle;
 mod handover;
@@ -58,7 +59,6 @@ pub use journal::{Commit, coalesced};
 
 use crate::context::Context;
 use crate::limits::QUEUE_RELEASE_TIMEOUT;
-use handle::Driver;
 use owner::Owner;
 
 /// Returns the part of `queues.bytes` that large queues may fill. The last eighth is reserved for new and small ones.
@@ -168,7 +168,7 @@ pub(crate) async fn serve(context: &Rc<Context>, request: QueueRequest) -> Queue
                 owner
                     .queues()
                     .iter()
-                    .filter(|queue| queue.driver != Driver::Amqp)
+                    .filter(|queue| queue.driver.rules().is_listed)
                     .map(|queue| queue.name.to_string())
                     .collect()
             };

@@ -23,7 +23,7 @@ use tracing::{error, warn};
 use wire::kafka::{ErrorCode, Str};
 
 use super::dead_letters;
-use super::handle::{Driver, Queue};
+use super::handle::Queue;
 use super::journal::{Journal, now_ms, tick_within_ms};
 use super::reclaim::Reclaim;
 use super::state_log::{StateWriter, WriteKind};
@@ -283,7 +283,7 @@ impl Owner {
             let has_hidden = self.partition.log.flagged_offsets().is_some();
             let has_ttl = self.partition.config().message_ttl_ms >= 0;
             let checks_head = |queue: &Queue| {
-                queue.driver == Driver::Share
+                queue.driver.rules().checks_head
                     && !queue.is_standby(&queue.machine.borrow())
                     && (has_ttl || (has_hidden && queue.waiting_consumers.get() == 0))
             };
@@ -301,7 +301,7 @@ impl Owner {
                 }
                 queue.log_warnings(context);
                 let has_dead_letters =
-                    queue.driver == Driver::Share && queue.machine.borrow().has_dead_letters();
+                    queue.driver.rules().sends_dead_letters && queue.machine.borrow().has_dead_letters();
                 if has_dead_letters && queue.next_transfer_ms.get() <= now_ms() {
                     queue.next_transfer_ms.set(i64::MAX);
                     spawn("dead-letters", dead_letters::transfer_all(Rc::clone(context), Rc::clone(&queue)));
@@ -328,7 +328,7 @@ impl Owner {
         }
     }
 
-    /// Returns whether there are only AMQP queues, and nothing to do for them before the next write.
+    /// Returns whether all queues may idle, and there is nothing to do for them before the next write.
     fn is_idle(&self) -> bool {
         let queues = self.queues.borrow();
         let consumed = queues.values().map(|queue| queue.machine.borrow().committed_start_offset()).min();
@@ -337,7 +337,7 @@ impl Owner {
         !queues.is_empty()
             && !may_delete
             && !self.reclaim.is_postponed()
-            && queues.values().all(|queue| queue.driver == Driver::Amqp && queue.horizon().admits_new)
+            && queues.values().all(|queue| queue.driver.rules().may_idle && queue.horizon().admits_new)
     }
 
     /// With `retention.consumed`, advances the log start offset to the first record that any queue needs.

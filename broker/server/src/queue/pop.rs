@@ -17,7 +17,7 @@ use reactor::Instant;
 use wire::kafka::{ErrorCode, Str};
 
 use super::commands::{check_memory, count_skipped};
-use super::handle::{Driver, Queue};
+use super::handle::Queue;
 use super::journal::{Commit, now_ms};
 use super::owner::Owner;
 use super::stall;
@@ -50,13 +50,26 @@ pub struct Activity {
     pub confirmed_at: Cell<Option<Instant>>,
 }
 
+/// The state that a POP queue has in addition to that of every queue.
+pub(super) struct State {
+    activity: Activity,
+    /// The memory of all queues that the group has on this shard.
+    pub(super) group_bytes: Rc<Cell<usize>>,
+}
+
+impl State {
+    pub(super) fn new(sizes: &GroupSizes, group: &Str) -> Self {
+        Self { activity: Activity::default(), group_bytes: sizes.bytes_of(group) }
+    }
+}
+
 /// The memory of each POP group on one shard, in bytes.
 #[derive(Default)]
 pub(super) struct GroupSizes(RefCell<BTreeMap<Str, Weak<Cell<usize>>>>);
 
 impl GroupSizes {
     /// Returns the counter that a group's queues share.
-    pub(super) fn bytes_of(&self, group: &Str) -> Rc<Cell<usize>> {
+    fn bytes_of(&self, group: &Str) -> Rc<Cell<usize>> {
         let sizes = &mut *self.0.borrow_mut();
         sizes.get(group).and_then(Weak::upgrade).unwrap_or_else(|| {
             sizes.retain(|_, bytes| bytes.strong_count() > 0);
@@ -70,7 +83,7 @@ impl GroupSizes {
 impl Queue {
     /// Returns whether a POP queue must deliver nothing, not even the records that it has scanned, until locks end.
     pub(super) fn is_short_of_lock_memory(&self) -> bool {
-        self.driver == Driver::Pop
+        self.driver.rules().locks_by_receipt
             && !self.has_memory()
             && self.machine.borrow().depth(0).in_flight >= LOCKS_MIN
     }
@@ -129,7 +142,7 @@ impl PopQueue {
         loop {
             let owners: Vec<_> = context.queues.owners.borrow().values().cloned().collect();
             let queues = owners.iter().flat_map(|owner| owner.queues());
-            let found: Vec<_> = queues.filter(|queue| queue.driver == Driver::Pop).map(Self).collect();
+            let found: Vec<_> = queues.filter(|queue| queue.driver.pop().is_some()).map(Self).collect();
             if !found.is_empty() {
                 return found;
             }
@@ -167,7 +180,8 @@ impl PopQueue {
 
     /// Returns the times that the front end keeps with the queue.
     pub fn activity(&self) -> &Activity {
-        &self.0.pop
+        let Some(state) = self.0.driver.pop() else { unreachable!("the queue has the name of a POP queue") };
+        &state.activity
     }
 
     /// Returns the oldest offset whose acknowledgement is not committed, or `None` before the owner's first write.

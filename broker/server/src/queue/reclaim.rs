@@ -16,7 +16,7 @@ use reactor::injected_bugs::{InjectedBug, is_injected};
 use storage::NeededOffsets;
 use storage::types::LeaderEpoch;
 
-use super::handle::{Driver, Queue};
+use super::handle::Queue;
 use super::journal::now_ms;
 use super::owner::{Owner, spawn};
 use crate::context::Context;
@@ -70,7 +70,7 @@ impl Owner {
         }
         let [queue] = <[_; 1]>::try_from(self.queues()).ok()?;
         let (image, topic) = (context.shard.image(), self.partition.id.topic);
-        let is_only_queue = queue.driver == Driver::Amqp
+        let is_only_queue = queue.driver.rules().follows_definition
             && image.messaging().queues_of_topic(&topic).all(|definition| {
                 definition.storage == QueueStorage::Topic(topic) && definition.group() == queue.group
             });

@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use tracing::warn;
 
-use super::handle::{Driver, Queue};
+use super::handle::Queue;
 use super::journal::now_ms;
 use crate::context::Context;
 
@@ -80,9 +80,8 @@ impl Queue {
             (&self.warnings, machine.counters());
         let (group, log) = (&self.group, &self.partition.log);
         lock_expiries.set(lock_expiries.get().with_total(counters.lock_expired, now_ms()));
-        // A POP consumer retries a message by letting its lock expire.
         if let Some(records) = lock_expired.due_increase(counters.lock_expired)
-            && self.driver != Driver::Pop
+            && self.driver.rules().warns_of_expired_locks
             && limiter.allows()
         {
             lock_expired.mark_logged(counters.lock_expired);
