@@ -63,8 +63,11 @@ impl DeathReason {
 /// Returns a message of `queue` as it goes to the dead-letter exchange.
 pub(crate) fn convert(message: Message, queue: &QueueDefinition, mut reason: DeathReason) -> Message {
     let (properties, settings) = (message.properties(), &queue.settings);
-    // JMS clients reject the messages that expire in their prefetch buffer.
-    if reason == DeathReason::Rejected && queue.is_jms() && has_expired_for_clients(&properties) {
+    let rules = queue.rules();
+    if reason == DeathReason::Rejected
+        && rules.expires_late_rejections
+        && has_expired_for_clients(&properties)
+    {
         reason = DeathReason::Expired;
     }
     let mut headers = Table::decode(properties.headers.unwrap_or_default()).unwrap_or_default();
@@ -102,7 +105,7 @@ pub(crate) fn convert(message: Message, queue: &QueueDefinition, mut reason: Dea
     if settings.uses_dead_letter_queue && reason == DeathReason::Expired {
         headers.set(EXPIRED_TTL, settings.expired_ttl_ms);
     }
-    if queue.is_jms() {
+    if rules.names_dead_letter_origin {
         let address = if message.exchange.is_empty() { queue.name.clone() } else { message.routing_key() };
         for (name, value) in
             [(ORIGINAL_QUEUE, &*queue.name), (ORIGINAL_ADDRESS, &*address), (REASON, reason.name())]

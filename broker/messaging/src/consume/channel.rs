@@ -384,7 +384,7 @@ impl Channel {
                 let is_client_lost = self.blamed.borrow().is_some();
                 if let Some(start) = held.first_offset()
                     && is_client_lost
-                    && self.is_jms(attachment.part)
+                    && self.blames_oldest_delivery(attachment.part)
                     && self.blame(id)
                 {
                     let settlement = Settlement::Requeue;
@@ -468,8 +468,11 @@ impl Channel {
         }
     }
 
-    fn is_jms(&self, part: QueuePart) -> bool {
-        self.messaging.topology().queue_by_id(&Uuid(part.queue)).is_some_and(|queue| queue.is_jms())
+    fn blames_oldest_delivery(&self, part: QueuePart) -> bool {
+        self.messaging
+            .topology()
+            .queue_by_id(&Uuid(part.queue))
+            .is_some_and(|queue| queue.rules().blames_oldest_delivery)
     }
 
     fn has_queue(&self, part: QueuePart) -> bool {

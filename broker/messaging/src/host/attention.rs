@@ -94,7 +94,7 @@ impl Head {
 
 impl Watch {
     fn purpose<'a>(&'a self, queue: &'a QueueDefinition) -> Purpose<'a> {
-        if let Some(source) = jms::source_of(&queue.name).filter(|_| queue.is_jms()) {
+        if let Some(source) = jms::source_of(&queue.name).filter(|_| queue.is_dead_letter_queue()) {
             return Purpose::DeadLetters(source);
         }
         if self.last_consumer.is_some() || queue.kind == QueueType::Stream {

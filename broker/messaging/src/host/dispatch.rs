@@ -229,10 +229,9 @@ impl Dispatcher<'_> {
         Some(subscriber)
     }
 
-    /// Returns whether the whole queue waits for a redelivery. A JMS application chooses an exclusive consumer to keep
-    /// the order, so no message may overtake one that has failed.
+    /// Returns whether the whole queue waits for a redelivery, so that no message overtakes one that has failed.
     fn awaits_redelivery(&self) -> bool {
-        self.host.is_jms
+        self.host.rules.waits_for_redelivery
             && self.host.state.borrow().schedule.is_single_active()
             && self.store.depth().in_backoff > 0
     }
@@ -397,15 +396,14 @@ impl Dispatcher<'_> {
         }
     }
 
-    /// Like [`Self::remove`]. A JMS queue counts only the oldest delivery as failed, because the others are usually
-    /// prefetched behind it.
+    /// Like [`Self::remove`], but first counts the oldest delivery as failed if the queue's rules blame it.
     fn time_out(&self, holder: HolderId) -> Option<Subscriber> {
         let oldest = {
             let state = self.host.state.borrow();
             let deadlines = &state.subscribers.get(&holder)?.deadlines;
             deadlines.iter().min_by_key(|(_, due)| **due).map(|(offset, _)| *offset)
         };
-        if let Some(offset) = oldest.filter(|_| self.host.is_jms) {
+        if let Some(offset) = oldest.filter(|_| self.host.rules.blames_oldest_delivery) {
             self.host.settle(holder, offset..offset + 1, Settlement::Requeue);
         }
         self.remove(holder)

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use broker_metadata::messaging::arguments::PIPELINES;
 use broker_metadata::messaging::queue::{QueueDefinition, QueueType};
+use broker_metadata::messaging::settings::DeliveryRules;
 use broker_metrics::queues::QueueEvents;
 use broker_server::queue::stall::{Activity, Stall};
 use broker_server::rpc::Message as _;
@@ -35,8 +36,7 @@ pub(super) struct Host {
     pub(super) term: HostTerm,
     /// Distinguishes this host from earlier and later ones for the same part.
     pub(super) instance: u64,
-    /// The result of [`QueueDefinition::is_jms`], which never changes.
-    pub(super) is_jms: bool,
+    pub(super) rules: &'static DeliveryRules,
     pub(super) state: RefCell<State>,
     /// Wakes the host's task.
     pub(super) wake: Notify,
@@ -193,7 +193,7 @@ impl Host {
             part,
             term,
             instance,
-            is_jms: queue.is_jms(),
+            rules: queue.rules(),
             state: RefCell::new(state),
             wake: Notify::new(),
             store: OnceCell::new(),
@@ -397,7 +397,7 @@ impl Host {
     pub(super) fn effect_of(&self, settlement: Settlement) -> Settlement {
         match settlement {
             Settlement::Reject if self.state.borrow().queue.settings.keeps_rejected => Settlement::Requeue,
-            Settlement::Interrupt if !self.is_jms => Settlement::Requeue,
+            Settlement::Interrupt if self.rules.counts_interruptions => Settlement::Requeue,
             other => other,
         }
     }
@@ -451,9 +451,7 @@ impl State {
         let Subscribe { subscription: id, consumer, client, identity, .. } = subscribe;
         if let Some(consumer) = &consumer {
             self.watch.last_consumer = Some(identity.clone());
-            // A classic queue of RabbitMQ chooses its single active consumer without regard to priorities.
-            let has_priorities = self.queue.kind != QueueType::Classic
-                || self.queue.is_jms()
+            let has_priorities = self.queue.rules().ranks_single_active_consumers
                 || !self.queue.settings.has_single_active_consumer;
             let arguments = Table::decode(&consumer.arguments).unwrap_or_default();
             let priority = arguments.get("x-priority").filter(|_| has_priorities);

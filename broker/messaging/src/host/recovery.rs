@@ -79,8 +79,8 @@ pub(super) async fn recover(messaging: &Messaging, host: &Host, store: &dyn Stor
 
     let mut state = host.state.borrow_mut();
     let is_complete = outcomes.values().all(|outcome| *outcome == Recalled::Complete);
-    let marks_backlog = !is_complete && !host.is_jms;
-    if !host.is_jms {
+    let marks_backlog = !is_complete && host.rules.marks_uncertain_backlog;
+    if host.rules.marks_uncertain_backlog {
         state.uncertain_end =
             stored.committed_end().min(if is_complete { roster.uncertain_end } else { i64::MAX });
     }

@@ -40,7 +40,7 @@ pub(crate) fn of(properties: &Properties<'_>, queue: &QueueDefinition) -> Option
     }
     // The `group-id` of an AMQP 1.0 message is stored as `app_id`.
     let native = properties.envelope.and(properties.app_id);
-    native.and_then(hash).or(named).filter(|_| queue.is_jms())
+    native.and_then(hash).or(named).filter(|_| queue.rules().has_message_groups)
 }
 
 /// Returns whether a header is among [`ID_HEADERS`].

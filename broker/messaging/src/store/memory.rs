@@ -328,8 +328,8 @@ impl Store for MemoryStore {
 
     fn remove_holder(&self, holder: HolderId) {
         self.selections.remove(holder);
-        let is_jms = self.queue.borrow().is_jms();
-        self.settle(holder, 0..i64::MAX, if is_jms { Settlement::Interrupt } else { Settlement::Requeue });
+        let counts = self.queue.borrow().rules().counts_interruptions;
+        self.settle(holder, 0..i64::MAX, if counts { Settlement::Requeue } else { Settlement::Interrupt });
         self.list.borrow_mut().groups.set_serial(&holder, false);
     }
 

@@ -370,5 +370,5 @@ pub(crate) async fn open(
 
 /// Returns whether a holder with these arguments must finish each message of a group before it gets the next.
 fn is_serial(queue: &QueueDefinition, arguments: &Table) -> bool {
-    queue.is_jms() && arguments.get(PIPELINES).and_then(Value::as_bool) != Some(true)
+    queue.rules().has_message_groups && arguments.get(PIPELINES).and_then(Value::as_bool) != Some(true)
 }

@@ -15,7 +15,7 @@ mod pattern;
 pub mod policy;
 pub mod queue;
 pub mod rule;
-mod settings;
+pub mod settings;
 #[cfg(test)]
 mod tests;
 pub mod topic_permissions;

@@ -1,4 +1,4 @@
-//! Combines the arguments of a queue with its policy.
+//! Combines the arguments of a queue with its policy, and names the rules in which JMS queues differ from others.
 
 use wire::amqp::{Exception, Table, Value};
 use wire::kafka::Str;
@@ -11,7 +11,8 @@ use super::policy::{
     REDELIVERY_DELAY, REPLICATION,
 };
 use super::queue::{
-    JMS_DEFAULT_PRIORITY, Overflow, QueueSettings, QueueType, RedeliveryDelay, StreamRetention,
+    JMS_DEFAULT_PRIORITY, Overflow, QueueDefinition, QueueSettings, QueueType, RedeliveryDelay,
+    StreamRetention,
 };
 use super::vhost::Vhost;
 
@@ -23,6 +24,73 @@ const JMS_DELIVERY_LIMIT_DEFAULT: u16 = 9;
 const JMS_REDELIVERY_DELAY_DEFAULT: RedeliveryDelay = RedeliveryDelay { initial_ms: 250, max_ms: 60_000 };
 /// One day.
 const EXPIRED_TTL_MS_DEFAULT: i64 = 86_400_000;
+
+/// How a queue delivers, where ActiveMQ's conventions differ from RabbitMQ's. Neither an argument nor a policy changes
+/// a single rule. Delivery code asks for a rule, and not whether the queue is a JMS queue.
+#[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the rules are independent")]
+pub struct DeliveryRules {
+    /// Whether a delivery counts as failed if it was only interrupted, for example because its consumer has closed.
+    pub counts_interruptions: bool,
+    /// Whether the oldest delivery of a consumer that is lost or has timed out counts as failed. The others are usually
+    /// prefetched behind it.
+    pub blames_oldest_delivery: bool,
+    /// Whether a returned message has a delivery count of 1 even if no delivery was counted. JMS clients derive
+    /// `JMSRedelivered` from the count.
+    pub shows_returns_in_count: bool,
+    /// Whether the backlog is marked as redelivered when it is unknown which messages a failed node had delivered.
+    pub marks_uncertain_backlog: bool,
+    /// Whether a message's group ID, such as `JMSXGroupID`, puts it in a message group.
+    pub has_message_groups: bool,
+    /// Whether priorities decide which consumer is the single active one.
+    pub ranks_single_active_consumers: bool,
+    /// Whether a queue with a single active consumer delivers nothing while a failed message waits for its redelivery.
+    /// A JMS application chooses an exclusive consumer to keep the order.
+    pub waits_for_redelivery: bool,
+    /// Whether a message that is rejected after its expiration counts as expired. JMS clients reject the messages that
+    /// expire in their prefetch buffer.
+    pub expires_late_rejections: bool,
+    /// Whether a dead letter gets the headers that name its original queue, its original address and the reason.
+    pub names_dead_letter_origin: bool,
+}
+
+const CLASSIC_RULES: DeliveryRules = DeliveryRules {
+    counts_interruptions: true,
+    blames_oldest_delivery: false,
+    shows_returns_in_count: false,
+    marks_uncertain_backlog: true,
+    has_message_groups: false,
+    ranks_single_active_consumers: false,
+    waits_for_redelivery: false,
+    expires_late_rejections: false,
+    names_dead_letter_origin: false,
+};
+
+const QUORUM_AND_STREAM_RULES: DeliveryRules =
+    DeliveryRules { ranks_single_active_consumers: true, ..CLASSIC_RULES };
+
+const JMS_RULES: DeliveryRules = DeliveryRules {
+    counts_interruptions: false,
+    blames_oldest_delivery: true,
+    shows_returns_in_count: true,
+    marks_uncertain_backlog: false,
+    has_message_groups: true,
+    ranks_single_active_consumers: true,
+    waits_for_redelivery: true,
+    expires_late_rejections: true,
+    names_dead_letter_origin: true,
+};
+
+impl QueueDefinition {
+    /// Returns the rules of the queue's kind. They never change.
+    pub fn rules(&self) -> &'static DeliveryRules {
+        match self.kind {
+            QueueType::Classic if self.is_jms() => &JMS_RULES,
+            QueueType::Classic => &CLASSIC_RULES,
+            QueueType::Quorum | QueueType::Stream => &QUORUM_AND_STREAM_RULES,
+        }
+    }
+}
 
 /// The two sources of a queue's settings.
 struct Sources<'a> {

@@ -128,7 +128,7 @@ impl Slot {
                 ttl_ms = number(value).filter(|ttl_ms| *ttl_ms >= 0);
             } else if name == group::HASH_HEADER.as_bytes() {
                 hash = number(value).map(i64::cast_unsigned);
-            } else if hash.is_none() && group::is_id_header(name) && queue.is_jms() {
+            } else if hash.is_none() && group::is_id_header(name) && queue.rules().has_message_groups {
                 // The record comes from a Kafka producer.
                 hash = value.and_then(group::hash);
             }

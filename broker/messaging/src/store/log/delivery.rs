@@ -147,14 +147,14 @@ impl LogStore {
         Ok(messages)
     }
 
-    /// Marks the messages as redelivered whose earlier deliveries were all uncounted. Their count is 0, except in a JMS
-    /// queue, because JMS clients derive `JMSRedelivered` from it.
+    /// Marks the messages as redelivered whose earlier deliveries were all uncounted. Their count is 0, unless the
+    /// queue's rules show returns in it.
     pub(super) fn mark_returned(&self, messages: &mut [StoredMessage], has_counts: bool) {
         let machine = self.share.machine();
         for stored in messages.iter_mut().filter(|it| !it.is_redelivered && machine.was_returned(it.offset)) {
             stored.is_redelivered = true;
             if has_counts {
-                let count = Value::Long(self.definition.borrow().is_jms().into());
+                let count = Value::Long(self.definition.borrow().rules().shows_returns_in_count.into());
                 stored.message.edit_headers(|headers| headers.set(DELIVERY_COUNT, count));
             }
         }

@@ -67,7 +67,7 @@ fn policy_for(queue: &QueueDefinition) -> Policy {
         backoff_ms: delays_ms(queue.settings.redelivery_delay),
         // A negative delivery limit asks for RabbitMQ's unlimited redelivery.
         poison_backoff_ms: if queue.settings.requeues_to_back { Vec::new() } else { delays_ms(POISON_DELAY) },
-        counts_only_failures: queue.is_jms(),
+        counts_only_failures: !queue.rules().counts_interruptions,
         order: match queue.kind {
             QueueType::Quorum => DeliveryOrder::Quorum,
             _ if queue.settings.priority_max > 0 => DeliveryOrder::Priority,
