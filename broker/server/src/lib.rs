@@ -25,14 +25,17 @@ pub mod namespaces;
 pub mod net;
 pub mod operations;
 pub mod peer;
+#[path = "../../features/src/queue/mod.rs"]
 pub mod queue;
 pub mod read;
+#[path = "../../features/src/record_features/mod.rs"]
 pub mod record_features;
 pub mod replication_admin;
 pub mod route;
 pub mod rpc;
 pub mod shard_admin;
 pub mod throttle;
+#[path = "../../features/src/tiering/mod.rs"]
 pub mod tiering;
 pub mod transactions;
 pub mod yielding;
